@@ -6,8 +6,8 @@ use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, Code};
 const BLOCK: usize = BLOCK_SIZE as usize;
 
 /// A coder for this code. Every [`Code`] is one that the coder knows.
-fn coder(code: Code) -> Option<ErasureCoder> {
-    ErasureCoder::new(code.data().into(), code.parity().into()).ok()
+fn coder(code: Code) -> Option<&'static ErasureCoder> {
+    ErasureCoder::shared(code.data().into(), code.parity().into()).ok()
 }
 
 /// The block of a parity part that belongs to a row: `row` has the data blocks one after the other, with zeros where the chunk has ended.

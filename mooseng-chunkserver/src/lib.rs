@@ -29,6 +29,7 @@ mod io_pool;
 mod keeper;
 mod lend;
 mod master_link;
+mod mmap;
 mod order;
 mod orders;
 mod outbox;

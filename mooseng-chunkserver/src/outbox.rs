@@ -1,4 +1,4 @@
-//! What goes out on a connection. A short reply is sent by the thread that has it, as long as the socket has room for
+//! What goes out on a connection. A reply from memory is sent by the thread that has it, as far as the socket has room for
 //! it; everything else is left to the connection's own sending thread. So a receiver that takes nothing holds up no
 //! thread that has others to serve. Requests begin here too, so here is the server's door: it counts each when it comes in
 //! and when its reply has gone.
@@ -9,8 +9,9 @@
 //! has not read by then may still change; its checksums tell it, and it asks again to have the read verified here.
 
 use std::collections::VecDeque;
-use std::io::{self, IoSlice};
+use std::io;
 use std::net::Shutdown;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -40,8 +41,6 @@ const TAKEN_AFTER: Duration = Duration::from_millis(20);
 const TAKEN_AT_LATEST: Duration = Duration::from_secs(5);
 /// Replies that wait to be taken.
 const UNTAKEN_MAX: usize = 256;
-/// The longest payload that is sent by the thread that has it, in bytes.
-const SHORT_MAX: usize = 64 << 10;
 
 /// The sending side of a connection.
 #[derive(Debug)]
@@ -108,6 +107,8 @@ pub(crate) enum Reply {
     Lent(pb::LendCopyReply),
     /// To a read: this part of the buffer is the payload.
     Read(pb::ReadChunkReply, Option<(Buffer, usize, usize)>),
+    /// The rest of such a reply, for which the socket had no room.
+    Rest(Buffer, Range<usize>),
     /// To a read: these bytes of a file are the payload.
     File(pb::ReadChunkReply, FileBytes),
     /// In place of a reply.
@@ -147,7 +148,7 @@ impl Outbox {
         drop(self.ended.wait_while(self.lock(), busy));
     }
 
-    /// Sends the reply to `request`: at once if it is short and the socket has room, else by the sending thread.
+    /// Sends the reply to `request`: at once as far as the socket has room, else by the sending thread.
     pub(crate) fn reply(&self, request: Asked, reply: Reply) {
         let mut state = self.lock();
         if state.broken {
@@ -261,17 +262,13 @@ impl Outbox {
         self.to_send.notify_one();
     }
 
-    /// Whether the first reply is short and goes into the socket without waiting.
+    /// Whether the first reply can be begun without waiting.
     fn front_is_quick(&self, state: &State) -> bool {
-        let short = match state.pending.front() {
-            Some((_, Reply::File(..))) | None => false,
-            Some((_, Reply::Read(_, Some((_, _, length))))) => *length <= SHORT_MAX,
-            Some(_) => true,
-        };
-        if !short {
-            return false;
+        match state.pending.front() {
+            Some((_, Reply::File(..) | Reply::Rest(..))) | None => false,
+            Some((_, Reply::Read(_, Some(_)))) => true,
+            Some(_) => self.lock_writer().socket().wait_writable(Duration::ZERO).unwrap_or(false),
         }
-        self.lock_writer().socket().wait_writable(Duration::ZERO).unwrap_or(false)
     }
 
     /// Sends what is pending; with `only_quick`, stops before what may take its time.
@@ -291,14 +288,17 @@ impl Outbox {
             let Some((request, reply)) = state.pending.pop_front() else { continue };
             drop(state);
             let outcome = reply.outcome();
-            let sent = self.send(request.header, reply);
-            self.sent(request, outcome, sent);
+            match self.send(request.header, reply) {
+                Ok(Some(rest)) => self.lock().pending.push_front((request, rest)),
+                sent => self.sent(request, outcome, sent.map(drop)),
+            }
         }
     }
 
-    fn send(&self, request: Header, reply: Reply) -> Result<(), TransportError> {
+    /// Returns what is left of the reply, which has to go next.
+    fn send(&self, request: Header, reply: Reply) -> Result<Option<Reply>, TransportError> {
         let header = answer_to(request, 0);
-        match reply {
+        let sent = match reply {
             Reply::Write => self.lock_writer().send(header, &pb::WriteChunkReply {}, &[]),
             Reply::Sync => self.lock_writer().send(header, &pb::SyncChunkReply {}, &[]),
             Reply::Truncate => self.lock_writer().send(header, &pb::TruncateChunkReply {}, &[]),
@@ -308,14 +308,15 @@ impl Outbox {
             Reply::Lent(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Read(reply, None) => self.lock_writer().send(header, &reply, &[]),
             Reply::Read(reply, Some((buffer, from, length))) => {
-                let payload = [IoSlice::new(&buffer[from..from + length])];
-                self.lock_writer().send(header, &reply, &payload)?;
+                let sent = self.lock_writer().begin(header, &reply, &buffer[from..from + length])?;
                 self.door.moved().sent(length);
-                Ok(())
+                return Ok(sent.map(|sent| Reply::Rest(buffer, from + sent..from + length)));
             }
+            Reply::Rest(buffer, rest) => self.lock_writer().finish(&buffer[rest]),
             Reply::File(reply, bytes) => self.send_file(header, &reply, bytes),
             Reply::Error(error) => self.lock_writer().send(answer_to(request, FLAG_ERROR), &error, &[]),
-        }
+        };
+        sent.map(|()| None)
     }
 
     fn send_file(
@@ -408,6 +409,7 @@ impl Reply {
             | Self::Disks(_)
             | Self::Lent(_)
             | Self::Read(..)
+            | Self::Rest(..)
             | Self::File(..) => Outcome::Done,
         }
     }
@@ -546,5 +548,35 @@ mod tests {
         outbox.reply(late, Reply::Sync);
         assert_eq!(counts(), (5, 0, 1, 3, 0));
         drop(peer);
+    }
+
+    #[test]
+    fn whoever_has_a_long_reply_sends_what_fits_and_never_waits_for_the_receiver() {
+        const LENGTH: usize = 1 << 20;
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let peer = Socket::accepted(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
+        let (_, writer) = FrameStream::new(Socket::accepted(listener.accept().unwrap().0)).unwrap().split();
+        let clients = (Arc::default(), Role::Client);
+        let outbox = Outbox::new(writer, Arc::default(), Arc::new(SystemClock::default()), clients);
+        let content = |number: usize| (0..LENGTH).map(|at| ((at + number) % 251) as u8).collect::<Vec<_>>();
+        let mut replies = 0;
+        while outbox.lock().pending.len() < 2 {
+            let mut buffer = BufferPool::new(0).take(LENGTH);
+            buffer.copy_from_slice(&content(replies));
+            let request = outbox.begin_request(Header::default());
+            outbox.reply(request, Reply::Read(pb::ReadChunkReply::default(), Some((buffer, 7, LENGTH - 7))));
+            replies += 1;
+        }
+        assert!(matches!(outbox.lock().pending[0].1, Reply::Rest(..)), "the socket is full");
+        outbox.close();
+        std::thread::scope(|scope| {
+            scope.spawn(|| outbox.send_until_closed());
+            let (mut reader, _) = FrameStream::new(peer).unwrap().split();
+            for number in 0..replies {
+                let mut payload = vec![0; reader.receive().unwrap().payload_length];
+                reader.read_payload(&mut payload).unwrap();
+                assert!(payload == content(number)[7..], "reply {number}");
+            }
+        });
     }
 }

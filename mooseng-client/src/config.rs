@@ -61,6 +61,8 @@ pub struct ClientConfig {
     pub read_ahead_bytes: usize,
     /// Reads copies on this machine from their files, which their servers lend.
     pub local_reads: bool,
+    /// The kernel caches what is written through handles that cannot read, too: writing is slower, and reading it back faster.
+    pub cache_writes: bool,
     /// How long the content of a new small file may wait for that of others after the file is closed, in milliseconds; with 0 the close waits for it.
     pub close_delay_ms: u64,
     /// How long the masters may wait to hear of a new name that this client has made by itself, in milliseconds; with 0 they make every one.
@@ -100,6 +102,7 @@ impl Default for ClientConfig {
             write_buffer_bytes: 64 << 20,
             read_ahead_bytes: 64 << 20,
             local_reads: true,
+            cache_writes: false,
             close_delay_ms: 20,
             name_delay_ms: 20,
             attr_timeout_ms: 1000,

@@ -2,6 +2,7 @@
 //!
 //! Long because the trait has one function for each kind of request and cannot be implemented in parts.
 
+mod bypass;
 mod convert;
 mod dir;
 mod handles;
@@ -25,14 +26,15 @@ use fuser::{
     ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
     TimeOrNow, Version, WriteFlags,
 };
-use mooseng_types::{Attr, FileKind, FileName, FsError, NAME_MAX, SetAttr};
+use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId, NAME_MAX, SetAttr};
 
-use crate::Result;
 use crate::client::Client;
 use crate::edge::inode::OpenFile;
 use crate::edge::subleases::KernelCache as _;
 use crate::file::Pages;
 use crate::fs::{Caller, NewNode, RenameMode, XattrMode};
+use crate::{Result, lock};
+use bypass::Bypass;
 use convert::{errno, id, kind_of_mode, set_time, unlabelled};
 use dir::OpenDir;
 use handles::Handles;
@@ -68,6 +70,7 @@ pub(crate) struct FuseFs {
     files: Handles<OpenFile>,
     dirs: Handles<Mutex<OpenDir>>,
     lists: Lists,
+    bypass: Mutex<Bypass>,
     attr_timeout: Duration,
     entry_timeout: Duration,
     kernel: Arc<Kernel>,
@@ -94,6 +97,7 @@ impl FuseFs {
             files,
             dirs,
             lists,
+            bypass: Mutex::default(),
             attr_timeout,
             entry_timeout,
             kernel,
@@ -135,7 +139,7 @@ impl FuseFs {
     fn open_file(&self, ino: INodeNo, flags: OpenFlags, thread: u32) -> Result<(FileHandle, FopenFlags)> {
         let only_reads = flags.acc_mode() == OpenAccMode::O_RDONLY;
         let file = self.open_current(ino, only_reads, thread)?;
-        let mut answer = append_flags(flags.0);
+        let mut answer = self.cache_flags(id(ino), flags);
         if let Some((attr, pages)) = file.as_opened() {
             // Asked before the kernel's beliefs are looked at: what is done with meanwhile is doubted there.
             let noted = self.client.foreign.is_noted(attr.inode);
@@ -175,11 +179,17 @@ impl FuseFs {
         let (attr, file) = self.client.create(id(parent), &file_name(name)?, node, exclusive)?;
         Ok((attr, self.files.add(file)))
     }
-}
 
-/// A handle that appends goes past the kernel's pages: only the masters know where the end is.
-fn append_flags(flags: i32) -> FopenFlags {
-    if flags & libc::O_APPEND != 0 { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() }
+    /// Whether a new handle goes past the kernel's pages. One that appends always does: only the masters know where the end is.
+    fn cache_flags(&self, inode: InodeId, flags: OpenFlags) -> FopenFlags {
+        let may_bypass = self.direct_maps && !self.client.config().cache_writes;
+        let bypasses = may_bypass && lock(&self.bypass).open(inode, flags.acc_mode());
+        if bypasses || flags.0 & libc::O_APPEND != 0 {
+            FopenFlags::FOPEN_DIRECT_IO
+        } else {
+            FopenFlags::empty()
+        }
+    }
 }
 
 fn file_name(name: &OsStr) -> Result<FileName> {
@@ -431,7 +441,7 @@ impl Filesystem for FuseFs {
                     &self.tell(&attr),
                     Generation(attr.generation),
                     handle,
-                    append_flags(flags),
+                    self.cache_flags(attr.inode, OpenFlags(flags)),
                 );
             }
             Err(error) => reply.error(errno(&error)),
@@ -480,8 +490,10 @@ impl Filesystem for FuseFs {
                 if self.client.written_by_mapping(id(ino)) {
                     self.kernel.ask_anew(id(ino));
                 }
-                self.client.write(&file, offset, data)
-            } else if flags.0 & libc::O_APPEND != 0 {
+                return self.client.write(&file, offset, data);
+            }
+            self.client.drop_capabilities(&file.inode)?;
+            if flags.0 & libc::O_APPEND != 0 {
                 self.append(&file, offset, data)
             } else {
                 self.client.write(&file, offset, data)
@@ -508,13 +520,14 @@ impl Filesystem for FuseFs {
         _req: &Request,
         _ino: INodeNo,
         fh: FileHandle,
-        _flags: OpenFlags,
+        flags: OpenFlags,
         _lock_owner: Option<LockOwner>,
         _flush: bool,
         reply: ReplyEmpty,
     ) {
         let _answering = self.turns.answer();
         if let Some(file) = self.files.remove(fh) {
+            lock(&self.bypass).close(file.inode(), flags.acc_mode());
             self.client.release(&file);
         }
         reply.ok();

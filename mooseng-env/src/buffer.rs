@@ -11,11 +11,11 @@ use crate::Signal;
 
 /// The longest buffer, in bytes: a piece of 1 MiB that begins and ends in the midst of blocks.
 pub const LENGTH_MAX: usize = PIECE + (128 << 10);
-/// Sizes of buffers, in bytes: one block and its neighbour, a client's piece, and the longest.
-const CLASSES: [usize; 3] = [128 << 10, PIECE, LENGTH_MAX];
+/// Sizes of buffers, in bytes: one block and its neighbour, a part of a piece in 4+2, a client's piece, and the longest.
+const CLASSES: [usize; 4] = [128 << 10, PIECE / 4, PIECE, LENGTH_MAX];
 
-/// The class of buffers that are halves of huge pages.
-const PIECES: usize = 1;
+/// The classes whose buffers are shares of huge pages.
+const OF_HUGE_PAGES: [usize; 2] = [1, 2];
 const PIECE: usize = 1 << 20;
 
 /// A pool with a budget.
@@ -82,13 +82,15 @@ impl BufferPool {
         Buffer { pages, length, class, pool: Arc::clone(self) }
     }
 
-    /// Memory that was not used before. The other half of a huge page is kept for the next buffer.
+    /// Memory that was not used before. The rest of a huge page is kept for the next buffers.
     fn fresh(&self, class: usize) -> Pages {
-        if class != PIECES {
+        if !OF_HUGE_PAGES.contains(&class) {
             return Pages::new(CLASSES[class]);
         }
-        let [first, second] = Pages::halves();
-        let _too_much = self.keep(&mut self.lock(), class, second);
+        let (first, others) = Pages::shares(CLASSES[class]);
+        for other in others {
+            let _too_much = self.keep(&mut self.lock(), class, other);
+        }
         first
     }
 

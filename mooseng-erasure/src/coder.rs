@@ -1,6 +1,6 @@
 //! What callers do with parts: make parity, make what is lost, compare, and follow a change.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use quick_cache::sync::Cache;
 
@@ -65,7 +65,19 @@ impl ErasureCoder {
         Self::with_kernel(k, m, Kernel::fastest())
     }
 
-    /// The same with a kernel of the caller's choice; byte by byte if this machine does not have it.
+    /// The one coder of this shape that the whole process shares, so that each inverse matrix is computed once.
+    pub fn shared(k: usize, m: usize) -> Result<&'static Self, CodingError> {
+        static CODERS: [[OnceLock<Box<ErasureCoder>>; PARITY_MAX + 1]; DATA_MAX + 1] =
+            [const { [const { OnceLock::new() }; PARITY_MAX + 1] }; DATA_MAX + 1];
+        let slot = CODERS.get(k).and_then(|row| row.get(m)).ok_or(CodingError::Shape { k, m })?;
+        if let Some(coder) = slot.get() {
+            return Ok(coder);
+        }
+        let coder = Self::new(k, m)?;
+        Ok(slot.get_or_init(|| Box::new(coder)))
+    }
+
+    /// A new one with a kernel of the caller's choice; byte by byte if this machine does not have it.
     pub fn with_kernel(k: usize, m: usize, kernel: Kernel) -> Result<Self, CodingError> {
         if !(1..=DATA_MAX).contains(&k) || m > PARITY_MAX {
             return Err(CodingError::Shape { k, m });

@@ -23,7 +23,7 @@ static TIMES: LazyLock<Vec<Recipe>> =
 pub struct Sketch(pub [u8; LENGTH]);
 
 /// A sketch that is being made, of a part that is read from its start to its end.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Sketcher {
     kernel: Kernel,
     sum: Vec<u8>,

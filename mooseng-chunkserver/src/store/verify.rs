@@ -1,5 +1,6 @@
 //! Reading a copy to check it: every block against its checksum, a piece at a time, so that others come in between.
 
+use std::io;
 use std::sync::Arc;
 
 use mooseng_env::DiskFile;
@@ -11,6 +12,7 @@ use super::chunk::{Chunk, ReadPermit, State};
 use super::error::StoreError;
 use super::open_copies::Closable as _;
 use crate::copy_events::CopyEvent;
+use crate::mmap::read_mapped;
 
 /// Bytes of a piece.
 const PIECE: u64 = 1 << 20;
@@ -28,8 +30,6 @@ pub(crate) struct Verification {
     tries: u32,
     /// Of a part: what stands for it is made on the way.
     sketcher: Option<Sketcher>,
-    /// For the piece at hand.
-    buffer: Vec<u8>,
     /// Nobody else had it open: it is closed again, and the kernel need not keep its pages.
     cold: bool,
     last_used_ms: u64,
@@ -59,7 +59,21 @@ struct Piece {
     copy_length: u64,
     checksums: Vec<u32>,
     file: Arc<dyn DiskFile>,
-    _permit: ReadPermit,
+    /// Nobody writes the copy while this lives.
+    permit: ReadPermit,
+}
+
+impl Piece {
+    /// What `read` makes of the bytes. They are copied only where they cannot be mapped.
+    fn read<T>(&self, read: impl Fn(&[u8]) -> T) -> io::Result<T> {
+        let length = usize::try_from(self.to - self.from).unwrap_or(0);
+        if let Some(result) = self.file.fd().and_then(|fd| read_mapped(fd, self.from, length, &read)) {
+            return Ok(result);
+        }
+        let mut bytes = vec![0; length];
+        self.file.read_exact_at(&mut bytes, self.from)?;
+        Ok(read(&bytes))
+    }
 }
 
 impl Verification {
@@ -67,7 +81,7 @@ impl Verification {
     pub(crate) fn new(chunk: Arc<Chunk>) -> Self {
         let last_used_ms = chunk.last_used_ms();
         let sketcher = chunk.sketcher();
-        Self { chunk, seen: None, at: 0, tries: 0, sketcher, buffer: Vec::new(), cold: false, last_used_ms }
+        Self { chunk, seen: None, at: 0, tries: 0, sketcher, cold: false, last_used_ms }
     }
 
     /// Of what.
@@ -93,31 +107,25 @@ impl Verification {
             forget_pages(&*piece.file, 0, piece.copy_length);
         }
         let (part, from, to) = (self.chunk.id(), piece.from, piece.to);
-        self.buffer.resize(usize::try_from(to - from).unwrap_or(0), 0);
-        let read = piece.file.read_exact_at(&mut self.buffer, from);
+        let read = piece.read(|bytes| {
+            let mut sketcher = self.sketcher.clone();
+            sketcher.iter_mut().for_each(|sketcher| sketcher.add(bytes));
+            (checksum::of_range(part, from, bytes), sketcher)
+        });
         if self.cold {
             forget_pages(&*piece.file, from, to - from);
         }
-        let expected = piece.checksums.iter();
-        let sums = checksum::of_range(part, from, &self.buffer);
-        let mismatch = sums.iter().zip(expected).position(|(found, expected)| found != expected);
-        let incomplete = sums.len() != piece.checksums.len();
+        let Piece { checksums, permit, .. } = piece;
         // What follows from an error waits for permits to end.
-        drop(piece);
-        let error = match (read, mismatch) {
-            (Err(source), _) => return Err(self.chunk.read_failed(source)),
-            (Ok(()), None) if !incomplete => {
-                self.sketcher.iter_mut().for_each(|sketcher| sketcher.add(&self.buffer));
-                self.at = to;
-                return Ok(Checked::Going);
-            }
-            (Ok(()), found) => {
-                let block = from / BLOCK_SIZE + found.unwrap_or(sums.len()) as u64;
-                let why = format!("block {block} does not match its checksum");
-                self.chunk.conclude_unlocked(StoreError::Broken { part, why })
-            }
-        };
-        match error {
+        drop(permit);
+        let (sums, sketcher) = read.map_err(|source| self.chunk.read_failed(source))?;
+        if sums == checksums {
+            (self.at, self.sketcher) = (to, sketcher);
+            return Ok(Checked::Going);
+        }
+        let good = sums.iter().zip(&checksums).take_while(|(found, expected)| found == expected).count();
+        let why = format!("block {} does not match its checksum", from / BLOCK_SIZE + good as u64);
+        match self.chunk.conclude_unlocked(StoreError::Broken { part, why }) {
             // A slow reader keeps it from being moved aside: it is found again.
             StoreError::Busy { .. } => Ok(self.begin_again()),
             error => Err(error),
@@ -192,7 +200,7 @@ impl Chunk {
         let blocks = (from / BLOCK_SIZE) as usize..to.div_ceil(BLOCK_SIZE) as usize;
         let checksums = copy.table.get(blocks).unwrap_or_default().to_vec();
         let file = Arc::clone(&copy.data);
-        Ok(Piece { from, to, copy_length, checksums, file, _permit: self.permit(state) })
+        Ok(Piece { from, to, copy_length, checksums, file, permit: self.permit(state) })
     }
 
     /// The copy was verified as it is; if it is a part, that stands for it.

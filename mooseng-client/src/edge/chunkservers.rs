@@ -8,7 +8,7 @@ use std::io::IoSlice;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use mooseng_env::{BufferPool, Clock, waits};
+use mooseng_env::{Buffer, BufferPool, Clock, waits};
 use mooseng_protocol::door::{Entered, Outcome};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
@@ -110,7 +110,7 @@ pub(crate) struct ChunkClient {
     servers: Mutex<HashMap<String, Arc<ServerConnections>>>,
     pace: Mutex<Pace>,
     clock: Arc<dyn Clock>,
-    /// What is read comes into these.
+    /// What is read comes into these, and the parity of what is written.
     pub(super) buffers: Arc<BufferPool>,
     /// `None` if copies on this machine are read like others.
     local: Option<LocalCopies>,
@@ -144,7 +144,7 @@ impl ChunkClient {
     /// Asks a server to lend a copy. That it does not answer soon says nothing: a read has its own ways with slow servers.
     fn borrow(&self, placement: &Placement, request: &pb::LendCopyRequest) -> Option<pb::LendCopyReply> {
         let server = self.server(&placement.address);
-        let mut stream = server.take_idle()?;
+        let mut stream = server.take_idle().or_else(|| self.dial(&placement.address, LEND_TIMEOUT).ok())?;
         let answer = wire::call(&self.door, &mut stream, request, LEND_TIMEOUT, || false);
         match answer {
             Err(CallError::Transport(TransportError::TimedOut { .. })) => server.put_aside(stream),
@@ -157,7 +157,8 @@ impl ChunkClient {
     /// Writes `data` at `offset` of a chunk on every server of the chain, or to each the part that it gets.
     pub(crate) fn write(&self, grant: &Grant, offset: u64, data: &[u8], how: WriteHow) -> Result<(), Fault> {
         if let Some(code) = grant.code() {
-            return self.write_parts(grant, offset, &Split::new(code, data), how);
+            let split = Split::with_memory(code, data, |length| self.buffers.lend(length));
+            return self.write_parts(grant, offset, &split, how);
         }
         let request = messages::write_chunk(grant, offset, data, how);
         let timeout = if how.sync { SYNC_TIMEOUT } else { WRITE_TIMEOUT };
@@ -165,7 +166,13 @@ impl ChunkClient {
     }
 
     /// Who has all parts synced is done with the chunk: that is a request of its own.
-    fn write_parts(&self, grant: &Grant, offset: u64, split: &Split<'_>, how: WriteHow) -> Result<(), Fault> {
+    fn write_parts(
+        &self,
+        grant: &Grant,
+        offset: u64,
+        split: &Split<'_, Buffer>,
+        how: WriteHow,
+    ) -> Result<(), Fault> {
         let each = WriteHow { sync: false, ..how };
         let blocks: Vec<_> = grant.reachable().map(|(place, at)| (place, at, split.part(place))).collect();
         let asks = blocks.iter().map(|(place, at, blocks)| {

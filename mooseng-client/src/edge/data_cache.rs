@@ -1,7 +1,8 @@
 //! Pieces of files that were read ahead, until the program (or the kernel for it) has taken them. Bounded in bytes.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_env::Signal;
@@ -25,6 +26,10 @@ struct Inner {
     pieces: HashMap<PieceKey, Option<Bytes>>,
     /// In the order of their coming; may name pieces that are gone.
     order: VecDeque<PieceKey>,
+    /// Pieces that are being read and that somebody waits for. The others wake nobody.
+    awaited: HashSet<PieceKey>,
+    /// How long a fetch takes: a moving average.
+    fetch_time: Duration,
 }
 
 /// The cache.
@@ -64,12 +69,29 @@ impl DataCache {
 
     /// The piece, after waiting for it if it is being read.
     pub(crate) fn get(&self, key: PieceKey) -> Option<Bytes> {
-        let inner = lock(&self.inner);
+        let waits = |inner: &mut Inner| {
+            let is_loading = matches!(inner.pieces.get(&key), Some(None));
+            if is_loading {
+                inner.awaited.insert(key);
+            }
+            is_loading
+        };
         let inner = self
             .loaded
-            .wait_while(inner, |inner| matches!(inner.pieces.get(&key), Some(None)))
+            .wait_while(lock(&self.inner), waits)
             .unwrap_or_else(std::sync::PoisonError::into_inner);
         inner.pieces.get(&key).cloned().flatten()
+    }
+
+    /// A piece took so long to fetch.
+    pub(crate) fn note_fetch(&self, took: Duration) {
+        let mut inner = lock(&self.inner);
+        inner.fetch_time = (inner.fetch_time * 7 + took) / 8;
+    }
+
+    /// How long pieces have taken lately.
+    pub(crate) fn fetch_time(&self) -> Duration {
+        lock(&self.inner).fetch_time
     }
 
     /// The piece has been read to its end: the kernel has it now.
@@ -118,8 +140,11 @@ impl Drop for Loading {
         if matches!(inner.pieces.get(&self.key), Some(None)) {
             inner.pieces.remove(&self.key);
         }
+        let is_awaited = inner.awaited.remove(&self.key);
         drop(inner);
-        self.cache.loaded.notify_all();
+        if is_awaited {
+            self.cache.loaded.notify_all();
+        }
     }
 }
 

@@ -22,6 +22,8 @@ pub(crate) struct Inode {
     core: Mutex<Core>,
     /// Something of the file has changed that others may wait for.
     changed: Signal,
+    /// The file may have capabilities, which the next write takes away.
+    pub(crate) may_be_capable: AtomicBool,
 }
 
 /// What the lock guards.
@@ -47,7 +49,12 @@ impl Inode {
     pub(crate) fn new(file: File, permit: Permit) -> Arc<Self> {
         let core = Core { file, new: NewFile::default(), permit, last_used: Duration::ZERO };
         let id = core.file.id();
-        Arc::new(Self { id, core: Mutex::new(core), changed: Signal::default() })
+        Arc::new(Self {
+            id,
+            core: Mutex::new(core),
+            changed: Signal::default(),
+            may_be_capable: AtomicBool::new(false),
+        })
     }
 
     /// Enters the core. What a lost session took is lost from here on.

@@ -7,13 +7,13 @@
 //! for long: the others ask the server, and have their ways with one that does not answer.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_env::disk::{FsDisk, PastCache};
 use mooseng_env::handover::Mailbox;
-use mooseng_env::{BufferPool, Clock, DiskFile, waits};
+use mooseng_env::{BufferPool, Clock, DiskFile, Signal, waits};
 use mooseng_protocol::pb;
 use mooseng_types::{BLOCK_SIZE, Part, ServerId};
 
@@ -73,6 +73,11 @@ impl UnderWay {
         may
     }
 
+    /// Whether as many read as may, and none of them is late.
+    fn is_busy(&self, now: Duration) -> bool {
+        self.0.len() >= AT_ONCE_MAX && self.0.iter().all(|(_, since)| now < *since + LATE)
+    }
+
     fn end(&mut self, server: ServerId, begun: Duration) {
         if let Some(at) = self.0.iter().position(|one| *one == (server, begun)) {
             self.0.swap_remove(at);
@@ -84,6 +89,8 @@ impl UnderWay {
 #[derive(Debug)]
 pub(super) struct LocalCopies {
     under_way: Mutex<UnderWay>,
+    /// One of them has ended.
+    ended: Signal,
     copies: Mutex<HashMap<Key, Copy>>,
     /// Servers on other machines, and when they are asked again.
     far: Mutex<HashMap<ServerId, Duration>>,
@@ -102,7 +109,13 @@ enum Way {
 
 impl LocalCopies {
     pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { under_way: Mutex::default(), copies: Mutex::default(), far: Mutex::default(), clock }
+        Self {
+            under_way: Mutex::default(),
+            ended: Signal::default(),
+            copies: Mutex::default(),
+            far: Mutex::default(),
+            clock,
+        }
     }
 
     /// Answers from a copy's file; `None` where its server has to be asked. `borrow` asks for the file to be sent to a mailbox.
@@ -125,16 +138,23 @@ impl LocalCopies {
         if ask.offset + ask.length > u64::from(loan.reply.copy_length) {
             return None;
         }
-        let begun = self.clock.monotonic();
-        if !lock(&self.under_way).begin(server, begun) {
-            return None;
-        }
+        let begun = self.begin(server, ask)?;
         let answer = self.read_loan(key, &loan, ask, buffers);
         lock(&self.under_way).end(server, begun);
+        self.ended.notify_one();
         if answer.is_none() {
             self.give_up(key);
         }
         answer
+    }
+
+    /// When a read from a file begins; `None` if it may not. A long one waits for its turn while the disks work: their server would be no faster.
+    fn begin(&self, server: ServerId, ask: Ask) -> Option<Duration> {
+        let waits =
+            |under_way: &mut UnderWay| ask.length >= SHORT && under_way.is_busy(self.clock.monotonic());
+        let waited = self.ended.wait_timeout_while(lock(&self.under_way), LATE, waits);
+        let now = self.clock.monotonic();
+        waited.unwrap_or_else(PoisonError::into_inner).0.begin(server, now).then_some(now)
     }
 
     fn way(&self, key: Key, source: &Source, ask: Ask) -> Way {
@@ -255,6 +275,10 @@ mod tests {
             assert!(under_way.begin(works, at(100)));
         }
         assert!(!under_way.begin(works, at(101)), "as many as may");
+        assert!(
+            under_way.is_busy(at(99)) && !under_way.is_busy(at(101)),
+            "nobody waits behind one that is late"
+        );
         under_way.end(works, at(100));
         assert!(under_way.begin(works, at(102)));
         for begun in [at(0), at(50)] {

@@ -11,8 +11,9 @@ use super::data_cache::PieceKey;
 use super::inode::{Inode, OpenFile};
 use super::operate::WAIT_MAX;
 use crate::client::Client;
+use crate::file::ahead::Timing;
 use crate::file::buffer::PIECE_SIZE;
-use crate::file::{PartRead, PartStep, Plan, ReadStep, Source, Span};
+use crate::file::{PartRead, PartStep, Plan, ReadStep, Source, Span, padded};
 use crate::{Result, lock};
 
 /// Answers for reads of holes and of what lies beyond a copy.
@@ -60,7 +61,8 @@ impl Client {
         let (inode, (offset, length)) = (&file.inode, range);
         let key = |number| PieceKey { inode: inode.id, state: content, number };
         if self.config.read_ahead_bytes > 0 {
-            let ahead = lock(&file.read_ahead).on_read(offset, length, size);
+            let timing = Timing { now: self.clock.monotonic(), fetch: self.cache.fetch_time() };
+            let ahead = lock(&file.read_ahead).on_read(offset, length, size, timing);
             for number in ahead {
                 self.fetch_ahead(inode, key(number), size);
             }
@@ -95,10 +97,12 @@ impl Client {
         let length = PIECE_SIZE.min(size.saturating_sub(start));
         // With a full queue the claim goes with the job, and readers read for themselves.
         self.fetchers.try_submit(move || {
+            let begun = client.clock.monotonic();
             let read = client.read_range(&inode, start, length);
             // What was read while the content changed belongs to no state of it.
             let still = inode.enter(&client).file.cache_key() == Some(key.state);
             if let (Ok(data), true) = (read, still) {
+                client.cache.note_fetch(client.clock.monotonic().saturating_sub(begun));
                 loading.complete(data);
             }
         });
@@ -151,6 +155,7 @@ impl Client {
     fn read_part(&self, inode: &Inode, part: ChunkExtent, mut source: Source) -> Result<Bytes> {
         let patience = self.patience();
         let mut read = PartRead::new(part.offset, part.length, self.clock.monotonic(), patience);
+        read.join_in(Arc::clone(&self.chunks.buffers));
         let mut asking = Asking::new(&self.chunks);
         self.chunks.begin(&mut read, &source);
         loop {
@@ -186,16 +191,6 @@ fn zeros(length: u64) -> Bytes {
     } else {
         Bytes::from(vec![0; length as usize])
     }
-}
-
-/// `data` and zeros behind it, `length` bytes together.
-fn padded(data: Bytes, length: u64) -> Bytes {
-    if data.len() as u64 >= length {
-        return data.slice(..length as usize);
-    }
-    let mut whole = data.to_vec();
-    whole.resize(length as usize, 0);
-    whole.into()
 }
 
 /// One part as it is, several in one piece.

@@ -1,10 +1,10 @@
 //! A few threads with a bounded queue of jobs.
 
+use std::collections::VecDeque;
 use std::io;
-use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 
-use mooseng_env::Threads;
+use mooseng_env::{Signal, Threads};
 
 use crate::lock;
 
@@ -12,8 +12,22 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// The threads; they end when [`Workers::close`] is called and the queue is empty.
 pub(crate) struct Workers {
-    queue: Mutex<Option<SyncSender<Job>>>,
+    shared: Arc<Shared>,
+    queued_max: usize,
     threads: Threads,
+}
+
+#[derive(Default)]
+struct Shared {
+    queue: Mutex<Queue>,
+    /// There is a job, or the queue is closed.
+    work: Signal,
+}
+
+#[derive(Default)]
+struct Queue {
+    jobs: VecDeque<Job>,
+    is_closed: bool,
 }
 
 impl std::fmt::Debug for Workers {
@@ -25,38 +39,51 @@ impl std::fmt::Debug for Workers {
 impl Workers {
     /// Starts `count` threads that share a queue of at most `queued_max` jobs.
     pub(crate) fn start(name: &str, count: usize, queued_max: usize) -> io::Result<Self> {
-        let (sender, receiver) = sync_channel::<Job>(queued_max);
-        let receiver = Arc::new(Mutex::new(receiver));
-        let threads = Threads::default();
+        let workers = Self { shared: Arc::default(), queued_max, threads: Threads::default() };
         for number in 0..count {
-            let receiver = Arc::clone(&receiver);
-            threads.spawn(&format!("{name}-{number}"), move || work(&receiver))?;
+            let shared = Arc::clone(&workers.shared);
+            workers.threads.spawn(&format!("{name}-{number}"), move || shared.work())?;
         }
-        Ok(Self { queue: Mutex::new(Some(sender)), threads })
+        Ok(workers)
     }
 
     /// Queues a job; `false`, and the job is dropped, if the queue is full or closed.
     pub(crate) fn try_submit(&self, job: impl FnOnce() + Send + 'static) -> bool {
-        let queue = lock(&self.queue).clone();
-        match queue.map(|queue| queue.try_send(Box::new(job))) {
-            Some(Ok(())) => true,
-            None | Some(Err(TrySendError::Full(_) | TrySendError::Disconnected(_))) => false,
+        let mut queue = lock(&self.shared.queue);
+        if queue.is_closed || queue.jobs.len() >= self.queued_max {
+            return false;
         }
+        queue.jobs.push_back(Box::new(job));
+        drop(queue);
+        self.shared.work.notify_one();
+        true
     }
 
     /// Takes no more jobs and waits for those that are queued.
     pub(crate) fn close(&self) {
-        drop(lock(&self.queue).take());
+        self.shared.close();
         self.threads.join();
     }
 }
 
-fn work(receiver: &Mutex<Receiver<Job>>) {
-    loop {
-        let job = lock(receiver).recv();
-        match job {
-            Ok(job) => job(),
-            Err(_) => return,
+impl Drop for Workers {
+    fn drop(&mut self) {
+        self.shared.close();
+    }
+}
+
+impl Shared {
+    fn close(&self) {
+        lock(&self.queue).is_closed = true;
+        self.work.notify_all();
+    }
+
+    fn work(&self) {
+        loop {
+            let waited =
+                self.work.wait_while(lock(&self.queue), |queue| queue.jobs.is_empty() && !queue.is_closed);
+            let Some(job) = waited.unwrap_or_else(PoisonError::into_inner).jobs.pop_front() else { return };
+            job();
         }
     }
 }

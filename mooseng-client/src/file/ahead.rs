@@ -1,16 +1,32 @@
 //! Decides what to read before it is asked for. Pure: one small state per open file.
+//!
+//! The window is time × rate: what the program reads while a few fetches pass. A slow program holds little memory, and far or slow servers
+//! get more requests at once.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use super::buffer::PIECE_SIZE;
 
 const WINDOW_FIRST: u64 = 1 << 20;
-const WINDOW_MAX: u64 = 8 << 20;
+/// The window grows to this whatever the rate is: the kernel itself asks for so much at once.
+const WINDOW_MIN: u64 = 4 << 20;
+const WINDOW_MAX: u64 = 32 << 20;
+/// The window lasts for so many fetches in a row. It is refilled when half of it is used, and some fetches are slow.
+const FETCHES: u128 = 4;
 /// The kernel reads ahead by itself with several requests at once, which arrive out of order: this far off the expected
 /// place is still in sequence.
 const TOLERANCE: u64 = 2 << 20;
 /// Bytes read in sequence before anything is fetched ahead; one request of this size is enough.
 const TRIGGER: u64 = 128 << 10;
+
+/// The times by which the window is sized.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct Timing {
+    pub(crate) now: Duration,
+    /// How long it takes to fetch a piece.
+    pub(crate) fetch: Duration,
+}
 
 /// Follows the reads of one open file.
 #[derive(Debug, Default, Clone)]
@@ -19,15 +35,17 @@ pub(crate) struct ReadAhead {
     in_sequence: u64,
     window: u64,
     fetched_to: u64,
+    /// When the window was last refilled, and where the program was then.
+    refilled: (Duration, u64),
 }
 
 impl ReadAhead {
     /// Notes a read and says which pieces (numbered from the file's start) to fetch now, the one being read included.
-    pub(crate) fn on_read(&mut self, offset: u64, length: u64, file_size: u64) -> Range<u64> {
+    pub(crate) fn on_read(&mut self, offset: u64, length: u64, file_size: u64, timing: Timing) -> Range<u64> {
         let sequential = offset.abs_diff(self.next) <= TOLERANCE && (self.next > 0 || offset == 0);
         let end = offset + length;
         if !sequential {
-            *self = Self { next: end, in_sequence: length, window: 0, fetched_to: offset };
+            *self = Self { next: end, in_sequence: length, fetched_to: offset, ..Self::default() };
             return 0..0;
         }
         self.next = self.next.max(end);
@@ -46,12 +64,21 @@ impl ReadAhead {
         let target = (self.next + self.window).min(file_size.next_multiple_of(PIECE_SIZE));
         let from = self.fetched_to.max(offset) / PIECE_SIZE;
         let to = target.div_ceil(PIECE_SIZE).min(file_size.div_ceil(PIECE_SIZE));
-        self.window = (self.window * 2).min(WINDOW_MAX);
+        self.resize(timing);
         if from >= to {
             return 0..0;
         }
         self.fetched_to = to * PIECE_SIZE;
         from..to
+    }
+
+    /// Moves the window towards what the rate since the last refill needs, by a factor of two at most.
+    fn resize(&mut self, timing: Timing) {
+        let (then, was_at) = std::mem::replace(&mut self.refilled, (timing.now, self.next));
+        let passed_us = timing.now.saturating_sub(then).as_micros().max(1);
+        let needed = u128::from(self.next - was_at) * timing.fetch.as_micros() * FETCHES / passed_us;
+        let needed = u64::try_from(needed).unwrap_or(u64::MAX).clamp(WINDOW_MIN, WINDOW_MAX);
+        self.window = needed.clamp(self.window / 2, self.window * 2);
     }
 }
 
@@ -63,14 +90,14 @@ mod tests {
 
     #[test]
     fn a_small_read_at_the_start_fetches_nothing() {
-        assert!(ReadAhead::default().on_read(0, 4096, 100 * MIB).is_empty());
+        assert!(ReadAhead::default().on_read(0, 4096, 100 * MIB, Timing::default()).is_empty());
     }
 
     #[test]
     fn random_reads_fetch_nothing() {
         let mut ahead = ReadAhead::default();
         for offset in [50 * MIB, 3 * MIB, 90 * MIB, 20 * MIB, 70 * MIB] {
-            assert!(ahead.on_read(offset, 4096, 100 * MIB).is_empty(), "{offset}");
+            assert!(ahead.on_read(offset, 4096, 100 * MIB, Timing::default()).is_empty(), "{offset}");
         }
     }
 
@@ -83,14 +110,14 @@ mod tests {
         let mut at = 0;
         while at < size {
             let length = (128 << 10).min(size - at);
-            let pieces = ahead.on_read(at, length, size);
+            let pieces = ahead.on_read(at, length, size, Timing::default());
             longest = longest.max(pieces.end.saturating_sub(at / MIB));
             fetched.extend(pieces);
             assert!(fetched.contains(&(at / MIB)), "{at} is not fetched");
             at += length;
         }
         assert_eq!(fetched, (0..65).collect::<Vec<_>>());
-        assert!((8..=10).contains(&longest), "{longest}");
+        assert!((4..=6).contains(&longest), "{longest}");
     }
 
     #[test]
@@ -98,7 +125,7 @@ mod tests {
         let mut ahead = ReadAhead::default();
         let mut fetched = Vec::new();
         for offset in [0, 2, 1, 3, 5, 4, 6, 7] {
-            fetched.extend(ahead.on_read(offset * (256 << 10), 256 << 10, 100 * MIB));
+            fetched.extend(ahead.on_read(offset * (256 << 10), 256 << 10, 100 * MIB, Timing::default()));
         }
         assert!(fetched.len() >= 2, "{fetched:?}");
         let mut once = fetched.clone();
@@ -110,9 +137,22 @@ mod tests {
     fn a_jump_starts_again() {
         let mut ahead = ReadAhead::default();
         for i in 0..8 {
-            ahead.on_read(i * MIB, MIB, 100 * MIB);
+            ahead.on_read(i * MIB, MIB, 100 * MIB, Timing::default());
         }
-        assert!(ahead.on_read(60 * MIB, 4096, 100 * MIB).is_empty());
-        assert_eq!(ahead.on_read(60 * MIB + 4096, 256 << 10, 100 * MIB), 60..62);
+        assert!(ahead.on_read(60 * MIB, 4096, 100 * MIB, Timing::default()).is_empty());
+        assert_eq!(ahead.on_read(60 * MIB + 4096, 256 << 10, 100 * MIB, Timing::default()), 60..62);
+    }
+
+    #[test]
+    fn the_window_follows_the_rate_of_the_program_and_the_time_of_a_fetch() {
+        let (mut ahead, mut at, mut now) = (ReadAhead::default(), 0, Duration::ZERO);
+        for (ms_per_mib, fetch_ms, window_mib) in [(1, 3, 12), (1, 50, 32), (10, 50, 20), (1000, 50, 4)] {
+            for _ in 0..200 {
+                now += Duration::from_millis(ms_per_mib);
+                ahead.on_read(at, MIB, 1 << 40, Timing { now, fetch: Duration::from_millis(fetch_ms) });
+                at += MIB;
+            }
+            assert_eq!(ahead.window, window_mib * MIB);
+        }
     }
 }

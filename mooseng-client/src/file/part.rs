@@ -12,9 +12,11 @@
 //!
 //! Of a chunk that is erasure coded, [`StripeRead`] says whom to ask.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mooseng_env::BufferPool;
 use mooseng_protocol::checksum;
 use mooseng_types::{BLOCK_SIZE, ChunkCause, Part, ServerId};
 
@@ -157,6 +159,7 @@ pub struct PartRead {
     single: Option<Bytes>,
     /// In this round the chunk is in parts.
     stripe: Option<StripeRead>,
+    pool: Option<Arc<BufferPool>>,
 }
 
 impl PartRead {
@@ -184,7 +187,13 @@ impl PartRead {
             lost: None,
             single: None,
             stripe: None,
+            pool: None,
         }
+    }
+
+    /// What comes in parts is put together in memory from this pool. The read is of 1 MiB at most.
+    pub(crate) fn join_in(&mut self, pool: Arc<BufferPool>) {
+        self.pool = Some(pool);
     }
 
     /// Begins a round with a source.
@@ -209,7 +218,9 @@ impl PartRead {
         self.rounds += 1;
         (self.hope, self.busy, self.moved) = (false, false, false);
         self.lost = None;
-        self.stripe = source.code.map(|code| StripeRead::new(code, source, (self.offset, self.length), pace));
+        self.stripe = source.code.map(|code| {
+            StripeRead::new(code, source, (self.offset, self.length), pace).joined_in(self.pool.clone())
+        });
     }
 
     /// What to do next.
@@ -385,6 +396,16 @@ impl PartRead {
 /// Whether a server that has answered with this might answer otherwise later.
 pub(super) fn may_pass(cause: ChunkCause) -> bool {
     !matches!(cause, ChunkCause::Damaged | ChunkCause::NoCopy | ChunkCause::Stale | ChunkCause::DiskFailed)
+}
+
+/// `data` and zeros behind it, `length` bytes together.
+pub(crate) fn padded(data: Bytes, length: u64) -> Bytes {
+    if data.len() as u64 >= length {
+        return data.slice(..length as usize);
+    }
+    let mut whole = data.to_vec();
+    whole.resize(length as usize, 0);
+    whole.into()
 }
 
 fn joined(ranges: Vec<(u64, u64)>) -> Vec<(u64, u64)> {

@@ -1,5 +1,7 @@
 //! What each server gets of a piece of a chunk that is written in parts. Pure.
 
+use std::ops::DerefMut;
+
 use mooseng_erasure::ErasureCoder;
 use mooseng_types::{BLOCK_SIZE, Code};
 
@@ -7,22 +9,29 @@ const BLOCK: usize = BLOCK_SIZE as usize;
 
 /// A piece that begins with a row of the chunk, and its parity.
 #[derive(Debug)]
-pub struct Split<'a> {
+pub struct Split<'a, M = Vec<u8>> {
     code: Code,
     data: &'a [u8],
     /// Of each parity part, all its blocks one after the other.
-    parity: Vec<Vec<u8>>,
+    parity: Vec<M>,
 }
 
 impl<'a> Split<'a> {
     /// Computes the parity.
     #[must_use]
     pub fn new(code: Code, data: &'a [u8]) -> Self {
+        Self::with_memory(code, data, |length| vec![0; length])
+    }
+}
+
+impl<'a, M: DerefMut<Target = [u8]>> Split<'a, M> {
+    /// Computes the parity into what `memory` gives: so many bytes of any content, never more than `data` has.
+    pub(crate) fn with_memory(code: Code, data: &'a [u8], memory: impl Fn(usize) -> M) -> Self {
         let length = |index| usize::try_from(code.part_length(index, data.len() as u64)).unwrap_or(0);
-        let parity = (code.data() + 1..=code.parts()).map(|index| vec![0; length(index)]);
+        let parity = (code.data() + 1..=code.parts()).map(|index| memory(length(index)));
         let mut this = Self { code, data, parity: parity.collect() };
         // The rows of a piece are few, and all but the last are whole.
-        if let Ok(coder) = ErasureCoder::new(code.data().into(), code.parity().into()) {
+        if let Ok(coder) = ErasureCoder::shared(code.data().into(), code.parity().into()) {
             for (at, row) in data.chunks(usize::from(code.data()) * BLOCK).enumerate() {
                 let length = row.len().min(BLOCK);
                 let made = this.parity.iter_mut().map(|part| &mut part[at * BLOCK..][..length]);
@@ -67,7 +76,7 @@ mod tests {
         ) {
             let code = Code::new(data, parity).unwrap();
             let bytes: Vec<u8> = (0..length as u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 23) as u8).collect();
-            let split = Split::new(code, &bytes);
+            let split = Split::with_memory(code, &bytes, |length| vec![0xa5; length]);
             let rows = length.div_ceil(usize::from(data) * BLOCK);
             let parts: Vec<Vec<u8>> = (0..usize::from(code.parts())).map(|place| {
                 let mut part = split.part(place).concat();

@@ -3,14 +3,16 @@
 //! The bytes lie in data parts, of which each is asked for what it has, all at once. When one is late, damaged or gone, other parts are asked for
 //! the same rows, and what is missing is computed from the first that come: as many as there are data parts.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mooseng_env::BufferPool;
 use mooseng_erasure::ErasureCoder;
 use mooseng_types::{BLOCK_SIZE, ChunkCause, Code, ServerId};
 
 use super::pace::Pace;
-use super::part::{Ask, PartAnswer, may_pass};
+use super::part::{Ask, PartAnswer, may_pass, padded};
 use super::read::Source;
 
 /// What the reader is to do next.
@@ -40,7 +42,7 @@ enum State {
     },
     Here {
         from: u64,
-        bytes: Vec<u8>,
+        bytes: Bytes,
     },
     Failed,
 }
@@ -66,6 +68,8 @@ pub(super) struct StripeRead {
     parts: Vec<Holder>,
     /// Some part does not come by itself: others are asked for all rows, which is this range of each.
     rows: Option<Range>,
+    /// Where long reads are put together, if not in fresh memory.
+    pool: Option<Arc<BufferPool>>,
 }
 
 impl Holder {
@@ -118,7 +122,12 @@ impl StripeRead {
             avoided: pace.avoids(placement.server),
         };
         let parts = (0..).zip(&source.servers).map(holder).collect();
-        Self { code, offset, end, length, parts, rows: None }
+        Self { code, offset, end, length, parts, rows: None, pool: None }
+    }
+
+    /// Long reads are put together in memory from this pool.
+    pub(super) fn joined_in(self, pool: Option<Arc<BufferPool>>) -> Self {
+        Self { pool, ..self }
     }
 
     /// What to do next.
@@ -230,9 +239,8 @@ impl StripeRead {
                     return false;
                 }
                 let from = usize::try_from(range.0.saturating_sub(offset)).unwrap_or(usize::MAX);
-                let mut bytes = bytes.get(from..).unwrap_or_default().to_vec();
                 // Behind the end of a part there are zeros.
-                bytes.resize((range.1 - range.0) as usize, 0);
+                let bytes = padded(bytes.slice(from.min(bytes.len())..), range.1 - range.0);
                 part.state = State::Here { from: range.0, bytes };
                 false
             }
@@ -271,17 +279,28 @@ impl StripeRead {
         let mut made = vec![vec![0; (rows.1 - rows.0) as usize]; missing.len()];
         let mut wanted: Vec<(usize, &mut [u8])> =
             missing.iter().copied().zip(made.iter_mut().map(Vec::as_mut_slice)).collect();
-        let coder = ErasureCoder::new(self.code.data().into(), self.code.parity().into()).ok()?;
+        let coder = ErasureCoder::shared(self.code.data().into(), self.code.parity().into()).ok()?;
         coder.rebuild(&there, &mut wanted).ok()?;
         for (place, bytes) in missing.into_iter().zip(made) {
-            self.parts[place].state = State::Here { from: rows.0, bytes };
+            self.parts[place].state = State::Here { from: rows.0, bytes: bytes.into() };
         }
         Some(())
     }
 
     /// The bytes as the chunk has them.
     fn join(&self) -> Bytes {
-        let mut whole = Vec::with_capacity(self.length as usize);
+        if let Some(pool) = self.pool.as_ref().filter(|_| self.length >= BLOCK_SIZE) {
+            let mut whole = pool.lend(self.length as usize);
+            self.join_into(&mut whole);
+            return Bytes::from_owner(whole);
+        }
+        let mut whole = vec![0; self.length as usize];
+        self.join_into(&mut whole);
+        whole.into()
+    }
+
+    fn join_into(&self, whole: &mut [u8]) {
+        let inside = |at: u64| (at - self.offset) as usize;
         let data = u64::from(self.code.data());
         let mut at = self.offset;
         while at < self.end {
@@ -289,11 +308,10 @@ impl StripeRead {
             let end = ((block + 1) * BLOCK_SIZE).min(self.end);
             let from = block / data * BLOCK_SIZE + at % BLOCK_SIZE;
             let part = &self.parts[(block % data) as usize];
-            whole.extend_from_slice(part.cut((from, from + end - at)));
+            whole[inside(at)..inside(end)].copy_from_slice(part.cut((from, from + end - at)));
             at = end;
         }
-        whole.resize(self.length as usize, 0);
-        whole.into()
+        whole[inside(self.end)..].fill(0);
     }
 }
 
@@ -368,7 +386,10 @@ mod tests {
         silent: &[usize],
     ) -> (Option<Bytes>, usize) {
         let (mut pace, mut now, mut asked) = (Pace::default(), Duration::ZERO, 0);
-        let mut read = StripeRead::new(chunk.code, &chunk.source(), (offset, length), &pace);
+        let pool = BufferPool::new(4 << 20);
+        pool.lend(length as usize).fill(0xa5);
+        let mut read =
+            StripeRead::new(chunk.code, &chunk.source(), (offset, length), &pace).joined_in(Some(pool));
         let mut answers: Vec<(usize, PartAnswer)> = Vec::new();
         for _ in 0..1000 {
             match read.next(&mut pace, now) {

@@ -1,6 +1,7 @@
 //! Attributes, plain and extended.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +13,9 @@ use crate::edge::inode::Inode;
 use crate::edge::operate::WAIT_MAX;
 use crate::file::Truncate;
 use crate::{ClientError, Result};
+
+/// The extended attribute with the capabilities of a program.
+const CAPABILITIES: &[u8] = b"security.capability";
 
 impl Client {
     /// The attributes of an object, with what this client has written to it and not committed yet.
@@ -65,6 +69,20 @@ impl Client {
         let known = self.known(inode).and_then(|known| known.enter(self).seen());
         let attr = known.or_else(|| Some(self.getattr_believed(inode).ok()?.0))?;
         (attr.kind == FileKind::File).then(|| without_privileges(attr.mode)).filter(|mode| *mode != attr.mode)
+    }
+
+    /// A file that is written loses its capabilities (`capabilities(7)`). The kernel sees to that only for writes through its cache.
+    pub(crate) fn drop_capabilities(&self, file: &Inode) -> Result<()> {
+        if !file.may_be_capable.swap(false, Ordering::AcqRel) {
+            return Ok(());
+        }
+        match self.getxattr(file.id, CAPABILITIES).and_then(|_| self.removexattr(file.id, CAPABILITIES)) {
+            Err(error) if !error.is(FsError::NoAttribute) => {
+                file.may_be_capable.store(true, Ordering::Release);
+                Err(error)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Whether the change of a new file's attributes goes to the masters with its content. If it does not, what waits for that goes first.
@@ -173,6 +191,9 @@ impl Client {
         }
         let changed = self.masters.set_xattr(inode, name, value, mode);
         self.beliefs.forget([inode]);
+        if let Some(known) = self.known(inode).filter(|_| name == CAPABILITIES) {
+            known.may_be_capable.store(true, Ordering::Release);
+        }
         changed
     }
 

@@ -1,6 +1,7 @@
 //! Open files: create, open, write, flush, sync, release. Reading is the edge's: `edge/reader.rs`.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -125,6 +126,7 @@ impl Client {
             self.opens().closed(held.id);
             return Err(error);
         }
+        held.may_be_capable.fetch_or(!attr.bare, Ordering::AcqRel);
         let mut core = held.enter(self);
         // Whoever opens a changed file drops its pages at once.
         core.file.take_foreign_change();

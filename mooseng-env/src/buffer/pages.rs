@@ -35,20 +35,26 @@ impl Pages {
         }
     }
 
-    /// The two halves of a huge page, where the kernel has one: its bytes lie one after another in the machine's memory,
-    /// so a disk takes a half in one request. Of single pages, each is a segment of its own, and few disks take 256.
+    /// A huge page, where the kernel has one, in shares of `length` bytes: the first, and the others. Its bytes lie one after another in the machine's memory,
+    /// so a disk takes a share in one request. Of single pages, each is a segment of its own, and few disks take 256.
     ///
     /// # Panics
     /// As [`Pages::new`].
-    pub(super) fn halves() -> [Self; 2] {
+    pub(super) fn shares(length: usize) -> (Self, Vec<Self>) {
         let around = Self::new(2 * HUGE);
         let before = around.start.align_offset(HUGE);
         let (_, page) = around.split_at(before);
         let (page, _) = page.split_at(HUGE);
         // SAFETY: this advice changes no byte of the memory, which is our own. A kernel without huge pages refuses it.
         unsafe { libc::madvise(page.start.as_ptr().cast(), page.length, libc::MADV_HUGEPAGE) };
-        let (first, second) = page.split_at(HUGE / 2);
-        [first, second]
+        let (first, mut rest) = page.split_at(length);
+        let mut others = Vec::new();
+        while rest.length >= length {
+            let (share, behind) = rest.split_at(length);
+            others.push(share);
+            rest = behind;
+        }
+        (first, others)
     }
 
     /// The first `at` bytes and the others; either may be none. `at` is a multiple of a page's size.
@@ -104,7 +110,8 @@ mod tests {
 
     #[test]
     fn the_halves_of_a_huge_page_lie_side_by_side_and_are_given_back_one_by_one() {
-        let [mut first, mut second] = Pages::halves();
+        let (mut first, others) = Pages::shares(HUGE / 2);
+        let [mut second] = others.try_into().unwrap();
         assert!(first.as_ptr().addr().is_multiple_of(HUGE));
         assert_eq!((first.len(), second.len()), (HUGE / 2, HUGE / 2));
         assert_eq!(first.as_ptr_range().end, second.as_ptr());

@@ -111,3 +111,12 @@ proptest! {
         prop_assert!(coder.verify(&slices(&parts)).unwrap());
     }
 }
+
+#[test]
+fn a_shared_coder_keeps_its_inverse_matrices_for_the_next_caller() {
+    let mut made = [0];
+    ErasureCoder::shared(2, 7).unwrap().rebuild(&[(1, &[5]), (2, &[6])], &mut [(0, &mut made)]).unwrap();
+    assert_eq!(made, [5 ^ 6]);
+    assert_eq!(ErasureCoder::shared(2, 7).unwrap().lost.len(), 1);
+    assert!([(0, 1), (33, 1), (4, 17)].iter().all(|(k, m)| ErasureCoder::shared(*k, *m).is_err()));
+}

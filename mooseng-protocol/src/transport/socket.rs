@@ -12,7 +12,9 @@ use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
-use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with, sockopt};
+use rustix::net::{
+    AddressFamily, SendAncillaryBuffer, SendFlags, SocketFlags, SocketType, socket_with, sockopt,
+};
 
 use super::unsent::unsent_bytes;
 
@@ -137,6 +139,15 @@ impl Socket {
     #[must_use]
     pub fn unsent_bytes(&self) -> u64 {
         unsent_bytes(self.0.as_fd())
+    }
+
+    /// Sends as much of `parts` as the socket takes without waiting (`sendmsg(2)`). Returns how many bytes that were, perhaps none.
+    pub fn send_at_once(&self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
+        match rustix::net::sendmsg(&self.0, parts, &mut SendAncillaryBuffer::default(), flags) {
+            Err(Errno::AGAIN | Errno::INTR) => Ok(0),
+            sent => Ok(sent?),
+        }
     }
 
     /// Sends at most `length` bytes of `file`, from `offset` on, from the page cache without passing through this process

@@ -34,6 +34,27 @@ impl FrameWriter {
         if payload.is_empty() { self.flush_head() } else { self.flush_with(payload, &mut || false) }
     }
 
+    /// Sends as much of a frame as the socket takes without waiting. Unless that is all, returns how many bytes of the payload have gone:
+    /// then [`Self::finish`] must be the next call.
+    pub fn begin(
+        &mut self,
+        header: Header,
+        body: &impl Message,
+        payload: &[u8],
+    ) -> Result<Option<usize>, TransportError> {
+        self.send_head(header, body, payload.len())?;
+        let parts = [IoSlice::new(&self.scratch), IoSlice::new(payload)];
+        let sent = self.socket.send_at_once(&parts).map_err(|source| self.io(source))?;
+        let head = self.scratch.len();
+        self.scratch.drain(..sent.min(head));
+        Ok((sent < head + payload.len()).then_some(sent.saturating_sub(head)))
+    }
+
+    /// Sends what [`Self::begin`] has left of its frame; `rest` is that of the payload.
+    pub fn finish(&mut self, rest: &[u8]) -> Result<(), TransportError> {
+        self.flush_with(&[IoSlice::new(rest)], &mut || false)
+    }
+
     /// Sends header and body; the caller sends exactly `payload_length` bytes on the socket itself (`sendfile(2)`).
     pub fn send_before_payload(
         &mut self,

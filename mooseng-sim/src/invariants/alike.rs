@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mooseng_chunkserver::sidecar::Header;
 use mooseng_erasure::ErasureCoder;
-use mooseng_meta::MetaState;
+use mooseng_meta::{ChunkRow, MetaState};
 use mooseng_types::{BLOCK_SIZE, ChunkId, Code, Level, Part, ServerId};
 
 use crate::disk::Held;
@@ -24,14 +24,7 @@ pub(crate) fn alike(state: &MetaState, contents: &Contents) -> Vec<String> {
             continue;
         }
         if let Some(code) = row.layout.code() {
-            let part = |(server, part): (ServerId, Part)| {
-                let mut held = contents.get(&server)?.iter();
-                let is_it =
-                    |(header, _): &&(Header, Held)| header.part == part && header.version == row.committed;
-                held.find(is_it).map(|(_, bytes)| bytes)
-            };
-            let parts: Option<Vec<&Held>> = row.layout.parts(chunk).map(part).collect();
-            if parts.is_some_and(|parts| !parity_matches(code, &parts)) {
+            if !parity_matches(code, &committed_parts(chunk, &row, contents)) {
                 problems.push(format!("parity_matches: the parts of {chunk} do not go together: {row:?}"));
             }
             continue;
@@ -53,18 +46,38 @@ pub(crate) fn alike(state: &MetaState, contents: &Contents) -> Vec<String> {
     problems
 }
 
-/// Whether the parity parts are those of the data parts, looked at where any part has more than zeros.
-fn parity_matches(code: Code, parts: &[&Held]) -> bool {
+/// The parts of a row that are on the disks in its committed version, each with its place in the stripe.
+pub(super) fn committed_parts<'a>(
+    chunk: ChunkId,
+    row: &ChunkRow,
+    contents: &'a Contents,
+) -> Vec<(usize, &'a Held)> {
+    let held = |(place, (server, part)): (usize, (ServerId, Part))| {
+        let is_it = |(header, _): &&(Header, Held)| {
+            header.part == part && header.version == row.committed && !header.in_doubt
+        };
+        contents.get(&server)?.iter().find(is_it).map(|(_, bytes)| (place, bytes))
+    };
+    row.layout.parts(chunk).enumerate().filter_map(held).collect()
+}
+
+/// Whether the first parts that are enough give all the others, looked at where any part has more than zeros.
+pub(super) fn parity_matches(code: Code, parts: &[(usize, &Held)]) -> bool {
     let length = BLOCK_SIZE as usize;
     let rows = parts
         .iter()
-        .flat_map(|held| held.iter())
+        .flat_map(|(_, held)| held.iter())
         .flat_map(|(from, bytes)| from / length..(from + bytes.len()).div_ceil(length));
     let rows: BTreeSet<usize> = rows.collect();
-    let Ok(coder) = ErasureCoder::new(code.data().into(), code.parity().into()) else { return false };
+    let Ok(coder) = ErasureCoder::shared(code.data().into(), code.parity().into()) else { return false };
     rows.into_iter().all(|row| {
-        let blocks: Vec<Vec<u8>> = parts.iter().map(|held| block(held, row * length, length)).collect();
-        coder.verify(&blocks.iter().map(Vec::as_slice).collect::<Vec<_>>()) == Ok(true)
+        let blocks: Vec<_> =
+            parts.iter().map(|(place, held)| (*place, block(held, row * length, length))).collect();
+        let there: Vec<_> = blocks.iter().map(|(place, block)| (*place, block.as_slice())).collect();
+        there.iter().skip(code.data().into()).all(|(place, block)| {
+            let mut made = vec![0; length];
+            coder.rebuild(&there, &mut [(*place, &mut made)]).is_ok() && made == *block
+        })
     })
 }
 

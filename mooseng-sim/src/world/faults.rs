@@ -174,6 +174,11 @@ impl World {
             (false, false) => "is killed",
         };
         self.note(format!("server {index} {how}"));
+        if self.shape == Shape::Parts {
+            self.judge_contents(invariants::no_write_hole)
+                .into_iter()
+                .for_each(|problem| self.accuse(problem));
+        }
         let down = down(self);
         self.after(down, Event::StartServer { index });
     }

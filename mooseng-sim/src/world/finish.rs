@@ -179,7 +179,7 @@ impl World {
             }
             let problems = self.unhealed();
             if problems.is_empty() {
-                self.unlike().into_iter().for_each(|problem| self.accuse(problem));
+                self.judge_contents(invariants::alike).into_iter().for_each(|problem| self.accuse(problem));
                 let states = self.shape.cells().into_iter().filter_map(|cell| self.state_of(cell));
                 let whole =
                     states.into_iter().all(|state| invariants::all_are_there(state, &self.copies_on_disk()));
@@ -241,8 +241,11 @@ impl World {
         known.collect()
     }
 
-    /// Copies that differ, and no row says so. Where bits have rotted, they do until somebody reads them.
-    fn unlike(&self) -> Vec<String> {
+    /// What an invariant finds wrong with the bytes on the disks. Where bits have rotted, they are wrong until somebody reads them.
+    pub(super) fn judge_contents(
+        &self,
+        invariant: fn(&MetaState, &invariants::Contents) -> Vec<String>,
+    ) -> Vec<String> {
         let excused = |oracle: &Oracle| oracle.damaged.is_some() || oracle.uneven_unsaid;
         if self.oracles.values().any(|oracle| excused(&oracle.borrow())) {
             return Vec::new();
@@ -254,7 +257,7 @@ impl World {
         });
         let contents = contents.collect();
         let cells = self.shape.cells().into_iter().filter_map(|cell| self.state_of(cell));
-        cells.flat_map(|state| invariants::alike(state, &contents)).collect()
+        cells.flat_map(|state| invariant(state, &contents)).collect()
     }
 
     fn audit(&mut self) {

@@ -291,17 +291,17 @@ fn parts_are_watched(plant: Plant, promises: &[&str]) {
 
 #[test]
 fn a_part_that_does_not_go_with_the_others_is_found() {
-    parts_are_watched(Plant::CutShort, &["parity_matches", CONTENT[0], CONTENT[1]]);
+    parts_are_watched(Plant::CutShort, &["parity_matches", "no_write_hole", CONTENT[0], CONTENT[1]]);
 }
 
 #[test]
 fn a_part_that_is_taken_for_another_one_is_found() {
-    parts_are_watched(Plant::OtherIndex, &["parity_matches", CONTENT[0], CONTENT[1]]);
+    parts_are_watched(Plant::OtherIndex, &["parity_matches", "no_write_hole", CONTENT[0], CONTENT[1]]);
 }
 
 #[test]
 fn parity_of_something_else_beside_new_data_is_found() {
-    parts_are_watched(Plant::OldParity, &["parity_matches", CONTENT[0], CONTENT[1]]);
+    parts_are_watched(Plant::OldParity, &["no_write_hole"]);
 }
 
 #[test]
@@ -313,5 +313,8 @@ fn a_patch_that_is_forgotten_when_its_chunk_is_made_whole_is_found() {
 
 #[test]
 fn copies_that_go_before_the_parts_made_of_them_are_verified_are_found() {
-    parts_are_watched(Plant::CountUnfetched, &["deletion", "parity_matches", CONTENT[0], CONTENT[1]]);
+    parts_are_watched(
+        Plant::CountUnfetched,
+        &["deletion", "parity_matches", "no_write_hole", CONTENT[0], CONTENT[1]],
+    );
 }

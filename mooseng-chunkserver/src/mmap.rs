@@ -1,0 +1,145 @@
+//! Reads a file's bytes where they lie in the page cache, without a copy (`mmap(2)`).
+//!
+//! A mapped page that the file cannot give, because somebody has cut the file or its disk fails, raises `SIGBUS`. The handler here puts
+//! zeros in place of the mapping and notes the fault. The reader runs to its end, and its result is dropped.
+#![expect(unsafe_code, reason = "a mapping, the slice over it, and the handler of its faults")]
+
+use std::ffi::{c_int, c_void};
+use std::os::fd::{AsRawFd as _, BorrowedFd};
+use std::sync::LazyLock;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize, compiler_fence};
+
+/// Whether [`on_bus_error`] is in place. Without it nothing is mapped.
+static IS_GUARDED: LazyLock<bool> = LazyLock::new(install_handler);
+
+thread_local! {
+    /// The mapping that this thread reads. These need neither set-up nor a destructor, so a signal handler may use them.
+    static START: AtomicUsize = const { AtomicUsize::new(0) };
+    /// 0 while there is none.
+    static LENGTH: AtomicUsize = const { AtomicUsize::new(0) };
+    static HAS_FAULTED: AtomicBool = const { AtomicBool::new(false) };
+}
+
+/// The one mapping of this thread.
+struct Mapping {
+    start: *mut c_void,
+    length: usize,
+}
+
+/// What `read` makes of `length` bytes of `file` from `offset` on, a multiple of the page size. `read` keeps the bytes on this thread, and the
+/// caller keeps this process from writing them meanwhile.
+///
+/// `None` if they cannot be mapped, or the file did not give all of them: `pread(2)` then says why.
+pub(crate) fn read_mapped<T>(
+    file: BorrowedFd<'_>,
+    offset: u64,
+    length: usize,
+    read: impl FnOnce(&[u8]) -> T,
+) -> Option<T> {
+    let mapping = Mapping::of(file, offset, length)?;
+    compiler_fence(SeqCst);
+    // SAFETY: the mapping is that long and outlives the slice, and the handler keeps all of it readable.
+    let result =
+        std::hint::black_box(read(unsafe { std::slice::from_raw_parts(mapping.start.cast(), length) }));
+    compiler_fence(SeqCst);
+    // Behind the end of a file, the rest of its last page reads as zeros without a fault.
+    let size = u64::try_from(rustix::fs::fstat(file).ok()?.st_size).ok()?;
+    (size >= offset + length as u64 && !HAS_FAULTED.with(|it| it.load(SeqCst))).then_some(result)
+}
+
+impl Mapping {
+    fn of(file: BorrowedFd<'_>, offset: u64, length: usize) -> Option<Self> {
+        if !*IS_GUARDED || LENGTH.with(|it| it.load(SeqCst)) > 0 {
+            return None;
+        }
+        let (flags, offset) = (libc::MAP_SHARED | libc::MAP_POPULATE, offset.try_into().ok()?);
+        // SAFETY: a new mapping at an address of the kernel's choice touches nothing that there is.
+        let start = unsafe {
+            libc::mmap(std::ptr::null_mut(), length, libc::PROT_READ, flags, file.as_raw_fd(), offset)
+        };
+        if start == libc::MAP_FAILED {
+            return None;
+        }
+        HAS_FAULTED.with(|it| it.store(false, SeqCst));
+        START.with(|it| it.store(start.addr(), SeqCst));
+        LENGTH.with(|it| it.store(length, SeqCst));
+        Some(Self { start, length })
+    }
+}
+
+impl Drop for Mapping {
+    fn drop(&mut self) {
+        LENGTH.with(|it| it.store(0, SeqCst));
+        // SAFETY: `of` has mapped these pages, and nothing refers to them any more.
+        unsafe { libc::munmap(self.start, self.length) };
+    }
+}
+
+fn install_handler() -> bool {
+    // SAFETY: all zeros are a valid `sigaction`: no flags, and an empty mask.
+    let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
+    action.sa_sigaction = on_bus_error as *const () as usize;
+    action.sa_flags = libc::SA_SIGINFO;
+    // SAFETY: the handler has the signature that `SA_SIGINFO` asks for, and uses only atomics and system calls.
+    unsafe { libc::sigaction(libc::SIGBUS, &raw const action, std::ptr::null_mut()) == 0 }
+}
+
+/// A fault in this thread's mapping is noted. Any other ends the process, as it would without a handler.
+extern "C" fn on_bus_error(signal: c_int, info: &libc::siginfo_t, _context: *mut c_void) {
+    let (start, length) = (START.with(|it| it.load(SeqCst)), LENGTH.with(|it| it.load(SeqCst)));
+    // SAFETY: the kernel fills in the address for `SIGBUS` (`sigaction(2)`).
+    let at = unsafe { info.si_addr() };
+    if at.addr().wrapping_sub(start) < length {
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED;
+        // SAFETY: this replaces exactly the pages of this thread's mapping, with readable ones.
+        if unsafe { libc::mmap(at.with_addr(start), length, libc::PROT_READ, flags, -1, 0) }
+            != libc::MAP_FAILED
+        {
+            return HAS_FAULTED.with(|it| it.store(true, SeqCst));
+        }
+    }
+    if signal_hook::low_level::emulate_default_handler(signal).is_err() {
+        std::process::abort();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+    use std::io::Write as _;
+    use std::os::fd::AsFd as _;
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    fn file() -> (File, Vec<u8>) {
+        let bytes: Vec<u8> = (0..2 * MIB + 5).map(|at| (at % 251) as u8).collect();
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(&bytes).unwrap();
+        (file, bytes)
+    }
+
+    #[test]
+    fn a_mapping_has_the_bytes_of_the_file_and_none_behind_its_end() {
+        let (file, bytes) = file();
+        let read = |length| read_mapped(file.as_fd(), MIB as u64, length, <[u8]>::to_vec);
+        assert!(read(MIB + 5).unwrap() == bytes[MIB..]);
+        assert!(read(MIB + 6).is_none() && read(2 * MIB).is_none());
+    }
+
+    #[test]
+    fn a_file_that_is_cut_under_its_reader_gives_no_result_and_ends_nothing() {
+        let (file, bytes) = file();
+        let cut_meanwhile = |mapped: &[u8]| {
+            file.set_len(100).unwrap();
+            let copy = std::hint::black_box(mapped.to_vec());
+            // So that only the fault tells.
+            file.set_len(MIB as u64).unwrap();
+            copy
+        };
+        assert!(read_mapped(file.as_fd(), 0, MIB, cut_meanwhile).is_none());
+        assert_eq!(read_mapped(file.as_fd(), 0, 100, <[u8]>::to_vec).unwrap(), bytes[..100]);
+    }
+}
