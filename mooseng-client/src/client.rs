@@ -73,7 +73,7 @@ pub struct Client {
     pub(crate) tidiers: Workers,
     pub(crate) held_back: Arc<HeldBack>,
     pub(crate) connectors: Workers,
-    pub(crate) foreign: ForeignChanges,
+    pub(crate) foreign: Arc<ForeignChanges>,
     pub(crate) beliefs: Arc<Beliefs>,
     /// Locked after everything else.
     lookup_ahead: Mutex<LookupAhead>,
@@ -136,7 +136,7 @@ impl Client {
             tidiers: Workers::start("tidy", TIDIERS, TIDIES_QUEUED).map_err(no_thread)?,
             held_back: Arc::new(HeldBack::new(config.close_delay(), Arc::clone(&clock)).map_err(no_thread)?),
             connectors: Workers::start("connect", CONNECTORS, CONNECTS_QUEUED).map_err(no_thread)?,
-            foreign: ForeignChanges::default(),
+            foreign: Arc::default(),
             beliefs,
             lookup_ahead: Mutex::default(),
             opens: Arc::default(),
@@ -388,9 +388,12 @@ impl Client {
         let Some(inode) = self.known(attr.inode) else { return attr };
         let mut core = inode.enter(self);
         core.file.learn(attr, asked, self.next_stamp());
-        if core.file.take_foreign_change() {
+        let (is_changed, seen) = (core.file.take_foreign_change(), core.seen());
+        drop(core);
+        // Not without need: the kernel ignores attributes that are on their way meanwhile, and ends a read at the old length.
+        if is_changed && self.opens().may_have_pages(attr.inode) {
             self.foreign.note(attr.inode);
         }
-        core.seen().unwrap_or(attr)
+        seen.unwrap_or(attr)
     }
 }

@@ -67,9 +67,11 @@ pub struct ClientConfig {
     pub close_delay_ms: u64,
     /// How long the masters may wait to hear of a new name that this client has made by itself, in milliseconds; with 0 they make every one.
     pub name_delay_ms: u64,
-    /// How long the kernel may believe attributes, in milliseconds.
+    /// The kernel answers by itself under read leases, until it is told to forget. Without this it asks this client each time.
+    pub kernel_leases: bool,
+    /// How long attributes may be believed without a read lease, in milliseconds.
     pub attr_timeout_ms: u64,
-    /// How long the kernel may believe names, in milliseconds.
+    /// How long names may be believed without a read lease, in milliseconds.
     pub entry_timeout_ms: u64,
     /// How long an operation is tried before it fails with `EIO`, in milliseconds.
     pub retry_ms: u64,
@@ -105,8 +107,9 @@ impl Default for ClientConfig {
             cache_writes: false,
             close_delay_ms: 20,
             name_delay_ms: 20,
-            attr_timeout_ms: 1000,
-            entry_timeout_ms: 1000,
+            kernel_leases: true,
+            attr_timeout_ms: 0,
+            entry_timeout_ms: 0,
             retry_ms: 60_000,
             allow_other: false,
             read_only: false,

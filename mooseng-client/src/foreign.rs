@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Condvar, Mutex, PoisonError};
+use std::time::Duration;
 
 use mooseng_types::InodeId;
 
@@ -15,6 +16,12 @@ struct State {
     /// Somebody keeps a cache.
     listening: bool,
     stopped: bool,
+}
+
+impl State {
+    fn has(&self, inode: InodeId) -> bool {
+        self.at_work == Some(inode) || self.files.contains(&inode)
+    }
 }
 
 /// The files. No more than programs have looked at since somebody took the last.
@@ -42,6 +49,7 @@ impl ForeignChanges {
     pub(crate) fn next(&self) -> Option<InodeId> {
         let mut state = lock(&self.state);
         state.at_work = None;
+        self.changed.notify_all();
         let idle = |state: &mut State| state.files.is_empty() && !state.stopped;
         let waited = self.changed.wait_while(state, idle);
         let mut state = waited.unwrap_or_else(PoisonError::into_inner);
@@ -51,8 +59,14 @@ impl ForeignChanges {
 
     /// Whether a cache of the file has yet to be dropped.
     pub(crate) fn is_noted(&self, inode: InodeId) -> bool {
-        let state = lock(&self.state);
-        state.at_work == Some(inode) || state.files.contains(&inode)
+        lock(&self.state).has(inode)
+    }
+
+    /// Waits until the caches of these files are dropped, for `time` at most. Returns whether they are.
+    pub(crate) fn await_dropped(&self, inodes: &[InodeId], time: Duration) -> bool {
+        let waits = |state: &mut State| !state.stopped && inodes.iter().any(|inode| state.has(*inode));
+        let waited = self.changed.wait_timeout_while(lock(&self.state), time, waits);
+        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
     }
 
     /// Nobody takes any more.

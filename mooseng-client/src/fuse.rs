@@ -88,7 +88,7 @@ impl FuseFs {
     pub(crate) fn new(client: Arc<Client>) -> Self {
         let attr_timeout = Duration::from_millis(client.config().attr_timeout_ms);
         let entry_timeout = Duration::from_millis(client.config().entry_timeout_ms);
-        let kernel = Arc::new(Kernel::new(attr_timeout, Arc::clone(&client.clock)));
+        let kernel = Arc::new(Kernel::new(attr_timeout.max(told::BRIEFLY), Arc::clone(&client.clock)));
         let (files, dirs, lists) = (Handles::new(), Handles::new(), Lists::default());
         let (told_stale, turns) = (ToldStale::default(), Turns::new());
         let (direct_maps, drops_privileges, subleases) = (false, false, false);
@@ -245,10 +245,10 @@ impl Filesystem for FuseFs {
         let can_expire = (major, minor) >= notice::EXPIRES_SINCE;
         if !can_expire {
             tracing::info!(
-                "before Linux 6.2 the kernel cannot be told to forget names: it asks for each once a second"
+                "before Linux 6.2 the kernel cannot be told to forget names: it asks each time, which is slower"
             );
         }
-        self.subleases = can_expire && !self.client.config().believed().is_zero();
+        self.subleases = can_expire && self.client.config().kernel_leases;
         config.set_max_write(REQUEST_MAX).ok();
         if let Err(most) = config.set_max_readahead(REQUEST_MAX) {
             config.set_max_readahead(most).ok();
@@ -496,6 +496,8 @@ impl Filesystem for FuseFs {
             if flags.0 & libc::O_APPEND != 0 {
                 self.append(&file, offset, data)
             } else {
+                // The kernel may keep these bytes, so the masters have to say when others replace them.
+                self.client.look_again(&file.inode);
                 self.client.write(&file, offset, data)
             }
         });

@@ -179,7 +179,7 @@ fn start_session(
     let mut session = Session::new(fs, mount_point, &options)
         .map_err(|error| point::explain(mount_point, &error, config.allow_other && !root))?;
     kernel.connect(session.as_fd())?;
-    client.beliefs.feed(Subleases::start(Arc::clone(&kernel) as _)?);
+    client.beliefs.feed(Subleases::start(Arc::clone(&kernel) as _, Arc::clone(&client.foreign))?);
     let for_names = Arc::clone(client);
     threads.spawn("names", move || for_names.beliefs.keep_kernel_current())?;
     turns.connect(session.as_fd())?;

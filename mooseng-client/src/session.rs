@@ -6,6 +6,7 @@ pub(crate) mod backoff;
 pub(crate) mod belief;
 pub(crate) mod cache;
 pub(crate) mod changes;
+pub(crate) mod contents;
 pub(crate) mod held_back;
 pub(crate) mod ids;
 pub(crate) mod listing;
@@ -18,7 +19,7 @@ pub(crate) mod told;
 
 pub use backoff::Backoff;
 pub use belief::{Belief, Believed};
-pub use cache::{Done, Ended, IN_FLIGHT, MetaCache, Sublease, When};
+pub use cache::{Done, Ended, ForeignChange, IN_FLIGHT, MetaCache, Sublease, When};
 pub use changes::Asked;
 pub use held_back::HeldFiles;
 pub use ids::RequestIds;

@@ -44,6 +44,8 @@ pub struct Touched {
     pub chunks: Vec<ChunkId>,
     /// Objects with other attributes, content or names in them.
     pub inodes: Vec<InodeId>,
+    /// Names that were made, removed or replaced, each with its directory.
+    pub names: Vec<(InodeId, FileName)>,
     /// A request was answered as before, and nothing was changed for it.
     pub again: bool,
 }
@@ -106,7 +108,13 @@ impl Tables {
     }
 
     pub(crate) fn put_dentry(&mut self, parent: InodeId, name: &FileName, dentry: Dentry) {
+        self.touched.names.push((parent, name.clone()));
         self.rows.put(&key::dentry(parent, name), Bytes::copy_from_slice(&dentry.encode()));
+    }
+
+    pub(crate) fn delete_dentry(&mut self, parent: InodeId, name: &FileName) {
+        self.touched.names.push((parent, name.clone()));
+        self.rows.delete(&key::dentry(parent, name));
     }
 
     pub(crate) fn chunk(&self, chunk: ChunkId) -> Option<ChunkRow> {

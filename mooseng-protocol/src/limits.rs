@@ -32,3 +32,5 @@ pub const DISKS_MAX: usize = 256;
 pub const MESSAGE_MAX: usize = 1024;
 /// Objects of one `Forget`.
 pub const FORGET_MAX: usize = 4096;
+/// Files whose content comes with one `ReaddirReply`.
+pub const CONTENTS_MAX: u32 = 512;

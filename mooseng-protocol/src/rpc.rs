@@ -145,7 +145,8 @@ mod tests {
 
     #[test]
     fn what_read_leases_are_taken_back_with_has_these_bytes() {
-        let forget = pb::Forget { session: 3, number: 300, inodes: vec![7, 200], read_epoch: 2 };
+        let forget =
+            pb::Forget { session: 3, number: 300, inodes: vec![7, 200], read_epoch: 2, changed: Vec::new() };
         assert_eq!(forget.encode_to_vec(), [0x08, 3, 0x10, 0xac, 2, 0x1a, 3, 7, 0xc8, 1, 0x20, 2]);
         let (session, number, read_epoch) = (3, 300, 2);
         let (open_inodes, open_number) = (vec![7], 9);

@@ -16,7 +16,7 @@ const MOUNT_LIMIT: Duration = Duration::from_secs(30);
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 
 /// Settings of a mount whose kernel asks about names and attributes each time.
-pub(crate) const EXACT: &str = "attr_timeout_ms = 0\nentry_timeout_ms = 0";
+pub(crate) const EXACT: &str = "kernel_leases = false";
 
 /// A mount daemon of ours and where it mounts.
 pub(crate) struct ExtraMount {

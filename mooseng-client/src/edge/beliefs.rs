@@ -14,7 +14,9 @@ use prost::Message as _;
 
 use super::door::TimedDoor;
 use super::held_back::HeldBack;
-use super::subleases::Subleases;
+use super::masters::MasterClient;
+use super::messages::names::foreign_changes;
+use super::subleases::{Forgotten, Subleases};
 use super::teller::Teller;
 use crate::client::Client;
 use crate::lock;
@@ -31,6 +33,10 @@ pub(crate) struct Beliefs {
     clock: Arc<dyn Clock>,
     /// The kernel has to forget something.
     has_ended: Signal,
+    /// A pass has the kernel forget what was over when it began. So many have begun, and ended; both change under the cache's lock.
+    passes_begun: AtomicU64,
+    passes_ended: AtomicU64,
+    pass_ended: Signal,
     /// Set while the file system is mounted.
     subleases: OnceLock<Arc<Subleases>>,
     closed: AtomicBool,
@@ -72,6 +78,9 @@ impl Beliefs {
             stamps: AtomicU64::new(1),
             clock,
             has_ended: Signal::default(),
+            passes_begun: AtomicU64::new(0),
+            passes_ended: AtomicU64::new(0),
+            pass_ended: Signal::default(),
             subleases: OnceLock::new(),
             closed: AtomicBool::new(false),
         }
@@ -136,12 +145,35 @@ impl Beliefs {
             let now = self.now();
             cache.lapse(now);
             if cache.has_ended() || due.is_some_and(|due| due <= now) {
+                self.passes_begun.fetch_add(1, Ordering::AcqRel);
                 return Some(cache.take_ended());
             }
             let until = [due, cache.subleased_until()].into_iter().flatten().min();
             let wait = until.map_or(LOOK, |until| until.saturating_sub(now).min(LOOK));
             cache = self.has_ended.wait_timeout(cache, wait).unwrap_or_else(PoisonError::into_inner).0;
         }
+    }
+
+    /// The kernel has forgotten what [`Beliefs::next_ended`] gave last.
+    pub(super) fn end_pass(&self) {
+        let cache = lock(&self.cache);
+        self.passes_ended.fetch_add(1, Ordering::AcqRel);
+        drop(cache);
+        self.pass_ended.notify_all();
+    }
+
+    /// After so many passes the kernel has forgotten all that is over now.
+    pub(super) fn pass_needed(&self) -> u64 {
+        let cache = lock(&self.cache);
+        self.passes_begun.load(Ordering::Acquire) + u64::from(cache.has_ended())
+    }
+
+    /// Waits for the end of that pass, for `time` at most. Returns whether it has ended.
+    pub(super) fn await_pass(&self, pass: u64, time: Duration) -> bool {
+        let has_ended =
+            || self.passes_ended.load(Ordering::Acquire) >= pass || self.closed.load(Ordering::Acquire);
+        drop(self.pass_ended.wait_timeout_while(lock(&self.cache), time, |_| !has_ended()));
+        has_ended()
     }
 
     /// The kernel goes by nothing any more.
@@ -238,17 +270,9 @@ impl Beliefs {
 
     /// Nothing is known any more of these objects.
     pub(crate) fn forget(&self, inodes: impl IntoIterator<Item = InodeId>) {
-        drop(self.forget_in(self.enter(), inodes));
-    }
-
-    fn forget_in<'a>(
-        &self,
-        mut cache: Entered<'a>,
-        inodes: impl IntoIterator<Item = InodeId>,
-    ) -> Entered<'a> {
+        let mut cache = self.enter();
         let now = self.ask();
         inodes.into_iter().for_each(|inode| cache.forget(inode, now.stamp, now.at));
-        cache
     }
 
     /// A file is not known here any more otherwise; it was like this.
@@ -282,6 +306,7 @@ pub(crate) struct ForgetEar {
     opens: Arc<Mutex<OpenFiles>>,
     held_back: Arc<HeldBack>,
     teller: Arc<Teller>,
+    masters: Weak<MasterClient>,
     door: Arc<TimedDoor>,
     mux: Arc<OnceLock<Weak<Mux>>>,
 }
@@ -291,14 +316,25 @@ impl ForgetEar {
     pub(crate) fn new(client: &Client, door: Arc<TimedDoor>, mux: Arc<OnceLock<Weak<Mux>>>) -> Self {
         let (beliefs, held_back) = (Arc::clone(&client.beliefs), Arc::clone(&client.held_back));
         let teller = Arc::clone(client.masters.teller());
-        Self { beliefs, opens: client.shared_opens(), held_back, teller, door, mux }
+        Self {
+            beliefs,
+            opens: client.shared_opens(),
+            held_back,
+            teller,
+            masters: Arc::downgrade(&client.masters),
+            door,
+            mux,
+        }
     }
 
     /// A list as it was pushed. What is not understood is not confirmed; the masters wait until the read leases are over.
     pub(crate) fn heard(&self, body: Bytes) {
-        let Ok(pb::Forget { session, number, inodes, read_epoch }) = pb::Forget::decode(body) else { return };
-        let inodes = || inodes.iter().copied().map(InodeId::from_raw);
-        let ended = self.beliefs.forget_in(self.beliefs.enter(), inodes()).take_ended();
+        let Ok(forget) = pb::Forget::decode(body) else { return };
+        let pb::Forget { session, number, read_epoch, .. } = forget;
+        let inodes = || forget.inodes.iter().copied().map(InodeId::from_raw);
+        let (mut cache, now) = (self.beliefs.enter(), self.beliefs.ask());
+        foreign_changes(&forget).for_each(|change| cache.changed_elsewhere(change, now.stamp, now.at));
+        drop(cache);
         // What is opened from here on is asked for.
         let (open_number, open) = lock(&self.opens).tell(inodes());
         let open_inodes = open.iter().map(|inode| inode.raw()).collect();
@@ -317,9 +353,11 @@ impl ForgetEar {
         let confirm = move || teller.confirm(Box::new(confirm));
         let changed: Vec<InodeId> = inodes().collect();
         let confirm = move || held_back.confirm((read_epoch, number), changed.into_iter(), Box::new(confirm));
-        match self.beliefs.subleases() {
-            Some(kernel) => kernel.confirm(ended, &self.beliefs, confirm),
-            None => confirm(),
-        }
+        let Some(kernel) = self.beliefs.subleases() else { return confirm() };
+        let open = inodes().filter(|inode| lock(&self.opens).is_open(*inode)).collect();
+        let masters = Weak::clone(&self.masters);
+        let longest_wait =
+            Box::new(move || masters.upgrade().map_or(Duration::MAX, |masters| masters.longest_wait()));
+        kernel.confirm(Forgotten { inodes: inodes().collect(), open, longest_wait }, &self.beliefs, confirm);
     }
 }

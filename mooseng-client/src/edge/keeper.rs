@@ -17,8 +17,9 @@ use super::door::TimedDoor;
 use super::inode::Inode;
 use super::masters::MasterClient;
 use super::recalls::RecallEar;
-use crate::Result;
 use crate::client::Client;
+use crate::session::MetaCache;
+use crate::{Result, lock};
 
 /// Events that wait for the thread.
 const EVENTS_MAX: usize = 4096;
@@ -38,6 +39,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a call that is not answered looks whether the leader has changed.
 const SLICE: Duration = Duration::from_millis(50);
+/// The longest that the masters are kept waiting for the kernel to forget an epoch: after a change of leader, all other clients wait too.
+const FORGETTING_MAX: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 enum Event {
@@ -98,6 +101,8 @@ struct Keeper<'a> {
     last_alive: Option<Duration>,
     /// The leader could not serve yet, and hears it again after this time.
     again: Option<Duration>,
+    /// The epoch of the read leases under which the open files were looked at.
+    looked_under: u64,
 }
 
 /// The thread's body; ends when it is told to, or when the client is gone.
@@ -107,8 +112,15 @@ pub(crate) fn run(
     events: &Events,
     receiver: &EventReceiver,
 ) {
-    let mut keeper =
-        Keeper { masters, events, controls: Vec::new(), told: None, last_alive: None, again: None };
+    let mut keeper = Keeper {
+        masters,
+        events,
+        controls: Vec::new(),
+        told: None,
+        last_alive: None,
+        again: None,
+        looked_under: MetaCache::FIRST_EPOCH,
+    };
     let (mut last_tick, mut pause) = (Duration::ZERO, Duration::ZERO);
     loop {
         let event = receiver.0.recv_timeout(pause);
@@ -123,11 +135,13 @@ pub(crate) fn run(
             keeper.keep_alive(&client, now);
         }
         pause = keeper.again.unwrap_or(TELL_CLOSED_EVERY);
+        keeper.look_at_open_files(&client);
         client.tell_closed();
         commit_mapped(&client, now);
         if now.saturating_sub(last_tick) >= TICK {
             last_tick = now;
             give_back_idle(&client, now);
+            lock(&masters.contents).trim(now);
             client.chunks.trim();
             client.write_memory.trim();
         }
@@ -142,6 +156,24 @@ impl Keeper<'_> {
         control.connecting = false;
         if mux.is_some() {
             control.mux = mux;
+        }
+    }
+
+    /// Under a new epoch the masters have given no read lease on the open files, and nobody has said what became of them since the last one.
+    fn look_at_open_files(&mut self, client: &Arc<Client>) {
+        let epoch = client.beliefs.enter().epoch();
+        if epoch == self.looked_under || !client.beliefs.are_leased() {
+            return;
+        }
+        let (open, for_job) = (client.opens().doubt_all(), Arc::clone(client));
+        let look = move || {
+            let counts =
+                |_: &InodeId| for_job.beliefs.are_leased() && for_job.beliefs.enter().epoch() == epoch;
+            let known = open.into_iter().take_while(counts).filter_map(|inode| for_job.known(inode));
+            known.for_each(|inode| for_job.look_again(&inode));
+        };
+        if client.tidiers.try_submit(look) {
+            self.looked_under = epoch;
         }
     }
 
@@ -167,8 +199,9 @@ impl Keeper<'_> {
         let session = self.masters.session();
         let (leader, term) = self.masters.leader();
         self.keep_connected(client, &leader, now);
-        if !client.held_back.list().is_empty() || self.masters.teller().untold().is_some() {
-            // Others wait for the rest only as long as the masters hear of this client.
+        let reads = client.opens().is_any_open();
+        if reads || !client.held_back.list().is_empty() || self.masters.teller().untold().is_some() {
+            // Others wait for this kernel, and for what is held back, only as long as the masters hear of this client.
             client.beliefs.enter().need_leases();
         }
         let read_epoch = client.beliefs.enter().epoch();
@@ -182,6 +215,8 @@ impl Keeper<'_> {
         let session_id = session.id.raw();
         let mut request = pb::ResumeSessionRequest { session: session_id, read_epoch, ..Default::default() };
         if list {
+            // A new epoch confirms that everything of the last one is forgotten.
+            client.beliefs.await_pass(client.beliefs.pass_needed(), FORGETTING_MAX);
             let open = client.list_open();
             request.open_inodes = open.inodes.iter().map(|inode| inode.raw()).collect();
             (request.list_follows, request.as_of) = (true, open.as_of);

@@ -29,6 +29,7 @@ use super::door::TimedDoor;
 use super::teller::Teller;
 use super::wire::{self, Own};
 use crate::config::ClientConfig;
+use crate::session::contents::Contents;
 use crate::session::{Believed, Kind, MetaCache, Next, RequestIds, Retry};
 use crate::{Result, lock};
 
@@ -75,6 +76,10 @@ pub(crate) struct MasterClient {
     takes_late_changes: AtomicBool,
     /// What they have yet to hear before anything else.
     teller: Arc<Teller>,
+    /// What came along with names.
+    pub(crate) contents: Mutex<Contents>,
+    /// Since when each request has waited that is not answered yet.
+    unanswered: Mutex<Vec<Duration>>,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
 }
@@ -107,6 +112,8 @@ impl MasterClient {
             sessions_lost: AtomicU64::new(0),
             takes_late_changes: AtomicBool::new(false),
             teller,
+            contents: Mutex::default(),
+            unanswered: Mutex::default(),
             clock,
             entropy,
         };
@@ -252,6 +259,27 @@ impl MasterClient {
     /// Tries until there is an answer or the limit has passed. Tells also whether a try may have been done unanswered.
     fn tries<R: Rpc>(&self, what: &'static str, make: impl Fn() -> R) -> (Result<R::Reply>, bool) {
         let start = self.clock.monotonic();
+        lock(&self.unanswered).push(start);
+        let answer = self.tries_since(start, what, make);
+        let mut unanswered = lock(&self.unanswered);
+        if let Some(at) = unanswered.iter().position(|since| *since == start) {
+            unanswered.swap_remove(at);
+        }
+        answer
+    }
+
+    /// For how long the oldest request has waited for its answer.
+    pub(crate) fn longest_wait(&self) -> Duration {
+        let oldest = lock(&self.unanswered).iter().min().copied();
+        oldest.map_or(Duration::ZERO, |since| self.clock.monotonic().saturating_sub(since))
+    }
+
+    fn tries_since<R: Rpc>(
+        &self,
+        start: Duration,
+        what: &'static str,
+        make: impl Fn() -> R,
+    ) -> (Result<R::Reply>, bool) {
         let mut retry = Retry::new(what, start, self.retry);
         loop {
             let believed = self.watch.believed();

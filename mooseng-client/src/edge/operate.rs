@@ -8,11 +8,13 @@ use mooseng_types::{Attr, ChunkIndex, FsError, InodeId};
 use super::held_back::SmallFile;
 use super::inode::{Entered, Inode};
 use super::messages::WriteHow;
-use crate::Result;
 use crate::client::Client;
 use crate::file::{
-    Action, At, CommitJob, Event, Flush, GiveBack, InlineJob, Operation, Prepare, SendFull, Step, SyncJob,
+    Action, At, CommitJob, Event, Flush, GiveBack, InlineJob, LocateJob, Operation, Prepare, SendFull, Step,
+    SyncJob,
 };
+use crate::session::contents::Content;
+use crate::{Result, lock};
 
 /// The longest wait for a change before the core is asked again: a bound, in case a change is not told.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -101,13 +103,21 @@ impl Client {
                 Event::Released(job, self.masters.release_leases(inode, &indexes))
             }
             Action::Locate(job) => {
-                let found = self.masters.locate(inode, &job);
+                let found =
+                    self.content_at_hand(inode, &job).map_or_else(|| self.masters.locate(inode, &job), Ok);
                 Event::Located(job, found)
             }
             Action::SetSize(change) => {
                 Event::SizeSet(self.masters.set_attr(inode, change).map(|told| told.attr))
             }
         }
+    }
+
+    /// What came along with the file's name, if nobody has changed the file since.
+    fn content_at_hand(&self, inode: InodeId, job: &LocateJob) -> Option<Content> {
+        let known = self.known(inode).filter(|_| job.first.raw() == 0)?;
+        let attr = Some(known.enter(self)).filter(|core| core.may_be_forgotten())?.seen()?;
+        lock(&self.masters.contents).take(&attr, self.clock.monotonic())
     }
 
     /// Writes into the metadata; attributes that wait for the content go with it.

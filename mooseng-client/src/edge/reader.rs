@@ -38,9 +38,9 @@ impl Client {
         }
     }
 
-    /// Learns what others have changed, if the masters have said that they did. While a file changes often they give no read lease on it, and would
+    /// Learns what others have changed, if the masters have said that they did. Where they give no read lease on it, they would
     /// not say so again: then each read asks. While no master answers, what is known goes on to count.
-    fn look_again(&self, inode: &Inode) {
+    pub(crate) fn look_again(&self, inode: &Inode) {
         let changes = self.opens().changes(inode.id);
         let Some(changes) = changes else { return };
         match self.getattr(inode.id) {
@@ -48,6 +48,7 @@ impl Client {
             Ok(_) => {}
             Err(error) => tracing::debug!(inode = %inode.id, %error, "read as it was known"),
         }
+        self.opens().gets_pages(inode.id);
     }
 
     /// Reads from the pieces that were read ahead, and has more of them fetched.

@@ -1,7 +1,7 @@
 //! Makes the kernel forget what it goes by under read leases that are over.
 //!
-//! A change of another client is confirmed when the kernel has forgotten the attributes, which waits for no program. Names it forgets right after that:
-//! whoever changes names in the same directory holds it locked meanwhile, and may wait for that other client.
+//! The order is table, kernel, confirmation (RFC 0022). To forget a name or a page the kernel needs a lock that a program here may hold while it waits
+//! for the masters, and they may wait for this very confirmation. Only then it is given when no more than the attributes are forgotten.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,6 +13,7 @@ use mooseng_types::InodeId;
 
 use super::beliefs::Beliefs;
 use super::workers::Workers;
+use crate::foreign::ForeignChanges;
 use crate::session::{Ended, IN_FLIGHT};
 
 /// An answer that is on its way when something is to be forgotten the kernel may take in after that. So it is told again after these times; the last is
@@ -21,7 +22,11 @@ const AGAIN: [Duration; 4] =
     [Duration::from_millis(1), Duration::from_millis(10), Duration::from_millis(100), IN_FLIGHT];
 /// A directory with more names is told only the first and the last time.
 const NAMES_FEW: usize = 64;
-/// Confirmations that wait until attributes are forgotten. One more is not given, and the masters ask again.
+/// A request that has waited for the masters for so long, and a confirmation that has waited for the kernel for as long, may wait for each other.
+const DEADLOCKED: Duration = Duration::from_millis(5);
+/// No confirmation waits longer: the masters would give this client up.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// Confirmations that wait for the kernel. One more is not given, and the masters ask again.
 const CONFIRMATIONS_MAX: usize = 4096;
 
 /// What the kernel knows of files and names.
@@ -35,46 +40,69 @@ pub(crate) trait KernelCache: std::fmt::Debug + Send + Sync {
     fn forget_list(&self, directory: InodeId);
 }
 
-/// The kernel, and the thread that makes it forget attributes.
+/// What a confirmation is about.
+pub(super) struct Forgotten {
+    /// The objects that others have changed.
+    pub(super) inodes: Vec<InodeId>,
+    /// Those among them that are open, whose pages have to go.
+    pub(super) open: Vec<InodeId>,
+    /// For how long the oldest request of this client has waited for the masters.
+    pub(super) longest_wait: Box<dyn Fn() -> Duration + Send>,
+}
+
+/// The kernel, and the thread that waits for it.
 #[derive(Debug)]
 pub(crate) struct Subleases {
     kernel: Arc<dyn KernelCache>,
+    pages: Arc<ForeignChanges>,
     worker: Workers,
     /// Confirmations that the thread has yet to give.
     waiting: Arc<AtomicUsize>,
 }
 
 impl Subleases {
-    pub(crate) fn start(kernel: Arc<dyn KernelCache>) -> io::Result<Self> {
-        Ok(Self { kernel, worker: Workers::start("forget", 1, CONFIRMATIONS_MAX)?, waiting: Arc::default() })
+    pub(crate) fn start(kernel: Arc<dyn KernelCache>, pages: Arc<ForeignChanges>) -> io::Result<Self> {
+        Ok(Self {
+            kernel,
+            pages,
+            worker: Workers::start("confirm", 1, CONFIRMATIONS_MAX)?,
+            waiting: Arc::default(),
+        })
     }
 
-    /// Has the attributes forgotten, confirms it, and leaves the rest to [`Subleases::keep_current`]. Confirmations are given in the order in which they were
+    /// Confirms when the kernel has forgotten all that the table has forgotten until now. Confirmations are given in the order in which they were
     /// asked for: each is one of all that was asked for before.
     pub(super) fn confirm(
         &self,
-        mut ended: Vec<Ended>,
+        forgotten: Forgotten,
         beliefs: &Arc<Beliefs>,
         confirm: impl FnOnce() + Send + 'static,
     ) {
+        let Forgotten { inodes, open, longest_wait } = forgotten;
+        open.iter().for_each(|inode| self.pages.note(*inode));
+        let (pass, until) = (beliefs.pass_needed(), beliefs.now() + WAIT_MAX);
         let waiting = self.waiting.load(Ordering::Acquire);
-        if ended.is_empty() && waiting == 0 {
+        if waiting == 0 && open.is_empty() && beliefs.await_pass(pass, Duration::ZERO) {
             return confirm();
         }
         if waiting >= CONFIRMATIONS_MAX {
-            return beliefs.enter().give_back_ended(ended);
+            return;
         }
         self.waiting.fetch_add(1, Ordering::AcqRel);
-        let (kernel, beliefs, waiting) =
-            (Arc::clone(&self.kernel), Arc::clone(beliefs), Arc::clone(&self.waiting));
+        let (kernel, pages) = (Arc::clone(&self.kernel), Arc::clone(&self.pages));
+        let (beliefs, waiting) = (Arc::clone(beliefs), Arc::clone(&self.waiting));
         // It fails only at the end, when the kernel goes by nothing any more.
         self.worker.try_submit(move || {
-            for ended in &mut ended {
-                ended.has_no_attributes = kernel.forget_attributes(ended.inode);
+            while !(beliefs.await_pass(pass, DEADLOCKED) && pages.await_dropped(&open, DEADLOCKED)) {
+                if longest_wait() >= DEADLOCKED || beliefs.now() >= until {
+                    for inode in inodes {
+                        kernel.forget_attributes(inode);
+                    }
+                    break;
+                }
             }
             confirm();
             waiting.fetch_sub(1, Ordering::AcqRel);
-            beliefs.enter().give_back_ended(ended);
         });
     }
 
@@ -87,6 +115,7 @@ impl Subleases {
             let now = beliefs.now();
             let is_in_flight = |ended: &Ended| now < ended.last_told() + IN_FLIGHT;
             let in_flight = self.forget(ended).into_iter().filter(is_in_flight);
+            beliefs.end_pass();
             let (mut next, many): (Vec<Ended>, _) =
                 in_flight.partition(|ended| ended.names().count() <= NAMES_FEW);
             let last = AGAIN.len() - 1;
@@ -127,47 +156,69 @@ impl Subleases {
 #[cfg(test)]
 mod tests {
     use std::sync::Mutex;
-    use std::sync::mpsc::{Receiver, sync_channel};
+    use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
     use mooseng_env::SystemClock;
 
     use super::*;
     use crate::lock;
 
-    /// Forgets attributes when it is permitted.
+    /// Says what it does, and forgets names when a program lets go of their directory.
     #[derive(Debug)]
-    struct Slow(Mutex<Receiver<()>>);
+    struct Locked {
+        unlocked: Mutex<Receiver<()>>,
+        say: SyncSender<&'static str>,
+    }
 
-    impl KernelCache for Slow {
-        fn forget_attributes(&self, _: InodeId) -> bool {
-            lock(&self.0).recv().is_ok()
+    impl KernelCache for Locked {
+        fn forget_attributes(&self, inode: InodeId) -> bool {
+            inode == InodeId::ROOT || self.say.send("attributes").is_ok()
         }
 
-        fn forget_name(&self, _: InodeId, _: &[u8]) {}
+        fn forget_name(&self, _: InodeId, _: &[u8]) {
+            if lock(&self.unlocked).recv().is_ok() {
+                self.say.send("name").unwrap();
+            }
+        }
 
         fn forget_list(&self, _: InodeId) {}
     }
 
-    #[test]
-    fn a_change_is_confirmed_when_attributes_are_forgotten_and_after_those_before_it() {
+    /// What happens in which order, while the oldest request has waited for so long. The directory is unlocked after the word `unlock_after`.
+    fn order(waited: Duration, unlock_after: &str) -> Vec<&'static str> {
         let beliefs = Arc::new(Beliefs::new(IN_FLIGHT, Arc::new(SystemClock::default())));
-        let (permit, permitted) = sync_channel(1);
-        let subleases = Subleases::start(Arc::new(Slow(Mutex::new(permitted)))).unwrap();
+        let ((unlock, unlocked), (say, said)) = (sync_channel(1), sync_channel(1000));
+        let kernel = Locked { unlocked: Mutex::new(unlocked), say: say.clone() };
+        let subleases = Subleases::start(Arc::new(kernel), Arc::default()).unwrap();
         beliefs.sublease_moved(&[(InodeId::ROOT, b"moved")]);
-        let ended = beliefs.enter().take_ended();
-        assert_eq!(ended.len(), 1);
-        let (say, said) = sync_channel(2);
-        for (number, ended) in [(1, ended), (2, Vec::new())] {
-            let say = say.clone();
-            subleases.confirm(ended, &beliefs, move || say.send(number).unwrap());
-        }
-        assert!(said.try_recv().is_err(), "the kernel has yet to forget it");
-        permit.send(()).unwrap();
+        let says = say.clone();
+        let longest_wait = Box::new(move || says.send("waits").map(|()| waited).unwrap());
+        let forgotten = Forgotten { inodes: vec![InodeId::from_raw(7)], open: Vec::new(), longest_wait };
+        subleases.confirm(forgotten, &beliefs, move || say.send("confirmed").unwrap());
+        let (mut order, mut unlock) = (Vec::new(), Some(unlock));
+        std::thread::scope(|scope| {
+            scope.spawn(|| subleases.keep_current(&beliefs));
+            while !(order.contains(&"name") && order.contains(&"confirmed")) {
+                let Ok(word) = said.recv_timeout(10 * WAIT_MAX) else { break };
+                order.push(word);
+                unlock.take_if(|_| word == unlock_after).iter().for_each(|unlock| unlock.send(()).unwrap());
+            }
+            drop(unlock);
+            beliefs.close();
+        });
         subleases.close();
-        assert_eq!(said.try_iter().collect::<Vec<_>>(), [1, 2]);
-        assert!(
-            beliefs.enter().take_ended().iter().all(|ended| ended.has_no_attributes),
-            "the names are left"
-        );
+        order
+    }
+
+    #[test]
+    fn a_change_is_confirmed_when_the_kernel_has_forgotten_the_names() {
+        let mut order = order(Duration::ZERO, "waits");
+        order.retain(|word| *word != "waits");
+        assert_eq!(order, ["name", "confirmed"]);
+    }
+
+    #[test]
+    fn a_confirmation_does_not_wait_for_the_lock_of_a_program_that_waits_for_the_masters() {
+        assert_eq!(order(DEADLOCKED, "confirmed"), ["waits", "attributes", "confirmed", "name"]);
     }
 }

@@ -12,6 +12,9 @@ use crate::client::Client;
 use crate::session::{Leads, Left, Looked, Name, ToldAttr};
 use crate::{ClientError, Result};
 
+/// Lookups in a directory count as one after the other within this time.
+const IN_A_ROW: Duration = Duration::from_secs(1);
+
 /// What came of a change of names.
 pub(super) struct Changed {
     /// The names that it has changed.
@@ -63,7 +66,7 @@ impl Client {
                 Err(error) => return Err(error),
             };
             let next = page.entries.last().map(|last| last.cookie).filter(|_| !page.end);
-            let until = now + self.config.believed();
+            let until = now + self.config.believed().max(IN_A_ROW);
             self.lookups_ahead().fetched(parent, page.entries.len(), next, until);
             if let Some(known) = self.known_name(parent, name) {
                 return known;
@@ -71,13 +74,17 @@ impl Client {
         }
         let found = self.lookup(parent, name);
         if found.is_ok() || found.as_ref().is_err_and(|error| error.is(FsError::NotFound)) {
-            self.lookups_ahead().asked(parent, found.is_ok(), now, self.config.believed());
+            self.lookups_ahead().asked(parent, found.is_ok(), now, self.config.believed().max(IN_A_ROW));
         }
         Ok((found?, Duration::MAX))
     }
 
     /// The page of a directory that is worth fetching before one more of its names is asked for.
     fn wanted_of(&self, parent: InodeId, now: Duration) -> Option<Wanted> {
+        if self.config.believed().is_zero() && !self.beliefs.enter().has_lease(parent, now) {
+            // Nothing of it would be kept.
+            return None;
+        }
         let names = self.beliefs.enter().names_in(parent, now);
         self.lookups_ahead().wanted(parent, names, now)
     }

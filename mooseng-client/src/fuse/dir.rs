@@ -13,7 +13,7 @@ use mooseng_types::{Attr, FileKind, InodeId, TimeNs};
 
 use super::FuseFs;
 use super::convert::id;
-use super::told::SUBLEASED;
+use super::told::{BRIEFLY, SUBLEASED};
 use crate::client::Client;
 use crate::fs::{DirPage, ToldPage};
 use crate::session::{Asked, Sublease};
@@ -168,8 +168,9 @@ impl FuseFs {
                 let changed = [directory, entry.inode];
                 let is_old = || self.client.beliefs.is_any_changed_since(&changed, page.asked);
                 match self.sublease(&attr, Some((directory, &entry.name))) {
-                    Sublease { attributes: true, name: true } => SUBLEASED,
+                    Sublease { attributes: true, name: true, .. } => SUBLEASED,
                     _ if is_old() => Duration::ZERO,
+                    Sublease { attributes_briefly: true, name: true, .. } => BRIEFLY,
                     _ => left,
                 }
             });
@@ -225,7 +226,8 @@ impl FuseFs {
 
     /// Whether attributes that were asked for then, if any are wanted, may still be told.
     fn is_fresh(&self, asked: &Asked, plus: bool) -> bool {
-        !plus || self.client.beliefs.now().saturating_sub(asked.at) <= self.attr_timeout
+        let at_least = if self.subleases { BRIEFLY } else { Duration::ZERO };
+        !plus || self.client.beliefs.now().saturating_sub(asked.at) <= self.attr_timeout.max(at_least)
     }
 
     /// The page that was asked for ahead, if it is the one that is wanted, and as it is now; and since when it is.

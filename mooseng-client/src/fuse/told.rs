@@ -18,6 +18,8 @@ use crate::session::Sublease;
 const WITH_A_NAME: Duration = Duration::from_nanos(1);
 /// For so long the kernel believes what it is told to forget when that is over.
 pub(super) const SUBLEASED: Duration = Duration::from_secs(3600);
+/// The same of attributes that programs here are changing.
+pub(super) const BRIEFLY: Duration = Duration::from_secs(1);
 
 impl FuseFs {
     /// The kernel is being told these attributes.
@@ -66,7 +68,8 @@ impl FuseFs {
     ) -> (Duration, Duration) {
         let sublease = if left.is_zero() { Sublease::default() } else { self.sublease(attr, name) };
         let ttl = |is_subleased, timeout: Duration| if is_subleased { SUBLEASED } else { timeout.min(left) };
-        (ttl(sublease.attributes, self.attr_timeout), ttl(sublease.name, self.entry_timeout))
+        let at_least = if sublease.attributes_briefly { BRIEFLY } else { Duration::ZERO };
+        (ttl(sublease.attributes, self.attr_timeout).max(at_least), ttl(sublease.name, self.entry_timeout))
     }
 
     pub(super) fn sublease(&self, attr: &Attr, name: Option<(InodeId, &[u8])>) -> Sublease {
@@ -110,7 +113,9 @@ impl FuseFs {
                     self.believed(&attr, Some((id(parent), name.as_bytes())), left);
                 let told = self.tell(&attr);
                 let generation = Generation(attr.generation);
-                reply.entry_with_ttls(&of_attributes.max(WITH_A_NAME), &of_name, &told, generation);
+                // A name that is believed would lead the next program to them, too.
+                let at_least = if of_name == SUBLEASED { Duration::ZERO } else { WITH_A_NAME };
+                reply.entry_with_ttls(&of_attributes.max(at_least), &of_name, &told, generation);
             }
             Err(error) => reply.error(errno(&error)),
         }

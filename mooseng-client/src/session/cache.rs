@@ -10,6 +10,7 @@ use ahash::HashMap;
 use bytes::Bytes;
 use mooseng_types::{Attr, InodeId};
 
+pub use self::foreign::ForeignChange;
 pub use self::own::{Done, When};
 pub use self::sublease::{Ended, IN_FLIGHT, Sublease};
 use super::changes::{Asked, Changes};
@@ -484,6 +485,7 @@ impl MetaCache {
 }
 
 mod answers;
+mod foreign;
 mod own;
 mod sublease;
 #[cfg(test)]

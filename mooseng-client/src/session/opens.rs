@@ -26,6 +26,8 @@ struct Entry {
     /// How often somebody else is known to have changed it, and how often that was when it was last looked at.
     changes: u64,
     looked_at: u64,
+    /// The kernel drops its pages for the last of these changes, and has got none since.
+    has_no_pages: bool,
 }
 
 impl Entry {
@@ -95,6 +97,7 @@ impl OpenFiles {
         for inode in inodes.clone() {
             if let Some(entry) = self.open.get_mut(&inode) {
                 entry.changes += 1;
+                entry.has_no_pages = entry.handles > 0;
             }
         }
         let untold =
@@ -106,10 +109,35 @@ impl OpenFiles {
         (self.number(), told)
     }
 
+    /// Read leases were over for a while, so any file may have changed unheard of. Returns those that are open.
+    pub fn doubt_all(&mut self) -> Vec<InodeId> {
+        self.open.values_mut().for_each(|entry| entry.changes += 1);
+        self.open.iter().filter(|(_, entry)| entry.is_open()).map(|(inode, _)| *inode).collect()
+    }
+
+    /// Whether a program has any file open.
+    #[must_use]
+    pub fn is_any_open(&self) -> bool {
+        self.open.len() > self.idle.len()
+    }
+
     /// Whether somebody else has changed a file since it was last looked at: then how often that was.
     #[must_use]
     pub fn changes(&self, inode: InodeId) -> Option<u64> {
         self.open.get(&inode).filter(|entry| entry.changes > entry.looked_at).map(|entry| entry.changes)
+    }
+
+    /// Whether the kernel may have pages of the file from before a change that is learnt of now.
+    #[must_use]
+    pub fn may_have_pages(&self, inode: InodeId) -> bool {
+        self.open.get(&inode).is_none_or(|entry| !entry.has_no_pages)
+    }
+
+    /// The kernel is about to get pages of the file.
+    pub fn gets_pages(&mut self, inode: InodeId) {
+        if let Some(entry) = self.open.get_mut(&inode) {
+            entry.has_no_pages = false;
+        }
     }
 
     /// The masters were asked how a file is, after so many changes.

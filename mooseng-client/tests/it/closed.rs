@@ -49,7 +49,8 @@ fn log_until(world: &World, last: &str, meanwhile: impl Fn()) -> Vec<&'static st
 
 /// Somebody else looks at the file. The masters ask until it is confirmed: they may have no connection yet.
 fn look(world: &World, number: u64, inode: InodeId) -> Vec<&'static str> {
-    let forget = pb::Forget { session: 1, number, inodes: vec![inode.raw()], read_epoch: 1 };
+    let forget =
+        pb::Forget { session: 1, number, inodes: vec![inode.raw()], read_epoch: 1, changed: Vec::new() };
     log_until(world, "AcknowledgeForgetRequest", || world.push(&forget))
 }
 

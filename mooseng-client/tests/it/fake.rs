@@ -417,7 +417,7 @@ impl State {
         reply(&pb::AttrReply {
             attr: Some(attr),
             directories: Some(left),
-            leased: delegated,
+            leased: self.gives_read_leases,
             delegated,
             ..Default::default()
         })
@@ -467,7 +467,7 @@ impl State {
             }
         }
         let end = entries.len() < request.entries_max as usize;
-        reply(&pb::ReaddirReply { entries, end, parent: 1, leased: false })
+        reply(&pb::ReaddirReply { entries, end, parent: 1, ..Default::default() })
     }
 
     fn addresses(&self, servers: &[u32]) -> Vec<pb::ServerAddress> {

@@ -63,8 +63,11 @@ impl Desk {
             return Waits::default();
         }
         let leases = &mut here.read_leases;
-        let waits =
-            if touched.again { leases.again(by, now) } else { leases.changed(&touched.inodes, by, now) };
+        let waits = if touched.again {
+            leases.again(by, now)
+        } else {
+            leases.changed(&touched.inodes, &touched.names, by, now)
+        };
         here.doubt_silent();
         if !waits.is_empty() {
             self.tell_to_forget(cell, now);
@@ -93,9 +96,22 @@ impl Desk {
         let due = cell.read_leases.due(now, |session| cell.sessions.conn(session));
         cell.doubt_silent();
         for (conn, forget) in due {
-            let Forget { session, epoch, number, inodes } = forget;
+            let Forget { session, epoch, number, inodes, changed } = forget;
+            let changed = changed.into_iter().map(|(directory, names)| pb::ChangedNames {
+                directory: directory.raw(),
+                names: names.into_iter().map(|name| name.into_bytes().into()).collect(),
+            });
             let inodes = inodes.iter().map(|inode| inode.raw()).collect();
-            self.out.push(conn, &pb::Forget { session: session.raw(), number, inodes, read_epoch: epoch });
+            self.out.push(
+                conn,
+                &pb::Forget {
+                    session: session.raw(),
+                    number,
+                    inodes,
+                    read_epoch: epoch,
+                    changed: changed.collect(),
+                },
+            );
         }
     }
 

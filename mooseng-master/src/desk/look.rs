@@ -55,7 +55,7 @@ impl Look<'_> {
         let is_new =
             || state.getattr(directory).is_ok_and(|attr| may_be_delegated(&attr, state.level(), now));
         let is_new = self.leases.awaits_strangers(now.mono) && is_new();
-        let leased = self.at((directory, is_new));
+        let leased = self.at((directory, is_new), FileKind::Directory);
         if !leased && !self.must_wait() {
             self.leases.looked(directory, now.mono);
         }
@@ -64,18 +64,19 @@ impl Look<'_> {
 
     /// At an object's attributes, or its content; as [`Look::names`].
     pub(super) fn object(&mut self, attr: &Attr) -> bool {
-        let leased = self.at((attr.inode, may_be_delegated(attr, self.state.level(), self.now)));
+        let leased = self.at((attr.inode, may_be_delegated(attr, self.state.level(), self.now)), attr.kind);
         if !leased && !self.must_wait() && attr.kind == FileKind::File {
             self.leases.looked_at_file(attr.inode, self.now.mono);
         }
         leased
     }
 
-    fn at(&mut self, object: (InodeId, bool)) -> bool {
+    fn at(&mut self, object: (InodeId, bool), kind: FileKind) -> bool {
         if self.state.level() >= Level::DELEGATIONS {
             self.leases.look(object, self.by, self.now.mono, &mut self.waits);
         }
-        !self.must_wait() && self.by.is_some_and(|by| self.leases.grant(by, object.0, self.now.mono))
+        let grant = if kind == FileKind::File { ReadLeases::grant_file } else { ReadLeases::grant };
+        !self.must_wait() && self.by.is_some_and(|by| grant(self.leases, by, object.0, self.now.mono))
     }
 
     /// Whether others hold something back: what the state says may not be told.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mooseng_meta::{ClusterCommand, MetaState, Request, SessionRow};
 use mooseng_protocol::convert::id16;
 use mooseng_protocol::limits::{
-    CLIENT_NAME_MAX, HELD_BACK_MAX, LISTING_MAX, LOCATE_MAX, OPEN_MAX, RELEASE_MAX, UNACKED_MAX,
+    CLIENT_NAME_MAX, CONTENTS_MAX, HELD_BACK_MAX, LISTING_MAX, LOCATE_MAX, OPEN_MAX, RELEASE_MAX, UNACKED_MAX,
 };
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
@@ -27,6 +27,9 @@ use crate::group::{Groups, Now};
 use crate::registry::Registry;
 use crate::sessions::Sessions;
 use crate::wire::read_cell;
+
+/// Bytes of one content that comes with a listing, so that all fit into a frame. A chunk with many parts and patches may take more.
+const CONTENT_BYTES_MAX: usize = 8 << 10;
 
 pub(super) fn dispatch(
     desk: &mut Desk,
@@ -69,7 +72,7 @@ fn read(
         pb::LookupRequest::KIND => {
             let it: pb::LookupRequest = decode(body)?;
             let state = state_of(groups, it.parent, now)?;
-            lookup(state, &it, desk.look(state, from, it.session, now))
+            lookup(desk, state, now, (from, conn), &it)
         }
         pb::GetAttrRequest::KIND => {
             let it: pb::GetAttrRequest = decode(body)?;
@@ -80,7 +83,7 @@ fn read(
         pb::ReaddirRequest::KIND => {
             let it: pb::ReaddirRequest = decode(body)?;
             let state = state_of(groups, it.inode, now)?;
-            readdir(state, &it, desk.look(state, from, it.session, now))
+            readdir(desk, state, now, (from, conn), &it)
         }
         pb::ReadlinkRequest::KIND => {
             let it: pb::ReadlinkRequest = decode(body)?;
@@ -129,7 +132,14 @@ fn read(
     }
 }
 
-fn lookup(state: &MetaState, it: &pb::LookupRequest, mut look: Look<'_>) -> Result<Answer, CallError> {
+fn lookup(
+    desk: &mut Desk,
+    state: &MetaState,
+    now: Now,
+    (from, conn): (&Principal, ConnId),
+    it: &pb::LookupRequest,
+) -> Result<Answer, CallError> {
+    let mut look = desk.look(state, from, it.session, now);
     let parent = inode(it.parent);
     let parent_leased = look.names(parent);
     if look.must_wait() {
@@ -137,7 +147,34 @@ fn lookup(state: &MetaState, it: &pb::LookupRequest, mut look: Look<'_>) -> Resu
     }
     let attr = state.lookup(parent, &FileName::parse(&it.name)?)?;
     let leased = look.object(&attr);
-    look.reply(&pb::AttrReply { attr: Some(attr.into()), leased, parent_leased, ..Default::default() })
+    if look.must_wait() {
+        return Ok(look.wait());
+    }
+    let attr = pb::Attr::from(attr);
+    let content =
+        (it.content && leased).then(|| content(desk, state, now, (it.session, conn), &attr)).flatten();
+    answer(&pb::AttrReply { attr: Some(attr), leased, parent_leased, content, ..Default::default() })
+}
+
+/// What a reader would ask next of a file of one chunk. The session has just got a read lease on it, so it is the caller's own.
+fn content(
+    desk: &Desk,
+    state: &MetaState,
+    now: Now,
+    (session, conn): (u64, ConnId),
+    attr: &pb::Attr,
+) -> Option<pb::LocateReply> {
+    if attr.kind != u32::from(FileKind::File.raw()) || !(1..=CHUNK_SIZE).contains(&attr.size) {
+        return None;
+    }
+    locate(
+        desk,
+        state,
+        now,
+        conn,
+        &pb::LocateRequest { session, inode: attr.inode, first_index: 0, count: 1 },
+    )
+    .ok()
 }
 
 /// The reply to a look at a file's content.
@@ -322,7 +359,14 @@ fn resume_session(
     })
 }
 
-fn readdir(state: &MetaState, it: &pb::ReaddirRequest, mut look: Look<'_>) -> Result<Answer, CallError> {
+fn readdir(
+    desk: &mut Desk,
+    state: &MetaState,
+    now: Now,
+    (from, conn): (&Principal, ConnId),
+    it: &pb::ReaddirRequest,
+) -> Result<Answer, CallError> {
+    let mut look = desk.look(state, from, it.session, now);
     let entries_max = usize::try_from(it.entries_max).unwrap_or(LISTING_MAX).clamp(1, LISTING_MAX);
     let leased = look.names(inode(it.inode));
     if look.must_wait() {
@@ -341,8 +385,15 @@ fn readdir(state: &MetaState, it: &pb::ReaddirRequest, mut look: Look<'_>) -> Re
             leased,
         }
     });
-    let entries = entries.collect();
-    look.reply(&pb::ReaddirReply { entries, end: listing.end, parent: listing.parent.raw(), leased })
+    let entries: Vec<pb::DirEntry> = entries.collect();
+    if look.must_wait() {
+        return Ok(look.wait());
+    }
+    let files = entries.iter().filter(|entry| entry.leased).filter_map(|entry| entry.attr.as_ref());
+    let contents = files.filter_map(|attr| content(desk, state, now, (it.session, conn), attr));
+    let contents = contents.filter(|content| content.encoded_len() <= CONTENT_BYTES_MAX);
+    let contents = contents.take(it.contents_max.min(CONTENTS_MAX) as usize).collect();
+    answer(&pb::ReaddirReply { entries, end: listing.end, parent: listing.parent.raw(), leased, contents })
 }
 
 fn statfs(registry: &Registry, state: &MetaState) -> Result<Answer, CallError> {

@@ -7,7 +7,7 @@ use mooseng_types::InodeId;
 
 /// No pause is longer.
 const LONGEST: Duration = Duration::from_secs(10);
-/// Objects that are remembered. One more, and there is a pause for all.
+/// Objects that are remembered. One more, and there is a first pause for all.
 const PAUSES_MAX: usize = 1 << 14;
 
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl<const FIRST_MS: u64> Pauses<FIRST_MS> {
     fn pause(&mut self, inode: InodeId, now: Duration) -> &mut Pause {
         if self.by_object.len() >= PAUSES_MAX {
             self.by_object.clear();
-            self.all_until = now + LONGEST;
+            self.all_until = now + Self::FIRST;
         }
         self.by_object.entry(inode).or_insert(Pause { until: Duration::ZERO, length: Duration::ZERO })
     }
@@ -86,6 +86,9 @@ mod tests {
     fn what_is_not_remembered_any_more_is_not_given_away() {
         let (mut pauses, now) = (Pauses::<200>::default(), Duration::from_secs(1));
         (0..=PAUSES_MAX as u64).for_each(|raw| pauses.extend(InodeId::from_raw(raw), now));
-        assert!(pauses.has(INODE, now + LONGEST / 2) && !pauses.has(INODE, now + LONGEST));
+        assert!(
+            pauses.has(INODE, now + Duration::from_millis(199))
+                && !pauses.has(INODE, now + Duration::from_millis(200))
+        );
     }
 }

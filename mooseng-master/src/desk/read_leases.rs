@@ -10,12 +10,17 @@
 //! The next leader does not know the read leases that the last one gave. It waits until every session has said that it has none of those, or until
 //! they are over.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+mod pushes;
+mod reader;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use mooseng_protocol::limits::FORGET_MAX;
-use mooseng_types::{InodeId, Level, SessionId};
+use mooseng_types::{FileName, InodeId, Level, SessionId};
 
+use self::pushes::Pushes;
+pub(super) use self::reader::Forget;
+use self::reader::{Reader, Told};
 use super::delegations::{Delegation, Delegations};
 use super::pauses::Pauses;
 use crate::conn::ConnId;
@@ -24,16 +29,14 @@ use crate::conn::ConnId;
 pub(super) const TERM: Duration = Duration::from_secs(2);
 /// For how long the leader takes them for good after that resume has come. Clocks may differ by a fifth.
 const FENCE: Duration = Duration::from_millis(2500);
-/// What was not confirmed is told again after this time.
-const AGAIN: Duration = Duration::from_millis(250);
 /// Read leases of one session. One more, and it has to begin anew.
 const LEASES_MAX: usize = 1 << 18;
 /// Objects that are delegated, and as many files of which the attributes are. One more is not. Directories have half of the room: the files that are made in
 /// them need the rest.
 const DELEGATIONS_MAX: usize = 1 << 16;
-/// An object of which a read lease was taken back is not leased for so long at first.
+/// A directory of which a read lease was taken back is not leased for so long at first.
 const LEASE_PAUSE_MS: u64 = 200;
-/// A directory is left to nobody for so long after somebody else has looked at it: longer than kernels believe a name by default.
+/// A directory is left to nobody for so long after somebody else has looked at it: he may look again soon.
 const LOOK_PAUSE_MS: u64 = 1500;
 /// A client makes names in a directory for at most a minute after the leader has last permitted it; clocks may differ.
 const NAMES_FOR: Duration = Duration::from_secs(90);
@@ -44,33 +47,6 @@ const ATTRIBUTES_FOR: Duration = Duration::from_secs(5);
 /// release would not wait for them to be over.
 pub(super) fn epoch_at(level: Level, said: u64) -> u64 {
     if level >= Level::LEASES { said } else { 0 }
-}
-
-/// A session that takes read leases.
-#[derive(Debug)]
-struct Reader {
-    /// The client counts how often it has given up all that it had.
-    epoch: u64,
-    /// Read leases of this epoch are over.
-    is_over: bool,
-    until: Duration,
-    leases: usize,
-    /// What it was told to forget and has not confirmed, in the order of the numbers.
-    told: VecDeque<(u64, InodeId)>,
-    /// The number of the last one.
-    last: u64,
-    /// Over which connection the last one was sent, when, and up to which number.
-    sent: Option<(ConnId, Duration, u64)>,
-}
-
-/// What a session is to forget.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Forget {
-    pub(super) session: SessionId,
-    pub(super) epoch: u64,
-    /// Of the last object.
-    pub(super) number: u64,
-    pub(super) inodes: Vec<InodeId>,
 }
 
 /// What has to happen before a change is answered.
@@ -103,6 +79,9 @@ pub(super) struct ReadLeases {
     holders: BTreeMap<InodeId, Vec<(SessionId, u64)>>,
     /// Entries there that do not count any more, at most.
     spent: usize,
+    /// Who has yet to confirm that it has forgotten an object, and the last number under which it was told.
+    unconfirmed: BTreeMap<(InodeId, SessionId), u64>,
+    pushes: Pushes,
     /// New files whose content a session may hold back, and directories in which one may make names.
     delegations: Delegations,
     /// Files whose attributes one may change by itself.
@@ -118,30 +97,6 @@ pub(super) struct ReadLeases {
     strangers_until: Duration,
     /// Sessions of which something was wanted and nothing was heard in time.
     silent: Vec<SessionId>,
-}
-
-impl Reader {
-    fn new(epoch: u64, is_over: bool, now: Duration) -> Self {
-        let told = VecDeque::new();
-        Self { epoch, is_over, until: now + FENCE, leases: 0, told, last: 0, sent: None }
-    }
-
-    fn is_live(&self, now: Duration) -> bool {
-        !self.is_over && now < self.until
-    }
-
-    /// Has it forget an object. Returns the number of that.
-    fn tell(&mut self, inode: InodeId) -> u64 {
-        self.last += 1;
-        self.told.push_back((self.last, inode));
-        self.last
-    }
-
-    /// Nothing that it has counts any more.
-    fn end(&mut self) {
-        self.is_over = true;
-        self.told.clear();
-    }
 }
 
 impl ReadLeases {
@@ -191,6 +146,7 @@ impl ReadLeases {
     /// The first resume of an epoch. What an unknown session has may be from an earlier leader, so it has to begin another one.
     fn begin_epoch(&mut self, session: SessionId, epoch: u64, now: Duration) -> bool {
         let old = self.readers.remove(&session);
+        self.unconfirmed.retain(|(_, other), _| *other != session);
         self.end_delegations(session);
         self.spent += old.as_ref().map_or(0, |old| old.leases);
         self.sweep();
@@ -211,6 +167,7 @@ impl ReadLeases {
     /// A session has ended.
     pub(super) fn closed(&mut self, session: SessionId) {
         self.spent += self.readers.remove(&session).map_or(0, |reader| reader.leases);
+        self.unconfirmed.retain(|(_, other), _| *other != session);
         self.end_delegations(session);
         self.strangers.remove(&session);
         self.sweep();
@@ -218,6 +175,15 @@ impl ReadLeases {
 
     /// The session is being told of an object as it is now. Returns whether it has a read lease on it from here on.
     pub(super) fn grant(&mut self, session: SessionId, inode: InodeId, now: Duration) -> bool {
+        self.grant_unless(self.pauses.has(inode, now), session, inode, now)
+    }
+
+    /// The same of a regular file, however often it changes: a kernel reads the pages of an open file without asking anybody.
+    pub(super) fn grant_file(&mut self, session: SessionId, inode: InodeId, now: Duration) -> bool {
+        self.grant_unless(false, session, inode, now)
+    }
+
+    fn grant_unless(&mut self, is_paused: bool, session: SessionId, inode: InodeId, now: Duration) -> bool {
         let reader = self.readers.get_mut(&session).filter(|reader| reader.is_live(now));
         let Some(reader) = reader.filter(|reader| reader.leases <= LEASES_MAX) else { return false };
         let holders = self.holders.get_mut(&inode);
@@ -225,7 +191,7 @@ impl ReadLeases {
         if own.as_ref().is_some_and(|(_, epoch)| *epoch == reader.epoch) {
             return true;
         }
-        if self.pauses.has(inode, now) {
+        if is_paused {
             return false;
         }
         match own {
@@ -236,42 +202,83 @@ impl ReadLeases {
         true
     }
 
-    /// An entry has changed these objects, for `by` if it was a session's request. Its own read leases stay: the answer tells it.
-    pub(super) fn changed(&mut self, inodes: &[InodeId], by: Option<SessionId>, now: Duration) -> Waits {
+    /// An entry has changed these objects and names, for `by` if it was a session's request. Its own read leases stay: the answer tells it.
+    pub(super) fn changed(
+        &mut self,
+        inodes: &[InodeId],
+        names: &[(InodeId, FileName)],
+        by: Option<SessionId>,
+        now: Duration,
+    ) -> Waits {
         let mut waits = Waits::default();
         if inodes.is_empty() {
             // Nobody goes by anything that it has replaced.
             return waits;
         }
-        for inode in inodes {
-            let Some(holders) = self.holders.get_mut(inode) else { continue };
-            let own = holders.iter().position(|(holder, _)| Some(*holder) == by).map(|at| holders.remove(at));
-            let mut is_taken_back = false;
-            for (session, epoch) in std::mem::take(holders) {
-                let Some(reader) = self.readers.get_mut(&session).filter(|reader| reader.epoch == epoch)
-                else {
-                    continue;
-                };
-                if !reader.is_live(now) {
-                    reader.end();
-                    self.silent.push(session);
-                    continue;
-                }
-                is_taken_back = true;
-                reader.leases = reader.leases.saturating_sub(1);
-                waits.hear(session, epoch, reader.tell(*inode));
+        let mut told = BTreeSet::new();
+        for &inode in inodes {
+            let is_held =
+                |holders: &Vec<(SessionId, u64)>| holders.iter().any(|(holder, _)| Some(*holder) != by);
+            if self.holders.get(&inode).is_some_and(is_held) && told.insert(inode) {
+                self.tell_holders(inode, names, by, now);
             }
-            holders.extend(own);
-            if holders.is_empty() {
-                self.holders.remove(inode);
-            }
-            if is_taken_back {
-                self.pauses.add(*inode, now);
-                self.looks.extend(*inode, now);
+            // Also whoever has lost its lease by an earlier change, and may not know it yet.
+            for (session, epoch, number) in
+                self.unconfirmed(inode, now).filter(|(session, ..)| Some(*session) != by)
+            {
+                waits.hear(session, epoch, number);
             }
         }
         self.add_strangers(&mut waits, by, now);
         waits
+    }
+
+    /// Tells all holders of an object but `by` which of its names have changed, or takes their read leases back.
+    fn tell_holders(
+        &mut self,
+        inode: InodeId,
+        names: &[(InodeId, FileName)],
+        by: Option<SessionId>,
+        now: Duration,
+    ) {
+        let Some(holders) = self.holders.get_mut(&inode) else { return };
+        let pushed = self.pushes.names(inode, names, holders.len(), now);
+        let (is_recalled, mut is_told) = (pushed.is_empty(), false);
+        holders.retain(|&(session, epoch)| {
+            if Some(session) == by {
+                return true;
+            }
+            let Some(reader) = self.readers.get_mut(&session).filter(|reader| reader.epoch == epoch) else {
+                return false;
+            };
+            if !reader.is_live(now) {
+                reader.end();
+                self.silent.push(session);
+                return false;
+            }
+            is_told = true;
+            reader.leases = reader.leases.saturating_sub(is_recalled.into());
+            self.unconfirmed.insert((inode, session), reader.tell(inode, pushed.clone()));
+            !is_recalled
+        });
+        if holders.is_empty() {
+            self.holders.remove(&inode);
+        }
+        if is_told {
+            self.looks.extend(inode, now);
+        }
+        if is_told && is_recalled {
+            self.pauses.add(inode, now);
+        }
+    }
+
+    /// The sessions that may still go by what they were told to forget of an object, each with its epoch and the number to be confirmed.
+    fn unconfirmed(&self, inode: InodeId, now: Duration) -> impl Iterator<Item = (SessionId, u64, u64)> {
+        let all = (inode, SessionId::from_raw(0))..=(inode, SessionId::from_raw(u64::MAX));
+        self.unconfirmed.range(all).filter_map(move |(&(_, session), &number)| {
+            let reader = self.readers.get(&session).filter(|reader| reader.is_live(now))?;
+            Some((session, reader.epoch, number))
+        })
     }
 
     /// Somebody is being told of a directory who has no read lease on it from here on.
@@ -315,9 +322,12 @@ impl ReadLeases {
         let counts = |(holder, epoch): &(SessionId, u64)| {
             self.readers.get(holder).is_some_and(|reader| reader.epoch == *epoch && reader.is_live(now))
         };
-        self.holders.get(&inode).is_some_and(|holders| {
-            holders.iter().all(|holder| if holder.0 == session { counts(holder) } else { !counts(holder) })
-        })
+        self.unconfirmed(inode, now).next().is_none()
+            && self.holders.get(&inode).is_some_and(|holders| {
+                holders
+                    .iter()
+                    .all(|holder| if holder.0 == session { counts(holder) } else { !counts(holder) })
+            })
     }
 
     /// A session may hold nothing back any more.
@@ -368,14 +378,13 @@ impl ReadLeases {
         } else if until < Duration::MAX {
             self.looks.add(inode, now);
         }
-        let told = reader.told.iter().find(|(_, told)| *told == inode).map(|(number, _)| *number);
-        let number = told.unwrap_or_else(|| {
+        let number = *self.unconfirmed.entry((inode, holder)).or_insert_with(|| {
             if let Some(holders) = self.holders.get_mut(&inode) {
                 let before = holders.len();
                 holders.retain(|(other, _)| *other != holder);
                 reader.leases = reader.leases.saturating_sub(before - holders.len());
             }
-            reader.tell(inode)
+            reader.tell(inode, Vec::new())
         });
         waits.hear(holder, reader.epoch, number);
     }
@@ -410,7 +419,7 @@ impl ReadLeases {
         let is_heard = |&(session, epoch, number): &(SessionId, u64, u64)| {
             let reader =
                 self.readers.get(&session).filter(|reader| reader.epoch == epoch && reader.is_live(now));
-            reader.and_then(|reader| reader.told.front()).is_none_or(|(first, _)| *first > number)
+            reader.and_then(|reader| reader.told.front()).is_none_or(|first| first.number > number)
         };
         waits.heard.iter().all(is_heard) && waits.strangers.is_none_or(|but| !self.has_strangers(but, now))
     }
@@ -429,18 +438,7 @@ impl ReadLeases {
                 continue;
             }
             let Some(conn) = conn(session) else { continue };
-            let from = match reader.sent {
-                Some((over, at, up_to)) if over == conn && now.saturating_sub(at) < AGAIN => up_to,
-                _ => 0,
-            };
-            let news: Vec<(u64, InodeId)> =
-                reader.told.iter().copied().filter(|(number, _)| *number > from).collect();
-            for some in news.chunks(FORGET_MAX) {
-                let (number, inodes) =
-                    (some.last().map_or(0, |(number, _)| *number), some.iter().map(|(_, it)| *it));
-                due.push((conn, Forget { session, epoch: reader.epoch, number, inodes: inodes.collect() }));
-                reader.sent = Some((conn, now, number));
-            }
+            due.extend(reader.due(session, conn, now).into_iter().map(|forget| (conn, forget)));
         }
         due
     }
@@ -452,13 +450,16 @@ impl ReadLeases {
 
     /// What some session has yet to confirm that it has forgotten. It may have that open, and says so with its answer.
     pub(super) fn awaited(&self) -> BTreeSet<InodeId> {
-        self.readers.values().flat_map(|reader| reader.told.iter().map(|(_, inode)| *inode)).collect()
+        self.readers.values().flat_map(|reader| reader.told.iter().map(|told| told.inode)).collect()
     }
 
     /// The session believes nothing any more of what it was told to forget up to this number.
     pub(super) fn confirmed(&mut self, session: SessionId, epoch: u64, number: u64) {
         if let Some(reader) = self.readers.get_mut(&session).filter(|reader| reader.epoch == epoch) {
-            while let Some((_, inode)) = reader.told.pop_front_if(|(first, _)| *first <= number) {
+            while let Some(Told { inode, .. }) = reader.told.pop_front_if(|first| first.number <= number) {
+                if self.unconfirmed.get(&(inode, session)).is_some_and(|last| *last <= number) {
+                    self.unconfirmed.remove(&(inode, session));
+                }
                 self.delegations.remove(session, inode);
                 self.attributes.remove(session, inode);
             }
@@ -481,150 +482,4 @@ impl ReadLeases {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const A: SessionId = SessionId::from_raw(1);
-    const B: SessionId = SessionId::from_raw(2);
-    const C: SessionId = SessionId::from_raw(3);
-    const FILE: InodeId = InodeId::from_raw(7);
-    const MS: Duration = Duration::from_millis(1);
-
-    /// Three sessions that take read leases, of epoch 2.
-    fn leases() -> ReadLeases {
-        let mut leases = ReadLeases::default();
-        for session in [A, B, C] {
-            assert!(!leases.resumed(session, 1, MS), "what it has may be from an earlier leader");
-            assert!(!leases.grant(session, FILE, MS));
-            assert!(leases.resumed(session, 2, MS));
-        }
-        leases
-    }
-
-    fn told(leases: &mut ReadLeases, now: Duration) -> Vec<(SessionId, u64, Vec<InodeId>)> {
-        let due = leases.due(now, |session| Some(ConnId::Framed(session.raw() as usize)));
-        due.into_iter().map(|(_, it)| (it.session, it.number, it.inodes)).collect()
-    }
-
-    #[test]
-    fn a_change_is_answered_when_all_others_who_were_told_of_the_object_have_forgotten_it() {
-        let mut leases = leases();
-        assert!(leases.grant(A, FILE, MS) && leases.grant(B, FILE, MS) && leases.grant(C, FILE, MS));
-        let waits = leases.changed(&[FILE, InodeId::from_raw(8)], Some(A), MS);
-        assert_eq!(told(&mut leases, MS), [(B, 1, vec![FILE]), (C, 1, vec![FILE])]);
-        assert_eq!(told(&mut leases, 2 * MS), [], "once");
-        leases.confirmed(B, 2, 1);
-        leases.confirmed(C, 1, 1);
-        assert!(!leases.may_answer(&waits, MS), "that was about another epoch");
-        assert_eq!(told(&mut leases, 300 * MS), [(C, 1, vec![FILE])], "it may have got lost");
-        leases.confirmed(C, 2, 1);
-        assert!(leases.may_answer(&waits, MS));
-        assert!(leases.changed(&[FILE], Some(A), MS).is_empty(), "nobody else has one now");
-        assert!(!leases.changed(&[FILE], Some(B), MS).is_empty(), "who has changed it keeps its own");
-    }
-
-    #[test]
-    fn who_does_not_answer_is_waited_for_until_it_may_believe_nothing_any_more() {
-        let mut leases = leases();
-        leases.grant(B, FILE, MS);
-        let waits = leases.changed(&[FILE], Some(A), 2000 * MS);
-        assert!(!leases.may_answer(&waits, 2500 * MS) && leases.may_answer(&waits, 2501 * MS));
-        assert_eq!(told(&mut leases, 2501 * MS), []);
-        assert!(!leases.resumed(B, 2, 2600 * MS), "it has to begin anew");
-        assert!(leases.resumed(B, 3, 2600 * MS) && leases.grant(B, InodeId::from_raw(8), 2600 * MS));
-    }
-
-    #[test]
-    fn who_was_silent_goes_on_if_nothing_has_changed_meanwhile() {
-        let mut leases = leases();
-        leases.grant(B, FILE, MS);
-        assert!(leases.resumed(B, 2, 9000 * MS));
-        assert!(!leases.changed(&[FILE], Some(A), 9000 * MS).is_empty());
-        assert!(!leases.resumed(B, 1, 9000 * MS), "a resume that was long on its way changes nothing");
-        assert!(leases.resumed(B, 2, 9000 * MS));
-    }
-
-    #[test]
-    fn a_new_leader_waits_for_what_the_last_one_may_have_given() {
-        let mut leases = ReadLeases::default();
-        leases.begin([A, B, C], MS);
-        let waits = leases.changed(&[FILE], Some(A), MS);
-        assert!(!leases.may_answer(&waits, MS));
-        leases.resumed(B, 0, MS);
-        leases.resumed(C, 5, MS);
-        assert!(!leases.may_answer(&waits, MS), "it may have some of the last leader");
-        leases.resumed(C, 6, MS);
-        assert!(leases.may_answer(&waits, MS));
-        leases.begin([A, B, C], MS);
-        let again = leases.again(Some(A), MS);
-        assert!(!leases.may_answer(&again, 2500 * MS) && leases.may_answer(&again, 2501 * MS));
-    }
-
-    #[test]
-    fn an_answer_that_is_given_again_waits_for_what_the_first_one_may_have_waited_for() {
-        let mut leases = leases();
-        leases.grant(B, FILE, MS);
-        leases.changed(&[FILE], Some(A), MS);
-        let again = leases.again(Some(A), MS);
-        assert!(!leases.may_answer(&again, MS));
-        leases.confirmed(B, 2, 1);
-        assert!(leases.may_answer(&again, MS) && leases.again(Some(A), MS).is_empty());
-    }
-
-    #[test]
-    fn what_several_change_and_look_at_in_turn_is_leased_ever_more_seldom() {
-        let mut leases = leases();
-        let mut conflicts = 0;
-        for ms in 1..20_000 {
-            let now = ms * MS;
-            for session in [A, B] {
-                leases.resumed(session, 2, now);
-                leases.grant(session, FILE, now);
-                let waits = leases.changed(&[FILE], Some(session), now);
-                conflicts += u32::from(!waits.is_empty());
-                leases.readers.values_mut().for_each(|reader| reader.told.clear());
-            }
-        }
-        assert!((3..12).contains(&conflicts), "{conflicts}");
-        assert!(leases.grant(A, FILE, 60_000 * MS) || leases.resumed(A, 2, 60_000 * MS));
-    }
-
-    #[test]
-    fn a_directory_is_left_to_who_is_alone_with_it_and_to_nobody_for_a_while_after_a_look() {
-        let mut leases = leases();
-        let is_left = |leases: &mut ReadLeases, now| {
-            leases.resumed(A, 2, now);
-            leases.grant(A, FILE, now) && leases.delegate_names(A, FILE, now)
-        };
-        assert!(is_left(&mut leases, MS));
-        let mut waits = Waits::default();
-        leases.look((FILE, false), Some(B), MS, &mut waits);
-        assert_eq!(told(&mut leases, MS), [(A, 1, vec![FILE])]);
-        leases.confirmed(A, 2, 1);
-        assert!(leases.may_answer(&waits, MS) && leases.grant(B, FILE, MS));
-        assert!(!is_left(&mut leases, 2000 * MS), "the other one may go by what it knows");
-        leases.closed(B);
-        assert!(is_left(&mut leases, 2000 * MS));
-        leases.begin([A, B], 3000 * MS);
-        leases.resumed(A, 5, 3000 * MS);
-        leases.resumed(A, 6, 3000 * MS);
-        assert!(leases.grant(A, FILE, 5000 * MS) && !leases.delegate_names(A, FILE, 5000 * MS));
-        leases.resumed(A, 6, 5501 * MS);
-        assert!(leases.delegate_names(A, FILE, 5501 * MS), "nobody has anything of the last leader");
-    }
-
-    #[test]
-    fn what_does_not_count_any_more_takes_no_room_for_long() {
-        let mut leases = leases();
-        for epoch in 3..20 {
-            leases.resumed(A, epoch, MS);
-            (0..3000).for_each(|raw| assert!(!leases.grant(A, InodeId::from_raw(raw), MS) || epoch > 2));
-        }
-        assert!(leases.holders.len() <= 3000);
-        leases.closed(A);
-        assert!(leases.holders.is_empty());
-        (0..=LEASES_MAX as u64).for_each(|raw| assert!(leases.grant(B, InodeId::from_raw(raw), MS)));
-        assert!(!leases.grant(B, FILE, MS) || leases.readers[&B].leases > LEASES_MAX);
-        assert!(!leases.resumed(B, 2, MS), "it has to begin anew");
-    }
-}
+mod tests;

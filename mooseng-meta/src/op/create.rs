@@ -55,8 +55,7 @@ pub(crate) fn create(
     reserved: Option<InodeId>,
 ) -> Result<Response, FsError> {
     let mut dir = t.need_live_dir(parent)?;
-    let place = key::dentry(parent, name);
-    if t.rows.contains(&place) {
+    if t.rows.contains(&key::dentry(parent, name)) {
         return Err(FsError::Exists);
     }
     check(new.kind, target)?;
@@ -76,7 +75,7 @@ pub(crate) fn create(
     if !target.is_empty() {
         t.rows.put(&key::target(inode), target.clone());
     }
-    t.rows.put(&place, Bytes::copy_from_slice(&Dentry { inode, kind: new.kind }.encode()));
+    t.put_dentry(parent, name, Dentry { inode, kind: new.kind });
     dir.size += 1;
     dir.nlink += u32::from(is_dir);
     dir.touch(stamp);
@@ -94,8 +93,7 @@ pub(crate) fn link(
 ) -> Result<Response, FsError> {
     let mut row = t.need(inode)?;
     let mut dir = t.need_live_dir(parent)?;
-    let place = key::dentry(parent, name);
-    if t.rows.contains(&place) {
+    if t.rows.contains(&key::dentry(parent, name)) {
         return Err(FsError::Exists);
     }
     match row.nlink {
@@ -108,7 +106,7 @@ pub(crate) fn link(
     row.nlink += 1;
     row.ctime = stamp;
     t.put_inode(inode, &row);
-    t.rows.put(&place, Bytes::copy_from_slice(&Dentry { inode, kind: row.kind }.encode()));
+    t.put_dentry(parent, name, Dentry { inode, kind: row.kind });
     dir.size += 1;
     dir.touch(stamp);
     t.put_inode(parent, &dir);

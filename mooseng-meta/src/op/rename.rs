@@ -6,7 +6,6 @@ use super::unlink::drop_name;
 use super::{DirChange, change_dir};
 use crate::command::RenameMode;
 use crate::inode::Dentry;
-use crate::key;
 use crate::response::Response;
 use crate::tables::Tables;
 
@@ -91,7 +90,7 @@ fn replace(
 
     let gone = i64::from(replaced.is_some());
     let gone_dirs = i32::from(replaced.is_some() && is_dir(moved));
-    t.rows.delete(&key::dentry(old.dir, old.name));
+    t.delete_dentry(old.dir, old.name);
     change_dir(t, stamp, old.dir, DirChange { entries: -1, subdirs: -i32::from(is_dir(moved)) });
     if let Some((inode, row)) = replaced {
         drop_name(t, stamp, inode, row, new);

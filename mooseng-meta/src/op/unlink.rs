@@ -5,7 +5,6 @@ use mooseng_types::{FileKind, FileName, FsError, InodeId, TimeNs};
 use super::rename::Place;
 use super::{DirChange, change_dir, trash};
 use crate::inode::{Dentry, InodeRow};
-use crate::key;
 use crate::response::Response;
 use crate::tables::Tables;
 
@@ -27,7 +26,7 @@ pub(crate) fn unlink(
     }
     let row = t.need(dentry.inode)?;
 
-    t.rows.delete(&key::dentry(parent, name));
+    t.delete_dentry(parent, name);
     drop_name(t, stamp, dentry.inode, row, Place { dir: parent, name });
     change_dir(t, stamp, parent, DirChange { entries: -1, subdirs: 0 });
     Ok(Response::Done)
@@ -46,7 +45,7 @@ pub(crate) fn rmdir(
         return Err(FsError::NotEmpty);
     }
 
-    t.rows.delete(&key::dentry(parent, name));
+    t.delete_dentry(parent, name);
     drop_name(t, stamp, dentry.inode, row, Place { dir: parent, name });
     change_dir(t, stamp, parent, DirChange { entries: -1, subdirs: -1 });
     Ok(Response::Done)

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use mooseng_client::messages::names::foreign_changes;
 use mooseng_client::session::{Asked, Known, Leads, Left, Looked, Name, ToldAttr};
 use mooseng_protocol::{convert, pb};
 use mooseng_types::{FsError, InodeId};
@@ -146,8 +147,8 @@ impl Process {
         if self.plant != Some(Plant::ConfirmUnforgotten) {
             let now = self.ask();
             let mut memory = self.memory();
-            for inode in &it.inodes {
-                memory.cache.forget(InodeId::from_raw(*inode), now.stamp, now.at);
+            for change in foreign_changes(it) {
+                memory.cache.changed_elsewhere(change, now.stamp, now.at);
             }
         }
         let (session, number, read_epoch) = (it.session, it.number, it.read_epoch);

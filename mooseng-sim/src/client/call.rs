@@ -298,7 +298,9 @@ impl Caller {
     pub(super) async fn lookup(&self, parent: u64, name: &str) -> std::result::Result<Attr, FsError> {
         let asked = self.process.ask();
         let wanted = Bytes::copy_from_slice(name.as_bytes());
-        let answer = self.ask(|session| pb::LookupRequest { parent, name: wanted.clone(), session }).await;
+        let answer = self
+            .ask(|session| pb::LookupRequest { parent, name: wanted.clone(), session, content: false })
+            .await;
         self.process.learn_name(parent, name, &answer, asked);
         let reply = answer?;
         self.process.learn(&reply, asked);

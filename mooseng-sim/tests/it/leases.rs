@@ -61,6 +61,8 @@ enum Plant {
     ForgetRight,
     /// A client tells its changes in the wrong order.
     TellBackwards,
+    /// A client applies a pushed change to the wrong name.
+    PushMisplaced,
 }
 
 /// The time of day, when this time has passed since the beginning.
@@ -149,4 +151,10 @@ fn a_right_that_the_next_leader_does_not_hear_of_is_found() {
 fn changes_that_are_told_in_the_wrong_order_are_found() {
     let bounds = Bounds { operations: [2, 0], ..Bounds::default() };
     is_found(Plant::TellBackwards, bounds, "the masters have something else than was answered");
+}
+
+#[test]
+fn a_change_that_is_pushed_to_the_wrong_place_is_found() {
+    let bounds = Bounds { operations: [1, 1], ..Bounds::default() };
+    is_found(Plant::PushMisplaced, bounds, "a client goes by what is not so any more");
 }

@@ -88,7 +88,7 @@ fn start(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<Cluster> {
     let mut cluster = Cluster::start(&options)?;
     let config = cluster.data().join("mount/config.toml");
     let text = fs::read_to_string(&config).with_context(|| format!("read {}", config.display()))?;
-    fs::write(&config, format!("attr_timeout_ms = 0\nentry_timeout_ms = 0\n{text}"))?;
+    fs::write(&config, format!("kernel_leases = false\n{text}"))?;
     cluster.remount()?;
     Ok(cluster)
 }

@@ -17,10 +17,11 @@ use crate::{shell, verify};
 
 type Step = fn(&Context, &Path) -> Result<()>;
 
-const STEPS: [(&str, Step); 8] = [
+const STEPS: [(&str, Step); 9] = [
     ("copy a tree", copy_tree),
     ("names and links", names_and_links),
     ("unlinked but open", unlinked_but_open),
+    ("a writer past the cache", writer_past_the_cache),
     ("git", git),
     ("sqlite", sqlite),
     ("rsync", rsync),
@@ -103,6 +104,32 @@ fn xattrs(file: &Path) -> Result<()> {
     let gone = getxattr(file, "user.colour", &mut value);
     ensure!(gone == Err(rustix::io::Errno::NODATA), "after removexattr: {gone:?}");
     Ok(setxattr(file, "user.kept", b"over the restart", XattrFlags::empty())?)
+}
+
+/// A write-only handle bypasses the kernel's pages: readers before and beside it see what it writes, and the file loses its capabilities.
+fn writer_past_the_cache(_: &Context, top: &Path) -> Result<()> {
+    use rustix::fs::{XattrFlags, getxattr, setxattr};
+    /// `struct vfs_cap_data`, revision 2, with `CAP_CHOWN`.
+    const CAPABLE: [u8; 20] = *b"\0\0\0\x02\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
+    let path = top.join("past the cache");
+    let mut content = vec![0; 100_000];
+    fs::write(&path, &content)?;
+    ensure!(fs::read(&path)? == content, "other bytes than were written");
+    let mut writer = File::options().write(true).open(&path)?;
+    for at in [0, 30_000] {
+        let is_root = rustix::process::geteuid().is_root();
+        if is_root {
+            setxattr(&path, "security.capability", &CAPABLE, XattrFlags::empty())?;
+        }
+        writer.write_all(&[7; 30_000])?;
+        content[at..at + 30_000].fill(7);
+        ensure!(fs::read(&path)? == content, "a reader beside the writer sees other bytes");
+        let left = getxattr(&path, "security.capability", &mut [0; 64]);
+        ensure!(left == Err(rustix::io::Errno::NODATA), "capabilities after a write: {left:?}");
+    }
+    drop(writer);
+    ensure!(fs::read(&path)? == content, "a reader after the writer sees other bytes");
+    Ok(())
 }
 
 fn unlinked_but_open(_: &Context, top: &Path) -> Result<()> {

@@ -15,6 +15,7 @@ mod polled;
 mod reopened;
 mod replaced;
 mod shown;
+mod storm;
 mod together;
 
 use std::path::Path;
@@ -33,8 +34,8 @@ use crate::{shell, wait};
 const OPERATIONS: u32 = 1000;
 /// The longest until content at rest is cut.
 const PARTS_LIMIT: Duration = Duration::from_secs(180);
-/// Names must be right at once; attributes may be believed as long as by default.
-const SETTINGS: &str = "entry_timeout_ms = 0";
+/// Of mounts that believe for a second what they have no read lease on.
+const BELIEVING: &str = "attr_timeout_ms = 1000\nentry_timeout_ms = 1000";
 
 pub(super) fn rounds(context: &Context) -> u32 {
     context.rounds.unwrap_or(1)
@@ -44,17 +45,21 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let seed = context.seed();
     println!("two_mounts: seed {seed}");
     let cluster = Cluster::start(&Options { chunkservers: 6, ..context.options() })?;
-    let a = ExtraMount::start(&cluster, "mount-a", SETTINGS)?;
-    let b = ExtraMount::start(&cluster, "mount-b", SETTINGS)?;
+    let a = ExtraMount::start(&cluster, "mount-a", "")?;
+    let b = ExtraMount::start(&cluster, "mount-b", "")?;
     let points = [a.point(), b.point()];
     let mut wrong = Vec::new();
-    let parts: [(&str, &dyn Fn() -> Result<()>); 11] = [
+    let parts: [(&str, &dyn Fn() -> Result<()>); 15] = [
         ("closed", &|| closed::closed(&cluster, rounds(context))),
         ("first", &|| first::first(points, rounds(context))),
         ("blocks", &|| together::blocks(points, rounds(context))),
         ("appends", &|| together::appends(points, rounds(context))),
         ("mapped", &|| together::mapped(points, rounds(context))),
         ("polled", &|| polled::polled(&cluster, points)),
+        ("frozen reader", &|| polled::frozen(&a, &b)),
+        ("shown", &|| shown::shown(&a, &b)),
+        ("contested", &|| replaced::contested(points)),
+        ("storm", &|| storm::storm(points)),
         ("listed", &|| listed::listed(points, rounds(context), seed)),
         ("long lists", &|| listed::long(points)),
         ("reopened", &|| on_believing_mounts(&cluster, rounds(context))),
@@ -76,14 +81,13 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-/// On mounts that believe names, too, for as long as by default: nothing is asked before an open.
+/// On mounts that believe names, too, without a read lease: nothing is asked before an open.
 fn on_believing_mounts(cluster: &Cluster, rounds: u32) -> Result<()> {
-    let a = ExtraMount::start(cluster, "mount-c", "")?;
-    let b = ExtraMount::start(cluster, "mount-d", "")?;
+    let a = ExtraMount::start(cluster, "mount-c", BELIEVING)?;
+    let b = ExtraMount::start(cluster, "mount-d", BELIEVING)?;
     reopened::reopened([a.point(), b.point()], rounds)?;
     replaced::replaced([a.point(), b.point()], rounds)?;
     replaced::contested([a.point(), b.point()])?;
-    shown::shown(&a, &b)?;
     a.stop()?;
     b.stop()
 }

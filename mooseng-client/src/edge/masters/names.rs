@@ -8,10 +8,11 @@ use mooseng_protocol::pb;
 use mooseng_types::{Attr, FileKind, FileName, InodeId, SetAttr};
 
 use super::MasterClient;
-use crate::Result;
+use crate::edge::messages;
 use crate::edge::messages::names::{create, rename, rmdir, unlink};
 use crate::fs::{DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMode};
 use crate::session::{Left, ToldAttr};
+use crate::{Result, lock};
 
 fn bytes(name: &[u8]) -> Bytes {
     Bytes::copy_from_slice(name)
@@ -21,9 +22,22 @@ impl MasterClient {
     /// What a name leads to, and whether the masters will say when the names of its directory change.
     pub(crate) fn lookup(&self, parent: InodeId, name: &FileName) -> Result<(ToldAttr, bool)> {
         let (parent, name) = (parent.raw(), bytes(name.as_bytes()));
-        let reply =
-            self.query("lookup", |session| pb::LookupRequest { parent, name: name.clone(), session })?;
+        let content = lock(&self.contents).wanted() > 0;
+        let mut reply = self.query("lookup", |session| pb::LookupRequest {
+            parent,
+            name: name.clone(),
+            session,
+            content,
+        })?;
+        self.keep_contents(reply.content.take())?;
         Ok((told(&reply)?, reply.parent_leased))
+    }
+
+    fn keep_contents(&self, contents: impl IntoIterator<Item = pb::LocateReply>) -> Result<()> {
+        for content in contents {
+            lock(&self.contents).keep(messages::located(content)?, self.clock.monotonic());
+        }
+        Ok(())
     }
 
     pub(crate) fn get_attr(&self, inode: InodeId) -> Result<ToldAttr> {
@@ -118,13 +132,16 @@ impl MasterClient {
         plus: bool,
     ) -> Result<DirPage> {
         let inode = inode.raw();
+        let contents_max = lock(&self.contents).wanted();
         let reply = self.query("readdir", |session| pb::ReaddirRequest {
             inode,
             cookie,
             entries_max,
             plus,
             session,
+            contents_max,
         })?;
+        self.keep_contents(reply.contents)?;
         let entries = reply.entries.into_iter().map(dir_entry).collect::<std::result::Result<_, _>>()?;
         let parent = InodeId::from_raw(reply.parent);
         Ok(DirPage { entries, end: reply.end, parent, leased: reply.leased })

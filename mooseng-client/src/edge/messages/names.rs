@@ -6,7 +6,7 @@ use mooseng_protocol::pb::batch_change::Change;
 use mooseng_types::{FileName, FsError, InodeId};
 
 use crate::fs::{NewNode, RenameMode};
-use crate::session::{OwnAnswer, OwnChange, Place, What};
+use crate::session::{ForeignChange, OwnAnswer, OwnChange, Place, What};
 
 fn bytes(name: &[u8]) -> Bytes {
     Bytes::copy_from_slice(name)
@@ -99,4 +99,12 @@ pub fn own_change(own: &OwnChange) -> pb::BatchChange {
     };
     let (made_ns, inode) = (Some(own.made.raw()), Some(own.inode.raw()));
     pb::BatchChange { change: Some(change), made_ns, content_version: None, inode, replaced }
+}
+
+/// What the masters say that others have changed.
+pub fn foreign_changes(forget: &pb::Forget) -> impl Iterator<Item = ForeignChange<'_>> {
+    forget.inodes.iter().map(|raw| {
+        let changed = forget.changed.iter().find(|changed| changed.directory == *raw);
+        ForeignChange { inode: InodeId::from_raw(*raw), names: changed.map(|changed| &changed.names[..]) }
+    })
 }

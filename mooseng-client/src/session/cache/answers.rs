@@ -65,6 +65,11 @@ impl MetaCache {
         Some((page, asked))
     }
 
+    /// Whether this client has a read lease on the object.
+    pub fn has_lease(&self, inode: InodeId, now: Duration) -> bool {
+        self.are_leased(now) && self.objects.get(&inode).is_some_and(|object| object.leased.is_some())
+    }
+
     /// How many names a directory has, if that is known.
     pub fn names_in(&mut self, directory: InodeId, now: Duration) -> Option<u64> {
         Some(self.attr(directory, now)?.attr.size)

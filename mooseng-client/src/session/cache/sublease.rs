@@ -16,6 +16,8 @@ pub const IN_FLIGHT: Duration = Duration::from_secs(1);
 pub struct Sublease {
     /// The attributes.
     pub attributes: bool,
+    /// The attributes for a moment: programs here are changing the object, and the kernel is told when others do.
+    pub attributes_briefly: bool,
     /// The name that led to them.
     pub name: bool,
 }
@@ -68,13 +70,19 @@ impl MetaCache {
         {
             object.attributes_subleased = now;
         }
+        let attributes_briefly = !attributes
+            && self.put_sublease(attr.inode, now, |object| {
+                let is_no_newer =
+                    |known: Attr| known.ctime <= attr.ctime && known.content_version <= attr.content_version;
+                object.attr.is_some_and(|fact| fact.until == Until::LEASE && is_no_newer(fact.value))
+            });
         let name = name.is_some_and(|(directory, name)| {
             self.put_sublease(directory, now, |object| {
                 let fact = object.directory.as_ref().and_then(|directory| directory.names.get(name));
                 fact.is_some_and(|fact| fact.until == Until::LEASE && fact.value == Some(attr.inode))
             })
         });
-        Sublease { attributes, name }
+        Sublease { attributes, attributes_briefly, name }
     }
 
     fn put_sublease(&mut self, inode: InodeId, now: Duration, is_known: impl Fn(&Object) -> bool) -> bool {
@@ -135,10 +143,20 @@ impl MetaCache {
         }
     }
 
-    fn end_at_once(&mut self, directory: InodeId, name: Option<&[u8]>, now: Duration) {
-        let mut object = Object { subleased: now, ..Object::default() };
+    /// The kernel is to forget the attributes and the list of a directory, and these names in it.
+    pub(super) fn end_at_once<'a>(
+        &mut self,
+        directory: InodeId,
+        names: impl IntoIterator<Item = &'a [u8]>,
+        last_told: Duration,
+    ) {
+        let mut object = Object { subleased: last_told, ..Object::default() };
         let fact = Fact { value: None, asked: 0, until: Until::NEVER };
-        object.directory.get_or_insert_default().names.extend(name.map(|name| (name.into(), fact)));
+        object
+            .directory
+            .get_or_insert_default()
+            .names
+            .extend(names.into_iter().map(|name| (name.into(), fact)));
         self.ended_facts += 1 + object.names();
         self.ended.push(Ended { inode: directory, has_no_attributes: false, object });
     }
@@ -161,12 +179,6 @@ impl MetaCache {
     pub fn take_ended(&mut self) -> Vec<Ended> {
         self.ended_facts = 0;
         std::mem::take(&mut self.ended)
-    }
-
-    /// The rest of it is still to be forgotten.
-    pub fn give_back_ended(&mut self, ended: Vec<Ended>) {
-        self.ended_facts += ended.iter().map(|ended| 1 + ended.object.names()).sum::<usize>();
-        self.ended.extend(ended);
     }
 
     /// Until when the kernel may go by what it was told, if it does.

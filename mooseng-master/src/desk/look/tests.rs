@@ -71,7 +71,7 @@ fn answered(answers: &[(ConnId, Frame)]) -> Vec<(u64, u64)> {
 #[test]
 fn whoever_looks_at_a_new_file_sees_what_its_maker_has_closed() {
     let (mut leader, inode) = delegated();
-    let look = pb::LookupRequest { parent: 1, name: "f".into(), session: 2 };
+    let look = pb::LookupRequest { parent: 1, name: "f".into(), session: 2, content: false };
     let open = pb::OpenRequest { session: 2, inode, number: 1 };
     let list = pb::ReaddirRequest { inode: 1, plus: true, session: 2, ..Default::default() };
     let locate = pb::LocateRequest { session: 2, inode, first_index: 0, count: 1 };
@@ -186,7 +186,7 @@ fn whoever_looks_at_a_directory_sees_what_its_client_has_changed_there() {
     assert!(made.delegated && !made.names_delegated, "nobody has looked at the directory above");
     leader.pushed.clear();
 
-    let look = pb::LookupRequest { parent: dir, name: "e".into(), session: 2 };
+    let look = pb::LookupRequest { parent: dir, name: "e".into(), session: 2, content: false };
     let remove = pb::RmdirRequest { meta: meta(2, 1), parent: 1, name: "d".into(), ..Default::default() };
     assert_eq!(leader.send(2, 1, &look), [], "that it is not there may be wrong");
     assert_eq!(leader.send(2, 2, &pb::GetAttrRequest { inode: dir, session: 2, delegate: false }), []);

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use mooseng_client::messages::names::foreign_changes;
 use mooseng_client::messages::names::{own_answer, own_change};
 use mooseng_client::session::{Asked, MetaCache, OwnChanges, RequestIds};
 use mooseng_protocol::frame::{self, FLAG_ERROR, FLAG_ONE_WAY, FLAG_PUSH, Header};
@@ -241,11 +242,13 @@ impl Client {
     }
 
     /// The masters say what is to be forgotten.
-    fn forget(&mut self, it: pb::Forget) {
+    fn forget(&mut self, mut it: pb::Forget) {
+        if self.plant == Some(Plant::PushMisplaced) {
+            it.changed.iter_mut().for_each(|changed| changed.names = vec!["another".into()]);
+        }
         if self.plant != Some(Plant::ConfirmUnforgotten) {
             let now = self.ask();
-            let forget = |inode: &u64| self.cache.forget(InodeId::from_raw(*inode), now.stamp, now.at);
-            it.inodes.iter().for_each(forget);
+            foreign_changes(&it).for_each(|change| self.cache.changed_elsewhere(change, now.stamp, now.at));
         }
         let pb::Forget { session, number, read_epoch, .. } = it;
         self.own.confirm(pb::AcknowledgeForgetRequest { session, number, read_epoch, ..Default::default() });

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rustix::fs::OFlags;
+use rustix::process::Signal;
 
 use crate::cluster::Cluster;
+use crate::extra_mount::ExtraMount;
 use crate::{shell, wait};
 
 const LENGTH: usize = 3 << 20;
@@ -24,11 +26,15 @@ pub(super) fn polled(cluster: &Cluster, points: [&Path; 2]) -> Result<()> {
     let coded = points[0].join("polled in parts");
     fs::create_dir(&coded)?;
     shell::stdout(&mut cluster.mooseng(&["file", "class", "--set", "EC4+2", &coded.display().to_string()]))?;
-    for name in ["polled", "polled in parts/file"] {
+    let files = [
+        ("polled", OFlags::DIRECT),
+        ("polled in parts/file", OFlags::DIRECT),
+        ("polled in the cache", OFlags::empty()),
+    ];
+    for (name, flags) in files {
         let [ours, theirs] = points.map(|point| point.join(name));
         fs::write(&ours, vec![0; LENGTH])?;
-        // Past the kernel's cache, which is believed for a second.
-        let flags = i32::try_from(OFlags::DIRECT.bits())?;
+        let flags = i32::try_from(flags.bits())?;
         let reader = File::options().read(true).custom_flags(flags).open(&theirs)?;
         let mut seen = vec![0; BLOCK];
         for number in 1..=CHANGES {
@@ -42,11 +48,37 @@ pub(super) fn polled(cluster: &Cluster, points: [&Path; 2]) -> Result<()> {
             let end = (LENGTH + BLOCK * usize::from(number - 1)) as u64;
             writer.write_all_at(&[number; BLOCK], end)?;
             writer.sync_all()?;
-            // The kernel believes for up to a second where the file ends. What it shows behind that must be right.
-            wait::until(SHOWN_WITHIN, "what was appended", || Ok(reader.read_at(&mut seen, end)? > 0))?;
+            seen.fill(0);
+            reader.read_exact_at(&mut seen, end)?;
             ensure!(seen.iter().all(|byte| *byte == number), "{name}: append {number} shows {}", seen[0]);
         }
     }
     println!("two_mounts: polled: {CHANGES} changes and appends of each file, shown by the next read");
+    Ok(())
+}
+
+/// A mount that has lost its read leases learns what became of its open files, and hears of their changes again.
+pub(super) fn frozen(writes: &ExtraMount, reads: &ExtraMount) -> Result<()> {
+    let [ours, theirs] = [writes, reads].map(|mount| mount.point().join("polled while frozen"));
+    fs::write(&ours, [0; BLOCK])?;
+    let (writer, reader) = (File::options().write(true).open(ours)?, File::open(theirs)?);
+    let write = |byte: u8| writer.write_all_at(&[byte], 0).and_then(|()| writer.sync_all());
+    let shows = |byte: u8| -> Result<bool> {
+        let mut seen = [0];
+        reader.read_exact_at(&mut seen, 0)?;
+        Ok(seen == [byte])
+    };
+    let other = writes.point().join("changed first");
+    fs::write(&other, "")?;
+    fs::metadata(reads.point().join("changed first"))?;
+    ensure!(shows(0)?, "other bytes than were written");
+    reads.signal(Signal::STOP);
+    // The first change waits until the masters give the reader up. Nobody tells it of the second.
+    let written = fs::remove_file(other).and_then(|()| write(1));
+    reads.signal(Signal::CONT);
+    written?;
+    wait::until(SHOWN_WITHIN, "what was written while the reader was frozen", || shows(1))?;
+    write(2)?;
+    ensure!(shows(2)?, "the next change is not shown at once");
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! The kernel of a mount goes by what it knows of quiet files and directories for an hour; what another mount changes there is shown all the same, soon
-//! after the change has returned. Also where the mount was frozen meanwhile, so that the masters did not wait for it.
+//! The kernel of a mount goes by what it knows of quiet files and directories for an hour; what another mount changes there is shown all the same, by the
+//! first look after the change has returned. A mount that was frozen meanwhile, so that the masters did not wait for it, shows it soon after it wakes.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use rustix::process::Signal;
 
 use crate::extra_mount::ExtraMount;
@@ -15,7 +15,7 @@ use crate::wait;
 
 /// Directories of one file each: what was changed a moment ago is no quiet one.
 const PLACES: u32 = 60;
-/// A change of something that both use all the time is shown after a second at the latest.
+/// A mount that wakes has told its kernel after so long.
 const LATEST: Duration = Duration::from_secs(2);
 const MODE: u32 = 0o600;
 
@@ -62,16 +62,15 @@ pub(super) fn shown(changes: &ExtraMount, looks: &ExtraMount) -> Result<()> {
     let look = |number| -> Result<()> {
         ensure!(names(&place(&theirs, number))? == 1, "another list");
         ensure!(fs::metadata(place(&theirs, number).join("a"))?.len() == 3, "another length");
+        ensure!(!place(&theirs, number).join("b").exists(), "another name");
         Ok(())
     };
     (0..PLACES).try_for_each(look)?;
-    let mut at_once = 0;
     for (number, (what, change, is_shown)) in (1..PLACES).zip(CHANGES.iter().cycle()) {
         wait::check_interrupt()?;
         change(&place(&ours, number))?;
         let place = place(&theirs, number);
-        at_once += u32::from(is_shown(&place));
-        shows(what, || is_shown(&place)).with_context(|| place.display().to_string())?;
+        ensure!(is_shown(&place), "{} does not show {what}", place.display());
     }
     look(0)?;
     looks.signal(Signal::STOP);
@@ -80,7 +79,7 @@ pub(super) fn shown(changes: &ExtraMount, looks: &ExtraMount) -> Result<()> {
     changed?;
     let frozen = place(&theirs, 0);
     shows("what was changed while it was frozen", || CHANGES[1].2(&frozen) && CHANGES[4].2(&frozen))?;
-    println!("two_mounts: shown: {PLACES} changes, {at_once} of them by the next look");
+    println!("two_mounts: shown: {PLACES} changes, shown by the next look");
     Ok(())
 }
 

@@ -20,8 +20,8 @@ enum Op {
     Move(usize, usize),
     /// A program here removes a name.
     Remove(usize),
-    /// Another client puts a new file there.
-    Replace(usize),
+    /// Another client puts a new file there; the masters push the name, or recall the directory.
+    Replace(usize, bool),
     /// Another client changes the attributes of what is there.
     Change(usize),
     /// The masters hear of this client, or do not.
@@ -37,7 +37,7 @@ fn op() -> impl Strategy<Value = Op> {
         2 => (0..DIRS.len()).prop_map(Op::List),
         2 => (place(), place()).prop_map(|(from, to)| Op::Move(from, to)),
         1 => place().prop_map(Op::Remove),
-        2 => place().prop_map(Op::Replace),
+        2 => (place(), any::<bool>()).prop_map(|(at, is_pushed)| Op::Replace(at, is_pushed)),
         1 => place().prop_map(Op::Change),
         3 => Just(Op::Renew),
         3 => (1_u64..1500).prop_map(Op::Pass),
@@ -93,11 +93,12 @@ impl World {
         }
     }
 
-    /// Another client has changed these.
-    fn changed_elsewhere(&mut self, inodes: &[u64]) {
-        self.bump(inodes);
+    /// Another client has changed this.
+    fn changed_elsewhere(&mut self, inode: u64, names: Option<&[Bytes]>) {
+        self.bump(&[inode]);
         if self.test.cache.are_leased(self.test.now) {
-            inodes.iter().for_each(|inode| self.test.forget(*inode));
+            let (change, now) = (ForeignChange { inode: InodeId::from_raw(inode), names }, self.test.ask());
+            self.test.cache.changed_elsewhere(change, now.stamp, now.at);
         } else {
             self.missed = true;
         }
@@ -131,7 +132,7 @@ impl World {
         } else {
             self.kernel_names.remove(&key);
         }
-        if told.attributes {
+        if told.attributes || told.attributes_briefly {
             self.kernel_attrs.insert(known.inode.raw(), known);
         } else {
             self.kernel_attrs.remove(&known.inode.raw());
@@ -200,16 +201,16 @@ impl World {
                 self.change_here(&[at], vec![in_directory(at, Leads::Nowhere)], &[inode]);
                 self.kernel_names.remove(&(at.0, at.1.to_owned()));
             }
-            Op::Replace(at) => {
+            Op::Replace(at, is_pushed) => {
                 self.next += 1;
                 self.attrs.insert(self.next, told(self.next, 1, true).attr);
                 let old = self.names.insert(place(at), self.next);
-                let changed: Vec<u64> = [Some(place(at).0), old].into_iter().flatten().collect();
-                self.changed_elsewhere(&changed);
+                self.changed_elsewhere(place(at).0, is_pushed.then_some(&[place(at).1.into()]));
+                old.into_iter().for_each(|old| self.changed_elsewhere(old, None));
             }
             Op::Change(at) => {
                 if let Some(inode) = self.names.get(&place(at)).copied() {
-                    self.changed_elsewhere(&[inode]);
+                    self.changed_elsewhere(inode, None);
                 }
             }
             Op::Renew => {
@@ -272,11 +273,8 @@ fn read_leases_are_renewed_as_long_as_the_kernel_goes_by_them() {
     let mut test = Test::leasing();
     let asked = test.ask();
     test.learn(&told(FILE, 1, true), asked);
-    assert_eq!(
-        test.cache.sublease(&told(FILE, 2, true).attr, None, test.now),
-        Sublease::default(),
-        "others are known"
-    );
+    let older = Attr { ctime: TimeNs::from_raw(-1), ..told(FILE, 1, true).attr };
+    assert_eq!(test.cache.sublease(&older, None, test.now), Sublease::default(), "newer ones are known");
     test.renew();
     test.now += TERM - MS;
     assert!(!test.cache.wants_renewal(test.now), "nobody has asked for anything");

@@ -123,6 +123,7 @@ impl Client {
                 parent: inode(which),
                 name: name.clone(),
                 session: meta.session,
+                content: false,
             }),
             Op::List(which) => self.send(what, move |meta| pb::ReaddirRequest {
                 inode: inode(which),

@@ -1,0 +1,83 @@
+//! Contents of small files that came along with their names, so that reading them costs no further question. Pure.
+//!
+//! They are asked for only while programs read such files: each read earns a few, and each that comes uses one up. So `find` and `ls` move no
+//! content, and `grep -r` waits once for each page of a directory.
+
+use std::time::Duration;
+
+use ahash::HashMap;
+use mooseng_protocol::limits::CONTENTS_MAX;
+use mooseng_types::{Attr, CHUNK_SIZE, InodeId};
+
+use crate::chunk::{Located, Opened};
+
+/// Contents that one read earns.
+const FOR_A_READ: u32 = 8;
+/// Contents that wait for a reader: 16 MiB at most.
+const KEPT_MAX: usize = 4096;
+/// They wait for so long.
+const KEPT_FOR: Duration = Duration::from_secs(2);
+
+/// A file's attributes and inline content, or where its only chunk is.
+pub(crate) type Content = (Opened, Vec<Located>);
+
+/// What has come along and was not read yet.
+#[derive(Debug, Default)]
+pub(crate) struct Contents {
+    /// Each with the time until which it counts.
+    kept: HashMap<InodeId, (Content, Duration)>,
+    earned: u32,
+}
+
+impl Contents {
+    /// How many may come with the next answer.
+    pub(crate) fn wanted(&self) -> u32 {
+        if self.kept.len() < KEPT_MAX { self.earned } else { 0 }
+    }
+
+    /// One has come.
+    pub(crate) fn keep(&mut self, content: Content, now: Duration) {
+        self.earned = self.earned.saturating_sub(1);
+        if self.kept.len() < KEPT_MAX {
+            self.kept.insert(content.0.attr.inode, (content, now + KEPT_FOR));
+        }
+    }
+
+    /// A program reads a file that has these attributes now. A content is given once: a second question means that its chunk has moved.
+    pub(crate) fn take(&mut self, attr: &Attr, now: Duration) -> Option<Content> {
+        if attr.size <= CHUNK_SIZE {
+            self.earned = (self.earned + FOR_A_READ).min(CONTENTS_MAX);
+        }
+        let (content, until) = self.kept.remove(&attr.inode)?;
+        (now < until && content.0.attr == *attr).then_some(content)
+    }
+
+    /// Drops what nobody has read in time.
+    pub(crate) fn trim(&mut self, now: Duration) {
+        self.kept.retain(|_, (_, until)| now < *until);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_types::{FileKind, NewObject, TimeNs};
+
+    use super::*;
+
+    #[test]
+    fn contents_come_only_for_readers_and_count_once_while_the_file_is_unchanged() {
+        let new = NewObject { kind: FileKind::File, mode: 0o644, uid: 0, gid: 0, rdev: 0, target_bytes: 0 };
+        let attr = Attr { size: 3, ..new.attr(InodeId::from_raw(7), (0, 0), TimeNs::default()) };
+        let content = || (Opened { attr, inline: Some("one".into()) }, Vec::new());
+        let (mut contents, now) = (Contents::default(), Duration::ZERO);
+        assert_eq!(contents.wanted(), 0);
+        assert!(contents.take(&attr, now).is_none());
+        contents.keep(content(), now);
+        assert_eq!(contents.wanted(), FOR_A_READ - 1);
+        assert!(contents.take(&attr, now).is_some() && contents.take(&attr, now).is_none());
+        for (seen, when) in [(Attr { content_version: 1, ..attr }, now), (attr, KEPT_FOR)] {
+            contents.keep(content(), now);
+            assert!(contents.take(&seen, when).is_none());
+        }
+    }
+}
