@@ -29,6 +29,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use clap::{Args, ValueEnum};
 
+use self::ours::Setup;
 use self::report::Report;
 use self::target::{Plain, Target};
 use self::usage::{Memory, Snapshot};
@@ -75,7 +76,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, default_value_t = 5)]
     runs: u32,
     /// A peer to measure in the same rounds; may be given more than once.
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, value_delimiter = ',')]
     peer: Vec<Peer>,
     /// Another build of `mooseng` (a release binary, perhaps of an earlier commit) to measure in the same rounds.
     #[arg(long, conflicts_with = "dir")]
@@ -144,6 +145,14 @@ pub(crate) enum Peer {
     MoosefsDurable,
     /// A FUSE server that answers at once from memory: what FUSE itself costs.
     Empty,
+    /// The file system that holds the data of all others.
+    Local,
+    /// This build with one master.
+    OneMaster,
+    /// This build with everything in EC4+2.
+    Coded,
+    /// This build with every read through a socket, as from another machine.
+    Remote,
 }
 
 impl Peer {
@@ -154,7 +163,12 @@ impl Peer {
     /// Of its target; one name can be measured once in a run.
     fn name(self) -> &'static str {
         match self {
-            Self::Moosefs | Self::MoosefsDurable => "moosefs",
+            Self::Moosefs => "moosefs",
+            Self::MoosefsDurable => "moosefs-durable",
+            Self::Local => "local",
+            Self::OneMaster => "one-master",
+            Self::Coded => "coded",
+            Self::Remote => "remote",
             Self::Empty => "empty",
         }
     }
@@ -227,9 +241,13 @@ impl Runner<'_> {
     /// Faults memory in before a phase that fills the page cache.
     pub(crate) fn touch(&self) {
         if !self.tiny {
-            drop(std::hint::black_box(vec![1_u8; TOUCH_BYTES]));
+            touch_memory();
         }
     }
+}
+
+fn touch_memory() {
+    drop(std::hint::black_box(vec![1_u8; TOUCH_BYTES]));
 }
 
 fn drop_caches() {
@@ -286,26 +304,30 @@ fn count(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     };
     let (data, mount) = (scratch.join("data"), scratch.join("mnt"));
     let options = Options { binary, data, mount, port_base: args.port_base, masters: 3, chunkservers: 3 };
-    let amount = if args.tiny { counts::LITTLE } else { counts::Amount { operations: 1000, mib: 256 } };
+    let amount = if args.tiny { counts::LITTLE } else { counts::MUCH };
     counts::run(&mut Cluster::start(&options)?, scratch, amount)
 }
 
 /// The targets, all running at once, in the order in which each round takes them.
 fn targets(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<Vec<Box<dyn Target>>> {
     let mut targets: Vec<Box<dyn Target>> = Vec::new();
+    let mut port_base = args.port_base;
+    let mut usual = |binary: PathBuf| {
+        let setup =
+            Setup { binary, port_base, mode: args.fsync_mode, masters: 3, class: None, local_reads: true };
+        port_base += ours::PORTS;
+        setup
+    };
+    let built = || test::build(root, true);
+    let start = |name, setup| ours::start(name, scratch, setup).map(Box::new);
     match &args.dir {
         Some(directory) => targets.push(Box::new(Plain::new(directory)?)),
         None if args.peer_only => {}
-        None => {
-            let ours = ours::start(root, scratch, args.port_base, args.fsync_mode)?;
-            if let Some(class) = &args.class {
-                ours.set_class(class)?;
-            }
-            targets.push(Box::new(ours));
-        }
+        None => targets.push(start("mooseng", Setup { class: args.class.clone(), ..usual(built()?) })?),
     }
     if let Some(binary) = &args.against {
-        targets.push(Box::new(ours::start_other(binary, scratch, args.port_base, args.fsync_mode)?));
+        let binary = binary.canonicalize().with_context(|| format!("find {}", binary.display()))?;
+        targets.push(start("other", usual(binary))?);
     }
     for peer in &args.peer {
         let (name, base) = (peer.name(), scratch.join(peer.name()));
@@ -317,6 +339,10 @@ fn targets(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<Vec<Box<dyn 
                 Box::new(moosefs::start(&base, PEER_CHUNKSERVERS, peer.syncs())?)
             }
             Peer::Empty => Box::new(empty::start(root, &base)?),
+            Peer::Local => Box::new(Plain::create(name, base)?),
+            Peer::OneMaster => start(name, Setup { masters: 1, ..usual(built()?) })?,
+            Peer::Coded => start(name, Setup { class: Some(ours::CODED.into()), ..usual(built()?) })?,
+            Peer::Remote => start(name, Setup { local_reads: false, ..usual(built()?) })?,
         });
     }
     Ok(targets)

@@ -256,6 +256,14 @@ impl Cluster {
         Ok(())
     }
 
+    /// Mounts anew with a key of the mount's configuration set to this value, which is TOML.
+    pub(crate) fn remount_with(&mut self, key: &str, value: &str) -> Result<()> {
+        let config = self.config("mount");
+        let text = fs::read_to_string(&config).with_context(|| format!("read {}", config.display()))?;
+        fs::write(&config, with_key(&text, key, value))?;
+        self.remount()
+    }
+
     /// Ends the mount daemon and starts another, so that no cache of the old one answers.
     pub(crate) fn remount(&mut self) -> Result<()> {
         let pid = self.pid("mount")?;
@@ -337,6 +345,12 @@ impl Drop for Cluster {
     }
 }
 
+/// A configuration with a key of the top level set, so it stands before the first table.
+fn with_key(text: &str, key: &str, value: &str) -> String {
+    let is_other = |line: &&str| line.split('=').next().is_none_or(|other| other.trim() != key);
+    format!("{key} = {value}\n{}\n", text.lines().filter(is_other).collect::<Vec<_>>().join("\n"))
+}
+
 /// The kind of a server, by its name.
 fn kind_of(name: &str) -> &str {
     name.split('-').next().unwrap_or(name)
@@ -397,5 +411,11 @@ mod tests {
         stranger.kill().unwrap();
         stranger.wait().unwrap();
         assert!(alive);
+    }
+
+    #[test]
+    fn a_key_is_set_once_and_before_the_first_table() {
+        let text = with_key("point = 1\nfsync = 2\n[tls]\nfsync_count = 3\n", "fsync", "4");
+        assert_eq!(text, "fsync = 4\npoint = 1\n[tls]\nfsync_count = 3\n");
     }
 }

@@ -79,9 +79,14 @@ impl Status {
         serde_json::from_str(&done.stdout).with_context(|| shell::tail(&done.stderr).to_owned())
     }
 
+    /// The last entry that any master has applied.
+    pub(crate) fn applied(&self) -> u64 {
+        self.masters.iter().map(|master| master.applied_index).max().unwrap_or(0)
+    }
+
     /// A leader, and every master within `BEHIND_MAX` entries of it.
     pub(crate) fn in_sync(&self) -> bool {
-        let most = self.masters.iter().map(|master| master.applied_index).max().unwrap_or(0);
+        let most = self.applied();
         let reached = |role: &str| role == "leader" || role == "follower";
         self.leader.is_some()
             && self

@@ -2,6 +2,7 @@
 
 mod bad_start;
 mod classes;
+mod codes;
 mod counts;
 mod cuts;
 mod dead_mount;
@@ -129,13 +130,14 @@ const fn alone(
     Suite { is_alone: true, ..suite(name, limit, run) }
 }
 
-pub(crate) const SUITES: [Suite; 20] = [
+pub(crate) const SUITES: [Suite; 21] = [
     suite("smoke", |_| minutes(8), smoke::run),
     suite("kill_all", |context| minutes(2 + kill_all::rounds(context)), kill_all::run),
     alone("kill_chunkserver", |_| minutes(5), kill_chunkserver::run),
     suite("heal", |context| minutes(if context.quick { 8 } else { 20 }), heal::run),
     suite("classes", |_| minutes(8), classes::run),
     suite("parts", |_| minutes(8), parts::run),
+    suite("codes", |_| minutes(12), codes::run),
     suite("rot", |_| minutes(12), rot::run),
     alone("soak", |context| minutes(if context.quick { 8 } else { 60 }), soak::run),
     suite("full_disk", |_| minutes(5), full_disk::run),

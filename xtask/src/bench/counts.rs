@@ -1,28 +1,29 @@
-//! `bench --counts`: what one operation costs in requests of the kernel, round trips, system calls, syncs, context switches and
+//! `bench --counts`: what one operation costs in requests of the kernel, round trips, log records, system calls, syncs, context switches and
 //! processor time.
 //!
 //! Requests and round trips are the same on every machine, so there is a limit for each: an operation that comes to need more is
-//! noticed whatever else the machine does. The rest says where the time goes.
+//! noticed whatever else the machine does. Switches, futex calls and processor time have limits only in a full run of a release build.
 
+mod bulk;
 mod costs;
 mod perf;
+mod proc;
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 
-use self::costs::{Costs, Counter, PARTS};
+use self::costs::{Cost, Costs, Counter, PARTS};
 use super::metadata::{Load, Operation};
-use super::stream;
 use crate::cluster::Cluster;
 use crate::{shell, wait};
 
 /// The work at rest is measured for so long.
 const AT_REST: Duration = Duration::from_secs(2);
-/// Names and attributes are believed for so long by default.
+/// Longer than the kernel believes anything by time.
 const BELIEVED: Duration = Duration::from_millis(1100);
 const TREE_LIMIT: Duration = Duration::from_secs(300);
 /// What is asked once in a hundred operations: for the directory, for a lease that is given back.
@@ -33,6 +34,8 @@ const SLACK: f64 = 0.1;
 pub(crate) struct Amount {
     pub(crate) operations: u64,
     pub(crate) mib: u64,
+    /// Enough to judge what depends on the machine, too.
+    is_full: bool,
 }
 
 /// The most that an operation may need: requests of the kernel, and round trips to the masters.
@@ -42,34 +45,38 @@ struct Limit {
     round_trips: f64,
 }
 
-const LIMITS: [Limit; 19] = [
-    limit("mkdir", 3.0, 0.4),
-    limit("rmdir", 3.0, 0.4),
-    limit("create", 5.0, 0.4),
+const LIMITS: [Limit; 21] = [
+    limit("mkdir", 2.2, 0.4),
+    limit("rmdir", 1.2, 0.4),
+    limit("create", 4.2, 0.4),
     limit("stat cold", 1.0, 0.4),
     limit("stat warm", 0.0, 0.0),
-    limit("open, close", 3.0, 0.0),
-    limit("rename", 4.0, 0.4),
-    limit("unlink", 3.0, 0.4),
-    limit("4 KiB file", 7.0, 0.6),
-    limit("read 4 KiB cold", 4.0, 1.3),
+    limit("open, close", 2.0, 0.0),
+    limit("rename", 2.2, 0.4),
+    limit("unlink", 1.2, 0.4),
+    limit("4 KiB file", 5.2, 0.6),
+    limit("read 4 KiB cold", 4.0, 0.6),
     limit("read 4 KiB warm", 3.0, 0.0),
     limit("list names", 0.0, 0.0),
     limit("list attributes", 0.0, 0.0),
-    limit("find again", 0.0, 0.0),
+    Limit { name: "find again", fuse: 0.02, round_trips: 0.02 },
     limit("untar, per entry", 13.3, 2.0),
     limit("rm -r, per entry", 2.4, 0.5),
-    limit("write 1 MiB", 2.4, 0.3),
+    limit("write 4 KiB", 1.0, 0.0),
+    limit("write 1 MiB", 2.1, 0.3),
+    limit("read 1 MiB remote", 1.2, 0.5),
     limit("read 1 MiB cold", 1.2, 0.5),
     limit("read 1 MiB warm", 1.2, 0.5),
 ];
 
 const fn limit(name: &'static str, fuse: f64, round_trips: f64) -> Limit {
-    Limit { name, fuse, round_trips }
+    Limit { name, fuse: fuse + SLACK, round_trips: round_trips + SLACK }
 }
 
 /// A small amount, of which the counts are as exact.
-pub(crate) const LITTLE: Amount = Amount { operations: 100, mib: 16 };
+pub(crate) const LITTLE: Amount = Amount { operations: 100, mib: 64, is_full: false };
+/// The amount of a full run.
+pub(crate) const MUCH: Amount = Amount { operations: 1000, mib: 1024, is_full: true };
 
 /// Counts on a cluster that does nothing else; fails where an operation needs more than its limit.
 pub(crate) fn run(cluster: &mut Cluster, scratch: &Path, amount: Amount) -> Result<()> {
@@ -77,14 +84,16 @@ pub(crate) fn run(cluster: &mut Cluster, scratch: &Path, amount: Amount) -> Resu
     fs::create_dir(&place)?;
     let counter = Counter::new(&place);
     if !counter.has_events() {
-        println!("the kernel's events cannot be counted here (perf, as root): only round trips are");
+        println!(
+            "the kernel's events cannot be counted here (perf, as root): no requests of the kernel, system calls or syncs"
+        );
     }
     let ((), at_rest) = counter.during(cluster, || wait::let_run(AT_REST))?;
-    let mut table = Table { counter, at_rest, over: Vec::new() };
+    let mut table = Table { counter, at_rest, is_full: amount.is_full, over: Vec::new() };
+    bulk::count(&mut table, cluster, amount.mib)?;
     names(&mut table, cluster, amount.operations)?;
     lists(&mut table, cluster, amount.operations)?;
     tree(&mut table, cluster, &place, amount.operations)?;
-    bulk(&mut table, cluster, amount.mib)?;
     ensure!(table.over.is_empty(), "more than there may be:\n  {}", table.over.join("\n  "));
     Ok(())
 }
@@ -92,28 +101,28 @@ pub(crate) fn run(cluster: &mut Cluster, scratch: &Path, amount: Amount) -> Resu
 struct Table<'a> {
     counter: Counter<'a>,
     at_rest: Costs,
+    is_full: bool,
     /// What needs more than it may.
     over: Vec<String>,
 }
 
 impl Table<'_> {
     /// Counts while `work` is done, which says how many operations it was.
-    fn count(&mut self, name: &str, cluster: &Cluster, work: impl FnOnce() -> Result<u64>) -> Result<()> {
+    fn count(&mut self, name: &str, cluster: &Cluster, work: impl FnOnce() -> Result<u64>) -> Result<Costs> {
         let (operations, costs) = self.counter.during(cluster, work).with_context(|| name.to_owned())?;
         let costs = costs.of_each(operations, &self.at_rest);
         print(name, &costs);
         let limit =
             LIMITS.iter().find(|limit| limit.name == name).with_context(|| format!("no limit for {name}"))?;
-        let found = [
-            ("requests of the kernel", costs.fuse_requests().unwrap_or(0.0), limit.fuse),
-            ("round trips", costs.awaited_round_trips(), limit.round_trips),
-        ];
-        for (what, count, most) in found {
-            if count > most + SLACK {
-                self.over.push(format!("{name}: {count:.2} {what}, and not {most:.2}"));
-            }
+        self.limit(name, "requests of the kernel", costs.fuse_requests().unwrap_or(0.0), limit.fuse);
+        self.limit(name, "round trips", costs.awaited_round_trips(), limit.round_trips);
+        Ok(costs)
+    }
+
+    fn limit(&mut self, name: &str, what: &str, count: f64, most: f64) {
+        if count > most {
+            self.over.push(format!("{name}: {count:.2} {what}, and not {most:.2}"));
         }
-        Ok(())
     }
 }
 
@@ -129,10 +138,17 @@ fn print(name: &str, costs: &Costs) {
         let fuse = fuse.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect();
         println!("{:<18} {all:>6.2} requests of the kernel: {}", "", list(fuse));
     }
-    for (part, cost) in costs.parts.iter().flat_map(|parts| PARTS.iter().zip(parts)) {
+    println!("{:<18} {:>6.2} log records", "", costs.records);
+    for (part, cost) in PARTS.iter().zip(costs.parts) {
+        let Cost { syscalls, futexes, syncs, switches, cpu_us } = cost;
+        let events = costs
+            .fuse
+            .as_ref()
+            .map(|_| format!("{syscalls:>6.1} system calls ({futexes:.1} futex), {syncs:>5.2} syncs, "));
         println!(
-            "{:<18} {part:>14}: {:>6.1} system calls ({:.1} futex), {:>5.2} syncs, {:>5.1} switches, {:>5.0} us",
-            "", cost.syscalls, cost.futexes, cost.syncs, cost.switches, cost.cpu_us
+            "{:<18} {part:>14}: {}{switches:>5.1} switches, {cpu_us:>5.0} us",
+            "",
+            events.unwrap_or_default()
         );
     }
 }
@@ -158,7 +174,11 @@ fn names(table: &mut Table<'_>, cluster: &mut Cluster, operations: u64) -> Resul
         if name.ends_with("cold") {
             cluster.remount()?;
         }
-        table.count(name, cluster, || Ok(load.run(operation)?.operations))?;
+        let costs = table.count(name, cluster, || Ok(load.run(operation)?.operations))?;
+        table.limit(name, "log records", costs.records, 1.0);
+        if table.is_full && operation == Operation::Create {
+            table.limit(name, "switches of the client", costs.parts[0].switches, 6.0);
+        }
     }
     Ok(())
 }
@@ -183,7 +203,7 @@ fn lists(table: &mut Table<'_>, cluster: &mut Cluster, operations: u64) -> Resul
     cluster.remount()?;
     table.count("list attributes", cluster, || list(true))?;
     wait::let_run(BELIEVED)?;
-    table.count("find again", cluster, || list(true))
+    table.count("find again", cluster, || list(true)).map(drop)
 }
 
 /// A tree of small files, as `tar` unpacks it and `rm` removes it.
@@ -200,26 +220,6 @@ fn tree(table: &mut Table<'_>, cluster: &Cluster, scratch: &Path, operations: u6
     })?;
     table.count("rm -r, per entry", cluster, || {
         program(Command::new("rm").arg("-r").arg(top.join("tree"))).map(|_| entries)
-    })
-}
-
-fn bulk(table: &mut Table<'_>, cluster: &mut Cluster, mib: u64) -> Result<()> {
-    let path = cluster.mount_point().join("big");
-    let bytes = mib << 20;
-    // Memory and connections are there the second time.
-    for _ in 0..2 {
-        stream::write(&path, bytes)?;
-    }
-    table.count("write 1 MiB", cluster, || Ok(stream::write(&path, bytes)?.operations))?;
-    rustix::fs::sync();
-    super::drop_caches();
-    cluster.remount()?;
-    super::drop_caches();
-    table.count("read 1 MiB cold", cluster, || Ok(stream::read(&path, bytes)?.operations))?;
-    cluster.remount()?;
-    table.count("read 1 MiB warm", cluster, || Ok(stream::read(&path, bytes)?.operations))?;
-    if path.metadata()?.len() != bytes {
-        bail!("the file has another length");
-    }
+    })?;
     Ok(())
 }

@@ -17,6 +17,8 @@ const LOADS: [(usize, u64); 2] = [(1, 3000), (8, 1000)];
 const SMALL_LOADS: [(usize, u64); 2] = [(1, 3000), (8, 600)];
 /// A slow target does fewer operations, not longer phases.
 const PHASE_LIMIT: Duration = Duration::from_secs(12);
+/// One pass over what the kernel has cached is too short to be measured.
+const WARM_MIN: Duration = Duration::from_millis(200);
 const SMALL_BYTES: usize = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,13 +55,14 @@ pub(super) fn namespace(runner: &mut Runner<'_>) -> Result<()> {
             if name.ends_with("_cold") {
                 runner.cold()?;
             }
-            runner.measure(&label(name), || load.run(operation))?;
+            let at_least = if name.ends_with("_warm") { WARM_MIN } else { Duration::ZERO };
+            runner.measure(&label(name), || load.run_for(operation, at_least))?;
         }
     }
     Ok(())
 }
 
-/// Create, write 4 KiB and close; then read all of it cold.
+/// Create, write 4 KiB and close; then read all of it, cold and warm.
 pub(super) fn small_files(runner: &mut Runner<'_>) -> Result<()> {
     for (threads, count) in SMALL_LOADS {
         let place = runner.place(&format!("small-{threads}"))?;
@@ -67,6 +70,9 @@ pub(super) fn small_files(runner: &mut Runner<'_>) -> Result<()> {
         runner.measure(&format!("small4k_write_{threads}t"), || load.run(Operation::WriteSmall))?;
         runner.cold()?;
         runner.measure(&format!("small4k_read_cold_{threads}t"), || load.run(Operation::ReadSmall))?;
+        // The kernel asks once more for the attributes of what it has just read.
+        load.run(Operation::ReadSmall)?;
+        runner.measure(&format!("small4k_read_warm_{threads}t"), || load.run(Operation::ReadSmall))?;
     }
     Ok(())
 }
@@ -109,6 +115,18 @@ impl Load {
             Ok(Lane { place, made: 0 })
         });
         Ok(Load { lanes: lanes.collect::<io::Result<_>>()?, most })
+    }
+
+    /// Does an operation that changes nothing again and again, until it has taken so long.
+    fn run_for(&mut self, operation: Operation, at_least: Duration) -> Result<Done> {
+        let mut all = self.run(operation)?;
+        while all.time < at_least {
+            let more = self.run(operation)?;
+            all.operations += more.operations;
+            all.time += more.time;
+            all.latencies_us.extend(more.latencies_us);
+        }
+        Ok(all)
     }
 
     pub(super) fn run(&mut self, operation: Operation) -> Result<Done> {

@@ -9,10 +9,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use rustix::process::Signal;
 
+use super::Peer;
 use super::target::{Pids, Target};
 use crate::{mounts, shell, wait};
 
-const NAMESPACE: &str = "mooseng-bench-peer";
 const ADDRESS: &str = "10.99.0.1";
 const PORT: u16 = 9419;
 const COPIES: &str = "2";
@@ -118,6 +118,10 @@ impl MooseFs {
         shell::stdout(Command::new("chown").args(["-R", user]).arg(base.to_string())).map(drop)
     }
 
+    fn namespace(&self) -> String {
+        format!("mooseng-bench-{}", self.name())
+    }
+
     /// How it writes its log: 2 is synced.
     fn changelog(&self) -> u8 {
         if self.syncs { 2 } else { 0 }
@@ -127,9 +131,9 @@ impl MooseFs {
         let net = |words: &[&str]| shell::finish(Command::new("ip").args(words), STOP_LIMIT);
         // Each of these may be there from a run that was killed.
         for words in [
-            &["netns", "add", NAMESPACE][..],
-            &["-n", NAMESPACE, "link", "set", "lo", "up"],
-            &["-n", NAMESPACE, "addr", "add", &format!("{ADDRESS}/32"), "dev", "lo"],
+            &["netns", "add", &self.namespace()][..],
+            &["-n", &self.namespace(), "link", "set", "lo", "up"],
+            &["-n", &self.namespace(), "addr", "add", &format!("{ADDRESS}/32"), "dev", "lo"],
         ] {
             net(words)?;
         }
@@ -163,7 +167,7 @@ impl MooseFs {
     /// Runs a program in the network namespace; mounts and pids are shared with everybody.
     fn inside(&self, program: &str, arguments: impl FnOnce(&mut Command) -> &mut Command) -> Result<String> {
         let mut command = Command::new("nsenter");
-        command.arg(format!("--net=/run/netns/{NAMESPACE}")).arg(program);
+        command.arg(format!("--net=/run/netns/{}", self.namespace())).arg(program);
         arguments(&mut command);
         shell::stdout_within(&mut command, START_LIMIT)
     }
@@ -245,7 +249,7 @@ fn lacking(said: &str) -> Option<u64> {
 
 impl Target for MooseFs {
     fn name(&self) -> &str {
-        "moosefs"
+        if self.syncs { Peer::MoosefsDurable } else { Peer::Moosefs }.name()
     }
 
     fn directory(&self) -> &Path {
@@ -285,7 +289,7 @@ impl Drop for MooseFs {
             shell::signal(*pid, Signal::TERM);
         }
         end(&pids);
-        shell::finish(Command::new("ip").args(["netns", "del", NAMESPACE]), STOP_LIMIT).ok();
+        shell::finish(Command::new("ip").args(["netns", "del", &self.namespace()]), STOP_LIMIT).ok();
     }
 }
 

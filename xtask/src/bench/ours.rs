@@ -1,71 +1,56 @@
-//! Our side of a comparison: a release-built cluster of three masters and six chunkservers.
+//! Our side of a comparison: a release-built cluster of six chunkservers.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 
 use super::FsyncMode;
 use super::target::{Pids, Target};
 use crate::cluster::{Cluster, Options};
-use crate::{shell, test};
+use crate::status::Status;
+use crate::{shell, wait};
 
 /// Ports of one cluster.
-const PORTS: u16 = 100;
-const CLASS_LIMIT: Duration = Duration::from_secs(20);
+pub(super) const PORTS: u16 = 100;
+/// The erasure code that six chunkservers can hold.
+pub(super) const CODED: &str = "EC4+2";
+/// As many as it can do without.
+const SPARE: [&str; 2] = ["chunkserver-1", "chunkserver-2"];
+const LIMIT: Duration = Duration::from_secs(20);
 
 pub(crate) struct Ours {
     name: &'static str,
     cluster: Cluster,
-    mode: FsyncMode,
+    setup: Setup,
 }
 
-/// This tree, built.
-pub(crate) fn start(root: &Path, scratch: &Path, port_base: u16, mode: FsyncMode) -> Result<Ours> {
-    start_binary("mooseng", test::build(root, true)?, scratch, port_base, mode)
+/// How a cluster is measured.
+#[derive(Clone)]
+pub(super) struct Setup {
+    pub(super) binary: PathBuf,
+    pub(super) port_base: u16,
+    pub(super) mode: FsyncMode,
+    pub(super) masters: u32,
+    /// The storage class of all that is written, if not the default.
+    pub(super) class: Option<String>,
+    /// The mount reads copies from their files.
+    pub(super) local_reads: bool,
 }
 
-/// Another build of `mooseng`, beside this one.
-pub(crate) fn start_other(binary: &Path, scratch: &Path, port_base: u16, mode: FsyncMode) -> Result<Ours> {
-    let binary = fs::canonicalize(binary).with_context(|| format!("find {}", binary.display()))?;
-    start_binary("other", binary, scratch, port_base + PORTS, mode)
-}
-
-fn start_binary(
-    name: &'static str,
-    binary: PathBuf,
-    scratch: &Path,
-    port_base: u16,
-    mode: FsyncMode,
-) -> Result<Ours> {
+pub(super) fn start(name: &'static str, scratch: &Path, setup: Setup) -> Result<Ours> {
     let (data, mount) = (scratch.join(name).join("data"), scratch.join(name).join("mnt"));
-    let options = Options { binary, data, mount, port_base, masters: 3, chunkservers: 6 };
-    let mut cluster = Cluster::start(&options)?;
-    let config = cluster.data().join("mount/config.toml");
-    let text = fs::read_to_string(&config).with_context(|| format!("read {}", config.display()))?;
-    fs::write(&config, with_fsync(&text, mode))?;
-    cluster.remount()?;
-    Ok(Ours { name, cluster, mode })
-}
-
-impl Ours {
-    /// Gives what is written from now on another storage class.
-    pub(super) fn set_class(&self, class: &str) -> Result<()> {
-        let mut set = self.cluster.mooseng(&["file", "class", "--set", class]);
-        shell::stdout_within(set.arg(self.cluster.mount_point()), CLASS_LIMIT).map(drop)
+    let Setup { binary, port_base, masters, .. } = setup.clone();
+    let mut cluster = Cluster::start(&Options { binary, data, mount, port_base, masters, chunkservers: 6 })?;
+    if matches!(setup.mode, FsyncMode::Memory) {
+        cluster.remount_with("fsync", "'memory'")?;
     }
-}
-
-/// The configuration with the key `fsync` set; a key of the top level, so it stands before the first table.
-fn with_fsync(text: &str, mode: FsyncMode) -> String {
-    let value = match mode {
-        FsyncMode::Disk => "disk",
-        FsyncMode::Memory => "memory",
-    };
-    let is_fsync = |line: &&str| line.split('=').next().is_some_and(|key| key.trim() == "fsync");
-    let rest: Vec<&str> = text.lines().filter(|line| !is_fsync(line)).collect();
-    format!("fsync = \"{value}\"\n{}\n", rest.join("\n"))
+    cluster.remount_with("local_reads", &setup.local_reads.to_string())?;
+    if let Some(class) = &setup.class {
+        let mut set = cluster.mooseng(&["file", "class", "--set", class]);
+        shell::stdout_within(set.arg(cluster.mount_point()), LIMIT)?;
+    }
+    Ok(Ours { name, cluster, setup })
 }
 
 impl Target for Ours {
@@ -78,12 +63,14 @@ impl Target for Ours {
     }
 
     fn durability(&self) -> String {
-        let data = match self.mode {
+        let data = match self.setup.mode {
             FsyncMode::Disk => "fsync returns when the data is on the disks of all live copies",
             FsyncMode::Memory => "fsync returns when the data is in the memory of all live copies",
         };
         format!(
-            "3 masters, 6 chunkservers; metadata on the disks of a majority before it is acknowledged; {data}"
+            "{} masters, 6 chunkservers, {}; metadata on the disks of a majority within 20 ms and before fsync returns; {data}",
+            self.setup.masters,
+            self.setup.class.as_deref().unwrap_or("2 copies")
         )
     }
 
@@ -97,15 +84,20 @@ impl Target for Ours {
     fn remount(&mut self) -> Result<()> {
         self.cluster.remount()
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    fn is_coded(&self) -> bool {
+        self.setup.class.as_deref() == Some(CODED)
+    }
 
-    #[test]
-    fn the_key_is_set_once_and_before_the_first_table() {
-        let text = with_fsync("point = \"x\"\nfsync = \"disk\"\n[tls]\nfsync_count = 1\n", FsyncMode::Memory);
-        assert_eq!(text, "fsync = \"memory\"\npoint = \"x\"\n[tls]\nfsync_count = 1\n");
+    fn degrade(&mut self) -> Result<()> {
+        SPARE.iter().try_for_each(|server| self.cluster.kill(server))
+    }
+
+    fn restore(&mut self) -> Result<()> {
+        SPARE.iter().try_for_each(|server| self.cluster.restart(server))?;
+        wait::until(LIMIT, "all chunkservers to be back", || {
+            let all = Some(self.cluster.chunkservers().into());
+            Ok(Status::ask(self.cluster.mooseng(&[]))?.masters.iter().all(|master| master.servers_up == all))
+        })
     }
 }

@@ -18,7 +18,7 @@ const RANDOM_BYTES: usize = 4096;
 const RANDOM_TIME: Duration = Duration::from_secs(5);
 const RANDOM_THREADS: [u64; 2] = [4, 16];
 
-/// 1 GiB written and fsynced, then read cold.
+/// 1 GiB written and fsynced, then read cold; where it is erasure coded, another one is read without some servers.
 pub(super) fn sequential(runner: &mut Runner<'_>) -> Result<()> {
     let path = runner.place("seq")?.join("big");
     let bytes = size(runner);
@@ -26,7 +26,17 @@ pub(super) fn sequential(runner: &mut Runner<'_>) -> Result<()> {
     runner.measure("seq_write_1g_fsync", || write(&path, bytes))?;
     runner.cold()?;
     runner.touch();
-    runner.measure("seq_read_cold_1g", || read(&path, bytes))
+    runner.measure("seq_read_cold_1g", || read(&path, bytes))?;
+    if runner.target.is_coded() {
+        // Another file: what is read twice within a minute goes another way.
+        write(&path, bytes)?;
+        runner.target.degrade()?;
+        runner.cold()?;
+        runner.touch();
+        runner.measure("seq_read_degraded_1g", || read(&path, bytes))?;
+        runner.target.restore()?;
+    }
+    Ok(())
 }
 
 /// Random 4 KiB reads of a file of 1 GiB, cold, for five seconds.

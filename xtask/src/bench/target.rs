@@ -21,6 +21,18 @@ pub(crate) trait Target {
     fn pids(&self) -> Pids;
     /// Unmounts and mounts again, so that the client has nothing cached.
     fn remount(&mut self) -> Result<()>;
+    /// Whether it writes an erasure code.
+    fn is_coded(&self) -> bool {
+        false
+    }
+    /// Kills as many chunkservers as that code can do without.
+    fn degrade(&mut self) -> Result<()> {
+        Ok(())
+    }
+    /// Starts them again.
+    fn restore(&mut self) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// Any directory; its file system is not ours to restart, so only the kernel's caches can be dropped.
@@ -34,6 +46,12 @@ impl Plain {
     pub(crate) fn new(directory: &Path) -> Result<Plain> {
         let directory = directory.canonicalize().with_context(|| format!("find {}", directory.display()))?;
         Ok(Plain { name: directory.display().to_string(), directory })
+    }
+
+    /// A new directory, under another name than its path.
+    pub(crate) fn create(name: &str, directory: PathBuf) -> Result<Plain> {
+        std::fs::create_dir(&directory).with_context(|| format!("make {}", directory.display()))?;
+        Ok(Plain { name: name.to_owned(), directory })
     }
 }
 

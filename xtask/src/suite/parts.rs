@@ -38,7 +38,12 @@ pub(super) struct Info {
 impl Info {
     /// All of it is, and no part is missing.
     pub(super) fn is_in_parts(&self) -> bool {
-        let is_cut = |chunk: &Chunk| chunk.data_parts == 4 && chunk.live == SERVERS;
+        self.is_coded(4, 2)
+    }
+
+    /// The same of a code with so many data and parity parts.
+    pub(super) fn is_coded(&self, data: u32, parity: u32) -> bool {
+        let is_cut = |chunk: &Chunk| chunk.data_parts == data && chunk.live == data + parity;
         self.well && !self.chunks.is_empty() && self.chunks.iter().all(is_cut)
     }
 }
@@ -158,7 +163,7 @@ fn written_in_parts(cluster: &mut Cluster, dir: &Path, random: &mut Random) -> R
 }
 
 /// How many files a disk has in its directories.
-fn stored(disk: &Path) -> Result<usize> {
+pub(super) fn stored(disk: &Path) -> Result<usize> {
     let mut count = 0;
     for directory in fs::read_dir(disk)? {
         let directory = directory?;
@@ -234,7 +239,7 @@ fn expect_all(files: &[Known]) -> Result<()> {
 }
 
 /// What the chunkservers have, not what the kernel remembers.
-fn read_past_cache(path: &Path) -> Result<Vec<u8>> {
+pub(super) fn read_past_cache(path: &Path) -> Result<Vec<u8>> {
     let flags = i32::try_from(OFlags::DIRECT.bits())?;
     let mut file: File = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
     let (mut content, mut piece) = (Vec::new(), vec![0; 1 << 20]);

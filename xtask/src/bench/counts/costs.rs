@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 
 use super::perf::{self, Event, Of, Perf};
+use super::proc;
 use crate::cluster::Cluster;
 use crate::status::{Master, Status};
 
@@ -75,25 +76,28 @@ pub(super) struct Costs {
     pub(super) fuse: Option<BTreeMap<&'static str, f64>>,
     /// Requests that masters have answered, by name.
     pub(super) round_trips: BTreeMap<String, f64>,
-    /// Of [`PARTS`]; `None` as above.
-    pub(super) parts: Option<[Cost; 4]>,
+    /// Entries of the masters' log.
+    pub(super) records: f64,
+    /// MiB that came into the page cache, and that passed a socket; of the whole machine.
+    pub(super) cached_mib: f64,
+    pub(super) looped_mib: f64,
+    /// Of [`PARTS`]. Without the kernel's events only switches and processor time.
+    pub(super) parts: [Cost; 4],
 }
 
 impl Cost {
-    const EVENTS: [&str; 6] = [
+    const EVENTS: [&str; 4] = [
         "raw_syscalls:sys_enter",
         "syscalls:sys_enter_futex",
         "syscalls:sys_enter_fdatasync",
         "syscalls:sys_enter_fsync",
-        "context-switches",
-        "task-clock",
     ];
 
-    fn of(counts: &[f64]) -> Result<Cost> {
-        let [syscalls, futexes, fdatasyncs, fsyncs, switches, cpu_ms] = *counts else {
+    fn with_events(self, counts: &[f64]) -> Result<Cost> {
+        let [syscalls, futexes, fdatasyncs, fsyncs] = *counts else {
             anyhow::bail!("perf has counted {} of {} events", counts.len(), Self::EVENTS.len());
         };
-        Ok(Cost { syscalls, futexes, syncs: fdatasyncs + fsyncs, switches, cpu_us: cpu_ms * 1000.0 })
+        Ok(Cost { syscalls, futexes, syncs: fdatasyncs + fsyncs, ..self })
     }
 
     fn each(self, other: Cost, change: impl Fn(f64, f64) -> f64) -> Cost {
@@ -114,10 +118,11 @@ impl Costs {
         let part = self.time.as_secs_f64() / at_rest.time.as_secs_f64().max(0.001);
         self.fuse.iter_mut().flat_map(BTreeMap::values_mut).for_each(|it| *it /= count);
         self.round_trips.values_mut().for_each(|it| *it /= count);
-        if let (Some(parts), Some(rest)) = (&mut self.parts, &at_rest.parts) {
-            for (cost, rest) in parts.iter_mut().zip(rest) {
-                *cost = cost.each(*rest, |all, rest| (all - rest * part).max(0.0) / count);
-            }
+        [&mut self.records, &mut self.cached_mib, &mut self.looped_mib]
+            .into_iter()
+            .for_each(|it| *it /= count);
+        for (cost, rest) in self.parts.iter_mut().zip(at_rest.parts) {
+            *cost = cost.each(rest, |all, rest| (all - rest * part).max(0.0) / count);
         }
         self
     }
@@ -164,14 +169,23 @@ impl<'a> Counter<'a> {
     ) -> Result<(T, Costs)> {
         let status = || Status::ask(cluster.mooseng(&[]));
         let before = status()?;
-        let mut counting = if self.has_events { self.counting(cluster, &before)? } else { Vec::new() };
+        let pids = pids_of_parts(cluster, &before)?;
+        let mut counting = if self.has_events { self.counting(cluster, &pids)? } else { Vec::new() };
         counting.iter_mut().try_for_each(Perf::begin)?;
-        let begun = Instant::now();
+        let scheduled = pids.each_ref().map(|pids| proc::scheduled(pids));
+        let (cached, looped, begun) = (proc::cached_mib()?, proc::looped_mib()?, Instant::now());
         let done = work();
-        let time = begun.elapsed();
+        let (time, cached_mib, looped_mib) =
+            (begun.elapsed(), proc::cached_mib()? - cached, proc::looped_mib()? - looped);
+        let parts = std::array::from_fn(|at| {
+            let (cpu_us, switches) = proc::scheduled(&pids[at]);
+            Cost { cpu_us: cpu_us - scheduled[at].0, switches: switches - scheduled[at].1, ..Cost::default() }
+        });
         counting.iter_mut().try_for_each(Perf::end)?;
-        let round_trips = passed_since(&before, &status()?);
-        let mut costs = Costs { time, round_trips, ..Costs::default() };
+        let after = status()?;
+        let (round_trips, records) =
+            (passed_since(&before, &after), after.applied().saturating_sub(before.applied()) as f64);
+        let mut costs = Costs { time, round_trips, records, cached_mib, looped_mib, parts, fuse: None };
         let mut counted = counting.into_iter().map(Perf::counts);
         if let Some(requests) = counted.next() {
             let (named, requests) = (FUSE.iter().map(|(_, name)| *name), requests?);
@@ -179,36 +193,40 @@ impl<'a> Counter<'a> {
             let other = requests.first().map(|all| ("other", all - known));
             let by_name = named.zip(requests.iter().skip(1).copied()).chain(other);
             costs.fuse = Some(by_name.filter(|(_, count)| *count > 0.0).collect());
-            let parts: Vec<Cost> = counted.map(|counts| Cost::of(&counts?)).collect::<Result<_>>()?;
-            costs.parts = parts.try_into().ok();
+            for (cost, counts) in costs.parts.iter_mut().zip(counted) {
+                *cost = cost.with_events(&counts?)?;
+            }
         }
         Ok((done?, costs))
     }
 
     /// For the kernel's requests, then for each of [`PARTS`].
-    fn counting(&self, cluster: &Cluster, status: &Status) -> Result<Vec<Perf>> {
+    fn counting(&self, cluster: &Cluster, pids: &[Vec<u32>; 4]) -> Result<Vec<Perf>> {
         let connection = rustix::fs::minor(rustix::fs::stat(cluster.mount_point())?.st_dev);
         let ours =
             |filter: String| ("fuse:fuse_request_send", format!("connection == {connection} && {filter}"));
         let by_kind = FUSE.iter().map(|(opcode, _)| ours(format!("opcode == {opcode}")));
         let requests: Vec<Event> = std::iter::once(ours(NOT_COUNTED.into())).chain(by_kind).collect();
         let mut all = vec![Perf::start(self.place, "fuse", &requests, Of::Everybody)?];
-        let pids = cluster.pids();
-        let leader = status.leader.as_deref().context("nobody leads")?;
-        let part_of = |name: &str| match name {
-            "mount" => "client",
-            name if name == leader => "leader",
-            name if name.starts_with("master") => "followers",
-            _ => "chunkservers",
-        };
         let events = Cost::EVENTS.map(|event| (event, String::new()));
-        for part in PARTS {
-            let pids: Vec<u32> =
-                pids.iter().filter(|(name, _)| part_of(name) == part).map(|(_, pid)| *pid).collect();
-            all.push(Perf::start(self.place, part, &events, Of::Processes(&pids))?);
+        for (part, pids) in PARTS.iter().zip(pids) {
+            all.push(Perf::start(self.place, part, &events, Of::Processes(pids))?);
         }
         Ok(all)
     }
+}
+
+/// The processes of each of [`PARTS`].
+fn pids_of_parts(cluster: &Cluster, status: &Status) -> Result<[Vec<u32>; 4]> {
+    let pids = cluster.pids();
+    let leader = status.leader.as_deref().context("nobody leads")?;
+    let part_of = |name: &str| match name {
+        "mount" => "client",
+        name if name == leader => "leader",
+        name if name.starts_with("master") => "followers",
+        _ => "chunkservers",
+    };
+    Ok(PARTS.map(|part| pids.iter().filter(|(name, _)| part_of(name) == part).map(|(_, pid)| *pid).collect()))
 }
 
 /// The requests that have passed the masters' doors in between.

@@ -1,0 +1,85 @@
+//! What a MiB costs that is written to two copies, or read.
+//!
+//! Copies in memory are summed up from what is measured: two for each pass through a socket and one for each fill of the page cache. To these come
+//! those that the code always makes: one across `/dev/fuse`, and for a write one into the piece.
+
+use std::fs::File;
+use std::io::Write as _;
+
+use anyhow::Result;
+
+use super::costs::Costs;
+use super::{AT_REST, Table};
+use crate::bench::{drop_caches, stream};
+use crate::cluster::Cluster;
+use crate::wait;
+
+/// What the rest of the machine may add to fills and copies: less than one more of either.
+const OTHERS: f64 = 0.5;
+/// Of the client, and of the chunkservers together, for a cold MiB.
+const FUTEXES_MAX: f64 = 4.0;
+/// Cold reads: whether copies are read from their files, the most copies in memory, and the most processor time in microseconds.
+const COLD: [(&str, &str, f64, f64); 2] =
+    [("read 1 MiB remote", "false", 4.0, 600.0), ("read 1 MiB cold", "true", 2.0, 350.0)];
+const SMALL_WRITES: u64 = 200;
+/// So much is moved before anything is counted, so that memory and connections are there.
+const WARM_UP_BYTES: u64 = 192 << 20;
+
+pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster, mib: u64) -> Result<()> {
+    let (top, bytes) = (cluster.mount_point().to_owned(), mib << 20);
+    // Only root drops caches, and not every file system has direct I/O.
+    let kind = rustix::fs::statfs(cluster.data())?.f_type;
+    let is_exact = rustix::process::geteuid().is_root()
+        && [libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC].contains(&kind);
+    let copies = |table: &mut Table<'_>,
+                  name: &str,
+                  costs: &Costs,
+                  always: f64,
+                  (fills_max, copies_max): (f64, f64)| {
+        let fills = costs.cached_mib.max(0.0);
+        let copies = always + fills + 2.0 * costs.looped_mib;
+        println!("{:<18} {copies:>6.2} copies in memory, {fills:.2} fills of the page cache", "");
+        if is_exact {
+            table.limit(name, "fills of the page cache", fills, fills_max + OTHERS);
+            table.limit(name, "copies in memory", copies, copies_max + OTHERS);
+        }
+    };
+    let mut small = File::create(top.join("small writes"))?;
+    table.count("write 4 KiB", cluster, || {
+        (0..SMALL_WRITES).try_for_each(|_| small.write_all(&[1; 4096]))?;
+        Ok(SMALL_WRITES)
+    })?;
+    drop(small);
+    let (warm_up, paths) = (top.join("warm-up"), COLD.map(|(name, ..)| top.join(name)));
+    stream::write(&warm_up, WARM_UP_BYTES)?;
+    stream::write(&paths[0], bytes)?;
+    let costs = table.count("write 1 MiB", cluster, || Ok(stream::write(&paths[1], bytes)?.operations))?;
+    copies(table, "write 1 MiB", &costs, 2.0, (0.0, 6.0));
+    // What was written a moment ago is read another way.
+    wait::let_run(AT_REST)?;
+    for ((name, local_reads, copies_max, cpu_max_us), path) in COLD.into_iter().zip(&paths) {
+        cluster.remount_with("local_reads", local_reads)?;
+        rustix::fs::sync();
+        drop_caches();
+        if table.is_full {
+            crate::bench::touch_memory();
+        }
+        stream::read(&warm_up, WARM_UP_BYTES)?;
+        let costs = table.count(name, cluster, || Ok(stream::read(path, bytes)?.operations))?;
+        copies(table, name, &costs, 1.0, (1.0, copies_max));
+        if table.is_full {
+            let [client, _, _, servers] = costs.parts;
+            table.limit(name, "futex calls", client.futexes.max(servers.futexes), FUTEXES_MAX);
+            table.limit(name, "us of processor time", client.cpu_us + servers.cpu_us, cpu_max_us);
+        }
+    }
+    // The second read within a minute fills the page cache with the copies.
+    for _ in 0..2 {
+        drop_caches();
+        stream::read(&warm_up, WARM_UP_BYTES)?;
+    }
+    cluster.remount()?;
+    table
+        .count("read 1 MiB warm", cluster, || Ok(stream::read(&warm_up, WARM_UP_BYTES)?.operations))
+        .map(drop)
+}
