@@ -32,6 +32,8 @@ impl Level {
     pub const OWN_CHANGES: Self = Self(10);
     /// They change attributes of files by themselves, which the next leader has to know.
     pub const OWN_ATTRIBUTES: Self = Self(11);
+    /// A directory is left to a client that asks for it, however old its last change is, which the next leader has to know.
+    pub const OWN_DIRECTORIES: Self = Self(12);
 
     /// The level with this number; for codecs.
     #[must_use]
@@ -66,7 +68,7 @@ pub struct Levels {
 }
 
 /// The levels of this release.
-pub const SUPPORTED: Levels = Levels { lowest: Level::FIRST, highest: Level::OWN_ATTRIBUTES };
+pub const SUPPORTED: Levels = Levels { lowest: Level::FIRST, highest: Level::OWN_DIRECTORIES };
 
 impl Levels {
     /// A range; `None` if it is empty or holds the level 0.

@@ -238,10 +238,10 @@ impl Beliefs {
         self.enter().learn(told, asked, now.stamp, now.at);
     }
 
-    /// The masters have said whether they leave the attributes of a file to this client.
-    pub(crate) fn left_file(&self, told: &ToldAttr, asked: Asked) {
+    /// The masters have said whether they leave a file or directory to this client.
+    pub(crate) fn left_object(&self, told: &ToldAttr, asked: Asked) {
         let now = self.ask();
-        self.enter().left_file(told, asked, now.stamp, now.at);
+        self.enter().left_object(told, asked, now.stamp, now.at);
     }
 
     /// This client has changed an object; the answer has it as it is now, if it says so.

@@ -152,10 +152,10 @@ impl Teller {
         Some(result)
     }
 
-    /// Whether the masters should be asked to leave the attributes of this file to this client.
-    pub(crate) fn wants_to_own(&self, file: InodeId, now: Duration) -> bool {
+    /// Whether the masters should be asked to leave this file or directory to this client.
+    pub(crate) fn wants_to_own(&self, object: InodeId, now: Duration) -> bool {
         let mut cache = self.beliefs.enter();
-        lock(&self.state).changes.want_to_own(&mut cache, file, now)
+        lock(&self.state).changes.want_to_own(&mut cache, object, now)
     }
 
     /// How many changes were made so far, if the masters do not know of all.

@@ -159,15 +159,15 @@ impl Client {
         Ok((changed?.attr, begun.stamp))
     }
 
-    /// Has the masters ask this client before they tell anybody else of a file, if they do so.
-    fn own_file(&self, file: InodeId) -> Result<bool> {
+    /// Has the masters ask this client before they tell anybody else of a file or directory, if they do so.
+    pub(super) fn ask_to_own(&self, object: InodeId) -> Result<bool> {
         // Before the look at what waits: what is changed from here on is newer than the answer.
         let asked = self.beliefs.ask();
-        if !self.masters.teller().wants_to_own(file, asked.at) {
+        if !self.masters.teller().wants_to_own(object, asked.at) {
             return Ok(false);
         }
-        let told = self.masters.own_attr(file)?;
-        self.beliefs.left_file(&told, asked);
+        let told = self.masters.own_attr(object)?;
+        self.beliefs.left_object(&told, asked);
         Ok(told.delegated)
     }
 
@@ -178,7 +178,7 @@ impl Client {
             return Ok(None);
         }
         match self.masters.teller().set(inode, change) {
-            None if self.own_file(inode)? => Ok(self.masters.teller().set(inode, change)),
+            None if self.ask_to_own(inode)? => Ok(self.masters.teller().set(inode, change)),
             changed => Ok(changed),
         }
     }

@@ -13,7 +13,7 @@ const DIRECTORIES_MAX: usize = 1 << 12;
 /// The first question in a directory says nothing; the second may be the beginning of many.
 const ASKED_MIN: u32 = 2;
 /// Entries that may be fetched for each question. An entry costs a small part of what a question does, which is mostly its way.
-const FOR_A_QUESTION: u32 = 8;
+const FOR_A_QUESTION: u32 = 24;
 /// The same for each answer that came along: a program that goes on like this wants more.
 const FOR_A_HIT: u32 = 2;
 /// The same for each question after a name that is not there, if that makes the directory known as a whole.
@@ -24,6 +24,10 @@ const PAGE_MAX: u32 = 1024;
 const PAGE_FOR_AN_ABSENT: u32 = 512;
 /// After so many entries, more are fetched only if these were of some use.
 const TRIAL: u32 = 8192;
+/// A directory with so few names is fetched at the first question, while a program walks a tree.
+const SMALL: u32 = 64;
+/// So many entries may be fetched like that in vain.
+const CREDIT_MAX: u32 = 1024;
 
 /// A page of a directory that is worth fetching.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,6 +41,8 @@ pub(crate) struct Wanted {
 #[derive(Debug, Default)]
 pub(crate) struct LookupAhead {
     dirs: HashMap<InodeId, Dir>,
+    /// Entries of small directories that may be fetched at the first question: earned by those that came along and were of use.
+    credit: u32,
 }
 
 #[derive(Debug)]
@@ -99,12 +105,25 @@ impl LookupAhead {
     pub(crate) fn hit(&mut self, dir: InodeId) {
         if let Some(known) = self.dirs.get_mut(&dir) {
             known.hits = known.hits.saturating_add(1);
+            if known.hits <= known.fetched {
+                self.credit = (self.credit + FOR_A_HIT).min(CREDIT_MAX);
+            }
         }
     }
 
     /// The page of `dir`, which has so many names if that is known, that is worth fetching before another one is asked for. Only one caller is told
     /// to.
     pub(crate) fn wanted(&mut self, dir: InodeId, names: Option<u64>, now: Duration) -> Option<Wanted> {
+        let small = names
+            .and_then(|names| u32::try_from(names).ok())
+            .filter(|names| *names <= SMALL.min(self.credit));
+        if let Some(names) =
+            small.filter(|_| self.dirs.len() < DIRECTORIES_MAX && !self.dirs.contains_key(&dir))
+        {
+            self.credit -= names;
+            self.dirs.insert(dir, Dir { cookie: None, ..Dir::new(0, now, 0) });
+            return Some(Wanted { cookie: 0, entries_max: SMALL });
+        }
         self.dirs.get_mut(&dir).filter(|known| now < known.until)?.wants(names)
     }
 
@@ -221,5 +240,17 @@ mod tests {
         (0..3 * DIRECTORIES_MAX as u64)
             .for_each(|raw| ahead.asked(InodeId::from_raw(raw), true, MS, BELIEVED));
         assert!(ahead.dirs.len() <= DIRECTORIES_MAX);
+    }
+
+    #[test]
+    fn small_directories_come_at_the_first_question_as_long_as_that_is_of_use() {
+        let mut ahead = LookupAhead::default();
+        let comes =
+            |ahead: &mut LookupAhead, raw| ahead.wanted(InodeId::from_raw(raw), Some(10), MS).is_some();
+        assert!(!comes(&mut ahead, 2));
+        ahead.asked(DIR, true, MS, BELIEVED);
+        ahead.fetched(DIR, 10, None, BELIEVED);
+        (0..100).for_each(|_| ahead.hit(DIR));
+        assert_eq!([2, 2, 3, 4].map(|raw| comes(&mut ahead, raw)), [true, false, true, false]);
     }
 }

@@ -186,9 +186,11 @@ impl Client {
     ) -> Result<()> {
         let (names, of) = (vec![(parent, bytes(name), Leads::Nowhere)], self.name_leads_to(parent, name));
         let _removal = self.begin_removal(of)?;
-        if self.are_known_as_seen([of; 2])
-            && self.masters.teller().remove(parent, name, is_directory).is_some()
-        {
+        let remove_here = || {
+            self.are_known_as_seen([of; 2])
+                && self.masters.teller().remove(parent, name, is_directory).is_some()
+        };
+        if remove_here() || self.ask_to_own(parent)? && remove_here() {
             return Ok(());
         }
         let directory = of.filter(|_| is_directory).and_then(|of| self.attr_from_memory(of));

@@ -94,7 +94,7 @@ impl OwnChange {
     /// Whether it has changed this object.
     pub(super) fn concerns(&self, object: InodeId) -> bool {
         let replaced = if let What::Move { replaced, .. } = &self.what { *replaced } else { None };
-        self.inode == object || replaced == Some(object)
+        self.inode == object || replaced == Some(object) || self.directories().contains(&object)
     }
 
     /// Where others would see it: directories, or the file whose attributes it has changed. One that is named twice is one.

@@ -219,11 +219,11 @@ impl<T> OwnChanges<T> {
         }
     }
 
-    /// Whether the masters should be asked to leave the attributes of this file to this client, which is about to change them. Not while they lack another change
+    /// Whether the masters should be asked to leave this file or directory to this client, which is about to change it. Not while they lack another change
     /// of it: their answer would not have that.
-    pub fn want_to_own(&self, cache: &mut MetaCache, file: InodeId, now: Duration) -> bool {
-        let lack = || self.waiting.iter().any(|change| change.concerns(file));
-        self.is_on() && cache.wants_to_own(file, now) && !lack()
+    pub fn want_to_own(&self, cache: &mut MetaCache, object: InodeId, now: Duration) -> bool {
+        let lack = || self.waiting.iter().any(|change| change.concerns(object));
+        self.is_on() && cache.wants_to_own(object, now) && !lack()
     }
 
     /// The directories in which the masters lack changes, and the files of which they lack new attributes.

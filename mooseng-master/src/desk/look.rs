@@ -33,6 +33,7 @@ fn may_be_delegated(attr: &Attr, level: Level, now: Now) -> bool {
     match attr.kind {
         FileKind::File if level >= Level::OWN_ATTRIBUTES => true,
         FileKind::File => level >= Level::DELEGATIONS && attr.content_version == 0 && is_young(attr.btime),
+        FileKind::Directory if level >= Level::OWN_DIRECTORIES => true,
         FileKind::Directory => level >= Level::OWN_CHANGES && is_young(attr.ctime),
         _ => false,
     }
@@ -84,16 +85,21 @@ impl Look<'_> {
         !self.waits.is_empty()
     }
 
-    /// At an object's attributes and nothing else. With `delegate` the session wants to change those of a file by itself.
+    /// At an object's attributes and nothing else. With `delegate` the session wants to change those of a file by itself, or the names
+    /// of a directory.
     pub(super) fn attributes(mut self, attr: Attr, delegate: bool) -> Result<Answer, CallError> {
         let leased = self.object(&attr);
-        let may = delegate
-            && leased
-            && attr.kind == FileKind::File
-            && attr.nlink > 0
-            && self.state.level() >= Level::OWN_ATTRIBUTES;
-        let delegated =
-            may && self.by.is_some_and(|by| self.leases.delegate_attributes(by, attr.inode, self.now.mono));
+        let (level, now) = (self.state.level(), self.now.mono);
+        let by = self.by.filter(|_| delegate && leased && attr.nlink > 0);
+        let delegated = by.is_some_and(|by| match attr.kind {
+            FileKind::File => {
+                level >= Level::OWN_ATTRIBUTES && self.leases.delegate_attributes(by, attr.inode, now)
+            }
+            FileKind::Directory => {
+                level >= Level::OWN_DIRECTORIES && self.leases.delegate_names(by, attr.inode, now)
+            }
+            _ => false,
+        });
         self.reply(&pb::AttrReply { delegated, ..attr_reply(attr, leased) })
     }
 

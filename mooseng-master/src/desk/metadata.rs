@@ -78,7 +78,10 @@ fn read(
             let it: pb::GetAttrRequest = decode(body)?;
             let state = state_of(groups, it.inode, now)?;
             let attr = state.getattr(inode(it.inode))?;
-            desk.look(state, from, it.session, now).attributes(attr, it.delegate)
+            // Where room is scarce, whoever makes files has to hear of it.
+            let delegate =
+                it.delegate && (attr.kind == FileKind::File || desk.registry.has_ample_room(now.mono));
+            desk.look(state, from, it.session, now).attributes(attr, delegate)
         }
         pb::ReaddirRequest::KIND => {
             let it: pb::ReaddirRequest = decode(body)?;

@@ -175,7 +175,11 @@ impl Caller {
 
     pub(crate) async fn unlink(&self, parent: u64, name: &str) -> Answered<()> {
         self.process.begin_removal(self.leads_to(parent, name)).await;
-        let answer = match self.process.remove_late((parent, name), false) {
+        let mut removed = self.process.remove_late((parent, name), false);
+        if removed.is_none() && matches!(self.process.ask_to_own(InodeId::from_raw(parent)).await, Ok(true)) {
+            removed = self.process.remove_late((parent, name), false);
+        }
+        let answer = match removed {
             Some(()) => self.changed_late(()).await,
             None => self.unlink_now(parent, name).await,
         };
@@ -270,7 +274,7 @@ impl Caller {
         let file = InodeId::from_raw(inode);
         if change.size.is_none() {
             let mut attr = self.process.set_late(file, change);
-            if attr.is_none() && self.process.own_file(file).await.map_err(|_| Expired)? {
+            if attr.is_none() && self.process.ask_to_own(file).await.map_err(|_| Expired)? {
                 attr = self.process.set_late(file, change);
             }
             if let Some(attr) = attr {

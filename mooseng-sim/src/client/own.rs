@@ -73,19 +73,19 @@ impl Process {
         })
     }
 
-    /// Has the masters leave the attributes of a file to this client, if they do.
-    pub(super) async fn own_file(&self, file: InodeId) -> Result<bool> {
+    /// Has the masters leave a file or directory to this client, if they do.
+    pub(super) async fn ask_to_own(&self, object: InodeId) -> Result<bool> {
         let asked = self.ask();
         {
             let memory = &mut *self.memory();
-            if !memory.own.want_to_own(&mut memory.cache, file, asked.at) {
+            if !memory.own.want_to_own(&mut memory.cache, object, asked.at) {
                 return Ok(false);
             }
         }
-        let ask = |session| pb::GetAttrRequest { inode: file.raw(), session, delegate: true };
+        let ask = |session| pb::GetAttrRequest { inode: object.raw(), session, delegate: true };
         let Some(told) = told(&self.query_now("getattr", ask).await?) else { return Ok(false) };
         let now = self.ask();
-        self.memory().cache.left_file(&told, asked, now.stamp, now.at);
+        self.memory().cache.left_object(&told, asked, now.stamp, now.at);
         Ok(told.delegated)
     }
 

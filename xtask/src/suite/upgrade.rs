@@ -25,9 +25,9 @@ const THREADS: u32 = 2;
 const SECOND: &str = "mount-b";
 /// A part with this line behaves as one of the first release.
 const OLD: &str = "level_max = 1";
-const NEW_LEVEL: u32 = 11;
+const NEW_LEVEL: u32 = 12;
 /// What is said of a rise, before and after it.
-const RISES: &str = "from 1 to 11";
+const RISES: &str = "from 1 to 12";
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     let mut cluster = context.cluster()?;

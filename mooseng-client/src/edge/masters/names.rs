@@ -49,9 +49,9 @@ impl MasterClient {
         Ok(told(&reply)?)
     }
 
-    /// The same of a file whose attributes this client wants to change by itself. The masters need not know what else it has changed.
-    pub(crate) fn own_attr(&self, file: InodeId) -> Result<ToldAttr> {
-        let ask = |session| pb::GetAttrRequest { inode: file.raw(), session, delegate: true };
+    /// The same of a file or directory that this client wants to change by itself. The masters need not know what else it has changed.
+    pub(crate) fn own_attr(&self, object: InodeId) -> Result<ToldAttr> {
+        let ask = |session| pb::GetAttrRequest { inode: object.raw(), session, delegate: true };
         Ok(told(&self.query_now("getattr", ask)?)?)
     }
 

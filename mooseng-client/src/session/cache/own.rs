@@ -60,16 +60,18 @@ impl MetaCache {
         (fact.value.nlink > 0 && !is_behind).then_some(fact.value)
     }
 
-    /// Whether the masters may leave the attributes of this file to this client, as far as is known.
-    pub(in crate::session) fn wants_to_own(&mut self, file: InodeId, now: Duration) -> bool {
-        now >= self.ask_to_own_at
-            && self
-                .attr(file, now)
-                .is_some_and(|known| known.is_leased() && known.attr.kind == FileKind::File)
+    /// Whether the masters may leave the attributes of this file, or the names of this directory, to this client, as far as is known.
+    pub(in crate::session) fn wants_to_own(&mut self, inode: InodeId, now: Duration) -> bool {
+        let known = self.attr(inode, now).filter(|known| known.is_leased() && now >= self.ask_to_own_at);
+        match known.map(|known| known.attr.kind) {
+            Some(FileKind::File) => true,
+            Some(FileKind::Directory) => !self.is_delegated(inode, now),
+            _ => false,
+        }
     }
 
     /// The masters have said whether they do.
-    pub fn left_file(&mut self, told: &ToldAttr, asked: Asked, stamp: u64, now: Duration) {
+    pub fn left_object(&mut self, told: &ToldAttr, asked: Asked, stamp: u64, now: Duration) {
         self.learn(told, asked, stamp, now);
         if !told.delegated {
             self.ask_to_own_at = now + ASK_AGAIN;
@@ -78,7 +80,10 @@ impl MetaCache {
             && !self.changes.is_since(told.attr.inode, asked, now)
             && let Some(object) = self.objects.get_mut(&told.attr.inode)
         {
-            object.attributes_until = asked.at + ATTRIBUTES_FOR;
+            match told.attr.kind {
+                FileKind::Directory => object.delegated_until = asked.at + DELEGATED_FOR,
+                _ => object.attributes_until = asked.at + ATTRIBUTES_FOR,
+            }
         }
     }
 

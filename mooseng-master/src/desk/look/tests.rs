@@ -266,8 +266,8 @@ fn attributes_of_a_file_are_left_to_who_knows_it_alone_and_whoever_looks_at_it_w
     let look = |inode, session, delegate| pb::GetAttrRequest { inode, session, delegate };
     assert!(leader.ask(2, &look(shared, 2, false)).unwrap().leased);
     leader.pushed.clear();
-    let left = [own, shared, 1].map(|inode| leader.ask(1, &look(inode, 1, true)).unwrap().delegated);
-    assert_eq!(left, [true, false, false]);
+    let left = [own, shared].map(|inode| leader.ask(1, &look(inode, 1, true)).unwrap().delegated);
+    assert_eq!(left, [true, false]);
     // It has had the file open meanwhile.
     leader.ask(1, &pb::ReleaseRequest { session: 1, inodes: vec![own], number: 9 }).unwrap();
 
@@ -285,4 +285,37 @@ fn attributes_of_a_file_are_left_to_who_knows_it_alone_and_whoever_looks_at_it_w
     assert_eq!(answered(&answers), [(1, 10), (2, 1)]);
     assert_eq!(Leader::read::<pb::GetAttrRequest>(&answers[1].1).unwrap().attr.unwrap().mode, 0o600);
     assert!(!leader.ask(1, &look(own, 1, true)).unwrap().delegated, "somebody else has just looked at it");
+}
+
+#[test]
+fn a_directory_is_left_to_who_asks_for_it_and_the_next_leader_reckons_with_that_at_any_age() {
+    let mut leader = Leader::new();
+    assert_eq!([1, 2].map(|client| reader(&mut leader, client)), [1, 2]);
+    leader.pass(Duration::from_millis(1600));
+    let look = |session| pb::GetAttrRequest { inode: 1, session, delegate: true };
+    let left = leader.ask(1, &look(1)).unwrap();
+    assert!(left.delegated);
+    assert_eq!(leader.send(2, 1, &look(2)), []);
+    let answers = leader.send(1, 10, &confirm(1));
+    assert!(!Leader::read::<pb::GetAttrRequest>(&answers[1].1).unwrap().delegated, "both use it");
+    let old =
+        Attr { ctime: TimeNs::from_raw(i64::MIN), ..mooseng_protocol::convert::attr(left.attr).unwrap() };
+    let levels = [Level::OWN_ATTRIBUTES, Level::OWN_DIRECTORIES];
+    assert_eq!(levels.map(|level| may_be_delegated(&old, level, leader.now)), [false, true]);
+}
+
+#[test]
+fn content_comes_with_a_name_for_a_session_that_asks_for_it() {
+    let (mut leader, inode) = delegated();
+    leader.ask(1, &save(inode)).unwrap();
+    let mut look = |session, content| {
+        let request = pb::LookupRequest { parent: 1, name: "f".into(), session, content };
+        leader.ask(1, &request).unwrap().content.and_then(|content| content.inline)
+    };
+    assert_eq!([look(1, true), look(1, false)], [Some("content".into()), None]);
+    for contents_max in [0, 1, u32::MAX] {
+        let list =
+            pb::ReaddirRequest { inode: 1, cookie: 0, entries_max: 9, plus: true, session: 1, contents_max };
+        assert_eq!(leader.ask(1, &list).unwrap().contents.len() as u32, contents_max.min(1));
+    }
 }

@@ -93,7 +93,7 @@ fn attributes_of_a_file_are_changed_here_for_a_second_after_the_masters_have_lef
     assert_eq!(set_mode(&mut test, file, 0o644), None);
     let left = |test: &mut Test, delegated| {
         let (asked, now) = (test.ask(), test.ask());
-        test.cache.left_file(&told(delegated), asked, now.stamp, now.at);
+        test.cache.left_object(&told(delegated), asked, now.stamp, now.at);
     };
     left(&mut test, true);
     assert_eq!([0o666, 0o600].map(|mode| set_mode(&mut test, file, mode)), [Some(false), Some(true)]);
