@@ -155,7 +155,9 @@ impl Client {
                 (_, true) => rng.below(140),
                 (_, false) => rng.below(38),
             });
+            let overwrites = self.oracle.borrow().overwrites;
             match draw {
+                9..=10 if overwrites => self.overwrite().await?,
                 80.. => self.shared_name(NameOp::Lookup).await?,
                 70..=79 => self.read_letter().await?,
                 65..=69 => self.shared_file(true).await?,
@@ -192,10 +194,29 @@ impl Client {
         self.oracle.borrow().private[self.life].model.clone()
     }
 
-    /// One change in the client's own directory, which must be answered just as the model says.
+    /// Any change in the client's own directory.
     async fn change(&mut self) -> Result<(), Expired> {
+        let Some(op) = self.choose(&self.model()) else { return Ok(()) };
+        self.change_by(op).await
+    }
+
+    /// Writes one of its files anew, and then into the midst of it.
+    async fn overwrite(&mut self) -> Result<(), Expired> {
+        let port = self.call.port.clone();
+        let Some(node) = port.rng(|rng| rng.pick(&self.model().files()).copied()) else {
+            return self.change_by(Op::Create { dir: 0, name: "a".into() }).await;
+        };
+        self.change_by(Op::Truncate { node, size: 0 }).await?;
+        let midst = port.rng(|rng| usize::try_from(rng.below(69_000)).unwrap_or(0));
+        for (offset, length) in [(0, 70_000), (midst, 2000)] {
+            self.change_by(Op::Write { node, offset, data: port.rng(|rng| rng.bytes(length)) }).await?;
+        }
+        Ok(())
+    }
+
+    /// One change in the client's own directory, which must be answered just as the model says.
+    async fn change_by(&mut self, op: Op) -> Result<(), Expired> {
         let mut model = self.model();
-        let Some(op) = self.choose(&model) else { return Ok(()) };
         self.oracle.borrow_mut().private[self.life].pending = Some(op.clone());
         self.call.port.note(|| format!("life {}: {op:?}", self.life));
         let (before, count) = (model.clone(), self.call.process.changes());

@@ -38,6 +38,8 @@ pub struct Oracle {
     /// Clients take read leases. Where they do, a client that dies keeps the others waiting, and less happens.
     pub(crate) read_leases: bool,
     pub(crate) private: Vec<Private>,
+    /// Clients often write a file from its start and then into its midst: that makes parts, patches and merges.
+    pub(crate) overwrites: bool,
     /// By shared name.
     pub(crate) names: Vec<History<Name>>,
     /// Of the directories that all clients use, one after the other.

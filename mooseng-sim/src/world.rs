@@ -241,7 +241,9 @@ impl World {
         let servers = (0..shape.servers()).map(server).collect();
         let faults_until = shape.faults(&mut rng);
         let read_leases = seed.is_multiple_of(2);
-        let oracle = || Rc::new(RefCell::new(Oracle { read_leases, ..Oracle::new() }));
+        let oracle = || {
+            Rc::new(RefCell::new(Oracle { read_leases, overwrites: shape == Shape::Parts, ..Oracle::new() }))
+        };
         let mut world = Self {
             shape,
             plant,

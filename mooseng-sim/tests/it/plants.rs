@@ -146,7 +146,10 @@ fn old_places_of_chunks_believed_after_others_have_written_are_found() {
 
 #[test]
 fn old_attributes_believed_at_an_open_are_found() {
-    loses_data(Plant::OldAttributes);
+    // First the world in which it was found last.
+    if !breaks(Plant::OldAttributes, &CONTENT, 350, Shape::Five) {
+        loses_data(Plant::OldAttributes);
+    }
 }
 
 #[test]
@@ -307,8 +310,7 @@ fn parity_of_something_else_beside_new_data_is_found() {
 #[test]
 fn a_patch_that_is_forgotten_when_its_chunk_is_made_whole_is_found() {
     // Somebody must write into parts, and read there once they are whole copies.
-    let found = |seed| breaks(Plant::ForgetPatch, &CONTENT, seed, Shape::Parts);
-    assert!((1..=WORLDS).any(found), "{}", Plant::ForgetPatch.name());
+    assert!((1..=SEEDS).any(|seed| breaks(Plant::ForgetPatch, &CONTENT, seed, Shape::Parts)));
 }
 
 #[test]
