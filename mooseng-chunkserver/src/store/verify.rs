@@ -30,6 +30,8 @@ pub(crate) struct Verification {
     tries: u32,
     /// Of a part: what stands for it is made on the way.
     sketcher: Option<Sketcher>,
+    /// For a piece that comes from the disk.
+    buffer: Vec<u8>,
     /// Nobody else had it open: it is closed again, and the kernel need not keep its pages.
     cold: bool,
     last_used_ms: u64,
@@ -64,15 +66,16 @@ struct Piece {
 }
 
 impl Piece {
-    /// What `read` makes of the bytes. They are copied only where they cannot be mapped.
-    fn read<T>(&self, read: impl Fn(&[u8]) -> T) -> io::Result<T> {
+    /// What `read` makes of the bytes. Those in the page cache are mapped; from the disk, `pread(2)` into `buffer` is faster.
+    fn read<T>(&self, buffer: &mut Vec<u8>, read: impl Fn(&[u8]) -> T) -> io::Result<T> {
         let length = usize::try_from(self.to - self.from).unwrap_or(0);
-        if let Some(result) = self.file.fd().and_then(|fd| read_mapped(fd, self.from, length, &read)) {
+        let cached = self.file.fd().filter(|_| self.file.is_cached(self.from, self.to - self.from));
+        if let Some(result) = cached.and_then(|fd| read_mapped(fd, self.from, length, &read)) {
             return Ok(result);
         }
-        let mut bytes = vec![0; length];
-        self.file.read_exact_at(&mut bytes, self.from)?;
-        Ok(read(&bytes))
+        buffer.resize(length, 0);
+        self.file.read_exact_at(buffer, self.from)?;
+        Ok(read(buffer))
     }
 }
 
@@ -81,7 +84,7 @@ impl Verification {
     pub(crate) fn new(chunk: Arc<Chunk>) -> Self {
         let last_used_ms = chunk.last_used_ms();
         let sketcher = chunk.sketcher();
-        Self { chunk, seen: None, at: 0, tries: 0, sketcher, cold: false, last_used_ms }
+        Self { chunk, seen: None, at: 0, tries: 0, sketcher, buffer: Vec::new(), cold: false, last_used_ms }
     }
 
     /// Of what.
@@ -107,7 +110,7 @@ impl Verification {
             forget_pages(&*piece.file, 0, piece.copy_length);
         }
         let (part, from, to) = (self.chunk.id(), piece.from, piece.to);
-        let read = piece.read(|bytes| {
+        let read = piece.read(&mut self.buffer, |bytes| {
             let mut sketcher = self.sketcher.clone();
             sketcher.iter_mut().for_each(|sketcher| sketcher.add(bytes));
             (checksum::of_range(part, from, bytes), sketcher)
