@@ -24,9 +24,10 @@ const LEADER_LIMIT: Duration = Duration::from_secs(20);
 
 pub(super) fn closed(cluster: &Cluster, rounds: u32) -> Result<()> {
     let delay = format!("{EXACT}\nclose_delay_ms = {}", DELAY.as_millis());
-    let a = ExtraMount::start(cluster, "mount-e", &delay)?;
     let b = ExtraMount::start(cluster, "mount-f", EXACT)?;
     for round in 0..rounds {
+        // A new one: each round ends with a loss, after which a mount holds nothing back for a while.
+        let a = ExtraMount::start(cluster, "mount-e", &delay)?;
         let name = format!("closed-{round}");
         let [here, there] = [a.point(), b.point()].map(|point| point.join(&name));
         fs::create_dir(&here)?;
@@ -35,9 +36,9 @@ pub(super) fn closed(cluster: &Cluster, rounds: u32) -> Result<()> {
         under_another_leader(cluster, &here, &there)?;
         while_chunkservers_are_silent(cluster, &here, &there)?;
         written_by_another(&a, &here, &there)?;
+        a.stop()?;
     }
     println!("two_mounts: closed: {} files, each whole when it was looked at", FILES * 3 * rounds as usize);
-    a.stop()?;
     b.stop()
 }
 
