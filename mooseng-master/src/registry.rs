@@ -154,7 +154,7 @@ impl Registry {
         self.places
     }
 
-    /// A server speaks over `conn`.
+    /// A server speaks over `conn`. `None` if it is not known, or is up over a newer connection.
     pub fn heard(
         &mut self,
         id: ServerId,
@@ -163,6 +163,10 @@ impl Registry {
         disks: Vec<Disk>,
     ) -> Option<&mut KnownServer> {
         let server = self.servers.get_mut(&id)?;
+        // After a partition, the last heartbeat of a connection that the server has given up may still arrive, and then its end.
+        if server.is_up(now) && server.conn > Some(conn) {
+            return None;
+        }
         if server.conn != Some(conn) {
             // A new connection may be a new process: what it has must be told again.
             server.conn = Some(conn);
@@ -551,5 +555,16 @@ mod tests {
         let after = registry.get(server).unwrap();
         assert!(after.confirmed.contains(&whole(7)));
         assert_eq!(after.copies.keys().copied().collect::<Vec<_>>(), [part]);
+    }
+
+    #[test]
+    fn a_late_heartbeat_of_an_old_connection_does_not_take_a_server_down() {
+        let (mut registry, server, now) = (registry(), ServerId::from_raw(1), Duration::from_secs(9));
+        let [old, new] = [1, 2].map(ConnId::Framed);
+        for conn in [old, new, old] {
+            registry.heard(server, conn, now, Vec::new());
+        }
+        registry.closed(old);
+        assert_eq!(registry.candidates(now, &[]).len(), 1);
     }
 }

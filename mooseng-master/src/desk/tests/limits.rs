@@ -40,6 +40,8 @@ impl Table {
         let mut leader = Leader::new();
         leader.serve_chunks(1);
         leader.serve_chunks(2);
+        // The first one may speak over the connection of these tests, which is older than its own.
+        leader.core.closed(leader.now, crate::core::testing::framed(101));
         let session = leader.open(1);
         Self { leader, session, seq: 0 }
     }
