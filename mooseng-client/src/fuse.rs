@@ -497,7 +497,9 @@ impl Filesystem for FuseFs {
                 self.append(&file, offset, data)
             } else {
                 // The kernel may keep these bytes, so the masters have to say when others replace them.
-                self.client.look_again(&file.inode);
+                if !lock(&self.bypass).is_bypassed(id(ino)) {
+                    self.client.look_again(&file.inode);
+                }
                 self.client.write(&file, offset, data)
             }
         });

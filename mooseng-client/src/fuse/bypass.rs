@@ -31,6 +31,11 @@ impl Bypass {
         bypasses
     }
 
+    /// Whether what is written to the file stays out of the cache.
+    pub(super) fn is_bypassed(&self, inode: InodeId) -> bool {
+        self.0.get(&inode).is_some_and(|handles| handles.writers > 0)
+    }
+
     /// A handle is closed.
     pub(super) fn close(&mut self, inode: InodeId, access: OpenAccMode) {
         let Entry::Occupied(mut entry) = self.0.entry(inode) else { return };
@@ -66,6 +71,7 @@ mod tests {
                     bypass.close(InodeId::ROOT, open.swap_remove(which.index(open.len())).0);
                 }
                 prop_assert!(!writes_past(&open) || open.iter().all(|(_, past)| *past));
+                prop_assert_eq!(bypass.is_bypassed(InodeId::ROOT), writes_past(&open));
                 prop_assert_eq!(bypass.0.is_empty(), open.is_empty());
             }
         }
