@@ -165,7 +165,7 @@ impl Connection {
             Err(error) => return Ok(Err(error)),
         };
         let Some(pool) = self.service.pool(&change.chunk) else { return Ok(Err(stopping())) };
-        let payload = if matches!(request, Request::Write(_)) {
+        let payload = if matches!(request, Request::Write(_) | Request::Deliver(_)) {
             let mut buffer = pool.write_buffers.take(frame.payload_length);
             reader.read_payload(&mut buffer)?;
             self.service.door.moved().received(buffer.len());
@@ -293,6 +293,7 @@ impl Answering {
             Request::Write(_) | Request::Read(_) => Reply::Write,
             Request::Sync(_) => Reply::Sync,
             Request::Truncate(_) => Reply::Truncate,
+            Request::Deliver(_) => Reply::Done,
         };
         let state = Mutex::new((Completion::new(forwarded), Some(reply)));
         Arc::new(Self { outbox, request: asked, state })

@@ -156,7 +156,7 @@ impl ChunkEngine {
                 None
             }
             Order::Copy(part, order) => {
-                Fetch::begin(store, events, part, order, now.unix_s).unwrap_or_else(|error| {
+                Fetch::begin(store, events, part, *order, now.unix_s).unwrap_or_else(|error| {
                     tracing::warn!(%error, "copy not fetched");
                     None
                 })
@@ -213,6 +213,7 @@ impl ChunkEngine {
             disk.look();
             disk.tidy_quarantine(now.unix_s);
         }
+        store.disks().iter().for_each(|disk| store.expire_arrivals(now.mono, disk));
         for keeper in self.teller.keepers.iter() {
             (0..PIECES_PER_ROUND).all(|_| keeper.step(store, &self.teller.events, now));
         }

@@ -1,5 +1,7 @@
 //! Parts of erasure coded chunks as bytes: what is made of a whole copy, and what is made of parts. Pure; reads and writes are elsewhere.
 
+use std::collections::BTreeMap;
+
 use mooseng_erasure::ErasureCoder;
 use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, Code};
 
@@ -49,39 +51,31 @@ impl Gathered {
         self.pieces.len() >= usize::from(self.code.data())
     }
 
-    /// What the part with this index has in the range, or the whole chunk where that is 0; `None` if the pieces do not go together. Begins
-    /// anew.
-    pub(crate) fn make(&mut self, index: u8) -> Option<Vec<u8>> {
+    /// What the parts with these indexes have in the range, in their order; `None` if the pieces do not go together. Begins anew.
+    pub(crate) fn make_parts(&mut self, wanted: &[u8]) -> Option<Vec<Vec<u8>>> {
         let mut pieces = std::mem::take(&mut self.pieces);
         let length = pieces.iter().map(|(_, piece)| piece.len()).max()?;
-        if length == 0 {
-            return Some(Vec::new());
-        }
         pieces.iter_mut().for_each(|(_, piece)| piece.resize(length, 0));
-        let wanted: Vec<u8> = if index == 0 { (1..=self.code.data()).collect() } else { vec![index] };
-        let has = |index: u8| pieces.iter().any(|(other, _)| *other == index);
-        let mut lost: Vec<(usize, Vec<u8>)> = wanted
-            .iter()
-            .filter(|index| !has(**index))
-            .map(|index| (usize::from(*index) - 1, vec![0; length]))
-            .collect();
-        if !lost.is_empty() {
-            let there: Vec<(usize, &[u8])> =
-                pieces.iter().map(|(index, piece)| (usize::from(*index) - 1, piece.as_slice())).collect();
-            let mut lost: Vec<(usize, &mut [u8])> =
-                lost.iter_mut().map(|(index, piece)| (*index, piece.as_mut_slice())).collect();
+        let is_lost = |index: &&u8| pieces.iter().all(|(other, _)| other != *index);
+        let mut lost: Vec<(u8, Vec<u8>)> =
+            wanted.iter().filter(is_lost).map(|index| (*index, vec![0; length])).collect();
+        if !lost.is_empty() && length > 0 {
+            // The coder refuses what becomes of index 0.
+            let place = |index: u8| usize::from(index.wrapping_sub(1));
+            let there: Vec<_> =
+                pieces.iter().map(|(index, piece)| (place(*index), piece.as_slice())).collect();
+            let mut lost: Vec<_> =
+                lost.iter_mut().map(|(index, piece)| (place(*index), piece.as_mut_slice())).collect();
             coder(self.code)?.rebuild(&there, &mut lost).ok()?;
         }
-        let made = lost.into_iter().map(|(index, piece)| (index + 1, piece));
-        let there = pieces.into_iter().map(|(index, piece)| (usize::from(index), piece));
-        let mut all: Vec<(usize, Vec<u8>)> = there.chain(made).collect();
-        if index != 0 {
-            let at = all.iter().position(|(other, _)| *other == usize::from(index))?;
-            return Some(all.swap_remove(at).1);
-        }
-        all.sort_unstable_by_key(|(index, _)| *index);
-        all.truncate(self.code.data().into());
-        Some(join(&all.into_iter().map(|(_, piece)| piece).collect::<Vec<_>>(), length))
+        let mut all: BTreeMap<u8, Vec<u8>> = pieces.into_iter().chain(lost).collect();
+        wanted.iter().map(|index| all.remove(index)).collect()
+    }
+
+    /// What the chunk has in these rows; otherwise as [`Self::make_parts`].
+    pub(crate) fn make_whole(&mut self) -> Option<Vec<u8>> {
+        let data = self.make_parts(&Vec::from_iter(1..=self.code.data()))?;
+        Some(join(&data, data.first()?.len()))
     }
 }
 
@@ -139,34 +133,37 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(64))]
+            #![proptest_config(ProptestConfig::with_cases(64))]
 
-        #[test]
-        fn every_part_and_the_chunk_are_made_of_any_parts_that_are_enough(
-            (data, parity) in (1..6u8, 1..4u8), length in 1..900_000usize, seed: u64,
-        ) {
-            let code = Code::new(data, parity).unwrap();
-            let bytes: Vec<u8> = (0..length as u64).map(|at| (at.wrapping_mul(seed | 1) >> 13) as u8).collect();
-            let parts = parts(code, &bytes);
-            for (index, part) in (1..).zip(&parts) {
-                prop_assert_eq!(part.len() as u64, code.part_length(index, length as u64));
-            }
-            let mut order: Vec<u8> = (1..=code.parts()).collect();
-            let turn = seed as usize % order.len();
-            order.rotate_left(turn);
-            for index in 0..=code.parts() {
-                let mut gathered = Gathered::new(code);
-                for index in order.iter().take(data.into()) {
-                    prop_assert!(!gathered.is_complete());
-                    gathered.add(*index, &parts[usize::from(*index) - 1]);
+            #[test]
+            fn every_part_and_the_chunk_are_made_of_any_parts_that_are_enough(
+                (data, parity) in (1..6u8, 1..4u8), length in 1..900_000usize, seed: u64,
+            ) {
+                let code = Code::new(data, parity).unwrap();
+                let bytes: Vec<u8> = (0..length as u64).map(|at| (at.wrapping_mul(seed | 1) >> 13) as u8).collect();
+                let parts = parts(code, &bytes);
+                for (index, part) in (1..).zip(&parts) {
+                    prop_assert_eq!(part.len() as u64, code.part_length(index, length as u64));
                 }
-                prop_assert!(gathered.is_complete());
-                let made = gathered.make(index).unwrap();
-                let wanted = if index == 0 { &bytes } else { &parts[usize::from(index) - 1] };
-                prop_assert!(made.len() >= wanted.len());
-                prop_assert_eq!(&made[..wanted.len()], &wanted[..]);
-                prop_assert!(made[wanted.len()..].iter().all(|byte| *byte == 0));
+                let mut order: Vec<u8> = (1..=code.parts()).collect();
+                let turn = seed as usize % order.len();
+                order.rotate_left(turn);
+                for index in 0..=code.parts() {
+                    let mut gathered = Gathered::new(code);
+                    for index in order.iter().take(data.into()) {
+                        prop_assert!(!gathered.is_complete());
+                        gathered.add(*index, &parts[usize::from(*index) - 1]);
+                    }
+                    prop_assert!(gathered.is_complete());
+                    let made = match index {
+    0 => gathered.make_whole().unwrap(),
+    _ => gathered.make_parts(&[index % code.parts() + 1, index]).unwrap().remove(1),
+    };
+                    let wanted = if index == 0 { &bytes } else { &parts[usize::from(index) - 1] };
+                    prop_assert!(made.len() >= wanted.len());
+                    prop_assert_eq!(&made[..wanted.len()], &wanted[..]);
+                    prop_assert!(made[wanted.len()..].iter().all(|byte| *byte == 0));
+                }
             }
         }
-    }
 }

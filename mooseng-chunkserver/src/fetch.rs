@@ -12,6 +12,7 @@ use mooseng_protocol::{checksum, convert};
 use mooseng_types::{BLOCK_SIZE, ChunkCause, ChunkVersion, Part};
 
 use crate::copy_events::{CopyEvents, FailedFetch, FetchReason};
+use crate::delivery::Deliveries;
 use crate::erasure::{Gathered, inside, rows_at_once};
 use crate::patch::Patch;
 use crate::store::{Chunk, Incoming, Leaving, Store, StoreError};
@@ -89,6 +90,7 @@ pub struct Fetch {
     gathered: Option<Gathered>,
     /// What lies over the parts.
     patch: Option<Patch>,
+    deliveries: Deliveries,
     /// Bytes of the longest part that was asked.
     part_length: u64,
     /// What is at hand is the last that is made of parts.
@@ -121,6 +123,8 @@ impl Fetch {
         order: pb::CopyChunk,
         unix_s: u64,
     ) -> Result<Option<Self>, FetchError> {
+        let deliveries =
+            Deliveries::of(&order).ok_or_else(|| tell(events, part, &order.source, FetchError::Code))?;
         let mut chunk = match store.find_or_place_whole(part) {
             Ok(chunk) => chunk,
             Err(error) => return Err(tell(events, part, &order.source, error.into())),
@@ -158,6 +162,7 @@ impl Fetch {
             incoming: None,
             gathered,
             patch,
+            deliveries,
             part_length: 0,
             is_last: false,
             length: 0,
@@ -247,6 +252,11 @@ impl Fetch {
         self.length
     }
 
+    /// What is made for other servers. The caller sends all of it after each [`Self::take`], also after the last.
+    pub fn deliveries(&mut self) -> &mut Deliveries {
+        &mut self.deliveries
+    }
+
     /// Takes an answer; `true` when the copy is whole and has its place. After an error there is nothing more to do; the leader
     /// hears of it.
     pub fn take(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> Result<bool, FetchError> {
@@ -327,10 +337,17 @@ impl Fetch {
         if !gathered.is_complete() {
             return Ok(false);
         }
-        let span_bytes = length * u64::from(gathered.code().data());
-        let made = gathered.make(part.index()).ok_or(FetchError::Code)?;
-        let made = inside(self.length, &made);
         self.is_last = from + length >= self.part_length;
+        if !part.is_whole() {
+            let wanted: Vec<u8> = self.deliveries.indexes().chain([part.index()]).collect();
+            let mut made = gathered.make_parts(&wanted).ok_or(FetchError::Code)?;
+            let own = made.pop().ok_or(FetchError::Code)?;
+            self.deliveries.add(from, made, self.is_last);
+            return self.append_made(&own);
+        }
+        let span_bytes = length * u64::from(gathered.code().data());
+        let made = gathered.make_whole().ok_or(FetchError::Code)?;
+        let made = inside(self.length, &made);
         if let Some(patch) = &mut self.patch {
             self.is_last = patch.is_last(self.length + span_bytes, self.is_last);
             patch.begin(self.length, made, span_bytes);

@@ -3,6 +3,7 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
+use std::io::IoSlice;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use crate::pace::{Allowed, Pace};
 use mooseng_env::{Buffer, BufferPool};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-const READ_TIMEOUT: Duration = Duration::from_secs(20);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Fetches copies for all disks.
 #[derive(Debug)]
@@ -51,8 +52,10 @@ struct Transfer {
     fetch: Fetch,
     /// In whose lane it is counted.
     disk: usize,
-    /// To the sources, by their addresses, once they were asked.
+    /// To sources and targets, by their addresses, once they were asked.
     streams: BTreeMap<String, FrameStream>,
+    /// The copy here has its place; only deliveries are left.
+    is_whole: bool,
 }
 
 /// What a source has answered.
@@ -140,7 +143,7 @@ impl Fetcher {
                     if disk != lane {
                         self.lock().queue.moved(lane, disk);
                     }
-                    self.open(Transfer { fetch, disk, streams: BTreeMap::new() });
+                    self.open(Transfer { fetch, disk, streams: BTreeMap::new(), is_whole: false });
                 }
                 Ok(None) => self.lock().queue.finished(lane, part),
                 Err(error) => {
@@ -158,8 +161,12 @@ impl Fetcher {
         });
     }
 
-    /// Asks for the next piece and hands it to the disk.
+    /// Sends what is made for others, asks for the next piece and hands it to the disk.
     fn ask(self: &Arc<Self>, mut transfer: Transfer) {
+        deliver(&mut transfer, &self.caller);
+        if transfer.is_whole {
+            return self.on_disk(transfer, |this, transfer| this.end(transfer, Ok(())));
+        }
         let Some(pool) = self.service.pools.get(transfer.disk) else { return };
         match receive(&mut transfer, &self.caller, &pool.write_buffers) {
             Ok(piece) => {
@@ -167,6 +174,9 @@ impl Fetcher {
                 self.on_disk(transfer, move |this, mut transfer| {
                     match transfer.fetch.take(&piece.reply, &piece.bytes) {
                         Ok(false) => this.go_on(transfer),
+                        Ok(true) if !transfer.fetch.deliveries().is_empty() => {
+                            this.go_on(Transfer { is_whole: true, ..transfer })
+                        }
                         ended => this.end(transfer, ended.map(drop)),
                     }
                 });
@@ -231,15 +241,33 @@ impl Fetcher {
     }
 }
 
-fn receive(transfer: &mut Transfer, caller: &Caller, buffers: &Arc<BufferPool>) -> Result<Piece, CallError> {
-    let stream = match transfer.streams.entry(transfer.fetch.source().to_owned()) {
+fn stream_to<'a>(
+    streams: &'a mut BTreeMap<String, FrameStream>,
+    address: &str,
+    caller: &Caller,
+) -> Result<&'a mut FrameStream, CallError> {
+    Ok(match streams.entry(address.to_owned()) {
         Entry::Occupied(known) => known.into_mut(),
-        Entry::Vacant(new) => {
-            let stream = FrameStream::connect(new.key(), caller, CONNECT_TIMEOUT)?.0;
-            new.insert(stream)
+        Entry::Vacant(new) => new.insert(FrameStream::connect(address, caller, CONNECT_TIMEOUT)?.0),
+    })
+}
+
+fn deliver(transfer: &mut Transfer, caller: &Caller) {
+    let deliveries = transfer.fetch.deliveries();
+    while let Some(delivery) = deliveries.pop() {
+        let sent = stream_to(&mut transfer.streams, &delivery.address, caller).and_then(|stream| {
+            stream.call(&delivery.request, &[IoSlice::new(&delivery.bytes)], CALL_TIMEOUT)
+        });
+        if let Err(error) = sent {
+            transfer.streams.remove(&delivery.address);
+            deliveries.failed(&delivery, &error);
         }
-    };
-    let reply = stream.call(&transfer.fetch.request(), &[], READ_TIMEOUT)?;
+    }
+}
+
+fn receive(transfer: &mut Transfer, caller: &Caller, buffers: &Arc<BufferPool>) -> Result<Piece, CallError> {
+    let stream = stream_to(&mut transfer.streams, transfer.fetch.source(), caller)?;
+    let reply = stream.call(&transfer.fetch.request(), &[], CALL_TIMEOUT)?;
     let mut bytes = buffers.take(stream.reader().payload_left());
     stream.reader().read_payload(&mut bytes)?;
     Ok(Piece { reply, bytes })

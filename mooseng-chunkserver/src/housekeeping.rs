@@ -53,15 +53,12 @@ pub(crate) fn keep_house(service: &Arc<Service>, events: &CopyEvents) {
     }
 }
 
-/// Looks whether a disk is there, and what is to go from its quarantine.
+/// Looks whether a disk is there, and what is to go from it.
 fn look_after(service: &Arc<Service>, number: usize, going: &Going) {
     let (Some(disk), Some(pool)) = (service.store.disks().get(number), service.pools.get(number)) else {
         return;
     };
-    if disk.failed() {
-        return;
-    }
-    if !going.looking.swap(true, Ordering::AcqRel) {
+    if !disk.failed() && !going.looking.swap(true, Ordering::AcqRel) {
         let (disk, done) = (Arc::clone(disk), Arc::clone(&going.looking));
         let look = move || {
             disk.look();
@@ -73,9 +70,12 @@ fn look_after(service: &Arc<Service>, number: usize, going: &Going) {
     }
     if !going.tidying.swap(true, Ordering::AcqRel) {
         let (disk, done) = (Arc::clone(disk), Arc::clone(&going.tidying));
-        let unix_s = service.now().unix_s;
+        let (store, now) = (Arc::clone(&service.store), service.now());
         let tidy = move || {
-            disk.tidy_quarantine(unix_s);
+            store.expire_arrivals(now.mono, &disk);
+            if !disk.failed() {
+                disk.tidy_quarantine(now.unix_s);
+            }
             done.store(false, Ordering::Release);
         };
         if pool.submit_background(tidy).is_err() {

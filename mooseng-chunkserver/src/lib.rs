@@ -14,6 +14,7 @@ mod completion;
 mod config;
 mod connection;
 mod copy_events;
+mod delivery;
 mod disk_admin;
 mod engine;
 mod epoch;
@@ -49,6 +50,7 @@ mod zero_copy;
 
 pub use completion::{Completion, blame, fault};
 pub use config::Config;
+pub use delivery::{Deliveries, Delivery};
 pub use engine::{BytesRead, ChunkEngine, Now};
 pub use fetch::{Fetch, FetchError};
 pub use request::{Request, Tokens};

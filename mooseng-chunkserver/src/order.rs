@@ -23,7 +23,7 @@ pub(crate) enum Order {
     Quarantine(Vec<Condemned>, u64),
     Verify(Vec<Part>),
     Settle(Settled),
-    Copy(Part, pb::CopyChunk),
+    Copy(Part, Box<pb::CopyChunk>),
 }
 
 /// A copy that the leader has decided about.
@@ -86,7 +86,7 @@ impl Order {
 
     fn decode_copy(body: &Bytes) -> Result<Self, CallError> {
         let order = pb::CopyChunk::decode(body.clone()).map_err(malformed)?;
-        Ok(Self::Copy(part(order.chunk, order.part)?, order))
+        Ok(Self::Copy(part(order.chunk, order.part)?, Box::new(order)))
     }
 }
 

@@ -68,7 +68,7 @@ impl Orders {
                     move |store, events, copy| order::settle(store, events, copy, now),
                 );
             }
-            Some(Order::Copy(part, order)) => self.fetcher.order(part, order),
+            Some(Order::Copy(part, order)) => self.fetcher.order(part, *order),
             None => {}
         }
     }

@@ -15,7 +15,7 @@ use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkCause, ChunkVersion, Part};
 
 use crate::completion::fault;
 use crate::erasure_storage::PartOfCopy;
-use crate::store::{Chunk, Follows, READ_MAX, ReadAnswer, ReadRequest, Store, StoreError};
+use crate::store::{Chunk, DeliveredPiece, Follows, READ_MAX, ReadAnswer, ReadRequest, Store, StoreError};
 use mooseng_env::BufferPool;
 
 /// Servers behind the first of a chain.
@@ -35,6 +35,7 @@ pub enum Request {
     Sync(pb::SyncChunkRequest),
     Truncate(pb::TruncateChunkRequest),
     Read(pb::ReadChunkRequest),
+    Deliver(pb::DeliverPartRequest),
 }
 
 impl Request {
@@ -45,6 +46,7 @@ impl Request {
             pb::SyncChunkRequest::KIND => decode(body).map(Self::Sync),
             pb::TruncateChunkRequest::KIND => decode(body).map(Self::Truncate),
             pb::ReadChunkRequest::KIND => decode(body).map(Self::Read),
+            pb::DeliverPartRequest::KIND => decode(body).map(Self::Deliver),
             kind => Err(CallError::Rejected { message: format!("a chunkserver does not do {kind:#x}") }),
         }
     }
@@ -56,7 +58,7 @@ impl Request {
             Self::Write(it) => it.chain.len(),
             Self::Sync(it) => it.chain.len(),
             Self::Truncate(it) => it.chain.len(),
-            Self::Read(_) => 0,
+            Self::Read(_) | Self::Deliver(_) => 0,
         }
     }
 
@@ -66,7 +68,7 @@ impl Request {
             Self::Write(it) => &mut it.chain,
             Self::Sync(it) => &mut it.chain,
             Self::Truncate(it) => &mut it.chain,
-            Self::Read(_) => return Ok(None),
+            Self::Read(_) | Self::Deliver(_) => return Ok(None),
         };
         if chain.len() > CHAIN_MAX {
             return Err(CallError::Rejected {
@@ -89,6 +91,7 @@ impl Request {
             Self::Sync(it) => (&it.token, it.chunk, it.part, it.version),
             Self::Truncate(it) => (&it.token, it.chunk, it.part, it.version),
             Self::Read(it) => (&it.token, it.chunk, it.part, it.version),
+            Self::Deliver(it) => (&it.token, it.chunk, it.part, 0),
         };
         let id = convert::part(chunk, index)?;
         let token = tokens.check(token, id, now_unix_s)?;
@@ -96,10 +99,7 @@ impl Request {
             Self::Read(it) => return admit_read(store, &token, it).map(Work::Read),
             Self::Write(it) => {
                 // An empty write only takes on the version of its token.
-                if payload_length > PAYLOAD_MAX || it.checksums.len() > CHECKSUMS_MAX {
-                    let message = format!("a write has at most 1 MiB, not {payload_length} bytes");
-                    return Err(CallError::Rejected { message });
-                }
+                check_payload(payload_length, &it.checksums)?;
                 What::Write {
                     offset: it.offset.into(),
                     checksums: it.checksums.clone(),
@@ -110,6 +110,10 @@ impl Request {
                         (false, false) => Follows::Nothing,
                     },
                 }
+            }
+            Self::Deliver(it) => {
+                check_payload(payload_length, &it.checksums)?;
+                return admit_delivery(store, token, it).map(Work::Change);
             }
             Self::Sync(_) => What::Sync,
             Self::Truncate(it) => What::Truncate { length: it.length.into() },
@@ -131,6 +135,28 @@ impl Request {
 
 pub(crate) fn decode<R: Rpc>(body: &Bytes) -> Result<R, CallError> {
     R::decode(body.clone()).map_err(|error| CallError::Rejected { message: format!("{}: {error}", R::NAME) })
+}
+
+fn check_payload(length: usize, checksums: &[u32]) -> Result<(), CallError> {
+    if length > PAYLOAD_MAX || checksums.len() > CHECKSUMS_MAX {
+        let message = format!("a write has at most 1 MiB, not {length} bytes");
+        return Err(CallError::Rejected { message });
+    }
+    Ok(())
+}
+
+fn admit_delivery(store: &Store, token: Token, it: &pb::DeliverPartRequest) -> Result<Change, CallError> {
+    if !token.write || !token.create || token.part.is_whole() {
+        return Err(fault(ChunkCause::TokenInvalid, "the token does not allow to create a part"));
+    }
+    let part = token.part;
+    let chunk = match it.offset {
+        0 => store.find_or_place_whole(part)?,
+        _ => store.find(part).ok_or(StoreError::NotFound { part })?,
+    };
+    let (offset, checksums) = (it.offset.into(), it.checksums.clone());
+    let piece = DeliveredPiece { version: token.version, offset, checksums, is_last: it.last };
+    Ok(Change { chunk, token, what: What::Deliver(piece) })
 }
 
 fn admit_read(store: &Store, token: &Token, read: &pb::ReadChunkRequest) -> Result<Read, CallError> {
@@ -189,10 +215,11 @@ enum What {
     Write { offset: u64, checksums: Vec<u32>, sync: bool, follows: Follows },
     Sync,
     Truncate { length: u64 },
+    Deliver(DeliveredPiece),
 }
 
 impl Change {
-    /// Does it. `payload` is that of a write.
+    /// Does it. `payload` is that of a write or a delivery.
     pub(crate) fn perform(&self, store: &Store, now: Duration, payload: &[u8]) -> Result<(), CallError> {
         let (chunk, token) = (&self.chunk, &self.token);
         let done = match &self.what {
@@ -205,6 +232,7 @@ impl Change {
             }
             What::Sync => chunk.sync(now, token),
             What::Truncate { length } => chunk.truncate(now, token, *length),
+            What::Deliver(piece) => store.arrivals.take(now, chunk, piece, payload),
         };
         if done.is_err() {
             store.forget_if_gone(chunk);

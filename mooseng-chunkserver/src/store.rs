@@ -3,6 +3,7 @@
 //! A copy is worked on through its [`Chunk`]; the store finds it or chooses a disk for a new one. What the bytes on the
 //! disk are, and what a crash leaves of them, is written down in `docs/formats/chunk-file.md`.
 
+mod arrivals;
 mod balance;
 mod births;
 mod catalogue;
@@ -45,6 +46,8 @@ use mooseng_types::{ChunkVersion, ClusterId, Part};
 use crate::copy_events::{CopyEvent, CopyEvents};
 use crate::placement::{self, Space};
 
+use arrivals::Arrivals;
+pub(crate) use arrivals::DeliveredPiece;
 pub(crate) use balance::Balance;
 use catalogue::Catalogue;
 use chunk::Phase;
@@ -91,6 +94,7 @@ pub(crate) struct Store {
     open_copies: Arc<OpenCopies<Chunk>>,
     events: Arc<CopyEvents>,
     told_failed: Mutex<Vec<bool>>,
+    pub(crate) arrivals: Arrivals,
 }
 
 impl Store {
@@ -142,7 +146,14 @@ impl Store {
             return Err(error);
         }
         let told_failed = Mutex::new(vec![false; opened.len()]);
-        Ok(Self { disks: opened, index: Mutex::new(index), open_copies, events, told_failed })
+        Ok(Self {
+            disks: opened,
+            index: Mutex::new(index),
+            open_copies,
+            events,
+            told_failed,
+            arrivals: Arrivals::default(),
+        })
     }
 
     /// The disks, in the order of the configuration.
@@ -223,6 +234,11 @@ impl Store {
         if index.get(&chunk.id()).is_some_and(|known| Arc::ptr_eq(known, chunk)) {
             index.remove(&chunk.id());
         }
+    }
+
+    /// Removes from a disk the beginnings of parts whose senders have fallen silent.
+    pub(crate) fn expire_arrivals(&self, now: Duration, disk: &Arc<ChunkDisk>) {
+        self.arrivals.expire(now, disk).iter().for_each(|chunk| self.forget_if_gone(chunk));
     }
 
     /// What is in quarantine, with the length of the data and the disk, in no order.

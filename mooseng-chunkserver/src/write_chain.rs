@@ -61,7 +61,7 @@ impl Limits {
             Request::Write(it) if !it.sync => WRITE_LIMITS,
             Request::Read(_) => WRITE_LIMITS,
             // What a truncation cuts off is gone for good before it is answered.
-            Request::Write(_) | Request::Sync(_) | Request::Truncate(_) => SYNC_LIMITS,
+            Request::Write(_) | Request::Sync(_) | Request::Truncate(_) | Request::Deliver(_) => SYNC_LIMITS,
         };
         let behind = u32::try_from(request.behind()).unwrap_or(u32::MAX);
         (limits.one + limits.each_behind * behind).min(limits.most)
@@ -235,6 +235,7 @@ impl WriteChain {
         let id = connected.waiting.begin(now, now + to_ms(Limits::of(request)), done);
         match request {
             Request::Write(it) => self.start(&connected, id, it, payload),
+            Request::Deliver(it) => self.start(&connected, id, it, payload),
             Request::Sync(it) => self.start(&connected, id, it, &[]),
             Request::Truncate(it) => self.start(&connected, id, it, &[]),
             Request::Read(it) => self.start(&connected, id, it, &[]),

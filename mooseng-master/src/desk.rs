@@ -649,7 +649,13 @@ impl Desk {
                 length: u32::try_from(length_bytes).unwrap_or(u32::MAX),
                 ..made(version, code)
             },
-            Source::Parts { parts, version, code, patch } => {
+            Source::Parts { parts, version: made_of, code, patch, others } => {
+                let other = |(address, part): (String, Part)| pb::PartTarget {
+                    address,
+                    index: part.index().into(),
+                    token: self.tokens.for_delivering(now, part, version),
+                };
+                let others = others.into_iter().map(other).collect();
                 let part = |(address, index): (String, u8)| pb::PartSource { address, index: index.into() };
                 let patch = patch.map(|patch| pb::PatchSource {
                     addresses: patch.addresses,
@@ -659,7 +665,12 @@ impl Desk {
                     patched: ranges_to_wire(&patch.patched),
                     below_length: patch.below_length,
                 });
-                pb::CopyChunk { parts: parts.into_iter().map(part).collect(), patch, ..made(version, code) }
+                pb::CopyChunk {
+                    parts: parts.into_iter().map(part).collect(),
+                    patch,
+                    others,
+                    ..made(made_of, code)
+                }
             }
         }
     }

@@ -139,8 +139,15 @@ pub(crate) enum Source {
     Same(String),
     /// The server at this address has a whole copy of this version, of which the first bytes count.
     Copy { address: String, version: ChunkVersion, code: Code, length_bytes: u64 },
-    /// These servers have parts of this version, each with its index; and there may be a patch over them.
-    Parts { parts: Vec<(String, u8)>, version: ChunkVersion, code: Code, patch: Option<Patch> },
+    /// These servers have parts of this version, each with its index; and there may be a patch over them. The `others` get their parts
+    /// from the same pass.
+    Parts {
+        parts: Vec<(String, u8)>,
+        version: ChunkVersion,
+        code: Code,
+        patch: Option<Patch>,
+        others: Vec<(String, Part)>,
+    },
 }
 
 /// What lies over the parts that a whole copy is made of.

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_chunkserver::{ChunkEngine, Fetch, Request, Say, Talk};
+use mooseng_chunkserver::{ChunkEngine, Deliveries, Fetch, Request, Say, Talk};
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{checksum, pb};
@@ -178,8 +178,22 @@ impl Link {
                     None => read.checksums,
                 },
             };
-            if !matches!(fetch.take(&reply, &read.bytes), Ok(false)) {
+            let Ok(is_whole) = fetch.take(&reply, &read.bytes) else { return };
+            self.deliver(fetch.deliveries()).await;
+            if is_whole {
                 return;
+            }
+        }
+    }
+
+    async fn deliver(&self, deliveries: &mut Deliveries) {
+        while let Some(delivery) = deliveries.pop() {
+            let request = ChunkRequest {
+                what: Request::Deliver(delivery.request.clone()),
+                payload: delivery.bytes.clone(),
+            };
+            if let Err(error) = self.port.ask_server(&delivery.address, request, CALL_TIMEOUT).await {
+                deliveries.failed(&delivery, &error);
             }
         }
     }

@@ -22,7 +22,7 @@ use crate::invariants::Deed;
 #[derive(Clone, Debug)]
 pub(crate) struct ChunkRequest {
     pub(crate) what: Request,
-    /// Of a write.
+    /// Of a write or a delivery.
     pub(crate) payload: Bytes,
 }
 
@@ -41,6 +41,7 @@ impl ChunkRequest {
             }
             Request::Sync(it) => format!("sync c{} v{}", it.chunk, it.version),
             Request::Truncate(it) => format!("truncate c{} v{} to {}", it.chunk, it.version, it.length),
+            Request::Deliver(it) => format!("deliver c{} part {} at {}", it.chunk, it.part, it.offset),
             Request::Read(it) => format!("read c{} v{}", it.chunk, it.version),
         }
     }

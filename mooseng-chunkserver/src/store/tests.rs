@@ -1,5 +1,6 @@
 //! The store against a plain vector, against power cuts, full disks, failing disks and damage.
 
+mod arrivals;
 mod catalogue;
 mod doubt;
 mod fetch;

@@ -2,11 +2,12 @@
 
 use std::io::IoSlice;
 
-use mooseng_erasure::Sketcher;
+use mooseng_erasure::{ErasureCoder, Sketcher};
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::token::{Token, TokenKey};
 use mooseng_protocol::transport::FrameStream;
 use mooseng_protocol::{checksum, pb};
-use mooseng_types::{ChunkCause, ChunkId, Part};
+use mooseng_types::{ChunkCause, ChunkId, ChunkVersion, Part, SessionId};
 
 use crate::master::Master;
 use crate::support::{
@@ -116,4 +117,64 @@ fn the_leader_has_a_part_fetched_and_deleted_and_hears_of_that_part() {
     }
     assert_eq!((lost, lost_parts), (vec![7], vec![named(9)]));
     assert!(read_part(&mut server.connect(), part(9)).is_err());
+}
+
+/// As the leader gives it to a server that makes something of parts.
+fn token_for_all_parts() -> bytes::Bytes {
+    let (version, session) = (ChunkVersion::from_raw(1), SessionId::from_raw(0));
+    let token = Token {
+        part: part(0),
+        base_version: version,
+        version,
+        read: true,
+        write: false,
+        create: false,
+        session,
+        expiry_unix_s: u64::MAX,
+    };
+    TokenKey::new(&[0x42; 32]).sign(&token).to_vec().into()
+}
+
+#[test]
+fn one_order_makes_all_lost_parts_and_a_target_that_refuses_holds_up_no_other() {
+    let data = [pattern(700_001, 1), pattern(700_001, 2)];
+    let mut parity = [(); 3].map(|()| vec![0; 700_001]);
+    let coder = ErasureCoder::shared(2, 3).unwrap();
+    coder.encode(&[&data[0][..], &data[1]], &mut parity.each_mut().map(Vec::as_mut_slice)).unwrap();
+    let source = start(vec![]);
+    for (index, bytes) in [(2, &data[1]), (4, &parity[1])] {
+        source.connect().call(&write_part(part(index), bytes, &[]), &[IoSlice::new(bytes)], SOON).unwrap();
+    }
+    let [(mut of_maker, maker), (mut of_target, target)] = [(); 2].map(|()| {
+        let mut master = Master::new();
+        let server = start(vec![master.address()]);
+        master.accept();
+        assert!(master.next_report(3).chunks.is_empty());
+        (master, server)
+    });
+    let other = |index: u8, may_create| pb::PartTarget {
+        address: target.address(),
+        index: index.into(),
+        token: token_for(part(index), 1, 1, may_create),
+    };
+    of_maker.push(&pb::CopyChunk {
+        chunk: 7,
+        part: 1,
+        version: 1,
+        made_of: 1,
+        data_parts: 2,
+        parity_parts: 3,
+        token: token_for_all_parts(),
+        parts: [2, 4].map(|index| pb::PartSource { address: source.address(), index }).into(),
+        others: vec![other(3, false), other(5, true)],
+        ..Default::default()
+    });
+    for (master, server, index, bytes) in
+        [(&mut of_maker, &maker, 1, &data[0]), (&mut of_target, &target, 5, &parity[2])]
+    {
+        let told: Vec<_> = master.next_report(3).chunks.iter().map(|it| (it.part, it.verified)).collect();
+        assert_eq!(told, [(u32::from(index), true)]);
+        assert!(read_part(&mut server.connect(), part(index)).unwrap() == *bytes);
+    }
+    assert!(read_part(&mut target.connect(), part(3)).is_err());
 }

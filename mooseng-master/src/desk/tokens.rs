@@ -56,6 +56,20 @@ impl Tokens {
         })
     }
 
+    /// Lets a chunkserver create a part on another one.
+    pub(super) fn for_delivering(&self, now: Now, part: Part, version: ChunkVersion) -> Bytes {
+        self.sign(&Token {
+            part,
+            base_version: version,
+            version,
+            read: false,
+            write: true,
+            create: true,
+            session: SessionId::from_raw(0),
+            expiry_unix_s: expiry(now),
+        })
+    }
+
     fn sign(&self, token: &Token) -> Bytes {
         Bytes::copy_from_slice(&self.key.sign(token))
     }

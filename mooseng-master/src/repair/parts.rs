@@ -108,6 +108,20 @@ impl PartsView {
         self.indexes().zip(&self.counted).filter(good).map(|(index, (server, _))| (*server, index))
     }
 
+    /// The parts that are of no use, or on servers that stand so badly.
+    fn lost(&self, patience: Standing) -> Vec<u8> {
+        let is_lost = |state: &CopyState| match state {
+            CopyState::Good { .. } => false,
+            CopyState::Away(standing) => *standing >= patience,
+            _ => true,
+        };
+        self.indexes()
+            .zip(&self.counted)
+            .filter(|(_, (_, state))| is_lost(state))
+            .map(|(index, _)| index)
+            .collect()
+    }
+
     /// Whether the parts go together that these servers have, each its own in the order of the indexes; `None` if not all of them are known.
     fn agreement(&self, code: Code, servers: &[ServerId], version: ChunkVersion) -> Option<Agreement> {
         let sketch =
@@ -197,19 +211,14 @@ pub(crate) fn assess_parts(view: &PartsView, code: Code) -> (Tally, Option<(Urge
     ];
     let is_so = conditions.into_iter().filter_map(|(condition, is_so)| is_so.then_some(condition));
     let tally = Tally::with(all, live, is_so);
-    let patience = if live <= needed { Standing::Missed } else { Standing::Gone };
-    let is_lost = |state: &CopyState| match state {
-        CopyState::Good { .. } => false,
-        CopyState::Away(standing) => *standing >= patience,
-        _ => true,
-    };
-    let lost = (1..=u8::MAX).zip(&view.counted).filter(|(_, (_, state))| is_lost(state));
-    let lost: Vec<u8> = lost.map(|(index, _)| index).collect();
+    let (patience, soon) =
+        if live <= needed { (Standing::Missed, Standing::Away) } else { (Standing::Gone, Standing::Missed) };
+    let lost = view.lost(patience);
     let step = match () {
         () if let Agreement::AllBut(part) = agreement => expose(view, part),
         // Somebody may wait to write it, and there may be no server for what is lost.
         () if !is_wanted && live >= needed => join(view, code, good),
-        () if !lost.is_empty() => replace(view, code, &lost, good),
+        () if !lost.is_empty() => replace(view, code, &lost, soon, good),
         () if live < needed => None,
         () => move_away(view, code, &good)
             .or_else(|| if live == all && agreement == Agreement::All { clear(view) } else { None }),
@@ -263,15 +272,25 @@ fn unverified(view: &PartsView) -> Vec<(ServerId, u8)> {
     unverified.map(|(index, (server, _))| (*server, index)).collect()
 }
 
-/// Parts that are lost come from elsewhere.
-fn replace(view: &PartsView, code: Code, lost: &[u8], good: Vec<(ServerId, u8)>) -> Option<Step> {
+/// Parts that are lost come from elsewhere. Those that will be lost `soon` are made in the same pass: servers that die together are not given up
+/// at the same moment.
+fn replace(
+    view: &PartsView,
+    code: Code,
+    lost: &[u8],
+    soon: Standing,
+    good: Vec<(ServerId, u8)>,
+) -> Option<Step> {
     let found = lost.iter().find_map(|index| {
         let (server, verified) = view.beside(*index, view.committed).max_by_key(|(_, verified)| *verified)?;
         Some(take(*index, server, verified, view.committed))
     });
     let is_enough = good.len() >= usize::from(code.data());
     found.or_else(|| {
-        is_enough.then(|| Step::Make(make(lost.to_vec(), view.committed, view, code, Origin::Parts(good))))
+        let is_wanted =
+            |index: &u8| !lost.contains(index) && view.beside(*index, view.committed).next().is_none();
+        let indexes = lost.iter().copied().chain(view.lost(soon).into_iter().filter(is_wanted)).collect();
+        is_enough.then(|| Step::Make(make(indexes, view.committed, view, code, Origin::Parts(good))))
     })
 }
 

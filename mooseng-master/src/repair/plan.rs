@@ -31,8 +31,8 @@ pub(crate) enum Job {
     Strike { server: ServerId },
     /// A server is to fetch a copy of this version; with `replace` in place of one of the same version that is in doubt.
     Fetch { server: ServerId, source: ServerId, version: ChunkVersion, replace: bool },
-    /// A server is to make a part of the chunk, or a whole copy of its parts.
-    Make { server: ServerId, index: u8, making: Making },
+    /// A server is to make a part of the chunk, or a whole copy of its parts; and in the same pass the parts of `others`.
+    Make { server: ServerId, index: u8, making: Making, others: Vec<(u8, ServerId)> },
     /// The row is to count these in place of what it counts.
     Reshape { version: ChunkVersion, layout: Layout },
     /// The row is to count this server's part.
@@ -108,6 +108,8 @@ pub(crate) struct Jobs {
     loads: BTreeMap<ServerId, Load>,
     /// Up to here each urgency was looked at in this turn.
     looked_to: BTreeMap<Urgency, ChunkId>,
+    /// Chunks whose parts were not made when they should be. Each server makes its own from here on, so that one cannot hold up the others.
+    apart: BTreeSet<ChunkId>,
 }
 
 impl Load {
@@ -139,6 +141,9 @@ impl Load {
 impl Jobs {
     /// A chunk was looked at again, and this is its next step: a job that does not serve it any more is over.
     pub(crate) fn follow(&mut self, chunk: ChunkId, step: Option<&Step>) {
+        if step.is_none() {
+            self.apart.remove(&chunk);
+        }
         let serves = |job: &UnderWay| step.is_some_and(|step| job.step.covers(step));
         if self.under_way.get(&chunk).is_some_and(|job| !serves(job)) {
             self.end(chunk);
@@ -165,7 +170,9 @@ impl Jobs {
         while let Some(&(until, chunk)) = self.by_time.first()
             && until <= now
         {
-            self.end(chunk);
+            if self.end(chunk).is_some_and(|job| matches!(job.step, Step::Make(_))) {
+                self.apart.insert(chunk);
+            }
         }
     }
 
@@ -254,6 +261,36 @@ impl Jobs {
         true
     }
 
+    /// Who makes what. One server makes all lost parts, so that the others are read once (RFC 0024).
+    fn assign_making(
+        &self,
+        chunk: ChunkId,
+        making: &Making,
+        bytes: u64,
+        limits: &Limits,
+        room: &mut dyn Room,
+    ) -> Option<Assigned> {
+        let (part, is_repair) = match making.origin {
+            // Each has its share of the chunk.
+            Origin::Copies(_) => (Part::Fetch(bytes / u64::from(making.code.data())), false),
+            Origin::Parts(_) => (Part::Fetch(bytes), !making.indexes.contains(&0)),
+        };
+        let has_room = |server| self.has_room(server, part, limits);
+        let mut places = match making.to {
+            Some(server) => making.indexes.iter().map(|index| (*index, server)).collect(),
+            None => room.places(chunk, &making.indexes, &has_room),
+        };
+        places.retain(|(_, server)| has_room(*server));
+        let make = |&(index, server), others| Job::Make { server, index, making: making.clone(), others };
+        let (first, others) = places.split_first()?;
+        let jobs = if is_repair && !self.apart.contains(&chunk) {
+            vec![make(first, others.to_vec())]
+        } else {
+            places.iter().map(|place| make(place, Vec::new())).collect()
+        };
+        Some((jobs, places.iter().map(|(_, server)| (*server, part)).collect()))
+    }
+
     /// Who does what for a step; `None` if those who could have no time.
     fn assign(
         &self,
@@ -284,19 +321,7 @@ impl Jobs {
             &Step::MovePart { index, server, version } => {
                 Some((vec![Job::MovePart { index, server, version }], Vec::new()))
             }
-            Step::Make(making) => {
-                let part = match making.origin {
-                    // Each has its share of the chunk.
-                    Origin::Copies(_) => Part::Fetch(bytes / u64::from(making.code.data())),
-                    Origin::Parts(_) => Part::Fetch(bytes),
-                };
-                let places = match making.to {
-                    Some(server) => making.indexes.iter().map(|index| (*index, server)).collect(),
-                    None => room.places(chunk, &making.indexes, &|server| has_room(server, part)),
-                };
-                let make = |(index, server)| (server, Job::Make { server, index, making: making.clone() });
-                all(places.into_iter().map(make).collect(), part)
-            }
+            Step::Make(making) => self.assign_making(chunk, making, bytes, limits, room),
             Step::Verify { copies } => {
                 let verify = |&(server, index): &(ServerId, u8)| (server, Job::Verify { server, index });
                 all(copies.iter().map(verify).collect(), Part::Verification)

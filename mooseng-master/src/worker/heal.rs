@@ -243,12 +243,13 @@ impl Heal {
                     let (awaited, source) = (round.ledger.rests.is_held(chunk), Source::Same(source));
                     round.order(Order::Fetch(server, Fetch { part, version, source, replace, awaited }));
                 }
-                Job::Make { server, index, making } => {
+                Job::Make { server, index, making, others } => {
                     let (version, replace) = (making.version, making.replaces);
                     let awaited = round.ledger.is_wanted_whole(chunk);
-                    let source = source(round, chunk, index, making);
+                    let source = source(round, chunk, index, making, &others);
                     if let (Some(part), Some(source)) = (piece(index), source) {
                         round.registry.given(server);
+                        others.iter().for_each(|(_, other)| round.registry.given(*other));
                         let fetch = Fetch { part, version, source, replace, awaited };
                         round.order(Order::Fetch(server, fetch));
                     }
@@ -321,7 +322,13 @@ fn subject(round: &Round<'_>, chunk: ChunkId) -> Subject {
 }
 
 /// What a piece of a chunk is made of: of a part that is to move, that part; otherwise by the code. `None` if none of the servers is known.
-fn source(round: &Round<'_>, chunk: ChunkId, index: u8, making: Making) -> Option<Source> {
+fn source(
+    round: &Round<'_>,
+    chunk: ChunkId,
+    index: u8,
+    making: Making,
+    others: &[(u8, ServerId)],
+) -> Option<Source> {
     let address = |server: ServerId| Some(round.registry.get(server)?.address.clone());
     let Making { code, made_of: version, origin, .. } = making;
     Some(match origin {
@@ -336,7 +343,15 @@ fn source(round: &Round<'_>, chunk: ChunkId, index: u8, making: Making) -> Optio
             None => {
                 let parts = parts.iter().filter_map(|(server, index)| Some((address(*server)?, *index)));
                 let patch = if index == 0 { patch(round, chunk) } else { None };
-                Source::Parts { parts: parts.take(code.data().into()).collect(), version, code, patch }
+                let other = |&(index, server)| Some((address(server)?, Part::new(chunk, index)?));
+                let others = others.iter().filter_map(other).collect();
+                Source::Parts {
+                    parts: parts.take(code.data().into()).collect(),
+                    version,
+                    code,
+                    patch,
+                    others,
+                }
             }
         },
     })

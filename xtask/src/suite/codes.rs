@@ -1,6 +1,8 @@
 //! Any m of k+m chunkservers are killed in the midst of a write and a read: no error, the right bytes, and then every part again. Every pair
 //! for 4+2, random ones for the other predefined codes. With one more dead, a read fails in time, and works again when one is back.
 
+mod costs;
+
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -33,6 +35,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let seed = context.seed();
     println!("codes: seed {seed}");
     let mut random = Random::seeded(seed);
+    costs::costs(context.options(), &mut random)?;
     for code @ (data, parity) in CODES {
         let options = Options { chunkservers: data + parity, ..context.options() };
         let mut coded = Coded::start(&options, code, random.bytes(LENGTH))?;

@@ -95,6 +95,7 @@ const CHUNK_STORE: &[(&str, &[&str])] = &[
     ("condemn", &["chunk", "error", "found", "quarantine", "sidecar"]),
     ("receive", &["chunk", "error", "sidecar"]),
     ("balance", &["Store", "chunk"]),
+    ("arrivals", &["chunk", "disk", "error", "receive"]),
     ("relocate", &["Store", "chunk", "error", "receive"]),
     ("settle", &["chunk", "error", "sidecar"]),
     ("take_away", &["Store", "add_found", "chunk", "disk", "error"]),

@@ -140,7 +140,10 @@ impl Cluster {
                 let version = version(self.granted);
                 self.settling = Some(Settling { version, length_bytes: 1, code: self.wanted, chosen: None });
             }
-            Job::Make { server, index, making } => {
+            Job::Make { server, index, making, others } => {
+                for (index, server) in others {
+                    self.perform(Job::Make { server, index, making: making.clone(), others: Vec::new() });
+                }
                 let has = |id: &ServerId, index: u8| {
                     self.servers
                         .get(id)
@@ -259,6 +262,40 @@ fn a_chunk_is_cut_into_parts_and_made_whole_again_for_who_wants_to_write_it() {
     cluster.wanted = code;
     assert!(heal(&mut cluster, 30));
     assert_eq!((cluster.layout.code(), leftovers(&cluster)), (code, 0), "by way of whole copies");
+}
+
+#[test]
+fn one_server_makes_all_lost_parts_and_if_it_fails_each_makes_its_own() {
+    let mut cluster = Cluster::new(8, Code::new(4, 2));
+    assert!(heal(&mut cluster, 30));
+    for (server, _) in cluster.layout.parts(CHUNK).take(2) {
+        cluster.servers.remove(&server);
+    }
+    let (mut jobs, mut ledger) = (Jobs::default(), Ledger::default());
+    ledger.note(CHUNK, None, Some(Urgency::LastCopy));
+    let parts_by_job = |jobs: &mut Jobs, seconds| -> Vec<usize> {
+        let plan = jobs.plan(Duration::from_secs(seconds), &Limits::default(), &ledger, &mut &cluster);
+        let parts = |(_, job)| if let Job::Make { others, .. } = job { 1 + others.len() } else { 0 };
+        plan.jobs.into_iter().map(parts).collect()
+    };
+    assert_eq!(parts_by_job(&mut jobs, 0), [2]);
+    jobs.failed(CHUNK, Duration::ZERO);
+    assert_eq!(parts_by_job(&mut jobs, 10), [1, 1]);
+    jobs.follow(CHUNK, None);
+    assert_eq!(parts_by_job(&mut jobs, 20), [2], "once it was well, that is forgotten");
+}
+
+#[test]
+fn a_part_that_will_soon_be_lost_is_made_with_one_that_is_and_never_alone() {
+    let code = Code::new(4, 2).unwrap();
+    let mut cluster = Cluster::new(8, Some(code));
+    assert!(heal(&mut cluster, 30));
+    let made = |second| {
+        let mut view = cluster.view();
+        (view.counted[0].1, view.counted[1].1) = (CopyState::Away(Standing::Away), CopyState::Away(second));
+        if let Some((_, Step::Make(making))) = assess_parts(&view, code).1 { making.indexes } else { vec![] }
+    };
+    assert_eq!((made(Standing::Away), made(Standing::Missed)), (vec![], vec![2, 1]));
 }
 
 #[test]

@@ -1,0 +1,64 @@
+//! Parts that other servers deliver.
+
+use std::path::Path;
+use std::time::Duration;
+
+use mooseng_protocol::checksum;
+use mooseng_types::{BLOCK_SIZE, ChunkId, Part};
+
+use super::{ROOT, check_whole, memory, open, pattern, version};
+use crate::store::{DeliveredPiece, Store, StoreError};
+
+const BLOCK: usize = BLOCK_SIZE as usize;
+
+fn part() -> Part {
+    Part::new(ChunkId::from_raw(1), 2).unwrap()
+}
+
+/// Of three blocks, the last of them short.
+fn content() -> Vec<u8> {
+    pattern(2 * BLOCK + 9, 1)
+}
+
+fn deliver(store: &Store, block: usize, change: fn(&mut DeliveredPiece)) -> Result<(), StoreError> {
+    let (content, offset) = (content(), (block * BLOCK) as u64);
+    let bytes = content.chunks(BLOCK).nth(block).unwrap();
+    let checksums = checksum::of_range(part(), offset, bytes);
+    let mut piece = DeliveredPiece { version: version(3), offset, checksums, is_last: block == 2 };
+    change(&mut piece);
+    let chunk = store.find_or_place_whole(part())?;
+    let taken = store.arrivals.take(Duration::ZERO, &chunk, &piece, bytes);
+    store.forget_if_gone(&chunk);
+    taken
+}
+
+#[test]
+fn a_part_is_out_of_sight_until_its_last_piece_and_may_begin_anew() {
+    let (_, disk, store, _) = memory(1 << 30);
+    for block in [0, 1, 0, 1, 2] {
+        assert!(store.list().is_empty());
+        deliver(&store, block, |_| ()).unwrap();
+    }
+    let (store, _) = open(&disk, Path::new(ROOT));
+    check_whole(&store.find(part()).unwrap(), &content());
+}
+
+#[test]
+fn a_gap_another_version_damage_and_a_silent_sender_leave_nothing() {
+    let ends: [fn(&Store); 4] = [
+        |store| assert!(deliver(store, 2, |_| ()).is_err()),
+        |store| assert!(deliver(store, 1, |piece| piece.version = version(4)).is_err()),
+        |store| assert!(deliver(store, 1, |piece| piece.checksums[0] ^= 1).is_err()),
+        |store| store.expire_arrivals(Duration::from_secs(60), &store.disks()[0]),
+    ];
+    for end in ends {
+        let (_, disk, store, _) = memory(1 << 30);
+        let files = || disk.list(&Path::new(ROOT).join("incoming")).unwrap().len();
+        deliver(&store, 0, |_| ()).unwrap();
+        store.expire_arrivals(Duration::from_secs(59), &store.disks()[0]);
+        assert_eq!(files(), 1);
+        end(&store);
+        assert!(files() == 0 && store.find(part()).is_none());
+        assert!(deliver(&store, 1, |_| ()).is_err());
+    }
+}

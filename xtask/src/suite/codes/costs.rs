@@ -1,0 +1,64 @@
+//! What EC4+2 costs, counted on real servers: bytes stored for each byte of a file, and bytes read to rebuild two lost parts.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::{fs, io};
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+
+use super::{Coded, LIMIT, name};
+use crate::cluster::{Cluster, Options};
+use crate::random::Random;
+use crate::suite::parts::read_past_cache;
+use crate::{shell, wait};
+
+const SERVERS: u32 = 8;
+/// One chunk.
+const LENGTH: u64 = 64 << 20;
+const PART: u64 = LENGTH / 4;
+
+pub(super) fn costs(options: Options, random: &mut Random) -> Result<()> {
+    let options = Options { chunkservers: SERVERS, ..options };
+    let mut coded = Coded::start(&options, (4, 2), random.bytes(LENGTH as usize))?;
+    let (cluster, file) = (&coded.cluster, options.mount.join("0"));
+    let stored = |index| file_bytes(&options.data.join(name(index)).join("disk"));
+    let stored: Vec<u64> = (0..SERVERS).map(stored).collect::<io::Result<_>>()?;
+    let ratio = stored.iter().sum::<u64>() as f64 / LENGTH as f64;
+    println!("codes: 4+2 stores {ratio:.4} bytes for each byte");
+    ensure!((1.5..1.55).contains(&ratio), "other than 1.5 and some checksums: {stored:?}");
+
+    let holders: Vec<String> =
+        (0..).zip(stored).filter(|(_, bytes)| *bytes >= PART).map(|(index, _)| name(index)).collect();
+    holders[..2].iter().try_for_each(|server| cluster.kill(server))?;
+    wait::until(LIMIT, "four parts to be read", || Ok(sent_bytes(cluster)? >= LENGTH))?;
+    coded.await_all_parts(&file)?;
+    let read = sent_bytes(cluster)? as f64 / PART as f64;
+    println!("codes: 4+2 reads {read:.2} parts to rebuild two");
+    ensure!(read < 6.0, "one pass reads 4");
+    holders[2..4].iter().try_for_each(|server| cluster.kill(server))?;
+    ensure!(read_past_cache(&file)? == coded.content, "the rebuilt parts give other bytes");
+    coded.cluster.kill_all();
+    Ok(fs::remove_dir_all(&options.data)?)
+}
+
+/// The room that the files below a directory take.
+fn file_bytes(directory: &Path) -> io::Result<u64> {
+    let bytes = |entry: io::Result<fs::DirEntry>| {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            return file_bytes(&entry.path());
+        }
+        // A server may remove a note meanwhile.
+        Ok(entry.metadata().map_or(0, |file| file.blocks() * 512))
+    };
+    fs::read_dir(directory)?.map(bytes).sum()
+}
+
+/// What all chunkservers have answered to reads.
+fn sent_bytes(cluster: &Cluster) -> Result<u64> {
+    let said = shell::finish(&mut cluster.mooseng(&["cluster", "status", "--json"]), LIMIT)?.stdout;
+    let status: Value = serde_json::from_str(&said)?;
+    let servers = status["servers"].as_array().context("a status without servers")?;
+    Ok(servers.iter().filter_map(|server| server["door"]["sent_bytes"].as_u64()).sum())
+}
