@@ -44,10 +44,10 @@ impl PartOfCopy {
                     reader.read(begin + (index - 1) * BLOCK_SIZE, block)?;
                 }
                 _ => {
-                    let mut data = vec![0; usize::try_from(self.code.row_bytes()).unwrap_or(0)];
-                    reader.read(begin, &mut data)?;
                     let what = "no such part can be made";
-                    parity_block(self.code, self.part.index(), &data, block)
+                    let encode = |row: &[u8]| parity_block(self.code, self.part.index(), row, block);
+                    reader
+                        .with(begin, self.code.row_bytes(), encode)?
                         .ok_or(StoreError::Invalid { part: self.part, what })?;
                 }
             }
@@ -70,6 +70,19 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
+    /// What `read` makes of a range, with zeros where the copy has nothing. Bytes in the page cache are not copied for it.
+    fn with<T>(&self, offset: u64, length: u64, mut read: impl FnMut(&[u8]) -> T) -> Result<T, StoreError> {
+        let request = ReadRequest { offset, length, ..*self.request };
+        if offset + length <= self.length
+            && let Some(made) = self.copy.read_in_place(self.now, &request, &mut read)?
+        {
+            return Ok(made);
+        }
+        let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
+        self.read(offset, &mut bytes)?;
+        Ok(read(&bytes))
+    }
+
     /// Fills `bytes` with what the copy has from `offset` on. What it has not stays as it is.
     fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), StoreError> {
         let end = (offset + bytes.len() as u64).min(self.length);

@@ -10,6 +10,8 @@ use std::sync::LazyLock;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize, compiler_fence};
 
+use mooseng_env::DiskFile;
+
 /// Whether [`on_bus_error`] is in place. Without it nothing is mapped.
 static IS_GUARDED: LazyLock<bool> = LazyLock::new(install_handler);
 
@@ -27,11 +29,22 @@ struct Mapping {
     length: usize,
 }
 
+/// As [`read_mapped`], for bytes that are in the page cache: from the disk, `pread(2)` is faster.
+pub(crate) fn read_cached<T>(
+    file: &dyn DiskFile,
+    offset: u64,
+    length: usize,
+    read: impl FnOnce(&[u8]) -> T,
+) -> Option<T> {
+    let cached = file.fd().filter(|_| file.is_cached(offset, length as u64))?;
+    read_mapped(cached, offset, length, read)
+}
+
 /// What `read` makes of `length` bytes of `file` from `offset` on, a multiple of the page size. `read` keeps the bytes on this thread, and the
 /// caller keeps this process from writing them meanwhile.
 ///
 /// `None` if they cannot be mapped, or the file did not give all of them: `pread(2)` then says why.
-pub(crate) fn read_mapped<T>(
+fn read_mapped<T>(
     file: BorrowedFd<'_>,
     offset: u64,
     length: usize,

@@ -12,6 +12,7 @@ use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkVersion, Part};
 
 use super::chunk::{Chunk, ReadPermit, State};
 use super::error::StoreError;
+use crate::mmap::read_cached;
 use mooseng_env::disk::{PastCache, READ_MAX};
 use mooseng_env::{Buffer, BufferPool};
 
@@ -134,11 +135,7 @@ impl Chunk {
         if request.length > READ_MAX || request.offset > CHUNK_SIZE {
             return Err(StoreError::Invalid { part, what: "the read is too long or beyond the chunk" });
         }
-        let plan = {
-            let mut state = self.lock_to_read();
-            let plan = self.plan(&mut state, now, request);
-            self.conclude(&mut state, plan)?
-        };
+        let plan = self.plan_read(now, request)?;
         let (from, to) = plan.asked;
         if from >= to {
             return Ok(plan.answer(from, vec![], ReadBytes::Nothing));
@@ -162,6 +159,24 @@ impl Chunk {
         })
     }
 
+    /// What `read` makes of verified bytes where they lie in the page cache, from a block's border on. `None` if not all of them are there
+    /// and right: [`Self::read`] then fetches them, or says what is wrong.
+    pub(crate) fn read_in_place<T>(
+        self: &Arc<Self>,
+        now: Duration,
+        request: &ReadRequest,
+        read: impl FnOnce(&[u8]) -> T,
+    ) -> Result<Option<T>, StoreError> {
+        let plan = self.plan_read(now, request)?;
+        let ReadRequest { offset, length, .. } = *request;
+        if plan.whole != (offset, offset + length) {
+            return Ok(None);
+        }
+        let verified =
+            |bytes: &[u8]| checksum::matches(plan.part, offset, bytes, &plan.checksums).then(|| read(bytes));
+        Ok(read_cached(&*plan.file, offset, length as usize, verified).flatten())
+    }
+
     /// Opens the copy for somebody else on this machine. One that is being written is busy.
     pub(crate) fn lend(
         self: &Arc<Self>,
@@ -171,11 +186,7 @@ impl Chunk {
     ) -> Result<Lent, StoreError> {
         let everything =
             ReadRequest { oldest, offset: 0, length: CHUNK_SIZE, verify: false, intact: false, whole };
-        let plan = {
-            let mut state = self.lock_to_read();
-            let plan = self.plan(&mut state, now, &everything);
-            self.conclude(&mut state, plan)?
-        };
+        let plan = self.plan_read(now, &everything)?;
         let fd = plan.file.fd().filter(|_| !plan.hot);
         let fd = fd.ok_or(StoreError::Busy { part: self.id(), why: "being written" })?;
         // The descriptor at hand could be written through.
@@ -184,6 +195,12 @@ impl Chunk {
         drop(permit);
         let file = opened.map_err(|source| self.read_failed(source))?;
         Ok(Lent { file, version, copy_length, checksums })
+    }
+
+    fn plan_read(self: &Arc<Self>, now: Duration, request: &ReadRequest) -> Result<Plan, StoreError> {
+        let mut state = self.lock_to_read();
+        let plan = self.plan(&mut state, now, request);
+        self.conclude(&mut state, plan)
     }
 
     fn plan(

@@ -328,6 +328,28 @@ fn a_copy_on_a_real_disk_goes_out_unread_once_its_writer_rests() {
 }
 
 #[test]
+fn only_whole_blocks_that_match_their_checksums_are_read_in_place() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk: Arc<dyn Disk> = Arc::new(FsDisk);
+    let (store, _) = open(&disk, dir.path());
+    let (chunk, mut bytes) = (store.find_or_place(id(9)).unwrap(), pattern(150_000, 3));
+    put(&chunk, &token(id(9), 1, 1, true), 0, &bytes).unwrap();
+    let path = store.disks()[0].data_path(id(9));
+    let read = |blocks| {
+        // Into the page cache.
+        std::fs::read(&path).unwrap();
+        chunk
+            .read_in_place(Duration::ZERO, &request(1, BLOCK_SIZE, blocks * BLOCK_SIZE), <[u8]>::to_vec)
+            .unwrap()
+    };
+    assert!(read(1).as_deref() == bytes.chunks(BLOCK_SIZE as usize).nth(1));
+    assert!(read(2).is_none(), "the copy ends before");
+    bytes[70_000] ^= 1;
+    std::fs::write(&path, bytes).unwrap();
+    assert!(read(1).is_none());
+}
+
+#[test]
 fn versions_fence_both_ways() {
     let (_, disk, store, _) = memory(u64::MAX);
     let chunk = store.find_or_place(id(1)).unwrap();

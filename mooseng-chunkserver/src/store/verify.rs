@@ -12,7 +12,7 @@ use super::chunk::{Chunk, ReadPermit, State};
 use super::error::StoreError;
 use super::open_copies::Closable as _;
 use crate::copy_events::CopyEvent;
-use crate::mmap::read_mapped;
+use crate::mmap::read_cached;
 
 /// Bytes of a piece.
 const PIECE: u64 = 1 << 20;
@@ -69,8 +69,7 @@ impl Piece {
     /// What `read` makes of the bytes. Those in the page cache are mapped; from the disk, `pread(2)` into `buffer` is faster.
     fn read<T>(&self, buffer: &mut Vec<u8>, read: impl Fn(&[u8]) -> T) -> io::Result<T> {
         let length = usize::try_from(self.to - self.from).unwrap_or(0);
-        let cached = self.file.fd().filter(|_| self.file.is_cached(self.from, self.to - self.from));
-        if let Some(result) = cached.and_then(|fd| read_mapped(fd, self.from, length, &read)) {
+        if let Some(result) = read_cached(&*self.file, self.from, length, &read) {
             return Ok(result);
         }
         buffer.resize(length, 0);
