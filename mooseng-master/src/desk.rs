@@ -33,7 +33,7 @@ mod scans;
 mod servers;
 mod settings;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod tokens;
 mod topology;
 mod trash;

@@ -283,6 +283,12 @@ impl Registry {
         self.servers.iter().any(|(id, server)| server.heard.is_none() && !leave_out.contains(id))
     }
 
+    /// Whether there are servers and none is up. Then nothing is known of their room.
+    #[must_use]
+    pub fn are_all_silent(&self, now: Duration) -> bool {
+        !self.servers.is_empty() && !self.servers.values().any(|server| server.is_up(now))
+    }
+
     /// Those of `servers` that are up and, with `sure`, have told that they have a copy of `chunk`.
     #[must_use]
     pub fn up_with(&self, chunk: ChunkId, sure: bool, servers: &[ServerId], now: Duration) -> Vec<ServerId> {

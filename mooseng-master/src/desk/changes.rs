@@ -185,6 +185,9 @@ pub(super) fn grant_write(
         let message = "some chunkservers have yet to speak to this master".into();
         return Err(CallError::Unavailable { message });
     }
+    if is_new && candidates.is_empty() && desk.registry.are_all_silent(now) {
+        return Err(CallError::Unavailable { message: "this master hears no chunkserver".into() });
+    }
     if choice.must_wait && is_new {
         let message = "the chunkservers that its storage class asks for have too much to do".into();
         return Err(CallError::Unavailable { message });

@@ -1,7 +1,7 @@
 //! What the desk makes of what the group does.
 
 mod classes;
-pub(super) mod leases;
+pub(crate) mod leases;
 mod limits;
 mod settings;
 
@@ -215,4 +215,15 @@ fn a_batch_that_no_master_should_see_is_refused_before_it_is_proposed() {
     let refused = leader.ask(1, &batch(session, 1, &["a"], "b")).unwrap_err();
     assert!(matches!(refused, CallError::Refused(FsError::NotSupported)), "{refused}");
     assert_eq!(leader.core.state().applied_index(), before);
+}
+
+#[test]
+fn a_leader_that_hears_no_chunkserver_does_not_say_that_the_cluster_is_full() {
+    let (mut leader, inode, _) = leases::held();
+    leader.core.closed(NOW, framed(101));
+    let next_chunk = pb::GrantWriteRequest { index: 1, ..leases::grant(1, 3, inode) };
+    let answer = leader.ask(1, &next_chunk);
+    assert!(matches!(answer, Err(CallError::Unavailable { .. })), "{answer:?}");
+    leader.serve_chunks(2);
+    leader.ask(1, &next_chunk).unwrap();
 }

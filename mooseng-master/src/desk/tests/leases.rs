@@ -6,7 +6,7 @@ use crate::core::testing::Leader;
 
 /// A leader with a chunkserver and three sessions, each over the connection of its number; the first one has the lease
 /// of the file's only chunk. The file, and the chunk.
-pub(in crate::desk) fn held() -> (Leader, u64, pb::GrantWriteReply) {
+pub(crate) fn held() -> (Leader, u64, pb::GrantWriteReply) {
     let mut leader = Leader::new();
     leader.serve_chunks(1);
     let sessions = [1, 2, 3].map(|client| leader.open(client));
