@@ -1,4 +1,4 @@
-//! The cache of metadata rows: inodes, entries and chunks as they stand in the store, absent ones too. `docs/metadata-cache.md` says how to
+//! The cache of metadata rows: decoded inodes, entries and chunks, absent ones too. `docs/metadata-cache.md` says how to
 //! size it and what its counts mean.
 //!
 //! A lookup in the store costs some microseconds even when all of it is in memory; here it costs a hash. Bounded in
@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use mooseng_meta::{Batch, MetaStore, StoreCache, StoreView, TableCounts};
+use mooseng_meta::{Batch, MetaStore, Row, StoreCache, StoreView, TableCounts};
 use quick_cache::sync::Cache;
 use quick_cache::{DefaultHashBuilder, Equivalent, Lifecycle, Weighter};
 
@@ -55,9 +55,9 @@ struct RowWeight {
     overhead: u64,
 }
 
-impl Weighter<RowKey, Option<Bytes>> for RowWeight {
-    fn weight(&self, key: &RowKey, value: &Option<Bytes>) -> u64 {
-        self.overhead + key.key.len() as u64 + value.as_ref().map_or(0, |value| value.len() as u64)
+impl Weighter<RowKey, Option<Row>> for RowWeight {
+    fn weight(&self, key: &RowKey, value: &Option<Row>) -> u64 {
+        self.overhead + key.key.len() as u64 + value.as_ref().map_or(0, |value| value.heap_bytes() as u64)
     }
 }
 
@@ -65,12 +65,12 @@ impl Weighter<RowKey, Option<Bytes>> for RowWeight {
 #[derive(Clone, Debug, Default)]
 struct Evictions(Arc<AtomicU64>);
 
-impl Lifecycle<RowKey, Option<Bytes>> for Evictions {
+impl Lifecycle<RowKey, Option<Row>> for Evictions {
     type RequestState = ();
 
     fn begin_request(&self) {}
 
-    fn on_evict(&self, (): &mut (), _: RowKey, _: Option<Bytes>) {
+    fn on_evict(&self, (): &mut (), _: RowKey, _: Option<Row>) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -78,7 +78,7 @@ impl Lifecycle<RowKey, Option<Bytes>> for Evictions {
 /// The rows of one table, of all stores.
 #[derive(Debug)]
 struct TableCache {
-    rows: Cache<RowKey, Option<Bytes>, RowWeight, DefaultHashBuilder, Evictions>,
+    rows: Cache<RowKey, Option<Row>, RowWeight, DefaultHashBuilder, Evictions>,
     hits: AtomicU64,
     misses: AtomicU64,
     load_ns: AtomicU64,
@@ -184,7 +184,7 @@ impl<S> CachedStore<S> {
         Wanted { store: self.number, key }
     }
 
-    fn keep(&self, key: Box<[u8]>, row: Option<Bytes>) {
+    fn keep(&self, key: Box<[u8]>, row: Option<Row>) {
         self.cache.table(&key).rows.insert(RowKey { store: self.number, key }, row);
     }
 
@@ -199,7 +199,7 @@ impl<S> CachedStore<S> {
     }
 
     /// Keeps rows that were read when so much was written, unless more was since.
-    fn keep_all(&self, read_at: Writes, rows: Vec<(Box<[u8]>, Option<Bytes>)>) {
+    fn keep_all(&self, read_at: Writes, rows: Vec<(Box<[u8]>, Option<Row>)>) {
         let writes = self.cache.0.writes.lock().unwrap_or_else(PoisonError::into_inner);
         if *writes == read_at {
             rows.into_iter().for_each(|(key, row)| self.keep(key, row));
@@ -208,7 +208,12 @@ impl<S> CachedStore<S> {
 }
 
 impl<S: MetaStore> MetaStore for CachedStore<S> {
+    /// The bytes of a row that is kept decoded come from the store.
     fn get(&self, key: &[u8]) -> Option<Bytes> {
+        self.row(key)?.into_bytes().or_else(|| self.store.get(key))
+    }
+
+    fn row(&self, key: &[u8]) -> Option<Row> {
         let TableCache { rows, hits, misses, load_ns, .. } = self.cache.table(key);
         if let Some(row) = rows.get(&self.wanted(key)) {
             hits.fetch_add(1, Ordering::Relaxed);
@@ -216,7 +221,7 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
         }
         misses.fetch_add(1, Ordering::Relaxed);
         let begun = Instant::now();
-        let row = self.store.get(key);
+        let row = self.store.row(key);
         load_ns.fetch_add(u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
         self.keep(key.into(), row.clone());
         row
@@ -229,7 +234,7 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
             return self.store.scan(prefix, from, visit);
         };
         let cached = &self.cache.table(prefix).rows;
-        let mut listed: Vec<(Box<[u8]>, Option<Bytes>)> = Vec::new();
+        let mut listed: Vec<(Box<[u8]>, Option<Row>)> = Vec::new();
         let (mut scanned, mut is_new) = (0_usize, false);
         self.store.scan(prefix, from, &mut |key, value| {
             if scanned.is_multiple_of(LIKE_THE_FIRST) {
@@ -237,7 +242,7 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
             }
             scanned += 1;
             if is_new && listed.len() < PREFETCHED_MAX {
-                listed.push((key.into(), Some(Bytes::copy_from_slice(value))));
+                listed.push((key.into(), Some(Row::decoded(key, value))));
             }
             visit(key, value)
         });
@@ -253,7 +258,7 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
         // What was just changed is likely to be wanted, but only what was wanted before is worth its place.
         for (key, value) in &batch.rows {
             if self.cache.table(key).rows.remove(&self.wanted(key)).is_some() {
-                self.keep(key.as_slice().into(), value.clone());
+                self.keep(key.as_slice().into(), value.as_ref().map(|value| Row::decoded(key, value)));
             }
         }
         writes().ended += 1;

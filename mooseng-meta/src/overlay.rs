@@ -10,8 +10,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::codec::v1::row::RowValue;
 use crate::digest::Rolling;
+use crate::row::Row;
 use crate::store::{Batch, MetaStore};
+use crate::tables::decode;
 
 /// Changed rows; `None` says the row is gone.
 type Rows = BTreeMap<Vec<u8>, Option<Bytes>>;
@@ -69,8 +72,16 @@ impl Overlay {
         }
     }
 
+    /// A row of a kind that the store may have decoded already; `typed` takes it out of that form.
+    pub(crate) fn decoded<T: RowValue>(&self, key: &[u8], typed: fn(Row, &[u8]) -> T) -> Option<T> {
+        match self.changed(key) {
+            Some(value) => value.map(|value| decode(key, value)),
+            None => self.store.row(key).map(|row| typed(row, key)),
+        }
+    }
+
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
-        self.read(key, |_| ()).is_some()
+        self.changed(key).map_or_else(|| self.store.row(key).is_some(), |value| value.is_some())
     }
 
     /// Sets a row that says where this replica stands: not part of what replicas must have alike.

@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use crate::codec::v1::row::Number;
 use crate::key;
+use crate::row::Row;
 use crate::tables::decode;
 
 #[doc(hidden)]
@@ -22,6 +23,11 @@ pub use contract::{CONTRACT, check_history, check_reopened};
 pub trait MetaStore: Send + Sync + std::fmt::Debug + 'static {
     /// The value of a row.
     fn get(&self, key: &[u8]) -> Option<Bytes>;
+
+    /// The same, decoded. A cache answers this without decoding again.
+    fn row(&self, key: &[u8]) -> Option<Row> {
+        self.get(key).map(|value| Row::decoded(key, &value))
+    }
 
     /// Rows with this prefix and a key not below `from`, ascending, until `visit` says false.
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool);

@@ -15,6 +15,7 @@ use crate::inode::{Dentry, InodeRow};
 use crate::key;
 use crate::layout::Layout;
 use crate::overlay::Overlay;
+use crate::row::Row;
 use crate::session::Window;
 use crate::settings::Settings;
 use crate::trash::TrashRow;
@@ -64,7 +65,7 @@ impl Tables {
     }
 
     pub(crate) fn inode(&self, inode: InodeId) -> Option<InodeRow> {
-        self.row(&key::inode(inode))
+        self.rows.decoded(&key::inode(inode), Row::inode)
     }
 
     pub(crate) fn put_inode(&mut self, inode: InodeId, row: &InodeRow) {
@@ -104,7 +105,7 @@ impl Tables {
     }
 
     pub(crate) fn dentry(&self, parent: InodeId, name: &FileName) -> Option<Dentry> {
-        self.row(&key::dentry(parent, name))
+        self.rows.decoded(&key::dentry(parent, name), Row::dentry)
     }
 
     pub(crate) fn put_dentry(&mut self, parent: InodeId, name: &FileName, dentry: Dentry) {
@@ -118,7 +119,7 @@ impl Tables {
     }
 
     pub(crate) fn chunk(&self, chunk: ChunkId) -> Option<ChunkRow> {
-        self.row(&key::chunk(chunk))
+        self.rows.decoded(&key::chunk(chunk), Row::chunk)
     }
 
     pub(crate) fn put_chunk(&mut self, chunk: ChunkId, row: &ChunkRow) {

@@ -5,9 +5,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Weak;
 
-use bytes::Bytes;
 use mooseng_env::{Disk as _, FsDisk};
-use mooseng_meta::MetaStore;
+use mooseng_meta::{MetaStore, Row};
 
 use super::CachedStore;
 
@@ -81,8 +80,8 @@ impl<S: MetaStore> CachedStore<S> {
     fn fetch(&self, keys: &[&[u8]]) -> usize {
         let Some(writes) = self.writes() else { return 0 };
         let new = keys.iter().filter(|key| !self.cache.table(key).rows.contains_key(&self.wanted(key)));
-        let rows: Vec<(Box<[u8]>, Option<Bytes>)> =
-            new.map(|key| ((*key).into(), self.store.get(key))).collect();
+        let rows: Vec<(Box<[u8]>, Option<Row>)> =
+            new.map(|key| ((*key).into(), self.store.row(key))).collect();
         let fetched = rows.len();
         self.keep_all(writes, rows);
         fetched
@@ -122,6 +121,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::sync::Arc;
 
+    use bytes::Bytes;
     use mooseng_meta::{Batch, MemoryStore, StoreCache as _};
 
     use super::*;

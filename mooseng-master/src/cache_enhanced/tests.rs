@@ -1,11 +1,13 @@
 //! The cache beside stores without one.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use mooseng_meta::MemoryStore;
 use proptest::prelude::*;
 
 use super::*;
+use crate::desk::tests::leases::held;
 
 fn config(capacity_bytes: u64) -> CacheConfig {
     CacheConfig { capacity_bytes, row_overhead_bytes: 10 }
@@ -52,7 +54,8 @@ proptest! {
         for (store, kind, number, size) in steps {
             let (plain, cached) = (&plain[store], &cached[store]);
             match kind {
-                0..=1 => prop_assert_eq!(plain.get(&key(number)), cached.get(&key(number))),
+                0 => prop_assert_eq!(plain.get(&key(number)), cached.get(&key(number))),
+                1 => prop_assert_eq!(plain.row(&key(number)), cached.row(&key(number))),
                 2 => {
                     let prefix = directory_of(number % 4);
                     prop_assert_eq!(scanned(plain, &prefix, size), scanned(cached, &prefix, size));
@@ -157,4 +160,23 @@ fn a_cache_is_made_smaller_and_as_it_was_configured_again_while_it_is_used() {
     cache.resize(None);
     read_all();
     assert_eq!(cache.counts()[0].bytes, before.bytes);
+}
+
+#[test]
+fn inodes_dentries_and_chunks_are_kept_decoded_and_their_bytes_are_still_to_be_had() {
+    let (mut leader, ..) = held();
+    leader.core.flush(Duration::ZERO);
+    leader.pass(Duration::from_millis(100));
+    let plain = leader.core.state().store();
+    let rows = [b"i", b"d", b"c"].map(|table| scanned(&**plain, table, 1).remove(0));
+    let cache = RowCache::new(CacheConfig::new(1 << 20));
+    let cached = cache.before(MemoryStore::new());
+    for (key, value) in rows {
+        assert_eq!(cached.row(&key), None);
+        cached.write(&Batch { applied_index: 1, rows: [(key.clone(), Some(value.clone().into()))].into() });
+        assert_eq!(cached.row(&key), plain.row(&key));
+        assert_eq!(cached.row(&key).unwrap().into_bytes(), None);
+        assert_eq!(cached.get(&key).unwrap(), value);
+    }
+    assert_eq!(sums(&cache).1, 3, "a write puts the decoded row in the place of its absence");
 }
