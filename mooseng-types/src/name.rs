@@ -2,11 +2,16 @@
 
 use std::fmt;
 
+use smallvec::SmallVec;
+
 use crate::{FsError, NAME_MAX};
+
+/// A name of up to so many bytes needs no allocation.
+const INLINE: usize = 24;
 
 /// 1 to 255 bytes without `/` and NUL, and neither `.` nor `..`. Any other bytes are allowed: POSIX names are bytes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct FileName(Box<[u8]>);
+pub struct FileName(SmallVec<[u8; INLINE]>);
 
 impl FileName {
     /// Checks `bytes`. Refuses with `ENAMETOOLONG` a name that is too long and with `EINVAL` any other bad one.
@@ -17,13 +22,13 @@ impl FileName {
         if bytes.is_empty() || bytes == b"." || bytes == b".." || bytes.iter().any(|&b| b == b'/' || b == 0) {
             return Err(FsError::Invalid);
         }
-        Ok(Self(bytes.into()))
+        Ok(Self(SmallVec::from_slice(bytes)))
     }
 
-    /// The name's bytes, without a copy.
+    /// The name's bytes, on the heap.
     #[must_use]
     pub fn into_bytes(self) -> Box<[u8]> {
-        self.0
+        self.0.into_boxed_slice()
     }
 
     /// The name's bytes.

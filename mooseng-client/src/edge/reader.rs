@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mooseng_types::geometry::ChunkExtent;
+use smallvec::SmallVec;
 
 use super::copies::Asking;
 use super::data_cache::PieceKey;
@@ -69,7 +70,7 @@ impl Client {
             }
         }
         let (first, last) = (offset / PIECE_SIZE, (offset + length - 1) / PIECE_SIZE);
-        let mut parts = Vec::new();
+        let mut parts = SmallVec::new();
         for number in first..=last {
             let start = offset.max(number * PIECE_SIZE);
             let end = (offset + length).min((number + 1) * PIECE_SIZE);
@@ -112,7 +113,7 @@ impl Client {
     /// Reads a range as the file's core plans it.
     fn read_range(&self, inode: &Inode, offset: u64, length: u64) -> Result<Bytes> {
         let plan = self.plan(inode, offset, length)?;
-        let mut parts = Vec::new();
+        let mut parts = SmallVec::new();
         for span in &plan.base {
             match span {
                 Span::Zeros(length) => parts.push(zeros(*length)),
@@ -195,7 +196,7 @@ fn zeros(length: u64) -> Bytes {
 }
 
 /// One part as it is, several in one piece.
-fn joined(mut parts: Vec<Bytes>, length: u64) -> Bytes {
+fn joined(mut parts: SmallVec<[Bytes; 2]>, length: u64) -> Bytes {
     if parts.len() == 1 {
         return parts.swap_remove(0);
     }

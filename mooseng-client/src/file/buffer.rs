@@ -15,6 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mooseng_env::BufferPool;
 use mooseng_types::ChunkIndex;
+use smallvec::SmallVec;
 
 use self::growing::Growing;
 
@@ -345,13 +346,13 @@ impl WriteBuffer {
     fn write_part(&mut self, at: u64, part: &[u8], appended: bool) -> bool {
         let end = at + part.len() as u64;
         let from = at - at % PIECE_SIZE;
-        let touching: Vec<u64> = self
+        let touching: SmallVec<[u64; 2]> = self
             .dirty
             .range(from..=end.min(from + PIECE_SIZE - 1))
             .filter(|(start, extent)| *start + extent.data.len() as u64 >= at)
             .map(|(start, _)| *start)
             .collect();
-        let mut extents: Vec<(u64, Dirty)> =
+        let mut extents: SmallVec<[(u64, Dirty); 2]> =
             touching.iter().filter_map(|start| Some((*start, self.dirty.remove(start)?))).collect();
         let before: usize = extents.iter().map(|(_, extent)| extent.data.len()).sum();
         let since = extents.iter().map(|(_, extent)| extent.since).min().unwrap_or(self.writes);

@@ -5,6 +5,7 @@
     reason = "tests; the exemption of clippy.toml does not reach functions beside them"
 )]
 
+mod allocations;
 mod calls;
 mod closed;
 mod fake;

@@ -1,0 +1,28 @@
+//! What is answered from memory allocates nothing.
+
+use mooseng_client::{Client, ClientConfig};
+use mooseng_types::InodeId;
+
+use crate::fake::{self, World};
+use crate::{config, create, name};
+
+/// Allocations of this thread in 100 calls, after one that may fill caches.
+fn allocations(mut call: impl FnMut()) -> u64 {
+    call();
+    allocation_counter::measure(|| (0..100).for_each(|_| call())).count_total
+}
+
+#[test]
+fn warm_lookups_attributes_and_small_writes_allocate_nothing_for_each_request() {
+    let world = World::new(2);
+    let believing =
+        ClientConfig { attr_timeout_ms: 60_000, entry_timeout_ms: 60_000, ..config(vec![world.master()]) };
+    let client = Client::connect(believing, fake::key()).unwrap();
+    let (attr, file) = create(&client, "a name of usual length");
+    let lookup = || assert!(client.lookup_believed(InodeId::ROOT, &name("a name of usual length")).is_ok());
+    assert_eq!(allocations(lookup), 0);
+    assert_eq!(allocations(|| assert!(client.getattr_believed(attr.inode).is_ok())), 0);
+    let mut offsets = (0..).step_by(4096);
+    let written = allocations(|| client.write(&file, offsets.next().unwrap(), &[1; 4096]).unwrap());
+    assert!(written <= 10, "{written} allocations; only the piece may grow");
+}
