@@ -16,6 +16,7 @@ use crate::{mounts, shell, wait};
 const ADDRESS: &str = "10.99.0.1";
 const PORT: u16 = 9419;
 const COPIES: &str = "2";
+const MOUNT_TRIES: u32 = 12;
 const START_LIMIT: Duration = Duration::from_secs(60);
 const STOP_LIMIT: Duration = Duration::from_secs(20);
 const INSTALL_LIMIT: Duration = Duration::from_secs(300);
@@ -160,7 +161,9 @@ impl MooseFs {
 
     fn mount_it(&self) -> Result<()> {
         let options = format!("mfsmaster={ADDRESS},mfsport={}", PORT + 2);
-        self.inside("mfsmount", |command| command.arg(&self.mount).args(["-o", &options]))?;
+        // A master that syncs each change answers nobody for a while after a load.
+        let mount = || self.inside("mfsmount", |command| command.arg(&self.mount).args(["-o", &options]));
+        (1..MOUNT_TRIES).fold(mount(), |mounted, _| mounted.or_else(|_| mount()))?;
         wait::until(START_LIMIT, "the peer's mount", || Ok(mounts::is_mounted(&self.mount)))
     }
 
