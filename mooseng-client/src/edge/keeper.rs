@@ -1,5 +1,6 @@
 //! Keeps the session and its read leases alive, hears who leads, and gives back write leases that nobody uses.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -103,6 +104,8 @@ struct Keeper<'a> {
     again: Option<Duration>,
     /// The epoch of the read leases under which the open files were looked at.
     looked_under: u64,
+    /// That look did not reach all of them, and is to be repeated.
+    look_failed: Arc<AtomicBool>,
 }
 
 /// The thread's body; ends when it is told to, or when the client is gone.
@@ -120,6 +123,7 @@ pub(crate) fn run(
         last_alive: None,
         again: None,
         looked_under: MetaCache::FIRST_EPOCH,
+        look_failed: Arc::default(),
     };
     let (mut last_tick, mut pause) = (Duration::ZERO, Duration::ZERO);
     loop {
@@ -162,18 +166,23 @@ impl Keeper<'_> {
     /// Under a new epoch the masters have given no read lease on the open files, and nobody has said what became of them since the last one.
     fn look_at_open_files(&mut self, client: &Arc<Client>) {
         let epoch = client.beliefs.enter().epoch();
-        if epoch == self.looked_under || !client.beliefs.are_leased() {
+        if !client.beliefs.are_leased()
+            || !self.look_failed.swap(false, Ordering::AcqRel) && epoch == self.looked_under
+        {
             return;
         }
+        self.looked_under = epoch;
         let (open, for_job) = (client.opens().doubt_all(), Arc::clone(client));
+        let failed = Arc::clone(&self.look_failed);
         let look = move || {
-            let counts =
-                |_: &InodeId| for_job.beliefs.are_leased() && for_job.beliefs.enter().epoch() == epoch;
-            let known = open.into_iter().take_while(counts).filter_map(|inode| for_job.known(inode));
-            known.for_each(|inode| for_job.look_again(&inode));
+            let counts = || for_job.beliefs.are_leased() && for_job.beliefs.enter().epoch() == epoch;
+            let mut known = open.into_iter().filter_map(|inode| for_job.known(inode));
+            if !known.all(|inode| counts() && for_job.look_again(&inode)) {
+                failed.store(true, Ordering::Release);
+            }
         };
-        if client.tidiers.try_submit(look) {
-            self.looked_under = epoch;
+        if !client.tidiers.try_submit(look) {
+            self.look_failed.store(true, Ordering::Release);
         }
     }
 

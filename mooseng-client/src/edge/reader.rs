@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::file::ahead::Timing;
 use crate::file::buffer::PIECE_SIZE;
 use crate::file::{PartRead, PartStep, Plan, ReadStep, Source, Span, padded};
-use crate::{Result, lock};
+use crate::{ClientError, Result, lock};
 
 /// Answers for reads of holes and of what lies beyond a copy.
 static ZEROS: [u8; PIECE_SIZE as usize] = [0; PIECE_SIZE as usize];
@@ -41,15 +41,19 @@ impl Client {
 
     /// Learns what others have changed, if the masters have said that they did. Where they give no read lease on it, they would
     /// not say so again: then each read asks. While no master answers, what is known goes on to count.
-    pub(crate) fn look_again(&self, inode: &Inode) {
+    ///
+    /// Returns `false` if no master has answered.
+    pub(crate) fn look_again(&self, inode: &Inode) -> bool {
         let changes = self.opens().changes(inode.id);
-        let Some(changes) = changes else { return };
-        match self.getattr(inode.id) {
+        let Some(changes) = changes else { return true };
+        let answer = self.getattr(inode.id);
+        match &answer {
             Ok(_) if self.beliefs.is_leased(inode.id) => self.opens().looked_at(inode.id, changes),
             Ok(_) => {}
             Err(error) => tracing::debug!(inode = %inode.id, %error, "read as it was known"),
         }
         self.opens().gets_pages(inode.id);
+        matches!(answer, Ok(_) | Err(ClientError::Refused(_)))
     }
 
     /// Reads from the pieces that were read ahead, and has more of them fetched.
