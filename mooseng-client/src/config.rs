@@ -63,6 +63,10 @@ pub struct ClientConfig {
     pub local_reads: bool,
     /// The kernel caches what is written through handles that cannot read, too: writing is slower, and reading it back faster.
     pub cache_writes: bool,
+    /// No other mount changes the files that this one uses. The kernel then gathers writes in its cache, and goes by its own sizes and times.
+    pub exclusive: bool,
+    /// How long a thread polls for the kernel's next request before it sleeps, in microseconds; with 0 it sleeps at once.
+    pub poll_us: u16,
     /// How long the content of a new small file may wait for that of others after the file is closed, in milliseconds; with 0 the close waits for it.
     pub close_delay_ms: u64,
     /// How long the masters may wait to hear of a new name that this client has made by itself, in milliseconds; with 0 they make every one.
@@ -105,6 +109,8 @@ impl Default for ClientConfig {
             read_ahead_bytes: 64 << 20,
             local_reads: true,
             cache_writes: false,
+            exclusive: false,
+            poll_us: 60,
             close_delay_ms: 20,
             name_delay_ms: 20,
             kernel_leases: true,

@@ -9,6 +9,7 @@ mod handles;
 mod kernel;
 mod lists;
 mod notice;
+mod polling;
 mod stale;
 mod told;
 mod turns;
@@ -40,6 +41,7 @@ use dir::OpenDir;
 use handles::Handles;
 use kernel::Kernel;
 use lists::Lists;
+use polling::Polling;
 use stale::ToldStale;
 pub(crate) use turns::Turns;
 
@@ -82,6 +84,8 @@ pub(crate) struct FuseFs {
     drops_privileges: bool,
     /// The kernel may go by read leases, and is told to forget what is over.
     subleases: bool,
+    /// The kernel gathers writes, and only it knows where a file ends: no handle goes past its pages.
+    writes_back: bool,
 }
 
 impl FuseFs {
@@ -90,7 +94,8 @@ impl FuseFs {
         let entry_timeout = Duration::from_millis(client.config().entry_timeout_ms);
         let kernel = Arc::new(Kernel::new(attr_timeout.max(told::BRIEFLY), Arc::clone(&client.clock)));
         let (files, dirs, lists) = (Handles::new(), Handles::new(), Lists::default());
-        let (told_stale, turns) = (ToldStale::default(), Turns::new());
+        let polling = Polling::new(Duration::from_micros(client.config().poll_us.into()));
+        let (told_stale, turns) = (ToldStale::default(), Turns::new(polling));
         let (direct_maps, drops_privileges, subleases) = (false, false, false);
         Self {
             client,
@@ -106,6 +111,7 @@ impl FuseFs {
             direct_maps,
             drops_privileges,
             subleases,
+            writes_back: false,
         }
     }
 
@@ -147,7 +153,7 @@ impl FuseFs {
             if pages == Pages::Right {
                 answer |= FopenFlags::FOPEN_KEEP_CACHE;
             }
-            if (noted || !trusted) && self.direct_maps {
+            if (noted || !trusted) && self.direct_maps && !self.writes_back {
                 answer |= FopenFlags::FOPEN_DIRECT_IO;
             }
         }
@@ -182,6 +188,9 @@ impl FuseFs {
 
     /// Whether a new handle goes past the kernel's pages. One that appends always does: only the masters know where the end is.
     fn cache_flags(&self, inode: InodeId, flags: OpenFlags) -> FopenFlags {
+        if self.writes_back {
+            return FopenFlags::empty();
+        }
         let may_bypass = self.direct_maps && !self.client.config().cache_writes;
         let bypasses = may_bypass && lock(&self.bypass).open(inode, flags.acc_mode());
         if bypasses || flags.0 & libc::O_APPEND != 0 {
@@ -241,6 +250,8 @@ impl Filesystem for FuseFs {
             self.direct_maps |= granted && capability == InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
             self.drops_privileges |= granted && capability == InitFlags::FUSE_HANDLE_KILLPRIV_V2;
         }
+        self.writes_back = self.client.config().exclusive
+            && config.add_capabilities(InitFlags::FUSE_WRITEBACK_CACHE).is_ok();
         let Version(major, minor) = config.kernel_abi();
         let can_expire = (major, minor) >= notice::EXPIRES_SINCE;
         if !can_expire {
@@ -487,13 +498,14 @@ impl Filesystem for FuseFs {
                 self.kernel.ask_anew(id(ino));
             }
             if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
-                if self.client.written_by_mapping(id(ino)) {
+                // A kernel that writes back sets the time afterwards, which commits.
+                if !self.writes_back && self.client.written_by_mapping(id(ino)) {
                     self.kernel.ask_anew(id(ino));
                 }
                 return self.client.write(&file, offset, data);
             }
             self.client.drop_capabilities(&file.inode)?;
-            if flags.0 & libc::O_APPEND != 0 {
+            if flags.0 & libc::O_APPEND != 0 && !self.writes_back {
                 self.append(&file, offset, data)
             } else {
                 // The kernel may keep these bytes, so the masters have to say when others replace them.

@@ -124,13 +124,22 @@ fn mount_and_wait(client: &Arc<Client>) -> anyhow::Result<()> {
         point::raise_read_ahead(&mount_point);
         tracing::info!(mount_point = %mount_point.display(), "mounted");
         daemon::notify("READY=1");
-        wait(&stopped, unmounter)
+        wait(client, &stopped, unmounter)
     });
     signals.close();
     outcome
 }
 
-fn wait(stopped: &Receiver<Stop>, mut unmounter: SessionUnmounter) -> anyhow::Result<()> {
+/// Has the kernel hand over what it has gathered for open files: it writes a dirty page before it drops it.
+fn collect_writes(client: &Client) {
+    let files: Vec<_> = client.known_inodes().iter().map(|file| file.id).collect();
+    files.iter().for_each(|file| client.foreign.note(*file));
+    if !client.foreign.await_dropped(&files, client.patience()) {
+        tracing::error!("the kernel has not handed over all that was written to open files");
+    }
+}
+
+fn wait(client: &Client, stopped: &Receiver<Stop>, mut unmounter: SessionUnmounter) -> anyhow::Result<()> {
     let stop = stopped.recv();
     daemon::notify("STOPPING=1");
     match stop {
@@ -143,6 +152,9 @@ fn wait(stopped: &Receiver<Stop>, mut unmounter: SessionUnmounter) -> anyhow::Re
             // Whoever still has files open holds the kernel's side; what was written is saved all the same.
             if stopped.recv_timeout(UNMOUNT_PATIENCE).is_err() {
                 tracing::warn!("programs still have files open; they will get errors");
+                if client.config().exclusive {
+                    collect_writes(client);
+                }
             }
             Ok(())
         }

@@ -17,6 +17,8 @@ const STOP_LIMIT: Duration = Duration::from_secs(30);
 
 /// Settings of a mount whose kernel asks about names and attributes each time.
 pub(crate) const EXACT: &str = "kernel_leases = false";
+/// Settings of a mount whose kernel gathers writes.
+pub(crate) const EXCLUSIVE: &str = "exclusive = true";
 
 /// A mount daemon of ours and where it mounts.
 pub(crate) struct ExtraMount {

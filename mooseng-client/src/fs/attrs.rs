@@ -73,7 +73,8 @@ impl Client {
 
     /// A file that is written loses its capabilities (`capabilities(7)`). The kernel sees to that only for writes through its cache.
     pub(crate) fn drop_capabilities(&self, file: &Inode) -> Result<()> {
-        if !file.may_be_capable.swap(false, Ordering::AcqRel) {
+        let is_changed_elsewhere = self.opens().written(file.id);
+        if !file.may_be_capable.swap(false, Ordering::AcqRel) && !is_changed_elsewhere {
             return Ok(());
         }
         match self.getxattr(file.id, CAPABILITIES).and_then(|_| self.removexattr(file.id, CAPABILITIES)) {

@@ -10,11 +10,12 @@ use std::os::fd::{BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{Thread, ThreadId};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mooseng_env::waits;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use super::polling::Polling;
 use crate::lock;
 
 /// After so many requests it is looked whether more wait. Odd, because what programs do one after the other comes in pairs: the kernel does not
@@ -51,6 +52,7 @@ pub(crate) struct Turns {
     /// Requests that were read so far.
     begun: AtomicU64,
     queue: OnceLock<OwnedFd>,
+    polling: Mutex<Polling>,
 }
 
 /// Passed on when it goes.
@@ -124,9 +126,16 @@ impl<T> Rota<T> {
 }
 
 impl Turns {
-    pub(super) fn new() -> Arc<Self> {
+    pub(super) fn new(polling: Polling) -> Arc<Self> {
         let most = std::thread::available_parallelism().map_or(1, usize::from);
-        Arc::new(Self { rota: Mutex::new(Rota::new(most)), begun: AtomicU64::new(0), queue: OnceLock::new() })
+        // On one processor nobody could ask meanwhile.
+        let polling = Mutex::new(if most > 1 { polling } else { Polling::default() });
+        Arc::new(Self {
+            rota: Mutex::new(Rota::new(most)),
+            begun: AtomicU64::new(0),
+            queue: OnceLock::new(),
+            polling,
+        })
     }
 
     /// Where the kernel's requests wait; set once, after the mount.
@@ -183,13 +192,27 @@ impl Turns {
             None => !lock(&self.rota).come_back(me),
         };
         if turn.is_some() && !rests {
-            return TURN.set(turn);
+            TURN.set(turn);
+            return self.poll_for_next();
         }
         drop(turn);
         if rests {
             self.wait_for_turn();
         }
         self.begin_turn();
+    }
+
+    /// Stays awake for a moment, if this is the only reader and the next request is likely to come by then.
+    fn poll_for_next(&self) {
+        if lock(&self.rota).at_turn > 1 {
+            return;
+        }
+        let Some(limit) = lock(&self.polling).begin() else { return };
+        let begun = Instant::now();
+        while !self.has_queued() && begun.elapsed() < limit {
+            std::hint::spin_loop();
+        }
+        lock(&self.polling).end(begun.elapsed() < limit);
     }
 
     /// Rests until somebody passes on a turn. The one that rests longest watches those at turn.
@@ -286,7 +309,7 @@ mod tests {
             let (source, elsewhere) = std::io::pipe().unwrap();
             let (answer, answers) = sync_channel(100);
             let (let_go, wait) = sync_channel(THREADS);
-            let (turns, wait) = (Turns::new(), Arc::new(Mutex::new(wait)));
+            let (turns, wait) = (Turns::new(Polling::default()), Arc::new(Mutex::new(wait)));
             turns.connect(reader.as_fd()).unwrap();
             let thread = |_| {
                 let (readers, answer) =

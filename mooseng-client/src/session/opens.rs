@@ -28,6 +28,8 @@ struct Entry {
     looked_at: u64,
     /// The kernel drops its pages for the last of these changes, and has got none since.
     has_no_pages: bool,
+    /// How often it had been changed when it was last written here.
+    written_at: u64,
 }
 
 impl Entry {
@@ -125,6 +127,13 @@ impl OpenFiles {
     #[must_use]
     pub fn changes(&self, inode: InodeId) -> Option<u64> {
         self.open.get(&inode).filter(|entry| entry.changes > entry.looked_at).map(|entry| entry.changes)
+    }
+
+    /// A program here writes a file. Returns whether somebody else has changed it since the last write.
+    pub fn written(&mut self, inode: InodeId) -> bool {
+        let is_changed =
+            |entry: &mut Entry| std::mem::replace(&mut entry.written_at, entry.changes) < entry.changes;
+        self.open.get_mut(&inode).is_some_and(is_changed)
     }
 
     /// Whether the kernel may have pages of the file from before a change that is learnt of now.

@@ -1,5 +1,5 @@
 //! fsx: random reads, writes, truncations and mapped accesses of one file, each read checked against a copy in memory. Once more where files
-//! are cut into parts, with pauses in which that happens.
+//! are cut into parts, with pauses in which that happens, and once where the kernel gathers writes.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -12,9 +12,11 @@ use rustix::process::Signal;
 
 use super::{Context, Outcome, parts, tools};
 use crate::cluster::{Cluster, Options};
+use crate::extra_mount::{EXCLUSIVE, ExtraMount};
 use crate::{shell, wait};
 
 const SEEDS: [u32; 3] = [1, 2, 3];
+const SEED_EXCLUSIVE: u32 = 5;
 /// Four operations in nine wait for disks (those of three masters for a truncation, of two copies for an `msync`): about 1 ms
 /// for each operation on a quiet machine, and several where disks are slow.
 const OPERATIONS: u32 = 10_000;
@@ -33,6 +35,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let program = tools::installed(context, "fsx", "0.3.2")?;
     let operations = if context.quick { OPERATIONS / 5 } else { OPERATIONS };
     let cluster = Cluster::start(&Options { chunkservers: 6, ..context.options() })?;
+    let exclusive = ExtraMount::start(&cluster, "mount-exclusive", EXCLUSIVE)?;
     let fsx = |seed: u32, operations: u32, file: &Path| {
         let mut fsx = Command::new(&program);
         fsx.args(["-S", &seed.to_string(), "-N", &operations.to_string(), "-P"]);
@@ -42,8 +45,9 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     thread::scope(|scope| {
         // It stands still most of the time.
         let paused = scope.spawn(|| in_parts(&cluster, |file| fsx(SEED_IN_PARTS, operations, file)));
-        for seed in SEEDS {
-            let file = cluster.mount_point().join(format!("fsx-{seed}"));
+        let usual = SEEDS.map(|seed| (seed, cluster.mount_point()));
+        for (seed, point) in usual.into_iter().chain([(SEED_EXCLUSIVE, exclusive.point())]) {
+            let file = point.join(format!("fsx-{seed}"));
             let done = shell::finish(&mut fsx(seed, operations, &file), SEED_LIMIT)
                 .with_context(|| cluster.last_words())?;
             if !done.status.success() {

@@ -106,11 +106,12 @@ fn xattrs(file: &Path) -> Result<()> {
     Ok(setxattr(file, "user.kept", b"over the restart", XattrFlags::empty())?)
 }
 
+/// `struct vfs_cap_data`, revision 2, with `CAP_CHOWN`.
+pub(super) const CAPABLE: [u8; 20] = *b"\0\0\0\x02\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
+
 /// A write-only handle bypasses the kernel's pages: readers before and beside it see what it writes, and the file loses its capabilities.
 fn writer_past_the_cache(_: &Context, top: &Path) -> Result<()> {
     use rustix::fs::{XattrFlags, getxattr, setxattr};
-    /// `struct vfs_cap_data`, revision 2, with `CAP_CHOWN`.
-    const CAPABLE: [u8; 20] = *b"\0\0\0\x02\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
     let path = top.join("past the cache");
     let mut content = vec![0; 100_000];
     fs::write(&path, &content)?;

@@ -7,6 +7,7 @@
 
 mod closed;
 mod content;
+mod exclusive;
 mod first;
 mod listed;
 mod model;
@@ -49,7 +50,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let b = ExtraMount::start(&cluster, "mount-b", "")?;
     let points = [a.point(), b.point()];
     let mut wrong = Vec::new();
-    let parts: [(&str, &dyn Fn() -> Result<()>); 15] = [
+    let parts: [(&str, &dyn Fn() -> Result<()>); 17] = [
         ("closed", &|| closed::closed(&cluster, rounds(context))),
         ("first", &|| first::first(points, rounds(context))),
         ("blocks", &|| together::blocks(points, rounds(context))),
@@ -64,6 +65,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("long lists", &|| listed::long(points)),
         ("reopened", &|| on_believing_mounts(&cluster, rounds(context))),
         ("exact", &|| on_exact_mounts(&cluster)),
+        ("capable", &|| polled::capable(points)),
+        ("exclusive", &|| exclusive::exclusive(&cluster, points[0])),
         ("in turn", &|| in_turn(context, &cluster, points, seed)),
     ];
     // Each tells something that the others do not: all are run.

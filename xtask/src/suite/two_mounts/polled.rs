@@ -7,11 +7,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use rustix::fs::OFlags;
+use rustix::fs::{OFlags, XattrFlags, getxattr, setxattr};
 use rustix::process::Signal;
 
 use crate::cluster::Cluster;
 use crate::extra_mount::ExtraMount;
+use crate::suite::smoke::CAPABLE;
 use crate::{shell, wait};
 
 const LENGTH: usize = 3 << 20;
@@ -81,4 +82,19 @@ pub(super) fn frozen(writes: &ExtraMount, reads: &ExtraMount) -> Result<()> {
     write(2)?;
     ensure!(shows(2)?, "the next change is not shown at once");
     Ok(())
+}
+
+/// A write takes away the capabilities that another mount has given to the open file.
+pub(super) fn capable(points: [&Path; 2]) -> Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    let [ours, theirs] = points.map(|point| point.join("capable"));
+    fs::write(&ours, "program")?;
+    let writer = File::options().write(true).open(&ours)?;
+    setxattr(&theirs, "security.capability", &CAPABLE, XattrFlags::empty())?;
+    writer.write_all_at(b"another", 0)?;
+    let left = getxattr(&theirs, "security.capability", &mut [0; 64]);
+    ensure!(left == Err(rustix::io::Errno::NODATA), "capabilities after a write: {left:?}");
+    Ok(fs::remove_file(ours)?)
 }

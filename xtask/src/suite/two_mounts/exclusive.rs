@@ -1,0 +1,46 @@
+//! A mount that says it is exclusive lets the kernel gather writes. What it closes, syncs or has open when it is stopped reaches the cluster.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use rustix::process::Signal;
+
+use crate::cluster::Cluster;
+use crate::extra_mount::{EXCLUSIVE, ExtraMount};
+use crate::random::Random;
+
+/// Writes through an exclusive mount, and reads at `other`.
+pub(super) fn exclusive(cluster: &Cluster, other: &Path) -> Result<()> {
+    let mount = ExtraMount::start(cluster, "mount-exclusive", EXCLUSIVE)?;
+    let [ours, theirs] = [mount.point(), other].map(|point| point.join("exclusive"));
+    let mut content = Random::seeded(1).bytes(300_000);
+    // Parts of pages that the kernel has to read first, through handles that cannot read.
+    fs::write(&theirs, &content[..100_001])?;
+    let writer = File::options().write(true).open(&ours)?;
+    writer.write_all_at(&content[100_001..200_001], 100_001)?;
+    let mut appender = File::options().append(true).open(&ours)?;
+    content[200_001..].chunks(100).try_for_each(|record| appender.write_all(record))?;
+    drop(appender);
+    ensure!(fs::read(&theirs)? == content, "other bytes after a close");
+    ensure!(
+        fs::metadata(&theirs)?.modified()? == writer.metadata()?.modified()?,
+        "another time after a close"
+    );
+
+    content[5] ^= 1;
+    writer.write_all_at(&content[..10], 0)?;
+    mount.stop()?;
+    ensure!(fs::read(&theirs)? == content, "a stop has lost what was written to an open file");
+    drop(writer);
+
+    let mount = ExtraMount::start(cluster, "mount-exclusive", EXCLUSIVE)?;
+    let mut appender = File::options().append(true).open(&ours)?;
+    appender.write_all(&content).and_then(|()| appender.sync_data())?;
+    mount.signal(Signal::KILL);
+    ensure!(fs::read(&theirs)? == content.repeat(2), "kill -9 has lost what was synced");
+    println!("two_mounts: exclusive: close, stop and fdatasync save what the kernel has gathered");
+    Ok(fs::remove_file(theirs)?)
+}
