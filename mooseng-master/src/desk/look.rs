@@ -170,7 +170,8 @@ impl Desk {
         now: Now,
     ) -> Waits {
         let mut waits = Waits::default();
-        if state.level() < Level::DELEGATIONS {
+        // The request of a session that has ended is refused. Its client may hold the file back under its next one, until it has this answer.
+        if state.level() < Level::DELEGATIONS || by.is_some_and(|by| state.session_has_ended(by)) {
             return waits;
         }
         let leases = &mut self.cell(state.cell()).read_leases;

@@ -27,6 +27,13 @@ impl MetaState {
         self.tables.windows.contains_key(&session)
     }
 
+    /// The session was open, and never will be again. One that a later entry opens has not ended.
+    #[must_use]
+    pub fn session_has_ended(&self, session: SessionId) -> bool {
+        let next = SessionId::of_cell(self.tables.cell, self.tables.counters.next_session);
+        !self.session_exists(session) && next.is_none_or(|next| session < next)
+    }
+
     /// Below which number a session has acknowledged all answers; `None` if there is no such session.
     #[must_use]
     pub fn acked_below(&self, session: SessionId) -> Option<u64> {

@@ -319,3 +319,15 @@ fn content_comes_with_a_name_for_a_session_that_asks_for_it() {
         assert_eq!(leader.ask(1, &list).unwrap().contents.len() as u32, contents_max.min(1));
     }
 }
+
+#[test]
+fn content_sent_under_a_session_that_has_ended_does_not_wait_for_its_own_client() {
+    let (mut leader, inode) = delegated();
+    leader.ask(1, &pb::CloseSessionRequest { meta: meta(1, 3) }).unwrap();
+    let next = reader(&mut leader, 1);
+    resume(&mut leader, 1, next, EPOCH, vec![inode]);
+    let answers = leader.send(1, 9, &save(inode));
+    assert_eq!(answered(&answers), [(1, 9)]);
+    let answer = Leader::read::<pb::BatchRequest>(&answers[0].1);
+    assert!(matches!(answer, Err(CallError::Refused(FsError::SessionExpired))), "{answer:?}");
+}
