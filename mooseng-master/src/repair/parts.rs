@@ -108,6 +108,18 @@ impl PartsView {
         self.indexes().zip(&self.counted).filter(good).map(|(index, (server, _))| (*server, index))
     }
 
+    /// Whether the row counts a good part with this index that stays where it is. Another one of it is left over.
+    pub(crate) fn is_settled(&self, index: u8) -> bool {
+        self.code.is_some()
+            && self.good().any(|(server, other)| other == index && !self.leaving.contains(&server))
+    }
+
+    /// As [`Self::beside`] of the committed version, on servers that have no other part in use.
+    fn spare(&self, index: u8) -> impl Iterator<Item = (ServerId, bool)> {
+        self.beside(index, self.committed)
+            .filter(|(server, _)| self.good().all(|(other, _)| other != *server))
+    }
+
     /// The parts that are of no use, or on servers that stand so badly.
     fn lost(&self, patience: Standing) -> Vec<u8> {
         let is_lost = |state: &CopyState| match state {
@@ -281,14 +293,16 @@ fn replace(
     soon: Standing,
     good: Vec<(ServerId, u8)>,
 ) -> Option<Step> {
+    let is_enough = good.len() >= usize::from(code.data());
     let found = lost.iter().find_map(|index| {
-        let (server, verified) = view.beside(*index, view.committed).max_by_key(|(_, verified)| *verified)?;
+        let spare = view.spare(*index).max_by_key(|(_, verified)| *verified);
+        // Two parts on one server are better than too few.
+        let any = || view.beside(*index, view.committed).next().filter(|_| !is_enough);
+        let (server, verified) = spare.or_else(any)?;
         Some(take(*index, server, verified, view.committed))
     });
-    let is_enough = good.len() >= usize::from(code.data());
     found.or_else(|| {
-        let is_wanted =
-            |index: &u8| !lost.contains(index) && view.beside(*index, view.committed).next().is_none();
+        let is_wanted = |index: &u8| !lost.contains(index) && view.spare(*index).next().is_none();
         let indexes = lost.iter().copied().chain(view.lost(soon).into_iter().filter(is_wanted)).collect();
         is_enough.then(|| Step::Make(make(indexes, view.committed, view, code, Origin::Parts(good))))
     })
@@ -320,7 +334,7 @@ fn move_away(view: &PartsView, code: Code, good: &[(ServerId, u8)]) -> Option<St
         Some((*index, Some(to)))
     })?;
     let is_welcome = |server| to.map_or(!view.leaving.contains(&server), |to| server == to);
-    match view.beside(index, view.committed).find(|(server, _)| is_welcome(*server)) {
+    match view.spare(index).find(|(server, _)| is_welcome(*server)) {
         Some((server, verified)) => Some(take(index, server, verified, view.committed)),
         None => make(index, to, false),
     }

@@ -299,6 +299,19 @@ fn a_part_that_will_soon_be_lost_is_made_with_one_that_is_and_never_alone() {
 }
 
 #[test]
+fn a_leftover_gives_its_server_a_second_part_only_if_there_are_too_few_without_it() {
+    let code = Code::new(2, 1).unwrap();
+    let mut cluster = Cluster::new(4, Some(code));
+    assert!(heal(&mut cluster, 30));
+    let mut view = cluster.view();
+    let (server, good) = view.counted[2];
+    (view.counted[0].1, view.beside) = (CopyState::Lost, vec![(server, 1, good)]);
+    assert!(matches!(assess_parts(&view, code).1, Some((_, Step::Make(_)))));
+    view.counted[1].1 = CopyState::Lost;
+    assert!(matches!(assess_parts(&view, code).1, Some((_, Step::MovePart { index: 1, .. }))));
+}
+
+#[test]
 fn a_part_goes_to_the_emptier_server_that_was_chosen_for_it_and_leaves_nothing_behind() {
     let mut cluster = Cluster::new(8, Code::new(4, 2));
     assert!(heal(&mut cluster, 30));
