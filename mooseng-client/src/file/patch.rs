@@ -5,6 +5,7 @@ use std::sync::Arc;
 use mooseng_types::geometry::ChunkExtent;
 use mooseng_types::{ByteRanges, CHUNK_SIZE, PATCH_RANGES_MAX};
 
+use super::content::Place;
 use super::read::{Source, Span};
 use crate::chunk::{Below, Located};
 
@@ -15,6 +16,8 @@ use crate::chunk::{Below, Located};
 #[derive(Debug)]
 pub(super) struct Patch {
     below: Arc<Located>,
+    /// A read has not found the parts there. They are repaired and moved while the lease lasts.
+    may_have_moved: bool,
     committed: ByteRanges,
     /// On the disks of all copies; the masters do not know.
     synced: ByteRanges,
@@ -26,12 +29,32 @@ impl Patch {
     /// As the masters know it.
     pub(super) fn new(below: Below) -> Self {
         let (synced, confirmed) = (ByteRanges::new(), ByteRanges::new());
-        Self { below: below.chunk, committed: below.patched, synced, confirmed }
+        Self { below: below.chunk, may_have_moved: false, committed: below.patched, synced, confirmed }
     }
 
     /// The lease goes on, and what is below may have moved.
     pub(super) fn go_on(&mut self, below: Below) {
         self.below = below.chunk;
+    }
+
+    /// This source could not be read.
+    pub(super) fn unreadable(&mut self, source: &Source) {
+        self.may_have_moved |= source.chunk.chunk == self.below.chunk.chunk;
+    }
+
+    /// Whether the masters have to say anew where the parts are.
+    pub(super) fn may_have_moved(&self) -> bool {
+        self.may_have_moved
+    }
+
+    /// They have. Of a patch without a commit they may tell only what is below.
+    pub(super) fn located(&mut self, place: &Place) {
+        self.may_have_moved = false;
+        let Place::Copies(located) = place else { return };
+        let below = located.below.as_ref().map_or(located, |below| &below.chunk);
+        if below.chunk.chunk == self.below.chunk.chunk && below.chunk.version == self.below.chunk.version {
+            self.below = Arc::clone(below);
+        }
     }
 
     /// Every copy has taken so many bytes at this offset of the chunk. What is written again where the patch counts already is as any other

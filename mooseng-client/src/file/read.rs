@@ -130,9 +130,17 @@ impl File {
 
     fn spans(&mut self, extent: ChunkExtent, now: Duration) -> Result<Vec<Span>, Brought> {
         if let Some(source) = self.leased(extent.index, now)? {
-            let patch = self.leases.get(&extent.index).and_then(|lease| lease.patch.as_ref());
-            return Ok(patch
-                .map_or_else(|| vec![Span::Copies(extent, source.clone())], |it| it.spans(extent, &source)));
+            let Some(patch) = self.leases.get_mut(&extent.index).and_then(|lease| lease.patch.as_mut())
+            else {
+                return Ok(vec![Span::Copies(extent, source)]);
+            };
+            if patch.may_have_moved() {
+                let Some(place) = self.content.located(extent.index) else {
+                    return Err(Brought::Do(Action::Locate(self.locate_job(extent.index))));
+                };
+                patch.located(place);
+            }
+            return Ok(patch.spans(extent, &source));
         }
         if let Some(content) = self.inline().filter(|_| extent.index.raw() == 0) {
             return Ok(vec![Span::Here(cut(content, extent.offset, extent.length))]);
@@ -191,6 +199,9 @@ impl File {
     pub fn unreadable(&mut self, index: ChunkIndex, source: &Source, lost: Option<ServerId>, now: Duration) {
         self.content.forget_place(index);
         let Some(lease) = self.leases.get_mut(&index) else { return };
+        if let Some(patch) = &mut lease.patch {
+            patch.unreadable(source);
+        }
         if let (Some(grant), Some(server)) = (lease.grant.clone(), lost)
             && grant.chunk == source.chunk
         {
