@@ -397,12 +397,14 @@ impl Running {
         let before = node.and_then(|node| node.term_of(index - 1)).filter(|term| *term > 0);
         let checksum = crc32c::crc32c(&entry.data);
         let command = Entry::decode(&entry.data).ok().map(|entry| entry.command);
-        let happening = match command {
-            Some(Command::Repair(RepairCommand::Reshape { .. })) => Some(Happening::Reshape),
-            Some(Command::Content(ContentCommand::GrantParts { .. })) => Some(Happening::Direct),
-            _ => None,
+        let (happening, reshapes) = match command {
+            Some(Command::Repair(RepairCommand::Reshape { chunk, version, .. })) => {
+                (Some(Happening::Reshape), Some((chunk, version)))
+            }
+            Some(Command::Content(ContentCommand::GrantParts { .. })) => (Some(Happening::Direct), None),
+            _ => (None, None),
         };
-        Appended { index, term, before, checksum, counts: command.and_then(counts), happening }
+        Appended { index, term, before, checksum, counts: command.and_then(counts), reshapes, happening }
     }
 
     /// One turn of the log's writer; the numbers of the last batches that are durable now, by cell.

@@ -28,7 +28,7 @@ use mooseng_chunkserver::{BytesRead, fault};
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, ChunkCause, ChunkId, Levels, MasterId, Part};
+use mooseng_types::{CellId, ChunkCause, ChunkId, ChunkVersion, Levels, MasterId, Part};
 use prost::Message as _;
 
 use crate::client;
@@ -171,6 +171,8 @@ pub(crate) struct World {
     level: LevelIsKnown,
     /// What chunkservers have verified.
     verified: Verified,
+    /// The versions under which chunks got another layout.
+    reshaped: Vec<(ChunkId, ChunkVersion)>,
     /// Of a planted bug.
     ordered: Rc<RefCell<BTreeMap<ChunkId, u64>>>,
     /// Parts that some server has made wrongly.
@@ -241,9 +243,8 @@ impl World {
         let servers = (0..shape.servers()).map(server).collect();
         let faults_until = shape.faults(&mut rng);
         let read_leases = seed.is_multiple_of(2);
-        let oracle = || {
-            Rc::new(RefCell::new(Oracle { read_leases, overwrites: shape == Shape::Parts, ..Oracle::new() }))
-        };
+        let oracle =
+            || Rc::new(RefCell::new(Oracle { read_leases, overwrites: shape.has_parts(), ..Oracle::new() }));
         let mut world = Self {
             shape,
             plant,
@@ -269,6 +270,7 @@ impl World {
             promises: cells.iter().map(|cell| (*cell, Promises::default())).collect(),
             level: LevelIsKnown::default(),
             verified: Verified::default(),
+            reshaped: Vec::new(),
             ordered: Rc::default(),
             miscut: Rc::default(),
             counting: Counting::default(),

@@ -18,6 +18,8 @@ pub(crate) struct Appended {
     pub(crate) checksum: u32,
     /// It has a row count this further copy.
     pub(crate) counts: Option<(ServerId, ChunkId, ChunkVersion)>,
+    /// It gives this chunk another layout, in this version.
+    pub(crate) reshapes: Option<(ChunkId, ChunkVersion)>,
     /// What is counted of it.
     pub(crate) happening: Option<Happening>,
 }
@@ -48,7 +50,15 @@ mod tests {
     #[test]
     fn one_index_and_term_have_one_content_and_one_past() {
         let mut matching = LogMatching::default();
-        let entry = Appended { index: 7, term: 3, before: None, checksum: 1, counts: None, happening: None };
+        let entry = Appended {
+            index: 7,
+            term: 3,
+            before: None,
+            checksum: 1,
+            counts: None,
+            reshapes: None,
+            happening: None,
+        };
         assert!(matching.observe(1, entry).is_none());
         assert!(matching.observe(2, Appended { before: Some(2), ..entry }).is_none());
         assert!(matching.observe(3, Appended { term: 4, checksum: 2, ..entry }).is_none());

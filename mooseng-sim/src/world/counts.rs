@@ -44,11 +44,13 @@ pub enum Happening {
     Reshape,
     /// A chunk was begun in parts.
     Direct,
+    /// A server got the last piece of a part that another one had rebuilt.
+    Delivery,
 }
 
 impl Happening {
     /// All of them.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Snapshot,
         Self::SnapshotAmidFaults,
         Self::SnapshotCut,
@@ -66,6 +68,7 @@ impl Happening {
         Self::Archive,
         Self::Reshape,
         Self::Direct,
+        Self::Delivery,
     ];
     /// What happens only where servers are away for long and lose their disks.
     pub const OF_HEALING: [Self; 2] = [Self::LostDisk, Self::Drain];
@@ -73,6 +76,8 @@ impl Happening {
     pub const OF_DISKS: [Self; 2] = [Self::DiskDrain, Self::Archive];
     /// What happens only where old content is cut into parts.
     pub const OF_PARTS: [Self; 2] = [Self::Reshape, Self::Direct];
+    /// What happens only where several parts of a chunk are lost.
+    pub const OF_PAIRS: [Self; 1] = [Self::Delivery];
     /// What happens only where not all parts are of one release.
     pub const OF_RELEASES: [Self; 3] = [Self::Rise, Self::Cut, Self::Refusal];
 
@@ -97,6 +102,7 @@ impl Happening {
             Self::Archive => "archives begun",
             Self::Reshape => "chunks cut or joined",
             Self::Direct => "chunks begun in parts",
+            Self::Delivery => "parts delivered",
         }
     }
 }

@@ -37,7 +37,9 @@ impl World {
     fn by_layout(&self, deed: &PutAway) -> (Vec<String>, PutAway) {
         let row = |part: Part| self.state_of(part.chunk().cell())?.chunk(part.chunk());
         let (of_parts, copies): (Vec<_>, Vec<_>) = deed.copies.iter().partition(|(part, _)| {
-            !part.is_whole() || row(*part).is_some_and(|row| row.layout.code().is_some())
+            // The file may have been deleted since the order.
+            let was_cut = || self.reshaped.iter().any(|(chunk, _)| *chunk == part.chunk());
+            !part.is_whole() || row(*part).map_or_else(was_cut, |row| row.layout.code().is_some())
         });
         let problem = |(part, version): (Part, ChunkVersion)| {
             let row = row(part)?;
@@ -45,7 +47,10 @@ impl World {
             let least = row.committed.min(version);
             let stands = pieces.all(|(server, piece)| self.verified.counted(server, piece, least).is_none());
             let is_newer = version > row.committed;
-            (!stands && !is_newer).then(|| {
+            // Of a cut that came to nothing. Parts that a client writes have the first version.
+            let is_unused =
+                !part.is_whole() && version.raw() > 1 && !self.reshaped.contains(&(part.chunk(), version));
+            (!stands && !is_newer && !is_unused).then(|| {
                 format!(
                     "deletion: {} has put away {part} in {version}, and not all of {row:?} was verified",
                     deed.server
@@ -60,6 +65,7 @@ impl World {
         for happening in entries.iter().filter_map(|(_, entry)| entry.happening) {
             self.counting.counts.add(happening, 1);
         }
+        self.reshaped.extend(entries.iter().filter_map(|(_, entry)| entry.reshapes));
         for (server, chunk, version) in entries.iter().filter_map(|(_, entry)| entry.counts) {
             let problem = self.verified.counted(server, Part::whole(chunk), version);
             problem.into_iter().for_each(|problem| self.accuse(problem));

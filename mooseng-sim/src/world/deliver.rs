@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use mooseng_chunkserver::{BytesRead, Completion, blame};
+use mooseng_chunkserver::{BytesRead, Completion, Request, blame};
 use mooseng_master::core::{ConnId, Effect, MasterCore, Now};
 use mooseng_master::group::PeerMessages;
 use mooseng_master::{desk, group, wire};
@@ -15,7 +15,7 @@ use prost::Message as _;
 
 use super::group::ADMIN;
 use super::hello::principal;
-use super::{CLEAN_ROUND, Conn, Event, TICK, World};
+use super::{CLEAN_ROUND, Conn, Event, Happening, TICK, World};
 use crate::master::{Done, Performed};
 use crate::net::Place;
 use crate::plant::Plant;
@@ -329,6 +329,8 @@ impl World {
         if server.disk.blown() {
             return self.crash_server(index, true);
         }
+        let is_delivered = result.is_ok() && matches!(&request.what, Request::Deliver(piece) if piece.last);
+        self.counting.counts.add(Happening::Delivery, u64::from(is_delivered));
         let incarnation = server.incarnation;
         let next = match request.what.take_next() {
             Ok(Some(next)) => next,

@@ -25,7 +25,7 @@ impl World {
                 _ => {}
             }
         }
-        if self.shape == Shape::Parts && self.rng.chance(600) {
+        if self.shape.has_parts() && self.rng.chance(600) {
             return self.change_code();
         }
         let rows = self.state_of(CellId::ROOT).map(MetaState::servers).unwrap_or_default();
@@ -66,7 +66,8 @@ impl World {
         let copies =
             self.state_of(CellId::ROOT).and_then(MetaState::settings).map(|settings| settings.copies);
         let Some(copies) = copies else { return };
-        let goals = ["@2+1", "@3+2", "@2+1", "@3+1", ""];
+        let goals: &[&str] =
+            if self.shape == Shape::Pairs { &["@2+2"] } else { &["@2+1", "@3+2", "@2+1", "@3+1", ""] };
         let goal = goals[usize::try_from(self.rng.below(goals.len() as u64)).unwrap_or(0)];
         let keep = if goal.is_empty() { copies.to_string() } else { goal.to_owned() };
         let class = pb::StorageClass { name: "default".into(), keep, ..Default::default() };

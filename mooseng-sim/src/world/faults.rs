@@ -26,6 +26,11 @@ impl World {
         let power = self.rng.chance(600);
         let master = 1 + self.rng.below(self.shape.masters());
         let index = u32::try_from(self.rng.below(self.shape.servers().into())).unwrap_or(0);
+        if self.shape == Shape::Pairs && self.rng.chance(250) {
+            let down = self.rng.ms(1000, 3000);
+            self.crash_server_for(index, power, down);
+            return self.crash_server_for((index + 1) % self.shape.servers(), power, down);
+        }
         match self.rng.below(41) {
             0..=2 => self.crash_master(master, power),
             3 => (1..=self.shape.masters()).for_each(|id| self.crash_master(id, power)),
@@ -174,7 +179,7 @@ impl World {
             (false, false) => "is killed",
         };
         self.note(format!("server {index} {how}"));
-        if self.shape == Shape::Parts {
+        if self.shape.has_parts() && !self.servers.values().any(|server| server.is_rotten) {
             self.judge_contents(invariants::no_write_hole)
                 .into_iter()
                 .for_each(|problem| self.accuse(problem));

@@ -27,6 +27,8 @@ pub enum Shape {
     Disks,
     /// As healing, and old content is cut into parts.
     Parts,
+    /// The same with the code 2+2 only, and servers go away two at a time.
+    Pairs,
 }
 
 /// Cells of the worlds with several, beside the root's.
@@ -34,7 +36,7 @@ const OTHER_CELLS: [u16; 2] = [1, 0x1234];
 
 impl Shape {
     /// All of them.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::One,
         Self::Three,
         Self::Five,
@@ -44,17 +46,23 @@ impl Shape {
         Self::Healing,
         Self::Disks,
         Self::Parts,
+        Self::Pairs,
     ];
 
     /// Whether it is about servers that are lost.
     pub(super) fn loses_servers(self) -> bool {
-        matches!(self, Self::Healing | Self::Disks | Self::Parts)
+        matches!(self, Self::Healing | Self::Disks | Self::Parts | Self::Pairs)
+    }
+
+    /// Whether content is erasure coded.
+    pub(super) fn has_parts(self) -> bool {
+        matches!(self, Self::Parts | Self::Pairs)
     }
 
     /// Chunkservers.
     pub(super) fn servers(self) -> u32 {
         match self {
-            Self::Healing | Self::Disks | Self::Parts => 6,
+            Self::Healing | Self::Disks | Self::Parts | Self::Pairs => 6,
             _ => 2,
         }
     }
@@ -63,7 +71,7 @@ impl Shape {
         match self {
             Self::One => 1,
             Self::Three | Self::Mixed | Self::ThreeCells => 3,
-            Self::Healing | Self::Disks | Self::Parts => 3,
+            Self::Healing | Self::Disks | Self::Parts | Self::Pairs => 3,
             Self::Five | Self::FiveCells => 5,
         }
     }
@@ -81,7 +89,7 @@ impl Shape {
     pub(super) fn clients(self) -> usize {
         match self {
             Self::One => 1,
-            Self::Three | Self::Mixed | Self::Healing | Self::Disks | Self::Parts => 2,
+            Self::Three | Self::Mixed | Self::Healing | Self::Disks | Self::Parts | Self::Pairs => 2,
             Self::Five => 3,
             Self::ThreeCells => 4,
             Self::FiveCells => 6,
@@ -93,6 +101,7 @@ impl Shape {
         match self {
             Self::One | Self::Three | Self::Five | Self::ThreeCells | Self::FiveCells => rng.ms(2000, 6000),
             Self::Healing | Self::Disks | Self::Parts => rng.ms(6000, 15_000),
+            Self::Pairs => rng.ms(15_000, 25_000),
             // An upgrade takes its time, as a session of a client that died keeps it waiting.
             Self::Mixed => rng.ms(15_000, 30_000),
         }
@@ -103,6 +112,8 @@ impl Shape {
         match self {
             // Quiet for so long that the sessions of clients that died come to their end.
             Self::Mixed if rng.chance(120) => rng.ms(2500, 5000),
+            // Quiet for so long that chunks get their parts.
+            Self::Pairs if rng.chance(300) => rng.ms(1500, 3000),
             _ => rng.ms(20, 500),
         }
     }
@@ -126,6 +137,7 @@ impl Shape {
             Self::Healing => "healing",
             Self::Disks => "disks",
             Self::Parts => "parts",
+            Self::Pairs => "pairs",
         }
     }
 }

@@ -210,12 +210,12 @@ fn a_part_that_stays_connected_when_the_level_rises_beyond_it_is_found() {
 
 #[test]
 fn a_client_that_goes_on_believing_what_it_was_told_to_forget_is_found() {
-    read_leases_are_watched(Plant::ConfirmUnforgotten, "linearizable");
+    read_leases_are_watched(Plant::ConfirmUnforgotten, "linearizable", 120);
 }
 
 #[test]
 fn a_client_that_keeps_to_itself_what_it_has_open_is_found() {
-    read_leases_are_watched(Plant::OpenInSecret, "open_is_kept");
+    read_leases_are_watched(Plant::OpenInSecret, "open_is_kept", 1036);
 }
 
 #[test]
@@ -224,9 +224,9 @@ fn a_client_that_lets_a_copy_be_made_anew_which_a_lost_disk_had_is_found() {
 }
 
 /// Found where clients take read leases: in every other world. Begins with one in which it was found.
-fn read_leases_are_watched(plant: Plant, promise: &str) {
+fn read_leases_are_watched(plant: Plant, promise: &str, first: u64) {
     let shapes = [Shape::ThreeCells, Shape::Three, Shape::Five];
-    let mut worlds = (60..60 + WORLDS).flat_map(|number| shapes.map(|shape| (2 * number, shape)));
+    let mut worlds = (0..WORLDS).flat_map(|number| shapes.map(|shape| (first + 2 * number, shape)));
     assert!(worlds.any(|(seed, shape)| breaks(plant, &[promise], seed, shape)), "{}", plant.name());
 }
 

@@ -69,4 +69,10 @@ pub(crate) const KEPT: &[(u64, Shape)] = &[
     (35_270_471_779, Shape::Parts),
     // A part on a server that was drained found no other place, as with it there seemed to be enough.
     (19_324_168_677, Shape::Parts),
+    // Leftover parts lay on all free servers, so a drain found no place, and until it had they were not removed.
+    (56, Shape::Pairs),
+    // Content sent under an expired session waited for the same client's next session, which waited for that content.
+    (212, Shape::Pairs),
+    // The writer of a patch looked for the parts below it where they had been at the grant, and its read failed.
+    (218, Shape::Pairs),
 ];

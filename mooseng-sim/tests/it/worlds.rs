@@ -12,6 +12,8 @@ const SEEDS: u64 = 200;
 const SEEDS_OF_DISKS: u64 = 100;
 /// Seeds of worlds in which chunks are cut into parts.
 const SEEDS_OF_PARTS: u64 = 60;
+/// Seeds of worlds whose servers go away in pairs.
+const SEEDS_OF_PAIRS: u64 = 25;
 /// Seeds of worlds with several cells, which take longer to simulate.
 const SEEDS_OF_CELLS: u64 = 60;
 /// Seeds of worlds with an upgrade, which together last more than an hour.
@@ -47,9 +49,14 @@ fn promises_hold_amid(happenings: &[Happening], shape: Shape, seeds: u64) -> Dur
 
 /// What happens to masters wherever there are several.
 fn of_masters() -> Vec<Happening> {
-    let others =
-        [&Happening::OF_HEALING[..], &Happening::OF_DISKS, &Happening::OF_PARTS, &Happening::OF_RELEASES]
-            .concat();
+    let others = [
+        &Happening::OF_HEALING[..],
+        &Happening::OF_DISKS,
+        &Happening::OF_PARTS,
+        &Happening::OF_PAIRS,
+        &Happening::OF_RELEASES,
+    ]
+    .concat();
     Happening::ALL.into_iter().filter(|what| !others.contains(what)).collect()
 }
 
@@ -91,6 +98,11 @@ fn copies_leave_single_disks_and_old_content_gets_the_copies_of_its_archive() {
 #[test]
 fn chunks_are_cut_into_parts_and_made_whole_while_servers_are_lost_and_clients_write() {
     promises_hold_amid(&Happening::OF_PARTS, Shape::Parts, SEEDS_OF_PARTS);
+}
+
+#[test]
+fn parts_that_are_lost_together_are_made_in_one_pass_while_clients_write() {
+    promises_hold_amid(&Happening::OF_PAIRS, Shape::Pairs, SEEDS_OF_PAIRS);
 }
 
 #[test]
