@@ -370,8 +370,8 @@ fn cut(view: &PartsView, code: Code) -> Option<Step> {
         let servers: Vec<ServerId> = made.values().map(|(server, _)| *server).collect();
         if view.agreement(code, &servers, version).is_some_and(|agreement| agreement != Agreement::All) {
             // Several may be wrong in the same way, and the one that fits none of them right. The copies are still there.
-            let made = made.iter().map(|(index, (server, _))| (*server, *index, version));
-            return Some(Step::Condemn { copies: made.collect() });
+            // The version is given up: an order to remove its parts could arrive when they are in use.
+            return begin(view);
         }
         let stripe = Stripe::new(code.data(), code.parity(), servers)?;
         return Some(Step::Reshape { version, layout: Layout::Striped(stripe) });

@@ -38,12 +38,21 @@ pub(crate) fn alike(state: &MetaState, contents: &Contents) -> Vec<String> {
         };
         let copies: Vec<_> = row.layout.copies().unwrap_or_default().iter().filter_map(copy).collect();
         if let [(first, bytes), others @ ..] = &copies[..]
-            && let Some((other, _)) = others.iter().find(|(_, others)| others != bytes)
+            && let Some((other, _)) =
+                others.iter().find(|(_, others)| differ(others, bytes, row.valid_length as usize))
         {
             problems.push(format!("alike: {first} and {other} have other bytes of {chunk}: {row:?}"));
         }
     }
     problems
+}
+
+/// Whether two copies differ in bytes that count. Those made before and after a truncation may differ behind it.
+fn differ(one: &Held, other: &Held, valid_length: usize) -> bool {
+    one.iter().chain(other.iter()).any(|(from, bytes)| {
+        let length = bytes.len().min(valid_length.saturating_sub(*from));
+        block(one, *from, length) != block(other, *from, length)
+    })
 }
 
 /// The parts of a row that are on the disks in its committed version, each with its place in the stripe.

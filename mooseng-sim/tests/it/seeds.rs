@@ -75,4 +75,6 @@ pub(crate) const KEPT: &[(u64, Shape)] = &[
     (212, Shape::Pairs),
     // The writer of a patch looked for the parts below it where they had been at the grant, and its read failed.
     (218, Shape::Pairs),
+    // Parts that did not go together were condemned. One was made again, the row took all, and then the other orders arrived.
+    (1123, Shape::Pairs),
 ];

@@ -164,6 +164,7 @@ impl Cluster {
                     assert_eq!(code, making.code, "parts of two codes do not go together");
                 }
                 let has = self.servers.get_mut(&server).unwrap().insert(index, (making.version, true));
+                self.wrong.remove(&(server, index));
                 if making.replaces {
                     assert_eq!(has, Some((making.version, true)), "it is to replace what is there");
                     self.inside.retain(|other| *other != index);
@@ -368,8 +369,8 @@ fn parts_that_do_not_go_together_never_take_the_place_of_whole_copies() {
         }
         let made: Vec<_> = cluster.sketches().into_keys().map(|(id, index, _)| (id, index)).collect();
         cluster.wrong = made.iter().copied().take(wrong).collect();
-        let Some((_, Step::Condemn { copies })) = cluster.next() else { panic!("{cluster:?}") };
-        assert_eq!(copies.len(), 6, "all are made anew");
+        let given_up = Step::BeginSettle { granted: version(cluster.granted) };
+        assert_eq!(cluster.next().unwrap().1, given_up, "all are made anew, under another version");
         assert!(heal(&mut cluster, 30));
         assert_eq!((cluster.layout.code(), cluster.wrong.len()), (Code::new(4, 2), 0));
     }
