@@ -124,8 +124,8 @@ impl Beliefs {
 
     /// The kernel is being told that a name is not there.
     pub(crate) fn sublease_absence(&self, directory: InodeId, name: &[u8]) -> bool {
-        let now = self.now();
-        self.enter().sublease_absence(directory, name, now)
+        let (now, wall) = (self.now(), self.clock.wall());
+        self.enter().sublease_absence(directory, name, now, wall)
     }
 
     /// The kernel has moved these names to where they are now, and goes by them as long as before.

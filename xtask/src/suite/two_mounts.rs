@@ -50,7 +50,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let b = ExtraMount::start(&cluster, "mount-b", "")?;
     let points = [a.point(), b.point()];
     let mut wrong = Vec::new();
-    let parts: [(&str, &dyn Fn() -> Result<()>); 17] = [
+    let parts: [(&str, &dyn Fn() -> Result<()>); 18] = [
         ("closed", &|| closed::closed(&cluster, rounds(context))),
         ("first", &|| first::first(points, rounds(context))),
         ("blocks", &|| together::blocks(points, rounds(context))),
@@ -61,6 +61,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("shown", &|| shown::shown(&a, &b)),
         ("contested", &|| replaced::contested(points)),
         ("storm", &|| storm::storm(points)),
+        ("awaited", &|| storm::awaited(points)),
         ("listed", &|| listed::listed(points, rounds(context), seed)),
         ("long lists", &|| listed::long(points)),
         ("reopened", &|| on_believing_mounts(&cluster, rounds(context))),

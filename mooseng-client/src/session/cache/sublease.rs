@@ -4,12 +4,14 @@
 
 use std::time::Duration;
 
-use mooseng_types::{Attr, FileKind, InodeId};
+use mooseng_types::{Attr, FileKind, InodeId, TimeNs};
 
 use super::{Asked, FACTS_MAX, Fact, Looked, MetaCache, Object, Until};
 
 /// From an answer until the kernel has taken it in, on a very busy machine.
 pub const IN_FLIGHT: Duration = Duration::from_secs(1);
+/// A directory whose names have not changed for so long is quiet.
+const QUIET_NS: i64 = 60 * 1_000_000_000;
 
 /// What the kernel may go by until it is told to forget it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -95,12 +97,18 @@ impl MetaCache {
     }
 
     /// The kernel is being told that a name is not there. Returns whether it may go by that.
-    pub fn sublease_absence(&mut self, directory: InodeId, name: &[u8], now: Duration) -> bool {
+    ///
+    /// It may only in a directory that is quiet at `wall`, the time of day. While programs here change a directory, the kernel cannot be made to forget
+    /// a name in it (RFC 0022), and would deny a file that another client has made.
+    pub fn sublease_absence(&mut self, directory: InodeId, name: &[u8], now: Duration, wall: TimeNs) -> bool {
+        let is_quiet = |object: &Object| {
+            object.attr.is_some_and(|fact| wall.raw().saturating_sub(fact.value.mtime.raw()) >= QUIET_NS)
+        };
         if !self.are_leased(now)
             || self.ended_facts >= FACTS_MAX
             || self.facts >= FACTS_MAX
             || self.lookup(directory, name, now) != Looked::Absent
-            || !self.put_sublease(directory, now, |_| true)
+            || !self.put_sublease(directory, now, is_quiet)
         {
             return false;
         }

@@ -1,11 +1,11 @@
 //! The kernel of a mount goes by what it knows of quiet files and directories for an hour; what another mount changes there is shown all the same, by the
 //! first look after the change has returned. A mount that was frozen meanwhile, so that the masters did not wait for it, shows it soon after it wakes.
 
-use std::fs::{self, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
@@ -57,6 +57,8 @@ pub(super) fn shown(changes: &ExtraMount, looks: &ExtraMount) -> Result<()> {
     for number in 0..PLACES {
         fs::create_dir_all(place(&ours, number))?;
         fs::write(place(&ours, number).join("a"), "one")?;
+        // Only in an old directory does a kernel remember that a name is not there.
+        File::open(place(&ours, number))?.set_modified(UNIX_EPOCH)?;
     }
     // The kernel learns everything.
     let look = |number| -> Result<()> {

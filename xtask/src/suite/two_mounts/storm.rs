@@ -7,6 +7,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow, ensure};
 
 const FILES: usize = 2000;
+/// New directories in which files are awaited, and the programs that create one in each.
+const PLACES: usize = 100;
+const CREATORS: usize = 6;
 /// A deadlock ends when a confirmation gives up waiting, after a second. Shorter stalls depend on the machine, and are printed.
 const DEADLOCK: Duration = Duration::from_secs(1);
 
@@ -38,5 +41,31 @@ pub(super) fn storm(points: [&Path; 2]) -> Result<()> {
     for place in &places {
         ensure!(fs::read_dir(place)?.count() == 2 * FILES, "{} lacks names", place.display());
     }
+    Ok(())
+}
+
+/// Both mounts have looked for files in a new directory before they create them. Each file is found through the other mount as soon as it is closed.
+pub(super) fn awaited(points: [&Path; 2]) -> Result<()> {
+    for number in 0..PLACES {
+        let places = points.map(|point| point.join(format!("awaited-{number}")));
+        fs::create_dir(&places[0])?;
+        let paths =
+            |creator: usize| [0, 1].map(|side| places[(creator + side) % 2].join(creator.to_string()));
+        for path in (0..CREATORS).flat_map(paths) {
+            ensure!(!path.try_exists()?, "{} is there too soon", path.display());
+        }
+        std::thread::scope(|scope| {
+            let creators: [_; CREATORS] = std::array::from_fn(|creator| {
+                let [here, there] = paths(creator);
+                scope.spawn(move || {
+                    File::create_new(here)?;
+                    ensure!(there.try_exists()?, "{} is not found after it was closed", there.display());
+                    Ok(())
+                })
+            });
+            creators.into_iter().try_for_each(|it| it.join().map_err(|_| anyhow!("a thread panicked"))?)
+        })?;
+    }
+    println!("two_mounts: awaited: {} files, found by the next look", PLACES * CREATORS);
     Ok(())
 }

@@ -9,6 +9,8 @@ use super::*;
 /// Objects above are files.
 const DIRS: [u64; 2] = [1, 2];
 const NAMES: [&str; 3] = ["a", "b", "c"];
+/// A time of day at which all directories are quiet.
+const MUCH_LATER: TimeNs = TimeNs::from_raw(i64::MAX);
 
 #[derive(Clone, Copy, Debug)]
 enum Op {
@@ -111,7 +113,9 @@ impl World {
                 let asked = self.test.ask();
                 self.test.learn_name(in_directory(at, Leads::Nowhere), true, asked);
             }
-            if self.test.cache.sublease_absence(dir, at.1.as_bytes(), self.test.now) {
+            let asked = self.test.ask();
+            self.test.learn(&ToldAttr { attr: self.attrs[&at.0], leased: true, delegated: false }, asked);
+            if self.test.cache.sublease_absence(dir, at.1.as_bytes(), self.test.now, MUCH_LATER) {
                 self.kernel_absent.insert(key);
             }
             return;
@@ -296,4 +300,14 @@ fn a_list_that_was_asked_for_before_a_change_is_forgotten_though_there_is_a_leas
     assert!(!test.cache.has_ended());
     test.cache.sublease_list(dir, before, test.now);
     assert_eq!(test.cache.take_ended().iter().map(|ended| ended.inode).collect::<Vec<_>>(), [dir]);
+}
+
+#[test]
+fn the_kernel_remembers_an_absent_name_only_in_a_quiet_directory() {
+    let mut test = Test::leasing();
+    let (dir, asked) = (told(DIR, 2, true), test.ask());
+    test.learn(&dir, asked);
+    test.learn_name(name("a", None), true, asked);
+    assert!(!test.cache.sublease_absence(dir.attr.inode, b"a", test.now, dir.attr.mtime));
+    assert!(test.cache.sublease_absence(dir.attr.inode, b"a", test.now, MUCH_LATER));
 }
