@@ -109,7 +109,7 @@ impl PartsView {
     }
 
     /// Whether the row counts a good part with this index that stays where it is. Another one of it is left over.
-    pub(crate) fn is_settled(&self, index: u8) -> bool {
+    pub(crate) fn is_in_place(&self, index: u8) -> bool {
         self.code.is_some()
             && self.good().any(|(server, other)| other == index && !self.leaving.contains(&server))
     }

@@ -152,6 +152,12 @@ fn parts_view(
     let drained = counted.iter().map(|(server, _)| *server);
     let drained = drained.filter(|server| mode(server) == Some(ServerMode::Draining));
     let servers: Vec<ServerId> = counted.iter().map(|(server, _)| *server).collect();
+    // A spare part that would have to leave as well takes nobody's place.
+    let unwelcome = beside.iter().filter(|(server, _, copy)| {
+        let is_drained = copy.leaving || mode(server) == Some(ServerMode::Draining);
+        is_drained && !stays(server) && !servers.contains(server)
+    });
+    let drained = drained.chain(unwelcome.map(|(server, ..)| *server));
     let transfer = transfer(registry, ledger, chunk, pieces)
         .filter(|transfer| row.layout.code().is_some() && !transfer.is_over(&servers, servers.len()));
     PartsView {

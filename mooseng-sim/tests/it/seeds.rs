@@ -77,4 +77,6 @@ pub(crate) const KEPT: &[(u64, Shape)] = &[
     (218, Shape::Pairs),
     // Parts that did not go together were condemned. One was made again, the row took all, and then the other orders arrived.
     (1123, Shape::Pairs),
+    // Two servers that were drained had the same part, and the row went from one to the other for ever.
+    (1314, Shape::Pairs),
 ];

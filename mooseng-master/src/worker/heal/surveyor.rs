@@ -93,7 +93,7 @@ impl Room for Surveyor<'_, '_> {
         // What an attempt has left that came to nothing has another version, and is replaced.
         let made = if view.code.is_some() && makes_parts { view.committed } else { view.granted };
         // A part that is left over goes only when all is well, so it must not keep its server from taking another.
-        let beside = view.beside.iter().copied().filter(|(_, index, _)| !view.is_settled(*index));
+        let beside = view.beside.iter().copied().filter(|(_, index, _)| !view.is_in_place(*index));
         let there = counted.chain(beside).filter(|(_, index, state)| {
             matches!(state, CopyState::Good { version, .. } if *version == made)
                 && is_part(*index) == makes_parts
