@@ -79,8 +79,12 @@ pub enum ClientError {
     /// The client has been closed.
     #[error("the client has been closed")]
     Closed,
+    /// A signal interrupted the wait. Dirty data is kept; a request that was already sent may still take effect.
+    #[error("the call was interrupted")]
+    Interrupted,
 }
 
+const EINTR: i32 = 4;
 const EIO: i32 = 5;
 
 impl ClientError {
@@ -90,6 +94,7 @@ impl ClientError {
         match self {
             Self::Refused(error) | Self::Lost(Loss::Refused(error)) => error.errno(),
             Self::Lost(Loss::Unwritable(ChunkCause::Full)) => FsError::NoSpace.errno(),
+            Self::Interrupted => EINTR,
             Self::Lost(_)
             | Self::Unreadable(_)
             | Self::GaveUp { .. }

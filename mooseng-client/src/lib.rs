@@ -16,6 +16,7 @@ pub mod file;
 mod foreign;
 mod fs;
 mod fuse;
+mod interrupt;
 mod mount;
 pub mod session;
 mod silence;

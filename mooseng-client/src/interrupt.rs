@@ -1,0 +1,53 @@
+//! Cancels the blocking call that a thread is running, after a signal has interrupted the calling program.
+//!
+//! The FUSE layer runs each request under an [`Interrupt`]. Every retry loop and every unbounded wait calls [`check`] at
+//! least once per [`POLL_INTERVAL`]. Background threads run without a token and are never interrupted.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::{ClientError, Result};
+
+/// The longest sleep between two calls of [`check`].
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+thread_local! {
+    static CURRENT: RefCell<Option<Interrupt>> = const { RefCell::new(None) };
+}
+
+/// The cancellation token of one call.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Interrupt(Arc<AtomicBool>);
+
+impl Interrupt {
+    /// Asks the call to end with [`ClientError::Interrupted`].
+    pub(crate) fn raise(&self) {
+        self.0.store(true, Ordering::Release);
+    }
+
+    /// Runs `call` on this thread under the token.
+    pub(crate) fn run<T>(&self, call: impl FnOnce() -> T) -> T {
+        with_token(Some(self.clone()), call)
+    }
+}
+
+/// Runs a step that must not stop halfway.
+pub(crate) fn masked<T>(step: impl FnOnce() -> T) -> T {
+    with_token(None, step)
+}
+
+/// Fails if the call that this thread is running has been interrupted.
+pub(crate) fn check() -> Result<()> {
+    let is_raised =
+        CURRENT.with_borrow(|token| token.as_ref().is_some_and(|token| token.0.load(Ordering::Acquire)));
+    if is_raised { Err(ClientError::Interrupted) } else { Ok(()) }
+}
+
+fn with_token<T>(token: Option<Interrupt>, call: impl FnOnce() -> T) -> T {
+    let outer = CURRENT.replace(token);
+    let result = call();
+    CURRENT.set(outer);
+    result
+}
