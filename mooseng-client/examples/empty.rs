@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::Context as _;
 use fuser::{
     BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    InitFlags, KernelConfig, LockOwner, MountOption, OpenAccMode, OpenFlags, RenameFlags, ReplyAttr,
+    InitFlags, KernelConfig, LockOwner, MountOption, OpenAccMode, OpenFlags, Owner, RenameFlags, ReplyAttr,
     ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen,
     ReplyWrite, ReplyXattr, Request, SessionACL, TimeOrNow, WriteFlags,
 };
@@ -135,7 +135,7 @@ impl Tree {
 
     fn make(
         &mut self,
-        req: &Request,
+        owner: Owner,
         parent: INodeNo,
         name: &OsStr,
         kind: FileType,
@@ -144,7 +144,7 @@ impl Tree {
         let ino = INodeNo(self.last + 1);
         self.node_mut(parent)?.add(name, ino);
         self.last = ino.0;
-        let node = Node::new(ino, kind, mode, (req.uid(), req.gid()));
+        let node = Node::new(ino, kind, mode, (owner.uid, owner.gid));
         let attr = node.attr;
         self.nodes.insert(ino, node);
         Ok(attr)
@@ -265,6 +265,7 @@ impl Filesystem for Memory {
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let mut tree = self.tree();
@@ -295,19 +296,29 @@ impl Filesystem for Memory {
     /// The kernel refuses the answer if something else than a file was asked for.
     fn mknod(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
         _umask: u32,
         _rdev: u32,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
-        entry(self.tree().make(req, parent, name, FileType::RegularFile, mode), reply);
+        entry(self.tree().make(owner, parent, name, FileType::RegularFile, mode), reply);
     }
 
-    fn mkdir(&self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, _umask: u32, reply: ReplyEntry) {
-        entry(self.tree().make(req, parent, name, FileType::Directory, mode), reply);
+    fn mkdir(
+        &self,
+        _req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _umask: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        entry(self.tree().make(owner, parent, name, FileType::Directory, mode), reply);
     }
 
     fn unlink(&self, _req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -326,6 +337,7 @@ impl Filesystem for Memory {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         if !flags.is_empty() {
@@ -334,7 +346,7 @@ impl Filesystem for Memory {
         empty(self.tree().rename((parent, name), (newparent, newname)), reply);
     }
 
-    fn open(&self, _req: &Request, _ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _req: &Request, _ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let mut answer = FopenFlags::FOPEN_KEEP_CACHE;
         if flags.acc_mode() == OpenAccMode::O_RDONLY {
             answer |= FopenFlags::FOPEN_NOFLUSH;
@@ -344,15 +356,17 @@ impl Filesystem for Memory {
 
     fn create(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
         _umask: u32,
         _flags: i32,
+        _kill_suid_gid: bool,
+        owner: Owner,
         reply: ReplyCreate,
     ) {
-        match self.tree().make(req, parent, name, FileType::RegularFile, mode) {
+        match self.tree().make(owner, parent, name, FileType::RegularFile, mode) {
             Ok(attr) => reply.created(&BELIEVED, &attr, GENERATION, NO_HANDLE, FopenFlags::empty()),
             Err(error) => reply.error(error),
         }

@@ -23,7 +23,7 @@ use std::time::{Duration, SystemTime};
 
 use fuser::{
     BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, InitFlags, KernelConfig,
-    LockOwner, OpenAccMode, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    LockOwner, OpenAccMode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
     ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
     TimeOrNow, Version, WriteFlags,
 };
@@ -205,13 +205,13 @@ fn file_name(name: &OsStr) -> Result<FileName> {
     Ok(FileName::parse(name.as_bytes())?)
 }
 
-fn node(req: &Request, kind: FileKind, mode: u32) -> NewNode {
+fn node(owner: Owner, kind: FileKind, mode: u32) -> NewNode {
     NewNode {
         kind,
         mode: (mode & 0o7777) as u16,
         rdev: 0,
         target: Vec::new(),
-        caller: Caller { uid: req.uid(), gid: req.gid() },
+        caller: Caller { uid: owner.uid, gid: owner.gid },
     }
 }
 
@@ -312,11 +312,12 @@ impl Filesystem for FuseFs {
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let _answering = self.turns.answer();
         // It does not tell who may keep them when a file is cut: root may, as a rule.
-        let drops = uid.is_some() || gid.is_some() || size.is_some() && req.uid() != 0;
+        let drops = uid.is_some() || gid.is_some() || size.is_some() && req.uid() != Some(0);
         let dropped = || self.client.mode_without_privileges(id(ino));
         let mode = match mode {
             None if self.drops_privileges && drops => dropped(),
@@ -345,23 +346,33 @@ impl Filesystem for FuseFs {
 
     fn mknod(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
         _umask: u32,
         rdev: u32,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
         let _answering = self.turns.answer();
         let result = kind_of_mode(mode)
-            .and_then(|kind| self.make(parent, name, &NewNode { rdev, ..node(req, kind, mode) }));
+            .and_then(|kind| self.make(parent, name, &NewNode { rdev, ..node(owner, kind, mode) }));
         self.entry(parent, name, result, reply);
     }
 
-    fn mkdir(&self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, _umask: u32, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _umask: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
         let _answering = self.turns.answer();
-        self.entry(parent, name, self.make(parent, name, &node(req, FileKind::Directory, mode)), reply);
+        self.entry(parent, name, self.make(parent, name, &node(owner, FileKind::Directory, mode)), reply);
     }
 
     fn unlink(&self, _req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -378,10 +389,18 @@ impl Filesystem for FuseFs {
         empty(removed, reply);
     }
 
-    fn symlink(&self, req: &Request, parent: INodeNo, link_name: &OsStr, target: &Path, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        _req: &Request,
+        parent: INodeNo,
+        link_name: &OsStr,
+        target: &Path,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
         let _answering = self.turns.answer();
         let target = target.as_os_str().as_bytes().to_vec();
-        let link = NewNode { target, ..node(req, FileKind::Symlink, 0o777) };
+        let link = NewNode { target, ..node(owner, FileKind::Symlink, 0o777) };
         self.entry(parent, link_name, self.make(parent, link_name, &link), reply);
     }
 
@@ -393,6 +412,7 @@ impl Filesystem for FuseFs {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let _answering = self.turns.answer();
@@ -421,7 +441,7 @@ impl Filesystem for FuseFs {
         self.entry(newparent, newname, result, reply);
     }
 
-    fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let _answering = self.turns.answer();
         match self.open_file(ino, flags, req.pid()) {
             Ok((handle, flags)) => reply.opened(handle, flags),
@@ -431,16 +451,18 @@ impl Filesystem for FuseFs {
 
     fn create(
         &self,
-        req: &Request,
+        _req: &Request,
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
         _umask: u32,
         flags: i32,
+        _kill_suid_gid: bool,
+        owner: Owner,
         reply: ReplyCreate,
     ) {
         let _answering = self.turns.answer();
-        let created = self.create_file(parent, name, &node(req, FileKind::File, mode), flags);
+        let created = self.create_file(parent, name, &node(owner, FileKind::File, mode), flags);
         self.names_changed(parent);
         match created {
             Ok((attr, handle)) => {
