@@ -6,6 +6,7 @@ mod files;
 mod lookup_ahead;
 mod names;
 mod new_file;
+mod sync;
 
 use bytes::Bytes;
 use mooseng_types::{Attr, FileKind, InodeId};
