@@ -10,6 +10,7 @@ mod kernel;
 mod lists;
 mod notice;
 mod polling;
+mod short_read;
 mod stale;
 mod told;
 mod turns;
@@ -27,6 +28,7 @@ use fuser::{
     ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
     TimeOrNow, Version, WriteFlags,
 };
+use mooseng_env::disk::page_size;
 use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId, NAME_MAX, SetAttr};
 
 use crate::client::Client;
@@ -489,11 +491,19 @@ impl Filesystem for FuseFs {
         offset: u64,
         size: u32,
         _flags: OpenFlags,
-        _lock_owner: Option<LockOwner>,
+        lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
         let _answering = self.turns.answer();
         match self.files.get(fh).and_then(|file| self.client.read(&file, offset, size.into())) {
+            // Only a direct read has a lock owner. A kernel that gathers writes knows the length better than we do.
+            Ok(data)
+                if lock_owner.is_none()
+                    && !self.writes_back
+                    && short_read::is_stale_read_ahead(size.into(), data.len() as u64, page_size()) =>
+            {
+                reply.error(Errno::EIO);
+            }
             Ok(data) => reply.data(&data),
             Err(error) => reply.error(errno(&error)),
         }

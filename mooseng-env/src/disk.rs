@@ -28,6 +28,7 @@ use std::sync::Arc;
 #[doc(hidden)]
 pub use contract::check_contract;
 pub use file::FsDisk;
+pub use file_cached::page_size;
 pub use memory::MemoryDisk;
 pub use past_cache::{PastCache, READ_MAX};
 

@@ -31,9 +31,14 @@ pub(super) fn cached_bytes(file: &File, offset: u64, length: u64) -> Option<u64>
     // have the layout of `struct cachestat_range` and `struct cachestat` in linux/mman.h.
     let result =
         unsafe { libc::syscall(CACHESTAT, file.as_raw_fd(), &raw const range, &raw mut pages, 0_u32) };
+    (result == 0).then(|| pages.cached.saturating_mul(page_size()))
+}
+
+/// The size of a page of the kernel's cache, in bytes.
+#[must_use]
+pub fn page_size() -> u64 {
     // SAFETY: the call has no conditions.
-    let page = u64::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).ok()?;
-    (result == 0).then(|| pages.cached.saturating_mul(page))
+    u64::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4096)
 }
 
 #[cfg(test)]
