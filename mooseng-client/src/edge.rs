@@ -4,6 +4,7 @@
 pub(crate) mod beliefs;
 pub(crate) mod budget;
 pub(crate) mod chunkservers;
+mod connections;
 mod copies;
 pub(crate) mod data_cache;
 pub(crate) mod door;

@@ -61,7 +61,6 @@ pub use lease::{Prepare, Wish};
 pub use losses::{KeptLosses, Occasion, Told};
 pub use open::Explained;
 pub use pace::Pace;
-pub(crate) use part::padded;
 pub use part::{Ask, PartAnswer, PartRead, PartStep};
 pub use read::{Plan, ReadStep, Source, Span};
 pub use split::Split;

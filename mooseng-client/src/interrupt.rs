@@ -1,12 +1,13 @@
 //! Cancels the blocking call that a thread is running, after a signal has interrupted the calling program.
 //!
 //! The FUSE layer runs each request under an [`Interrupt`]. Every retry loop and every unbounded wait calls [`check`] at
-//! least once per [`POLL_INTERVAL`]. Background threads run without a token and are never interrupted.
+//! least once per [`POLL_INTERVAL`]. Background threads run without a token and are never interrupted, except in steps
+//! that they bound with [`within`].
 
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::{ClientError, Result};
 
@@ -19,7 +20,7 @@ thread_local! {
 
 /// The cancellation token of one call.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Interrupt(Arc<AtomicBool>);
+pub(crate) struct Interrupt(Arc<AtomicBool>, Option<Instant>);
 
 impl Interrupt {
     /// Asks the call to end with [`ClientError::Interrupted`].
@@ -33,6 +34,11 @@ impl Interrupt {
     }
 }
 
+/// Runs optional background work, whose waits end with [`ClientError::Interrupted`] after `timeout`.
+pub(crate) fn within<T>(timeout: Duration, work: impl FnOnce() -> T) -> T {
+    Interrupt(Arc::default(), Some(Instant::now() + timeout)).run(work)
+}
+
 /// Runs a step that must not stop halfway.
 pub(crate) fn masked<T>(step: impl FnOnce() -> T) -> T {
     with_token(None, step)
@@ -40,8 +46,10 @@ pub(crate) fn masked<T>(step: impl FnOnce() -> T) -> T {
 
 /// Fails if the call that this thread is running has been interrupted.
 pub(crate) fn check() -> Result<()> {
-    let is_raised =
-        CURRENT.with_borrow(|token| token.as_ref().is_some_and(|token| token.0.load(Ordering::Acquire)));
+    let is_raised = |Interrupt(raised, deadline): &Interrupt| {
+        raised.load(Ordering::Acquire) || deadline.is_some_and(|deadline| Instant::now() >= deadline)
+    };
+    let is_raised = CURRENT.with_borrow(|token| token.as_ref().is_some_and(is_raised));
     if is_raised { Err(ClientError::Interrupted) } else { Ok(()) }
 }
 

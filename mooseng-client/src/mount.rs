@@ -68,6 +68,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     daemon::start_logging(config.json_logs);
+    daemon::raise_open_files();
     match serve(config, key) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => complain(&error, 1),

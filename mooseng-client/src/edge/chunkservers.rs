@@ -13,9 +13,10 @@ use mooseng_protocol::door::{Entered, Outcome};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::{CallError, TransportError};
-use mooseng_protocol::transport::{FrameStream, Socket};
+use mooseng_protocol::transport::FrameStream;
 use mooseng_types::{ChunkCause, ServerId};
 
+use super::connections::ServerConnections;
 use super::door::TimedDoor;
 use super::local::LocalCopies;
 use super::messages::{self, WriteHow};
@@ -23,8 +24,9 @@ use super::wire::{self, Own};
 use crate::chunk::{Fault, Grant, Placement};
 use crate::config::ClientConfig;
 use crate::file::{Ask, Pace, PartAnswer, PartRead, Source, Split};
+use crate::interrupt::POLL_INTERVAL;
 use crate::lock;
-use crate::silence::{ASK_AFTER, ASK_AGAIN_TIMEOUT, ASK_TIMEOUT, Doubt, Silence};
+use crate::silence::{ASK_AFTER, ASK_AGAIN_TIMEOUT, ASK_TIMEOUT, Doubt};
 
 /// A piece has to pass every server of the chain; one that is silent is cut off by the server before it.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -34,65 +36,8 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 const LEND_TIMEOUT: Duration = Duration::from_millis(50);
 /// Bytes of buffers that are kept for the next read, beside those that hold what was read ahead.
 const KEPT_BYTES: usize = 32 << 20;
-/// Idle connections kept to one server, and as many on which an answer is late.
-const IDLE_MAX: usize = 32;
 /// Servers remembered; more addresses than any cluster has, in case they keep changing.
 const SERVERS_MAX: usize = 4096;
-
-/// Connections to one server that nobody uses.
-#[derive(Debug, Default)]
-pub(super) struct ServerConnections {
-    /// The last one is taken first.
-    idle: Mutex<Vec<FrameStream>>,
-    /// Those on which an answer is to come for which nobody waits.
-    late: Mutex<Vec<FrameStream>>,
-    silence: Mutex<Silence>,
-}
-
-impl ServerConnections {
-    pub(super) fn take_idle(&self) -> Option<FrameStream> {
-        let idle = lock(&self.idle).pop();
-        if idle.is_none() && self.has_answered_late() { lock(&self.idle).pop() } else { idle }
-    }
-
-    pub(super) fn give_back(&self, stream: FrameStream) {
-        let mut idle = lock(&self.idle);
-        if idle.len() < IDLE_MAX {
-            idle.push(stream);
-        }
-    }
-
-    /// One was closed by the server: the others will have been, too.
-    pub(super) fn forget_idle(&self) {
-        lock(&self.idle).clear();
-    }
-
-    /// Nobody waits for the answer that is to come.
-    pub(super) fn put_aside(&self, stream: FrameStream) {
-        let mut late = lock(&self.late);
-        if late.len() < IDLE_MAX {
-            late.push(stream);
-        }
-    }
-
-    /// Whether something has come on a connection that was put aside. Such can be used again, after all others.
-    fn has_answered_late(&self) -> bool {
-        let mut late = lock(&self.late);
-        if late.is_empty() {
-            return false;
-        }
-        let sockets: Vec<_> = late.iter().map(FrameStream::socket).collect();
-        let ready = Socket::readable(&sockets, Duration::ZERO).unwrap_or_default();
-        let mut idle = lock(&self.idle);
-        for at in ready.iter().rev() {
-            let stream = late.swap_remove(*at);
-            if idle.len() < IDLE_MAX {
-                idle.insert(0, stream);
-            }
-        }
-        !ready.is_empty()
-    }
-}
 
 /// A request whose answer is to come.
 #[derive(Debug)]
@@ -123,8 +68,11 @@ impl ChunkClient {
         Self { own, door, servers: Mutex::default(), pace: Mutex::default(), clock, buffers, local }
     }
 
-    /// Gives back what no read has needed lately: memory, and files that were lent.
+    /// Gives back what no read has needed lately: memory, connections, and files that were lent.
     pub(crate) fn trim(&self) {
+        let now = self.clock.monotonic();
+        let servers: Vec<_> = lock(&self.servers).values().cloned().collect();
+        servers.iter().for_each(|server| server.expire(now));
         self.buffers.trim();
         self.local.iter().for_each(LocalCopies::give_back);
     }
@@ -421,9 +369,19 @@ impl ChunkClient {
     }
 
     pub(super) fn dial(&self, address: &str, timeout: Duration) -> Result<FrameStream, CallError> {
+        self.dial_while(address, timeout, &mut || true)
+    }
+
+    /// Connects, and times out early if `keep_waiting` returns `false`.
+    pub(super) fn dial_while(
+        &self,
+        address: &str,
+        timeout: Duration,
+        keep_waiting: &mut dyn FnMut() -> bool,
+    ) -> Result<FrameStream, CallError> {
         waits::begin();
         let caller = self.own.caller();
-        let connect = || FrameStream::connect(address, &caller, timeout);
+        let connect = || FrameStream::connect_while(address, &caller, timeout, POLL_INTERVAL, keep_waiting);
         let mut stream = self.door.pass::<pb::Hello, _>(connect)?.0;
         let failed = |source| TransportError::Io { action: "connect to", peer: address.to_owned(), source };
         // A server that takes nothing is doubted as one that says nothing.

@@ -17,13 +17,15 @@ use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::{FrameStream, Socket};
 use mooseng_types::{ChunkCause, Part};
 
-use super::chunkservers::{ChunkClient, ServerConnections};
+use super::chunkservers::ChunkClient;
+use super::connections::ServerConnections;
 use super::{messages, wire};
 use crate::chunk::Fault;
 use crate::file::{Ask, PartAnswer, Source};
+use crate::interrupt::{self, POLL_INTERVAL};
 
 /// Without a byte for this long a server does not answer.
-const READ_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// For each step of connecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same where another copy can be asked instead.
@@ -37,6 +39,8 @@ const FRAME_REST: Duration = Duration::from_millis(8);
 #[derive(Debug)]
 pub(crate) struct Asking<'a> {
     client: &'a ChunkClient,
+    /// A server that sends nothing for this long has failed the request.
+    timeout: Duration,
     under_way: Vec<Pending>,
 }
 
@@ -105,8 +109,8 @@ impl Pending {
 
 impl<'a> Asking<'a> {
     /// Nobody is asked yet.
-    pub(crate) fn new(client: &'a ChunkClient) -> Self {
-        Self { client, under_way: Vec::new() }
+    pub(crate) fn new(client: &'a ChunkClient, timeout: Duration) -> Self {
+        Self { client, timeout, under_way: Vec::new() }
     }
 
     /// Asks one of the source's servers for up to 1 MiB of a chunk. An answer comes back only if its copy is on this machine, or if it could not be
@@ -119,14 +123,14 @@ impl<'a> Asking<'a> {
         self.send(source, ask, false, true).err().map(PartAnswer::Fault)
     }
 
-    /// Waits until a server has answered, but for `wait` at most; says at which place of the source it is. What it has sent
+    /// Waits until a server has answered, but for `wait` and for [`POLL_INTERVAL`] at most; says at which place of the source it is. What it has sent
     /// is verified block by block, and a server that sent what does not match is asked to look at its copy.
     pub(crate) fn listen(&mut self, source: &Source, wait: Option<Duration>) -> Option<(usize, PartAnswer)> {
-        let wait = wait.unwrap_or(READ_TIMEOUT);
+        let wait = wait.map_or(POLL_INTERVAL, |wait| wait.min(POLL_INTERVAL));
         let (at, answer) = self.hear(wait).or_else(|| {
-            let at = self.under_way.iter().position(|pending| pending.silent >= READ_TIMEOUT)?;
+            let at = self.under_way.iter().position(|pending| pending.silent >= self.timeout)?;
             let peer = self.under_way.get_mut(at)?.stream.reader().peer().to_owned();
-            let deadline_ms = u64::try_from(READ_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
+            let deadline_ms = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
             Some((at, Err(TransportError::TimedOut { peer, deadline_ms }.into())))
         })?;
         let pending = self.under_way.swap_remove(at);
@@ -145,6 +149,11 @@ impl<'a> Asking<'a> {
                     pending.server.give_back(pending.stream);
                 }
                 Err(Fault::of(&error).cause)
+            }
+            // An earlier release returns a shard of any newer layout.
+            Ok((reply, _)) if !source.accepts(reply.version) => {
+                pending.server.give_back(pending.stream);
+                Err(ChunkCause::Stale)
             }
             Ok((reply, payload)) => {
                 pending.server.give_back(pending.stream);
@@ -208,11 +217,17 @@ impl<'a> Asking<'a> {
         let entered = self.client.door.enter::<pb::ReadChunkRequest>();
         let sent = match on_idle {
             Some(sent) => Ok(sent),
-            None => self.client.dial(&placement.address, timeout).and_then(sent_on),
+            None => {
+                let keep_waiting = &mut || interrupt::check().is_ok();
+                self.client.dial_while(&placement.address, timeout, keep_waiting).and_then(sent_on)
+            }
         };
         let (stream, request) = sent.map_err(|error| {
             self.client.door.leave(entered, Outcome::of_error(&error));
-            tracing::warn!(address = placement.address, %error, "a chunkserver could not be asked for a read");
+            // Once for an outage, not for each retry.
+            if !self.client.pace().avoids(placement.server) {
+                tracing::warn!(address = placement.address, %error, "a chunkserver could not be asked for a read");
+            }
             Fault::of(&error).cause
         })?;
         self.under_way.push(Pending {

@@ -9,7 +9,8 @@ use mooseng_env::Signal;
 use mooseng_types::InodeId;
 
 use crate::file::buffer::PIECE_SIZE;
-use crate::lock;
+use crate::interrupt::{self, POLL_INTERVAL};
+use crate::{Result, lock};
 
 /// Which piece: of which file, the how manieth MiB, and of which state of the file. A write or a foreign change begins
 /// a new state, and what was read of the old one is not found any more.
@@ -28,6 +29,10 @@ struct Inner {
     order: VecDeque<PieceKey>,
     /// Pieces that are being read and that somebody waits for. The others wake nobody.
     awaited: HashSet<PieceKey>,
+    /// Claimed pieces whose fetch has not started. A reader that takes one over removes it.
+    queued: HashSet<PieceKey>,
+    /// Pieces that a reader has taken over, until their job leaves the queue.
+    abandoned: HashSet<PieceKey>,
     /// How long a fetch takes: a moving average.
     fetch_time: Duration,
 }
@@ -64,23 +69,32 @@ impl DataCache {
         }
         inner.pieces.insert(key, None);
         inner.order.push_back(key);
+        inner.queued.insert(key);
         Some(Loading { cache: Arc::clone(self), key })
     }
 
-    /// The piece, after waiting for it if it is being read.
-    pub(crate) fn get(&self, key: PieceKey) -> Option<Bytes> {
+    /// The piece, after waiting for it if it is being read. A fetch that is stuck in the queue, behind those of other files, is
+    /// cancelled: the caller reads for itself.
+    pub(crate) fn get(&self, key: PieceKey) -> Result<Option<Bytes>> {
         let waits = |inner: &mut Inner| {
-            let is_loading = matches!(inner.pieces.get(&key), Some(None));
+            let is_loading = matches!(inner.pieces.get(&key), Some(None)) && !inner.abandoned.contains(&key);
             if is_loading {
                 inner.awaited.insert(key);
             }
             is_loading
         };
-        let inner = self
-            .loaded
-            .wait_while(lock(&self.inner), waits)
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
-        inner.pieces.get(&key).cloned().flatten()
+        loop {
+            let waited = self.loaded.wait_timeout_while(lock(&self.inner), POLL_INTERVAL, waits);
+            let (mut inner, timeout) = waited.unwrap_or_else(std::sync::PoisonError::into_inner);
+            if !timeout.timed_out() {
+                return Ok(inner.pieces.get(&key).cloned().flatten());
+            }
+            if inner.queued.remove(&key) {
+                inner.abandoned.insert(key);
+            }
+            drop(inner);
+            interrupt::check()?;
+        }
     }
 
     /// A piece took so long to fetch.
@@ -126,6 +140,13 @@ impl Inner {
 }
 
 impl Loading {
+    /// The fetch starts. Returns `false` if a reader has taken the piece over meanwhile.
+    pub(crate) fn start(&self) -> bool {
+        let mut inner = lock(&self.cache.inner);
+        inner.abandoned.remove(&self.key);
+        inner.queued.remove(&self.key)
+    }
+
     /// The piece is here.
     pub(crate) fn complete(self, data: Bytes) {
         if let Some(slot) = lock(&self.cache.inner).pieces.get_mut(&self.key) {
@@ -140,6 +161,8 @@ impl Drop for Loading {
         if matches!(inner.pieces.get(&self.key), Some(None)) {
             inner.pieces.remove(&self.key);
         }
+        inner.queued.remove(&self.key);
+        inner.abandoned.remove(&self.key);
         let is_awaited = inner.awaited.remove(&self.key);
         drop(inner);
         if is_awaited {
@@ -162,11 +185,11 @@ mod tests {
         let loading = cache.claim(key(0)).unwrap();
         cache.claim(key(1)).unwrap().complete(Bytes::from_static(b"1"));
         cache.claim(key(2)).unwrap().complete(Bytes::from_static(b"2"));
-        assert_eq!(cache.get(key(1)), None);
-        assert_eq!(cache.get(key(2)).unwrap(), "2");
+        assert_eq!(cache.get(key(1)).unwrap(), None);
+        assert_eq!(cache.get(key(2)).unwrap().unwrap(), "2");
         assert!(cache.claim(key(2)).is_none());
         loading.complete(Bytes::from_static(b"0"));
-        assert_eq!(cache.get(key(0)).unwrap(), "0");
+        assert_eq!(cache.get(key(0)).unwrap().unwrap(), "0");
     }
 
     #[test]
@@ -174,8 +197,9 @@ mod tests {
         let cache = DataCache::new(8 << 20);
         for brings in [true, false] {
             let loading = cache.claim(key(brings.into())).unwrap();
+            assert!(loading.start());
             let other = Arc::clone(&cache);
-            let reader = std::thread::spawn(move || other.get(key(brings.into())));
+            let reader = std::thread::spawn(move || other.get(key(brings.into())).unwrap());
             if brings {
                 loading.complete(Bytes::from_static(b"x"));
             } else {
@@ -183,6 +207,27 @@ mod tests {
             }
             assert_eq!(reader.join().unwrap().is_some(), brings);
         }
+    }
+
+    #[test]
+    fn a_reader_takes_over_a_fetch_that_is_stuck_in_the_queue() {
+        let cache = DataCache::new(8 << 20);
+        let queued = cache.claim(key(0)).unwrap();
+        assert_eq!(cache.get(key(0)).unwrap(), None);
+        assert!(!queued.start());
+        drop(queued);
+        assert!(cache.claim(key(0)).unwrap().start());
+    }
+
+    #[test]
+    fn an_interrupt_ends_the_wait_for_a_running_fetch() {
+        let cache = DataCache::new(8 << 20);
+        let running = cache.claim(key(0)).unwrap();
+        assert!(running.start());
+        let waited = interrupt::within(Duration::ZERO, || cache.get(key(0)));
+        assert!(matches!(waited, Err(crate::ClientError::Interrupted)));
+        running.complete(Bytes::from_static(b"0"));
+        assert_eq!(cache.get(key(0)).unwrap().unwrap(), "0");
     }
 
     #[test]

@@ -173,9 +173,8 @@ impl LocalCopies {
             }
         }
         let copy = copies.entry(key).or_default();
-        let oldest = source.chunk.version.raw();
-        if let Some(loan) = copy.loan.as_ref().filter(|loan| now < loan.until && loan.reply.version >= oldest)
-        {
+        let is_valid = |loan: &&Arc<Loan>| now < loan.until && source.accepts(loan.reply.version);
+        if let Some(loan) = copy.loan.as_ref().filter(is_valid) {
             return Way::Local(Arc::clone(loan));
         }
         copy.loan = None;
@@ -205,7 +204,8 @@ impl LocalCopies {
             whole: ask.whole,
             mailbox: mailbox.name().to_vec().into(),
         });
-        let Some(reply) = reply else {
+        // An earlier release lends a shard of any newer layout.
+        let Some(reply) = reply.filter(|reply| !reply.lent || source.accepts(reply.version)) else {
             self.give_up(key);
             return None;
         };

@@ -2,29 +2,44 @@
 //! content rests.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_types::geometry::ChunkExtent;
 use smallvec::SmallVec;
 
-use super::copies::Asking;
+use super::copies::{Asking, READ_TIMEOUT};
 use super::data_cache::PieceKey;
 use super::inode::{Inode, OpenFile};
-use super::operate::WAIT_MAX;
 use crate::client::Client;
 use crate::file::ahead::Timing;
-use crate::file::buffer::PIECE_SIZE;
-use crate::file::{PartRead, PartStep, Plan, ReadStep, Source, Span, padded};
-use crate::{ClientError, Result, lock};
+use crate::file::buffer::{self, PIECE_SIZE};
+use crate::file::{PartRead, PartStep, Plan, ReadStep, Source, Span};
+use crate::interrupt::{self, POLL_INTERVAL};
+use crate::{ClientError, Result, Unreadable, lock};
 
 /// Answers for reads of holes and of what lies beyond a copy.
 static ZEROS: [u8; PIECE_SIZE as usize] = [0; PIECE_SIZE as usize];
+
+/// Read-ahead abandons a master or chunkserver that sends nothing for this long.
+const READ_AHEAD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether a program waits for a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    /// It does: the read retries for as long as the mount allows.
+    Demand,
+    /// Read-ahead shares its workers and memory with other files. It never retries, and skips chunks whose servers are down.
+    Ahead,
+}
 
 impl Client {
     /// Reads up to `length` bytes at `offset`; fewer only at the end of the file.
     pub fn read(self: &Arc<Self>, file: &OpenFile, offset: u64, length: u64) -> Result<Bytes> {
         let inode = &file.inode;
         self.look_again(inode);
+        // An interrupted revalidation must not pass for a finished one.
+        interrupt::check()?;
         let (size, key) = {
             let core = inode.enter(self);
             (core.file.size(), core.file.cache_key())
@@ -35,7 +50,7 @@ impl Client {
         let length = length.min(size - offset);
         match key {
             Some(key) => self.read_through_cache(file, key, (offset, length), size),
-            None => self.read_range(inode, offset, length),
+            None => self.read_range(inode, offset, length, Mode::Demand),
         }
     }
 
@@ -78,7 +93,7 @@ impl Client {
         for number in first..=last {
             let start = offset.max(number * PIECE_SIZE);
             let end = (offset + length).min((number + 1) * PIECE_SIZE);
-            let cached = self.cache.get(key(number)).and_then(|piece| {
+            let cached = self.cache.get(key(number))?.and_then(|piece| {
                 let inside = (start - number * PIECE_SIZE) as usize;
                 let until = (end - number * PIECE_SIZE) as usize;
                 (until <= piece.len()).then(|| piece.slice(inside..until))
@@ -90,7 +105,15 @@ impl Client {
                     }
                     parts.push(part);
                 }
-                None => parts.push(self.read_range(inode, start, end - start)?),
+                None => {
+                    let part = self.read_range(inode, start, end - start, Mode::Demand)?;
+                    let is_end_of_file = (part.len() as u64) < end - start;
+                    parts.push(part);
+                    // The file has been truncated meanwhile: later pieces in the cache are obsolete.
+                    if is_end_of_file {
+                        break;
+                    }
+                }
             }
         }
         Ok(joined(parts, length))
@@ -103,8 +126,11 @@ impl Client {
         let length = PIECE_SIZE.min(size.saturating_sub(start));
         // With a full queue the claim goes with the job, and readers read for themselves.
         self.fetchers.try_submit(move || {
+            if !loading.start() {
+                return;
+            }
             let begun = client.clock.monotonic();
-            let read = client.read_range(&inode, start, length);
+            let read = client.read_range(&inode, start, length, Mode::Ahead);
             // What was read while the content changed belongs to no state of it.
             let still = inode.enter(&client).file.cache_key() == Some(key.state);
             if let (Ok(data), true) = (read, still) {
@@ -114,39 +140,51 @@ impl Client {
         });
     }
 
-    /// Reads a range as the file's core plans it.
-    fn read_range(&self, inode: &Inode, offset: u64, length: u64) -> Result<Bytes> {
-        let plan = self.plan(inode, offset, length)?;
-        let mut parts = SmallVec::new();
-        for span in &plan.base {
-            match span {
-                Span::Zeros(length) => parts.push(zeros(*length)),
-                Span::Here(bytes) => parts.push(bytes.clone()),
-                Span::Copies(extent, source) => {
-                    let end = extent.offset + extent.length;
-                    let mut at = extent.offset;
-                    while at < end {
-                        let length = (PIECE_SIZE - at % PIECE_SIZE).min(end - at);
-                        let part = ChunkExtent { index: extent.index, offset: at, length };
-                        parts.push(self.read_part(inode, part, source.clone())?);
-                        at += length;
+    /// Reads a range as the file's core plans it; fewer bytes only at the end of the file.
+    fn read_range(&self, inode: &Inode, offset: u64, length: u64, mode: Mode) -> Result<Bytes> {
+        'plan: loop {
+            let plan = self.plan(inode, offset, length, mode)?;
+            let mut parts = SmallVec::new();
+            for span in &plan.base {
+                match span {
+                    Span::Zeros(length) => parts.push(zeros(*length)),
+                    Span::Here(bytes) => parts.push(bytes.clone()),
+                    Span::Copies(extent, source) => {
+                        let end = extent.offset + extent.length;
+                        let mut at = extent.offset;
+                        while at < end {
+                            let length = (PIECE_SIZE - at % PIECE_SIZE).min(end - at);
+                            let part = ChunkExtent { index: extent.index, offset: at, length };
+                            let bytes = match buffer::covers(&plan.over, part.index.start() + at, length) {
+                                true => Some(zeros(length)),
+                                false => self.read_part(inode, part, source.clone(), mode)?,
+                            };
+                            let Some(bytes) = bytes else { continue 'plan };
+                            parts.push(bytes);
+                            at += length;
+                        }
                     }
                 }
             }
+            let base = if plan.base.is_empty() { Bytes::new() } else { joined(parts, plan.length) };
+            return Ok(plan.finish(base));
         }
-        let base = if plan.base.is_empty() { Bytes::new() } else { joined(parts, plan.length) };
-        Ok(plan.finish(base))
     }
 
-    fn plan(&self, inode: &Inode, offset: u64, length: u64) -> Result<Plan> {
+    fn plan(&self, inode: &Inode, offset: u64, length: u64, mode: Mode) -> Result<Plan> {
+        if mode == Mode::Ahead {
+            return interrupt::within(READ_AHEAD_TIMEOUT, || self.plan(inode, offset, length, Mode::Demand));
+        }
         let mut core = inode.enter(self);
         loop {
             let now = self.clock.monotonic();
             match core.file.read(offset, length, now) {
                 ReadStep::Ready(plan) => return Ok(plan),
                 ReadStep::Wait(until) => {
-                    core.wait(until.map_or(WAIT_MAX, |until| until.saturating_sub(now)).min(WAIT_MAX));
+                    let wait = until.map_or(POLL_INTERVAL, |until| until.saturating_sub(now));
+                    core.wait(wait.min(POLL_INTERVAL));
                 }
+                // The core has handed the action out, so it runs even after an interrupt.
                 ReadStep::Do(action) => {
                     drop(core);
                     let happened;
@@ -154,40 +192,64 @@ impl Client {
                     happened?;
                 }
             }
+            interrupt::check()?;
         }
     }
 
-    /// Reads a part of at most 1 MiB of one chunk, from whichever copies can give it.
-    fn read_part(&self, inode: &Inode, part: ChunkExtent, mut source: Source) -> Result<Bytes> {
-        let patience = self.patience();
+    /// Reads a part of at most 1 MiB of one chunk, from whichever copies can give it. Returns `None` if the range has been truncated,
+    /// overwritten or stored differently meanwhile, so that the read needs a new plan.
+    fn read_part(
+        &self,
+        inode: &Inode,
+        part: ChunkExtent,
+        mut source: Source,
+        mode: Mode,
+    ) -> Result<Option<Bytes>> {
+        let (patience, timeout) = match mode {
+            Mode::Demand => (self.patience(), READ_TIMEOUT),
+            Mode::Ahead => (Duration::ZERO, READ_AHEAD_TIMEOUT),
+        };
         let mut read = PartRead::new(part.offset, part.length, self.clock.monotonic(), patience);
         read.join_in(Arc::clone(&self.chunks.buffers));
-        let mut asking = Asking::new(&self.chunks);
+        let mut asking = Asking::new(&self.chunks, timeout);
         self.chunks.begin(&mut read, &source);
+        if mode == Mode::Ahead && self.chunks.pace().is_unavailable(&source) {
+            return Err(Unreadable::NoAnswer.into());
+        }
         loop {
             let step = read.next(&mut self.chunks.pace(), self.clock.monotonic())?;
             let answer = match step {
-                PartStep::Done(bytes) => return Ok(bytes),
+                PartStep::Done(bytes) => return Ok(Some(bytes)),
                 PartStep::Ask(ask) => asking.ask(&source, ask).map(|answer| (ask.place, answer)),
                 PartStep::Listen(wait) => asking.listen(&source, wait),
                 PartStep::Again(pause) => {
+                    asking = Asking::new(&self.chunks, timeout);
                     let lost = read.lost();
                     inode.enter(self).file.unreadable(part.index, &source, lost, self.clock.monotonic());
-                    self.clock.sleep(pause);
-                    let at = part.index.start() + part.offset;
-                    match self.plan(inode, at, part.length)?.only_source() {
-                        Some(new) => source = new.clone(),
-                        // It lies otherwise now, or is cut off or written over.
-                        None => return Ok(padded(self.read_range(inode, at, part.length)?, part.length)),
-                    }
+                    self.back_off(pause)?;
+                    let plan = self.plan(inode, part.index.start() + part.offset, part.length, mode)?;
+                    let Some(new) = plan.source_of(part.length) else { return Ok(None) };
+                    source = new.clone();
                     self.chunks.begin(&mut read, &source);
                     None
                 }
             };
+            // Before the answer counts: a connect that was interrupted says nothing about its server.
+            interrupt::check()?;
             if let Some((place, answer)) = answer {
                 read.answered(place, answer, &mut self.chunks.pace(), self.clock.monotonic());
             }
         }
+    }
+
+    fn back_off(&self, mut left: Duration) -> Result<()> {
+        while !left.is_zero() {
+            let slice = left.min(POLL_INTERVAL);
+            self.clock.sleep(slice);
+            left -= slice;
+            interrupt::check()?;
+        }
+        Ok(())
     }
 }
 

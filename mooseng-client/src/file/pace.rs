@@ -36,6 +36,8 @@ struct Avoided {
     /// The next read after this tries the server.
     until: Duration,
     pause: Duration,
+    /// A request has failed or timed out; otherwise the server is only late.
+    is_down: bool,
 }
 
 /// What is remembered of the servers' answers to reads.
@@ -68,6 +70,13 @@ impl Pace {
         self.avoided.contains_key(&server)
     }
 
+    /// Whether too many of a source's servers are down for a read to succeed.
+    pub(crate) fn is_unavailable(&self, source: &Source) -> bool {
+        let is_down = |server| self.avoided.get(&server).is_some_and(|avoided| avoided.is_down);
+        let up = source.servers.iter().filter(|at| !is_down(at.server)).count();
+        up < source.code.map_or(1, |code| code.data().into())
+    }
+
     /// A server has said something.
     pub fn heard(&mut self, server: ServerId) {
         self.avoided.remove(&server);
@@ -75,11 +84,15 @@ impl Pace {
 
     /// A server cannot be reached, or has not answered.
     pub fn lost(&mut self, server: ServerId, now: Duration) {
+        self.avoid(server, now).is_down = true;
+    }
+
+    fn avoid(&mut self, server: ServerId, now: Duration) -> &mut Avoided {
         if self.avoided.len() >= AVOIDED_MAX {
             self.avoided.clear();
         }
-        let avoided = Avoided { until: now + AVOIDED_FIRST, pause: AVOIDED_FIRST };
-        self.avoided.entry(server).or_insert(avoided);
+        let avoided = Avoided { until: now + AVOIDED_FIRST, pause: AVOIDED_FIRST, is_down: false };
+        self.avoided.entry(server).or_insert(avoided)
     }
 
     /// A server has answered a read after this time.
@@ -93,7 +106,7 @@ impl Pace {
 
     /// A read has waited for a server for longer than [`Pace::delay`].
     pub(super) fn overdue(&mut self, server: ServerId, now: Duration) {
-        self.lost(server, now);
+        self.avoid(server, now);
         // Its answer will not be timed. Left out, the slowest would count for nothing.
         self.mark = (self.mark + 19 * (self.mark / STEPS)).min(Duration::from_millis(DELAY_MS.1));
     }

@@ -1,8 +1,11 @@
 //! Reading one part of a chunk from whichever copies can give it, block by block. Pure.
 //!
 //! Damage is a matter of blocks: what of an answer matches its checksums is kept, and only the rest is asked of the next
-//! copy. Two copies that are damaged in different blocks still make a whole. When every copy has answered and none can give
-//! some block, the read fails at once; when some did not answer, it is tried again until the patience is over.
+//! copy. A server refuses a whole range for one damaged block, so a read that damage has stopped continues one block at a time.
+//! Copies or shards that are damaged in different blocks still make a whole.
+//!
+//! A read fails only on evidence that a block is lost: every server has replied that it cannot supply the block, and has done so
+//! again after the masters have confirmed the layout. While any server is unavailable, the read retries until its timeout.
 //!
 //! When a server has not answered for longer than answers usually take ([`Pace`]), the next copy is asked as well, and the
 //! first good answer counts. Not where copies may differ: there the order says which of them is right.
@@ -12,6 +15,7 @@
 //!
 //! Of a chunk that is erasure coded, [`StripeRead`] says whom to ask.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,7 +37,7 @@ pub enum PartStep {
     /// Wait until one of those that were asked has answered, but for this time at most; without one, for as long as a server
     /// may take.
     Listen(Option<Duration>),
-    /// Every copy was asked, some in vain: locate the chunk anew, wait for so long, and begin again with a new source.
+    /// Discard the outstanding requests, locate the chunk anew, wait for so long, and begin again with a new source.
     Again(Duration),
     /// These are the bytes.
     Done(Bytes),
@@ -154,6 +158,16 @@ pub struct PartRead {
     busy: bool,
     /// One has nothing of the chunk that is as new as it must be: that may be elsewhere since the chunk was located.
     moved: bool,
+    /// A server of this round has damaged blocks in the range.
+    found_damage: bool,
+    /// The fingerprint of this round's source.
+    layout: u64,
+    /// The same of the previous round, if all its servers replied and the read still failed.
+    failed_layout: Option<u64>,
+    /// The rest is read one block at a time.
+    by_block: bool,
+    /// The range that is being read in that mode, and its source.
+    block: Option<((u64, u64), Source)>,
     /// The server whose copy turned out to be of no use to the holder of the lease.
     lost: Option<ServerId>,
     single: Option<Bytes>,
@@ -169,7 +183,7 @@ impl PartRead {
         Self {
             offset,
             length,
-            until: now + patience,
+            until: now.saturating_add(patience),
             pause: PAUSE,
             bytes: Vec::new(),
             missing: vec![(offset, offset + length)],
@@ -184,6 +198,11 @@ impl PartRead {
             hope: false,
             busy: false,
             moved: false,
+            found_damage: false,
+            layout: 0,
+            failed_layout: None,
+            by_block: false,
+            block: None,
             lost: None,
             single: None,
             stripe: None,
@@ -206,6 +225,16 @@ impl PartRead {
             .map(|(from, to)| (*from, (*to).min(valid)))
             .filter(|(from, to)| from < to)
             .collect();
+        self.rounds = self.rounds.saturating_add(1);
+        self.layout = fingerprint(source);
+        self.start(source, pace, now);
+    }
+
+    /// Starts an attempt at everything that is missing, or at its first block.
+    fn start(&mut self, source: &Source, pace: &mut Pace, now: Duration) {
+        let first_block = |&(from, to): &(u64, u64)| (from, to.min((from + 1).next_multiple_of(BLOCK_SIZE)));
+        let block = self.missing.first().filter(|_| self.by_block).map(first_block);
+        self.block = block.map(|block| (block, source.clone()));
         let order =
             if source.in_order { (0..source.servers.len()).collect() } else { pace.order(source, now) };
         let holder = |place: usize| Some(Holder { place, server: source.servers.get(place)?.server });
@@ -215,27 +244,37 @@ impl PartRead {
         self.delay = (!source.in_order).then(|| pace.delay());
         self.doubtful.clear();
         self.last_resort = false;
-        self.rounds += 1;
-        (self.hope, self.busy, self.moved) = (false, false, false);
+        (self.hope, self.busy, self.moved, self.found_damage) = (false, false, false, false);
         self.lost = None;
-        self.stripe = source.code.map(|code| {
-            StripeRead::new(code, source, (self.offset, self.length), pace).joined_in(self.pool.clone())
-        });
+        let range = block.map_or((self.offset, self.length), |(from, to)| (from, to - from));
+        let code = source.code.filter(|_| !self.missing.is_empty());
+        self.stripe =
+            code.map(|code| StripeRead::new(code, source, range, pace).joined_in(self.pool.clone()));
     }
 
     /// What to do next.
     pub fn next(&mut self, pace: &mut Pace, now: Duration) -> Result<PartStep, ClientError> {
         if let Some(stripe) = &mut self.stripe {
             return match stripe.next(pace, now) {
-                StripeStep::Ask(ask) => Ok(PartStep::Ask(ask)),
+                // A retry waits for the connection, or a distant server would never be reached.
+                StripeStep::Ask(ask) => Ok(PartStep::Ask(Ask { others: self.rounds == 1, ..ask })),
                 StripeStep::Listen(wait) => Ok(PartStep::Listen(wait)),
-                StripeStep::Done(bytes) => Ok(PartStep::Done(bytes)),
+                StripeStep::Done(bytes) => {
+                    let Some(((from, _), _)) = self.block else { return Ok(PartStep::Done(bytes)) };
+                    let is_idle = stripe.is_idle();
+                    self.take_in(from, &bytes, &[], u64::MAX);
+                    self.next_block(is_idle, pace, now)
+                }
                 StripeStep::TooFew => self.again(now),
             };
         }
-        let Some((from, to)) = self.missing.first().copied() else {
+        let Some(missing) = self.missing.first().copied() else {
             return Ok(PartStep::Done(self.take()));
         };
+        let (from, to) = self.block.as_ref().map_or(missing, |(block, _)| *block);
+        if from != missing.0 {
+            return self.next_block(self.asked.is_empty(), pace, now);
+        }
         if self.asked.len() >= self.at_once || (self.queue.is_empty() && !self.asked.is_empty()) {
             if let Some(wait) = self.listen(pace, now) {
                 return Ok(PartStep::Listen(wait));
@@ -266,12 +305,31 @@ impl PartRead {
         self.again(now)
     }
 
+    /// One block has been read. A late reply for it must not pass for a reply about the next, so unless the read `is_idle`, a new
+    /// round begins.
+    fn next_block(&mut self, is_idle: bool, pace: &mut Pace, now: Duration) -> Result<PartStep, ClientError> {
+        (self.failed_layout, self.pause) = (None, PAUSE);
+        match self.block.take() {
+            _ if self.missing.is_empty() => Ok(PartStep::Done(self.take())),
+            Some((_, source)) if is_idle => {
+                self.start(&source, pace, now);
+                self.next(pace, now)
+            }
+            _ => Ok(PartStep::Again(Duration::ZERO)),
+        }
+    }
+
     /// Nobody is left to be asked in this round.
     fn again(&mut self, now: Duration) -> Result<PartStep, ClientError> {
-        if !(self.hope || self.moved && self.rounds == 1) {
+        if self.found_damage && !std::mem::replace(&mut self.by_block, true) {
+            return Ok(PartStep::Again(Duration::ZERO));
+        }
+        let failed_before = std::mem::replace(&mut self.failed_layout, (!self.hope).then_some(self.layout));
+        let is_over = now >= self.until;
+        if !self.hope && (failed_before == Some(self.layout) || is_over && !self.moved) {
             return Err(Unreadable::NoWholeCopy.into());
         }
-        if now >= self.until {
+        if is_over {
             return Err(Unreadable::NoAnswer.into());
         }
         let pause = self.pause;
@@ -301,6 +359,10 @@ impl PartRead {
     /// The server at `place` of the source has answered.
     pub fn answered(&mut self, place: usize, answer: PartAnswer, pace: &mut Pace, now: Duration) {
         self.moved |= matches!(answer, PartAnswer::Fault(ChunkCause::NoCopy | ChunkCause::Stale));
+        self.found_damage |= match &answer {
+            PartAnswer::Bytes { damaged, .. } => !damaged.is_empty(),
+            PartAnswer::Fault(cause) => *cause == ChunkCause::Damaged,
+        };
         if let Some(stripe) = &mut self.stripe {
             self.hope |= stripe.answered(place, answer, pace, now);
             return;
@@ -393,13 +455,23 @@ impl PartRead {
     }
 }
 
+/// Identifies the chunk, version and servers of a source. The order of copies does not count: the masters vary it.
+fn fingerprint(source: &Source) -> u64 {
+    let of_server = |(place, at): (usize, &crate::chunk::Placement)| {
+        let mut hasher = DefaultHasher::new();
+        (source.chunk.identity(), source.code.map(|_| place), at.server, &at.address).hash(&mut hasher);
+        hasher.finish()
+    };
+    source.servers.iter().enumerate().map(of_server).fold(0, u64::wrapping_add)
+}
+
 /// Whether a server that has answered with this might answer otherwise later.
 pub(super) fn may_pass(cause: ChunkCause) -> bool {
     !matches!(cause, ChunkCause::Damaged | ChunkCause::NoCopy | ChunkCause::Stale | ChunkCause::DiskFailed)
 }
 
 /// `data` and zeros behind it, `length` bytes together.
-pub(crate) fn padded(data: Bytes, length: u64) -> Bytes {
+pub(super) fn padded(data: Bytes, length: u64) -> Bytes {
     if data.len() as u64 >= length {
         return data.slice(..length as usize);
     }

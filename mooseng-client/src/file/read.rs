@@ -48,6 +48,16 @@ impl Source {
             code: located.code,
         }
     }
+
+    /// Whether a replica of this version has the bytes to read. A newer copy of a chunk does. A shard of another version belongs to
+    /// another layout: the same index then holds different blocks, under checksums that are valid all the same.
+    #[must_use]
+    pub fn accepts(&self, version: u32) -> bool {
+        match self.code {
+            Some(_) => version == self.chunk.version.raw(),
+            None => version >= self.chunk.version.raw(),
+        }
+    }
 }
 
 /// A part of what is read.
@@ -80,6 +90,15 @@ impl Plan {
     pub fn only_source(&self) -> Option<&Source> {
         match &self.base[..] {
             [Span::Copies(_, source)] if self.over.is_empty() => Some(source),
+            _ => None,
+        }
+    }
+
+    /// The source of the stored bytes, if one source has all `length` of them. Dirty data over them makes no difference.
+    #[must_use]
+    pub fn source_of(&self, length: u64) -> Option<&Source> {
+        match &self.base[..] {
+            [Span::Copies(_, source)] if self.length == length => Some(source),
             _ => None,
         }
     }

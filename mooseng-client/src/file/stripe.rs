@@ -68,6 +68,8 @@ pub(super) struct StripeRead {
     parts: Vec<Holder>,
     /// Some part does not come by itself: others are asked for all rows, which is this range of each.
     rows: Option<Range>,
+    /// Requests without a reply.
+    outstanding: usize,
     /// Where long reads are put together, if not in fresh memory.
     pool: Option<Arc<BufferPool>>,
 }
@@ -122,7 +124,7 @@ impl StripeRead {
             avoided: pace.avoids(placement.server),
         };
         let parts = (0..).zip(&source.servers).map(holder).collect();
-        Self { code, offset, end, length, parts, rows: None, pool: None }
+        Self { code, offset, end, length, parts, rows: None, outstanding: 0, pool: None }
     }
 
     /// Long reads are put together in memory from this pool.
@@ -170,14 +172,20 @@ impl StripeRead {
                 return self.ask(place, rows, now);
             }
         }
-        if !self.parts.iter().any(|part| matches!(part.state, State::Asked { .. })) {
+        if self.is_idle() {
             return StripeStep::TooFew;
         }
         StripeStep::Listen(self.wait(pace, now))
     }
 
+    /// Whether no request is outstanding.
+    pub(super) fn is_idle(&self) -> bool {
+        self.outstanding == 0
+    }
+
     fn ask(&mut self, place: usize, range: Range, now: Duration) -> StripeStep {
         self.parts[place].state = State::Asked { range, since: now, overdue: false };
+        self.outstanding += 1;
         let index = u8::try_from(place + 1).unwrap_or(u8::MAX);
         StripeStep::Ask(Ask {
             place,
@@ -225,6 +233,7 @@ impl StripeRead {
     ) -> bool {
         let Some(part) = self.parts.get_mut(place) else { return false };
         let State::Asked { range, since, overdue } = part.state else { return false };
+        self.outstanding -= 1;
         match answer {
             PartAnswer::Bytes { offset, bytes, damaged, copy_length } => {
                 if overdue {
@@ -250,7 +259,8 @@ impl StripeRead {
                     ChunkCause::Silent | ChunkCause::Unreachable => pace.lost(part.server, now),
                     _ => pace.heard(part.server),
                 }
-                may_pass(cause)
+                // A shard that may have lost writes never recovers: it is rebuilt from the others.
+                may_pass(cause) && !matches!(cause, ChunkCause::InDoubt | ChunkCause::Interrupted)
             }
         }
     }

@@ -36,6 +36,31 @@ impl Socket {
         TcpStream::connect_timeout(&address, timeout).map(Self)
     }
 
+    /// As [`Socket::connect`], and gives up early if `keep_waiting`, which is called after each `slice`, returns `false`.
+    pub fn connect_while(
+        address: SocketAddr,
+        timeout: Duration,
+        slice: Duration,
+        keep_waiting: &mut dyn FnMut() -> bool,
+    ) -> io::Result<Self> {
+        let socket = Self::dial(address)?;
+        let mut left = timeout;
+        while !socket.is_connected()? {
+            if left.is_zero() || left < timeout && !keep_waiting() {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+            let wait = left.min(slice);
+            let limit = Timespec::try_from(wait).map_err(io::Error::other)?;
+            match poll(&mut [PollFd::new(&socket.0, PollFlags::OUT)], Some(&limit)) {
+                Ok(_) => left -= wait,
+                Err(Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        socket.set_nonblocking(false)?;
+        Ok(socket)
+    }
+
     /// Begins to connect. The socket does not block; when it has become writable, [`Socket::is_connected`] says what came
     /// of it.
     pub fn dial(address: SocketAddr) -> io::Result<Self> {

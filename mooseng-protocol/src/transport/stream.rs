@@ -50,22 +50,55 @@ impl FrameStream {
         caller: &Caller,
         timeout: Duration,
     ) -> Result<(Self, pb::HelloReply), CallError> {
+        Self::connect_while(address, caller, timeout, timeout, &mut || true)
+    }
+
+    /// As [`FrameStream::connect`], and times out early if `keep_waiting`, which is called after each `slice` without progress,
+    /// returns `false`.
+    pub fn connect_while(
+        address: &str,
+        caller: &Caller,
+        timeout: Duration,
+        slice: Duration,
+        keep_waiting: &mut dyn FnMut() -> bool,
+    ) -> Result<(Self, pb::HelloReply), CallError> {
         let failed = |source| TransportError::Io { action: "connect to", peer: address.to_owned(), source };
         let mut last = std::io::Error::new(std::io::ErrorKind::NotFound, "the name has no address");
         for candidate in address.to_socket_addrs().map_err(failed)? {
-            match Socket::connect(candidate, timeout) {
+            match Socket::connect_while(candidate, timeout, slice, keep_waiting) {
                 Ok(socket) => {
                     let mut stream = Self::new(socket).map_err(failed)?;
                     let asking = caller.begin();
-                    let challenge = stream.call(asking.hello(), &[], timeout)?;
+                    let challenge = stream.call_while(asking.hello(), timeout, slice, keep_waiting)?;
                     let proving = asking.challenged(&challenge)?;
-                    let welcome = stream.call(&proving.proof(), &[], timeout)?;
+                    let welcome = stream.call_while(&proving.proof(), timeout, slice, keep_waiting)?;
                     return Ok((stream, proving.welcomed(&welcome)?));
                 }
                 Err(error) => last = error,
             }
         }
         Err(failed(last).into())
+    }
+
+    /// One step of [`FrameStream::connect_while`].
+    fn call_while<R: Rpc>(
+        &mut self,
+        request: &R,
+        timeout: Duration,
+        slice: Duration,
+        keep_waiting: &mut dyn FnMut() -> bool,
+    ) -> Result<R::Reply, CallError> {
+        let id = self.send(request, &[], timeout)?;
+        let mut left = timeout;
+        loop {
+            let wait = left.min(slice);
+            left -= wait;
+            match self.receive_reply::<R>(id, wait) {
+                Err(CallError::Transport(TransportError::TimedOut { .. }))
+                    if !left.is_zero() && keep_waiting() => {}
+                reply => return reply,
+            }
+        }
     }
 
     /// Hears out whoever has opened this connection, for [`HANDSHAKE_MAX`] at most, and welcomes it with what `greet` says.

@@ -278,12 +278,13 @@ impl Process {
                     }
                 }
                 PartStep::Again(pause) => {
+                    asked.clear();
                     let (lost, now) = (read.lost(), self.port.now());
                     self.with(inode, |file| file.unreadable(extent.index, &source, lost, now));
                     self.port.sleep(pause).await;
                     let at = extent.index.start() + extent.offset;
                     let plan = self.plan(inode, at, extent.length).await?;
-                    match plan.only_source() {
+                    match plan.source_of(extent.length) {
                         Some(new) => source = new.clone(),
                         None => {
                             let end = base.len() + usize::try_from(extent.length).unwrap_or(0);
@@ -308,6 +309,7 @@ impl Process {
         request.whole &= self.plant != Some(Plant::ReadInDoubt);
         let request = Request::Read(request);
         match self.port.ask_server(&placement.address, ChunkRequest::new(request), READ_TIMEOUT).await {
+            Ok(Some(piece)) if !source.accepts(piece.version) => PartAnswer::Fault(ChunkCause::Stale),
             Ok(Some(piece)) => PartAnswer::verified(
                 Part::new(source.chunk.chunk, ask.index).unwrap_or(Part::whole(source.chunk.chunk)),
                 (piece.offset, piece.bytes.into()),

@@ -45,7 +45,7 @@ fn read(copies: &[&[u64]], copy_length: u64) -> (Result<Bytes, ClientError>, u32
     loop {
         match part.next(&mut pace, Duration::ZERO) {
             Ok(PartStep::Done(bytes)) => return (Ok(bytes), asked),
-            Ok(PartStep::Again(_)) => panic!("nobody was silent"),
+            Ok(PartStep::Again(_)) => part.begin(&source, &mut pace, Duration::ZERO),
             Ok(step) => {
                 let PartStep::Ask(ask) = step else { unreachable!() };
                 part.answered(
@@ -112,10 +112,10 @@ fn copies_that_are_damaged_in_different_blocks_make_a_whole() {
 }
 
 #[test]
-fn a_block_that_is_damaged_everywhere_fails_at_once() {
+fn a_block_that_is_damaged_everywhere_fails_without_waiting_for_the_timeout() {
     let (result, asked) = read(&[&[1], &[1, 2]], 64 << 20);
     assert!(matches!(result, Err(ClientError::Unreadable(Unreadable::NoWholeCopy))), "{result:?}");
-    assert_eq!(asked, 2);
+    assert_eq!(asked, 6, "the range, the block, and the block again in the confirmed layout");
 }
 
 #[test]
@@ -319,4 +319,103 @@ fn where_copies_may_differ_no_second_one_is_asked_while_the_first_may_answer() {
     }
     part.answered(0, PartAnswer::Fault(ChunkCause::Silent), &mut pace, ms(5000));
     assert_eq!(asked(&mut part, &mut pace, ms(5000)), 1);
+}
+
+/// Drives a read of blocks 0 to 3 on a virtual clock. `serve` gives each reply from the request and the time. Returns the outcome
+/// and when it came.
+fn drive(
+    source: &Source,
+    patience: Duration,
+    mut serve: impl FnMut(Ask, Duration) -> PartAnswer,
+) -> (Result<Bytes, ClientError>, Duration) {
+    let (mut pace, mut now) = (Pace::default(), Duration::from_secs(1));
+    let mut part = PartRead::new(0, 4 * B, now, patience);
+    part.begin(source, &mut pace, now);
+    loop {
+        match part.next(&mut pace, now) {
+            Ok(PartStep::Ask(ask)) => part.answered(ask.place, serve(ask, now), &mut pace, now),
+            Ok(PartStep::Listen(_)) => panic!("each answer comes at once"),
+            Ok(PartStep::Again(pause)) => {
+                assert!(pause <= PAUSE_LONGEST);
+                now += pause;
+                part.begin(source, &mut pace, now);
+            }
+            Ok(PartStep::Done(bytes)) => return (Ok(bytes), now),
+            Err(error) => return (Err(error), now),
+        }
+    }
+}
+
+/// A server that refuses every range which has its `bad` block.
+fn refusing(ask: Ask, bad: u64) -> PartAnswer {
+    match (ask.offset..ask.offset + ask.length).contains(&(bad * B)) {
+        true => PartAnswer::Fault(ChunkCause::Damaged),
+        false => answer(&PartStep::Ask(ask), 4 * B, &[]),
+    }
+}
+
+#[test]
+fn ranges_that_servers_refuse_for_one_block_are_read_block_by_block_without_waiting_for_a_third() {
+    let (bytes, end) = drive(&source(3), Duration::MAX, |ask, _| match ask.place {
+        2 => PartAnswer::Fault(ChunkCause::Unreachable),
+        place => refusing(ask, place as u64 + 1),
+    });
+    assert!(bytes.unwrap().iter().enumerate().all(|(at, byte)| *byte == (at as u64 / B + 1) as u8));
+    assert_eq!(end, Duration::from_secs(1));
+}
+
+#[test]
+fn shards_that_are_damaged_in_different_rows_give_every_block() {
+    let code = mooseng_types::Code::new(2, 1).unwrap();
+    let data = [1, 2].map(|shard| (0..2 * B).map(|at| (at / B * 2 + shard) as u8).collect::<Vec<_>>());
+    let mut parity = vec![0; 2 * B as usize];
+    let coder = mooseng_erasure::ErasureCoder::new(2, 1).unwrap();
+    coder.encode(&[&data[0], &data[1]], &mut [&mut parity]).unwrap();
+    let shards = [&data[0], &data[1], &parity];
+    let read = |bad_rows: [u64; 3]| {
+        let serve = |ask: Ask, _| match refusing(ask, bad_rows[ask.place]) {
+            PartAnswer::Bytes { offset, bytes, damaged, .. } => {
+                let bytes = Bytes::copy_from_slice(&shards[ask.place][offset as usize..][..bytes.len()]);
+                PartAnswer::Bytes { offset, bytes, damaged, copy_length: 2 * B }
+            }
+            fault => fault,
+        };
+        drive(&Source { code: Some(code), ..source(3) }, Duration::MAX, serve).0
+    };
+    assert!(read([0, 1, 9]).unwrap().iter().enumerate().all(|(at, byte)| *byte == (at as u64 / B + 1) as u8));
+    assert!(matches!(read([1, 9, 1]), Err(ClientError::Unreadable(Unreadable::NoWholeCopy))));
+}
+
+#[test]
+fn a_hard_mount_waits_a_day_for_the_only_server_with_an_intact_block() {
+    let day = Duration::from_secs(86_400);
+    for patience in [Duration::from_millis(u64::MAX), Duration::MAX] {
+        let (bytes, end) = drive(&source(2), patience, |ask, now| match ask.place {
+            0 => refusing(ask, 2),
+            _ if now < day => PartAnswer::Fault(ChunkCause::Unreachable),
+            _ => refusing(ask, 9),
+        });
+        assert_eq!(bytes.unwrap().len() as u64, 4 * B);
+        assert!((day..=day + PAUSE_LONGEST).contains(&end));
+    }
+}
+
+#[test]
+fn a_read_follows_a_chunk_through_any_number_of_layouts() {
+    let (mut source, mut pace, now) = (source(1), Pace::default(), Duration::ZERO);
+    let mut part = PartRead::new(0, 10, now, Duration::MAX);
+    for version in 1..9 {
+        source.chunk.version = ChunkVersion::from_raw(version);
+        part.begin(&source, &mut pace, now);
+        asked(&mut part, &mut pace, now);
+        part.answered(0, PartAnswer::Fault(ChunkCause::Stale), &mut pace, now);
+        assert!(matches!(part.next(&mut pace, now), Ok(PartStep::Again(_))));
+    }
+}
+
+#[test]
+fn a_newer_copy_is_accepted_and_a_newer_shard_is_not() {
+    let shards = Source { code: mooseng_types::Code::new(2, 1), ..source(3) };
+    assert_eq!([0, 1, 2].map(|version| source(2).accepts(version)), [false, true, true]);
+    assert_eq!([0, 1, 2].map(|version| shards.accepts(version)), [false, true, false]);
 }
