@@ -10,7 +10,7 @@ use mooseng_env::{Clock, Threads, nonce};
 use mooseng_protocol::door::Door;
 use mooseng_protocol::frame::Frame;
 use mooseng_protocol::pb;
-use mooseng_protocol::principal::{Keyring, Principal};
+use mooseng_protocol::principal::{Keyring, Principal, Role};
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::token::TokenKey;
 use mooseng_protocol::transport::{FrameReader, FrameStream, NotWelcome, Socket, greet};
@@ -71,7 +71,7 @@ impl Service {
 
 /// Serves one connection until it ends or its socket is shut down; then waits for what is at work. `known` is called once
 /// the caller has proved who it is.
-pub(crate) fn serve(service: &Arc<Service>, socket: Arc<Socket>, known: impl FnOnce()) {
+pub(crate) fn serve(service: &Arc<Service>, socket: Arc<Socket>, known: impl FnOnce(Role, &Arc<Outbox>)) {
     let mut stream = match FrameStream::new(socket) {
         Ok(stream) => stream,
         Err(error) => return tracing::debug!(%error, "connection lost before its first frame"),
@@ -86,11 +86,11 @@ pub(crate) fn serve(service: &Arc<Service>, socket: Arc<Socket>, known: impl FnO
             return tracing::warn!(peer = stream.reader().peer(), %error, "connection refused");
         }
     };
-    known();
     let (mut reader, writer) = stream.split();
     let (door, clock) = (Arc::clone(&service.door), Arc::clone(&service.clock));
     let clients = Arc::clone(&service.clients);
     let outbox = Arc::new(Outbox::new(writer, door, clock, (clients, principal.role)));
+    known(principal.role, &outbox);
     let sender = Threads::default();
     let sending = Arc::clone(&outbox);
     if let Err(error) = sender.spawn("send", move || sending.send_until_closed()) {
@@ -120,6 +120,11 @@ impl Connection {
         loop {
             let frame = reader.receive()?;
             let request = self.outbox.begin_request(frame.header);
+            if self.outbox.is_retired() {
+                // The client repeats the request on a new connection. A write that ran here too could overtake a later one.
+                self.outbox.refuse(request, &fault(ChunkCause::Busy, "the idle connection was closed"));
+                return Ok(());
+            }
             match self.handle(request, &frame, reader) {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => self.outbox.refuse(request, &error),
@@ -239,7 +244,7 @@ impl Connection {
         let buffers = Arc::clone(&pool.read_buffers);
         let job = move || {
             let done = read
-                .perform(service.clock.monotonic(), &buffers)
+                .perform(&service.store, service.clock.monotonic(), &buffers)
                 .and_then(|answer| reply_to_read(&outbox, request, answer, &buffers));
             if let Err(error) = done {
                 outbox.refuse(request, &error);

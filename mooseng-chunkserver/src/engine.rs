@@ -111,7 +111,7 @@ impl ChunkEngine {
     }
 
     fn read(&self, now: Now, read: &Read) -> Result<BytesRead, CallError> {
-        let answer = read.perform(now.mono, &self.buffers)?;
+        let answer = read.perform(&self.teller.store, now.mono, &self.buffers)?;
         let bytes = match answer.bytes {
             ReadBytes::Nothing => Vec::new(),
             ReadBytes::Memory { buffer, from, length } => buffer[from..from + length].to_vec(),

@@ -3,6 +3,9 @@
 //!
 //! What no server has is made: a part by a server that has a whole copy, which sends it as if it had it; anything of parts here, a few
 //! rows at a time, from one server after the other. What was written over the parts since is laid over that.
+//!
+//! A range that one source has damaged comes from the order's spare sources. If too few can supply all of it, it is fetched one
+//! block at a time.
 
 use std::sync::Arc;
 
@@ -99,6 +102,12 @@ pub struct Fetch {
     length: u64,
     /// The piece at hand did not match its checksums: the source is to look whether it is damaged there.
     suspicious: bool,
+    /// A source has reported damage, so the spare sources are in use.
+    found_damage: bool,
+    /// Sources that have failed to supply the range at hand.
+    failures: usize,
+    /// Below this length, each request is for one block.
+    by_block_until: u64,
 }
 
 impl Fetch {
@@ -167,6 +176,9 @@ impl Fetch {
             is_last: false,
             length: 0,
             suspicious: false,
+            found_damage: false,
+            failures: 0,
+            by_block_until: 0,
         }))
     }
 
@@ -209,11 +221,15 @@ impl Fetch {
         let code = self.gathered.as_ref()?.code();
         let is_whole = self.part().is_whole();
         Some(if is_whole {
-            let rows = rows_at_once(code, READ_LENGTH.into());
+            let rows = rows_at_once(code, self.read_length());
             (self.length.div_ceil(code.row_bytes()) * BLOCK_SIZE, rows * BLOCK_SIZE)
         } else {
-            (self.length, READ_LENGTH.into())
+            (self.length, self.read_length())
         })
+    }
+
+    fn read_length(&self) -> u64 {
+        if self.length < self.by_block_until { BLOCK_SIZE } else { READ_LENGTH.into() }
     }
 
     /// The version that the source must have.
@@ -227,7 +243,7 @@ impl Fetch {
         if let Some(of_patch) = self.patch.as_ref().and_then(Patch::request) {
             return pb::ReadChunkRequest { verify: self.suspicious, ..of_patch };
         }
-        let (offset, length) = self.range_of_parts().unwrap_or((self.length, READ_LENGTH.into()));
+        let (offset, length) = self.range_of_parts().unwrap_or((self.length, self.read_length()));
         let is_made_there = self.gathered.is_none();
         pb::ReadChunkRequest {
             token: self.order.token.clone(),
@@ -291,7 +307,7 @@ impl Fetch {
             }
             appended => appended?,
         }
-        self.suspicious = false;
+        (self.suspicious, self.failures) = (false, 0);
         self.length = incoming.length();
         if incoming.length() < u64::from(reply.copy_length) {
             return Ok(false);
@@ -337,6 +353,7 @@ impl Fetch {
         if !gathered.is_complete() {
             return Ok(false);
         }
+        self.failures = 0;
         self.is_last = from + length >= self.part_length;
         if !part.is_whole() {
             let wanted: Vec<u8> = self.deliveries.indexes().chain([part.index()]).collect();
@@ -394,6 +411,39 @@ impl Fetch {
             self.publish(self.order.version)?;
         }
         Ok(self.is_last)
+    }
+
+    /// The source has failed a request. Returns whether the fetch goes on, with another source or a shorter range; otherwise
+    /// [`Self::source_failed`] comes next. Only damage starts that: for any other failure the leader picks a new source.
+    pub fn fall_back(&mut self, error: &CallError) -> bool {
+        self.found_damage |= matches!(error, CallError::Chunk { cause: ChunkCause::Damaged, .. });
+        if !self.found_damage || self.patch.as_ref().is_some_and(|patch| patch.source().is_some()) {
+            return false;
+        }
+        // The source goes to the end of the line, so that later ranges start with one that works.
+        let order = &mut self.order;
+        let spares = match &self.gathered {
+            Some(gathered) => {
+                order.parts[gathered.len()..].rotate_left(1);
+                order.parts.len() - usize::from(gathered.code().data())
+            }
+            None => {
+                order.fallbacks.push(std::mem::take(&mut order.source));
+                order.source = order.fallbacks.remove(0);
+                order.fallbacks.len()
+            }
+        };
+        self.suspicious = false;
+        self.failures += 1;
+        if self.failures <= spares {
+            return true;
+        }
+        if self.length < self.by_block_until {
+            return false;
+        }
+        (self.failures, self.by_block_until) = (0, self.length + u64::from(READ_LENGTH));
+        self.gathered = self.gathered.take().map(|gathered| Gathered::new(gathered.code()));
+        true
     }
 
     /// The source did not answer, or with an error: there is nothing more to do, and the leader hears of it.

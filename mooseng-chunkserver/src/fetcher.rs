@@ -183,6 +183,12 @@ impl Fetcher {
                 self.rest_after(bytes, awaited);
             }
             Err(error) => {
+                if matches!(error, CallError::Transport(_)) {
+                    transfer.streams.remove(transfer.fetch.source());
+                }
+                if transfer.fetch.fall_back(&error) {
+                    return self.go_on(transfer);
+                }
                 let error = transfer.fetch.source_failed(error);
                 // Its files are removed there.
                 self.on_disk(transfer, move |this, transfer| this.end(transfer, Err(error)));

@@ -1,11 +1,12 @@
 //! What is done by itself, every second: whether the disks are there and how much room they have, what goes from quarantine, copies
-//! to check and to make clean, copies that should be on an emptier disk, memory to give back. Whatever may wait for a disk is done by that disk's threads.
+//! to check and to make clean, copies that should be on an emptier disk, idle connections, memory to give back. Whatever may wait for a disk is done by that disk's threads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::connection::Service;
+use crate::connections::Connections;
 use crate::copy_events::CopyEvents;
 use crate::store::Balance;
 
@@ -17,6 +18,8 @@ const ROUNDS_PER_LIST: u64 = 600;
 const RANGES_CHANGED_MIN: usize = 8;
 /// A copy that was not written for this long is made clean.
 const IDLE: Duration = Duration::from_secs(10);
+/// The same while more copies are open than the descriptor limit allows: only a clean copy can be closed.
+const IDLE_UNDER_PRESSURE: Duration = Duration::from_millis(100);
 
 /// What goes on at a disk; one that hangs is not asked again.
 #[derive(Debug, Default)]
@@ -26,7 +29,7 @@ struct Going {
 }
 
 /// Keeps house until the end is near.
-pub(crate) fn keep_house(service: &Arc<Service>, events: &CopyEvents) {
+pub(crate) fn keep_house(service: &Arc<Service>, connections: &Connections, events: &CopyEvents) {
     let going: Vec<Going> = service.pools.iter().map(|_| Going::default()).collect();
     let mut balance = Balance::default();
     // After an end that was not in order there may be no list: soon, but not while everything begins.
@@ -42,6 +45,7 @@ pub(crate) fn keep_house(service: &Arc<Service>, events: &CopyEvents) {
             }
         }
         clean_idle(service);
+        connections.expire(service.clock.monotonic());
         service.store.report_failed_disks();
         let percent = service.balance_percent.load(Ordering::Relaxed);
         balance.step(&service.store, service.clock.monotonic(), (percent > 0).then_some(percent));
@@ -119,11 +123,12 @@ fn check_piece(service: &Arc<Service>, number: usize) {
 }
 
 fn clean_idle(service: &Arc<Service>) {
-    for chunk in service.store.idle_chunks(service.clock.monotonic(), IDLE) {
+    let idle = if service.store.trim_open_copies() { IDLE } else { IDLE_UNDER_PRESSURE };
+    for chunk in service.store.idle_chunks(service.clock.monotonic(), idle) {
         let Some(pool) = service.pool(&chunk) else { continue };
         let (id, clock) = (chunk.id(), Arc::clone(&service.clock));
         let clean = move || {
-            if let Err(error) = chunk.clean_if_idle(clock.monotonic(), IDLE) {
+            if let Err(error) = chunk.clean_if_idle(clock.monotonic(), idle) {
                 tracing::warn!(%error, "copy not made clean");
             }
         };

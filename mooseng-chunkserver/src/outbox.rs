@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::Shutdown;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -50,6 +51,8 @@ pub(crate) struct Outbox {
     ended: Signal,
     /// The sending thread has something to do.
     to_send: Signal,
+    /// The server is closing the connection. Set under the lock of `state`, while no request is at work.
+    retired: AtomicBool,
     writer: Mutex<FrameWriter>,
     door: Arc<Door>,
     clock: Arc<dyn Clock>,
@@ -73,6 +76,8 @@ struct State {
     closed: bool,
     in_flight: usize,
     reads_in_flight: usize,
+    /// When the last request ended, or the connection began.
+    last_active: Duration,
     /// Payload bytes that went out, for the order among them.
     sent_bytes: u64,
     /// Sent with `sendfile`, and not known to be taken.
@@ -123,8 +128,10 @@ impl Outbox {
         clock: Arc<dyn Clock>,
         clients: (Arc<ClientTimes>, Role),
     ) -> Self {
-        let (state, writer) = (Mutex::default(), Mutex::new(writer));
-        Self { state, ended: Signal::default(), to_send: Signal::default(), writer, door, clock, clients }
+        let state = Mutex::new(State { last_active: clock.monotonic(), ..State::default() });
+        let writer = Mutex::new(writer);
+        let (ended, to_send, retired) = (Signal::default(), Signal::default(), AtomicBool::new(false));
+        Self { state, ended, to_send, retired, writer, door, clock, clients }
     }
 
     /// Notes that a request is at work; waits while too many are. Each is ended by one of the replies below.
@@ -140,6 +147,25 @@ impl Outbox {
         state.in_flight += 1;
         state.reads_in_flight += read;
         request
+    }
+
+    /// Since when no request has been at work; `None` while one is.
+    pub(crate) fn idle_since(&self) -> Option<Duration> {
+        let state = self.lock();
+        (state.in_flight == 0 && !state.busy).then_some(state.last_active)
+    }
+
+    /// Marks an idle connection as closing. Returns `false` if a request is at work.
+    pub(crate) fn retire(&self) -> bool {
+        let state = self.lock();
+        let is_idle = state.in_flight == 0 && !state.busy;
+        self.retired.fetch_or(is_idle, Ordering::AcqRel);
+        is_idle
+    }
+
+    /// Whether a request that has just begun came too late.
+    pub(crate) fn is_retired(&self) -> bool {
+        self.retired.load(Ordering::Acquire)
     }
 
     /// Waits until every request has had its reply.
@@ -366,19 +392,21 @@ impl Outbox {
 
     fn end_request(&self, mut state: MutexGuard<'_, State>, request: Asked, outcome: Outcome) {
         // Before anybody can find that nothing is at work any more.
-        self.left(request, outcome);
+        state.last_active = self.left(request, outcome);
         state.end(request);
         drop(state);
         self.ended.notify_all();
     }
 
-    fn left(&self, request: Asked, outcome: Outcome) {
+    /// Counts the end of a request, and returns its time.
+    fn left(&self, request: Asked, outcome: Outcome) -> Duration {
         let now = self.clock.monotonic();
         self.door.leave(request.entered, outcome, now);
         if outcome == Outcome::Done {
             let (times, role) = &self.clients;
             times.note(request.header.kind, *role, request.entered.age(now));
         }
+        now
     }
 
     fn lock_writer(&self) -> MutexGuard<'_, FrameWriter> {

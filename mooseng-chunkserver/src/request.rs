@@ -251,10 +251,20 @@ pub(crate) struct Read {
 
 impl Read {
     /// Does it.
-    pub(crate) fn perform(&self, now: Duration, buffers: &Arc<BufferPool>) -> Result<ReadAnswer, CallError> {
-        Ok(match self.made {
-            Some(part) => part.read(&self.chunk, now, &self.range, buffers)?,
-            None => self.chunk.read(now, &self.range, buffers)?,
+    pub(crate) fn perform(
+        &self,
+        store: &Store,
+        now: Duration,
+        buffers: &Arc<BufferPool>,
+    ) -> Result<ReadAnswer, CallError> {
+        if let Some(part) = self.made {
+            return Ok(part.read(&self.chunk, now, &self.range, buffers)?);
+        }
+        Ok(match self.chunk.read(now, &self.range, buffers) {
+            broken @ Err(StoreError::Broken { .. }) => {
+                store.read_salvaged(&self.chunk, &self.range, buffers).unwrap_or(broken)?
+            }
+            answer => answer?,
         })
     }
 }

@@ -1,26 +1,25 @@
 //! The chunkserver put together: started in order, stopped in the reverse one.
 
-use std::collections::{HashMap, VecDeque};
-use std::net::{Shutdown, SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use mooseng_env::daemon::raise_open_files;
+use mooseng_env::daemon::{open_files_limit, raise_open_files};
 use mooseng_env::{Clock, Disk, FsDisk, SystemClock, SystemEntropy, Threads, nonce};
 use mooseng_protocol::door::Door;
-use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY, Header};
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Role};
 use mooseng_protocol::token::TokenKey;
-use mooseng_protocol::transport::{FrameStream, Socket};
-use mooseng_types::{ChunkCause, ClusterId};
+use mooseng_protocol::transport::Socket;
+use mooseng_types::ClusterId;
 
-use crate::completion::fault;
 use crate::config::Config;
-use crate::connection::{Service, serve};
+use crate::connection::Service;
+use crate::connections::Connections;
 use crate::copy_events::CopyEvents;
+use crate::descriptors::Descriptors;
 use crate::epoch::Epoch;
 use crate::fetcher::Fetcher;
 use crate::holdings::Holdings;
@@ -35,15 +34,8 @@ use crate::store::{DiskState, Store};
 use crate::talk::{Place, Teller};
 use crate::write_chain::WriteChain;
 
-/// Connections served at once; each has a thread.
-const CONNECTIONS_MAX: usize = 1024;
-/// Connections on which nobody has proved a role yet; one more costs the oldest its place. An honest caller is done within
-/// milliseconds, so strangers would have to open this many in that time to be in its way.
-const STRANGERS_MAX: usize = 256;
 /// Time between two looks at what is due from the servers behind this one.
 const CHAIN_ROUND: Duration = Duration::from_millis(250);
-/// A connection too many has this long to say what it is, so that it can be told.
-const REFUSAL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A running chunkserver. Dropping it stops it.
 #[derive(Debug)]
@@ -56,22 +48,6 @@ pub struct ChunkServer {
     address: SocketAddr,
     threads: Threads,
     stopped: AtomicBool,
-}
-
-#[derive(Debug, Default)]
-struct Connections {
-    open: Mutex<Open>,
-    next: AtomicU64,
-    stopping: AtomicBool,
-    threads: Threads,
-}
-
-/// The connections that are open.
-#[derive(Debug, Default)]
-struct Open {
-    sockets: HashMap<u64, Arc<Socket>>,
-    /// Those on which nobody has proved yet who it is, from the oldest.
-    strangers: VecDeque<u64>,
 }
 
 impl ChunkServer {
@@ -90,10 +66,12 @@ impl ChunkServer {
         let listener = listen(&config.listen)?;
         let address = listener.local_addr().map_err(StartError::io("ask for the listening address"))?;
         raise_open_files();
+        let descriptors = Descriptors::of(open_files_limit());
 
         let events = Arc::<CopyEvents>::default();
         let store = open_store(&config, states, &disk, cluster, Arc::clone(&events));
         let store = Arc::new(store.map_err(StartError::io("open the disks"))?);
+        store.limit_open_copies(descriptors.open_copies);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
         let levels = config.levels()?;
         let hello = pb::Hello::new(pb::Role::Chunkserver, &config.name, Some(cluster), levels);
@@ -130,7 +108,7 @@ impl ChunkServer {
             service,
             events,
             fetcher,
-            connections: Arc::default(),
+            connections: Arc::new(Connections::new(descriptors.connections)),
             listener: Arc::new(listener),
             address,
             threads: Threads::default(),
@@ -182,7 +160,8 @@ impl ChunkServer {
         let listener = Arc::clone(&self.listener);
         self.threads.spawn("accept", move || accept(&service, &connections, &listener))?;
         let (service, events) = (Arc::clone(&self.service), Arc::clone(&self.events));
-        self.threads.spawn("housekeeping", move || keep_house(&service, &events))?;
+        let connections = Arc::clone(&self.connections);
+        self.threads.spawn("housekeeping", move || keep_house(&service, &connections, &events))?;
         let (service, events) = (Arc::clone(&self.service), Arc::clone(&self.events));
         self.threads.spawn("chain", move || {
             while !events.stopping() {
@@ -249,7 +228,7 @@ fn listen(address: &str) -> Result<TcpListener, StartError> {
 fn accept(service: &Arc<Service>, connections: &Arc<Connections>, listener: &TcpListener) {
     loop {
         let accepted = listener.accept();
-        if connections.stopping.load(Ordering::Acquire) {
+        if connections.is_stopping() {
             return;
         }
         match accepted {
@@ -260,99 +239,5 @@ fn accept(service: &Arc<Service>, connections: &Arc<Connections>, listener: &Tcp
                 service.clock.sleep(Duration::from_millis(50));
             }
         }
-    }
-}
-
-impl Connections {
-    fn begin(self: &Arc<Self>, service: &Arc<Service>, socket: Arc<Socket>) {
-        let id = self.next.fetch_add(1, Ordering::Relaxed);
-        {
-            let mut open = self.lock();
-            if open.sockets.len() >= CONNECTIONS_MAX {
-                drop(open);
-                return refuse(&service.door, socket);
-            }
-            open.sockets.insert(id, Arc::clone(&socket));
-            open.strangers.push_back(id);
-            if open.strangers.len() > STRANGERS_MAX
-                && let Some(oldest) = open.strangers.pop_front()
-                && let Some(socket) = open.sockets.get(&oldest)
-            {
-                // An error means that the connection has ended already.
-                drop(socket.shutdown(Shutdown::Both));
-            }
-        }
-        let (this, service) = (Arc::clone(self), Arc::clone(service));
-        let spawned = self.threads.spawn("connection", move || {
-            serve(&service, socket, || this.is_known(id));
-            this.remove(id);
-        });
-        if let Err(error) = spawned {
-            tracing::error!(%error, "no thread for a connection, it is closed");
-            self.remove(id);
-        }
-    }
-
-    fn is_known(&self, id: u64) {
-        self.lock().strangers.retain(|stranger| *stranger != id);
-    }
-
-    fn remove(&self, id: u64) {
-        let mut open = self.lock();
-        open.sockets.remove(&id);
-        open.strangers.retain(|stranger| *stranger != id);
-    }
-
-    /// Takes no more connections and no more requests, and waits until those at work are done.
-    fn stop(&self, listener: &TcpListener) {
-        self.stopping.store(true, Ordering::Release);
-        // Wakes the accepting thread: on Linux a listener that is shut down refuses to wait.
-        if let Err(error) = rustix::net::shutdown(listener, rustix::net::Shutdown::Both) {
-            tracing::warn!(%error, "the listener does not close");
-        }
-        for socket in self.lock().sockets.values() {
-            // An error means that the connection has ended already.
-            drop(socket.shutdown(Shutdown::Read));
-        }
-        self.threads.join();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Open> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Answers the hello of a connection too many, so that the other side knows why.
-fn refuse(door: &Door, socket: Arc<Socket>) {
-    let Ok(mut stream) = FrameStream::new(socket) else { return };
-    door.refused().stranger(&stream.reader().peer(), &"too many connections are open");
-    let Ok(frame) = stream.reader().receive_within(REFUSAL_TIMEOUT) else { return };
-    let message = format!("the server has {CONNECTIONS_MAX} connections, its limit");
-    let header = Header { flags: FLAG_REPLY | FLAG_ERROR, ..frame.header };
-    // The other side may have gone; nothing is lost by it.
-    drop(stream.writer().send(header, &fault(ChunkCause::Busy, message).to_reply(), &[]));
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use mooseng_protocol::principal::PrincipalKey;
-    use mooseng_protocol::status::CallError;
-
-    #[test]
-    fn a_connection_too_many_is_told_to_come_again() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let server = std::thread::spawn(move || {
-            let socket = Socket::accepted(listener.accept().unwrap().0);
-            refuse(&Door::default(), Arc::new(socket));
-        });
-        let caller = Caller::new(pb::Hello::default(), PrincipalKey::new(&[7; 32]), nonce);
-        let refused = FrameStream::connect(&address, &caller, Duration::from_secs(5)).unwrap_err();
-        assert!(
-            matches!(refused, CallError::Chunk { server: None, cause: ChunkCause::Busy, .. }),
-            "{refused}"
-        );
-        server.join().unwrap();
     }
 }

@@ -3,6 +3,7 @@
 //! A copy is worked on through its [`Chunk`]; the store finds it or chooses a disk for a new one. What the bytes on the
 //! disk are, and what a crash leaves of them, is written down in `docs/formats/chunk-file.md`.
 
+mod anchor;
 mod arrivals;
 mod balance;
 mod births;
@@ -24,6 +25,7 @@ mod read;
 mod receive;
 mod relocate;
 mod running_notes;
+mod salvage;
 mod settle;
 pub mod sidecar;
 mod take_away;
@@ -52,6 +54,7 @@ pub(crate) use balance::Balance;
 use catalogue::Catalogue;
 use chunk::Phase;
 pub(crate) use chunk::{Chunk, Follows};
+pub(crate) use damaged::Salvageable;
 pub(crate) use disk::{ChunkDisk, DiskState};
 pub use error::StoreError;
 pub(crate) use mooseng_env::disk::READ_MAX;
@@ -129,6 +132,9 @@ impl Store {
             } else if let Err(error) =
                 disk.prepare().and_then(|()| add_found(&disk, &open_copies, &mut index))
             {
+                if anchor::out_of_files(&error) {
+                    return Err(error);
+                }
                 disk.fail(&error);
                 last_error = Some(error);
             }
@@ -337,6 +343,16 @@ impl Store {
         let mut open = self.open_copies.list();
         open.retain(|chunk| !chunk.disk().failed() && chunk.is_idle(now, idle));
         open
+    }
+
+    /// Lowers the number of copies that stay open to `max`.
+    pub(crate) fn limit_open_copies(&self, max: usize) {
+        self.open_copies.limit(max);
+    }
+
+    /// Closes copies until no more than the limit are open. Returns `false` if too many are dirty or in use for that.
+    pub(crate) fn trim_open_copies(&self) -> bool {
+        self.open_copies.trim()
     }
 
     /// Reports the copies of disks that have failed since the last call as lost.

@@ -15,7 +15,7 @@ use crate::config::Config;
 use crate::copy_events::{CopyEvent, CopyEvents, Ear, FailedFetch, FetchReason, ToTell};
 use crate::disk_admin::disk_status;
 use crate::keeper::Keepers;
-use crate::store::{CopyInfo, Store};
+use crate::store::{CopyInfo, Salvageable, Store};
 
 /// Copies named in one report.
 const REPORT_MAX: usize = 10_000;
@@ -158,6 +158,10 @@ impl Talk {
                             CopyEvent::Lost => report.lost_parts.push(part.into()),
                         }
                     }
+                    let lost = events.iter().filter(|(_, event)| *event == CopyEvent::Lost);
+                    let salvageable =
+                        lost.filter_map(|(part, _)| Some((*part, teller.store.salvageable(*part)?)));
+                    report.damaged = salvageable.map(|replica| damaged(&replica)).collect();
                     self.on_its_way = Some(ToTell::Some(events));
                     return Some(report);
                 }
@@ -180,6 +184,10 @@ impl Talk {
         let copies = teller.store.list();
         tracing::info!(copies = copies.len(), "everything is reported to the leader");
         self.parts = copies.chunks(REPORT_MAX).map(part).collect();
+        for replicas in teller.store.list_salvageable().chunks(REPORT_MAX) {
+            let damaged = replicas.iter().map(damaged).collect();
+            self.parts.push_back(pb::ChunkReportRequest { damaged, ..part(&[]) });
+        }
         if self.parts.is_empty() {
             self.parts.push_back(part(&[]));
         }
@@ -260,6 +268,15 @@ fn status(copy: &CopyInfo, verified: bool) -> pb::CopyStatus {
         verified,
         leaving: copy.leaving,
         sketch: copy.sketch.map(|sketch| u32::from_le_bytes(sketch.0)),
+    }
+}
+
+fn damaged((part, replica): &(Part, Salvageable)) -> pb::DamagedReplica {
+    pb::DamagedReplica {
+        chunk: part.chunk().raw(),
+        index: part.index().into(),
+        version: replica.version.raw(),
+        bad_blocks: replica.bad_blocks.clone(),
     }
 }
 

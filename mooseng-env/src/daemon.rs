@@ -56,6 +56,12 @@ pub fn raise_open_files() {
     }
 }
 
+/// The number of descriptors that this process may have open (the soft `RLIMIT_NOFILE`).
+#[must_use]
+pub fn open_files_limit() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
 /// Has memory given to this process in pages of the usual size. For a process with many threads that seldom work: each keeps
 /// what it has last touched, which would be 2 MiB instead of some pages.
 pub fn keep_pages_small() {

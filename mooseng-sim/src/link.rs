@@ -163,6 +163,7 @@ impl Link {
             let read = match answer {
                 Ok(Some(read)) => read,
                 Ok(None) => return,
+                Err(error) if fetch.fall_back(&error) => continue,
                 Err(error) => {
                     fetch.source_failed(error);
                     return;

@@ -399,6 +399,11 @@ impl Chunk {
                     self.disk.fail(&source);
                     return Err(self.disk_fails(source));
                 }
+                // Stores the checksums of a dirty copy, without which its intact blocks could not be salvaged.
+                if let Err(StoreError::Disk { source, .. }) = self.make_clean(state) {
+                    self.disk.fail(&source);
+                    return Err(self.disk_fails(source));
+                }
                 state.phase = Phase::Broken;
                 self.close(state);
                 self.unpublish();

@@ -121,7 +121,7 @@ impl Chunk {
     }
 
     /// Makes the copy clean, so that it comes back as it was. On a full disk it stays dirty, and is recovered when it comes back.
-    fn make_clean(&self, state: &mut State) -> Result<(), StoreError> {
+    pub(super) fn make_clean(&self, state: &mut State) -> Result<(), StoreError> {
         let marks = state.marks();
         let Some(copy) = state.open.as_mut().filter(|copy| copy.dirty) else { return Ok(()) };
         self.clean(copy)?;

@@ -1,50 +1,128 @@
-//! Copies of a disk that could not be believed: they are moved to a directory of their own, for people. What is broken stays so over
-//! starts, until a good copy takes its place or the masters give it up.
+//! Copies of a disk that could not be believed: they are moved to a directory of their own. What is broken stays so over
+//! starts, until a good copy takes its place or the masters give it up. Until then its intact blocks can be read (`salvage.rs`).
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mooseng_env::Disk;
-use mooseng_types::Part;
+use mooseng_env::disk::OpenMode;
+use mooseng_types::{CHUNK_SIZE, ChunkVersion, ClusterId, Part};
 
 use super::name::Stem;
 use super::quarantine::Home;
+use super::sidecar::{HEADER_SIZE, Header};
 
 /// The directory below the disk's root.
 pub(super) const DAMAGED: &str = "damaged";
 /// What a file's name ends with once its chunk has been made good or given up.
 const OLD: &str = "old";
 
+/// Bad blocks that are remembered for one replica. A failed repair ends at a block that all its sources have just found bad, so the
+/// latest are enough to show that it cannot succeed.
+const BAD_BLOCKS_MAX: usize = 16;
+
+/// A damaged replica whose sidecar is clean, so that each block can still be verified.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Salvageable {
+    /// The number in the names of its files.
+    number: u64,
+    pub(crate) version: ChunkVersion,
+    pub(super) length: u64,
+    /// The blocks that reads have found damaged since the start, the latest last.
+    pub(crate) bad_blocks: Vec<u32>,
+}
+
 /// The directory, and what it says is broken.
 #[derive(Debug)]
 pub(super) struct Damaged {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
+    cluster: ClusterId,
     /// Copies that were moved here: each has a name never used before.
     moved: AtomicU64,
     /// Of what nothing has made good.
-    broken: Mutex<BTreeSet<Part>>,
+    broken: Mutex<BTreeMap<Part, Option<Salvageable>>>,
 }
 
 impl Damaged {
-    pub(super) fn new(disk: Arc<dyn Disk>, root: &Path) -> Self {
-        Self { disk, directory: root.join(DAMAGED), moved: AtomicU64::new(0), broken: Mutex::default() }
+    pub(super) fn new(disk: Arc<dyn Disk>, root: &Path, cluster: ClusterId) -> Self {
+        Self {
+            disk,
+            directory: root.join(DAMAGED),
+            cluster,
+            moved: AtomicU64::new(0),
+            broken: Mutex::default(),
+        }
     }
 
     /// Looks what is here.
     pub(super) fn load(&self) -> io::Result<()> {
         let files = self.disk.list(&self.directory)?;
         self.moved.store(files.len() as u64, Ordering::Relaxed);
-        *self.lock() = files.iter().filter_map(|path| broken_by(path)).collect();
+        self.lock().clear();
+        let mut copies: Vec<_> = files.iter().filter_map(|path| broken_by(path)).collect();
+        copies.dedup();
+        for (part, number) in copies {
+            self.note(part);
+            self.inspect(part, number);
+        }
         Ok(())
+    }
+
+    /// Records a replica as salvageable if its header vouches for the checksums and nothing says that writes were lost.
+    fn inspect(&self, part: Part, number: u64) {
+        let mut sector = [0; HEADER_SIZE];
+        let meta = self.disk.open(&self.path(part, number, "meta"), OpenMode::Read);
+        let read = meta.and_then(|meta| meta.read_exact_at(&mut sector, 0));
+        let Some(header) = read.ok().and_then(|()| Header::decode(&sector).ok()) else { return };
+        let (version, length) = (header.version, u64::from(header.length));
+        let is_complete = !(header.dirty || header.interrupted || header.in_doubt);
+        if (header.part, header.cluster) == (part, self.cluster)
+            && is_complete
+            && length <= CHUNK_SIZE
+            && let Some(known) = self.lock().get_mut(&part)
+            && known.as_ref().is_none_or(|known| known.version <= version)
+        {
+            *known = Some(Salvageable { number, version, length, bad_blocks: Vec::new() });
+        }
+    }
+
+    fn path(&self, part: Part, number: u64, extension: &str) -> PathBuf {
+        self.directory.join(format!("{}.{number}.{extension}", Stem(part)))
+    }
+
+    /// The path of the data file (`data`) or the sidecar (`meta`) of a salvageable replica.
+    pub(super) fn path_of(&self, part: Part, replica: &Salvageable, extension: &str) -> PathBuf {
+        self.path(part, replica.number, extension)
+    }
+
+    /// The replica, if its intact blocks can be read.
+    pub(super) fn salvageable(&self, part: Part) -> Option<Salvageable> {
+        self.lock().get(&part).cloned().flatten()
+    }
+
+    /// Records that a block is damaged. Returns whether that is new.
+    pub(super) fn note_bad_block(&self, part: Part, block: u32) -> bool {
+        let mut broken = self.lock();
+        let Some(Some(Salvageable { bad_blocks, .. })) = broken.get_mut(&part) else { return false };
+        let is_new = !bad_blocks.contains(&block);
+        bad_blocks.retain(|other| *other != block);
+        bad_blocks.drain(..bad_blocks.len().saturating_sub(BAD_BLOCKS_MAX - 1));
+        bad_blocks.push(block);
+        is_new
+    }
+
+    /// Records that a file of the replica is gone. Returns whether that is new.
+    pub(super) fn note_unsalvageable(&self, part: Part) -> bool {
+        self.lock().get_mut(&part).and_then(Option::take).is_some()
     }
 
     /// From now on it is broken.
     pub(super) fn note(&self, part: Part) {
-        self.lock().insert(part);
+        self.lock().entry(part).or_default();
     }
 
     /// Moves here what there is of a copy; with `is_old`, nothing is broken for that.
@@ -53,11 +131,14 @@ impl Damaged {
         let suffix = if is_old { format!(".{OLD}") } else { String::new() };
         let mut result = Ok(());
         for (path, extension) in [(&home.data, "data"), (&home.meta, "meta")] {
-            let here = self.directory.join(format!("{}.{number}.{extension}{suffix}", Stem(part)));
+            let here = self.path(part, number, &format!("{extension}{suffix}"));
             match self.disk.rename(path, &here) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => result = Err(error),
                 _ => {}
             }
+        }
+        if !is_old {
+            self.inspect(part, number);
         }
         // What was moved must be known as broken at the next start as well.
         result.and(self.disk.sync_dir(&self.directory))
@@ -65,21 +146,21 @@ impl Damaged {
 
     /// What is broken.
     pub(super) fn list(&self) -> Vec<Part> {
-        self.lock().iter().copied().collect()
+        self.lock().keys().copied().collect()
     }
 
     /// Whether it is broken.
     pub(super) fn has(&self, part: Part) -> bool {
-        self.lock().contains(&part)
+        self.lock().contains_key(&part)
     }
 
     /// It has been made good or given up: what lies here of it is for people only.
     pub(super) fn forget(&self, part: Part) {
-        if !self.lock().remove(&part) {
+        if self.lock().remove(&part).is_none() {
             return;
         }
         let renamed = self.disk.list(&self.directory).and_then(|files| {
-            for path in files.iter().filter(|path| broken_by(path) == Some(part)) {
+            for path in files.iter().filter(|path| broken_by(path).is_some_and(|(of, _)| of == part)) {
                 let mut old = path.clone().into_os_string();
                 old.push(format!(".{OLD}"));
                 self.disk.rename(path, Path::new(&old))?;
@@ -91,14 +172,14 @@ impl Damaged {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<Part>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Part, Option<Salvageable>>> {
         self.broken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// What a file says is broken; `None` if it says so no more.
-fn broken_by(path: &Path) -> Option<Part> {
+/// What a file says is broken, and the number in its name; `None` if it says so no more.
+fn broken_by(path: &Path) -> Option<(Part, u64)> {
     let (part, rest) = Stem::split(path.file_name()?.to_str()?)?;
     let (number, extension) = rest.split_once('.')?;
-    (number.parse::<u64>().is_ok() && ["data", "meta"].contains(&extension)).then_some(part)
+    ["data", "meta"].contains(&extension).then_some((part, number.parse().ok()?))
 }

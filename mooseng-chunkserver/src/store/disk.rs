@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use mooseng_env::{Disk, disk::OpenMode};
 use mooseng_types::{CHUNK_SIZE, ClusterId, Part};
 
+use super::anchor::{AnchoredDisk, out_of_files};
 use super::births::Births;
 use super::changes::Changes;
 use super::damaged::{DAMAGED, Damaged};
@@ -53,6 +54,8 @@ impl DiskState {
 #[derive(Debug)]
 pub(crate) struct ChunkDisk {
     pub(super) disk: Arc<dyn Disk>,
+    /// The same disk.
+    pub(super) anchored: Arc<AnchoredDisk>,
     root: PathBuf,
     pub(super) cluster: ClusterId,
     reserve_bytes: u64,
@@ -96,9 +99,12 @@ impl ChunkDisk {
         reserve_bytes: u64,
         events: Arc<CopyEvents>,
     ) -> Self {
+        let anchored = Arc::new(AnchoredDisk::new(disk));
+        let disk: Arc<dyn Disk> = Arc::clone(&anchored) as _;
         Self {
+            anchored,
             quarantine: Quarantine::new(Arc::clone(&disk), &root),
-            damaged: Damaged::new(Arc::clone(&disk), &root),
+            damaged: Damaged::new(Arc::clone(&disk), &root, cluster),
             changes: Changes::new(Arc::clone(&disk), root.join(INCOMING)),
             births: Births::new(Arc::clone(&disk), root.join(INCOMING)),
             short_of_room: AtomicBool::new(false),
@@ -124,6 +130,7 @@ impl ChunkDisk {
     pub(super) fn prepare(&self) -> io::Result<()> {
         let mark = self.read_mark()?;
         *self.lock_mark() = Some(mark);
+        self.anchored.attach(&self.root.join(IDENTITY_FILE))?;
         for low in 0..=255 {
             self.disk.create_dir_all(&self.root.join(format!("{low:02x}")))?;
         }
@@ -485,9 +492,4 @@ impl ChunkDisk {
 
 fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-}
-
-/// Whether the process, not the disk, is in the way.
-fn out_of_files(error: &io::Error) -> bool {
-    [libc::EMFILE, libc::ENFILE].map(Some).contains(&error.raw_os_error())
 }

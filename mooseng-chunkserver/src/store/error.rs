@@ -26,6 +26,16 @@ pub enum StoreError {
         /// The oldest that would do.
         need: ChunkVersion,
     },
+    /// The shard belongs to a later layout of the chunk than the reader's.
+    #[error("{part}: the shard has version {have} and belongs to another layout than version {need}")]
+    OtherLayout {
+        /// Which shard.
+        part: Part,
+        /// The shard's version.
+        have: ChunkVersion,
+        /// The version that the reader named.
+        need: ChunkVersion,
+    },
     /// The copy has seen a newer lease than the asker's.
     #[error("{part}: the copy has version {have}, the lease is of version {lease}")]
     Fenced {
@@ -126,7 +136,7 @@ impl StoreError {
     fn cause(&self) -> Option<ChunkCause> {
         Some(match self {
             Self::NotFound { .. } => ChunkCause::NoCopy,
-            Self::Stale { .. } => ChunkCause::Stale,
+            Self::Stale { .. } | Self::OtherLayout { .. } => ChunkCause::Stale,
             Self::Fenced { .. } => ChunkCause::Fenced,
             Self::Interrupted { .. } => ChunkCause::Interrupted,
             Self::InDoubt { .. } => ChunkCause::InDoubt,

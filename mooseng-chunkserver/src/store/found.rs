@@ -9,6 +9,7 @@ use std::thread;
 use mooseng_env::disk::OpenMode;
 use mooseng_types::Part;
 
+use super::anchor::out_of_files;
 use super::catalogue::Catalogue;
 use super::disk::ChunkDisk;
 use super::name::Stem;
@@ -141,7 +142,12 @@ fn not_believed(disk: &ChunkDisk, part: Part, why: &str) -> io::Result<()> {
 /// replace is gone already.
 fn finish_placing(disk: &ChunkDisk) -> io::Result<()> {
     for fetched in incoming_sidecars(disk)? {
-        let Ok(file) = disk.disk.open(&fetched.meta, OpenMode::Read) else { continue };
+        let file = match disk.disk.open(&fetched.meta, OpenMode::Read) {
+            Ok(file) => file,
+            // Skipping it would delete a copy that may be complete.
+            Err(error) if out_of_files(&error) => return Err(error),
+            Err(_) => continue,
+        };
         let Ok(header) = disk.read_header(fetched.part, &*file)? else { continue };
         let length = |path: &Path| match disk.disk.open(path, OpenMode::Read) {
             Ok(file) => file.len().map(Some),

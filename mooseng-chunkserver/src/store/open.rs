@@ -7,6 +7,7 @@ use mooseng_env::{DiskFile, disk::OpenMode};
 use mooseng_protocol::checksum;
 use mooseng_types::{BLOCK_SIZE, BLOCKS_PER_CHUNK, CHUNK_SIZE, ChunkVersion};
 
+use super::anchor::out_of_files;
 use super::chunk::{Chunk, OpenCopy, Phase, State, blocks};
 use super::error::StoreError;
 use super::running_notes;
@@ -274,7 +275,11 @@ impl Chunk {
         self.disk.changes.note(self.id()).map_err(self.io())?;
         let table = encode_table(&copy.table);
         let meta =
-            self.disk.disk.open(&self.disk.meta_path(self.id()), OpenMode::Write).map_err(self.io())?;
+            match (self.disk.disk.open(&self.disk.meta_path(self.id()), OpenMode::Write), &copy.sidecar) {
+                // Dirty copies may hold all descriptors, and only cleaning frees them.
+                (Err(error), Some(sidecar)) if out_of_files(&error) => Arc::clone(sidecar),
+                (opened, _) => opened.map_err(self.io())?,
+            };
         meta.write_all_at(&table, TABLE_OFFSET).map_err(self.io())?;
         if self.disk.births.version(self.id()).is_none() {
             meta.sync_data().map_err(|source| self.disk_fails(source))?;

@@ -5,13 +5,11 @@
 //! holds its own lock, so that the list is right whenever nobody has that lock.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 /// Open files are the scarce thing: this many copies stay open for each disk.
 const OPEN_PER_DISK: usize = 2048;
-/// And no more than this many in all. One that is written has two open files: these are three quarters of those that a server asks for,
-/// so that connections find theirs.
-const OPEN_MAX: usize = 24_576;
 /// Copies closed by one opening, at most: its own copy is locked meanwhile.
 const BATCH_MAX: usize = 256;
 
@@ -27,7 +25,9 @@ pub(super) trait Closable {
 /// The copies with open files.
 #[derive(Debug)]
 pub(super) struct OpenCopies<C> {
-    max: usize,
+    max: AtomicUsize,
+    /// What the descriptor limit allows. Copies that cannot be closed may exceed `max`, but should not exceed this.
+    hard_max: AtomicUsize,
     /// By their address, which nothing else has while an entry is there. A copy has this list, so the list does not keep
     /// the copy; the store's index does.
     copies: Mutex<HashMap<usize, Weak<C>>>,
@@ -36,24 +36,43 @@ pub(super) struct OpenCopies<C> {
 impl<C: Closable> OpenCopies<C> {
     /// An empty list for a server of so many disks.
     pub(super) fn of_disks(disks: usize) -> Self {
-        Self::with_max((disks * OPEN_PER_DISK).min(OPEN_MAX))
+        Self::with_max(disks * OPEN_PER_DISK)
     }
 
     fn with_max(max: usize) -> Self {
-        Self { max, copies: Mutex::default() }
+        Self { max: max.into(), hard_max: usize::MAX.into(), copies: Mutex::default() }
+    }
+
+    /// Lowers the limit to `max`, for a process that has few descriptors.
+    pub(super) fn limit(&self, max: usize) {
+        self.max.fetch_min(max, Ordering::Relaxed);
+        self.hard_max.store(max, Ordering::Relaxed);
+    }
+
+    /// Closes the longest unused copies beyond the descriptor limit. Returns whether that limit is met.
+    pub(super) fn trim(&self) -> bool {
+        let max = self.hard_max.load(Ordering::Relaxed);
+        if self.lock().len() <= max {
+            return true;
+        }
+        let mut by_age = self.list();
+        let excess = by_age.len().saturating_sub(max);
+        by_age.sort_by_cached_key(|copy| copy.last_used_ms());
+        by_age.iter().filter(|copy| copy.try_close()).take(excess).count() == excess
     }
 
     /// Takes in a copy that was opened, and closes others where there are too many.
     pub(super) fn opened(&self, copy: &Arc<C>) {
+        let max = self.max.load(Ordering::Relaxed);
         let mut by_age = {
             let mut copies = self.lock();
             copies.insert(address(&**copy), Arc::downgrade(copy));
-            if copies.len() <= self.max {
+            if copies.len() <= max {
                 return;
             }
             living(&mut copies)
         };
-        if by_age.len() <= self.max {
+        if by_age.len() <= max {
             return;
         }
         by_age.retain(|other| !Arc::ptr_eq(other, copy));
@@ -61,7 +80,7 @@ impl<C: Closable> OpenCopies<C> {
         by_age.sort_by_cached_key(|other| other.last_used_ms());
         // A batch, so that the sorting is paid for once in many openings. Those that somebody needs are passed over: on a
         // disk that hangs, that may be all.
-        let batch = self.max.div_ceil(8).min(BATCH_MAX);
+        let batch = max.div_ceil(8).min(BATCH_MAX);
         by_age.iter().filter(|other| other.try_close()).take(batch).for_each(drop);
     }
 

@@ -25,7 +25,7 @@ const HOT: Duration = Duration::from_secs(1);
 /// What is to be read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadRequest {
-    /// The copy must be at least this new.
+    /// A copy must be at least this new; a shard must have exactly this version. 0 accepts any.
     pub(crate) oldest: ChunkVersion,
     /// Where the bytes begin.
     pub(crate) offset: u64,
@@ -37,6 +37,28 @@ pub(crate) struct ReadRequest {
     pub(crate) intact: bool,
     /// Only of a copy that is not in doubt.
     pub(crate) whole: bool,
+}
+
+impl ReadRequest {
+    /// Rejects a range that no reply can hold.
+    pub(super) fn check_range(&self, part: Part) -> Result<(), StoreError> {
+        if self.length > READ_MAX || self.offset > CHUNK_SIZE {
+            return Err(StoreError::Invalid { part, what: "the read is too long or beyond the chunk" });
+        }
+        Ok(())
+    }
+
+    /// Rejects a replica whose version does not have the bytes that the reader expects.
+    pub(super) fn check_version(&self, part: Part, have: ChunkVersion) -> Result<(), StoreError> {
+        let need = self.oldest;
+        if have < need {
+            return Err(StoreError::Stale { part, have, need });
+        }
+        if have > need && need.raw() > 0 && !part.is_whole() {
+            return Err(StoreError::OtherLayout { part, have, need });
+        }
+        Ok(())
+    }
 }
 
 /// The answer to a read.
@@ -132,9 +154,7 @@ impl Chunk {
         buffers: &Arc<BufferPool>,
     ) -> Result<ReadAnswer, StoreError> {
         let part = self.id();
-        if request.length > READ_MAX || request.offset > CHUNK_SIZE {
-            return Err(StoreError::Invalid { part, what: "the read is too long or beyond the chunk" });
-        }
+        request.check_range(part)?;
         let plan = self.plan_read(now, request)?;
         let (from, to) = plan.asked;
         if from >= to {
@@ -209,12 +229,10 @@ impl Chunk {
         now: Duration,
         request: &ReadRequest,
     ) -> Result<Plan, StoreError> {
-        let ReadRequest { oldest, offset, length, .. } = *request;
+        let ReadRequest { offset, length, .. } = *request;
         let part = self.id();
         self.admit_present(state)?;
-        if state.version < oldest {
-            return Err(StoreError::Stale { part, have: state.version, need: oldest });
-        }
+        request.check_version(part, state.version)?;
         let version = state.version;
         if request.intact && state.interrupted {
             return Err(StoreError::Interrupted { part, version });

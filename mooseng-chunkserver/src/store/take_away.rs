@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
+use super::anchor::out_of_files;
 use super::chunk::{Chunk, Phase};
 use super::disk::{ChunkDisk, DiskState};
 use super::error::StoreError;
@@ -74,6 +75,7 @@ impl Store {
             }
         }
         disk.births.close();
+        disk.anchored.detach();
         disk.set_state(DiskState::Removed);
         disk.set_out_of_use(true);
         disk.forget_copies();
@@ -91,7 +93,13 @@ impl Store {
             add_found(disk, &self.open_copies, &mut found)
         });
         if let Err(error) = looked {
-            disk.fail(&error);
+            // The disk stays out of use either way, and can be enabled again.
+            if out_of_files(&error) {
+                disk.set_out_of_use(true)
+            } else {
+                disk.fail(&error)
+            }
+            disk.anchored.detach();
             return Err(error);
         }
         let mut index = self.lock();

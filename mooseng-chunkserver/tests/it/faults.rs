@@ -59,7 +59,7 @@ fn damage_that_a_reader_found_is_found_by_the_server_when_it_is_asked_to_verify(
     assert_eq!(verified(&server), None);
     std::fs::OpenOptions::new().write(true).open(path).unwrap().write_all_at(b"rot", 500_000).unwrap();
     assert_eq!(verified(&server), Some((0, ChunkCause::Damaged)));
-    let after = read(&mut server.connect(), 5, 1, 0, 10).unwrap_err();
+    let after = read(&mut server.connect(), 5, 1, 500_000, 10).unwrap_err();
     assert_eq!(fault(&after), Some((0, ChunkCause::Damaged)));
     let made = write_request(&token(5, 1, 1, true), 5, 0, b"again", &[]);
     let made = write(&mut server.connect(), &made, b"again").unwrap_err();

@@ -32,7 +32,7 @@ fn the_leader_hears_at_once_which_copies_do_not_come_and_why() {
     let source = source();
     let data = |disk: &str| source.dir.path().join(disk).join("02/0000000000000002.data");
     let data = ["disk-a", "disk-b"].map(data).into_iter().find(|path| path.exists()).unwrap();
-    std::fs::OpenOptions::new().write(true).open(data).unwrap().write_all_at(b"x", 250_000).unwrap();
+    std::fs::OpenOptions::new().write(true).open(&data).unwrap().write_all_at(b"x", 250_000).unwrap();
     let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
 
     let mut master = Master::new();
@@ -59,7 +59,8 @@ fn the_leader_hears_at_once_which_copies_do_not_come_and_why() {
         (99, (Other, source.address())),
     ];
     assert_eq!(failed, BTreeMap::from(expected));
-    assert!(read(&mut source.connect(), 2, 1, 0, 1).is_err(), "the source has moved it aside");
+    assert!(!data.exists(), "the source has moved it aside");
+    assert!(read(&mut source.connect(), 2, 1, 250_000, 1).is_err());
     for disk in ["disk-a", "disk-b"] {
         let left = std::fs::read_dir(server.dir.path().join(disk).join("incoming")).unwrap().count();
         assert_eq!(left, 0, "nothing is left of what did not come");

@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "tests; the lint knows only functions marked as such")]
 
 mod chain;
+mod descriptors;
 mod faults;
 mod fetch;
 mod lend;
@@ -9,6 +10,7 @@ mod master;
 mod parts;
 mod program;
 mod quarantine;
+mod salvage;
 mod silence;
 mod strangers;
 mod support;

@@ -119,6 +119,24 @@ fn the_leader_has_a_part_fetched_and_deleted_and_hears_of_that_part() {
     assert!(read_part(&mut server.connect(), part(9)).is_err());
 }
 
+#[test]
+fn a_shard_of_a_later_layout_is_neither_read_nor_lent_under_an_earlier_version() {
+    let server = start(vec![]);
+    let (mut client, bytes) = (server.connect(), pattern(100_000, 1));
+    let newer =
+        pb::WriteChunkRequest { token: token_for(part(1), 3, 3, true), ..write_part(part(1), &bytes, &[]) };
+    client.call(&newer, &[IoSlice::new(&bytes)], SOON).unwrap();
+    let refused = read_part(&mut client, part(1)).unwrap_err();
+    assert_eq!(fault(&refused), Some((0, ChunkCause::Stale)), "{refused}");
+    let token = token_for(part(1), 1, 1, false);
+    let lend = pb::LendCopyRequest { token, chunk: 7, version: 1, part: 1, ..Default::default() };
+    let refused = client.call(&lend, &[], SOON).unwrap_err();
+    assert_eq!(fault(&refused), Some((0, ChunkCause::Stale)), "{refused}");
+    let exact =
+        pb::ReadChunkRequest { part: 1, token: token_for(part(1), 3, 3, false), ..read_request(7, 3, 0, 10) };
+    assert_eq!(client.call(&exact, &[], SOON).unwrap().version, 3);
+}
+
 /// As the leader gives it to a server that makes something of parts.
 fn token_for_all_parts() -> bytes::Bytes {
     let (version, session) = (ChunkVersion::from_raw(1), SessionId::from_raw(0));

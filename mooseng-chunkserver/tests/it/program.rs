@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 
 use crate::support::CLUSTER;
 
-fn write_config(dir: &Path, listen: &str) -> String {
+pub(crate) fn write_config(dir: &Path, listen: &str) -> String {
     std::fs::write(dir.join("key"), "42".repeat(32)).unwrap();
     let shown = dir.display();
     format!(

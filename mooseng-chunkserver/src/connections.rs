@@ -1,0 +1,217 @@
+//! The table of open connections. Each has two threads and a descriptor, so their number is limited.
+//!
+//! Clients pool connections, and reconnect if the server has closed one. An idle connection of a client therefore expires, and makes
+//! way early when the table is full. Connections of other chunkservers are few, and stay.
+
+use std::collections::{HashMap, VecDeque};
+use std::net::{Shutdown, TcpListener};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mooseng_env::Threads;
+use mooseng_protocol::door::Door;
+use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY, Header};
+use mooseng_protocol::principal::Role;
+use mooseng_protocol::transport::{FrameStream, Socket};
+use mooseng_types::ChunkCause;
+
+use crate::completion::fault;
+use crate::connection::{Service, serve};
+use crate::outbox::Outbox;
+
+/// Connections on which nobody has proved a role yet; one more costs the oldest its place. An honest caller is done within
+/// milliseconds, so strangers would have to open this many in that time to be in its way.
+const STRANGERS_MAX: usize = 256;
+/// A connection too many has this long to say what it is, so that it can be told.
+const REFUSAL_TIMEOUT: Duration = Duration::from_millis(200);
+/// A client's connection is closed after this long without a request. Clients close theirs sooner; earlier releases never do.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same while the table is full. A new connection needs this time to send its first request.
+const IDLE_TIMEOUT_WHEN_FULL: Duration = Duration::from_millis(100);
+/// A full table closes up to this fraction of its connections at once, so that one scan admits many new ones.
+const EVICTED_AT_ONCE: usize = 16;
+
+/// The connections of a server, and their threads.
+#[derive(Debug)]
+pub(crate) struct Connections {
+    max: usize,
+    open: Mutex<Open>,
+    next: AtomicU64,
+    stopping: AtomicBool,
+    threads: Threads,
+}
+
+/// The connections that are open.
+#[derive(Debug, Default)]
+struct Open {
+    sockets: HashMap<u64, Arc<Socket>>,
+    /// Those on which nobody has proved yet who it is, from the oldest.
+    strangers: VecDeque<u64>,
+    /// Those of clients.
+    clients: HashMap<u64, Arc<Outbox>>,
+}
+
+impl Open {
+    /// Closes up to `count` client connections that have been idle for `timeout`, the longest idle first.
+    fn close_idle(&mut self, now: Duration, timeout: Duration, count: usize) {
+        let idle = self.clients.iter().filter_map(|(id, outbox)| Some((outbox.idle_since()?, *id)));
+        let mut idle: Vec<_> = idle.filter(|(since, _)| now.saturating_sub(*since) >= timeout).collect();
+        idle.sort_unstable();
+        for (_, id) in idle.into_iter().take(count) {
+            if !self.clients.get(&id).is_some_and(|outbox| outbox.retire()) {
+                continue;
+            }
+            self.clients.remove(&id);
+            if let Some(socket) = self.sockets.remove(&id) {
+                drop(socket.shutdown(Shutdown::Both));
+            }
+        }
+    }
+}
+
+impl Connections {
+    /// An empty table for up to `max` connections.
+    pub(crate) fn new(max: usize) -> Self {
+        let (next, stopping) = (AtomicU64::new(0), AtomicBool::new(false));
+        Self { max, open: Mutex::default(), next, stopping, threads: Threads::default() }
+    }
+
+    /// Serves an accepted connection on a thread of its own, or refuses it if the table is full of busy ones.
+    pub(crate) fn begin(self: &Arc<Self>, service: &Arc<Service>, socket: Arc<Socket>) {
+        let id = self.next.fetch_add(1, Ordering::Relaxed);
+        {
+            let mut open = self.lock();
+            if open.sockets.len() >= self.max {
+                let count = self.max.div_ceil(EVICTED_AT_ONCE);
+                open.close_idle(service.clock.monotonic(), IDLE_TIMEOUT_WHEN_FULL, count);
+            }
+            if open.sockets.len() >= self.max {
+                drop(open);
+                return refuse(&service.door, socket, self.max);
+            }
+            open.sockets.insert(id, Arc::clone(&socket));
+            open.strangers.push_back(id);
+            if open.strangers.len() > STRANGERS_MAX.min(self.max / 2)
+                && let Some(oldest) = open.strangers.pop_front()
+                && let Some(socket) = open.sockets.get(&oldest)
+            {
+                // An error means that the connection has ended already.
+                drop(socket.shutdown(Shutdown::Both));
+            }
+        }
+        let (this, service) = (Arc::clone(self), Arc::clone(service));
+        let spawned = self.threads.spawn("connection", move || {
+            serve(&service, socket, |role, outbox| this.is_known(id, role, outbox));
+            this.remove(id);
+        });
+        if let Err(error) = spawned {
+            tracing::error!(%error, "no thread for a connection, it is closed");
+            self.remove(id);
+        }
+    }
+
+    /// Closes the connections of clients that have been idle for [`IDLE_TIMEOUT`].
+    pub(crate) fn expire(&self, now: Duration) {
+        self.lock().close_idle(now, IDLE_TIMEOUT, usize::MAX);
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
+    }
+
+    fn is_known(&self, id: u64, role: Role, outbox: &Arc<Outbox>) {
+        let mut open = self.lock();
+        open.strangers.retain(|stranger| *stranger != id);
+        if role == Role::Client {
+            open.clients.insert(id, Arc::clone(outbox));
+        }
+    }
+
+    fn remove(&self, id: u64) {
+        let mut open = self.lock();
+        open.sockets.remove(&id);
+        open.clients.remove(&id);
+        open.strangers.retain(|stranger| *stranger != id);
+    }
+
+    /// Takes no more connections and no more requests, and waits until those at work are done.
+    pub(crate) fn stop(&self, listener: &TcpListener) {
+        self.stopping.store(true, Ordering::Release);
+        // Wakes the accepting thread: on Linux a listener that is shut down refuses to wait.
+        if let Err(error) = rustix::net::shutdown(listener, rustix::net::Shutdown::Both) {
+            tracing::warn!(%error, "the listener does not close");
+        }
+        for socket in self.lock().sockets.values() {
+            // An error means that the connection has ended already.
+            drop(socket.shutdown(Shutdown::Read));
+        }
+        self.threads.join();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Open> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Answers the hello of a connection too many, so that the other side knows why.
+fn refuse(door: &Door, socket: Arc<Socket>, max: usize) {
+    let Ok(mut stream) = FrameStream::new(socket) else { return };
+    door.refused().stranger(&stream.reader().peer(), &"too many connections are open");
+    let Ok(frame) = stream.reader().receive_within(REFUSAL_TIMEOUT) else { return };
+    let message = format!("the server has {max} connections, its limit");
+    let header = Header { flags: FLAG_REPLY | FLAG_ERROR, ..frame.header };
+    // The other side may have gone; nothing is lost by it.
+    drop(stream.writer().send(header, &fault(ChunkCause::Busy, message).to_reply(), &[]));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use super::*;
+    use mooseng_env::{Clock, SystemClock, nonce};
+    use mooseng_protocol::handshake::Caller;
+    use mooseng_protocol::pb;
+    use mooseng_protocol::principal::PrincipalKey;
+    use mooseng_protocol::status::CallError;
+
+    #[test]
+    fn an_idle_client_connection_expires_and_a_busy_one_does_not() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (connections, clock) = (Connections::new(8), Arc::new(SystemClock::default()));
+        let [(idle, _), (_busy, outbox)] = [0, 1].map(|id| {
+            let client = Socket::connect(listener.local_addr().unwrap(), Duration::from_secs(20)).unwrap();
+            let socket = Arc::new(Socket::accepted(listener.accept().unwrap().0));
+            let (_, writer) = FrameStream::new(Arc::clone(&socket)).unwrap().split();
+            let times = (Arc::default(), Role::Client);
+            let outbox = Arc::new(Outbox::new(writer, Arc::default(), Arc::clone(&clock) as _, times));
+            connections.lock().sockets.insert(id, socket);
+            connections.is_known(id, Role::Client, &outbox);
+            (client, outbox)
+        });
+        outbox.begin_request(Header::default());
+        connections.expire(IDLE_TIMEOUT / 2);
+        assert_eq!(connections.lock().sockets.len(), 2);
+        connections.expire(clock.monotonic() + IDLE_TIMEOUT);
+        assert_eq!(Vec::from_iter(connections.lock().sockets.keys().copied()), [1]);
+        assert_eq!((&idle).read(&mut [0]).unwrap(), 0);
+    }
+
+    #[test]
+    fn a_connection_too_many_is_told_to_come_again() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let server = std::thread::spawn(move || {
+            let socket = Socket::accepted(listener.accept().unwrap().0);
+            refuse(&Door::default(), Arc::new(socket), 1024);
+        });
+        let caller = Caller::new(pb::Hello::default(), PrincipalKey::new(&[7; 32]), nonce);
+        let refused = FrameStream::connect(&address, &caller, Duration::from_secs(5)).unwrap_err();
+        assert!(
+            matches!(refused, CallError::Chunk { server: None, cause: ChunkCause::Busy, .. }),
+            "{refused}"
+        );
+        server.join().unwrap();
+    }
+}

@@ -1,0 +1,35 @@
+//! Divides the descriptor limit of the process between connections and open copies. Pure.
+
+/// Each connection has two threads.
+const CONNECTIONS_MAX: u64 = 4096;
+/// The data file, the same file opened for direct I/O, and the sidecar of a dirty copy.
+const PER_COPY: u64 = 3;
+
+/// How many of each may be open.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Descriptors {
+    pub(crate) connections: usize,
+    pub(crate) open_copies: usize,
+}
+
+impl Descriptors {
+    /// The shares of `limit` descriptors. An eighth is left for outgoing connections and for files that are open briefly.
+    pub(crate) fn of(limit: u64) -> Self {
+        let connections = (limit / 4).min(CONNECTIONS_MAX);
+        let open_copies = (limit - limit / 8 - connections) / PER_COPY;
+        let count = |count: u64| usize::try_from(count).unwrap_or(usize::MAX).max(1);
+        Self { connections: count(connections), open_copies: count(open_copies) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shares_follow_the_limit() {
+        assert_eq!(Descriptors::of(1024), Descriptors { connections: 256, open_copies: 213 });
+        assert_eq!(Descriptors::of(65_536), Descriptors { connections: 4096, open_copies: 17_749 });
+        assert_eq!(Descriptors::of(u64::MAX).connections, 4096);
+    }
+}

@@ -1,0 +1,110 @@
+//! Reads the intact blocks of replicas that were moved aside as damaged.
+//!
+//! One bad block takes a whole replica out of use, but its other blocks may be the last ones left. They stay readable, each verified
+//! against the stored checksum, so that clients and repair can combine replicas that are damaged in different blocks.
+
+use std::io;
+use std::sync::Arc;
+
+use mooseng_env::BufferPool;
+use mooseng_env::disk::OpenMode;
+use mooseng_protocol::checksum;
+use mooseng_types::{BLOCK_SIZE, Part};
+
+use super::Store;
+use super::chunk::{Chunk, Phase};
+use super::damaged::Salvageable;
+use super::disk::ChunkDisk;
+use super::error::StoreError;
+use super::read::{ReadAnswer, ReadBytes, ReadRequest};
+use super::sidecar::TABLE_OFFSET;
+use crate::copy_events::CopyEvent;
+
+impl Store {
+    /// The damaged replica of `part` that can be read block by block, unless this server has a good one.
+    pub(crate) fn salvageable(&self, part: Part) -> Option<Salvageable> {
+        let (_, replica) = self.find_salvageable(part)?;
+        self.find(part).is_none_or(|chunk| chunk.published().is_none()).then_some(replica)
+    }
+
+    /// All such replicas, for a full report.
+    pub(crate) fn list_salvageable(&self) -> Vec<(Part, Salvageable)> {
+        let broken = self.disks().iter().flat_map(|disk| disk.damaged().list());
+        broken.filter_map(|part| Some((part, self.salvageable(part)?))).collect()
+    }
+
+    fn find_salvageable(&self, part: Part) -> Option<(&ChunkDisk, Salvageable)> {
+        let disks = self.disks().iter().filter(|disk| !disk.failed());
+        let found = disks.filter_map(|disk| Some((&**disk, disk.damaged().salvageable(part)?)));
+        found.max_by_key(|(_, replica)| replica.version)
+    }
+
+    /// Reads whole blocks of the damaged replica for which `chunk` stands. Fails with [`StoreError::Broken`] if any of them is bad;
+    /// returns `None` if the replica is not salvageable or has the wrong version.
+    pub(crate) fn read_salvaged(
+        &self,
+        chunk: &Chunk,
+        request: &ReadRequest,
+        buffers: &Arc<BufferPool>,
+    ) -> Option<Result<ReadAnswer, StoreError>> {
+        let part = chunk.id();
+        let (disk, replica) = self.find_salvageable(part)?;
+        request.check_range(part).and_then(|()| request.check_version(part, replica.version)).ok()?;
+        let (is_new, why) = match read_blocks(disk, part, &replica, request, buffers) {
+            Ok(Ok(answer)) => return Some(Ok(answer)),
+            Ok(Err(block)) => {
+                let why = format!("block {block} does not match its checksum");
+                (disk.damaged().note_bad_block(part, block), why)
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                (disk.damaged().note_unsalvageable(part), "a file of it is missing".to_owned())
+            }
+            Err(error) => return Some(Err(disk.trouble_out_of_sight(part, error))),
+        };
+        // Under the lock, so that the event cannot follow the report of a repaired replica.
+        let state = chunk.lock();
+        if state.phase != Phase::Broken {
+            return Some(Err(StoreError::Busy { part, why: "the damaged replica has just been replaced" }));
+        }
+        if is_new {
+            disk.events.note(part, CopyEvent::Lost);
+        }
+        Some(Err(StoreError::Broken { part, why }))
+    }
+}
+
+/// The inner error is the first bad block. A block that is cut off, or whose checksum is, counts as bad.
+fn read_blocks(
+    disk: &ChunkDisk,
+    part: Part,
+    replica: &Salvageable,
+    request: &ReadRequest,
+    buffers: &Arc<BufferPool>,
+) -> io::Result<Result<ReadAnswer, u32>> {
+    let (version, copy_length) = (replica.version, replica.length);
+    let answer = |offset, checksums, bytes| ReadAnswer { version, copy_length, offset, checksums, bytes };
+    let (from, to) = (request.offset.min(copy_length), (request.offset + request.length).min(copy_length));
+    if from >= to {
+        return Ok(Ok(answer(from, Vec::new(), ReadBytes::Nothing)));
+    }
+    let open = |extension| disk.disk.open(&disk.damaged().path_of(part, replica, extension), OpenMode::Read);
+    let (data, meta) = (open("data")?, open("meta")?);
+    let (start, end) = (from / BLOCK_SIZE * BLOCK_SIZE, to.next_multiple_of(BLOCK_SIZE).min(copy_length));
+    let mut buffer = buffers.take((end - start) as usize);
+    let mut checksums = Vec::new();
+    for (block, bytes) in ((start / BLOCK_SIZE) as u32..).zip(buffer.chunks_mut(BLOCK_SIZE as usize)) {
+        let mut stored = [0; 4];
+        let read = data.read_exact_at(bytes, u64::from(block) * BLOCK_SIZE);
+        match read.and_then(|()| meta.read_exact_at(&mut stored, TABLE_OFFSET + 4 * u64::from(block))) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(Err(block)),
+            read => read?,
+        }
+        let stored = u32::from_le_bytes(stored);
+        if checksum::of_section(part, block, bytes) != stored {
+            return Ok(Err(block));
+        }
+        checksums.push(stored);
+    }
+    let length = buffer.len();
+    Ok(Ok(answer(start, checksums, ReadBytes::Memory { buffer, from: 0, length })))
+}
