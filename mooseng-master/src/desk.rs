@@ -601,7 +601,7 @@ impl Desk {
                 self.out.push(conn, &pb::DeleteChunks { chunks, parts });
             }
             Order::Fetch(_, fetch) => {
-                let copy = self.copy_order(now, fetch);
+                let copy = rescue::with_spare_sources(&self.registry, now, self.copy_order(now, fetch));
                 self.out.push(conn, &copy);
             }
             Order::Settle(_, part, version) => {

@@ -427,6 +427,10 @@ pub(super) fn location(
     if servers.iter().all(|(_, address)| address.is_empty()) {
         return Err(unknown_servers());
     }
+    let (servers, nearest) = match row.layout {
+        Layout::Copies(_) => desk.registry.with_damaged_copies((servers, nearest), *chunk, row.committed),
+        Layout::Striped(_) => (servers, nearest),
+    };
     let (servers, code) = (addresses(servers), row.layout.code());
     Ok(pb::ChunkLocation {
         index: index.raw(),

@@ -1,13 +1,34 @@
-//! An administrator accepts what is left of a chunk of which no copy is good.
+//! What is left of a chunk of which no copy is good: repair reads the intact blocks of damaged replicas, and an administrator may
+//! accept an older copy.
 
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{ChunkId, Level, ServerId};
+use mooseng_types::{ChunkId, ChunkVersion, Code, Level, ServerId};
 
 use super::Desk;
 use super::requests::{Answer, answer, demand_level, rejected};
 use crate::group::{Groups, Now};
-use crate::repair::{ChunkView, CopyState, Subject};
+use crate::registry::Registry;
+use crate::repair::{ChunkView, CopyState, PartsView, Subject};
+
+/// The reply while the masters try a block-level repair.
+const REBUILDING: &str =
+    "the masters are rebuilding it from the intact blocks of damaged replicas: run this again in a minute";
+
+/// Adds to a fetch order all other replicas that can stand in for damaged blocks of its sources.
+pub(super) fn with_spare_sources(registry: &Registry, now: Now, mut order: pb::CopyChunk) -> pb::CopyChunk {
+    let is_plain_copy = order.data_parts == 0;
+    let version = ChunkVersion::from_raw(if is_plain_copy { order.version } else { order.made_of });
+    for (address, index) in registry.repair_sources(ChunkId::from_raw(order.chunk), version, now.mono) {
+        let index = u32::from(index);
+        if is_plain_copy && index == order.part && address != order.source {
+            order.fallbacks.push(address);
+        } else if order.source.is_empty() && index > 0 && order.parts.iter().all(|part| part.index != index) {
+            order.parts.push(pb::PartSource { address, index });
+        }
+    }
+    order
+}
 
 /// Takes the copy that has most for the chunk's content, and makes the others like it. What that one lacks is lost.
 pub(super) fn accept(
@@ -28,12 +49,12 @@ pub(super) fn accept(
         });
     };
     let subject = Subject::of(group.state(), &desk.registry, &cell.ledger, now.wall, chunk);
+    let name = |server| desk.registry.get(server).map(|known| known.name.clone()).unwrap_or_default();
     let view = match subject {
         Subject::Known { view, .. } => view,
-        Subject::InParts { .. } => return rejected(format!("{chunk} is in parts, which are never in doubt")),
+        Subject::InParts { view, code, .. } => return rejected(diagnose_shards(&view, code, name)),
         _ => return rejected(format!("no file has {chunk}")),
     };
-    let name = |server| desk.registry.get(server).map(|known| known.name.clone()).unwrap_or_default();
     let (server, state) = choose(&view, it.force, name).map_err(|message| CallError::Rejected { message })?;
     if !it.dry_run {
         cell.ledger.accept(chunk, server);
@@ -56,6 +77,9 @@ fn choose(
     if view.counted.iter().chain(&view.beside).any(|(_, state)| matches!(state, CopyState::Good { .. })) {
         return Err("it has a good copy, and the others are made like it".into());
     }
+    if view.salvage.is_possible() && !force {
+        return Err(REBUILDING.into());
+    }
     let away = view.counted.iter().find(|(_, state)| matches!(state, CopyState::Away(_)));
     if let Some((server, _)) = away.filter(|_| !force) {
         return Err(format!("{} is away and may have all of it: start it, or say --force", name(*server)));
@@ -63,13 +87,35 @@ fn choose(
     let first = view.counted.iter().find(|(_, state)| matches!(state, CopyState::InDoubt { .. }));
     let stale = view.counted.iter().filter(|(_, state)| matches!(state, CopyState::Stale { .. }));
     let left = first.or_else(|| stale.max_by_key(|(_, state)| state.version()));
-    left.copied().ok_or_else(|| "no server that is up has anything of it: take the file from a backup".into())
+    left.copied().ok_or_else(|| match view.salvage.lost_block {
+        _ if view.salvage.is_possible() => REBUILDING.into(),
+        Some(block) => format!(
+            "block {block} is damaged in every copy; the intact blocks can still be read: take the file from a backup"
+        ),
+        None => "no server that is up has anything of it: take the file from a backup".into(),
+    })
+}
+
+/// The state of an erasure-coded chunk. An administrator has nothing to accept: shards of different versions do not combine.
+fn diagnose_shards(view: &PartsView, code: Code, name: impl Fn(ServerId) -> String) -> String {
+    let good = view.counted.iter().filter(|(_, state)| matches!(state, CopyState::Good { .. })).count();
+    if good >= code.data().into() {
+        return "it has enough good shards, and the others are rebuilt from them".into();
+    }
+    let away = view.counted.iter().find(|(_, state)| matches!(state, CopyState::Away(_)));
+    let advice = match (away, view.salvage.lost_block) {
+        _ if view.salvage.is_possible() => REBUILDING.into(),
+        (Some((server, _)), _) => format!("{} is away and has a shard: start it", name(*server)),
+        (None, Some(row)) => format!(
+            "row {row} is damaged in too many shards; the intact rows can still be read: take the file from a backup"
+        ),
+        (None, None) => "take the file from a backup".into(),
+    };
+    format!("{good} shards are good and {} are needed; {advice}", code.data())
 }
 
 #[cfg(test)]
 mod tests {
-    use mooseng_types::ChunkVersion;
-
     use super::*;
     use crate::repair::{Moves, Standing};
 
@@ -95,6 +141,7 @@ mod tests {
                 counted,
                 beside: Vec::new(),
                 moves: Moves::default(),
+                salvage: Default::default(),
             };
             choose(&view, force, |_| "cs9".into()).map(|(server, _)| server.raw())
         };

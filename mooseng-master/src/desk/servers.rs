@@ -145,6 +145,14 @@ pub(super) fn report(
         copies: it.chunks.iter().map(copy).collect::<Result<_, _>>()?,
         lost: lost.collect::<Result<_, _>>()?,
     };
+    let damaged = |it: &pb::DamagedReplica| {
+        part(it.chunk, it.index)
+            .map(|part| (part, (ChunkVersion::from_raw(it.version), it.bad_blocks.clone())))
+    };
+    let damaged = it.damaged.iter().map(damaged).collect::<Result<_, _>>()?;
+    if let Some(server) = registry.get_mut(ServerId::from_raw(it.server)) {
+        server.report_damaged(&report, damaged);
+    }
     let named = report.copies.iter().map(|(part, _)| part).chain(&report.lost).map(|part| part.chunk());
     let told = Told {
         everything: report.full && report.last,

@@ -1,5 +1,7 @@
 //! One chunkserver as this master sees it now.
 
+mod damaged;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -49,6 +51,8 @@ pub struct KnownServer {
     pub reported: bool,
     /// What it has, once it has reported.
     pub copies: BTreeMap<Part, Copy>,
+    /// The damaged replicas of which it can still read the intact blocks.
+    pub(super) damaged: damaged::DamagedReplicas,
     /// Deletions ordered and not yet confirmed.
     pub deleting: BTreeSet<Part>,
     /// Deletions ordered and confirmed.

@@ -184,7 +184,7 @@ pub(crate) fn assess(view: &ChunkView) -> Option<(Tally, Option<(Urgency, Step)>
         return Some((tally, None));
     }
     let step = match () {
-        () if sources.is_empty() => adopt(view).or_else(|| rescue(view)),
+        () if sources.is_empty() => adopt(view).or_else(|| rescue(view)).or_else(|| salvage(view)),
         () if !view.is_quiet() => settle(view, sources),
         () => improve(view, sources),
     };
@@ -258,6 +258,18 @@ fn rescue(view: &ChunkView) -> Option<Step> {
     // An older copy that an administrator has chosen is taken as it is.
     let is_verified = !matches!(state, CopyState::InDoubt { verified: false, .. });
     Some(settle_on(view, server, is_verified))
+}
+
+/// No copy is good, and the damaged ones may have every block between them. The new copy goes to a server of the row if possible.
+/// On any other server it is adopted afterwards, which takes the committed version.
+fn salvage(view: &ChunkView) -> Option<Step> {
+    let &(_, version) = view.salvage.sources.first()?;
+    let sources = view.salvage.sources.clone();
+    let has_one = view.beside.iter().any(|(_, state)| matches!(state, CopyState::Good { .. }));
+    match view.salvage.target {
+        Some(server) => Some(Step::Refetch { server, sources }),
+        None => (version == view.committed && !has_one).then_some(Step::Fetch { sources }),
+    }
 }
 
 /// The copy in doubt that readers are given. None while a server is only away: it may have been shut down in order, and have more.

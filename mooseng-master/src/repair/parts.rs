@@ -13,6 +13,7 @@ use mooseng_erasure::{Agreement, Sketch, compare};
 use mooseng_meta::{Layout, Stripe};
 use mooseng_types::{ChunkVersion, Code, Goal, ServerId};
 
+use super::view::Salvage;
 use super::{Condition, CopyState, Settling, Standing, Step, Tally, Urgency};
 
 /// All that a decision about a chunk with parts is made of.
@@ -50,6 +51,8 @@ pub(crate) struct PartsView {
     pub(crate) sketches: BTreeMap<(ServerId, u8, ChunkVersion), Sketch>,
     /// Servers that may have a part.
     pub(crate) places: usize,
+    /// What its damaged shards offer.
+    pub(crate) salvage: Salvage,
 }
 
 /// What pieces of a chunk are made of.
@@ -57,7 +60,7 @@ pub(crate) struct PartsView {
 pub(crate) enum Origin {
     /// Any of these whole copies.
     Copies(Vec<ServerId>),
-    /// As many of these parts as there are data parts.
+    /// As many of these parts as there are data parts. Damaged shards, which the order lists as well, make up for any shortfall.
     Parts(Vec<(ServerId, u8)>),
 }
 
@@ -304,7 +307,8 @@ fn replace(
     found.or_else(|| {
         let is_wanted = |index: &u8| !lost.contains(index) && view.spare(*index).next().is_none();
         let indexes = lost.iter().copied().chain(view.lost(soon).into_iter().filter(is_wanted)).collect();
-        is_enough.then(|| Step::Make(make(indexes, view.committed, view, code, Origin::Parts(good))))
+        let is_possible = is_enough || view.salvage.is_possible();
+        is_possible.then(|| Step::Make(make(indexes, view.committed, view, code, Origin::Parts(good))))
     })
 }
 

@@ -4,6 +4,7 @@ use mooseng_meta::{ChunkRow, MetaState, ServerMode};
 use mooseng_types::{ChunkId, ChunkVersion, Code, Goal, Part, ServerId, TimeNs};
 
 use super::moves::Moves;
+use super::view::Salvage;
 use super::{ChunkView, CopyState, Ledger, PartsView, Standing, Transfer};
 use crate::registry::{Copy, KnownServer, Registry};
 
@@ -70,10 +71,16 @@ impl Subject {
             }
             view
         };
+        let is_serving = |server| standings.of(server) == Standing::Serving;
+        let damaged: Vec<_> = registry.damaged(chunk).filter(|(server, ..)| is_serving(*server)).collect();
         let Ok(servers) = row.layout.copies() else {
             // Of one that is being written only its writer knows what there is.
             let Some(code) = code.filter(|_| !row.is_uncommitted()) else { return Self::Nothing };
-            let view = Box::new(parts());
+            let mut view = Box::new(parts());
+            let counted = (1..).zip(&view.counted);
+            let good = counted.filter(|(_, (_, state))| matches!(state, CopyState::Good { .. }));
+            let good: Vec<u8> = good.map(|(index, _)| index).collect();
+            view.salvage = Salvage::of_shards(&damaged, row.committed, &good, code.data());
             return Self::InParts { row, code, view };
         };
         let told: Vec<(ServerId, Copy)> = pieces
@@ -86,6 +93,8 @@ impl Subject {
         let settling = ledger.settling(chunk);
         let mut view = ChunkView::new(&row, servers, wanted, settling, &told, |server| standings.of(server));
         view.accepted = ledger.accepted(chunk);
+        view.salvage = Salvage::of_copies(&damaged, row.committed);
+        view.salvage.target = salvage_target(registry, &view);
         let leaving: Vec<_> =
             told.iter().filter(|(_, copy)| copy.leaving).map(|(server, _)| *server).collect();
         view.look_for_moves(|counted, beside| {
@@ -95,6 +104,13 @@ impl Subject {
         let parts = has_parts.then(|| Box::new(parts()));
         Self::Known { row, view: Box::new(view), parts }
     }
+}
+
+/// The server of the row that rebuilds a copy from damaged ones. One that reports a damaged copy is preferred: its release can.
+fn salvage_target(registry: &Registry, view: &ChunkView) -> Option<ServerId> {
+    let lost = view.counted.iter().filter(|(_, state)| *state == CopyState::Lost).map(|(server, _)| *server);
+    lost.filter(|server| registry.get(*server).is_some_and(KnownServer::has_room_for_a_chunk))
+        .min_by_key(|server| view.salvage.sources.iter().all(|(source, _)| source != server))
 }
 
 /// What is to go to an emptier server; unless that server, or the disk where it has come to lie, is to be emptied too by now.
@@ -181,5 +197,6 @@ fn parts_view(
             .filter_map(|(server, index, copy)| Some(((*server, *index, copy.version), copy.sketch?)))
             .collect(),
         places,
+        salvage: Salvage::default(),
     }
 }

@@ -513,6 +513,7 @@ fn conditions_are_what_people_call_them() {
             counted: copies(counted, 1),
             beside: copies(beside, 10),
             moves: Moves::default(),
+            salvage: Default::default(),
         };
         assess(&view).unwrap().0.conditions().collect::<Vec<_>>()
     };

@@ -1,8 +1,11 @@
 //! A chunk's row beside what its servers tell of their copies.
 
+mod salvage;
+
 use mooseng_meta::ChunkRow;
 use mooseng_types::{ChunkVersion, ServerId};
 
+pub(super) use self::salvage::Salvage;
 use super::moves::Moves;
 use super::{Settling, Standing};
 use crate::registry::Copy;
@@ -58,6 +61,8 @@ pub(crate) struct ChunkView {
     pub(crate) beside: Vec<(ServerId, CopyState)>,
     /// The copies that are in the wrong place.
     pub(crate) moves: Moves,
+    /// What its damaged copies offer.
+    pub(crate) salvage: Salvage,
 }
 
 impl CopyState {
@@ -126,6 +131,7 @@ impl ChunkView {
             counted: servers.iter().map(counted).collect(),
             beside: beside.collect(),
             moves: Moves::default(),
+            salvage: Salvage::default(),
         }
     }
 

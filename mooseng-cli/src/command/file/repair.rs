@@ -47,9 +47,11 @@ pub(super) fn run(target: &Target, args: &RepairArgs) -> anyhow::Result<ExitCode
     let mut done = true;
     for path in &args.paths {
         let file = File::look(&masters, path)?;
-        let bad: Vec<_> = file.chunks.iter().filter(|chunk| chunk.live == 0).collect();
+        let bad: Vec<_> = file.chunks.iter().filter(|chunk| chunk.live < chunk.data_parts.max(1)).collect();
         if bad.is_empty() && !args.json {
-            output::line(&format!("{}: every chunk has a good copy", output::name(&file.path)));
+            let verdict =
+                "every chunk has a good copy or enough shards, as far as reads and scrubs have found";
+            output::line(&format!("{}: {verdict}", output::name(&file.path)));
         }
         for chunk in bad {
             let (force, dry_run) = (args.force, args.dry_run);

@@ -87,6 +87,7 @@ impl Cluster {
         let beside = pieces.filter(|piece| !row.contains(piece));
         PartsView {
             is_patched_now: false,
+            salvage: Salvage::default(),
             wanted: self.wanted,
             copies_wanted: 2,
             code: self.layout.code(),
