@@ -1,6 +1,8 @@
 //! What a chunkserver has on its disk rots, and servers die by the pair: a bit is flipped in every kind of file, and two of six servers
 //! are killed in turn under load with three copies. Every byte that was acknowledged is there, and everything comes back to its goal.
 
+mod reads;
+
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -32,6 +34,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let seed = context.seed();
     println!("rot: seed {seed}");
     let mut random = Random::seeded(seed);
+    reads::run(context, &mut random)?;
     let mut options = context.options();
     options.chunkservers = SERVERS;
     let mut cluster = Cluster::start(&options)?;
