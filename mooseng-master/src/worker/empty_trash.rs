@@ -6,6 +6,7 @@ use mooseng_meta::{PURGE_MAX, TrashCommand};
 use mooseng_types::{InodeId, TimeNs};
 
 use super::{Round, Worker};
+use crate::registry::Disk;
 
 /// From this fill of all chunkservers together on, those that would go next go now.
 const FULL_PERCENT: u128 = 95;
@@ -21,14 +22,26 @@ pub(super) struct EmptyTrash {
     next_step: Duration,
 }
 
+/// The used and the total bytes of all chunkservers; `None` unless the free space of every disk is known. A server that is down, or a
+/// disk that has failed, is read-only or is draining, may be large and empty.
+fn cluster_fill(round: &Round<'_>) -> Option<(u64, u64)> {
+    // A removed disk has no size.
+    let is_unknown = |disk: &Disk| disk.failed || (disk.closed && disk.total_bytes > 0);
+    let (mut used, mut total) = (0u64, 0u64);
+    for (_, server) in round.registry.iter() {
+        if !server.is_up(round.now) || server.disks.is_empty() || server.disks.iter().any(is_unknown) {
+            return None;
+        }
+        let (server_used, server_total) = server.fill();
+        (used, total) = (used.saturating_add(server_used), total.saturating_add(server_total));
+    }
+    (total > 0).then_some((used, total))
+}
+
 impl EmptyTrash {
     /// Those that are to make room, the next to go first.
     fn make_room(&mut self, round: &Round<'_>) -> Vec<InodeId> {
-        let up = round.registry.iter().filter(|(_, known)| known.is_up(round.now));
-        let (used, total) =
-            up.map(|(_, known)| known.fill()).fold((0u64, 0u64), |(used, total), (more, size)| {
-                (used.saturating_add(more), total.saturating_add(size))
-            });
+        let Some((used, total)) = cluster_fill(round) else { return Vec::new() };
         if round.now < self.next_step || u128::from(used) * 100 < u128::from(total) * FULL_PERCENT {
             return Vec::new();
         }

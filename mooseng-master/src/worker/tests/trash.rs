@@ -44,10 +44,18 @@ fn with_a_trash() -> (Leader, [InodeId; 2]) {
 
 /// Its chunkserver has used so many percent of its disk.
 fn pass_with_used(leader: &mut Leader, percent: u64, time: Duration) {
+    pass_with_disks(leader, &[disk(percent)], time);
+}
+
+fn disk(used_percent: u64) -> pb::DiskStatus {
+    pb::DiskStatus { total_bytes: 100 << 30, free_bytes: (100 - used_percent) << 30, ..Default::default() }
+}
+
+/// Chunkserver 1 reports these disks.
+fn pass_with_disks(leader: &mut Leader, disks: &[pb::DiskStatus], time: Duration) {
     let until = leader.now.mono + time;
     while leader.now.mono < until {
-        let free_bytes = (100 - percent) << 30;
-        let disks = vec![pb::DiskStatus { total_bytes: 100 << 30, free_bytes, ..Default::default() }];
+        let disks = disks.to_vec();
         leader.ask(101, &pb::HeartbeatRequest { server: 1, disks, ..Default::default() }).unwrap();
         leader.pass(Duration::from_millis(500));
     }
@@ -73,6 +81,43 @@ fn what_was_deleted_goes_before_its_time_where_chunkservers_are_nearly_full() {
     assert_eq!(are_there(&leader, files), [true; 2]);
     pass_with_used(&mut leader, 96, Duration::from_secs(20));
     assert_eq!(are_there(&leader, files), [false; 2]);
+}
+
+#[test]
+fn the_trash_is_kept_while_no_chunkserver_is_up() {
+    let (mut leader, files) = with_a_trash();
+    leader.pass(Duration::from_secs(60));
+    assert_eq!(are_there(&leader, files), [true; 2]);
+}
+
+#[test]
+fn the_trash_is_kept_while_one_chunkserver_is_full_and_another_is_down() {
+    let (mut leader, files) = with_a_trash();
+    leader.serve_chunks(2);
+    pass_with_used(&mut leader, 99, Duration::from_secs(60));
+    assert_eq!(leader.core.state().servers().len(), 2);
+    assert_eq!(are_there(&leader, files), [true; 2]);
+}
+
+#[test]
+fn the_trash_is_kept_while_the_free_space_of_a_disk_is_unknown() {
+    let in_state = |state: pb::DiskState, used| pb::DiskStatus { state: state.into(), ..disk(used) };
+    let read_only = |used| in_state(pb::DiskState::ReadOnly, used);
+    let removed = || pb::DiskStatus { state: pb::DiskState::Removed.into(), ..Default::default() };
+    for (disks, is_kept) in [
+        (vec![], true),
+        (vec![read_only(10)], true),
+        (vec![read_only(100)], true),
+        (vec![disk(99), read_only(10)], true),
+        (vec![disk(99), pb::DiskStatus { failed: true, ..disk(100) }], true),
+        (vec![disk(99), in_state(pb::DiskState::Draining, 10)], true),
+        (vec![removed()], true),
+        (vec![disk(99), removed()], false),
+    ] {
+        let (mut leader, files) = with_a_trash();
+        pass_with_disks(&mut leader, &disks, Duration::from_secs(40));
+        assert_eq!(are_there(&leader, files), [is_kept; 2], "{disks:?}");
+    }
 }
 
 #[test]
