@@ -79,6 +79,7 @@ fn serve_once(config: &Config) -> anyhow::Result<Ended> {
         if signals.forever().next().is_some() {
             tracing::info!("stopping");
             notify("STOPPING=1");
+            crate::store::stop_retrying();
             on_signal.stop();
         }
     })?;

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use fjall::PersistMode;
 use mooseng_meta::base_row;
 
-use super::{FjallStore, TABLE_BYTES};
+use super::FjallStore;
+use super::engine::TABLE_BYTES;
 
 /// What a collected row takes besides its key and value, in bytes, about.
 const ROW_OVERHEAD: usize = 64;
@@ -98,12 +99,10 @@ impl IncomingStore {
     /// Makes a table of what has been collected.
     fn write_table(&mut self) -> Result<(), IncomingError> {
         let store = self.store.as_ref().ok_or(IncomingError::Abandoned)?;
-        let mut table = store.rows.start_ingestion()?;
-        for (key, value) in self.rows.drain(..) {
-            table.write(&key[..], &value[..])?;
-        }
+        store.engine().ingest(self.rows.iter().map(|(key, value)| (&key[..], Some(&value[..]))))?;
+        self.rows.clear();
         self.row_bytes = 0;
-        Ok(table.finish()?)
+        Ok(())
     }
 
     /// All rows are there: writes the last ones, and that the store began with the entry `base` (index and term). On
@@ -146,12 +145,11 @@ impl IncomingStore {
 
 fn write_base(store: &FjallStore, (index, term): (u64, u64)) -> Result<(), fjall::Error> {
     let (key, value) = base_row(index, term);
-    let mut table = store.rows.start_ingestion()?;
-    table.write(&key[..], &value[..])?;
-    table.finish()?;
+    let engine = store.engine();
+    engine.ingest([(&key[..], Some(&value[..]))])?;
     // Tables are synced as they are finished, and with them the engine's list of them. Its journal holds none of the
     // rows, but says that there is a keyspace.
-    store.database.persist(PersistMode::SyncAll)
+    engine.database.persist(PersistMode::SyncAll)
 }
 
 impl Drop for IncomingStore {

@@ -114,7 +114,7 @@ impl StorePlace {
     }
 
     /// Removes every store but the one in use: what was replaced, and what was not received to its end. To be called
-    /// before a store is opened or received.
+    /// once the store in use is known to match the log, and before a store is received.
     pub fn tidy(&self) -> io::Result<()> {
         let current = self.current()?;
         let mut removed = false;

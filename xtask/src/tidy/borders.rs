@@ -69,7 +69,7 @@ const MASTER: &[(&str, &[&str])] = &[
         "server",
         &["cache_enhanced", "config", "core", "desk", "group", "open", "raft", "snapshot", "store", "wire"],
     ),
-    ("daemon", &["config", "server"]),
+    ("daemon", &["config", "server", "store"]),
 ];
 
 /// `balance`, `relocate` and `take_away` are about several disks at once, so they are operations of the store itself.

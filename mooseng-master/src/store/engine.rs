@@ -1,0 +1,121 @@
+//! One open fjall database, with the checks that its ingestion path lacks.
+//!
+//! A failed compaction poisons the database and ends its only worker, yet ingestion continues. Each batch then adds a run to level
+//! 0, and the manifest stores the number of runs in one byte: the 256th run would make the store unreadable.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fjall::compaction::Leveled;
+use fjall::config::PartitioningPolicy;
+use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use mooseng_env::{Clock as _, Disk as _, FsDisk, SystemClock};
+
+/// The engine's own memory for blocks; rows are cached above it.
+const BLOCK_CACHE_BYTES: u64 = 8 << 20;
+/// Bytes of a table. It is synced when it is whole, and whoever syncs the log on the same disk meanwhile waits for all of
+/// it: with the engine's usual 64 MiB, creates stood still for up to 130 ms (`bench --suite million`).
+pub(super) const TABLE_BYTES: usize = 8 << 20;
+/// Ingestion waits for compaction while level 0 has this many runs.
+pub(super) const L0_RUNS_MAX: usize = 64;
+const COMPACTION_POLL: Duration = Duration::from_millis(10);
+
+/// The database and its only keyspace.
+pub(super) struct Engine {
+    /// Runs the engine's compaction for as long as it is held.
+    pub(super) database: Database,
+    pub(super) rows: Keyspace,
+}
+
+fn strategy() -> Arc<Leveled> {
+    Arc::new(Leveled::default().with_table_target_size(TABLE_BYTES as u64))
+}
+
+/// Filters and indexes are read in pages. A whole filter of a large table has megabytes, and a block that is not in the
+/// engine's memory is read and hashed whole: two such tables throw each other out of it at every create.
+fn options() -> KeyspaceCreateOptions {
+    KeyspaceCreateOptions::default()
+        .compaction_strategy(strategy())
+        .filter_block_partitioning_policy(PartitioningPolicy::all(true))
+        .index_block_partitioning_policy(PartitioningPolicy::all(true))
+}
+
+impl Engine {
+    /// Opens or creates the database. Opening deletes the partial tables of failed writes and compactions.
+    pub(super) fn open(dir: &Path) -> Result<Self, fjall::Error> {
+        forward_log();
+        if dir.exists() {
+            sync_names(dir)?;
+        }
+        let database = Database::builder(dir).cache_size(BLOCK_CACHE_BYTES).worker_threads(1).open()?;
+        let rows = database.keyspace("rows", options)?;
+        Ok(Self { database, rows })
+    }
+
+    /// Writes sorted rows as one durable table; a value of `None` deletes the row. After an error, the engine must be reopened.
+    pub(super) fn ingest<'a>(
+        &self,
+        rows: impl IntoIterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+    ) -> Result<(), fjall::Error> {
+        self.check_poison()?;
+        while self.rows.tree.l0_run_count() >= L0_RUNS_MAX {
+            // The worker runs one compaction per ingestion, and may have spent them all on other levels. Watermark 0 keeps every
+            // version of a row, which is safe for all views.
+            self.rows.tree.compact(strategy(), 0)?;
+            SystemClock::default().sleep(COMPACTION_POLL);
+            self.check_poison()?;
+        }
+        let mut table = self.rows.start_ingestion()?;
+        for (key, value) in rows {
+            match value {
+                Some(value) => table.write(key, value)?,
+                None => table.write_tombstone(key)?,
+            }
+        }
+        table.finish()
+    }
+
+    /// Fails if a compaction has failed. The journal is unused, so flushing it does no I/O.
+    pub(super) fn check_poison(&self) -> Result<(), fjall::Error> {
+        self.database.persist(PersistMode::Buffer)
+    }
+}
+
+/// A process that was killed may have left names that the disk does not have yet. The engine deletes what they have
+/// superseded, and the Raft log is purged behind what it reads: with the power, both would go.
+fn sync_names(dir: &Path) -> io::Result<()> {
+    for entry in std::fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            sync_names(&entry.path())?;
+        }
+    }
+    FsDisk.sync_dir(dir)
+}
+
+/// fjall reports the cause of a failed compaction only through the `log` crate.
+fn forward_log() {
+    if log::set_logger(&EngineLog).is_ok() {
+        log::set_max_level(log::LevelFilter::Warn);
+    }
+}
+
+struct EngineLog;
+
+impl log::Log for EngineLog {
+    fn enabled(&self, metadata: &log::Metadata<'_>) -> bool {
+        metadata.level() <= log::Level::Warn
+    }
+
+    fn log(&self, record: &log::Record<'_>) {
+        match record.level() {
+            log::Level::Error => tracing::error!(source = record.target(), "{}", record.args()),
+            log::Level::Warn => tracing::warn!(source = record.target(), "{}", record.args()),
+            _ => {}
+        }
+    }
+
+    fn flush(&self) {}
+}
