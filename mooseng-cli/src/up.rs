@@ -4,6 +4,7 @@
 
 pub(crate) mod layout;
 mod parts;
+mod relocate;
 mod system;
 
 use std::path::{Path, PathBuf};
@@ -70,6 +71,7 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
         port_base: args.port_base,
     };
     let layout = Layout::load_or_make(&data, &wanted)?;
+    relocate::relocate(&data, &layout)?;
     layout.write_keys(&data)?;
     layout.write_configs(&data, &mount)?;
     let mut parts = Parts::new(&data, &layout)?;
@@ -79,6 +81,7 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
         "{} is in use: another `mooseng up` or mount has it; stop that one first, or choose another --mount",
         mount.display()
     );
+    check_ports_are_free(&layout)?;
     let started = start(&mut parts, &layout, &mount, &mut signals);
     let done = match started {
         Ok(true) => {
@@ -106,6 +109,20 @@ fn lock(data: &Path) -> anyhow::Result<DirLock> {
         }
         Err(error) => Err(error).with_context(|| format!("lock {}", data.display())),
     }
+}
+
+/// A copy of a cluster has the original's addresses, id and keys. While the original runs, the copy's mount would use it.
+fn check_ports_are_free(layout: &Layout) -> anyhow::Result<()> {
+    for master in &layout.masters {
+        let address = &master.address;
+        ensure!(
+            !std::net::TcpListener::bind(address)
+                .is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse),
+            "{} cannot listen on {address}: the port is in use. Stop the program that has it, such as the original of a copied cluster",
+            master.name
+        );
+    }
+    Ok(())
 }
 
 /// Starts everything and waits until it serves; `false` if told to stop meanwhile.

@@ -61,7 +61,20 @@ impl Secret {
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
         // One that was there keeps its mode otherwise.
         file.set_permissions(Permissions::from_mode(0o600))?;
-        file.write_all(digits.as_bytes())
+        file.write_all(digits.as_bytes())?;
+        // A pipe or a terminal cannot be synced.
+        if file.metadata()?.is_file() { file.sync_all() } else { Ok(()) }
+    }
+
+    /// Whether [`Secret::save`] would destroy something: `path` is a file that is neither empty nor holds this secret.
+    pub fn would_overwrite(&self, path: &Path) -> io::Result<bool> {
+        match std::fs::metadata(path) {
+            Ok(found) if found.is_file() && found.len() > 0 => {
+                Ok(!Self::load(path, "").is_ok_and(|other| other.bytes() == self.bytes()))
+            }
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(false),
+        }
     }
 
     /// What it is.

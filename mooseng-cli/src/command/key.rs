@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use clap::{Args, ValueEnum};
 use mooseng_env::secret::{self, Secret};
 use mooseng_protocol::principal::{Keyring, Role};
@@ -30,16 +30,60 @@ pub(crate) struct KeyArgs {
     /// Where to write it, readable by its owner only.
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
+    /// Replace a file that holds something else, such as another key. The cluster's key is never replaced.
+    #[arg(long)]
+    force: bool,
 }
 
 pub(crate) fn run(args: &KeyArgs) -> anyhow::Result<ExitCode> {
-    let keys = Keyring::derive(Secret::load(&args.from, secret::REMEDY)?.bytes());
+    let cluster_key = Secret::load(&args.from, secret::REMEDY)?;
+    let keys = Keyring::derive(cluster_key.bytes());
     let role = match args.role {
         For::Client => Role::Client,
         For::Admin => Role::Admin,
     };
     let key = Secret::take(&mut keys.of(role).bytes().clone());
+    let to = args.to.display();
+    if key.would_overwrite(&args.to).with_context(|| format!("read {to}"))? {
+        // Comparing the content also covers links and copies.
+        let holds_cluster_key = !cluster_key.would_overwrite(&args.to)?;
+        ensure!(!holds_cluster_key, "{to} holds the cluster's key: name another file with --to");
+        ensure!(
+            args.force,
+            "{to} holds something else: name another file with --to, or replace it with --force"
+        );
+    }
     key.save(&args.to).with_context(|| format!("write {}", args.to.display()))?;
     output::note(&format!("{} has the key of this cluster's {role}s", args.to.display()));
     Ok(ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn the_cluster_key_is_never_overwritten_and_another_key_only_with_force() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        let key = |role, to: &str, force| run(&KeyArgs { role, from: path("cluster"), to: path(to), force });
+        let digits = "5a".repeat(32);
+        fs::write(path("cluster"), &digits).unwrap();
+        fs::hard_link(path("cluster"), path("hard")).unwrap();
+        std::os::unix::fs::symlink(path("cluster"), path("soft")).unwrap();
+        for (to, force) in [("cluster", false), ("cluster", true), ("hard", true), ("soft", true)] {
+            let error = key(For::Client, to, force).unwrap_err().to_string();
+            assert!(error.contains("holds the cluster's key"), "{error}");
+            assert_eq!(fs::read_to_string(path("cluster")).unwrap(), digits);
+        }
+        key(For::Client, "out", false).unwrap();
+        key(For::Client, "out", false).unwrap();
+        let client = fs::read(path("out")).unwrap();
+        assert!(key(For::Admin, "out", false).unwrap_err().to_string().contains("--force"));
+        assert_eq!(fs::read(path("out")).unwrap(), client);
+        key(For::Admin, "out", true).unwrap();
+        assert_ne!(fs::read(path("out")).unwrap(), client);
+    }
 }

@@ -5,10 +5,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use mooseng_env::secret::{self, Secret};
-use mooseng_env::{Entropy as _, SystemEntropy, nonce};
+use mooseng_env::{Disk as _, Entropy as _, FsDisk, SystemEntropy, nonce};
 use mooseng_protocol::principal::{Keyring, Role};
 use mooseng_types::ClusterId;
 use serde::{Deserialize, Serialize};
+
+use crate::output;
 
 /// A part with its address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,8 +44,10 @@ pub(crate) struct Wanted {
 
 const PORT_BASE: u16 = 9421;
 
+/// The file that describes the cluster.
+pub(super) const LAYOUT_FILE: &str = "cluster.toml";
 /// The cluster's key, in its directory; masters and chunkservers have it.
-const CLUSTER_KEY: &str = "cluster.key";
+pub(super) const CLUSTER_KEY: &str = "cluster.key";
 /// The key of mounts.
 const CLIENT_KEY: &str = "client.key";
 /// The key of the command line.
@@ -52,7 +56,7 @@ pub(crate) const ADMIN_KEY: &str = "admin.key";
 impl Layout {
     /// The cluster kept in `data`; `None` if there is none.
     pub(crate) fn load(data: &Path) -> anyhow::Result<Option<Self>> {
-        let path = data.join("cluster.toml");
+        let path = data.join(LAYOUT_FILE);
         match fs::read_to_string(&path) {
             Ok(text) => Ok(Some(toml::from_str(&text).with_context(|| format!("parse {}", path.display()))?)),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
@@ -104,9 +108,17 @@ impl Layout {
             masters: (1..=masters).map(|n| part("master", n, n - 1, Some(n + 9))).collect(),
             chunkservers: (1..=chunkservers).map(|n| part("chunkserver", n, n + 19, None)).collect(),
         };
-        save(&Secret::take(&mut nonce()), &data.join(CLUSTER_KEY))?;
+        ensure!(
+            !config_path(data, "master-1").exists(),
+            "{} holds a cluster but no {LAYOUT_FILE}: restore that file, or use another --data",
+            data.display()
+        );
+        // An existing key may be in use elsewhere. An empty file is left from an interrupted first start.
+        if !fs::metadata(data.join(CLUSTER_KEY)).is_ok_and(|key| key.len() > 0) {
+            save(&Secret::take(&mut nonce()), &data.join(CLUSTER_KEY))?;
+        }
         // Last, because it is what says that the cluster exists.
-        write(&data.join("cluster.toml"), &toml::to_string(&layout)?)?;
+        write(&data.join(LAYOUT_FILE), &toml::to_string(&layout)?)?;
         Ok(layout)
     }
 
@@ -115,11 +127,22 @@ impl Layout {
         Ok(Keyring::derive(Secret::load(&data.join(CLUSTER_KEY), secret::REMEDY)?.bytes()))
     }
 
-    /// Writes the keys of clients and of the administrator, which are made from the cluster's.
+    /// Writes the keys of clients and of the administrator, which are made from the cluster's. A file with another key is renamed.
     pub(crate) fn write_keys(&self, data: &Path) -> anyhow::Result<()> {
         let keys = self.keys(data)?;
         for (role, name) in [(Role::Client, CLIENT_KEY), (Role::Admin, ADMIN_KEY)] {
-            save(&Secret::take(&mut keys.of(role).bytes().clone()), &data.join(name))?;
+            let (key, path) = (Secret::take(&mut keys.of(role).bytes().clone()), data.join(name));
+            if key.would_overwrite(&path).with_context(|| format!("read {}", path.display()))? {
+                let mut backups = (1..=u32::MAX).map(|number| data.join(format!("{name}.{number}")));
+                let backup = backups.find(|backup| !backup.exists()).context("no free name for a key")?;
+                fs::rename(&path, &backup).with_context(|| format!("rename {}", path.display()))?;
+                output::note(&format!(
+                    "{} held another key, which is now in {}",
+                    path.display(),
+                    backup.display()
+                ));
+            }
+            save(&key, &path)?;
         }
         Ok(())
     }
@@ -212,7 +235,7 @@ pub(crate) fn config_path(data: &Path, name: &str) -> PathBuf {
 }
 
 fn write(path: &Path, text: &str) -> anyhow::Result<()> {
-    fs::write(path, text).with_context(|| format!("write {}", path.display()))
+    FsDisk.write_whole(path, text.as_bytes()).with_context(|| format!("write {}", path.display()))
 }
 
 fn save(secret: &Secret, path: &Path) -> anyhow::Result<()> {
@@ -344,5 +367,22 @@ mod tests {
         }
         let mount = text("mount/config.toml");
         assert!(mount.contains("client.key") && !mount.contains("cluster.key"), "{mount}");
+    }
+
+    #[test]
+    fn no_existing_key_is_lost() {
+        let dir = tempfile::tempdir().unwrap();
+        let text = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
+        let (cluster, client) = ("5a".repeat(32), "6b".repeat(32));
+        fs::write(dir.path().join(CLUSTER_KEY), &cluster).unwrap();
+        fs::write(dir.path().join(CLIENT_KEY), &client).unwrap();
+        let layout = Layout::load_or_make(dir.path(), &wanted()).unwrap();
+        (0..2).for_each(|_| layout.write_keys(dir.path()).unwrap());
+        assert_eq!([text(CLUSTER_KEY), text("client.key.1")], [cluster, client]);
+        assert!(!dir.path().join("client.key.2").exists());
+        layout.write_configs(dir.path(), Path::new("/a")).unwrap();
+        fs::remove_file(dir.path().join(LAYOUT_FILE)).unwrap();
+        let error = Layout::load_or_make(dir.path(), &wanted()).unwrap_err().to_string();
+        assert!(error.contains("restore that file"), "{error}");
     }
 }

@@ -1,0 +1,211 @@
+//! Points the configurations of a copied or moved data directory at that directory.
+//!
+//! `up` writes absolute paths. Without this step, a copy would start daemons on the original's data.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use mooseng_env::{Disk as _, FsDisk};
+use serde::Deserialize;
+use toml::Spanned;
+
+use super::layout::{CLUSTER_KEY, LAYOUT_FILE, Layout, config_path};
+use crate::output;
+
+/// The paths in the configuration of any daemon.
+#[derive(Deserialize)]
+struct Paths {
+    data: Option<Spanned<PathBuf>>,
+    #[serde(default)]
+    disks: Vec<Spanned<PathBuf>>,
+    key_file: Option<Spanned<PathBuf>>,
+    client_key_file: Option<Spanned<PathBuf>>,
+}
+
+struct Config {
+    name: String,
+    text: String,
+    paths: Paths,
+}
+
+/// Rewrites the paths that lead into the directory that `data` was copied or moved from; all other text stays. Fails, before it
+/// changes anything, if a copy would share storage with its original.
+pub(super) fn relocate(data: &Path, layout: &Layout) -> anyhow::Result<()> {
+    // The mount comes first: after a crash, the remaining servers still show the old location.
+    let servers = layout.masters.iter().chain(&layout.chunkservers).map(|node| node.name.as_str());
+    let names = std::iter::once("mount").chain(servers);
+    let configs = names.filter_map(|name| Config::read(data, name).transpose());
+    let configs = configs.collect::<anyhow::Result<Vec<_>>>()?;
+    let origins: BTreeSet<&Path> =
+        configs.iter().filter_map(Config::origin).filter(|origin| !is_same(origin, data)).collect();
+    let moved = |path: &Path| {
+        // The innermost origin wins, and a copy may lie inside its original.
+        let roots = origins.iter().copied().chain([data]).filter(|root| path.starts_with(root));
+        let root = roots.max_by_key(|root| root.components().count())?;
+        Some(data.join(path.strip_prefix(root).ok()?))
+    };
+    for original in origins.iter().filter(|origin| origin.join(LAYOUT_FILE).exists()) {
+        configs.iter().try_for_each(|config| config.check_unshared(data, original, &moved))?;
+    }
+    for config in &configs {
+        let text = config.rewritten(&moved)?;
+        if text != config.text {
+            let path = config_path(data, &config.name);
+            FsDisk
+                .write_whole(&path, text.as_bytes())
+                .with_context(|| format!("write {}", path.display()))?;
+        }
+    }
+    for origin in origins {
+        let (data, origin) = (data.display(), origin.display());
+        output::note(&format!(
+            "{data} was copied or moved from {origin}; its configurations now point to {data}"
+        ));
+    }
+    Ok(())
+}
+
+fn is_same(one: &Path, other: &Path) -> bool {
+    one == other
+        || fs::canonicalize(one).is_ok_and(|one| fs::canonicalize(other).is_ok_and(|other| one == other))
+}
+
+impl Config {
+    /// `None` if the file is missing, or does not parse; the daemon reports the latter.
+    fn read(data: &Path, name: &str) -> anyhow::Result<Option<Self>> {
+        let path = config_path(data, name);
+        let text = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read.with_context(|| format!("read {}", path.display()))?,
+        };
+        Ok(toml::from_str(&text).ok().map(|paths| Self { name: name.to_owned(), text, paths }))
+    }
+
+    /// The data directory for which `up` wrote this server's configuration, unless an administrator has replaced the paths.
+    fn origin(&self) -> Option<&Path> {
+        let [by_data, by_key] = [(&self.paths.data, self.name.as_str()), (&self.paths.key_file, CLUSTER_KEY)]
+            .map(|(path, name)| {
+                path.as_ref().map(Spanned::get_ref).filter(|path| path.ends_with(name))?.parent()
+            });
+        let holds_cluster =
+            |dir: &&Path| config_path(dir, &self.name).exists() && dir.join(LAYOUT_FILE).exists();
+        by_data
+            .filter(|_| by_data == by_key)
+            .or(by_data.filter(holds_cluster))
+            .or(by_key.filter(holds_cluster))
+    }
+
+    fn storage(&self) -> impl Iterator<Item = &Spanned<PathBuf>> {
+        self.paths.data.iter().chain(&self.paths.disks)
+    }
+
+    /// Storage outside the data directory, or behind a symbolic link, was not copied.
+    fn check_unshared(
+        &self,
+        data: &Path,
+        original: &Path,
+        moved: &impl Fn(&Path) -> Option<PathBuf>,
+    ) -> anyhow::Result<()> {
+        let Some(theirs) = Self::read(original, &self.name)? else { return Ok(()) };
+        for path in self.storage().map(Spanned::get_ref) {
+            let path = moved(path).unwrap_or_else(|| path.clone());
+            ensure!(
+                !theirs.storage().any(|other| is_same(other.get_ref(), &path)),
+                "{} is a copy of {}, and {} of both would use {}: copy that directory too, and name the copy in {}",
+                data.display(),
+                original.display(),
+                self.name,
+                path.display(),
+                config_path(data, &self.name).display()
+            );
+        }
+        Ok(())
+    }
+
+    fn rewritten(&self, moved: &impl Fn(&Path) -> Option<PathBuf>) -> anyhow::Result<String> {
+        let paths = self.storage().chain(&self.paths.key_file).chain(&self.paths.client_key_file);
+        let by_offset: BTreeMap<_, _> = paths.map(|path| (path.span().start, path)).collect();
+        let mut text = self.text.clone();
+        for old in by_offset.into_values().rev() {
+            if let Some(new) = moved(old.get_ref()).filter(|new| new != old.get_ref()) {
+                text.replace_range(old.span(), &toml::Value::try_from(new)?.to_string());
+            }
+        }
+        Ok(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+    use crate::up::layout::Wanted;
+
+    fn make(data: &Path) -> Layout {
+        fs::create_dir(data).unwrap();
+        let wanted = Wanted { masters: Some(1), chunkservers: Some(1), copies: None, port_base: None };
+        let layout = Layout::load_or_make(data, &wanted).unwrap();
+        layout.write_configs(data, Path::new("/mnt")).unwrap();
+        layout
+    }
+
+    fn copy(from: &Path, to: &Path) {
+        assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+    }
+
+    fn texts(data: &Path) -> String {
+        ["mount", "master-1", "chunkserver-1"]
+            .map(|name| fs::read_to_string(config_path(data, name)).unwrap())
+            .concat()
+    }
+
+    fn edit(data: &Path, name: &str, change: impl FnOnce(String) -> String) {
+        let path = config_path(data, name);
+        fs::write(&path, change(fs::read_to_string(&path).unwrap())).unwrap();
+    }
+
+    #[test]
+    fn a_copied_or_moved_directory_uses_its_own_files_and_keeps_edits() {
+        let dir = tempfile::tempdir().unwrap();
+        let [original, copied, moved] = ["original", "copied", "moved"].map(|name| dir.path().join(name));
+        let layout = make(&original);
+        edit(&original, "master-1", |text| format!("cache_bytes = 1 # mine\n{text}"));
+        let before = texts(&original);
+        copy(&original, &copied);
+        relocate(&copied, &layout).unwrap();
+        assert_eq!(texts(&copied), before.replace("/original/", "/copied/"));
+        relocate(&original, &layout).unwrap();
+        assert_eq!(texts(&original), before);
+        fs::rename(&original, &moved).unwrap();
+        relocate(&moved, &layout).unwrap();
+        assert_eq!(texts(&moved), before.replace("/original/", "/moved/"));
+    }
+
+    #[test]
+    fn a_copy_that_would_share_a_disk_with_its_original_is_refused() {
+        for by_link in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let [original, copied, outside] =
+                ["original", "copied", "outside"].map(|name| dir.path().join(name));
+            let layout = make(&original);
+            let disk = original.join("chunkserver-1/disk");
+            fs::rename(&disk, &outside).unwrap();
+            if by_link {
+                std::os::unix::fs::symlink(&outside, &disk).unwrap();
+            } else {
+                edit(&original, "chunkserver-1", |text| {
+                    text.replace("original/chunkserver-1/disk", "outside")
+                });
+            }
+            relocate(&original, &layout).unwrap();
+            copy(&original, &copied);
+            let error = relocate(&copied, &layout).unwrap_err().to_string();
+            assert!(error.contains("chunkserver-1 of both would use"), "{error}");
+            assert_eq!(texts(&copied), texts(&original));
+        }
+    }
+}
