@@ -94,7 +94,7 @@ impl Config {
 
     /// Checks what can be checked without touching anything.
     pub fn check(&self) -> Result<(), ConfigError> {
-        let bad = |key: &str, problem: String| Err(ConfigError::value(key, problem));
+        let bad = |key, problem: String| Err(ConfigError::value(key, problem));
         if self.name.is_empty() || self.name.len() > 255 {
             return bad("name", "give a name of 1 to 255 bytes".into());
         }

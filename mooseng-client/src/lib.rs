@@ -9,6 +9,7 @@
 
 pub mod chunk;
 mod client;
+mod compat;
 mod config;
 mod edge;
 mod error;
@@ -24,6 +25,8 @@ mod silence;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use client::Client;
+#[expect(deprecated, reason = "exported for programs that still use it")]
+pub use compat::ConfigError;
 pub use config::{ClientConfig, FsyncMode};
 pub use edge::inode::OpenFile;
 pub use edge::messages;

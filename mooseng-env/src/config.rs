@@ -11,31 +11,58 @@ use serde::de::DeserializeOwned;
 
 /// Why a configuration cannot be used; one line. Nobody but a person can do anything about it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ConfigError {
-    /// `None` for a text that was in no file.
-    file: Option<PathBuf>,
-    wrong: String,
-    remedy: String,
+#[non_exhaustive]
+pub enum ConfigError {
+    /// The text is not TOML, or has an unknown key or a value of the wrong type.
+    Syntax {
+        /// The line, counted from 1.
+        line: usize,
+        /// What is wrong.
+        problem: String,
+    },
+    /// A setting has an invalid value.
+    Value {
+        /// The setting.
+        key: &'static str,
+        /// What is wrong, and what would be right.
+        problem: String,
+    },
+    /// Any other problem.
+    Other {
+        /// What is wrong.
+        wrong: String,
+        /// What to do about it.
+        remedy: String,
+    },
+    /// A problem with a file or its content.
+    InFile {
+        /// The file.
+        file: PathBuf,
+        /// The problem.
+        error: Box<Self>,
+    },
 }
 
 impl ConfigError {
     /// `wrong` is what is wrong, `remedy` what to do about it.
     #[must_use]
     pub fn new(wrong: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { file: None, wrong: wrong.into(), remedy: remedy.into() }
+        Self::Other { wrong: wrong.into(), remedy: remedy.into() }
     }
 
     /// A value that cannot be: its key, and what it would have to be.
     #[must_use]
-    pub fn value(key: &str, problem: impl Into<String>) -> Self {
-        Self::new(key, problem)
+    pub fn value(key: &'static str, problem: impl Into<String>) -> Self {
+        Self::Value { key, problem: problem.into() }
     }
 
     /// The same, said of `file` unless it names a file already.
     #[must_use]
-    pub fn in_file(mut self, file: &Path) -> Self {
-        self.file.get_or_insert_with(|| file.to_owned());
-        self
+    pub fn in_file(self, file: &Path) -> Self {
+        match self {
+            Self::InFile { .. } => self,
+            error => Self::InFile { file: file.to_owned(), error: Box::new(error) },
+        }
     }
 }
 
@@ -43,10 +70,14 @@ impl std::error::Error for ConfigError {}
 
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(file) = &self.file {
-            write!(f, "{}: ", file.display())?;
+        match self {
+            Self::Syntax { line, problem } => {
+                write!(f, "line {line}: {problem}: correct it or remove the key")
+            }
+            Self::Value { key, problem } => write!(f, "{key}: {problem}"),
+            Self::Other { wrong, remedy } => write!(f, "{wrong}: {remedy}"),
+            Self::InFile { file, error } => write!(f, "{}: {error}", file.display()),
         }
-        write!(f, "{}: {}", self.wrong, self.remedy)
     }
 }
 
@@ -61,8 +92,7 @@ pub fn load<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T, ConfigError>) 
 pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, ConfigError> {
     toml::from_str(text).map_err(|error| {
         let line = error.span().map_or(1, |span| 1 + text[..span.start].matches('\n').count());
-        let what = error.message().replace('\n', " ");
-        ConfigError::new(format!("line {line}: {what}"), "correct it or remove the key")
+        ConfigError::Syntax { line, problem: error.message().replace('\n', " ") }
     })
 }
 

@@ -8,6 +8,7 @@
 mod allocations;
 mod calls;
 mod closed;
+mod compat;
 mod fake;
 mod files;
 mod mount;

@@ -24,7 +24,7 @@ pub(super) fn refuse(text: &str) -> Result<(), ConfigError> {
         "the whole cluster has one value for this: remove it from the file, and give {} when the masters run",
         commands.join(" and ")
     );
-    Err(ConfigError::value(&keys.join(", "), remedy))
+    Err(ConfigError::new(keys.join(", "), remedy))
 }
 
 impl Moved {
