@@ -1,6 +1,8 @@
 //! Who this server is, and whose its disks are: written once, checked at every start, so that two servers or two
 //! clusters never share a disk.
 
+mod legacy;
+
 use std::io;
 use std::path::Path;
 
@@ -97,12 +99,31 @@ pub(crate) fn mark_disk(
     server: ServerUuid,
 ) -> Result<(), StartError> {
     let path = root.join(IDENTITY_FILE);
-    let mine = format!("mooseng chunks, format 1\ncluster {cluster}\nserver {server}\ndisk ");
+    let owner = format!("mooseng chunks, format 1\ncluster {cluster}\nserver {server}\n");
+    let mine = format!("{owner}disk ");
+    let write_mark = || {
+        let mut number = [0; 16];
+        entropy.fill(&mut number);
+        let mark = format!("{mine}{}\n", ClusterId::from_bytes(number));
+        disk.write_whole(&path, mark.as_bytes()).map_err(|error| trouble(root, &error))
+    };
     let shown = root.display();
     match disk.read_whole(&path) {
         Ok(found) if found.starts_with(mine.as_bytes()) => Ok(()),
+        // Release 113c388 gave a disk no number. Adding it ends the conversion.
+        Ok(found) if found == owner.as_bytes() => {
+            tracing::info!(disk = %shown, "converting the disk from the format of release 113c388");
+            legacy::convert_sidecars(disk, root).map_err(StartError::io(&format!("convert {shown}")))?;
+            write_mark()
+        }
         Ok(found) => {
             let found = String::from_utf8_lossy(&found);
+            let format = found.lines().next().and_then(|line| line.strip_prefix("mooseng chunks, format "));
+            if let Some(format) = format.filter(|format| *format != "1") {
+                return Err(StartError::named(format!(
+                    "disks: {shown} has format {format}, this release knows format 1: run the release that wrote it"
+                )));
+            }
             let whose = if !found.starts_with("mooseng chunks, format 1\n") {
                 "is not a chunk directory that this release knows"
             } else if found.contains(&format!("cluster {cluster}\n")) {
@@ -125,10 +146,7 @@ pub(crate) fn mark_disk(
                     foreign.display()
                 )));
             }
-            let mut number = [0; 16];
-            entropy.fill(&mut number);
-            let mark = format!("{mine}{}\n", ClusterId::from_bytes(number));
-            disk.write_whole(&path, mark.as_bytes()).map_err(|error| trouble(root, &error))
+            write_mark()
         }
         Err(error) => Err(trouble(&path, &error)),
     }
@@ -211,5 +229,22 @@ mod tests {
         std::fs::write(strange.path().join("holiday.jpg"), b"x").unwrap();
         let error = mine.claim_disk(&FsDisk, &SystemEntropy, strange.path()).unwrap_err().to_string();
         assert!(error.contains("is not empty"), "{error}");
+    }
+
+    #[test]
+    fn a_legacy_disk_gets_a_number_from_its_own_server_only_and_a_later_format_is_refused() {
+        let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+        let (mine, other) = (load(dirs[0].path(), Some(1)).unwrap(), load(dirs[1].path(), Some(1)).unwrap());
+        let (disk, path) = (dirs[2].path(), dirs[2].path().join(IDENTITY_FILE));
+        let claim = |identity: &Identity| identity.claim_disk(&FsDisk, &SystemEntropy, disk).map(drop);
+        let legacy = format!("mooseng chunks, format 1\ncluster {}\nserver {}\n", mine.cluster, mine.uuid);
+        std::fs::write(&path, &legacy).unwrap();
+        assert!(claim(&other).unwrap_err().to_string().contains("belongs to another server"));
+        claim(&mine).unwrap();
+        let number = disk_number(&FsDisk, disk).unwrap();
+        claim(&mine).unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), format!("{legacy}disk {number}\n"));
+        std::fs::write(&path, legacy.replace("format 1", "format 2")).unwrap();
+        assert!(claim(&mine).unwrap_err().to_string().contains("has format 2, this release knows format 1"));
     }
 }

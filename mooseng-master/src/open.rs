@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! DATA/cluster.id       the cluster and this master's id: its number, and the life that this directory is
+//! DATA/format           the format of the directory
 //! DATA/log/             the Raft log
 //! DATA/store*           the namespace's rows
 //! DATA/cell-XXXX/       the stores of the group of another cell than the root's
@@ -9,6 +10,10 @@
 //! DATA/lost-log         why this master must begin anew at the next start, if so
 //! DATA/damaged-N/       what an earlier life has left behind, for people to look at
 //! ```
+
+mod legacy;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,13 +23,14 @@ use std::sync::Arc;
 use anyhow::{Context as _, bail, ensure};
 use mooseng_env::{Disk, Entropy, FsDisk};
 use mooseng_meta::MetaState;
+use mooseng_meta::codec::legacy::LoggedEntry;
 use mooseng_types::{CellId, ClusterId, Levels, MasterId};
 
 use crate::cache_enhanced::{HotRows, RowCache};
 use crate::config::Config;
 use crate::group::level_needed;
-use crate::raft::Recovered;
-use crate::raft::log::{LogOpenError, LogOptions, Segments};
+use crate::raft::log::{LogFormatError, LogOpenError, LogOptions, Segments};
+use crate::raft::{LogEntry, Recovered};
 use crate::store::{FjallStore, StorePlace};
 
 /// Bytes of a log segment: some seconds of full load.
@@ -33,6 +39,11 @@ const OUT_OF_SERVICE: &str = "out-of-service";
 const LOST_LOG: &str = "lost-log";
 const CLUSTER_ID: &str = "cluster.id";
 const HOT_ROWS: &str = "hot-rows";
+const FORMAT_FILE: &str = "format";
+const FORMAT: &str = "mooseng master, format 1\n";
+/// What to do about data that this release cannot decode.
+const UNREADABLE: &str =
+    "a later release wrote it, or it is damaged: run the release that wrote it, or see docs/operations.md";
 const ASIDE: &str = "damaged-";
 
 /// What a master has on its disk.
@@ -57,6 +68,7 @@ pub(crate) struct Opened {
 pub(crate) fn open(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> {
     let data = &config.data;
     refuse_if_out_of_service(data)?;
+    check_format_file(data)?;
     if data
         .join(LOST_LOG)
         .try_exists()
@@ -85,13 +97,75 @@ pub(crate) fn open_undamaged(config: &Config, entropy: &dyn Entropy) -> anyhow::
 }
 
 fn is_damage(error: &anyhow::Error) -> bool {
-    matches!(
-        error.downcast_ref(),
-        Some(LogOpenError::Damaged { .. } | LogOpenError::Missing(_) | LogOpenError::Format { .. })
-    )
+    match error.downcast_ref() {
+        Some(LogOpenError::Format { source, .. }) => !matches!(source, LogFormatError::LaterFormat(_)),
+        other => matches!(other, Some(LogOpenError::Damaged { .. } | LogOpenError::Missing(_))),
+    }
 }
 
+/// Opens the directory, converts it if it is in the legacy format, and refuses it if it is in an unknown one.
 fn try_open(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> {
+    let data = &config.data;
+    let has_format_file = check_format_file(data)?;
+    let mut opened = open_files(config, entropy)?;
+    if legacy::is_legacy(&opened.root.0, &opened.root.1, has_format_file) {
+        convert(opened).with_context(|| {
+            format!("convert {} from release 113c388; the next start tries again", data.display())
+        })?;
+        opened = open_files(config, entropy)?;
+    }
+    for (state, log) in std::iter::once(&opened.root).chain(&opened.others) {
+        check_readable(state, log)
+            .with_context(|| format!("{} cannot be read; {UNREADABLE}", data.display()))?;
+    }
+    if !has_format_file {
+        let path = data.join(FORMAT_FILE);
+        FsDisk.write_whole(&path, FORMAT.as_bytes()).with_context(|| format!("write {}", path.display()))?;
+    }
+    Ok(opened)
+}
+
+/// Takes `opened` by value, so that the old store is closed on return.
+fn convert(opened: Opened) -> anyhow::Result<()> {
+    let Opened { root: (state, log), mut segments, place, .. } = opened;
+    legacy::convert(&place, &state, &mut segments, log)
+}
+
+/// Whether the directory has a format file; earlier releases write none. Fails if the file names another format.
+fn check_format_file(data: &Path) -> anyhow::Result<bool> {
+    let path = data.join(FORMAT_FILE);
+    match std::fs::read(&path) {
+        Ok(found) if found == FORMAT.as_bytes() => Ok(true),
+        Ok(found) => {
+            let found = String::from_utf8_lossy(&found);
+            bail!(
+                "{} says {:?}, this release knows {:?}; {UNREADABLE}",
+                path.display(),
+                found.trim(),
+                FORMAT.trim()
+            )
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
+    }
+}
+
+/// Other entries change the group, or mark the start of a term.
+fn holds_command(entry: &LogEntry) -> bool {
+    entry.kind == 0 && !entry.data.is_empty()
+}
+
+/// Fails if sampled rows, or entries that have yet to be applied, do not decode.
+fn check_readable(state: &MetaState, log: &Recovered) -> anyhow::Result<()> {
+    state.probe_formats()?;
+    let pending = log.entries.iter().filter(|entry| entry.index > state.applied_index());
+    for entry in pending.filter(|entry| holds_command(entry)) {
+        LoggedEntry::decode(&entry.data).with_context(|| format!("log entry {}", entry.index))?;
+    }
+    Ok(())
+}
+
+fn open_files(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> {
     let data = &config.data;
     let id = identity(data, config.cluster, config.number, entropy)?;
     std::fs::create_dir_all(data.join("log"))
@@ -121,6 +195,10 @@ fn try_open(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> {
             data.display()
         );
     }
+    // The log has confirmed that the current stores are the right ones. Until now, another one could have been the only copy.
+    for place in (0..config.cells.max(1)).map(|cell| place.of(CellId::from_raw(cell))) {
+        place.tidy().with_context(|| format!("tidy up the stores in {}", place.dir().display()))?;
+    }
     let lost_group = has_set_aside(data).with_context(|| format!("list {}", data.display()))?;
     Ok(Opened { id, root, others, segments, place, cache, hot, lost_group })
 }
@@ -134,7 +212,6 @@ fn open_store(
 ) -> anyhow::Result<MetaState> {
     let data = place.dir();
     std::fs::create_dir_all(data).with_context(|| format!("make {}", data.display()))?;
-    place.tidy().with_context(|| format!("tidy up the stores in {}", data.display()))?;
     let dir = place.current().with_context(|| format!("find the store in {}", data.display()))?;
     let opening = || format!("open the store {}", dir.display());
     let store = Arc::new(cache.before(FjallStore::open(&dir).with_context(opening)?));

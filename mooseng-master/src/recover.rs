@@ -15,7 +15,8 @@
 
 use anyhow::{Context as _, bail, ensure};
 use mooseng_env::SystemEntropy;
-use mooseng_meta::{Entry, Member, Membership, MetaState};
+use mooseng_meta::codec::legacy::LoggedEntry;
+use mooseng_meta::{Member, Membership, MetaState};
 use mooseng_protocol::group_entry::MemberNote;
 use mooseng_types::{ClusterId, MasterId, TimeNs};
 
@@ -143,7 +144,7 @@ fn read_plan(config: &Config, opened: &Opened) -> anyhow::Result<Plan> {
 
 fn stamp_of(entry: &LogEntry) -> Option<TimeNs> {
     let command = entry.kind == COMMAND && !entry.data.is_empty();
-    command.then(|| Entry::decode(&entry.data).ok()).flatten().map(|entry| entry.stamp)
+    command.then(|| LoggedEntry::decode(&entry.data).ok()).flatten().map(|logged| logged.entry.stamp)
 }
 
 fn change_group(group: &mut Membership, entry: &LogEntry) -> anyhow::Result<()> {
@@ -174,10 +175,10 @@ fn begin_anew(
 ) -> anyhow::Result<()> {
     for entry in recovered.entries.iter().filter(|entry| entry.index > plan.applied) {
         if entry.kind == COMMAND && !entry.data.is_empty() {
-            let command = Entry::decode(&entry.data).with_context(|| {
+            let command = LoggedEntry::decode(&entry.data).with_context(|| {
                 format!("read entry {}; use the release that this master ran", entry.index)
             })?;
-            state.apply(entry.index, &command);
+            state.apply_logged(entry.index, &command);
         } else {
             // The group is replaced below, whatever the changes were.
             state.skip(entry.index);

@@ -5,6 +5,8 @@
 //! allocate, and never panic.
 
 mod field;
+pub mod legacy;
+mod probe;
 pub(crate) mod v1;
 
 use bytes::Bytes;

@@ -1,5 +1,6 @@
 //! A committed entry reaches the state.
 
+use mooseng_meta::codec::legacy::LoggedEntry;
 use mooseng_meta::{ClusterCommand, Command, Entry, MetaState};
 use mooseng_types::{Level, Levels};
 
@@ -14,8 +15,8 @@ const COMMAND: u8 = 0;
 pub(super) fn is_readable(logged: &LogEntry, levels: Levels) -> bool {
     match logged.kind {
         COMMAND if logged.data.is_empty() => true,
-        COMMAND => match Entry::decode(&logged.data) {
-            Ok(entry) => raised_by(&entry).is_none_or(|level| levels.has(level)),
+        COMMAND => match LoggedEntry::decode(&logged.data) {
+            Ok(decoded) => raised_by(&decoded.entry).is_none_or(|level| levels.has(level)),
             Err(_) => false,
         },
         _ => read_change(logged).is_some(),
@@ -67,9 +68,10 @@ impl Group {
     }
 
     fn apply_command(&mut self, logged: &LogEntry, ticket: Option<Ticket>) {
-        match Entry::decode(&logged.data) {
-            Ok(entry) => {
-                let response = self.state.apply(logged.index, &entry);
+        match LoggedEntry::decode(&logged.data) {
+            Ok(decoded) => {
+                let response = self.state.apply_logged(logged.index, &decoded);
+                let entry = decoded.entry;
                 let touched = self.state.take_touched();
                 let session = entry.request.map(|request| request.id.session);
                 self.news.push(News::Applied { command: entry.command, response, session, ticket, touched });

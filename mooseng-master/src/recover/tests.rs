@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_env::secret::Secret;
-use mooseng_meta::{ClusterCommand, Command};
+use mooseng_meta::{ClusterCommand, Command, Entry};
 use mooseng_protocol::group_entry::ChangeEntry;
 use mooseng_types::CellId;
 

@@ -39,9 +39,12 @@ const MAGIC: [u8; 8] = *b"MNGRLOG1";
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LogFormatError {
-    /// Not a segment of this release.
-    #[error("not a MooseNG log segment, or of a later release")]
+    /// Not a segment of any release.
+    #[error("not a MooseNG log segment")]
     NotASegment,
+    /// A later release wrote it.
+    #[error("the log has format {0}, this release knows format 1: run the release that wrote it")]
+    LaterFormat(u8),
     /// The header's checksum does not match.
     #[error("the segment's header is damaged")]
     DamagedHeader,
@@ -104,6 +107,9 @@ impl SegmentHeader {
     }
 
     pub(super) fn decode(bytes: &[u8; HEADER_SIZE], owner: Owner) -> Result<Self, LogFormatError> {
+        if bytes[..7] == MAGIC[..7] && matches!(bytes[7], b'2'..=b'9') {
+            return Err(LogFormatError::LaterFormat(bytes[7] - b'0'));
+        }
         if bytes[..8] != MAGIC {
             return Err(LogFormatError::NotASegment);
         }

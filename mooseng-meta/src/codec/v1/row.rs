@@ -347,6 +347,9 @@ impl RowValue for Base {
 pub(crate) struct Digest(pub(crate) u64);
 
 impl Digest {
+    /// The store holds converted legacy rows. The hash starts again at the first command that is not a legacy one.
+    pub(crate) const RESTART: Self = Self(0);
+
     pub(crate) fn encode(self) -> Vec<u8> {
         let mut w = Writer::new(FORMAT, 9);
         w.raw(&self.0.to_le_bytes());

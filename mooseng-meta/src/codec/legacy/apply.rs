@@ -1,0 +1,185 @@
+//! Applies converted entries with the rules of the legacy release.
+//!
+//! A client has received the result of each committed entry, so a replay must not refuse a command that succeeded, or the reverse.
+//! The current commands do the work. This file handles the cases in which they decide differently.
+
+use bytes::Bytes;
+use mooseng_types::{
+    FILE_SIZE_MAX, FsError, InodeId, NAME_MAX, ServerId, SessionId, TimeNs, XATTR_VALUE_MAX,
+};
+
+use super::{LoggedEntry, STORED_REPLY, normalize_chunk};
+use crate::chunk::FULL_LENGTH;
+use crate::codec::v1::row::Digest;
+use crate::command::{AttrCommand, Command, ContentCommand, Entry, Request, XattrMode};
+use crate::digest::Rolling;
+use crate::key;
+use crate::op::grant;
+use crate::response::Response;
+use crate::state::MetaState;
+use crate::tables::Tables;
+
+impl MetaState {
+    /// Like [`MetaState::apply`], for an entry that may be a converted legacy entry.
+    pub fn apply_logged(&mut self, index: u64, logged: &LoggedEntry) -> Response {
+        if !logged.is_legacy {
+            if self.digest() == 0 && self.tables.row(&key::DIGEST) == Some(Digest::RESTART) {
+                self.tables.rows.digest = Rolling::START;
+            }
+            return self.apply(index, &logged.entry);
+        }
+        // Replicas that were converted at different indexes would disagree on the rolling hash.
+        self.tables.rows.digest = Rolling::UNKNOWN;
+        self.tables.rows.put_own(&key::DIGEST, Digest::RESTART.encode().into());
+        self.skip(index);
+        match logged.entry.request {
+            None => run(&mut self.tables, &logged.entry),
+            Some(request) => self.run_legacy_once(request, &logged.entry),
+        }
+    }
+
+    /// The legacy release has no limit on unacknowledged requests.
+    fn run_legacy_once(&mut self, request: Request, entry: &Entry) -> Response {
+        let Request { id, acked_below } = request;
+        let Some(window) = self.tables.windows.get(&id.session) else {
+            return Response::Refused(FsError::SessionExpired);
+        };
+        if id.seq < window.acked_below || acked_below > id.seq {
+            return Response::Refused(FsError::Invalid);
+        }
+        if let Some(reply) = self.stored_response(id) {
+            return reply;
+        }
+        let response = run(&mut self.tables, entry);
+        if response != Response::Refused(FsError::LeaseHeld) {
+            store_reply(&mut self.tables, request);
+        }
+        response
+    }
+}
+
+/// Records that a request has run, and drops the replies that its client has acknowledged.
+fn store_reply(t: &mut Tables, Request { id, acked_below }: Request) {
+    // The command may have closed the session.
+    let Some(window) = t.windows.get_mut(&id.session) else { return };
+    let first = key::response(id.session, window.acked_below);
+    window.acked_below = window.acked_below.max(acked_below);
+    window.highest = window.highest.max(id.seq);
+    window.dirty = true;
+    let mut acknowledged = Vec::new();
+    t.rows.scan(&key::responses(id.session), &first, &mut |key, _| {
+        let is_acknowledged = key::number_at(key, 9) < acked_below;
+        acknowledged.extend(is_acknowledged.then(|| key.to_vec()));
+        is_acknowledged
+    });
+    acknowledged.iter().for_each(|key| t.rows.delete_written_once(key));
+    t.rows.put(&key::response(id.session, id.seq), STORED_REPLY.encode().into());
+}
+
+/// Runs a command, and leaves the rows that it changed as the converter would write them.
+fn run(t: &mut Tables, entry: &Entry) -> Response {
+    let (inodes, chunks) = (t.touched.inodes.len(), t.touched.chunks.len());
+    let result = run_command(t, &entry.command, entry.stamp);
+    let is_commit = matches!(entry.command, Command::Content(ContentCommand::CommitWrite { .. }));
+    for inode in t.touched.inodes.split_off(inodes) {
+        if let Some(mut row) = t.inode(inode) {
+            row.content = 0;
+            t.put_inode(inode, &row);
+        }
+    }
+    for chunk in t.touched.chunks.split_off(chunks) {
+        let Some(mut row) = t.chunk(chunk) else {
+            t.touched.chunks.push(chunk);
+            continue;
+        };
+        if is_commit {
+            row.valid_length = FULL_LENGTH;
+        }
+        normalize_chunk(&mut row);
+        t.put_chunk(chunk, &row);
+    }
+    result.unwrap_or_else(Response::Refused)
+}
+
+fn run_command(t: &mut Tables, command: &Command, stamp: TimeNs) -> Result<Response, FsError> {
+    match command {
+        Command::Content(ContentCommand::GrantWrite {
+            session, inode, index, candidates, failed, ..
+        }) => grant_write(t, *session, grant::Place { inode: *inode, index: *index }, candidates, failed),
+        Command::Attr(AttrCommand::SetXattr { inode, name, value, mode }) => {
+            set_xattr(t, stamp, *inode, (name, value), *mode)
+        }
+        Command::Attr(AttrCommand::SetAttr { inode, change, session }) => {
+            if let Some(size) = change.size {
+                extend(t, *inode, size, *session)?;
+            }
+            command.run(t, stamp)
+        }
+        _ => command.run(t, stamp),
+    }
+}
+
+/// A file may grow while another session holds a lease on it.
+fn extend(t: &mut Tables, inode: InodeId, size: u64, session: Option<SessionId>) -> Result<(), FsError> {
+    session.map_or(Ok(()), |session| t.need_session(session))?;
+    let mut row = t.need_file(inode)?;
+    if row.size < size && size <= FILE_SIZE_MAX {
+        t.set_size(&mut row, size);
+        t.put_inode(inode, &row);
+    }
+    Ok(())
+}
+
+/// Failed servers are dropped whether or not the others are up. The grant is refused if no server would be left.
+fn grant_write(
+    t: &mut Tables,
+    session: SessionId,
+    place: grant::Place,
+    candidates: &[ServerId],
+    failed: &[ServerId],
+) -> Result<Response, FsError> {
+    t.need_session(session)?;
+    let have_failed = |servers: &[ServerId]| servers.iter().all(|server| failed.contains(server));
+    let mut up = Vec::new();
+    if let Some((_, row)) = t.chunk_at(place.inode, place.index) {
+        up = row.layout.copies()?.to_vec();
+        if row.held_by_another(Some(session)).is_none() && have_failed(&up) {
+            if !row.is_uncommitted() {
+                return Err(FsError::Io);
+            }
+            if have_failed(candidates) {
+                return Err(FsError::NoSpace);
+            }
+        }
+    }
+    let servers = grant::Servers { candidates, failed, up: &up, nothing_written: false, renew: false };
+    grant::grant(t, session, place, servers)
+}
+
+/// The name list of an inode has no length limit.
+fn set_xattr(
+    t: &mut Tables,
+    stamp: TimeNs,
+    inode: InodeId,
+    (name, value): (&Bytes, &Bytes),
+    mode: XattrMode,
+) -> Result<Response, FsError> {
+    let mut row = t.need(inode)?;
+    if name.is_empty() || name.len() > NAME_MAX {
+        return Err(FsError::Invalid);
+    }
+    if value.len() > XATTR_VALUE_MAX {
+        return Err(FsError::AttributeTooBig);
+    }
+    let key = key::xattr(inode, name);
+    match (mode, t.rows.contains(&key)) {
+        (XattrMode::Create, true) => return Err(FsError::Exists),
+        (XattrMode::Replace, false) => return Err(FsError::NoAttribute),
+        (_, true) => {}
+        (_, false) => row.xattr_names = row.xattr_names.saturating_add(name.len() as u32 + 1),
+    }
+    t.rows.put(&key, value.clone());
+    row.ctime = stamp;
+    t.put_inode(inode, &row);
+    Ok(Response::Done)
+}

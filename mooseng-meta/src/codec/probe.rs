@@ -1,0 +1,56 @@
+//! Checks at start-up that the store's rows are in formats that this release decodes.
+
+use mooseng_types::{StorageClass, Topology};
+
+use crate::chunk::ChunkRow;
+use crate::codec::CodecError;
+use crate::codec::v1::row::chunk::DeadChunk;
+use crate::codec::v1::row::{Indexed, Number, Reserved, RowValue};
+use crate::inode::{Dentry, InodeRow};
+use crate::key;
+use crate::response::Response;
+use crate::server::ServerRow;
+use crate::session::SessionRecord;
+use crate::settings::NamedValues;
+use crate::state::{FormatError, MetaState};
+use crate::trash::TrashRow;
+
+/// Rows decoded per table. Reading all rows would add minutes to the start of a large master.
+const SAMPLE_ROWS: usize = 1024;
+
+type Decoder = fn(&[u8]) -> Result<(), CodecError>;
+
+fn decodes<T: RowValue>(value: &[u8]) -> Result<(), CodecError> {
+    T::decode(value).map(drop)
+}
+
+const TABLES: &[(&[u8], Decoder)] = &[
+    (b"i", decodes::<InodeRow>),
+    (b"d", decodes::<Dentry>),
+    (b"f", decodes::<Number>),
+    (b"c", decodes::<ChunkRow>),
+    (b"g", decodes::<DeadChunk>),
+    (b"s", decodes::<SessionRecord>),
+    (b"r", |value| Response::decode(value).map(drop)),
+    (b"v", decodes::<ServerRow>),
+    (b"y", decodes::<StorageClass>),
+    (b"w", decodes::<TrashRow>),
+    (key::RESERVATIONS, decodes::<Reserved>),
+    (&key::INDEXED, decodes::<Indexed>),
+    (&key::VALUES, decodes::<NamedValues>),
+    (&key::TOPOLOGY, decodes::<Topology>),
+];
+
+impl MetaState {
+    /// Decodes the first rows of each table, so that a store in an unknown format is refused before it is used.
+    pub fn probe_formats(&self) -> Result<(), FormatError> {
+        for (prefix, decode) in TABLES {
+            let results = self.tables.rows.collect(prefix, &[], SAMPLE_ROWS, |key, value| {
+                decode(value)
+                    .map_err(|source| FormatError::Damaged { key: key.escape_ascii().to_string(), source })
+            });
+            results.into_iter().collect::<Result<(), _>>()?;
+        }
+        Ok(())
+    }
+}
