@@ -74,6 +74,11 @@ impl Cluster {
         ready.map_err(|error| error.context(self.last_words()))
     }
 
+    /// Daemons and commands that start from now on run this binary.
+    pub(crate) fn use_binary(&mut self, binary: &Path) {
+        binary.clone_into(&mut self.options.binary);
+    }
+
     pub(crate) fn mount_point(&self) -> &Path {
         &self.options.mount
     }

@@ -9,9 +9,11 @@ mod bench;
 mod chunks;
 mod cluster;
 mod extra_mount;
+mod fixture;
 mod fuzz;
 mod mounts;
 mod random;
+mod release;
 mod shell;
 mod status;
 mod suite;
@@ -52,6 +54,12 @@ enum Task {
     Bench(bench::BenchArgs),
     /// Feeds made-up bytes to every decoder.
     Fuzz(fuzz::FuzzArgs),
+    /// Writes the data fixture of an earlier release with that release's binary.
+    Fixture {
+        /// The commit of the release.
+        #[arg(value_parser = release::ALL)]
+        release: String,
+    },
     /// One suite in this process (what `test` starts).
     #[command(hide = true)]
     Suite(SuiteArgs),
@@ -62,6 +70,9 @@ struct TestArgs {
     /// Smaller loads.
     #[arg(long)]
     quick: bool,
+    /// Adds the long suites: rolling_upgrade, which builds the previous release.
+    #[arg(long)]
+    full: bool,
     /// Only this suite (may be repeated): unit, doc, explore (only when named), smoke, kill_all, …
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
@@ -72,7 +83,7 @@ struct TestArgs {
     /// Does again what a suite did that printed this seed (as far as chance alone decides it).
     #[arg(long)]
     seed: Option<u64>,
-    /// The first of 1900 ports on 127.0.0.0/8.
+    /// The first port on 127.0.0.0/8; each suite takes the next 100.
     #[arg(long, default_value_t = PORT_BASE)]
     port_base: u16,
 }
@@ -111,11 +122,12 @@ fn run(task: Task) -> Result<ExitCode> {
         Task::Verify => verify::verify(&root)?,
         Task::Fix => verify::fix(&root)?,
         Task::Tidy => tidy::run(&root)?,
-        Task::Test(TestArgs { quick, only, rounds, seed, port_base }) => {
-            test::run(&root, &test::Wanted { quick, only, rounds, seed, port_base })?;
+        Task::Test(TestArgs { quick, full, only, rounds, seed, port_base }) => {
+            test::run(&root, &test::Wanted { quick, full, only, rounds, seed, port_base })?;
         }
         Task::Bench(args) => bench::run(&root, &args)?,
         Task::Fuzz(args) => fuzz::run(&root, &args)?,
+        Task::Fixture { release } => fixture::write(&root, &release)?,
         Task::Suite(SuiteArgs { name, binary, scratch, port_base, rounds, seed, quick }) => {
             let context = Context { root, binary, scratch, port_base, quick, rounds, seed };
             if let Outcome::Skipped(reason) = test::run_one(&context, &name)? {

@@ -9,6 +9,7 @@ mod dead_mount;
 mod failover;
 mod fsx;
 mod full_disk;
+mod full_masters;
 mod heal;
 mod journal;
 mod kill_all;
@@ -18,6 +19,8 @@ mod load;
 mod membership;
 mod parts;
 mod pjdfstest;
+mod released;
+mod rolling_upgrade;
 mod rot;
 mod shared;
 mod smoke;
@@ -130,7 +133,7 @@ const fn alone(
     Suite { is_alone: true, ..suite(name, limit, run) }
 }
 
-pub(crate) const SUITES: [Suite; 21] = [
+pub(crate) const SUITES: [Suite; 24] = [
     suite("smoke", |_| minutes(8), smoke::run),
     suite("kill_all", |context| minutes(2 + kill_all::rounds(context)), kill_all::run),
     alone("kill_chunkserver", |_| minutes(5), kill_chunkserver::run),
@@ -145,6 +148,9 @@ pub(crate) const SUITES: [Suite; 21] = [
     suite("pjdfstest", |_| minutes(6), pjdfstest::run),
     suite("membership", |_| minutes(5), membership::run),
     suite("upgrade", |_| minutes(4), upgrade::run),
+    suite("released", |_| minutes(8), released::run),
+    suite("rolling_upgrade", |_| minutes(55), rolling_upgrade::run),
+    suite("full_masters", |_| minutes(6), full_masters::run),
     suite("fsx", |_| minutes(20), fsx::run),
     alone("failover", failover::limit, failover::run),
     suite("dead_mount", |_| minutes(4), dead_mount::run),

@@ -26,6 +26,8 @@ const GRACE: Duration = Duration::from_secs(60);
 /// fixed ones: a run of all tests ends the same for the same code.
 const EXPLORE_TIME: &str = "300s";
 const EXPLORE_LIMIT: Duration = Duration::from_secs(10 * 60);
+/// Suites that run only with `--full`, or when they are named.
+const LONG_SUITES: [&str; 1] = ["rolling_upgrade"];
 const PORTS_PER_SUITE: u16 = 100;
 /// Suites that run at the same time: they wait more than they work.
 const LANES: usize = 2;
@@ -38,6 +40,8 @@ const KEPT: &str = "target/xtask-test";
 #[derive(Debug)]
 pub(crate) struct Wanted {
     pub(crate) quick: bool,
+    /// Also the [`LONG_SUITES`].
+    pub(crate) full: bool,
     /// Names of suites; all that run by default when empty.
     pub(crate) only: Vec<String>,
     pub(crate) rounds: Option<u32>,
@@ -58,7 +62,10 @@ pub(crate) fn run(root: &Path, wanted: &Wanted) -> Result<()> {
     if let Some(name) = wanted.only.iter().find(|name| !known().any(|suite| suite == *name)) {
         bail!("no suite {name}; there are: {}", known().collect::<Vec<_>>().join(", "));
     }
-    let is_wanted = |name: &str| wanted.only.is_empty() || wanted.only.iter().any(|only| only == name);
+    let is_wanted = |name: &str| match wanted.only.as_slice() {
+        [] => wanted.full || !LONG_SUITES.contains(&name),
+        only => only.iter().any(|only| only == name),
+    };
     let mut tally = Tally::default();
     if is_wanted("unit") {
         tally.add("unit", unit(root).map(|()| Outcome::Passed));

@@ -80,6 +80,12 @@ pub(super) fn spawn_with_own_descriptors(work: impl FnOnce() + Send + 'static) -
     })
 }
 
+/// Moves this thread, and the processes that it starts, into a new network namespace. Needs root.
+pub(super) fn enter_own_network() -> io::Result<()> {
+    // SAFETY: the call touches no memory.
+    answer(unsafe { libc::unshare(libc::CLONE_NEWNET) })
+}
+
 fn answer(result: libc::c_int) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use mooseng_types::level::SUPPORTED;
 
 use super::load::Load;
 use super::{Context, Outcome};
@@ -25,9 +26,12 @@ const THREADS: u32 = 2;
 const SECOND: &str = "mount-b";
 /// A part with this line behaves as one of the first release.
 const OLD: &str = "level_max = 1";
-const NEW_LEVEL: u32 = 12;
-/// What is said of a rise, before and after it.
-const RISES: &str = "from 1 to 12";
+const NEW_LEVEL: u32 = SUPPORTED.highest().raw() as u32;
+
+/// What `cluster upgrade` prints of the rise, before and after it.
+fn rises() -> String {
+    format!("from 1 to {NEW_LEVEL}")
+}
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     let mut cluster = context.cluster()?;
@@ -54,7 +58,7 @@ fn found_anew(cluster: &mut Cluster) -> Result<()> {
     cluster.launch()
 }
 
-fn servers() -> impl Iterator<Item = String> {
+pub(super) fn servers() -> impl Iterator<Item = String> {
     ["master", "chunkserver"]
         .into_iter()
         .flat_map(|kind| (1..=3).map(move |number| format!("{kind}-{number}")))
@@ -107,7 +111,7 @@ fn story(context: &Context, cluster: &mut Cluster) -> Result<()> {
     }
     let done = ask(cluster, &[])?;
     ensure!(
-        done.status.success() && done.stdout.contains(RISES),
+        done.status.success() && done.stdout.contains(&rises()),
         "the level does not rise: {}{}",
         done.stdout,
         shell::tail(&done.stderr)
@@ -123,7 +127,7 @@ fn story(context: &Context, cluster: &mut Cluster) -> Result<()> {
 
 /// Waits until all masters have what the leader has, and hear all chunkservers: a master that leads without them finds no
 /// room for new chunks.
-fn wait_until_all_hear(cluster: &Cluster) -> Result<()> {
+pub(super) fn wait_until_all_hear(cluster: &Cluster) -> Result<()> {
     let hears = |master: &Master| master.servers_up == Some(cluster.chunkservers().into());
     wait::until(STATE_LIMIT, "all masters to hear all chunkservers", || {
         let status = Status::ask(cluster.mooseng(&[])).ok();
@@ -165,7 +169,7 @@ fn expect_left(cluster: &Cluster, left: &[String]) -> Result<()> {
         let leader = Status::ask(cluster.mooseng(&[])).ok().and_then(|it| it.leader).unwrap_or_default();
         let refused = !done.status.success();
         Ok(match () {
-            () if left.is_empty() => !refused && said.contains(RISES),
+            () if left.is_empty() => !refused && said.contains(&rises()),
             // It does not know that there is more.
             () if left.contains(&leader) => refused && said.contains("the highest that this release knows"),
             () => refused && said.contains("upgrade ") && are_named(&said),
@@ -175,7 +179,7 @@ fn expect_left(cluster: &Cluster, left: &[String]) -> Result<()> {
 }
 
 /// Ends the load and looks at what it has written through the mounts by which it was written, and through the others.
-fn audit(cluster: &Cluster, load: Load, points: &[PathBuf; 2]) -> Result<()> {
+pub(super) fn audit(cluster: &Cluster, load: Load, points: &[PathBuf; 2]) -> Result<()> {
     let [first, second] = points;
     let mut operations = 0;
     for journal in load.finish()? {
