@@ -72,7 +72,7 @@ const MASTER: &[(&str, &[&str])] = &[
     ("daemon", &["config", "server", "store"]),
 ];
 
-/// `balance`, `relocate` and `take_away` are about several disks at once, so they are operations of the store itself.
+/// `balance`, `relocate`, `salvage` and `take_away` are about several disks at once, so they are operations of the store itself.
 const CHUNK_STORE: &[(&str, &[&str])] = &[
     ("error", &[]),
     ("name", &[]),
@@ -82,23 +82,25 @@ const CHUNK_STORE: &[(&str, &[&str])] = &[
     ("quarantine", &["name", "sidecar"]),
     ("births", &[]),
     ("changes", &[]),
-    ("damaged", &["name", "quarantine"]),
-    ("disk", &["births", "changes", "damaged", "error", "name", "quarantine", "sidecar"]),
+    ("anchor", &[]),
+    ("damaged", &["name", "quarantine", "sidecar"]),
+    ("disk", &["anchor", "births", "changes", "damaged", "error", "name", "quarantine", "sidecar"]),
     ("newborn", &["disk", "sidecar"]),
     ("mount_note", &["disk"]),
     ("catalogue", &["changes", "disk"]),
-    ("found", &["catalogue", "disk", "name", "sidecar"]),
+    ("found", &["anchor", "catalogue", "disk", "name", "sidecar"]),
     ("chunk", &["disk", "error", "found", "open_copies", "past_cache"]),
     ("running_notes", &["chunk", "sidecar"]),
-    ("open", &["chunk", "error", "past_cache", "running_notes", "sidecar"]),
+    ("open", &["anchor", "chunk", "error", "past_cache", "running_notes", "sidecar"]),
     ("read", &["chunk", "error", "past_cache"]),
     ("condemn", &["chunk", "error", "found", "quarantine", "sidecar"]),
     ("receive", &["chunk", "error", "sidecar"]),
     ("balance", &["Store", "chunk"]),
     ("arrivals", &["chunk", "disk", "error", "receive"]),
     ("relocate", &["Store", "chunk", "error", "receive"]),
+    ("salvage", &["Store", "chunk", "damaged", "disk", "error", "read", "sidecar"]),
     ("settle", &["chunk", "error", "sidecar"]),
-    ("take_away", &["Store", "add_found", "chunk", "disk", "error"]),
+    ("take_away", &["Store", "add_found", "anchor", "chunk", "disk", "error"]),
     ("verify", &["chunk", "error", "open_copies"]),
     ("write", &["chunk", "error"]),
 ];
