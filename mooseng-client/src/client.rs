@@ -9,7 +9,7 @@ use mooseng_protocol::door::{MovedBytes, Snapshot};
 use mooseng_protocol::principal::PrincipalKey;
 use mooseng_types::{Attr, InodeId};
 
-use crate::config::{ClientConfig, FsyncMode};
+use crate::config::{ClientConfig, ClientOptions, FsyncMode};
 use crate::edge::beliefs::Beliefs;
 use crate::edge::budget::Budget;
 use crate::edge::chunkservers::ChunkClient;
@@ -23,6 +23,7 @@ use crate::edge::recalls::Recallers;
 use crate::edge::teller::Teller;
 use crate::edge::wire::Own;
 use crate::edge::workers::Workers;
+use crate::edge::write_back::WriteBackQueue;
 use crate::file::buffer::PIECE_SIZE;
 use crate::file::{File, KeptLosses, Rules};
 use crate::foreign::ForeignChanges;
@@ -56,7 +57,7 @@ const REMEMBERED_MAX: usize = 1 << 16;
 const MAPPED_DELAY: Duration = Duration::from_millis(300);
 
 /// A MooseNG file system, reached over the network. Every function may be called by several threads at once, and
-/// blocks until there is an answer, at most for about `retry_ms`.
+/// blocks until there is an answer; on a soft mount at most for about `retry_ms`.
 #[derive(Debug)]
 pub struct Client {
     pub(crate) config: ClientConfig,
@@ -72,6 +73,7 @@ pub struct Client {
     pub(crate) recallers: Recallers,
     pub(crate) tidiers: Workers,
     pub(crate) held_back: Arc<HeldBack>,
+    pub(crate) write_back: WriteBackQueue,
     pub(crate) connectors: Workers,
     pub(crate) foreign: Arc<ForeignChanges>,
     pub(crate) beliefs: Arc<Beliefs>,
@@ -81,7 +83,7 @@ pub struct Client {
     opens: Arc<Mutex<OpenFiles>>,
     inodes: Mutex<HashMap<InodeId, Arc<Inode>>>,
     /// Of files that are not among `inodes`; locked after a file.
-    kept_losses: Mutex<KeptLosses>,
+    pub(crate) kept_losses: Mutex<KeptLosses>,
     remembered: Mutex<HashMap<InodeId, u64>>,
     /// Files that were written through a mapping, and when that is to be committed.
     mapped: Mutex<BTreeMap<InodeId, Duration>>,
@@ -92,19 +94,34 @@ pub struct Client {
 impl Client {
     /// Finds the leader, within 10 s, and opens a session. `key` proves that this is a client of the cluster.
     pub fn connect(config: ClientConfig, key: PrincipalKey) -> Result<Arc<Self>> {
-        Self::connect_with(config, key, Arc::new(SystemClock::default()), Arc::new(SystemEntropy))
+        Self::connect_with_options(config.into(), key)
     }
 
-    /// The same with a clock and a source of randomness of the caller's.
+    /// Like [`Client::connect`], with all settings.
+    pub fn connect_with_options(options: ClientOptions, key: PrincipalKey) -> Result<Arc<Self>> {
+        Self::start(options, key, Arc::new(SystemClock::default()), Arc::new(SystemEntropy))
+    }
+
+    /// Like [`Client::connect`], with a clock and a source of randomness of the caller's.
     pub fn connect_with(
         config: ClientConfig,
         key: PrincipalKey,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> Result<Arc<Self>> {
-        config
+        Self::start(config.into(), key, clock, entropy)
+    }
+
+    fn start(
+        options: ClientOptions,
+        key: PrincipalKey,
+        clock: Arc<dyn Clock>,
+        entropy: Arc<dyn Entropy>,
+    ) -> Result<Arc<Self>> {
+        options
             .check()
             .map_err(|error| ClientError::Rejected { what: "configuration", message: error.to_string() })?;
+        let ClientOptions { config, dirty_expire_ms } = options;
         let begun = clock.unsuspended();
         let (own, door) = (Own::of(&config, key, &*entropy), TimedDoor::new(Arc::clone(&clock)));
         let beliefs = Arc::new(Beliefs::new(config.believed(), Arc::clone(&clock)));
@@ -135,6 +152,7 @@ impl Client {
             recallers: Recallers::new(Arc::clone(&clock)),
             tidiers: Workers::start("tidy", TIDIERS, TIDIES_QUEUED).map_err(no_thread)?,
             held_back: Arc::new(HeldBack::new(config.close_delay(), Arc::clone(&clock)).map_err(no_thread)?),
+            write_back: WriteBackQueue::new(Duration::from_millis(dirty_expire_ms), Arc::clone(&clock)),
             connectors: Workers::start("connect", CONNECTORS, CONNECTS_QUEUED).map_err(no_thread)?,
             foreign: Arc::default(),
             beliefs,
@@ -151,7 +169,9 @@ impl Client {
             clock,
         });
         client.recallers.start(&client).map_err(no_thread)?;
+        client.held_back.set_reserved(client.masters.session().write_back_bytes);
         client.held_back.start(&client).map_err(no_thread)?;
+        client.write_back.start(&client).map_err(no_thread)?;
         let weak = Arc::downgrade(&client);
         let (masters, events) = (Arc::clone(&client.masters), client.events.clone());
         client
@@ -210,7 +230,10 @@ impl Client {
             tracing::error!(%error, "the masters could not be told of everything that was changed here");
             outcome = outcome.and(Err(error));
         }
+        outcome = outcome.and(self.report_losses());
+        self.masters.begin_closing();
         self.masters.teller().close();
+        self.write_back.close();
         self.flushers.close();
         self.fetchers.close();
         // While the session's thread still takes what they tell it.
@@ -247,6 +270,12 @@ impl Client {
     /// The file, if it is known here.
     pub(crate) fn known(&self, inode: InodeId) -> Option<Arc<Inode>> {
         lock(&self.inodes).get(&inode).cloned()
+    }
+
+    /// Whether no file can have dirty data or a write-back error.
+    pub(crate) fn knows_no_file(&self) -> bool {
+        let is_empty = lock(&self.inodes).is_empty();
+        is_empty && lock(&self.kept_losses).is_empty()
     }
 
     /// Every file known here.
@@ -360,6 +389,9 @@ impl Client {
             // It may have been opened meanwhile: an open begins before it takes hold of the file.
             if opens.is_known(id) || !core.may_be_forgotten() {
                 return;
+            }
+            if core.file.has_untold_losses() {
+                self.masters.teller().incidents.add(self.clock.monotonic());
             }
             lock(&self.kept_losses).keep(&mut core.file);
             (core.file.pages(), core.seen())

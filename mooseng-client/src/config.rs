@@ -1,5 +1,7 @@
 //! What a mount, or a program that uses the library, may choose.
 
+mod options;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,6 +11,8 @@ use mooseng_protocol::principal::PrincipalKey;
 use mooseng_types::level::SUPPORTED;
 use mooseng_types::{ClusterId, Levels};
 use serde::Deserialize;
+
+pub use self::options::ClientOptions;
 
 /// What a returned `fsync` promises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -77,7 +81,8 @@ pub struct ClientConfig {
     pub attr_timeout_ms: u64,
     /// How long names may be believed without a read lease, in milliseconds.
     pub entry_timeout_ms: u64,
-    /// How long an operation is tried before it fails with `EIO`, in milliseconds.
+    /// How long a call is retried before it fails with `EIO` and its dirty data is dropped, in milliseconds (a soft mount). The default,
+    /// [`ClientConfig::RETRY_FOREVER`], waits out any outage (a hard mount).
     pub retry_ms: u64,
     /// Lets users other than the one who mounts in; always so for root.
     pub allow_other: bool,
@@ -116,7 +121,7 @@ impl Default for ClientConfig {
             kernel_leases: true,
             attr_timeout_ms: 0,
             entry_timeout_ms: 0,
-            retry_ms: 60_000,
+            retry_ms: Self::RETRY_FOREVER,
             allow_other: false,
             read_only: false,
             options: vec![MountFlag::NoAtime],
@@ -135,12 +140,12 @@ const DELAY_MAX_MS: u64 = 500;
 const THREADS_MAX: usize = 64;
 
 impl ClientConfig {
-    /// Reads and checks a TOML text.
+    /// The value of `retry_ms` for a hard mount.
+    pub const RETRY_FOREVER: u64 = u64::MAX;
+
+    /// Reads and checks a TOML text. Keys of [`ClientOptions`] are checked, but not returned.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        let mut config: Self = config::parse(text)?;
-        config.read_only |= config.options.contains(&MountFlag::Ro);
-        config.check()?;
-        Ok(config)
+        ClientOptions::parse(text).map(|options| options.config)
     }
 
     /// How long the masters may wait to hear of a new name.

@@ -25,6 +25,11 @@ pub enum Loss {
     /// The masters did not answer within the limit.
     #[error("the masters did not answer in time")]
     NoAnswer,
+    /// Another client changed the file or directory while this client was cut off from the masters.
+    #[error(
+        "the change conflicts with one that another client made while this client was cut off; see /lost+found"
+    )]
+    Conflict,
 }
 
 /// Why a range of a file cannot be read.

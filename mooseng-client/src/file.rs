@@ -21,6 +21,7 @@ mod append;
 pub(crate) mod buffer;
 mod content;
 mod event;
+mod fence;
 mod flush;
 mod give_back;
 mod lease;
@@ -36,6 +37,7 @@ mod steps;
 mod stripe;
 mod trouble;
 mod truncate;
+mod write_back;
 
 #[cfg(test)]
 mod tests;
@@ -48,8 +50,8 @@ use bytes::Bytes;
 use mooseng_env::BufferPool;
 use mooseng_types::{Attr, ByteRanges, ChunkCause, ChunkIndex, INLINE_MAX, InodeId, SetAttr, TimeNs};
 
+use crate::ClientError;
 use crate::chunk::{Commit, Fault, Grant, Granted, Located, Opened};
-use crate::{ClientError, Loss};
 
 pub use append::{Append, Appended};
 pub use buffer::Piece;
@@ -65,9 +67,11 @@ pub use part::{Ask, PartAnswer, PartRead, PartStep};
 pub use read::{Plan, ReadStep, Source, Span};
 pub use split::Split;
 pub use truncate::Truncate;
+pub use write_back::WriteBack;
 
 use buffer::WriteBuffer;
 use content::Content;
+use fence::Fence;
 use lease::Lease;
 use losses::Losses;
 use trouble::Trouble;
@@ -280,6 +284,9 @@ pub struct File {
     /// Chunks that one commit may name; 1 while it is looked for which lease is lost.
     commit_width: usize,
     session: u64,
+    fence: Fence,
+    /// When each chunk received its oldest write that is not yet committed and synced.
+    dirty_since: BTreeMap<ChunkIndex, Duration>,
     /// No chunk in parts has ended before it was full, since the file was empty.
     streams: bool,
     /// The first content of the file, if it is small, is written only where nobody else has written before.
@@ -314,6 +321,8 @@ impl File {
             placed: BTreeMap::new(),
             commit_width: mooseng_protocol::limits::COMMIT_MAX,
             session,
+            fence: Fence::default(),
+            dirty_since: BTreeMap::new(),
             streams: true,
             is_guarded: false,
             news: false,
@@ -404,6 +413,29 @@ impl File {
         self.losses.are_untold()
     }
 
+    /// Takes the last write-back error that neither a program nor an earlier call has received.
+    pub fn take_unreported_loss(&mut self) -> Option<ClientError> {
+        self.losses.take_unreported()
+    }
+
+    /// The write-back error because of which the file lacks data, until `fsync` has reported it or the file is emptied.
+    #[must_use]
+    pub fn damage(&self) -> Option<ClientError> {
+        self.losses.damage()
+    }
+
+    /// Whether all written data is committed and, where `fsync` means the disks, synced.
+    #[must_use]
+    pub fn is_durable(&self) -> bool {
+        self.is_clean() && !(self.rules.durable && self.leases.values().any(Lease::is_unsynced))
+    }
+
+    /// Whether the last request for some chunk failed and is waiting to be retried.
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        self.leases.values().any(|lease| lease.trouble.since.is_some())
+    }
+
     /// Whether a full piece waits to be sent in the background.
     #[must_use]
     pub fn has_full_piece(&self) -> bool {
@@ -432,6 +464,9 @@ impl File {
     }
 
     fn take_in(&mut self, offset: u64, data: &[u8], mtime: TimeNs, appended: bool) -> bool {
+        if self.buffer.is_empty() {
+            self.fence.dirtied(self.content.others());
+        }
         let full = self.buffer.write(offset, data, appended);
         self.size = self.size.max(offset + data.len() as u64);
         self.mtime = Some(mtime);
@@ -463,32 +498,6 @@ impl File {
     #[must_use]
     pub fn goes_inline(&self) -> bool {
         !self.buffer.is_empty() && self.is_small()
-    }
-
-    /// The session under which everything here was done has ended: leases end with it, and what was written and not
-    /// committed, whether sent or not, is older than whatever others have written since. It is lost, and told.
-    pub fn session_lost(&mut self, session: u64) {
-        if self.session == session {
-            return;
-        }
-        self.session = session;
-        self.news = true;
-        if self.is_guarded && self.is_untold() && self.is_small() {
-            // It is written only if nobody else has written anything.
-            return;
-        }
-        let at_stake = |lease: &Lease| lease.is_uncommitted() || lease.is_unsynced();
-        let lost = self.buffer.clear() | self.leases.values().any(at_stake);
-        self.leases.clear();
-        self.mtime = None;
-        self.landed = 0;
-        self.content.forget_places();
-        if let Some(attr) = self.content.attr() {
-            self.size = attr.size;
-        }
-        if lost {
-            self.losses.note(Loss::SessionExpired);
-        }
     }
 
     fn lease(&mut self, key: LeaseKey) -> Option<&mut Lease> {

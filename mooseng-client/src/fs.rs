@@ -6,6 +6,7 @@ mod files;
 mod lookup_ahead;
 mod names;
 mod new_file;
+mod rescue;
 mod sync;
 
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use mooseng_types::{Attr, FileKind, InodeId};
 pub(crate) use dirs::ToldPage;
 pub(crate) use lookup_ahead::LookupAhead;
 pub(crate) use new_file::NewFile;
+pub(crate) use rescue::Rescue;
 
 /// On whose behalf something is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

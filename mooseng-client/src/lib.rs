@@ -27,7 +27,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub use client::Client;
 #[expect(deprecated, reason = "exported for programs that still use it")]
 pub use compat::ConfigError;
-pub use config::{ClientConfig, FsyncMode};
+pub use config::{ClientConfig, ClientOptions, FsyncMode};
 pub use edge::inode::OpenFile;
 pub use edge::messages;
 pub use error::{ClientError, Loss, Unreadable};

@@ -21,7 +21,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 pub use self::point::is_dead_mount;
 
 use crate::client::Client;
-use crate::config::{ClientConfig, MountFlag};
+use crate::config::{ClientConfig, ClientOptions, MountFlag};
 use crate::edge::subleases::Subleases;
 use crate::fuse::FuseFs;
 
@@ -60,16 +60,16 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
         }
     };
-    let (config, key) = match configure(&args) {
+    let (options, key) = match configure(&args) {
         Ok(configured) => configured,
         Err(error) => return complain(&error, 2),
     };
     if args.check_config {
         return ExitCode::SUCCESS;
     }
-    daemon::start_logging(config.json_logs);
+    daemon::start_logging(options.config.json_logs);
     daemon::raise_open_files();
-    match serve(config, key) {
+    match serve(options, key) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => complain(&error, 1),
     }
@@ -81,11 +81,12 @@ fn complain(error: &anyhow::Error, code: u8) -> ExitCode {
     ExitCode::from(code)
 }
 
-fn configure(args: &Args) -> anyhow::Result<(ClientConfig, PrincipalKey)> {
-    let mut config = match &args.config {
-        Some(path) => ClientConfig::read(path)?,
-        None => ClientConfig::default(),
+fn configure(args: &Args) -> anyhow::Result<(ClientOptions, PrincipalKey)> {
+    let mut options = match &args.config {
+        Some(path) => ClientOptions::read(path)?,
+        None => ClientOptions::default(),
     };
+    let config = &mut options.config;
     if !args.masters.is_empty() {
         config.masters.clone_from(&args.masters);
     }
@@ -94,14 +95,15 @@ fn configure(args: &Args) -> anyhow::Result<(ClientConfig, PrincipalKey)> {
     }
     config.check()?;
     let key = config.read_key()?;
-    Ok((config, key))
+    Ok((options, key))
 }
 
-fn serve(mut config: ClientConfig, key: PrincipalKey) -> anyhow::Result<()> {
+fn serve(mut options: ClientOptions, key: PrincipalKey) -> anyhow::Result<()> {
+    let config = &mut options.config;
     point::check(&config.mount_point)?;
     config.instance = instance(&config.mount_point);
     let masters = config.masters.join(", ");
-    let client = Client::connect(config, key)
+    let client = Client::connect_with_options(options, key)
         .map_err(|error| anyhow!("{error}; start the masters, or correct `masters` (now {masters})"))?;
     let outcome = mount_and_wait(&client);
     let saved = client.close().context("not everything that was written could be saved");

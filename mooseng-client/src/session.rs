@@ -14,6 +14,7 @@ pub(crate) mod opens;
 pub(crate) mod own_change;
 pub(crate) mod own_changes;
 pub(crate) mod recalls;
+mod rejections;
 pub(crate) mod retry;
 pub(crate) mod told;
 

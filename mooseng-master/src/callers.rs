@@ -133,7 +133,9 @@ impl Callers {
             let levels = self.levels(server.conn).filter(|_| server.is_up(now));
             survey.note(own, levels, || format!("{} (chunkserver {id} at {})", server.name, server.address));
         }
-        for row in group.state().sessions() {
+        // A dead mount must not delay an upgrade for the whole reclaim time.
+        for row in group.state().sessions().iter().filter(|row| group.state().session_is_active(row.session))
+        {
             let levels = self.levels(sessions.and_then(|sessions| sessions.conn(row.session)));
             survey.note(own, levels, || format!("{} (client, session {})", row.name, row.session));
         }

@@ -29,9 +29,11 @@ mod read_leases;
 mod recalls;
 mod requests;
 mod rescue;
+mod reservations;
 mod scans;
 mod servers;
 mod settings;
+mod space;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tokens;
@@ -73,6 +75,7 @@ use self::parked::Parked;
 use self::read_leases::{ReadLeases, Waits};
 use self::recalls::Recalls;
 use self::requests::{Answer, Context};
+use self::reservations::Reservations;
 use self::scans::Scans;
 use self::servers::Told;
 use self::tokens::Tokens;
@@ -139,6 +142,7 @@ struct CellDesk {
     parked: Parked,
     recalls: Recalls,
     read_leases: ReadLeases,
+    reservations: Reservations,
     held: HeldAnswers,
     held_requests: HeldRequests,
     workers: Supervisor,
@@ -156,6 +160,7 @@ impl CellDesk {
             parked: Parked::default(),
             recalls: Recalls::default(),
             read_leases: ReadLeases::default(),
+            reservations: Reservations::default(),
             held: HeldAnswers::default(),
             held_requests: HeldRequests::default(),
             workers,
@@ -368,6 +373,9 @@ impl Desk {
         let Some(lease) = parked::in_the_way(group.state(), rests, &proposal) else {
             return group.gather(proposal);
         };
+        if self.cannot_merge_patch(group.state(), lease, now) {
+            return self.fail(ticket, &FsError::NoSpace.into());
+        }
         self.recall_in_the_way(group.state(), lease, now);
         if !self.cell(group.cell()).parked.park(proposal, lease, now, deadline) {
             self.fail(ticket, &CallError::Refused(FsError::LeaseHeld));
@@ -400,7 +408,7 @@ impl Desk {
             }
             News::Flushed if is_root => self.scans.begin(group, now.mono, &mut self.out),
             News::Installed | News::Flushed => {}
-            News::Leads => self.begin_to_lead(group, now.mono),
+            News::Leads => self.begin_to_lead(group, now),
             News::LeadsNoMore => {
                 let error = Unready::LeaderChanged.into();
                 if is_root {
@@ -453,7 +461,20 @@ impl Desk {
                 }
             }
             Command::Cluster(ClusterCommand::CloseSession { session }) => {
-                self.cell(group.cell()).read_leases.closed(*session);
+                let cell = self.cell(group.cell());
+                cell.sessions.closed(*session);
+                cell.read_leases.closed(*session);
+                cell.reservations.closed(*session);
+            }
+            Command::Cluster(ClusterCommand::LapseSession { session }) => {
+                let cell = self.cell(group.cell());
+                cell.sessions.lapsed(*session, Duration::ZERO, now.mono);
+                cell.read_leases.closed(*session);
+            }
+            Command::Cluster(ClusterCommand::OpenSession { .. }) => {
+                if let Response::Session(session) = response {
+                    self.cell(group.cell()).sessions.reclaimed(*session, now.mono);
+                }
             }
             // What is wanted of chunks may be something else now.
             Command::Class(_) => self.cell(group.cell()).ledger.sweep_rows(),
@@ -568,13 +589,19 @@ impl Desk {
         self.callers.survey(group, &self.registry, sessions, now)
     }
 
-    fn begin_to_lead(&mut self, group: &Group, now: Duration) {
+    fn begin_to_lead(&mut self, group: &Group, Now { mono: now, wall }: Now) {
         self.registry.forget_reports();
         let cell = self.cell(group.cell());
         cell.leads = true;
         let sessions = group.state().sessions();
-        cell.read_leases.begin(sessions.iter().map(|row| row.session), now);
+        let ids = sessions.iter().map(|row| row.session);
+        // A lapsed session has no read leases, so no change waits for it.
+        cell.read_leases.begin(ids.clone().filter(|id| group.state().session_is_active(*id)), now);
         cell.sessions.begin(now, sessions.iter().map(|row| (row.session, row.client)));
+        for (id, at) in ids.filter_map(|id| Some((id, group.state().session_lapsed_at(id)?))) {
+            cell.sessions.lapsed(id, Duration::from_secs(wall.seconds_since(at)), now);
+        }
+        cell.reservations = Reservations::default();
         cell.workers.begin();
         cell.ledger.begin();
         cell.recalls.begin(group.node().term());

@@ -274,7 +274,7 @@ impl Registry {
             (free.saturating_add(server.free_bytes()), total.saturating_add(server.total_bytes()))
         };
         let (free, total) = up.fold((0, 0), add);
-        free >= (total / 10).min(AMPLE_BYTES)
+        !self.are_all_silent(now) && free >= (total / 10).min(AMPLE_BYTES)
     }
 
     /// Whether some server, not counting `leave_out`, has not spoken to this master since it started.

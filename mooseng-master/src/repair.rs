@@ -22,6 +22,7 @@ mod standing;
 mod subject;
 #[cfg(test)]
 mod tests;
+mod uncommitted;
 mod view;
 
 pub(crate) use self::assess::{Condition, Step, Tally, Urgency, assess};
@@ -36,4 +37,5 @@ pub(crate) use self::plan::{Job, Jobs, Room};
 pub(crate) use self::rest::Rests;
 pub(crate) use self::standing::{Seen, Standing, Standings};
 pub(crate) use self::subject::Subject;
+pub(crate) use self::uncommitted::Uncommitted;
 pub(crate) use self::view::{ChunkView, CopyState};

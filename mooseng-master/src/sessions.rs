@@ -1,19 +1,24 @@
 //! The clients' sessions as the leader sees them now: who is alive, who has which inode open. Soft state: after a
 //! change of leader every session tells again what it has open, and until all have spoken (or run out of time) no
-//! unlinked file is reaped.
+//! unlinked file is reaped. A session that runs out of time lapses: it keeps its open files and write leases, but delays no other client.
 
 mod open_files;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use mooseng_types::{InodeId, SessionId};
+use mooseng_types::{ChunkIndex, InodeId, SessionId};
 
 use self::open_files::OpenFiles;
 use crate::conn::ConnId;
 
 /// A mount that is said to be dead has so long to show that it is not: a live one is connected again well within it.
 const REPLACED_AFTER: Duration = Duration::from_secs(2);
+
+/// The most lapsed sessions that are kept. Beyond it the oldest ones end.
+const LAPSED_MAX: usize = 1024;
+/// The most revocations that are queued. A request that still waits queues its revocation again.
+const REVOCATIONS_MAX: usize = 1024;
 
 /// The random identity of a client.
 pub type ClientId = [u8; 16];
@@ -30,19 +35,48 @@ struct Session {
     replaced: bool,
     /// It has told this leader what it has open.
     confirmed: bool,
+    /// It has sent this leader its open files at least once.
+    listed: bool,
     files: OpenFiles,
+    lapse: Option<Lapse>,
+    /// Write-back failures that its client reports.
+    losses: u64,
+}
+
+/// A session had been lapsed for `before` at the time `at`.
+#[derive(Clone, Copy, Debug)]
+struct Lapse {
+    at: Duration,
+    before: Duration,
 }
 
 impl Session {
     fn new(client: ClientId, now: Duration, confirmed: bool) -> Self {
         let files = OpenFiles::default();
-        Self { client, conn: None, heard: now, left: Duration::ZERO, replaced: false, confirmed, files }
+        Self {
+            client,
+            conn: None,
+            heard: now,
+            left: Duration::ZERO,
+            replaced: false,
+            confirmed,
+            listed: confirmed,
+            files,
+            lapse: None,
+            losses: 0,
+        }
     }
 
-    fn is_over(&self, now: Duration, timeout: Duration) -> bool {
-        let silent = now.saturating_sub(self.heard) > timeout;
-        let dead = self.replaced && self.conn.is_none();
-        silent || (dead && now.saturating_sub(self.heard.max(self.left)) > REPLACED_AFTER)
+    fn is_silent(&self, now: Duration, timeout: Duration) -> bool {
+        now.saturating_sub(self.heard) > timeout
+    }
+
+    fn is_replaced(&self, now: Duration) -> bool {
+        self.replaced && self.conn.is_none() && now.saturating_sub(self.heard.max(self.left)) > REPLACED_AFTER
+    }
+
+    fn lapsed_for(&self, now: Duration) -> Duration {
+        self.lapse.map_or(Duration::ZERO, |lapse| lapse.before + now.saturating_sub(lapse.at))
     }
 }
 
@@ -50,6 +84,8 @@ impl Session {
 #[derive(Debug, Default)]
 pub struct Sessions {
     sessions: BTreeMap<SessionId, Session>,
+    /// Write leases of lapsed sessions that another client or repair waits for.
+    revocations: BTreeSet<(InodeId, ChunkIndex)>,
 }
 
 impl Sessions {
@@ -57,6 +93,7 @@ impl Sessions {
     pub fn begin(&mut self, now: Duration, sessions: impl IntoIterator<Item = (SessionId, ClientId)>) {
         self.sessions =
             sessions.into_iter().map(|(id, client)| (id, Session::new(client, now, false))).collect();
+        self.revocations.clear();
     }
 
     /// A session that an earlier leader opened has come to light: it has its whole time to tell what it has open.
@@ -67,6 +104,53 @@ impl Sessions {
     /// A session was opened: nothing is open in it.
     pub fn opened(&mut self, id: SessionId, client: ClientId, now: Duration) {
         self.sessions.entry(id).or_insert(Session::new(client, now, true)).heard = now;
+    }
+
+    /// A session has lapsed, `before` ago. It may not have read leases until its client reclaims it.
+    pub fn lapsed(&mut self, id: SessionId, before: Duration, now: Duration) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.lapse.get_or_insert(Lapse { at: now, before });
+        }
+    }
+
+    /// The client has opened its session again. After a lapse it has to list its open files anew.
+    pub fn reclaimed(&mut self, id: SessionId, now: Duration) {
+        if let Some(session) = self.sessions.get_mut(&id)
+            && session.lapse.take().is_some()
+        {
+            (session.confirmed, session.heard, session.replaced) = (false, now, false);
+        }
+    }
+
+    /// Whether the session has lapsed, or this leader has proposed that it does.
+    #[must_use]
+    pub fn is_lapsed(&self, id: SessionId) -> bool {
+        self.sessions.get(&id).is_some_and(|session| session.lapse.is_some())
+    }
+
+    /// Queues the revocation of a lapsed session's write lease.
+    pub fn revoke(&mut self, inode: InodeId, index: ChunkIndex) {
+        if self.revocations.len() < REVOCATIONS_MAX {
+            self.revocations.insert((inode, index));
+        }
+    }
+
+    /// Takes the queued revocations.
+    pub fn take_revocations(&mut self) -> BTreeSet<(InodeId, ChunkIndex)> {
+        std::mem::take(&mut self.revocations)
+    }
+
+    /// Records how many recent write-back failures a client reports.
+    pub fn set_losses(&mut self, id: SessionId, losses: u64) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.losses = losses;
+        }
+    }
+
+    /// The recent write-back failures of an active session.
+    #[must_use]
+    pub fn losses(&self, id: SessionId) -> u64 {
+        self.sessions.get(&id).filter(|session| session.lapse.is_none()).map_or(0, |session| session.losses)
     }
 
     /// A session ended.
@@ -93,7 +177,7 @@ impl Sessions {
     pub fn list_open(&mut self, id: SessionId, as_of: u64, open: impl IntoIterator<Item = InodeId>) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.files.list(as_of, open);
-            session.confirmed = true;
+            (session.confirmed, session.listed) = (true, true);
         }
     }
 
@@ -147,15 +231,36 @@ impl Sessions {
         self.sessions.get(&id)?.conn
     }
 
-    /// Sessions that have been silent for `timeout`, or that are said to be dead and have not contradicted.
-    pub fn expired(&self, now: Duration, timeout: Duration) -> Vec<SessionId> {
-        self.sessions.iter().filter(|(_, session)| session.is_over(now, timeout)).map(|(id, _)| *id).collect()
+    /// Sessions that are to end: those that another mount has replaced, those that are silent and lapsed more than `reclaim` ago, and the
+    /// oldest of too many lapsed ones.
+    pub fn expired(&self, now: Duration, timeout: Duration, reclaim: Duration) -> Vec<SessionId> {
+        let mut by_age: Vec<_> = self.sessions.iter().collect();
+        by_age.sort_by_key(|(_, session)| session.lapse.map(|_| session.lapsed_for(now)));
+        let active = by_age.iter().filter(|(_, session)| session.lapse.is_none()).count();
+        let is_over = |rank: usize, session: &Session| {
+            let is_too_old = session.lapsed_for(now) >= reclaim || rank >= active + LAPSED_MAX;
+            session.is_replaced(now) || (session.is_silent(now, timeout) && is_too_old)
+        };
+        let over = by_age.into_iter().enumerate().filter(|(rank, (_, session))| is_over(*rank, session));
+        over.map(|(_, (id, _))| *id).collect()
     }
 
-    /// Whether it is known of every session what it has open.
+    /// Sessions that have lapsed, or have been silent for `timeout` and should.
+    pub fn timed_out(&self, now: Duration, timeout: Duration) -> Vec<SessionId> {
+        let is_out = |session: &Session| session.lapse.is_some() || session.is_silent(now, timeout);
+        self.sessions.iter().filter(|(_, session)| is_out(session)).map(|(id, _)| *id).collect()
+    }
+
+    /// Whether the open files of every active session are known.
     #[must_use]
     pub fn all_confirmed(&self) -> bool {
-        self.sessions.values().all(|session| session.confirmed)
+        self.sessions.values().all(|session| session.confirmed || session.lapse.is_some())
+    }
+
+    /// Whether every session, lapsed ones too, has sent this leader its open files.
+    #[must_use]
+    pub fn all_listed(&self) -> bool {
+        self.sessions.values().all(|session| session.listed)
     }
 
     /// Whether some session has the inode open.
@@ -193,9 +298,9 @@ mod tests {
         assert!(!sessions.all_confirmed());
         sessions.list_open(a, 7, [InodeId::from_raw(9)]);
         assert!(!sessions.all_confirmed());
-        assert_eq!(sessions.expired(10 * SECOND, 5 * SECOND), [a, b]);
+        assert_eq!(sessions.expired(10 * SECOND, 5 * SECOND, Duration::ZERO), [a, b]);
         sessions.heard(a, 9 * SECOND);
-        assert_eq!(sessions.expired(10 * SECOND, 5 * SECOND), [b]);
+        assert_eq!(sessions.expired(10 * SECOND, 5 * SECOND, Duration::ZERO), [b]);
         sessions.closed(b);
         assert!(sessions.all_confirmed());
         assert!(sessions.is_open(InodeId::from_raw(9)));
@@ -213,12 +318,46 @@ mod tests {
         sessions.begin(SECOND, [dead, alive, connected].map(|id| (id, [0; 16])));
         sessions.resumed(connected, ConnId::Framed(3), SECOND);
         [dead, alive, connected].into_iter().for_each(|id| sessions.replaced(id));
-        assert_eq!(sessions.expired(2 * SECOND, 60 * SECOND), [], "this leader is too young to know");
+        assert_eq!(
+            sessions.expired(2 * SECOND, 60 * SECOND, Duration::ZERO),
+            [],
+            "this leader is too young to know"
+        );
         sessions.resumed(alive, ConnId::Framed(2), 2 * SECOND);
-        assert_eq!(sessions.expired(4 * SECOND, 60 * SECOND), [dead]);
+        assert_eq!(sessions.expired(4 * SECOND, 60 * SECOND, Duration::ZERO), [dead]);
         sessions.disconnected(ConnId::Framed(2), 100 * SECOND);
         sessions.replaced(alive);
-        assert_eq!(sessions.expired(101 * SECOND, 600 * SECOND), [dead], "it may be on its way back");
-        assert_eq!(sessions.expired(103 * SECOND, 600 * SECOND), [dead, alive]);
+        assert_eq!(
+            sessions.expired(101 * SECOND, 600 * SECOND, Duration::ZERO),
+            [dead],
+            "it may be on its way back"
+        );
+        assert_eq!(sessions.expired(103 * SECOND, 600 * SECOND, Duration::ZERO), [dead, alive]);
+    }
+
+    #[test]
+    fn a_lapsed_session_keeps_its_open_files_until_the_reclaim_time_is_over() {
+        let (mut sessions, id, file) = (Sessions::default(), SessionId::from_raw(1), InodeId::from_raw(9));
+        let (timeout, reclaim) = (10 * SECOND, 100 * SECOND);
+        sessions.opened(id, [1; 16], Duration::ZERO);
+        sessions.open(id, file, 1);
+        sessions.doubt(id);
+        assert_eq!(sessions.timed_out(11 * SECOND, timeout), [id]);
+        sessions.lapsed(id, Duration::ZERO, 11 * SECOND);
+        assert!(sessions.is_open(file) && sessions.all_confirmed());
+        assert_eq!(sessions.expired(110 * SECOND, timeout, reclaim), []);
+        assert_eq!(sessions.expired(111 * SECOND, timeout, reclaim), [id]);
+        sessions.reclaimed(id, 111 * SECOND);
+        assert!(!sessions.all_confirmed() && sessions.timed_out(112 * SECOND, timeout).is_empty());
+    }
+
+    #[test]
+    fn the_oldest_of_too_many_lapsed_sessions_ends() {
+        let mut sessions = Sessions::default();
+        let ids = (0..=LAPSED_MAX as u32).map(|number| (number, SessionId::from_raw(number.into())));
+        sessions.begin(Duration::ZERO, ids.clone().map(|(_, id)| (id, [0; 16])));
+        ids.for_each(|(number, id)| sessions.lapsed(id, number * SECOND, Duration::ZERO));
+        let expired = sessions.expired(11 * SECOND, 10 * SECOND, Duration::MAX);
+        assert_eq!(expired, [SessionId::from_raw(LAPSED_MAX as u64)]);
     }
 }

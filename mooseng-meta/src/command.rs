@@ -81,6 +81,8 @@ mod tag {
     pub(super) const LATE: u8 = 72;
     pub(super) const OWN: u8 = 73;
     pub(super) const RESERVE_INODES: u8 = 74;
+    pub(super) const LAPSE_SESSION: u8 = 75;
+    pub(super) const REVOKE_LEASE: u8 = 76;
 }
 
 /// One entry of the log that changes the namespace.

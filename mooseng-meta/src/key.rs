@@ -13,7 +13,7 @@
 //! x  inode name              extended attribute
 //! s  session                 session           a  session   window of its stored answers
 //! r  session seq             stored answer     l  session chunk   lease
-//! k  client                  session of a client
+//! k  client                  session of a client          q  session   when it lapsed
 //! o  inode                   orphan: an object without a name
 //! g  chunk                   dead chunk: servers that still have to delete it
 //! v  server                  chunkserver       u  uuid   id of a chunkserver
@@ -135,6 +135,10 @@ pub(crate) fn xattrs(inode: InodeId) -> [u8; 9] {
 
 pub(crate) fn session(session: SessionId) -> [u8; 9] {
     one(b's', session.raw())
+}
+
+pub(crate) fn lapse(session: SessionId) -> [u8; 9] {
+    one(b'q', session.raw())
 }
 
 pub(crate) fn window(session: SessionId) -> [u8; 9] {

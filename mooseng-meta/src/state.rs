@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mooseng_types::level::SUPPORTED;
-use mooseng_types::{CellId, FsError, InodeId, Level, UNACKED_MAX};
+use mooseng_types::{CellId, FsError, InodeId, Level, TimeNs, UNACKED_MAX};
 
 use crate::codec::CodecError;
 use crate::codec::v1;
@@ -118,6 +118,7 @@ impl MetaState {
                 rows,
                 counters: Counters::default(),
                 windows: BTreeMap::new(),
+                lapsed: BTreeMap::new(),
                 settings: None,
                 cell,
                 level: Level::FIRST,
@@ -149,8 +150,17 @@ impl MetaState {
             })
             .into_iter()
             .collect::<Result<_, _>>()?;
+        let lapsed = rows
+            .collect(b"q", &[], usize::MAX, |key, value| {
+                let session = Number(key::number_at(key, 1)).session();
+                Number::decode(value)
+                    .map(|Number(at)| (session, TimeNs::from_raw(at.cast_signed())))
+                    .map_err(|source| FormatError::Damaged { key: key.escape_ascii().to_string(), source })
+            })
+            .into_iter()
+            .collect::<Result<_, _>>()?;
         let touched = Touched::default();
-        let tables = Tables { rows, counters, windows, settings, cell, level, touched };
+        let tables = Tables { rows, counters, windows, lapsed, settings, cell, level, touched };
         Ok(Self { tables, applied_index, frozen_index: applied_index, membership })
     }
 
@@ -306,6 +316,10 @@ impl MetaState {
                 _ => Response::Refused(FsError::SessionExpired),
             };
         };
+        // The refusal is not stored: the client reclaims the session and repeats the request under the same number.
+        if self.tables.lapsed.contains_key(&id.session) {
+            return Response::Refused(FsError::SessionExpired);
+        }
         // The leader does not propose what is beyond the bound; it waits for the client to acknowledge more.
         let beyond = id.seq.saturating_sub(acked_below.max(window.acked_below)) >= UNACKED_MAX;
         if id.seq < window.acked_below || acked_below > id.seq || beyond {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use mooseng_types::{
-    CellId, ChunkId, ChunkIndex, FileName, FsError, InodeId, Level, Part, ServerId, SessionId,
+    CellId, ChunkId, ChunkIndex, FileName, FsError, InodeId, Level, Part, ServerId, SessionId, TimeNs,
 };
 
 use crate::chunk::ChunkRow;
@@ -29,6 +29,8 @@ pub(crate) struct Tables {
     pub(crate) rows: Overlay,
     pub(crate) counters: Counters,
     pub(crate) windows: BTreeMap<SessionId, Window>,
+    /// The lapsed sessions, with the time at which each lapsed. Mirrors table `q`.
+    pub(crate) lapsed: BTreeMap<SessionId, TimeNs>,
     pub(crate) settings: Option<Settings>,
     /// Whose ids are given out.
     pub(crate) cell: CellId,

@@ -5,6 +5,7 @@ mod class;
 mod content;
 mod digest;
 mod held;
+mod lapse;
 mod late;
 mod lease;
 mod level;

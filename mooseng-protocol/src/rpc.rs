@@ -151,7 +151,14 @@ mod tests {
         assert_eq!(forget.encode_to_vec(), [0x08, 3, 0x10, 0xac, 2, 0x1a, 3, 7, 0xc8, 1, 0x20, 2]);
         let (session, number, read_epoch) = (3, 300, 2);
         let (open_inodes, open_number) = (vec![7], 9);
-        let answer = pb::AcknowledgeForgetRequest { session, number, read_epoch, open_inodes, open_number };
+        let answer = pb::AcknowledgeForgetRequest {
+            still_delegated: vec![],
+            session,
+            number,
+            read_epoch,
+            open_inodes,
+            open_number,
+        };
         assert_eq!(answer.encode_to_vec(), [0x08, 3, 0x10, 0xac, 2, 0x18, 2, 0x22, 1, 7, 0x28, 9]);
     }
 

@@ -11,6 +11,7 @@ mod letter;
 mod names;
 mod own;
 mod process;
+mod recording;
 mod shared;
 mod slate;
 mod unlinked;
@@ -107,6 +108,7 @@ pub(crate) async fn run(
         Box::pin(process.clone().serve_recalls()),
         Box::pin(process.clone().save_held_back()),
         Box::pin(process.clone().keep_telling()),
+        Box::pin(process.clone().write_back()),
         Box::pin(process.tidy()),
     ];
     Together::new(parts).await;
@@ -155,8 +157,9 @@ impl Client {
                 (_, true) => rng.below(140),
                 (_, false) => rng.below(38),
             });
-            let overwrites = self.oracle.borrow().overwrites;
+            let (overwrites, records) = (self.oracle.borrow().overwrites, self.oracle.borrow().records);
             match draw {
+                _ if records && self.call.port.rng(|rng| rng.chance(150)) => self.record().await?,
                 9..=10 if overwrites => self.overwrite().await?,
                 80.. => self.shared_name(NameOp::Lookup).await?,
                 70..=79 => self.read_letter().await?,

@@ -1,5 +1,6 @@
 //! The promises, one per file, each with its source.
 
+mod accepted_is_stored;
 mod acked_is_durable;
 mod alike;
 mod applied_once;
@@ -16,6 +17,7 @@ mod no_write_hole;
 mod outlives;
 mod state_machine_safety;
 
+pub(crate) use accepted_is_stored::{Recording, accepted_is_stored};
 pub(crate) use acked_is_durable::{compare, judge};
 pub(crate) use alike::{Contents, alike};
 pub(crate) use applied_once::same_answer;

@@ -37,6 +37,7 @@ pub(crate) const REPAIR: Limits = Limits {
     tuning: Tuning {
         repair_delay: Duration::from_millis(1200),
         quarantine: Duration::from_secs(2),
+        session_reclaim: Duration::from_secs(1),
         ..Tuning::DEFAULT
     },
     patience_in_danger: Duration::from_millis(400),
@@ -102,6 +103,8 @@ pub(crate) struct Master {
     pub(crate) levels: Levels,
     /// Until then, each write of the log that begins takes long.
     pub(crate) stalled_until: Duration,
+    /// How long a lapsed session is kept.
+    pub(crate) session_reclaim: Duration,
     /// The process before ended between the rows of a snapshot and its log.
     cut: bool,
     /// So often has a start mended that.
@@ -172,6 +175,7 @@ impl Master {
             rng: rng.fork(),
             levels: SUPPORTED,
             stalled_until: Duration::ZERO,
+            session_reclaim: REPAIR.tuning.session_reclaim,
             cut: false,
             cuts_mended: 0,
             masters,
@@ -211,7 +215,10 @@ impl Master {
                 cluster: CLUSTER,
                 copies: COPIES as _,
                 session_timeout: Duration::from_millis(2500),
-                repair: REPAIR,
+                repair: Limits {
+                    tuning: Tuning { session_reclaim: self.session_reclaim, ..REPAIR.tuning },
+                    ..REPAIR
+                },
             },
         }
     }

@@ -40,6 +40,12 @@ pub struct Oracle {
     pub(crate) private: Vec<Private>,
     /// Clients often write a file from its start and then into its midst: that makes parts, patches and merges.
     pub(crate) overwrites: bool,
+    /// Clients often keep a file open and write to it without a sync.
+    pub(crate) records: bool,
+    /// Nothing happens that justifies losing data of a file that one client writes alone, unless that client's session ends.
+    pub(crate) losses_are_faults: bool,
+    /// Such files that were whole after their writer had reclaimed its session.
+    pub(crate) reclaimed: u64,
     /// By shared name.
     pub(crate) names: Vec<History<Name>>,
     /// Of the directories that all clients use, one after the other.

@@ -53,6 +53,10 @@ pub enum Plant {
     SwallowErrors,
     /// A client writes under its new session what it was told under the old one.
     OutliveSession,
+    /// A client drops dirty data when an outage lasts longer than a timer.
+    GiveUpOnTimer,
+    /// A client opens a new session instead of reclaiming the one that has lapsed.
+    NeverReclaim,
     /// A chunkserver that starts forgets which copies it was making: what went with the power as a whole is made anew, without what it had.
     ForgetBirths,
     /// A chunkserver that starts takes every copy for one that was being written: it believes the data, not the
@@ -108,7 +112,7 @@ pub enum Plant {
 
 impl Plant {
     /// All of them.
-    pub const ALL: [Self; 48] = [
+    pub const ALL: [Self; 50] = [
         Self::AckBeforeSync,
         Self::ForgetVote,
         Self::TruncateTail,
@@ -132,6 +136,8 @@ impl Plant {
         Self::OldAttributes,
         Self::SwallowErrors,
         Self::OutliveSession,
+        Self::GiveUpOnTimer,
+        Self::NeverReclaim,
         Self::ForgetBirths,
         Self::TrustDamage,
         Self::AppendWhereItSeems,
@@ -186,6 +192,8 @@ impl Plant {
             Self::OldAttributes => "old-attributes",
             Self::SwallowErrors => "swallow-errors",
             Self::OutliveSession => "outlive-session",
+            Self::GiveUpOnTimer => "give-up-on-timer",
+            Self::NeverReclaim => "never-reclaim",
             Self::ForgetBirths => "forget-births",
             Self::TrustDamage => "trust-damage",
             Self::AppendWhereItSeems => "append-where-it-seems",

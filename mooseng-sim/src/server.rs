@@ -23,7 +23,7 @@ use crate::plant::Plant;
 use crate::task::ChunkRequest;
 
 /// Room of a server's disk while it is not full.
-const CAPACITY: u64 = 1 << 30;
+const CAPACITY: u64 = 4 << 30;
 /// Its directories, as many as it has disks.
 pub(crate) const ROOTS: [&str; 2] = ["/chunks", "/more"];
 /// A dirty copy that was not written for this long is made clean.

@@ -14,6 +14,7 @@ mod group;
 mod hello;
 mod network;
 mod observe;
+mod outages;
 mod rolling;
 mod shape;
 
@@ -45,6 +46,7 @@ use counts::Counting;
 use freeze::Frozen;
 
 pub use counts::{Counts, Happening};
+pub(crate) use outages::SESSION_RECLAIM;
 pub use shape::Shape;
 
 /// What became of a world.
@@ -140,6 +142,7 @@ struct Slot {
 /// Everything there is.
 #[derive(Debug)]
 pub(crate) struct World {
+    seed: u64,
     shape: Shape,
     plant: Option<Plant>,
     time: Duration,
@@ -228,6 +231,8 @@ impl World {
         let mut counts = self.counting.counts;
         let mended = self.masters.values().map(|master| master.cuts_mended).sum();
         counts.add(Happening::SnapshotCut, mended);
+        let oracles = self.oracles.values().filter_map(|oracle| oracle.try_borrow().ok());
+        counts.add(Happening::Reclaim, oracles.map(|oracle| oracle.reclaimed).sum());
         Outcome { violations, trace: self.trace, simulated: self.time, answered, counts, log: self.log }
     }
 
@@ -243,9 +248,16 @@ impl World {
         let servers = (0..shape.servers()).map(server).collect();
         let faults_until = shape.faults(&mut rng);
         let read_leases = seed.is_multiple_of(2);
-        let oracle =
-            || Rc::new(RefCell::new(Oracle { read_leases, overwrites: shape.has_parts(), ..Oracle::new() }));
+        let oracle = || {
+            Rc::new(RefCell::new(Oracle {
+                read_leases,
+                overwrites: shape.has_parts(),
+                records: shape == Shape::Outages,
+                ..Oracle::new()
+            }))
+        };
         let mut world = Self {
+            seed,
             shape,
             plant,
             time: Duration::ZERO,
@@ -286,6 +298,9 @@ impl World {
     }
 
     fn populate(&mut self) {
+        if self.shape == Shape::Outages {
+            self.masters.values_mut().for_each(|master| master.session_reclaim = outages::SESSION_RECLAIM);
+        }
         if self.shape == Shape::Mixed {
             self.begin_rolling();
         }
@@ -304,7 +319,8 @@ impl World {
         for number in 0..self.shape.clients() {
             self.after(Duration::from_millis(400), Event::StartClient { number });
         }
-        self.after(Duration::from_millis(600), Event::Fault);
+        let first_fault_ms = if self.shape == Shape::Outages { 3000 } else { 600 };
+        self.after(Duration::from_millis(first_fault_ms), Event::Fault);
     }
 
     fn at(&mut self, time: Duration, event: Event) {

@@ -136,6 +136,8 @@ impl MasterId {
 impl InodeId {
     /// The root directory.
     pub const ROOT: Self = CellId::ROOT.root();
+    /// Stands for `lost+found` as the parent in a create, rename or unlink. No inode has this number.
+    pub const LOST_AND_FOUND: Self = Self(0);
 }
 
 impl ChunkVersion {

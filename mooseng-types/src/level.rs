@@ -34,6 +34,8 @@ impl Level {
     pub const OWN_ATTRIBUTES: Self = Self(11);
     /// A directory is left to a client that asks for it, however old its last change is, which the next leader has to know.
     pub const OWN_DIRECTORIES: Self = Self(12);
+    /// A session that times out lapses instead of ending, and its client may reclaim it. Rejected changes go to `lost+found`.
+    pub const RECLAIM: Self = Self(13);
 
     /// The level with this number; for codecs.
     #[must_use]
@@ -68,7 +70,7 @@ pub struct Levels {
 }
 
 /// The levels of this release.
-pub const SUPPORTED: Levels = Levels { lowest: Level::FIRST, highest: Level::OWN_DIRECTORIES };
+pub const SUPPORTED: Levels = Levels { lowest: Level::FIRST, highest: Level::RECLAIM };
 
 impl Levels {
     /// A range; `None` if it is empty or holds the level 0.

@@ -41,6 +41,8 @@ pub struct Tuning {
     pub quarantine: Duration,
     /// Content that nobody has changed for so long is cut into parts, where its storage class says so.
     pub parts_delay: Duration,
+    /// How long a client may reclaim its session after it timed out.
+    pub session_reclaim: Duration,
 }
 
 /// A setting that this release knows.
@@ -110,6 +112,11 @@ pub const SETTINGS: &[Setting] = &[
         meaning: "a chunkserver fetches so many bytes per second at most, for repair and balancing",
         field: Field::Rate(|it| &mut it.repair_rate),
     },
+    Setting {
+        name: "session_reclaim",
+        meaning: "a client whose session timed out may reclaim its leases and open files for this long",
+        field: Field::Time(|it| &mut it.session_reclaim, 0, 7 * 86_400),
+    },
 ];
 
 /// Why a setting is not taken.
@@ -148,6 +155,7 @@ impl Tuning {
         repair_gives_way: true,
         quarantine: Duration::from_secs(24 * 3600),
         parts_delay: Duration::from_secs(60),
+        session_reclaim: Duration::from_secs(24 * 3600),
     };
 
     /// The same with what was set, by name.

@@ -18,6 +18,11 @@ pub(crate) struct ChunkHealth {
     pub(crate) complete: bool,
     /// Chunks that have changed since, and are looked at again within seconds.
     pub(crate) marked: u64,
+    /// Entries in `lost+found`.
+    pub(crate) lost_and_found: u64,
+    /// Clients with recent write-back failures that no program was notified of, and how many.
+    #[serde(skip)]
+    pub(crate) losses: Vec<(String, u64)>,
 }
 
 /// Chunks that should have so many copies and have so many.
@@ -69,5 +74,7 @@ pub(crate) fn chunk_health(masters: &Masters) -> anyhow::Result<ChunkHealth> {
         todo: reply.todo,
         complete: reply.complete,
         marked: reply.marked,
+        lost_and_found: reply.lost_and_found,
+        losses: reply.losses.into_iter().map(|it| (it.client, it.count)).collect(),
     })
 }

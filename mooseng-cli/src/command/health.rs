@@ -59,6 +59,7 @@ pub(crate) fn run(target: &Target, args: &HealthArgs) -> anyhow::Result<ExitCode
     let mut findings = of_servers(&status);
     findings.extend(standing(&masters, &status)?);
     findings.extend(of_chunks(&chunks));
+    findings.extend(of_clients(&chunks));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     if args.json {
         output::json(&Json { schema: 1, findings: &findings })?;
@@ -116,6 +117,26 @@ fn of_servers(status: &ClusterStatus) -> Vec<Finding> {
         });
     }
     findings
+}
+
+/// Changes that clients had accepted and could not store as they were made.
+fn of_clients(health: &ChunkHealth) -> Vec<Finding> {
+    let lost = health.losses.iter().map(|(client, count)| Finding {
+        id: "WRITE_BACK_FAILED",
+        severity: Severity::Warning,
+        what: format!("client {client:?} could not store {count} accepted changes within the last hour"),
+        action: "the mount's log names the inodes; check those files. The warning ends after an hour".into(),
+    });
+    let kept = (health.lost_and_found > 0).then(|| Finding {
+        id: "LOST_AND_FOUND",
+        severity: Severity::Warning,
+        what: format!(
+            "/lost+found has {} entries from changes that conflicted with another client",
+            health.lost_and_found
+        ),
+        action: "as root, move them back or delete them: docs/semantics.md".into(),
+    });
+    lost.chain(kept).collect()
 }
 
 /// Chunks without all of their copies.

@@ -339,9 +339,17 @@ impl ForgetEar {
         let (open_number, open) = lock(&self.opens).tell(inodes());
         let open_inodes = open.iter().map(|inode| inode.raw()).collect();
         let Some(mux) = self.mux.get().and_then(Weak::upgrade) else { return };
-        let request = pb::AcknowledgeForgetRequest { session, number, read_epoch, open_inodes, open_number };
-        let door = Arc::clone(&self.door);
+        let (door, stalled) = (Arc::clone(&self.door), Arc::downgrade(&self.held_back));
         let confirm = move || {
+            let still_delegated = stalled.upgrade().map(|files| files.stalled()).unwrap_or_default();
+            let request = pb::AcknowledgeForgetRequest {
+                session,
+                number,
+                read_epoch,
+                open_inodes,
+                open_number,
+                still_delegated,
+            };
             door.start(&mux, &request, |answer| {
                 if let Err(error) = answer {
                     tracing::debug!(%error, "the masters were not told what is forgotten; they will ask again");

@@ -9,11 +9,12 @@ use mooseng_protocol::pb;
 use mooseng_types::{Attr, InodeId, SetAttr, SetTime, TimeNs};
 
 use super::inode::Inode;
+use super::operate::Patience;
 use super::workers::Workers;
 use crate::client::Client;
 use crate::file::{At, Event, InlineJob};
 use crate::session::HeldFiles;
-use crate::{Result, lock};
+use crate::{Result, interrupt, lock};
 
 /// Threads that save files at the same time.
 const SAVERS: usize = 8;
@@ -102,13 +103,34 @@ impl HeldBack {
         self.threads.spawn("hold", move || work(&shared, &client))
     }
 
-    /// A file is closed; `false` if its close has to wait for its content, because it is not delegated say.
-    fn hold(&self, inode: InodeId, is_delegated: impl FnOnce() -> bool) -> bool {
+    /// Records the session's reservation.
+    pub(crate) fn set_reserved(&self, bytes: Option<u64>) {
+        lock(&self.shared.state).files.set_reserved(bytes);
+    }
+
+    /// Whether the write-back of this closed file has stalled.
+    pub(super) fn is_stalled(&self, inode: InodeId) -> bool {
+        lock(&self.shared.state).files.is_stalled(inode)
+    }
+
+    /// The inode numbers of all such files.
+    pub(super) fn stalled(&self) -> Vec<u64> {
+        lock(&self.shared.state).files.stalled().map(InodeId::raw).collect()
+    }
+
+    /// Sends the acknowledgements that have waited long enough for stalled files.
+    pub(super) fn acknowledge_despite_stalls(&self) {
+        lock(&self.shared.state).files.stop_awaiting_stalled(self.shared.clock.monotonic());
+        self.shared.say_confirmed();
+    }
+
+    /// A file is closed that needs `bytes` on chunkservers; `false` if its close has to wait for its content, because it is not delegated say.
+    fn hold(&self, inode: InodeId, bytes: u64, is_delegated: impl FnOnce() -> bool) -> bool {
         let mut state = lock(&self.shared.state);
         let before = state.files.due();
         // Asked under the lock: whoever takes the delegation back finds the file here after that.
         let may = !state.closed && is_delegated();
-        let is_held = may && state.files.hold(inode, self.shared.clock.monotonic());
+        let is_held = may && state.files.hold_sized(inode, bytes, self.shared.clock.monotonic());
         let is_sooner = state.files.due() != before;
         drop(state);
         if is_sooner {
@@ -227,21 +249,34 @@ fn submit(client: &Arc<Client>, shared: &Arc<Shared>, files: Vec<Arc<Inode>>) {
 
 /// Has the masters take in what programs have written into these files.
 fn save(client: &Arc<Client>, shared: &Shared, files: &[Arc<Inode>]) {
-    client.save_small(files);
+    interrupt::masked(|| client.save_small(files));
+    let mut saved = Vec::with_capacity(files.len());
     for inode in files {
         // What does not fit into the metadata, and what came in between.
-        if let Err(error) = client.flush_and_commit(inode, false) {
-            // It is kept for programs that open the file.
-            tracing::error!(inode = %inode.id, %error, "the content of a closed file could not be saved");
+        let flushed = client.flush_with(inode, false, Patience::Slice);
+        if flushed.is_err() && !inode.enter(client).file.is_clean() {
+            lock(&shared.state).files.stall(inode.id);
+            client.write_back.retry(inode.id);
+        } else {
+            saved.push(inode.id);
         }
         if inode.enter(client).file.has_untold_losses() {
             lock(&shared.state).files.lost(shared.clock.monotonic());
         }
     }
-    shared.settle(files.iter().map(|inode| inode.id));
+    shared.settle(saved);
 }
 
 impl Client {
+    /// Ends the delegation of a closed file whose write-back had stalled, if it is done now.
+    pub(super) fn settle_stalled(&self, id: InodeId) {
+        if self.held_back.is_stalled(id)
+            && self.known(id).is_none_or(|inode| inode.enter(self).file.is_clean())
+        {
+            self.held_back.shared.settle([id]);
+        }
+    }
+
     /// Something is about to be taken away or moved: what was closed before has to be safe first, but for this file.
     pub(crate) fn settle_closed(self: &Arc<Self>, but: Option<InodeId>) {
         let shared = &self.held_back.shared;
@@ -259,7 +294,7 @@ impl Client {
         });
         let until = shared.clock.monotonic() + PATIENCE;
         let mut state = lock(&shared.state);
-        while earlier.iter().any(|inode| state.files.holds(*inode)) {
+        while earlier.iter().any(|inode| state.files.holds(*inode) && !state.files.is_stalled(*inode)) {
             let left = until.saturating_sub(shared.clock.monotonic());
             if left.is_zero() {
                 tracing::warn!(
@@ -274,11 +309,18 @@ impl Client {
 
     /// Holds back what was written into a new file that is being closed. `false`: the close has to wait for it.
     pub(crate) fn hold_back(&self, inode: &Inode) -> bool {
-        let may = {
+        let bytes = {
             let core = inode.enter(self);
-            core.file.is_untold() && !core.may_be_forgotten()
+            if !core.file.is_untold() || core.may_be_forgotten() {
+                return false;
+            }
+            if core.file.goes_inline() { 0 } else { core.file.buffered() as u64 }
         };
-        may && self.held_back.hold(inode.id, || self.is_delegated(inode.id))
+        let is_held = self.held_back.hold(inode.id, bytes, || self.is_delegated(inode.id));
+        if is_held {
+            inode.enter(self).file.fence();
+        }
+        is_held
     }
 
     fn is_delegated(&self, inode: InodeId) -> bool {

@@ -12,7 +12,7 @@ use super::budget::Permit;
 use crate::client::Client;
 use crate::file::ahead::ReadAhead;
 use crate::file::{File, Occasion, Pages, Told};
-use crate::fs::NewFile;
+use crate::fs::{NewFile, Rescue};
 use crate::{Result, lock};
 
 /// A file known here.
@@ -35,6 +35,8 @@ pub(crate) struct Core {
     /// For the bytes that the file buffers.
     permit: Permit,
     pub(crate) last_used: Duration,
+    /// The write-back queue will look at the file.
+    pub(crate) is_scheduled: bool,
 }
 
 /// The core, entered. When it is left, the room that the file does not need any more is given back, and losses are logged.
@@ -47,7 +49,8 @@ pub(crate) struct Entered<'a> {
 
 impl Inode {
     pub(crate) fn new(file: File, permit: Permit) -> Arc<Self> {
-        let core = Core { file, new: NewFile::default(), permit, last_used: Duration::ZERO };
+        let core =
+            Core { file, new: NewFile::default(), permit, last_used: Duration::ZERO, is_scheduled: false };
         let id = core.file.id();
         Arc::new(Self {
             id,
@@ -60,7 +63,7 @@ impl Inode {
     /// Enters the core. What a lost session took is lost from here on.
     pub(crate) fn enter<'a>(&'a self, client: &'a Client) -> Entered<'a> {
         let mut entered = Entered { guard: Some(lock(&self.core)), inode: self, client };
-        entered.file.session_lost(client.masters.sessions_lost());
+        entered.follow_session();
         entered
     }
 
@@ -93,7 +96,19 @@ impl Core {
         self.permit.merge(permit);
     }
 
-    fn leave(&mut self, now: Duration) {
+    fn leave(&mut self, client: &Client) {
+        let now = client.clock.monotonic();
+        if !self.is_scheduled && self.file.buffered() > 0 {
+            self.is_scheduled = true;
+            client.write_back.dirtied(self.file.id(), self.file.dirty_since().unwrap_or(now));
+        }
+        let pieces = self.file.take_rescued();
+        if !pieces.is_empty()
+            && let Some(attr) = self.file.seen()
+        {
+            client.write_back.rescue(Rescue { attr, pieces });
+            client.foreign.note(attr.inode);
+        }
         self.permit.keep(self.file.buffered());
         let id = self.file.id();
         if let Some((error, count)) = self.file.take_log(now) {
@@ -103,15 +118,21 @@ impl Core {
 }
 
 impl Entered<'_> {
+    fn follow_session(&mut self) {
+        let masters = &self.client.masters;
+        let (lapses, lost) = (masters.lapses(), masters.sessions_lost());
+        self.file.session_lapsed(lapses);
+        self.file.session_lost(lost);
+    }
+
     /// Lets others at the core until it has changed, at most for `time`.
     pub(crate) fn wait(&mut self, time: Duration) {
         let Some(mut guard) = self.guard.take() else { return };
-        guard.leave(self.client.clock.monotonic());
+        guard.leave(self.client);
         self.inode.tell_news(&mut guard);
         let waited = self.inode.changed.wait_timeout(guard, time);
         self.guard = Some(waited.unwrap_or_else(PoisonError::into_inner).0);
-        let lost = self.client.masters.sessions_lost();
-        self.file.session_lost(lost);
+        self.follow_session();
     }
 }
 
@@ -131,9 +152,8 @@ impl DerefMut for Entered<'_> {
 
 impl Drop for Entered<'_> {
     fn drop(&mut self) {
-        let now = self.client.clock.monotonic();
         if let Some(guard) = &mut self.guard {
-            guard.leave(now);
+            guard.leave(self.client);
             self.inode.tell_news(guard);
         }
     }

@@ -15,12 +15,13 @@ use prost::Message as _;
 
 use super::beliefs::ForgetEar;
 use super::door::TimedDoor;
-use super::inode::Inode;
 use super::masters::MasterClient;
+use super::operate::Patience;
 use super::recalls::RecallEar;
+use super::write_back::IDLE;
 use crate::client::Client;
+use crate::lock;
 use crate::session::MetaCache;
-use crate::{Result, lock};
 
 /// Events that wait for the thread.
 const EVENTS_MAX: usize = 4096;
@@ -30,8 +31,6 @@ const TELL_CLOSED_EVERY: Duration = Duration::from_millis(200);
 const TELL_AGAIN: Duration = Duration::from_millis(5);
 /// How often idle leases are looked for and lost connections are made again.
 const TICK: Duration = Duration::from_secs(1);
-/// A lease that is not used for this long is given back, and what is unsent for this long is sent.
-const IDLE: Duration = Duration::from_secs(5);
 /// How soon a control connection that was lost, or not made, is tried again: until then a master that has just been
 /// started again can announce nothing to this client, and cannot be asked.
 const RECONNECT: Duration = Duration::from_millis(500);
@@ -98,6 +97,8 @@ struct Keeper<'a> {
     controls: Vec<Control>,
     /// Under which leader (by term), session and epoch of read leases the open files were told.
     told: Option<(u64, SessionId, u64)>,
+    /// How often the session had been renewed by then.
+    renewals: u64,
     /// When the leader last heard that the session lives; `None`: it is to hear it now.
     last_alive: Option<Duration>,
     /// The leader could not serve yet, and hears it again after this time.
@@ -120,6 +121,7 @@ pub(crate) fn run(
         events,
         controls: Vec::new(),
         told: None,
+        renewals: 0,
         last_alive: None,
         again: None,
         looked_under: MetaCache::FIRST_EPOCH,
@@ -140,6 +142,7 @@ pub(crate) fn run(
         }
         pause = keeper.again.unwrap_or(TELL_CLOSED_EVERY);
         keeper.look_at_open_files(&client);
+        client.held_back.acknowledge_despite_stalls();
         client.tell_closed();
         commit_mapped(&client, now);
         if now.saturating_sub(last_tick) >= TICK {
@@ -205,7 +208,10 @@ impl Keeper<'_> {
     /// Tells the leader what it has to hear now. Returns whether it has to hear more at once: read leases were over, and can be had anew.
     fn keep_alive(&mut self, client: &Client, now: Duration) -> bool {
         let again = self.again.take();
-        let session = self.masters.session();
+        let (renewals, session) = (self.masters.renewals(), self.masters.session());
+        if std::mem::replace(&mut self.renewals, renewals) != renewals {
+            self.told = None;
+        }
         let (leader, term) = self.masters.leader();
         self.keep_connected(client, &leader, now);
         let reads = client.opens().is_any_open();
@@ -221,9 +227,14 @@ impl Keeper<'_> {
         if !list && !is_due && !client.beliefs.wants_renewal() {
             return false;
         }
-        let session_id = session.id.raw();
-        let mut request = pb::ResumeSessionRequest { session: session_id, read_epoch, ..Default::default() };
-        if list {
+        let recent_losses = self.masters.teller().incidents.recent(now);
+        let mut request = pb::ResumeSessionRequest {
+            session: session.id.raw(),
+            read_epoch,
+            recent_losses,
+            ..Default::default()
+        };
+        if list || client.opens().has_unlisted() {
             // A new epoch confirms that everything of the last one is forgotten.
             client.beliefs.await_pass(client.beliefs.pass_needed(), FORGETTING_MAX);
             let open = client.list_open();
@@ -246,16 +257,19 @@ impl Keeper<'_> {
                     // If the leader has changed meanwhile, that one is told next.
                     self.told = (*leader == *control.address).then_some((term, session.id, read_epoch));
                     let counts_for = reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into()));
+                    // Before the read leases are extended: they are the reservation's term.
+                    client.held_back.set_reserved(reply.write_back_bytes);
                     let stamp = client.next_stamp();
                     let is_over = client.beliefs.enter().renewed(read_epoch, sent, counts_for, stamp);
                     self.last_alive = (!is_over).then_some(now);
                     return is_over;
                 }
                 Err(CallError::Refused(FsError::SessionExpired)) => {
-                    // The new session has nothing open yet: the next round tells it.
-                    if let Err(error) = self.masters.renew(session.id) {
-                        tracing::warn!(%error, "a new session could not be opened");
+                    // The next round lists the open files.
+                    if let Err(error) = self.masters.renew(session.id, renewals) {
+                        tracing::warn!(%error, "failed to reclaim the session; retrying");
                     }
+                    self.again = Some(TELL_AGAIN);
                     return false;
                 }
                 // What another than the leader says of the leader may be old.
@@ -370,21 +384,14 @@ fn connect(
     }
 }
 
-fn given_back(inode: &Inode, outcome: Result<()>) {
-    if let Err(error) = outcome {
-        // The error is kept for the programs that have the file open.
-        tracing::warn!(inode = %inode.id, %error, "a write lease was given back with an error");
-    }
-}
-
 /// Commits what came through mappings a moment ago.
 fn commit_mapped(client: &Arc<Client>, now: Duration) {
     for inode in client.take_mapped(now) {
         let for_job = Arc::clone(client);
         // With a full queue the next look for idle files finds it.
         client.tidiers.try_submit(move || {
-            if let Err(error) = for_job.flush_and_commit(&inode, false) {
-                tracing::warn!(inode = %inode.id, %error, "written data could not be saved");
+            if let Err(error) = for_job.flush_with(&inode, false, Patience::Slice) {
+                tracing::debug!(inode = %inode.id, %error, "failed to commit mapped pages; write-back will retry");
             }
         });
     }
@@ -399,26 +406,16 @@ fn give_back_idle(client: &Arc<Client>, now: Duration) {
             let idle = now.saturating_sub(core.last_used) >= IDLE && core.file.holds_anything();
             (idle, !core.new.is_told())
         };
-        if !idle && !shows {
-            continue;
-        }
-        let for_job = Arc::clone(client);
-        let queued = client.tidiers.try_submit(move || {
-            let client = for_job;
-            if !idle {
-                if let Err(error) = client.show_attributes(&inode) {
+        if idle {
+            client.write_back.submit(inode.id);
+        } else if shows {
+            let for_job = Arc::clone(client);
+            // With a full queue the next tick finds it.
+            client.tidiers.try_submit(move || {
+                if let Err(error) = for_job.show_attributes(&inode) {
                     tracing::warn!(inode = %inode.id, %error, "attributes of a new file could not be saved");
                 }
-                return;
-            }
-            if let Err(error) = client.flush_and_commit(&inode, false) {
-                tracing::warn!(inode = %inode.id, %error, "written data could not be saved");
-            }
-            given_back(&inode, client.give_back(&inode));
-        });
-        if !queued {
-            // The rest at the next tick.
-            return;
+            });
         }
     }
 }

@@ -31,7 +31,7 @@ use super::wire::{self, Own};
 use crate::config::ClientConfig;
 use crate::session::contents::Contents;
 use crate::session::{Believed, Kind, MetaCache, Next, RequestIds, Retry};
-use crate::{Result, lock};
+use crate::{ClientError, Result, interrupt, lock};
 
 use watch::Connection;
 pub(crate) use watch::Watch;
@@ -48,6 +48,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const IDLE_MAX: usize = 32;
 /// Sessions that may expire under one operation; masters that know none at all are not to be asked for ever.
 const RENEWALS_MAX: u32 = 4;
+/// How long a request is retried once the client is closing and has nothing left to store.
+const CLOSING_PATIENCE: Duration = Duration::from_secs(3);
 
 /// What a session is to its requests.
 #[derive(Debug)]
@@ -58,6 +60,8 @@ pub(crate) struct Session {
     pub(crate) timeout: Duration,
     /// For how long its first read leases count after it was asked for.
     pub(crate) read_lease: Option<Duration>,
+    /// Its first reservation for closed files.
+    pub(crate) write_back_bytes: Option<u64>,
     ids: Mutex<RequestIds>,
 }
 
@@ -73,6 +77,11 @@ pub(crate) struct MasterClient {
     session: RwLock<Arc<Session>>,
     renewing: Mutex<()>,
     sessions_lost: AtomicU64,
+    /// Rises before the client tries to reclaim its session.
+    lapses: AtomicU64,
+    /// Rises after it has reclaimed or replaced it.
+    renewals: AtomicU64,
+    is_closing: AtomicBool,
     takes_late_changes: AtomicBool,
     /// What they have yet to hear before anything else.
     teller: Arc<Teller>,
@@ -106,10 +115,14 @@ impl MasterClient {
                 id: SessionId::from_raw(0),
                 timeout: Duration::ZERO,
                 read_lease: None,
+                write_back_bytes: None,
                 ids: Mutex::default(),
             })),
             renewing: Mutex::new(()),
             sessions_lost: AtomicU64::new(0),
+            lapses: AtomicU64::new(0),
+            renewals: AtomicU64::new(0),
+            is_closing: AtomicBool::new(false),
             takes_late_changes: AtomicBool::new(false),
             teller,
             contents: Mutex::default(),
@@ -130,6 +143,21 @@ impl MasterClient {
     /// How many sessions have expired under this client; leases of one do not outlive it.
     pub(crate) fn sessions_lost(&self) -> u64 {
         self.sessions_lost.load(Ordering::Acquire)
+    }
+
+    /// How often the masters have said that the session timed out.
+    pub(crate) fn lapses(&self) -> u64 {
+        self.lapses.load(Ordering::Acquire)
+    }
+
+    /// How often the session has been reclaimed or replaced.
+    pub(crate) fn renewals(&self) -> u64 {
+        self.renewals.load(Ordering::Acquire)
+    }
+
+    /// All data is stored: from here on no request waits out an outage.
+    pub(crate) fn begin_closing(&self) {
+        self.is_closing.store(true, Ordering::Release);
     }
 
     /// Whether the cluster's level has changes that come late, as far as is known. It never falls.
@@ -163,16 +191,19 @@ impl MasterClient {
         &self.watch
     }
 
-    /// Opens a new session in place of one that has expired; once, however many callers notice.
-    pub(crate) fn renew(&self, expired: SessionId) -> Result<()> {
+    /// Reclaims a session that has timed out, or opens a new one if it has ended; once, however many callers notice. `renewals` is the count
+    /// from before the request that was refused.
+    pub(crate) fn renew(&self, expired: SessionId, renewals: u64) -> Result<()> {
         let _renewing = lock(&self.renewing);
-        if self.session().id != expired {
+        if self.session().id != expired || self.renewals() != renewals {
             return Ok(());
         }
-        tracing::warn!(session = %expired, "the session has expired; leases are lost");
-        self.sessions_lost.fetch_add(1, Ordering::AcqRel);
+        tracing::warn!(session = %expired, "the session has timed out; reclaiming it");
+        self.lapses.fetch_add(1, Ordering::AcqRel);
         // What read leases it takes it says when it tells what is open.
-        self.open_session(0)
+        self.open_session(0)?;
+        self.renewals.fetch_add(1, Ordering::AcqRel);
+        Ok(())
     }
 
     fn open_session(&self, read_epoch: u64) -> Result<()> {
@@ -183,11 +214,21 @@ impl MasterClient {
             cell: 0,
             read_epoch,
         };
-        let reply = self.tries("open a session", || request.clone()).0?;
+        let reply = self.tries(self.retry, "open a session", || request.clone()).0?;
+        let old = self.session().id;
+        if old.raw() == reply.session {
+            tracing::info!(session = %old, "reclaimed the session");
+            return Ok(());
+        }
+        if old.raw() != 0 {
+            tracing::warn!(session = %old, "the session has ended; its leases and uncommitted data are lost");
+            self.sessions_lost.fetch_add(1, Ordering::AcqRel);
+        }
         let session = Session {
             id: SessionId::from_raw(reply.session),
             timeout: Duration::from_millis(reply.timeout_ms.max(300).into()),
             read_lease: reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into())),
+            write_back_bytes: reply.write_back_bytes,
             ids: Mutex::default(),
         };
         tracing::info!(session = %session.id, timeout_ms = reply.timeout_ms, "session opened");
@@ -203,7 +244,9 @@ impl MasterClient {
 
     /// The same, though there is more that the masters do not know yet.
     fn query_now<R: Rpc>(&self, what: &'static str, make: impl Fn(u64) -> R) -> Result<R::Reply> {
-        self.request(Kind::Query, what, |session| self.tries(what, || make(session.id.raw())))
+        self.request(Kind::Query, what, |session| {
+            self.tries_in(session, self.retry, what, || make(session.id.raw()))
+        })
     }
 
     /// A request that changes something: it is numbered, and every further try bears the same number.
@@ -228,10 +271,46 @@ impl MasterClient {
         what: &'static str,
         make: impl Fn(pb::RequestMeta) -> R,
     ) -> Result<R::Reply> {
+        self.numbered_within(self.retry, kind, what, make)
+    }
+
+    fn numbered_within<R: Rpc>(
+        &self,
+        limit: Duration,
+        kind: Kind,
+        what: &'static str,
+        make: impl Fn(pb::RequestMeta) -> R,
+    ) -> Result<R::Reply> {
         self.request(kind, what, |session| {
             let number = Number::begin(session);
-            self.tries(what, || make(number.meta()))
+            self.tries_in(session, limit, what, || make(number.meta()))
         })
+    }
+
+    /// Tries a request under one session, which is reclaimed if it has lapsed. The request keeps its number, so it is still done once.
+    fn tries_in<R: Rpc>(
+        &self,
+        session: &Session,
+        limit: Duration,
+        what: &'static str,
+        make: impl Fn() -> R,
+    ) -> (Result<R::Reply>, bool) {
+        let mut in_doubt = false;
+        for _ in 0..RENEWALS_MAX {
+            let renewals = self.renewals();
+            let (answer, is_in_doubt) = self.tries(limit, what, &make);
+            in_doubt |= is_in_doubt;
+            if !answer.as_ref().is_err_and(|error| error.is(FsError::SessionExpired)) {
+                return (answer, in_doubt);
+            }
+            if let Err(error) = self.renew(session.id, renewals) {
+                return (Err(error), in_doubt);
+            }
+            if self.session().id != session.id {
+                break;
+            }
+        }
+        (Err(FsError::SessionExpired.into()), in_doubt)
     }
 
     /// Makes a request under the session of now, and under the next ones as far as its kind permits.
@@ -245,7 +324,6 @@ impl MasterClient {
             let session = self.session();
             match make(&session) {
                 (Err(error), in_doubt) if error.is(FsError::SessionExpired) => {
-                    self.renew(session.id)?;
                     if let Some(error) = kind.expired(what, in_doubt) {
                         return Err(error);
                     }
@@ -257,10 +335,15 @@ impl MasterClient {
     }
 
     /// Tries until there is an answer or the limit has passed. Tells also whether a try may have been done unanswered.
-    fn tries<R: Rpc>(&self, what: &'static str, make: impl Fn() -> R) -> (Result<R::Reply>, bool) {
+    fn tries<R: Rpc>(
+        &self,
+        limit: Duration,
+        what: &'static str,
+        make: impl Fn() -> R,
+    ) -> (Result<R::Reply>, bool) {
         let start = self.clock.monotonic();
         lock(&self.unanswered).push(start);
-        let answer = self.tries_since(start, what, make);
+        let answer = self.tries_since(start, limit, what, make);
         let mut unanswered = lock(&self.unanswered);
         if let Some(at) = unanswered.iter().position(|since| *since == start) {
             unanswered.swap_remove(at);
@@ -277,10 +360,11 @@ impl MasterClient {
     fn tries_since<R: Rpc>(
         &self,
         start: Duration,
+        limit: Duration,
         what: &'static str,
         make: impl Fn() -> R,
     ) -> (Result<R::Reply>, bool) {
-        let mut retry = Retry::new(what, start, self.retry);
+        let mut retry = Retry::new(what, start, limit);
         loop {
             let believed = self.watch.believed();
             let (outcome, reused) = self.try_once(&believed, &make());
@@ -301,11 +385,14 @@ impl MasterClient {
             if retry.has_stalled() && !had_stalled {
                 tracing::warn!(what, %error, "waiting for the masters");
             }
+            let is_closed = self.is_closing.load(Ordering::Acquire) && now >= start + CLOSING_PATIENCE;
+            let stop = if is_closed { Err(ClientError::Closed) } else { interrupt::check() };
             match next {
+                Next::End(error) => return (Err(error), retry.is_in_doubt()),
+                _ if let Err(error) = stop => return (Err(error), retry.is_in_doubt()),
                 Next::Again => {}
                 Next::Pause(time) => self.clock.sleep(time),
                 Next::Await(time) => self.watch.wait(believed.news, time),
-                Next::End(error) => return (Err(error), retry.is_in_doubt()),
             }
         }
     }

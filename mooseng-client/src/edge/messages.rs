@@ -104,6 +104,8 @@ pub fn write_inline(meta: pb::RequestMeta, inode: InodeId, job: &InlineJob) -> p
         offset: if append { 0 } else { narrow(job.piece.offset) },
         data: job.piece.data.clone(),
         append,
+        content_version: None,
+        made_ns: 0,
     }
 }
 

@@ -11,20 +11,46 @@ use super::messages::WriteHow;
 use crate::client::Client;
 use crate::file::{
     Action, At, CommitJob, Event, Flush, GiveBack, InlineJob, LocateJob, Operation, Prepare, SendFull, Step,
-    SyncJob,
+    SyncJob, Wish,
 };
 use crate::session::contents::Content;
-use crate::{Result, lock};
+use crate::{ClientError, Result, interrupt, lock};
 
 /// The longest wait for a change before the core is asked again: a bound, in case a change is not told.
-pub(crate) const WAIT_MAX: Duration = Duration::from_secs(1);
+pub(crate) const WAIT_MAX: Duration = interrupt::POLL_INTERVAL;
+/// How long a background thread stays with a file whose servers do not answer.
+const SLICE: Duration = Duration::from_secs(1);
 /// Threads that help a flush with the syncs of further chunks.
 const HELPERS_MAX: usize = 7;
+
+/// How long an operation may wait for servers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Patience {
+    /// As long as the mount allows, or until the call is interrupted.
+    Call,
+    /// For a short time, after which a stalled operation fails and keeps its dirty data. Other files need the thread too.
+    Slice,
+}
+
+/// Whether an action may be abandoned halfway. Any other one could take effect unnoticed, and repeating it would look like a conflict.
+fn is_interruptible(action: &Action) -> bool {
+    matches!(action, Action::Locate(_) | Action::Grant(_, Wish { nothing_written: true, .. }))
+}
 
 impl Client {
     /// Runs an operation to its end.
     pub(crate) fn run<O: Operation>(&self, inode: &Inode, operation: O) -> Result<O::Output> {
-        self.run_watched(inode, operation, |_, _| {})
+        self.run_with(inode, operation, Patience::Call)
+    }
+
+    /// Runs an operation to its end, or to the end of the patience.
+    pub(crate) fn run_with<O: Operation>(
+        &self,
+        inode: &Inode,
+        operation: O,
+        patience: Patience,
+    ) -> Result<O::Output> {
+        self.run_watched(inode, operation, patience, |_, _| {})
     }
 
     /// The same; `watch` sees the operation and the file before each action.
@@ -32,17 +58,25 @@ impl Client {
         &self,
         inode: &Inode,
         mut operation: O,
+        patience: Patience,
         mut watch: impl FnMut(&O, &Entered<'_>),
     ) -> Result<O::Output> {
         let mut core = inode.enter(self);
+        let mut begun = None;
         loop {
             let now = self.clock.monotonic();
+            let spent = now.saturating_sub(*begun.get_or_insert(now));
             match operation.next(&mut core.file, now) {
                 Step::Done(result) => {
                     operation.abandon(&mut core.file);
                     return result;
                 }
                 Step::Wait(until) => {
+                    let is_over = patience == Patience::Slice && spent >= SLICE && core.file.is_stalled();
+                    if let Err(error) = if is_over { Err(stalled(spent)) } else { interrupt::check() } {
+                        operation.abandon(&mut core.file);
+                        return Err(error);
+                    }
                     core.wait(until.map_or(WAIT_MAX, |until| until.saturating_sub(now)).min(WAIT_MAX));
                 }
                 Step::Do(action) => {
@@ -62,7 +96,10 @@ impl Client {
     /// Carries an action out and tells the core what came of it. The caller is not inside the core, and is afterwards.
     pub(super) fn act<'a>(&'a self, inode: &'a Inode, action: Action) -> (Entered<'a>, Result<()>) {
         let asked = self.next_stamp();
-        let event = self.carry_out(inode.id, action);
+        let event = match is_interruptible(&action) {
+            true => self.carry_out(inode.id, action),
+            false => interrupt::masked(|| self.carry_out(inode.id, action)),
+        };
         let mut core = inode.enter(self);
         let at = At { now: self.clock.monotonic(), asked, told: self.next_stamp() };
         let happened = core.file.happened(event, at);
@@ -123,11 +160,13 @@ impl Client {
     /// Writes into the metadata; attributes that wait for the content go with it.
     fn write_inline(&self, inode: InodeId, job: InlineJob) -> Event {
         let Some(known) = self.known(inode) else {
-            let done = self.masters.write_inline(inode, &job, None);
+            let done = self.masters.write_inline(inode, &job, None, || None);
             return Event::WroteInline(job, done);
         };
         let change = known.enter(self).new.begin();
         let seen = known.enter(self).seen();
+        // Asked anew for each try: the session may lapse while the request waits.
+        let expected = || known.enter(self).file.expected_version();
         let (job, done) =
             match seen.filter(|seen| seen.content_version == 0 && self.masters.take_late_changes()) {
                 Some(seen) if job.append.is_none() => {
@@ -136,14 +175,14 @@ impl Client {
                     let done = match saved.and_then(|mut answers| answers.swap_remove(0)) {
                         // Somebody else has written first. The program that waits for this one comes after that.
                         Err(error) if error.is(FsError::Stale) && !self.held_back.holds(inode) => {
-                            self.masters.write_inline(inode, &file.job, change)
+                            self.masters.write_inline(inode, &file.job, change, expected)
                         }
                         done => done,
                     };
                     (file.job, done)
                 }
                 _ => {
-                    let done = self.masters.write_inline(inode, &job, change);
+                    let done = self.masters.write_inline(inode, &job, change, expected);
                     (job, done)
                 }
             };
@@ -183,6 +222,16 @@ impl Client {
     /// Makes everything written before the call visible to all clients; with `durable`, what `fsync` promises. Further
     /// threads help where several chunks are to be synced.
     pub(crate) fn flush_and_commit(self: &Arc<Self>, inode: &Arc<Inode>, durable: bool) -> Result<()> {
+        self.flush_with(inode, durable, Patience::Call)
+    }
+
+    /// The same with a limit on the wait.
+    pub(crate) fn flush_with(
+        self: &Arc<Self>,
+        inode: &Arc<Inode>,
+        durable: bool,
+        patience: Patience,
+    ) -> Result<()> {
         let (flush, go_alone) = {
             let mut core = inode.enter(self);
             core.new.shown();
@@ -191,7 +240,7 @@ impl Client {
             (Flush::new(&core.file, durable, self.clock.monotonic()), go_alone)
         };
         let (mut is_told, mut helped) = (!go_alone, false);
-        let flushed = self.run_watched(inode, flush, |flush, core| {
+        let flushed = self.run_watched(inode, flush, patience, |flush, core| {
             if !is_told && core.file.has_servers() {
                 is_told = true;
                 // While the content is on its way to chunkservers. What is not sent by then goes before it is committed.
@@ -206,7 +255,7 @@ impl Client {
             for _ in 0..helpers {
                 let (client, inode, flush) = (Arc::clone(self), Arc::clone(inode), flush.clone());
                 // With a full queue the caller does it alone. An error is the caller's too.
-                self.flushers.try_submit(move || drop(client.run(&inode, flush)));
+                self.flushers.try_submit(move || drop(client.run_with(&inode, flush, Patience::Slice)));
             }
         });
         flushed.and(self.send_attributes(inode))
@@ -222,15 +271,30 @@ impl Client {
 
     /// Gives all write leases back.
     pub(crate) fn give_back(&self, inode: &Inode) -> Result<()> {
+        self.give_back_with(inode, Patience::Call)
+    }
+
+    /// The same with a limit on the wait.
+    pub(super) fn give_back_with(&self, inode: &Inode, patience: Patience) -> Result<()> {
         let now = self.clock.monotonic();
         let give_back = GiveBack::new(&mut inode.enter(self).file, None, now);
-        self.run(inode, give_back)
+        self.run_with(inode, give_back, patience)
     }
 
     /// Gives back a write lease that the masters recall; `false` if that cannot be yet.
     pub(crate) fn give_back_recalled(&self, inode: &Inode, index: ChunkIndex) -> Result<bool> {
         let now = self.clock.monotonic();
         let give_back = GiveBack::recalled(&mut inode.enter(self).file, index, now);
-        give_back.map_or(Ok(false), |give_back| self.run(inode, give_back).map(|()| true))
+        give_back
+            .map_or(Ok(false), |give_back| self.run_with(inode, give_back, Patience::Slice).map(|()| true))
+    }
+}
+
+fn stalled(spent: Duration) -> ClientError {
+    let after_ms = u64::try_from(spent.as_millis()).unwrap_or(u64::MAX);
+    ClientError::GaveUp {
+        what: "write-back",
+        after_ms,
+        last: "a server does not answer, or another client holds the lease".into(),
     }
 }

@@ -141,8 +141,7 @@ fn serve(client: &Client, what: Recalled) -> bool {
         return true;
     };
     client.give_back_recalled(&inode, index).unwrap_or_else(|error| {
-        // The error is kept for the programs that have the file open.
-        tracing::warn!(inode = %inode.id, %error, "a recalled write lease was given back with an error");
+        tracing::debug!(inode = %inode.id, %error, "failed to release a recalled write lease; the leader will recall it again");
         true
     })
 }

@@ -7,9 +7,10 @@ use mooseng_env::{Clock, Signal};
 use mooseng_types::{Attr, FileName, InodeId, NewObject, SetAttr};
 
 use super::beliefs::Beliefs;
+use super::incidents::Incidents;
 use crate::fs::NewNode;
-use crate::lock;
 use crate::session::{Asked, Done, MetaCache, OwnAnswer, OwnChange, OwnChanges, RefusedChange, What, When};
+use crate::{Loss, Result, interrupt, lock};
 
 /// A longer target of a symbolic link is told at once: many together have to fit into one entry of the masters' log.
 const TARGET_MAX: usize = 1024;
@@ -35,6 +36,8 @@ pub(crate) struct Teller {
     told: Signal,
     beliefs: Arc<Beliefs>,
     clock: Arc<dyn Clock>,
+    /// Dropped operations, and lost data of closed files.
+    pub(crate) incidents: Incidents,
 }
 
 /// What the thread that tells has to do.
@@ -57,7 +60,14 @@ impl Teller {
     pub(crate) fn new(delay: Duration, beliefs: Arc<Beliefs>, clock: Arc<dyn Clock>) -> Arc<Self> {
         let changes = OwnChanges::new(delay);
         let state = Mutex::new(State { changes, paused_until: Duration::ZERO, closed: false });
-        Arc::new(Self { state, due: Signal::default(), told: Signal::default(), beliefs, clock })
+        Arc::new(Self {
+            state,
+            due: Signal::default(),
+            told: Signal::default(),
+            beliefs,
+            clock,
+            incidents: Incidents::default(),
+        })
     }
 
     /// Whether this client wants to change names by itself.
@@ -166,23 +176,35 @@ impl Teller {
     }
 
     /// What is to be told next; `None` once the masters know of the first `count` changes. Waits while somebody else tells them.
-    pub(crate) fn begin(&self, count: u64) -> Option<(Vec<OwnChange>, Asked)> {
+    pub(crate) fn begin(&self, count: u64) -> Result<Option<(Vec<OwnChange>, Asked)>> {
         let mut state = lock(&self.state);
         while !state.changes.is_told(count) {
             if let Some(changes) = state.changes.begin() {
-                return Some((changes, self.beliefs.ask()));
+                return Ok(Some((changes, self.beliefs.ask())));
             }
+            interrupt::check()?;
             state = self
                 .told
-                .wait_while(state, |state| state.changes.is_going())
-                .unwrap_or_else(PoisonError::into_inner);
+                .wait_timeout(state, interrupt::POLL_INTERVAL)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
         }
-        None
+        Ok(None)
+    }
+
+    /// Fails once if the masters have rejected a delegated operation that concerned the inode, or with `None` any inode.
+    pub(crate) fn check_rejections(&self, inode: Option<InodeId>) -> Result<()> {
+        let changes = &mut lock(&self.state).changes;
+        let is_rejected = match inode {
+            Some(inode) => changes.take_rejection(inode),
+            None => changes.take_any_rejection(),
+        };
+        if is_rejected { Err(Loss::Conflict.into()) } else { Ok(()) }
     }
 
     /// Numbers are reserved.
     pub(crate) fn reserved(&self, first: InodeId, count: u32) {
-        lock(&self.state).changes.reserved(first, count);
+        lock(&self.state).changes.reserved_at(first, count, self.beliefs.now());
     }
 
     /// The masters have answered, up to the first change that they refuse.
@@ -193,12 +215,12 @@ impl Teller {
             lock(&self.state).changes.answered(&mut cache, answers, begun, now)
         };
         if let Some(RefusedChange { change, error, is_lost }) = refused {
-            tracing::error!(
-                ?change,
-                %error,
-                is_lost,
-                "somebody else has changed a directory in which this client had changed something, while it could not reach the masters"
-            );
+            if is_lost {
+                self.incidents.add(self.clock.monotonic());
+                tracing::error!(?change, %error, "the masters rejected a delegated operation; it is dropped and the next fsync fails");
+            } else {
+                tracing::error!(?change, %error, "the masters rejected a delegated operation; the file gets another name, in /lost+found if possible");
+            }
         }
         self.go_on();
     }
@@ -236,6 +258,7 @@ impl Teller {
                 return None;
             }
             let now = self.beliefs.now();
+            state.changes.expire_numbers(now);
             let due = match state.changes.due() {
                 _ if state.changes.wants_numbers() => Some((Duration::ZERO, Task::Reserve)),
                 due => due.map(|due| (due, Task::Tell)),

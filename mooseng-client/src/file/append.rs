@@ -118,6 +118,7 @@ impl Operation for Append {
             Brought::Ready => {
                 let (offset, data, mtime) = (file.size, self.data.clone(), self.mtime);
                 let full = file.take_in(offset, &data, mtime, true);
+                file.mark_dirty(offset, length, now);
                 Step::Done(Ok(Appended { offset, full }))
             }
             Brought::Do(action) => Step::Do(action),

@@ -95,6 +95,8 @@ pub(crate) enum Take {
     ForRoom(u64),
     /// The same, of one chunk.
     OfChunk(ChunkIndex, u64),
+    /// The same, of all chunks up to this one.
+    Through(ChunkIndex, u64),
 }
 
 impl Take {
@@ -103,6 +105,7 @@ impl Take {
             Self::Full => extent.data.len() as u64 == PIECE_SIZE,
             Self::UpTo(write) | Self::ForRoom(write) => extent.since <= write,
             Self::OfChunk(index, write) => extent.since <= write && ChunkIndex::of_offset(at) == Some(index),
+            Self::Through(last, write) => extent.since <= write && ChunkIndex::of_offset(at) <= Some(last),
         }
     }
 
@@ -119,6 +122,9 @@ impl Take {
                 Self::UpTo(write) | Self::ForRoom(write) => extent.since <= write,
                 Self::OfChunk(index, write) => {
                     extent.since <= write && ChunkIndex::of_offset(at) == Some(index)
+                }
+                Self::Through(last, write) => {
+                    extent.since <= write && ChunkIndex::of_offset(at) <= Some(last)
                 }
             }
     }
@@ -159,6 +165,13 @@ impl WriteBuffer {
     pub(crate) fn is_clean_up_to(&self, write: u64) -> bool {
         self.dirty.values().all(|extent| extent.since > write)
             && self.in_flight.values().all(|extent| extent.since > write)
+    }
+
+    /// The same for the chunks up to `last`.
+    pub(crate) fn is_clean_through(&self, last: ChunkIndex, write: u64) -> bool {
+        let end = last.start() + mooseng_types::CHUNK_SIZE;
+        self.dirty.range(..end).all(|(_, extent)| extent.since > write)
+            && self.in_flight.range(..end).all(|(_, extent)| extent.since > write)
     }
 
     /// Whether everything is confirmed.

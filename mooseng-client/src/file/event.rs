@@ -103,23 +103,35 @@ impl File {
         let others = self.lease_of(key.index).others;
         let is_unchanged = self.content.is_unchanged_since(others, attr.as_ref());
         let arrival = self.lease_of(key.index).granted(granted);
+        if let Some(attr) = attr {
+            self.take_attr(attr, at.asked, at.told, false);
+        }
         if let Arrival::Anew { lost } = arrival {
+            self.fence_chunk(key.index);
             // What was appended has its place behind what was there: that may have moved, or be lost.
             let appended = (lost || !is_unchanged) && self.buffer.discard_chunk(key.index, true);
             if lost || appended {
                 self.losses.note(Loss::LeaseTaken);
             }
-        }
-        if let Some(attr) = attr {
-            self.take_attr(attr, at.asked, at.told, false);
+            if let Some(attr) = attr.filter(|_| appended) {
+                self.size = attr.size.max(self.buffer.end()).max(self.landed);
+            }
         }
         self.lease_of(key.index).others = self.content.others();
         Ok(())
     }
 
     fn not_granted(&mut self, key: LeaseKey, error: &ClientError, now: Duration) -> Result<(), ClientError> {
+        let patience = self.rules.patience;
         let lease = self.lease_of(key.index);
         lease.not_granted(now);
+        let may_pass = matches!(
+            error,
+            ClientError::GaveUp { .. } | ClientError::Interrupted | ClientError::Refused(FsError::LeaseHeld)
+        );
+        if may_pass && lease.trouble.lasts(now) < patience {
+            return Ok(());
+        }
         let at_stake = lease.is_uncommitted() || lease.is_unsynced();
         // With something at stake it is tried on; else nobody is served by that.
         if !at_stake && lease.users == 0 {
@@ -210,14 +222,22 @@ impl File {
                 }
                 Ok(())
             }
-            // The masters see it otherwise: a chunk is its place.
-            Err(ClientError::Refused(FsError::Invalid | FsError::NotSupported | FsError::FileTooLarge)) => {
+            // The file has a chunk, or another client is writing one.
+            Err(ClientError::Refused(
+                FsError::Invalid | FsError::NotSupported | FsError::FileTooLarge | FsError::LeaseHeld,
+            )) => {
                 self.content.set_layout(Layout::Chunks);
                 self.content.forget_places();
                 self.buffer.put_back(&job.piece);
                 Ok(())
             }
             Err(error) if job.append.is_some() => Err(error),
+            Err(ClientError::Refused(FsError::Stale)) => {
+                self.fence.rescue([job.piece.clone()]);
+                self.lose_piece(&job.piece, Loss::Conflict);
+                self.forget_dropped();
+                Ok(())
+            }
             Err(error) => {
                 self.lose_piece(&job.piece, loss_of(&error));
                 Ok(())
@@ -345,6 +365,9 @@ impl File {
         self.landed = 0;
         // What is written into an empty file may be another one.
         self.streams |= attr.size == 0;
+        if attr.size == 0 {
+            self.losses.emptied();
+        }
         if self.buffer.is_empty() {
             self.mtime = None;
         }

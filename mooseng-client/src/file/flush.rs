@@ -39,6 +39,8 @@ pub struct Flush {
     targets: Option<Vec<(ChunkIndex, u64, u64)>>,
     told_masters: bool,
     only_send: bool,
+    /// Chunks after this one are left alone.
+    last: Option<ChunkIndex>,
 }
 
 impl Flush {
@@ -55,6 +57,7 @@ impl Flush {
             targets: None,
             told_masters: false,
             only_send: false,
+            last: None,
         }
     }
 
@@ -62,6 +65,22 @@ impl Flush {
     #[must_use]
     pub fn only_send(file: &File, now: Duration) -> Self {
         Self { only_send: true, ..Self::new(file, false, now) }
+    }
+
+    /// A durable flush of the chunks up to `last`.
+    pub(super) fn through(file: &File, last: ChunkIndex, now: Duration) -> Self {
+        Self { last: Some(last), ..Self::new(file, true, now) }
+    }
+
+    fn covers(&self, index: ChunkIndex) -> bool {
+        self.last.is_none_or(|last| index <= last)
+    }
+
+    fn is_sent(&self, file: &File) -> bool {
+        self.last.map_or_else(
+            || file.buffer.is_clean_up_to(self.mark),
+            |last| file.buffer.is_clean_through(last, self.mark),
+        )
     }
 
     /// Further threads that could help with the syncs of other chunks, each with a clone of this operation.
@@ -77,28 +96,34 @@ impl Flush {
     }
 
     fn send(&self, file: &mut File, now: Duration) -> Brought {
-        if file.buffer.is_clean_up_to(self.mark) {
+        if self.is_sent(file) {
             return Brought::Ready;
         }
         match file.inline_step(self.mark) {
             Brought::Ready => {}
             other => return other,
         }
-        let which = if self.only_send { Take::ForRoom(self.mark) } else { Take::UpTo(self.mark) };
+        let which = match self.last {
+            _ if self.only_send => Take::ForRoom(self.mark),
+            Some(last) => Take::Through(last, self.mark),
+            None => Take::UpTo(self.mark),
+        };
         match file.send_step(which, false, now) {
             // What is left may grow on.
             Brought::Ready if self.only_send && !file.buffer.is_sending() => Brought::Ready,
             // What is left is being sent by others.
-            Brought::Ready if !file.buffer.is_clean_up_to(self.mark) => Brought::Wait(None),
+            Brought::Ready if !self.is_sent(file) => Brought::Wait(None),
             other => other,
         }
     }
 
     fn sync(&mut self, file: &mut File, now: Duration) -> Brought {
-        let targets = self.targets.get_or_insert_with(|| {
+        if self.targets.is_none() {
             let target = |(index, lease): (&ChunkIndex, &Lease)| (*index, lease.number, lease.confirmed);
-            file.leases.iter().map(target).collect()
-        });
+            self.targets =
+                Some(file.leases.iter().filter(|(index, _)| self.covers(**index)).map(target).collect());
+        }
+        let targets = self.targets.as_deref().unwrap_or_default();
         let mut wait = None;
         let mut waiting = false;
         for (index, number, target) in targets {
@@ -133,7 +158,9 @@ impl Flush {
         if known && self.told_masters {
             return Brought::Ready;
         }
-        let brought = file.commit_step(None, false, now);
+        let scope: Option<Vec<ChunkIndex>> =
+            self.last.map(|_| targets.iter().map(|(index, ..)| *index).collect());
+        let brought = file.commit_step(scope.as_deref(), false, now);
         self.told_masters |= !matches!(brought, Brought::Wait(_));
         brought
     }

@@ -25,6 +25,10 @@ pub(crate) struct Losses {
     count: u64,
     /// The most of them that one sync or close has told of.
     carried: u64,
+    /// The most of them that a sync of the whole mount has reported.
+    reported: u64,
+    /// The file lacks data, and no `fsync` has said so: many programs ignore the result of `close`.
+    is_damaged: bool,
     logged: u64,
     logged_at: Option<Duration>,
 }
@@ -37,13 +41,35 @@ pub struct KeptLosses(BTreeMap<InodeId, Losses>);
 impl KeptLosses {
     /// The file is about to be forgotten.
     pub fn keep(&mut self, file: &mut File) {
-        if !file.losses.are_untold() {
+        if !file.losses.are_untold() && !file.losses.is_damaged {
             return;
         }
         if self.0.len() >= KEPT_MAX {
             self.0.pop_first();
         }
         self.0.insert(file.id, std::mem::take(&mut file.losses));
+    }
+
+    /// Whether no file has an error.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// As [`File::damage`].
+    #[must_use]
+    pub fn damage(&self, inode: InodeId) -> Option<ClientError> {
+        self.0.get(&inode)?.damage()
+    }
+
+    /// The file was emptied.
+    pub fn emptied(&mut self, inode: InodeId) {
+        self.0.get_mut(&inode).into_iter().for_each(Losses::emptied);
+    }
+
+    /// As [`File::take_unreported_loss`], for all files.
+    pub fn take_unreported(&mut self) -> Option<ClientError> {
+        self.0.values_mut().filter_map(Losses::take_unreported).last()
     }
 
     /// The file is known again.
@@ -76,6 +102,21 @@ impl Losses {
     pub(crate) fn note(&mut self, error: impl Into<ClientError>) {
         self.last = Some(error.into());
         self.count += 1;
+        self.is_damaged = true;
+    }
+
+    pub(crate) fn damage(&self) -> Option<ClientError> {
+        self.last.clone().filter(|_| self.is_damaged)
+    }
+
+    /// The file was truncated to zero, so it lacks nothing.
+    pub(crate) fn emptied(&mut self) {
+        self.is_damaged = false;
+    }
+
+    pub(crate) fn take_unreported(&mut self) -> Option<ClientError> {
+        let known = std::mem::replace(&mut self.reported, self.count).max(self.carried);
+        self.last.clone().filter(|_| known < self.count)
     }
 
     /// What an open file begins with.
@@ -94,6 +135,7 @@ impl Losses {
         }
         if occasion == Occasion::Sync {
             told.sync = self.count;
+            self.is_damaged = false;
         }
         if occasion != Occasion::Write {
             self.carried = self.count;

@@ -1,6 +1,7 @@
 //! The core against a cluster of plain values: each of these once lost, hid or doubled data.
 
 mod cluster;
+mod write_back;
 
 use mooseng_types::{CHUNK_SIZE, ChunkIndex, Code, FsError, SetAttr, TimeNs};
 

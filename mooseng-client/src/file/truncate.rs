@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-use mooseng_types::SetAttr;
+use mooseng_types::{SetAttr, TimeNs};
 
 use super::flush::gave_up;
-use super::{Action, File, Flush, GiveBack, Lease, Operation, Step};
+use super::{Action, File, Flush, GiveBack, Lease, Operation, Piece, Step};
+use crate::Loss;
 
 #[derive(Debug)]
 enum Stage {
@@ -20,15 +21,29 @@ enum Stage {
 pub struct Truncate {
     change: SetAttr,
     until: Duration,
+    /// The modification time of the dirty data.
+    mtime: TimeNs,
     stage: Stage,
+    /// The dirty data behind the new end, and the number of the last write. It becomes dirty again if the truncation does not happen.
+    cut_off: (Vec<Piece>, u64),
 }
 
 impl Truncate {
     /// Begins to change `file` as `change` says, its length among it.
     pub fn new(file: &mut File, change: SetAttr, now: Duration) -> Self {
-        file.buffer.discard_from(change.size.unwrap_or(0));
+        let size = change.size.unwrap_or(0);
+        let behind =
+            file.buffer.dirty_end().checked_sub(size).map(|length| file.buffer.overlay(size, length));
+        let cut_off = (behind.unwrap_or_default(), file.buffer.last_write());
+        file.buffer.discard_from(size);
         let stage = Stage::Flushing(Flush::new(file, false, now));
-        Self { change, until: now + file.rules.patience, stage }
+        Self {
+            change,
+            mtime: file.mtime.unwrap_or_default(),
+            until: now + file.rules.patience,
+            stage,
+            cut_off,
+        }
     }
 
     /// All leases that there were are given back.
@@ -66,7 +81,10 @@ impl Operation for Truncate {
                     }
                     other => return other,
                 },
-                Stage::Told => return Step::Done(Ok(())),
+                Stage::Told => {
+                    self.cut_off.0.clear();
+                    return Step::Done(Ok(()));
+                }
             }
         }
     }
@@ -74,6 +92,15 @@ impl Operation for Truncate {
     fn abandon(&mut self, file: &mut File) {
         if let Stage::GivingBack(give_back) = &mut self.stage {
             give_back.abandon(file);
+        }
+        let (pieces, last_write) = std::mem::take(&mut self.cut_off);
+        if file.buffer.last_write() != last_write && !pieces.is_empty() {
+            // It would overwrite what another thread has written since.
+            return file.losses.note(Loss::NoAnswer);
+        }
+        for piece in pieces {
+            file.write(piece.offset, &piece.data, self.mtime);
+            file.mark_dirty(piece.offset, piece.data.len() as u64, Duration::ZERO);
         }
     }
 }

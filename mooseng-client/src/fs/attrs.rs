@@ -45,7 +45,13 @@ impl Client {
         if change.size.is_some() {
             self.settle_closed(Some(inode));
         }
-        let Some(known) = self.known(inode) else { return Ok(self.set_attributes(inode, change)?.0) };
+        let Some(known) = self.known(inode) else {
+            let (attr, _) = self.set_attributes(inode, change)?;
+            if change.size == Some(0) {
+                crate::lock(&self.kept_losses).emptied(inode);
+            }
+            return Ok(attr);
+        };
         if self.waits_for_content(&known, change)? {
             return known.enter(self).seen().ok_or_else(|| FsError::Stale.into());
         }
@@ -119,6 +125,7 @@ impl Client {
         let change = {
             let mut core = known.enter(self);
             while core.new.is_sending() {
+                crate::interrupt::check()?;
                 core.wait(WAIT_MAX);
             }
             let Some(change) = core.new.begin() else { return Ok(()) };

@@ -74,9 +74,10 @@ impl Client {
         (page, asked)
     }
 
-    /// What `fsync(2)` does on a directory: every change of names before the call is durable.
+    /// Makes every change of names before the call durable. Fails once if the masters rejected a delegated operation.
     pub fn sync_names(&self) -> Result<()> {
-        self.masters.tell_changes()
+        self.masters.tell_changes()?;
+        self.masters.teller().check_rejections(None)
     }
 
     /// Totals of the file system.

@@ -11,9 +11,10 @@ use super::{NewFile, NewNode};
 use crate::client::Client;
 use crate::edge::budget::Permit;
 use crate::edge::inode::{Inode, OpenFile};
+use crate::edge::operate::Patience;
 use crate::file::buffer::PIECE_SIZE;
 use crate::file::{Append, Explained, Flush, Occasion};
-use crate::{ClientError, Result};
+use crate::{ClientError, Result, interrupt};
 
 /// Times that a create and a lookup may miss each other while others create and remove the name.
 const CREATE_TRIES: u32 = 8;
@@ -167,7 +168,9 @@ impl Client {
         core.give_room(permit);
         core.new.written();
         let full = core.file.write(offset, part, self.clock.wall());
-        core.last_used = self.clock.monotonic();
+        let now = self.clock.monotonic();
+        core.file.mark_dirty(offset, part.len() as u64, now);
+        core.last_used = now;
         drop(core);
         if full {
             self.kick(inode);
@@ -210,6 +213,7 @@ impl Client {
             if let Some(permit) = self.write_budget.acquire(bytes, ROOM_PATIENCE) {
                 return Ok(permit);
             }
+            interrupt::check()?;
             // What could not be sent is told by the next sync.
             self.send_all(inode, growing);
             if let Some(permit) = self.write_budget.acquire(bytes, Duration::ZERO) {
@@ -238,7 +242,7 @@ impl Client {
             true => Flush::only_send(&inode.enter(self).file, now),
             false => Flush::new(&inode.enter(self).file, false, now),
         };
-        if let Err(error) = self.run(inode, send) {
+        if let Err(error) = self.run_with(inode, send, Patience::Slice) {
             tracing::debug!(inode = %inode.id, %error, "unsent bytes could not be sent to make room");
         }
     }
@@ -247,7 +251,8 @@ impl Client {
     /// necessarily on a disk. A new small file's content may follow a moment later: whoever else looks at the file waits for it.
     pub fn flush(self: &Arc<Self>, file: &OpenFile) -> Result<()> {
         let wrote = file.take_wrote();
-        if self.hold_back(&file.inode) {
+        let must_sync = wrote && self.write_back.is_behind();
+        if !must_sync && self.hold_back(&file.inode) {
             return self.answered(file, wrote, Ok(()), Occasion::Close);
         }
         let owes = {
@@ -255,7 +260,7 @@ impl Client {
             core.new.shown();
             core.file.owes_flush(wrote) || !core.new.is_told()
         };
-        let outcome = if owes { self.flush_and_commit(&file.inode, false) } else { Ok(()) };
+        let outcome = if owes { self.flush_and_commit(&file.inode, must_sync) } else { Ok(()) };
         self.answered(file, wrote, outcome, Occasion::Close)
     }
 
@@ -264,6 +269,7 @@ impl Client {
         let wrote = file.take_wrote();
         // The file's name, and those of the directories above.
         let outcome = self.masters.tell_changes().and_then(|()| self.flush_and_commit(&file.inode, true));
+        let outcome = outcome.and_then(|()| self.masters.teller().check_rejections(Some(file.inode())));
         self.answered(file, wrote, outcome, Occasion::Sync)
     }
 
@@ -271,6 +277,10 @@ impl Client {
     fn answered(&self, file: &OpenFile, wrote: bool, outcome: Result<()>, occasion: Occasion) -> Result<()> {
         if wrote && outcome.is_err() {
             file.writes();
+        }
+        if matches!(outcome, Err(ClientError::Interrupted)) {
+            // The program may never see this result, so an error has to wait for the next call.
+            return outcome;
         }
         file.tell(&mut file.inode.enter(self), occasion).and(outcome)
     }

@@ -259,6 +259,7 @@ impl Client {
         self.writable()?;
         // Who moves a finished file to its place counts on it, and what was there is gone.
         self.settle_closed(None);
+        self.secure_replacement(from, to, mode)?;
         let [moved, there] = [from, to].map(|(directory, name)| self.name_leads_to(directory, name));
         let _removal = self.begin_removal(there)?;
         let may_replace = mode == RenameMode::Replace;

@@ -1,21 +1,82 @@
-//! Makes everything that the client has accepted durable, as `syncfs(2)` does for a local file system.
+//! Makes what the client has accepted durable: all of it, as `syncfs(2)` does, a directory's names, or a file that is about to replace another.
 
 use std::sync::Arc;
 
-use crate::Result;
+use mooseng_types::{FileName, FsError, InodeId};
+
+use super::RenameMode;
 use crate::client::Client;
-use crate::file::Occasion;
+use crate::{Result, lock};
 
 impl Client {
-    /// Flushes and syncs all files and names. Every file is tried, and the first error is returned.
+    /// Flushes and syncs all files and names. Every file is tried. Fails once if accepted data was lost without a program being notified.
     pub fn sync_all(self: &Arc<Self>) -> Result<()> {
         let mut outcome = self.masters.tell_changes();
         for inode in self.known_inodes() {
-            let synced = self.flush_and_commit(&inode, true);
-            let mut core = inode.enter(self);
-            let mut reported = core.file.begin_told();
-            outcome = outcome.and(core.file.tell(&mut reported, Occasion::Sync)).and(synced);
+            outcome = outcome.and(self.flush_and_commit(&inode, true));
         }
-        outcome
+        // An interrupted call must not use up the report.
+        outcome.and_then(|()| self.report_losses())
+    }
+
+    /// Saves fenced data, and fails if there are losses that have not been reported yet.
+    pub(crate) fn report_losses(self: &Arc<Self>) -> Result<()> {
+        while let Some(rescue) = self.write_back.take_rescue() {
+            crate::interrupt::masked(|| self.save_to_lost_and_found(&rescue));
+        }
+        let known =
+            self.known_inodes().into_iter().filter_map(|inode| inode.enter(self).file.take_unreported_loss());
+        let loss = known.last().or(lock(&self.kept_losses).take_unreported());
+        self.masters.teller().check_rejections(None).and(loss.map_or(Ok(()), Err))
+    }
+
+    /// What `fsync(2)` does on a directory: every change of names before the call is durable. Fails once if the masters rejected a delegated
+    /// operation in this directory.
+    pub fn sync_directory(&self, directory: InodeId) -> Result<()> {
+        self.masters.tell_changes()?;
+        self.masters.teller().check_rejections(Some(directory))
+    }
+
+    /// Before a rename destroys the file at `to`, waits until the file at `from` is durable, and fails if it has lost data.
+    pub(super) fn secure_replacement(
+        self: &Arc<Self>,
+        from: (InodeId, &FileName),
+        to: (InodeId, &FileName),
+        mode: RenameMode,
+    ) -> Result<()> {
+        match mode {
+            _ if self.knows_no_file() => Ok(()),
+            RenameMode::NoReplace => Ok(()),
+            RenameMode::Replace => self.secure(from, to),
+            RenameMode::Exchange => self.secure(from, to).and_then(|()| self.secure(to, from)),
+        }
+    }
+
+    fn secure(self: &Arc<Self>, from: (InodeId, &FileName), to: (InodeId, &FileName)) -> Result<()> {
+        let Some(moved) = self.resolve(from)? else { return Ok(()) };
+        let known = self.known(moved);
+        let damage = || match &known {
+            Some(inode) => inode.enter(self).file.damage(),
+            None => lock(&self.kept_losses).damage(moved),
+        };
+        let dirty = known.as_ref().filter(|inode| !inode.enter(self).file.is_durable());
+        if (dirty.is_none() && damage().is_none()) || self.resolve(to)?.is_none() {
+            return Ok(());
+        }
+        if let Some(inode) = dirty {
+            self.flush_and_commit(inode, true)?;
+        }
+        damage().map_or(Ok(()), |error| {
+            tracing::error!(inode = %moved, %error, "refusing to replace a file with one that has lost data");
+            Err(error)
+        })
+    }
+
+    fn resolve(&self, (directory, name): (InodeId, &FileName)) -> Result<Option<InodeId>> {
+        match self.lookup_believed(directory, name) {
+            Ok((attr, _)) => Ok(Some(attr.inode)),
+            Err(error) if error.is(FsError::NotFound) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 }

@@ -14,6 +14,8 @@ pub(super) const HELD_MAX: usize = 256;
 const ENOUGH: usize = 32;
 /// After a loss no content is held back for so long.
 const CAREFUL_FOR: Duration = Duration::from_secs(30);
+/// How long an acknowledgement waits for a stalled file.
+const STALLED_WAIT: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Held {
@@ -21,6 +23,8 @@ enum Held {
     Until(Duration),
     /// Is on its way to the masters.
     Going,
+    /// Its chunkservers do not answer; write-back keeps retrying.
+    Stalled,
 }
 
 /// What the masters are told when certain files are held back no longer.
@@ -29,6 +33,8 @@ struct Confirmation<T> {
     number: (u64, u64),
     awaits: Vec<InodeId>,
     what: T,
+    /// When it was first seen waiting for nothing but stalled files.
+    stalled_since: Option<Duration>,
 }
 
 /// The files, and the confirmations that wait for them.
@@ -36,6 +42,10 @@ struct Confirmation<T> {
 pub struct HeldFiles<T> {
     delay: Duration,
     files: BTreeMap<InodeId, Held>,
+    /// The chunkserver space that each file needs, if any.
+    sizes: BTreeMap<InodeId, u64>,
+    /// The space that the masters have reserved for these files.
+    reserved_bytes: u64,
     confirmations: VecDeque<Confirmation<T>>,
     /// Something was lost lately that was closed before: until then every close waits, and tells what is wrong.
     careful_until: Duration,
@@ -45,7 +55,69 @@ impl<T> HeldFiles<T> {
     /// None yet. Each waits for others for at most so long; with none, nothing is held back.
     #[must_use]
     pub fn new(delay: Duration) -> Self {
-        Self { delay, files: BTreeMap::new(), confirmations: VecDeque::new(), careful_until: Duration::ZERO }
+        Self {
+            delay,
+            files: BTreeMap::new(),
+            sizes: BTreeMap::new(),
+            reserved_bytes: 0,
+            confirmations: VecDeque::new(),
+            careful_until: Duration::ZERO,
+        }
+    }
+
+    /// Records the session's reservation from a keep-alive reply. `None`: the master is of a release without reservations.
+    pub fn set_reserved(&mut self, bytes: Option<u64>) {
+        self.reserved_bytes = bytes.unwrap_or(u64::MAX);
+    }
+
+    /// As [`HeldFiles::hold`], for a file that needs `bytes` on chunkservers. They must fit into the reservation, and no write-back may be stalled.
+    pub fn hold_sized(&mut self, inode: InodeId, bytes: u64, now: Duration) -> bool {
+        if bytes == 0 {
+            return self.hold(inode, now);
+        }
+        let fits = self.sizes.values().sum::<u64>() + bytes <= self.reserved_bytes;
+        let is_held = fits && self.stalled().next().is_none() && self.hold(inode, now);
+        if is_held {
+            self.sizes.insert(inode, bytes);
+        }
+        is_held
+    }
+
+    /// The write-back of this file has stalled.
+    pub fn stall(&mut self, inode: InodeId) {
+        if let Some(held) = self.files.get_mut(&inode) {
+            *held = Held::Stalled;
+        }
+    }
+
+    /// The files whose write-back has stalled.
+    pub fn stalled(&self) -> impl Iterator<Item = InodeId> {
+        self.files.keys().copied().filter(|inode| self.is_stalled(*inode))
+    }
+
+    /// Whether the write-back of this file has stalled.
+    #[must_use]
+    pub fn is_stalled(&self, inode: InodeId) -> bool {
+        self.files.get(&inode) == Some(&Held::Stalled)
+    }
+
+    /// Lets acknowledgements go that have waited for stalled files alone for a while: each one blocks all later ones, and with them other
+    /// clients' unrelated changes. The caller must name the [stalled](HeldFiles::stalled) files in them, so that they stay delegated.
+    pub fn stop_awaiting_stalled(&mut self, now: Duration) {
+        if self.reserved_bytes == u64::MAX {
+            // A master of an earlier release would end the delegations.
+            return;
+        }
+        let files = &self.files;
+        for confirmation in &mut self.confirmations {
+            let is_stuck = confirmation
+                .awaits
+                .iter()
+                .all(|inode| files.get(inode).is_none_or(|held| *held == Held::Stalled));
+            if is_stuck && now >= *confirmation.stalled_since.get_or_insert(now) + STALLED_WAIT {
+                confirmation.awaits.clear();
+            }
+        }
     }
 
     /// A file is closed whose content the masters do not have. `false`: its close has to wait for that.
@@ -85,7 +157,7 @@ impl<T> HeldFiles<T> {
         if self.due().is_none_or(|due| now < due) {
             return Vec::new();
         }
-        let waiting = self.files.iter_mut().filter(|(_, held)| **held != Held::Going);
+        let waiting = self.files.iter_mut().filter(|(_, held)| matches!(held, Held::Until(_)));
         waiting
             .map(|(inode, held)| {
                 *held = Held::Going;
@@ -114,6 +186,7 @@ impl<T> HeldFiles<T> {
     /// Nothing is held back of this file any more.
     pub fn settled(&mut self, inode: InodeId) {
         self.files.remove(&inode);
+        self.sizes.remove(&inode);
     }
 
     /// The masters want to hear `what` when nothing is held back of these files; `number` tells one such wish from another. They take each of these words
@@ -124,7 +197,7 @@ impl<T> HeldFiles<T> {
         let is_awaited = !awaits.is_empty();
         // The masters ask again after a while.
         if !self.confirmations.iter().any(|waiting| waiting.number == number) {
-            self.confirmations.push_back(Confirmation { number, awaits, what });
+            self.confirmations.push_back(Confirmation { number, awaits, what, stalled_since: None });
         }
         is_awaited
     }
@@ -177,6 +250,29 @@ mod tests {
         (100..).take_while(|raw| files.hold(inode(*raw), MS)).for_each(drop);
         assert_eq!(files.iter().count(), HELD_MAX);
         assert!(!HeldFiles::<()>::new(Duration::ZERO).hold(inode(1), MS), "that is switched off");
+    }
+
+    #[test]
+    fn a_file_with_a_chunk_is_closed_early_only_within_the_reservation() {
+        let mut files = held(0);
+        assert!(!files.hold_sized(inode(1), 5000, MS) && files.hold_sized(inode(2), 0, MS));
+        files.set_reserved(Some(8000));
+        assert!(files.hold_sized(inode(1), 5000, MS) && !files.hold_sized(inode(3), 5000, MS));
+        files.settled(inode(1));
+        assert!(files.hold_sized(inode(3), 5000, MS));
+    }
+
+    #[test]
+    fn a_stalled_file_delays_acknowledgements_only_briefly_and_stays_delegated() {
+        let mut files = held(1);
+        files.confirm((1, 5), [inode(0)].into_iter(), "stalled");
+        files.confirm((1, 6), [inode(77)].into_iter(), "unrelated");
+        files.stall(inode(0));
+        files.stop_awaiting_stalled(MS);
+        assert_eq!(files.take_confirmed(), [""; 0]);
+        files.stop_awaiting_stalled(MS + STALLED_WAIT);
+        assert_eq!(files.take_confirmed(), ["stalled", "unrelated"]);
+        assert_eq!(files.stalled().collect::<Vec<_>>(), [inode(0)]);
     }
 
     #[test]

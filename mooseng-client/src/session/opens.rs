@@ -270,6 +270,12 @@ impl OpenFiles {
         OpenList { as_of, inodes: self.open.keys().copied().collect() }
     }
 
+    /// Whether a file is open under a read lease alone. The masters keep it for a lapsed session only if they know of it.
+    #[must_use]
+    pub fn has_unlisted(&self) -> bool {
+        self.open.values().any(|entry| entry.is_open() && !entry.may_be_told)
+    }
+
     /// Whether the last list that was told is still right. A release that passed it may have been undone by it.
     #[must_use]
     pub fn list_holds(&self) -> bool {

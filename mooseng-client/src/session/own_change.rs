@@ -73,7 +73,7 @@ pub struct RefusedChange {
     pub change: OwnChange,
     /// Why.
     pub error: FsError,
-    /// It is undone. Otherwise what was made gets another name.
+    /// It is undone. Otherwise the object gets another name, usually in `lost+found`.
     pub is_lost: bool,
 }
 
@@ -107,17 +107,34 @@ impl OwnChange {
         }
     }
 
-    /// The same, but what was made has a name that nobody else gives: with the object's number at its end. `None` if it has that, or nothing was made.
-    pub(super) fn renamed(&self) -> Option<Self> {
-        let What::Make { place: (parent, name), node, open } = &self.what else { return None };
-        let end = format!(".{:x}", self.inode.raw());
-        let mut bytes = name.as_bytes().to_vec();
-        if bytes.ends_with(end.as_bytes()) {
-            return None;
+    /// The name that the object gets.
+    pub(super) fn target(&self) -> Option<&Place> {
+        match &self.what {
+            What::Make { place, .. } | What::Move { to: place, .. } => Some(place),
+            What::Remove { .. } | What::Set { .. } => None,
         }
+    }
+
+    /// The name that the object loses.
+    pub(super) fn source_mut(&mut self) -> Option<&mut Place> {
+        match &mut self.what {
+            What::Remove { place, .. } | What::Move { from: place, .. } => Some(place),
+            What::Make { .. } | What::Set { .. } => None,
+        }
+    }
+
+    /// The same change, but the object goes into `directory` under a name that no other client gives: with its inode number at the end.
+    pub(super) fn diverted(&self, directory: InodeId) -> Option<Self> {
+        let end = format!(".{:x}", self.inode.raw());
+        let mut bytes = self.target()?.1.as_bytes().to_vec();
         bytes.truncate(NAME_MAX - end.len());
         bytes.extend_from_slice(end.as_bytes());
-        let place = (*parent, FileName::parse(&bytes).ok()?);
-        Some(Self { what: What::Make { place, node: node.clone(), open: *open }, ..self.clone() })
+        let place = (directory, FileName::parse(&bytes).ok()?);
+        let what = match self.what.clone() {
+            What::Make { node, open, .. } => What::Make { place, node, open },
+            What::Move { from, .. } => What::Move { from, to: place, replaced: None },
+            What::Remove { .. } | What::Set { .. } => return None,
+        };
+        Some(Self { what, ..self.clone() })
     }
 }

@@ -14,6 +14,7 @@ use super::cache::MetaCache;
 use super::changes::Asked;
 use super::held_back::HELD_MAX;
 use super::own_change::{OwnAnswer, OwnChange, RefusedChange, What};
+use super::rejections::Rejections;
 
 /// Changes of which the masters have not heard. One more is made by them. Each may be in two directories, and all are listed for a new leader.
 const WAITING_MAX: usize = (HELD_BACK_MAX - HELD_MAX) / 2;
@@ -22,6 +23,8 @@ const NUMBERS_MIN: u64 = 2048;
 /// While the masters have not answered for longer than this, nothing more is changed here. They may have given a directory to somebody else before long, and two
 /// programs would think that each has made a lock file.
 const PATIENCE: Duration = Duration::from_millis(200);
+/// How long reserved inode numbers are used. The masters keep a reservation for at least twice as long.
+const NUMBERS_FOR: Duration = Duration::from_hours(12);
 /// After a loss every change is made by the masters for so long.
 const CAREFUL_FOR: Duration = Duration::from_secs(30);
 
@@ -29,8 +32,9 @@ const CAREFUL_FOR: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub struct OwnChanges<T> {
     delay: Duration,
-    /// Reserved for objects to come, rising.
-    numbers: VecDeque<Range<u64>>,
+    /// Reserved for objects to come, rising; each range with the time until which it may be used.
+    numbers: VecDeque<(Range<u64>, Duration)>,
+    rejections: Rejections,
     /// The masters have left some directory to this client.
     is_permitted: bool,
     waiting: VecDeque<OwnChange>,
@@ -53,6 +57,7 @@ impl<T> OwnChanges<T> {
         Self {
             delay,
             numbers: VecDeque::new(),
+            rejections: Rejections::default(),
             is_permitted: false,
             waiting: VecDeque::new(),
             going: 0,
@@ -78,13 +83,34 @@ impl<T> OwnChanges<T> {
     /// Whether more numbers should be reserved.
     #[must_use]
     pub fn wants_numbers(&self) -> bool {
-        let left: u64 = self.numbers.iter().map(|range| range.end - range.start).sum();
+        let left: u64 = self.numbers.iter().map(|(range, _)| range.end - range.start).sum();
         self.is_on() && self.is_permitted && left < NUMBERS_MIN
     }
 
     /// The masters have reserved these numbers.
     pub fn reserved(&mut self, first: InodeId, count: u32) {
-        self.numbers.push_back(first.raw()..first.raw() + u64::from(count));
+        self.reserved_at(first, count, Duration::MAX);
+    }
+
+    /// The same with the time of the request. The masters give up old reservations, so the numbers expire.
+    pub fn reserved_at(&mut self, first: InodeId, count: u32, now: Duration) {
+        self.numbers
+            .push_back((first.raw()..first.raw() + u64::from(count), now.saturating_add(NUMBERS_FOR)));
+    }
+
+    /// Drops the numbers that have expired.
+    pub fn expire_numbers(&mut self, now: Duration) {
+        self.numbers.retain(|(_, until)| now < *until);
+    }
+
+    /// Whether an `fsync` of the inode has to fail because the masters rejected an operation that concerned it. It does so once.
+    pub fn take_rejection(&mut self, inode: InodeId) -> bool {
+        self.rejections.take(inode)
+    }
+
+    /// Whether the masters have rejected any operation since the last call.
+    pub fn take_any_rejection(&mut self) -> bool {
+        self.rejections.take_any()
     }
 
     /// Whether a change may be made here.
@@ -97,14 +123,14 @@ impl<T> OwnChanges<T> {
     /// The number of the next object, if one may be made here.
     #[must_use]
     pub fn next_inode(&self, now: Duration) -> Option<InodeId> {
-        let numbers = self.numbers.front().filter(|_| self.may_change(now));
-        numbers.map(|range| InodeId::from_raw(range.start))
+        let numbers = self.numbers.front().filter(|(_, until)| now < *until && self.may_change(now));
+        numbers.map(|(range, _)| InodeId::from_raw(range.start))
     }
 
     /// A change was made; what was made has the next number. Returns whether what waits is due sooner than before.
     pub fn changed(&mut self, change: OwnChange, now: Duration) -> bool {
         if matches!(change.what, What::Make { .. })
-            && let Some(range) = self.numbers.front_mut()
+            && let Some((range, _)) = self.numbers.front_mut()
         {
             range.start += 1;
             if range.is_empty() {
@@ -168,6 +194,7 @@ impl<T> OwnChanges<T> {
         self.told += self.waiting.drain(..done.min(self.waiting.len())).count() as u64;
         if done > 0 {
             self.since = now;
+            self.rejections.head_done();
         }
         let is_urgent = self.waiting.len() >= BATCH_MAX || self.waiting.iter().any(OwnChange::is_urgent);
         self.due = if is_urgent { Duration::ZERO } else { now + self.delay };
@@ -194,29 +221,31 @@ impl<T> OwnChanges<T> {
                 }
             }
         }
+        if self
+            .waiting
+            .iter()
+            .take(done)
+            .any(|change| change.directories().contains(&InodeId::LOST_AND_FOUND))
+        {
+            // The root and lost+found have changed, and the masters invalidate nothing of a client's own change.
+            cache.begin_anew();
+        }
         self.end(done, now.at);
-        let refused = self.refused(refused?, now.at)?;
-        let [one, other] = refused.change.directories();
-        for inode in [refused.change.inode, one, other] {
+        let (error, head) = refused.zip(self.waiting.front())?;
+        let [one, other] = head.directories();
+        for inode in [head.inode, one, other] {
             cache.forget(inode, now.stamp, now.at);
         }
-        Some(refused)
+        self.refused(error, now.at)
     }
 
-    /// If only the name of the first that waits is taken, the object is told again under another one. Otherwise the change is undone.
+    /// Replaces the first waiting change by its fallback, or drops it.
     fn refused(&mut self, error: FsError, now: Duration) -> Option<RefusedChange> {
         self.careful_until = now + CAREFUL_FOR;
         let change = self.waiting.pop_front()?;
-        match change.renamed().filter(|_| error == FsError::Exists) {
-            Some(renamed) => {
-                self.waiting.push_front(renamed);
-                Some(RefusedChange { change, error, is_lost: false })
-            }
-            None => {
-                self.told += 1;
-                Some(RefusedChange { change, error, is_lost: true })
-            }
-        }
+        let refused = self.rejections.rejected(change, error, &mut self.waiting);
+        self.told += u64::from(refused.as_ref().is_some_and(|refused| refused.is_lost));
+        refused
     }
 
     /// Whether the masters should be asked to leave this file or directory to this client, which is about to change it. Not while they lack another change
@@ -248,7 +277,7 @@ impl<T> OwnChanges<T> {
 
 #[cfg(test)]
 mod tests {
-    use mooseng_types::{FileKind, FileName, NAME_MAX, TimeNs};
+    use mooseng_types::{FileKind, FileName, TimeNs};
 
     use super::*;
     use crate::fs::{Caller, NewNode};
@@ -348,18 +377,22 @@ mod tests {
     }
 
     #[test]
-    fn an_object_whose_name_somebody_has_taken_gets_another_one_and_what_has_no_place_is_lost() {
+    fn after_a_rejection_the_masters_make_every_change_and_dropped_ones_count_as_sent() {
         let mut changes = changes();
-        make(&mut changes, &"x".repeat(NAME_MAX), MS);
         make(&mut changes, "m", MS);
-        assert!(!changes.refused(FsError::Exists, MS).unwrap().is_lost);
-        let again = changes.begin().unwrap().swap_remove(0);
-        let What::Make { place: (_, name), .. } = again.what else { panic!("{again:?}") };
-        assert!(name.as_bytes().ends_with(b"x.1000") && name.as_bytes().len() == NAME_MAX);
-        changes.failed(MS);
-        assert_eq!(changes.next_inode(2 * MS), None, "the masters are asked for a while");
-        assert!(changes.refused(FsError::Exists, MS).unwrap().is_lost, "once");
+        assert!(!changes.refused(FsError::NotFound, MS).unwrap().is_lost && !changes.is_told(1));
+        assert_eq!(changes.next_inode(2 * MS), None);
         assert!(changes.refused(FsError::NotFound, MS).unwrap().is_lost);
-        assert!(changes.is_told(2) && changes.directories().is_empty());
+        assert!(changes.is_told(1) && changes.directories().is_empty());
+    }
+
+    #[test]
+    fn inode_numbers_are_not_used_after_the_masters_may_have_given_them_up() {
+        let mut changes = OwnChanges::<()>::new(20 * MS);
+        changes.permitted();
+        changes.reserved_at(InodeId::from_raw(4096), 4096, MS);
+        assert!(changes.next_inode(NUMBERS_FOR).is_some() && changes.next_inode(NUMBERS_FOR + MS).is_none());
+        changes.expire_numbers(NUMBERS_FOR + MS);
+        assert!(changes.wants_numbers());
     }
 }

@@ -67,20 +67,19 @@ pub(super) fn reply(
     responses: Vec<Response>,
 ) -> Result<Vec<u8>, CallError> {
     let mut answers = Vec::with_capacity(responses.len());
-    let has_room = desk.registry.has_ample_room(now);
     for (context, response) in contexts.iter().zip(responses) {
         take_effect(desk, group, now, context, &response);
         answers.push(match response {
             Response::Done => {
                 let names_delegated = match context {
-                    Context::Names(names) => desk.delegate_names(group.state(), now, has_room, names),
+                    Context::Names(names) => desk.delegate_names(group.state(), now, names),
                     _ => false,
                 };
                 pb::BatchAnswer { names_delegated, ..Default::default() }
             }
             Response::Attr(attr) => {
                 let Delegated { object, names, .. } = match context {
-                    Context::Made(made) => desk.delegate_to_maker(group.state(), now, has_room, made, &attr),
+                    Context::Made(made) => desk.delegate_to_maker(group.state(), now, made, &attr),
                     _ => Delegated::default(),
                 };
                 let attr = Some(attr.into());

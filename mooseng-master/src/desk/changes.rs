@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use mooseng_meta::{
-    AttrCommand, ClusterCommand, Command, CommittedChunk, ContentCommand, Layout, MetaState, NameCommand,
-    RenameMode, Stripe, XattrMode,
+    AttrCommand, ClusterCommand, Command, CommittedChunk, ContentCommand, LateChange, Layout, MetaState,
+    NameCommand, RenameMode, Stripe, XattrMode,
 };
 use mooseng_protocol::convert::{kind as kind_of, mode, ranges};
 use mooseng_protocol::limits::{COMMIT_MAX, FAILED_MAX, INDEXES_MAX};
@@ -185,8 +185,10 @@ pub(super) fn grant_write(
         let message = "some chunkservers have yet to speak to this master".into();
         return Err(CallError::Unavailable { message });
     }
-    if is_new && candidates.is_empty() && desk.registry.are_all_silent(now) {
-        return Err(CallError::Unavailable { message: "this master hears no chunkserver".into() });
+    if is_new && candidates.is_empty() && desk.awaits_servers(state, inode, now) {
+        return Err(CallError::Unavailable {
+            message: "the chunkservers of the storage class are down".into(),
+        });
     }
     if choice.must_wait && is_new {
         let message = "the chunkservers that its storage class asks for have too much to do".into();
@@ -196,6 +198,9 @@ pub(super) fn grant_write(
         return Err(FsError::FileTooLarge.into());
     }
     let (nothing_written, renew) = (it.nothing_written, it.renew);
+    // Only the chunk's servers have what was written and not committed. The writer waits for them instead of starting a new chunk.
+    let has_written = !nothing_written && found_one.is_some_and(|(.., row)| row.lease == Some(session));
+    let candidates = if has_written { Vec::new() } else { candidates };
     let command =
         ContentCommand::GrantWrite { session, inode, index, candidates, failed, up, nothing_written, renew };
     Ok(ChangeRequest::new(it.meta, command, Context::Grant(session, inode, index)))
@@ -239,8 +244,12 @@ impl TryFrom<pb::WriteInlineRequest> for ChangeRequest {
     type Error = CallError;
 
     fn try_from(it: pb::WriteInlineRequest) -> Result<Self, CallError> {
-        let pb::WriteInlineRequest { meta, offset, data, append, .. } = it;
-        let command = ContentCommand::WriteInline { inode: inode(it.inode), offset, append, data };
+        let pb::WriteInlineRequest { meta, offset, data, append, content_version, made_ns, .. } = it;
+        let mut command =
+            Command::from(ContentCommand::WriteInline { inode: inode(it.inode), offset, append, data });
+        if content_version.is_some() {
+            command = LateChange::new(command, TimeNs::from_raw(made_ns), content_version)?.into();
+        }
         Ok(Self::new(meta, command, Context::Recalling(inode(it.inode), ChunkIndex::from_raw(0))))
     }
 }

@@ -43,15 +43,16 @@ pub(super) struct Delegated {
 }
 
 impl Desk {
-    /// The object was made. Where room is scarce nothing is delegated: whoever writes has to hear of it.
+    /// The object was made.
     pub(super) fn delegate_to_maker(
         &mut self,
         state: &MetaState,
         now: Duration,
-        has_room: bool,
         made: &Made,
         attr: &Attr,
     ) -> Delegated {
+        let wants = made.wants_content || made.wants_names;
+        let has_room = wants && self.may_delegate(state, made.session, made.parent, now);
         let leases = &mut self.cell(state.cell()).read_leases;
         let leased = leases.grant(made.session, attr.inode, now);
         let wants_names = made.wants_names && leased && has_room && state.level() >= Level::OWN_CHANGES;
@@ -71,17 +72,12 @@ impl Desk {
     }
 
     /// Names were changed. Returns whether the session may change further ones by itself, in all these directories.
-    pub(super) fn delegate_names(
-        &mut self,
-        state: &MetaState,
-        now: Duration,
-        has_room: bool,
-        names: &Names,
-    ) -> bool {
-        let leases = &mut self.cell(state.cell()).read_leases;
-        let may = has_room && state.level() >= Level::OWN_CHANGES;
-        names.delegate_to.filter(|_| may).is_some_and(|session| {
-            names.directories.iter().all(|directory| leases.delegate_names(session, *directory, now))
+    pub(super) fn delegate_names(&mut self, state: &MetaState, now: Duration, names: &Names) -> bool {
+        names.delegate_to.filter(|_| state.level() >= Level::OWN_CHANGES).is_some_and(|session| {
+            names.directories.iter().all(|directory| {
+                self.may_delegate(state, session, *directory, now)
+                    && self.cell(state.cell()).read_leases.delegate_names(session, *directory, now)
+            })
         })
     }
 }

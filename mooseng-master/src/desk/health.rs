@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mooseng_meta::ChunkRow;
+use mooseng_meta::{ChunkRow, SessionRow};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, ChunkId, ChunkIndex, InodeId, ServerId};
@@ -12,7 +12,7 @@ use super::requests::{Answer, answer};
 use super::{CellDesk, Desk};
 use crate::group::{Group, Groups, Now, Unready};
 use crate::registry::Registry;
-use crate::repair::{Condition, CopyState, Subject, Tally, assess, assess_parts};
+use crate::repair::{Condition, CopyState, Subject, Tally, Uncommitted, assess, assess_parts};
 
 /// Chunks named in one reply.
 const LIST_MAX: u32 = 1000;
@@ -33,7 +33,11 @@ pub(super) fn chunk_health(desk: &Desk, groups: &Groups, now: Duration) -> Resul
     let mut matrix: BTreeMap<(u8, u8), u64> = BTreeMap::new();
     let mut conditions = BTreeMap::from(Condition::ALL.map(|condition| (condition, 0)));
     let mut reply = pb::ChunkHealthReply { complete: true, ..Default::default() };
-    for (_, cell) in led(desk, groups, now)? {
+    for (group, cell) in led(desk, groups, now)? {
+        reply.lost_and_found += group.state().lost_and_found_entries();
+        let losses =
+            |row: SessionRow| pb::ClientLosses { count: cell.sessions.losses(row.session), client: row.name };
+        reply.losses.extend(group.state().sessions().into_iter().map(losses).filter(|it| it.count > 0));
         let ledger = &cell.ledger;
         for (place, chunks) in ledger.matrix() {
             *matrix.entry(place).or_default() += chunks;
@@ -101,6 +105,16 @@ fn status(
     now: Now,
     chunk: ChunkId,
 ) -> Option<pb::ChunkStatus> {
+    if let Some(new) = Uncommitted::of(group.state(), registry, &cell.ledger, now.wall, chunk) {
+        let copies = new.pieces.iter().map(|(server, index, state)| place(*server, *index, *state, true));
+        return Some(pb::ChunkStatus {
+            wanted: new.tally.wanted.into(),
+            leased: true,
+            copies: copies.collect(),
+            data_parts: new.row.layout.code().map_or(0, |code| code.data().into()),
+            ..described(chunk, &new.row, Some(new.tally))
+        });
+    }
     let subject = Subject::of(group.state(), registry, &cell.ledger, now.wall, chunk);
     let copies = |list: &[(ServerId, CopyState)], counted| -> Vec<pb::CopyPlace> {
         list.iter().map(|(server, state)| place(*server, 0, *state, counted)).collect()

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mooseng_meta::Touched;
 use mooseng_protocol::frame::Header;
-use mooseng_protocol::limits::FORGET_MAX;
+use mooseng_protocol::limits::{FORGET_MAX, HELD_BACK_MAX};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::status::CallError;
@@ -134,6 +134,7 @@ impl Desk {
         it: &pb::AcknowledgeForgetRequest,
     ) -> Result<Answer, CallError> {
         at_most(it.open_inodes.len(), FORGET_MAX, "open_inodes")?;
+        at_most(it.still_delegated.len(), HELD_BACK_MAX, "still_delegated")?;
         let session = changes::session(it.session);
         let cell = groups.of_session(session)?.cell();
         self.may_use(from, session)?;
@@ -141,7 +142,8 @@ impl Desk {
         for raw in &it.open_inodes {
             here.sessions.open(session, InodeId::from_raw(*raw), it.open_number);
         }
-        here.read_leases.confirmed(session, it.read_epoch, it.number);
+        let retained: Vec<InodeId> = it.still_delegated.iter().copied().map(InodeId::from_raw).collect();
+        here.read_leases.confirmed_retaining(session, (it.read_epoch, it.number), &retained);
         self.look_after_held(cell, now);
         answer(&pb::Empty {})
     }

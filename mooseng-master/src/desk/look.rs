@@ -171,7 +171,9 @@ impl Desk {
     ) -> Waits {
         let mut waits = Waits::default();
         // The request of a session that has ended is refused. Its client may hold the file back under its next one, until it has this answer.
-        if state.level() < Level::DELEGATIONS || by.is_some_and(|by| state.session_has_ended(by)) {
+        if state.level() < Level::DELEGATIONS
+            || by.is_some_and(|by| state.session_has_ended(by) || state.session_lapsed_at(by).is_some())
+        {
             return waits;
         }
         let leases = &mut self.cell(state.cell()).read_leases;

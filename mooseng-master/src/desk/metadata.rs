@@ -78,9 +78,10 @@ fn read(
             let it: pb::GetAttrRequest = decode(body)?;
             let state = state_of(groups, it.inode, now)?;
             let attr = state.getattr(inode(it.inode))?;
-            // Where room is scarce, whoever makes files has to hear of it.
-            let delegate =
-                it.delegate && (attr.kind == FileKind::File || desk.registry.has_ample_room(now.mono));
+            let by = session(it.session);
+            let delegate = it.delegate
+                && (attr.kind == FileKind::File
+                    || (state.session_exists(by) && desk.may_delegate(state, by, attr.inode, now.mono)));
             desk.look(state, from, it.session, now).attributes(attr, delegate)
         }
         pb::ReaddirRequest::KIND => {
@@ -315,6 +316,7 @@ pub(super) fn session_reply(
         timeout_ms: timeout_ms(config),
         copies,
         read_lease_ms: None,
+        write_back_bytes: None,
     }
 }
 
@@ -333,7 +335,7 @@ fn resume_session(
     let id = session(it.session);
     let group = groups.of_session(id)?;
     group.must_serve_reads(now)?;
-    if !group.state().session_exists(id) {
+    if !group.state().session_is_active(id) || desk.cell(group.cell()).sessions.is_lapsed(id) {
         return Err(FsError::SessionExpired.into());
     }
     desk.may_use(from, id)?;
@@ -341,6 +343,7 @@ fn resume_session(
     at_most(it.delegated.len(), HELD_BACK_MAX, "delegated")?;
     let cell = desk.cell(group.cell());
     cell.sessions.resumed(id, conn, now);
+    cell.sessions.set_losses(id, it.recent_losses);
     if it.list_follows {
         cell.sessions.list_open(id, it.as_of, it.open_inodes.iter().map(|raw| inode(*raw)));
     }
@@ -358,6 +361,7 @@ fn resume_session(
     answer(&pb::ResumeSessionReply {
         timeout_ms: timeout_ms(&desk.config),
         masters: master_addresses(group),
+        write_back_bytes: Some(desk.reserve(group.state(), id, now)),
         read_lease_ms: (epoch > 0).then_some(if counts { TERM.as_millis() as u32 } else { 0 }),
     })
 }
@@ -416,7 +420,7 @@ fn open(
     it: &pb::OpenRequest,
 ) -> Result<pb::OpenReply, CallError> {
     let (id, target) = (session(it.session), inode(it.inode));
-    if !state.session_exists(id) {
+    if !state.session_is_active(id) {
         return Err(FsError::SessionExpired.into());
     }
     let attr = state.getattr(target)?;

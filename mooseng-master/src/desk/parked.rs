@@ -77,7 +77,7 @@ impl Parked {
 /// was answered before has the same answer again.
 pub(super) fn in_the_way(state: &MetaState, rests: &Rests, proposal: &Proposal) -> Option<LeaseInTheWay> {
     let id = proposal.request?.id;
-    if !state.session_exists(id.session) || state.stored_response(id).is_some() {
+    if !state.session_is_active(id.session) || state.stored_response(id).is_some() {
         return None;
     }
     state.lease_in_the_way(&proposal.command).or_else(|| rest_in_the_way(state, rests, &proposal.command))
@@ -169,6 +169,16 @@ impl Desk {
         for lease in leases {
             self.recall_in_the_way(group.state(), lease, now);
         }
+    }
+
+    /// Whether a request waits for a full patch to be merged into whole copies for which there is no space.
+    pub(super) fn cannot_merge_patch(&self, state: &MetaState, lease: LeaseInTheWay, now: Duration) -> bool {
+        let found = state.locate(lease.inode, lease.index, 1).unwrap_or_default();
+        let found = found.first().filter(|_| lease.holder == NOBODY);
+        found.is_some_and(|(_, chunk, row)| {
+            to_make_whole(state, *chunk, row)
+                .is_some_and(|whole| !self.fits_whole_copies(state, whole, row, now))
+        })
     }
 
     /// Has a lease recalled that keeps a request from being proposed, or a chunk in parts made whole.

@@ -454,13 +454,27 @@ impl ReadLeases {
     }
 
     /// The session believes nothing any more of what it was told to forget up to this number.
+    #[cfg(test)]
     pub(super) fn confirmed(&mut self, session: SessionId, epoch: u64, number: u64) {
+        self.confirmed_retaining(session, (epoch, number), &[]);
+    }
+
+    /// Records an acknowledgement of all invalidations up to `number`. The session keeps the delegations of the `retained` files, so a
+    /// request for one of them recalls it again and goes on waiting.
+    pub(super) fn confirmed_retaining(
+        &mut self,
+        session: SessionId,
+        (epoch, number): (u64, u64),
+        retained: &[InodeId],
+    ) {
         if let Some(reader) = self.readers.get_mut(&session).filter(|reader| reader.epoch == epoch) {
             while let Some(Told { inode, .. }) = reader.told.pop_front_if(|first| first.number <= number) {
                 if self.unconfirmed.get(&(inode, session)).is_some_and(|last| *last <= number) {
                     self.unconfirmed.remove(&(inode, session));
                 }
-                self.delegations.remove(session, inode);
+                if !retained.contains(&inode) {
+                    self.delegations.remove(session, inode);
+                }
                 self.attributes.remove(session, inode);
             }
         }

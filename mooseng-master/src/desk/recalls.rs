@@ -145,9 +145,16 @@ impl Desk {
         }
     }
 
-    /// Sends the recalls of a cell that are due.
+    /// Sends the recalls of a cell that are due. A lapsed holder cannot answer, so its lease is revoked instead.
     pub(super) fn send_recalls(&mut self, cell: CellId, now: Duration) {
         let Some(cell) = self.cells.get_mut(&cell) else { return };
+        cell.recalls.out.retain(|&Recalled::Chunk { inode, index }, out| {
+            let is_lapsed = cell.sessions.is_lapsed(out.holder);
+            if is_lapsed {
+                cell.sessions.revoke(inode, index);
+            }
+            !is_lapsed
+        });
         for (conn, recall) in cell.recalls.due(now, |session| cell.sessions.conn(session)) {
             self.out.push(conn, &pb::Recall::from(recall));
         }

@@ -227,9 +227,8 @@ pub(super) fn complete(
         }
         (Context::Made(made), Response::Attr(attr)) => {
             let directories = directories(group, &[made.parent], changed);
-            let has_room = desk.registry.has_ample_room(now.mono);
             let Delegated { leased, object, names } =
-                desk.delegate_to_maker(group.state(), now.mono, has_room, &made, &attr);
+                desk.delegate_to_maker(group.state(), now.mono, &made, &attr);
             let attr = attr_reply(attr, leased);
             pb::AttrReply { directories, delegated: object, names_delegated: names, ..attr }.encode_to_vec()
         }
@@ -239,8 +238,7 @@ pub(super) fn complete(
         (Context::Names(names), _) => {
             let both = &names.directories;
             let directories = directories(group, if both[0] == both[1] { &both[..1] } else { both }, changed);
-            let has_room = desk.registry.has_ample_room(now.mono);
-            let names_delegated = desk.delegate_names(group.state(), now.mono, has_room, &names);
+            let names_delegated = desk.delegate_names(group.state(), now.mono, &names);
             pb::NamesReply { directories, names_delegated }.encode_to_vec()
         }
         (Context::Batch(contexts), Response::Batch(responses)) => {
@@ -257,7 +255,8 @@ pub(super) fn complete(
             here.read_leases.opened(session, epoch, now.mono);
             let reply = metadata::session_reply(&desk.config, group.state(), session);
             let read_lease_ms = (epoch > 0).then_some(read_leases::TERM.as_millis() as u32);
-            pb::OpenSessionReply { read_lease_ms, ..reply }.encode_to_vec()
+            let write_back_bytes = Some(desk.reserve(group.state(), session, now.mono));
+            pb::OpenSessionReply { read_lease_ms, write_back_bytes, ..reply }.encode_to_vec()
         }
         (Context::PutClass, Response::Class(id)) => {
             classes::put_reply(desk, group, now.mono, id)?.encode_to_vec()
@@ -440,7 +439,8 @@ pub(super) fn location(
         servers,
         nearest,
         token: desk.tokens.for_reading(now, session, *chunk, row.committed),
-        differs: row.differs,
+        // A lapsed writer may have died in the middle of a write.
+        differs: row.differs || row.lease.is_some_and(|holder| !state.session_is_active(holder)),
         data_parts: code.map_or(0, |code| code.data().into()),
         below: below(desk, state, now, session, row)?.map(Box::new),
     })

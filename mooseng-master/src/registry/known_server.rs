@@ -99,7 +99,7 @@ impl KnownServer {
     }
 
     /// Bytes that new copies can take. Where nothing is free, the server empties its quarantine for them.
-    fn room_for_copies(&self) -> u64 {
+    pub(crate) fn room_for_copies(&self) -> u64 {
         match self.free_bytes() {
             0 => self.sum(|disk| if disk.closed { 0 } else { disk.quarantine_bytes }),
             free => free,

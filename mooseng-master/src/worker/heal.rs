@@ -14,7 +14,7 @@ use super::{Fetch, Order, Patch, Round, Source, Worker};
 use crate::registry::KnownServer;
 use crate::repair::{
     ChunkView, CopyState, Job, Jobs, Making, Mark, Origin, PartsView, Room, Seen, Standing, Step, Subject,
-    Sweep, Tally, Urgency, assess, assess_parts, towards_parts,
+    Sweep, Tally, Uncommitted, Urgency, assess, assess_parts, towards_parts,
 };
 
 /// Chunks looked at in one round, marked ones and swept ones each.
@@ -144,6 +144,9 @@ impl Heal {
     fn look_after_rests(&mut self, round: &mut Round<'_>) {
         round.ledger.rests.turn(round.now);
         for chunk in round.ledger.rests.held().collect::<Vec<_>>() {
+            if self.look_at_uncommitted(round, chunk) {
+                continue;
+            }
             let Subject::Known { view, .. } = subject(round, chunk) else {
                 // Nobody writes what is in parts.
                 round.ledger.rests.end(chunk);
@@ -160,7 +163,32 @@ impl Heal {
         }
     }
 
+    /// Counts a chunk that has no commit yet, and has its lease recalled if a drain waits for it. Returns `false` for any other chunk.
+    fn look_at_uncommitted(&mut self, round: &mut Round<'_>, chunk: ChunkId) -> bool {
+        let Some(new) = Uncommitted::of(round.state(), round.registry, round.ledger, round.wall, chunk)
+        else {
+            return false;
+        };
+        if new.blocks_drain {
+            round.ledger.rests.need(chunk, Urgency::Misplaced, round.now);
+        } else {
+            round.ledger.rests.end(chunk);
+        }
+        // The matrix counts the chunks of files. This one joins them early only if it needs attention.
+        let tally = Some(new.tally).filter(|tally| tally.conditions().next().is_some());
+        if tally.is_some() {
+            // No row changes when the writer's session lapses.
+            round.ledger.mark(chunk, round.now + round.limits.report_lag);
+        }
+        round.ledger.note(chunk, tally, None);
+        self.jobs.follow(chunk, None);
+        true
+    }
+
     fn look_at(&mut self, round: &mut Round<'_>, chunk: ChunkId) {
+        if self.look_at_uncommitted(round, chunk) {
+            return;
+        }
         let step = match subject(round, chunk) {
             Subject::Known { view, parts, .. } => {
                 if view.is_quiet() {

@@ -1,5 +1,7 @@
 //! Reaps unlinked files that nobody has open.
 
+use std::collections::BTreeSet;
+
 use mooseng_meta::RepairCommand;
 use mooseng_types::InodeId;
 
@@ -9,24 +11,46 @@ use super::{Round, Worker};
 const REAP_MAX: usize = 512;
 /// Unlinked files looked at in one round: more may be held open.
 const ORPHANS_MAX: usize = 4096;
+/// The most unlinked files of an earlier leader that are tracked one by one.
+const INHERITED_MAX: usize = 1 << 16;
 
-/// Nothing is reaped before every session has told what it has open.
-#[derive(Debug)]
-pub(super) struct ReapOrphans;
+/// Nothing is reaped before every active session has listed its open files.
+#[derive(Debug, Default)]
+pub(super) struct ReapOrphans {
+    /// The unlinked files that the previous leader had not reaped. A session that lapsed without listing its open files to this leader may
+    /// have any of them open.
+    inherited: Option<BTreeSet<InodeId>>,
+    /// The inode number at which the next round begins, so that many open files do not hide the others.
+    next: u64,
+}
 
 impl Worker for ReapOrphans {
     fn name(&self) -> &'static str {
         "reap-orphans"
     }
 
+    fn begin(&mut self) {
+        *self = Self::default();
+    }
+
     fn work(&mut self, round: &mut Round<'_>) {
-        if !round.sessions.all_confirmed() {
+        if round.sessions.all_listed() {
+            self.inherited = Some(BTreeSet::new());
+        }
+        let inherited =
+            self.inherited.get_or_insert_with(|| round.state().orphans(INHERITED_MAX).into_iter().collect());
+        if !round.sessions.all_confirmed() || inherited.len() == INHERITED_MAX {
             return;
         }
-        let orphans = round.state().orphans(ORPHANS_MAX).into_iter();
-        let may_be_open = |inode: &InodeId| round.sessions.is_open(*inode) || round.awaited.contains(inode);
-        let inodes: Vec<InodeId> = orphans.filter(|inode| !may_be_open(inode)).take(REAP_MAX).collect();
-        if !inodes.is_empty() {
+        let orphans = round.state().orphans_from(InodeId::from_raw(self.next), ORPHANS_MAX);
+        let may_be_open = |inode: &InodeId| {
+            round.sessions.is_open(*inode) || round.awaited.contains(inode) || inherited.contains(inode)
+        };
+        let inodes: Vec<InodeId> =
+            orphans.iter().copied().filter(|inode| !may_be_open(inode)).take(REAP_MAX).collect();
+        if inodes.is_empty() {
+            self.next = orphans.get(ORPHANS_MAX - 1).map_or(0, |last| last.raw() + 1);
+        } else {
             round.propose(RepairCommand::ReapOrphans { inodes });
         }
     }

@@ -75,7 +75,7 @@ impl Supervisor {
         let workers: Vec<Box<dyn Worker + Send>> = vec![
             Box::new(FoundState { cluster, copies }),
             Box::new(ExpireSessions { timeout: session_timeout }),
-            Box::new(ReapOrphans),
+            Box::new(ReapOrphans::default()),
             Box::new(EmptyTrash::default()),
             Box::new(IndexChunks),
             Box::new(Heal::default()),

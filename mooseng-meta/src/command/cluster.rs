@@ -1,11 +1,13 @@
 //! Commands on the cluster itself, its clients and its chunkservers.
 
 use mooseng_types::level::SUPPORTED;
-use mooseng_types::{ChunkId, ClusterId, FsError, Level, ServerId, SessionId, TimeNs, Topology};
+use mooseng_types::{
+    ChunkId, ChunkIndex, ClusterId, FsError, InodeId, Level, ServerId, SessionId, TimeNs, Topology,
+};
 
 use super::{Command, MovesLeases, tag};
 use crate::codec::{CodecError, Reader, Writer};
-use crate::op::{index, member, reserve, setting};
+use crate::op::{index, lapse, member, reserve, setting};
 use crate::response::Response;
 use crate::server::{ServerMode, ServerPlace};
 use crate::tables::Tables;
@@ -31,6 +33,18 @@ pub enum ClusterCommand {
     CloseSession {
         /// The session.
         session: SessionId,
+    },
+    /// Marks a session that timed out. Its client reclaims it with [`ClusterCommand::OpenSession`].
+    LapseSession {
+        /// The session.
+        session: SessionId,
+    },
+    /// Ends a write lease of a lapsed session, because another client or repair needs the chunk.
+    RevokeLease {
+        /// The file.
+        inode: InodeId,
+        /// The chunk of the file.
+        index: ChunkIndex,
     },
     /// Makes a chunkserver known; the same server gets the same id, its name and address are brought up to date.
     RegisterServer {
@@ -105,6 +119,7 @@ impl ClusterCommand {
             Self::SetValue { .. } | Self::SetTopology { .. } => Level::UPKEEP,
             Self::IndexChunks { .. } => Level::IDENTITY,
             Self::ReserveInodes => Level::OWN_CHANGES,
+            Self::LapseSession { .. } | Self::RevokeLease { .. } => Level::RECLAIM,
             Self::Bootstrap { .. }
             | Self::OpenSession { .. }
             | Self::CloseSession { .. }
@@ -117,7 +132,9 @@ impl ClusterCommand {
     pub(super) fn moves_leases(&self) -> MovesLeases {
         match self {
             Self::CloseSession { .. } => MovesLeases::Any,
+            Self::RevokeLease { inode, .. } => MovesLeases::Of(*inode),
             Self::Bootstrap { .. }
+            | Self::LapseSession { .. }
             | Self::OpenSession { .. }
             | Self::RegisterServer { .. }
             | Self::RaiseLevel { .. }
@@ -140,6 +157,8 @@ impl ClusterCommand {
             Self::Bootstrap { cluster, copies } => member::bootstrap(t, stamp, *cluster, *copies),
             Self::OpenSession { client, name } => member::open_session(t, client, name),
             Self::CloseSession { session } => Ok(member::close_session(t, *session)),
+            Self::LapseSession { session } => Ok(lapse::begin(t, stamp, *session)),
+            Self::RevokeLease { inode, index } => Ok(lapse::revoke(t, *inode, *index)),
             Self::RegisterServer { uuid, name, address, place } => {
                 let place = place.clone().unwrap_or_default();
                 Ok(member::register_server(t, *uuid, name, address, place))
@@ -169,6 +188,15 @@ impl ClusterCommand {
             Self::CloseSession { session } => {
                 w.u8(tag::CLOSE_SESSION);
                 w.session(*session);
+            }
+            Self::LapseSession { session } => {
+                w.u8(tag::LAPSE_SESSION);
+                w.session(*session);
+            }
+            Self::RevokeLease { inode, index } => {
+                w.u8(tag::REVOKE_LEASE);
+                w.inode(*inode);
+                w.var(index.raw().into());
             }
             Self::RegisterServer { uuid, name, address, place } => {
                 w.u8(place.as_ref().map_or(tag::REGISTER_SERVER, |_| tag::REGISTER_PLACED_SERVER));
@@ -216,6 +244,10 @@ impl ClusterCommand {
             tag::BOOTSTRAP => Self::Bootstrap { cluster: ClusterId::from_bytes(r.array()?), copies: r.u8()? },
             tag::OPEN_SESSION => Self::OpenSession { client: r.array()?, name: r.text()? },
             tag::CLOSE_SESSION => Self::CloseSession { session: r.session()? },
+            tag::LAPSE_SESSION => Self::LapseSession { session: r.session()? },
+            tag::REVOKE_LEASE => {
+                Self::RevokeLease { inode: r.inode()?, index: ChunkIndex::from_raw(r.narrow()?) }
+            }
             tag::REGISTER_SERVER => {
                 Self::RegisterServer { uuid: r.array()?, name: r.text()?, address: r.text()?, place: None }
             }

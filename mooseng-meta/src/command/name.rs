@@ -5,7 +5,7 @@ use mooseng_types::{FileKind, FileName, FsError, InodeId, NewObject, TimeNs};
 
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
-use crate::op::{create, rename, unlink};
+use crate::op::{create, lost_found, rename, reserve, unlink};
 use crate::response::Response;
 use crate::tables::Tables;
 
@@ -147,16 +147,25 @@ impl NameCommand {
                     rdev: *rdev,
                     target_bytes: target.len() as u64,
                 };
-                create::create(t, stamp, (*parent, name), (&object, target), reserved)
+                if let Some(inode) = reserved.filter(|_| *parent == InodeId::LOST_AND_FOUND) {
+                    // A refused command must not create the directory.
+                    reserve::reservation_of(t, inode)?;
+                }
+                let parent = lost_found::resolve_or_create(t, stamp, *parent)?;
+                create::create(t, stamp, (parent, name), (&object, target), reserved)
             }
             Self::Link { inode, new_parent, new_name } => {
                 create::link(t, stamp, *inode, *new_parent, new_name)
             }
-            Self::Unlink { parent, name } => unlink::unlink(t, stamp, *parent, name),
-            Self::Rmdir { parent, name } => unlink::rmdir(t, stamp, *parent, name),
+            Self::Unlink { parent, name } => unlink::unlink(t, stamp, lost_found::resolve(t, *parent), name),
+            Self::Rmdir { parent, name } => unlink::rmdir(t, stamp, lost_found::resolve(t, *parent), name),
             Self::Rename { parent, name, new_parent, new_name, mode } => {
-                let old = rename::Place { dir: *parent, name };
-                let new = rename::Place { dir: *new_parent, name: new_name };
+                let old = rename::Place { dir: lost_found::resolve(t, *parent), name };
+                if *new_parent == InodeId::LOST_AND_FOUND {
+                    t.dentry(old.dir, name).ok_or(FsError::NotFound)?;
+                }
+                let dir = lost_found::resolve_or_create(t, stamp, *new_parent)?;
+                let new = rename::Place { dir, name: new_name };
                 rename::rename(t, stamp, old, new, *mode)
             }
         }

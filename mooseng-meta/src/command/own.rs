@@ -1,9 +1,10 @@
 //! A change that a client has made by itself, in a directory that the masters had left to it; told a moment later.
 
-use mooseng_types::{FsError, InodeId, Level, TimeNs};
+use mooseng_types::{Attr, FsError, InodeId, Level, TimeNs};
 
 use super::{AttrCommand, Command, NameCommand, RenameMode, tag};
 use crate::codec::{CodecError, Reader, Writer};
+use crate::op::lost_found;
 use crate::response::Response;
 use crate::tables::Tables;
 
@@ -62,7 +63,7 @@ impl OwnChange {
     }
 
     pub(super) fn run(&self, t: &mut Tables) -> Result<Response, FsError> {
-        let leads_to = |dir, name| t.dentry(dir, name).map(|there| there.inode);
+        let leads_to = |dir, name| t.dentry(lost_found::resolve(t, dir), name).map(|there| there.inode);
         match &*self.change {
             Command::Name(change) => match change {
                 NameCommand::Create { parent, name, .. } if leads_to(*parent, name) == Some(self.inode) => {
@@ -90,11 +91,18 @@ impl OwnChange {
             },
             change => {
                 let row = t.need(self.inode)?;
-                // Somebody else has changed it since.
-                if row.ctime > self.made {
-                    Ok(Response::Attr(row.attr(self.inode)))
+                if row.ctime <= self.made {
+                    return change.run(t, self.made);
+                }
+                // Another client has changed the inode since. Its times supersede ours; a mode or owner that is dropped must be reported.
+                let attr = row.attr(self.inode);
+                let access = |attr: Attr| (attr.mode, attr.uid, attr.gid);
+                let is_dropped = matches!(change, Command::Attr(AttrCommand::SetAttr { change, .. })
+                    if access(change.applied_to(attr, self.made)) != access(attr));
+                if is_dropped && t.level >= Level::RECLAIM {
+                    Err(FsError::Stale)
                 } else {
-                    change.run(t, self.made)
+                    Ok(Response::Attr(attr))
                 }
             }
         }

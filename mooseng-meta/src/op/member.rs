@@ -55,9 +55,10 @@ pub(crate) fn bootstrap(
     Ok(Response::Done)
 }
 
-/// The client's session, a new one if it has none.
+/// The client's session, a new one if it has none. A lapsed one becomes active again.
 pub(crate) fn open_session(t: &mut Tables, client: &[u8; 16], name: &str) -> Result<Response, FsError> {
     if let Some(known) = t.row::<Number>(&key::client(client)) {
+        super::lapse::end(t, known.session());
         return Ok(Response::Session(known.session()));
     }
     let session = t.new_session()?;
@@ -86,6 +87,7 @@ pub(crate) fn close_session(t: &mut Tables, session: SessionId) -> Response {
     t.rows.delete(&key::session(session));
     t.rows.delete(&key::window(session));
     t.windows.remove(&session);
+    super::lapse::end(t, session);
     Response::Done
 }
 

@@ -1,6 +1,6 @@
 //! Inode numbers that are reserved for clients, which make objects by themselves and tell the masters later.
 
-use mooseng_types::{FsError, InodeId, TimeNs};
+use mooseng_types::{FsError, InodeId, Level, TimeNs};
 
 use crate::codec::v1::row::Reserved;
 use crate::key;
@@ -12,6 +12,8 @@ pub const RESERVED_INODES: u64 = 4096;
 
 /// What is left of older reservations is given up: in nanoseconds.
 const KEPT_NS: i64 = 24 * 3600 * 1_000_000_000;
+/// The same where sessions can be reclaimed: longer than the highest `session_reclaim`.
+const KEPT_FOR_RECLAIM_NS: i64 = 8 * KEPT_NS;
 /// Reservations that are given up at a time.
 const GIVEN_UP_MAX: usize = 16;
 
@@ -26,8 +28,9 @@ pub(crate) fn reserve(t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError
         let Reserved { at, .. } = crate::tables::decode(key, value);
         (key.to_vec(), at)
     });
+    let kept_ns = if t.level >= Level::RECLAIM { KEPT_FOR_RECLAIM_NS } else { KEPT_NS };
     for (key, at) in oldest {
-        if stamp.raw().saturating_sub(at.raw()) > KEPT_NS {
+        if stamp.raw().saturating_sub(at.raw()) > kept_ns {
             t.rows.delete(&key);
         }
     }
@@ -43,10 +46,15 @@ fn first_of(inode: InodeId) -> InodeId {
     InodeId::from_raw(inode.raw() / RESERVED_INODES * RESERVED_INODES)
 }
 
+/// The reservation that still contains `inode`; `ESTALE` if there is none.
+pub(crate) fn reservation_of(t: &Tables, inode: InodeId) -> Result<Reserved, FsError> {
+    let reserved: Option<Reserved> = t.row(&key::reservation(first_of(inode)));
+    reserved.filter(|reserved| inode >= reserved.next).ok_or(FsError::Stale)
+}
+
 /// Uses a number, and gives up the unused ones before it: objects come in the order of their numbers. `ESTALE` if it is not reserved, or not any more.
 pub(crate) fn take(t: &mut Tables, inode: InodeId) -> Result<InodeId, FsError> {
-    let reserved: Option<Reserved> = t.row(&key::reservation(first_of(inode)));
-    let reserved = reserved.filter(|reserved| inode >= reserved.next).ok_or(FsError::Stale)?;
+    let reserved = reservation_of(t, inode)?;
     let next = InodeId::from_raw(inode.raw() + 1);
     if first_of(next) == first_of(inode) {
         put(t, inode, Reserved { next, ..reserved });

@@ -1,6 +1,6 @@
 //! Questions about the cluster: sessions, servers, settings, sums.
 
-use mooseng_types::{Level, RequestId, SessionId, Topology, Tuning};
+use mooseng_types::{Level, RequestId, SessionId, TimeNs, Topology, Tuning};
 
 use crate::key;
 use crate::response::Response;
@@ -25,6 +25,18 @@ impl MetaState {
     #[must_use]
     pub fn session_exists(&self, session: SessionId) -> bool {
         self.tables.windows.contains_key(&session)
+    }
+
+    /// When the session lapsed; `None` if it is active or has ended.
+    #[must_use]
+    pub fn session_lapsed_at(&self, session: SessionId) -> Option<TimeNs> {
+        self.tables.lapsed.get(&session).copied()
+    }
+
+    /// Whether the session is open and has not lapsed.
+    #[must_use]
+    pub fn session_is_active(&self, session: SessionId) -> bool {
+        self.session_exists(session) && self.session_lapsed_at(session).is_none()
     }
 
     /// The session was open, and never will be again. One that a later entry opens has not ended.

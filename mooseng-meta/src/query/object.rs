@@ -64,6 +64,20 @@ impl MetaState {
     /// Objects without a name, the oldest first, at most `limit`.
     #[must_use]
     pub fn orphans(&self, limit: usize) -> Vec<InodeId> {
-        self.tables.rows.collect(b"o", &[], limit, |key, _| InodeId::from_raw(key::number_at(key, 1)))
+        self.orphans_from(InodeId::from_raw(0), limit)
+    }
+
+    /// The same, beginning with the inode number `from`.
+    #[must_use]
+    pub fn orphans_from(&self, from: InodeId, limit: usize) -> Vec<InodeId> {
+        let inode = |key: &[u8], _: &[u8]| InodeId::from_raw(key::number_at(key, 1));
+        self.tables.rows.collect(b"o", &key::orphan(from), limit, inode)
+    }
+
+    /// The number of entries in `lost+found`.
+    #[must_use]
+    pub fn lost_and_found_entries(&self) -> u64 {
+        let directory = crate::op::lost_found::find(&self.tables).ok().flatten();
+        directory.and_then(|inode| self.tables.inode(inode)).map_or(0, |row| row.size)
     }
 }

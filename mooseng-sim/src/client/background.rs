@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use mooseng_client::file::{Flush, GiveBack};
+use mooseng_client::file::{Flush, GiveBack, WriteBack};
 use mooseng_protocol::pb;
 use mooseng_protocol::recall::{Recall, Recalled};
 use mooseng_protocol::rpc::Rpc as _;
@@ -49,6 +49,7 @@ impl Process {
         loop {
             self.port.sleep(KEEP).await;
             let session = self.session();
+            let renewals = self.memory().renewals;
             if session == 0 {
                 continue;
             }
@@ -73,6 +74,7 @@ impl Process {
                     _ => list.as_of,
                 }),
                 read_epoch,
+                recent_losses: 0,
                 delegated: if is_listed {
                     [self.held_back(), self.untold_directories()].concat()
                 } else {
@@ -96,7 +98,7 @@ impl Process {
                 }
                 Err(CallError::Refused(FsError::SessionExpired)) => {
                     // Without one the next request tries again.
-                    drop(self.renew(session).await);
+                    drop(self.renew(session, renewals).await);
                 }
                 Err(CallError::NotLeader { leader: Some(address) }) => {
                     self.memory().belief.hinted(believed.term, &address, self.port.now());
@@ -161,6 +163,24 @@ impl Process {
             if until_idle.is_zero() {
                 until_idle = self.port.rng(|rng| rng.ms(300, 2500));
                 self.give_back_some().await;
+            }
+        }
+    }
+
+    /// Commits and syncs expired dirty data, for ever.
+    pub(super) async fn write_back(self) {
+        let age = self.port.rng(|rng| rng.ms(300, 5000));
+        loop {
+            self.port.sleep(age / 4).await;
+            for inode in self.known() {
+                let now = self.port.now();
+                let is_known = self.known().contains(&inode);
+                let expired =
+                    is_known.then(|| self.with(inode, |file| WriteBack::of_expired(file, age, now)));
+                if let Some(expired) = expired.flatten() {
+                    // The file keeps the error for the programs that wrote.
+                    drop(self.run(inode, expired).await);
+                }
             }
         }
     }

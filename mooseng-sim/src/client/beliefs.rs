@@ -158,7 +158,14 @@ impl Process {
             Some(Plant::OpenInSecret) => Vec::new(),
             _ => open.iter().map(|inode| inode.raw()).collect(),
         };
-        let request = pb::AcknowledgeForgetRequest { session, number, read_epoch, open_inodes, open_number };
+        let request = pb::AcknowledgeForgetRequest {
+            session,
+            number,
+            read_epoch,
+            open_inodes,
+            open_number,
+            still_delegated: Vec::new(),
+        };
         self.confirm(master, &it.inodes, request);
     }
 

@@ -51,7 +51,7 @@ impl Caller {
     }
 
     pub(crate) async fn open_session(&mut self) -> std::result::Result<(), Expired> {
-        self.process.renew(0).await.map_err(|_| Expired)
+        self.process.renew(0, 0).await.map_err(|_| Expired)
     }
 
     /// Asks until somebody answers.
@@ -258,7 +258,7 @@ impl Caller {
             inode,
             offset,
             data: data.clone(),
-            append: false,
+            ..Default::default()
         })
         .await
     }

@@ -32,6 +32,11 @@ impl Touch {
         self.last = sent;
     }
 
+    /// How long it has been since the last resume that was answered.
+    pub(super) fn silence(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.last)
+    }
+
     pub(super) fn lasts_since(&self, time: Duration, now: Duration) -> bool {
         self.since < time && now.saturating_sub(self.last) <= SILENCE
     }

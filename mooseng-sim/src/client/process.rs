@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use mooseng_client::ClientError;
 use mooseng_client::chunk::Located;
 use mooseng_client::file::{
     At, Event, Explained, File, KeptLosses, Operation, Pace, Plan, ReadStep, Rules, Step, Told,
@@ -14,6 +13,7 @@ use mooseng_client::file::{
 use mooseng_client::session::{
     Belief, Closed, HeldFiles, Kind, MetaCache, Next, OpenFiles, OwnChanges, Recalls, RequestIds, Retry,
 };
+use mooseng_client::{ClientConfig, ClientError};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
@@ -24,8 +24,8 @@ use crate::oracle::Oracle;
 use crate::plant::Plant;
 use crate::task::Port;
 
-/// How long something is tried: longer than any world's faults last.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// How long the planted soft mount tries.
+const SOFT_PATIENCE: Duration = Duration::from_secs(20);
 /// Waiting futures look again after so long, if nothing wakes them before.
 const LOOK: Duration = Duration::from_millis(10);
 
@@ -38,6 +38,12 @@ pub(super) struct Memory {
     ids: RequestIds,
     pub(super) session: u64,
     sessions_lost: u64,
+    client_id: Vec<u8>,
+    /// How often it has heard that its session timed out, and how often it has reclaimed or replaced it since.
+    pub(super) lapses: u64,
+    pub(super) renewals: u64,
+    /// How long it had been out of touch when it last lost a session.
+    lost_after: Duration,
     /// When it got the session in place of the last one that was lost.
     renewed: Duration,
     /// By file: pieces that were sent, now and when the last session was lost.
@@ -104,6 +110,10 @@ impl Process {
             ids: RequestIds::default(),
             session: 0,
             sessions_lost: 0,
+            client_id: port.rng(|rng| rng.bytes(16)),
+            lapses: 0,
+            renewals: 0,
+            lost_after: Duration::ZERO,
             renewed: Duration::ZERO,
             sent: BTreeMap::new(),
             sent_before: BTreeMap::new(),
@@ -146,6 +156,19 @@ impl Process {
     /// How many sessions have expired under the process.
     pub(crate) fn sessions_lost(&self) -> u64 {
         self.memory().sessions_lost
+    }
+
+    /// Whether the masters had a right to end the session that it lost last.
+    pub(super) fn was_away_beyond_reclaim(&self) -> bool {
+        self.memory().lost_after >= crate::world::SESSION_RECLAIM
+    }
+
+    /// How long something is tried: for ever, as on a default mount.
+    fn patience(&self) -> Duration {
+        match self.plant {
+            Some(Plant::GiveUpOnTimer) => SOFT_PATIENCE,
+            _ => Duration::from_millis(ClientConfig::RETRY_FOREVER),
+        }
     }
 
     /// Whether it has heard that its session is over and has no other yet.
@@ -192,8 +215,8 @@ impl Process {
     ) -> Result<R::Reply> {
         loop {
             let session = self.session();
-            match self.tries(what, || make(session)).await {
-                (Err(error), _) if error.is(FsError::SessionExpired) => self.renew(session).await?,
+            match self.tries_in(session, what, || make(session)).await {
+                (Err(error), _) if error.is(FsError::SessionExpired) => {}
                 (other, _) => return other,
             }
         }
@@ -230,12 +253,13 @@ impl Process {
                 }
                 pb::RequestMeta { session, seq: *number, acked_below: self.memory().ids.acked_below() }
             };
-            let (result, in_doubt) = self.tries(what, || make(meta())).await;
+            let (result, in_doubt) = self.tries_in(session, what, || make(meta())).await;
             *tries.get_mut() = 0;
-            self.memory().ids.end(*number.borrow());
+            if self.session() == session {
+                self.memory().ids.end(*number.borrow());
+            }
             match result {
                 Err(error) if error.is(FsError::SessionExpired) => {
-                    self.renew(session).await?;
                     if let Some(error) = kind.expired(what, in_doubt) {
                         return Err(error);
                     }
@@ -245,8 +269,32 @@ impl Process {
         }
     }
 
+    /// Tries a request under one session, which is reclaimed if it has lapsed.
+    async fn tries_in<R: Rpc>(
+        &self,
+        session: u64,
+        what: &'static str,
+        make: impl Fn() -> R,
+    ) -> (Result<R::Reply>, bool) {
+        let mut in_doubt = false;
+        loop {
+            let renewals = self.memory().renewals;
+            let (answer, is_in_doubt) = self.tries(what, &make).await;
+            in_doubt |= is_in_doubt;
+            if !answer.as_ref().is_err_and(|error| error.is(FsError::SessionExpired)) {
+                return (answer, in_doubt);
+            }
+            if let Err(error) = self.renew(session, renewals).await {
+                return (Err(error), in_doubt);
+            }
+            if self.session() != session {
+                return (answer, in_doubt);
+            }
+        }
+    }
+
     async fn tries<R: Rpc>(&self, what: &'static str, make: impl Fn() -> R) -> (Result<R::Reply>, bool) {
-        let mut retry = Retry::new(what, self.port.now(), PATIENCE);
+        let mut retry = Retry::new(what, self.port.now(), self.patience());
         loop {
             let believed = self.memory().belief.now();
             let master = number_of(&believed.leader);
@@ -271,16 +319,20 @@ impl Process {
         }
     }
 
-    /// Opens the first session, or a new one in place of one that has expired; once, whoever notices.
-    pub(crate) async fn renew(&self, expired: u64) -> Result<()> {
+    /// Opens the first session, reclaims one that has lapsed, or replaces one that has ended; once, however many tasks notice.
+    pub(crate) async fn renew(&self, expired: u64, renewals: u64) -> Result<()> {
         while self.memory().renewing {
             self.port.sleep(LOOK).await;
         }
-        if self.session() != expired {
+        if self.session() != expired || self.memory().renewals != renewals {
             return Ok(());
         }
         self.memory().renewing = true;
-        let client_id = self.port.rng(|rng| rng.bytes(16));
+        self.memory().lapses += u64::from(expired != 0);
+        if self.plant == Some(Plant::NeverReclaim) {
+            self.memory().client_id = self.port.rng(|rng| rng.bytes(16));
+        }
+        let client_id = self.memory().client_id.clone();
         let request = pb::OpenSessionRequest {
             client_id: client_id.into(),
             name: "client".into(),
@@ -292,6 +344,12 @@ impl Process {
         let mut memory = self.memory();
         memory.renewing = false;
         let opened = opened?;
+        memory.renewals += 1;
+        memory.told = None;
+        if opened.session == expired {
+            return Ok(());
+        }
+        memory.lost_after = memory.touch.silence(self.port.now());
         memory.sessions_lost += u64::from(expired != 0);
         memory.renewed = self.port.now();
         memory.sent_before = memory.sent.clone();
@@ -303,8 +361,8 @@ impl Process {
     /// Something of a file's core. What a lost session took is lost from here on.
     pub(super) fn with<T>(&self, inode: InodeId, what: impl FnOnce(&mut File) -> T) -> T {
         let mut memory = self.memory();
-        let (lost, stamp) = (memory.sessions_lost, memory.stamp);
-        let rules = Rules { patience: PATIENCE, durable: true, parts_from: 1 };
+        let (lapses, lost, stamp) = (memory.lapses, memory.sessions_lost, memory.stamp);
+        let rules = Rules { patience: self.patience(), durable: true, parts_from: 1 };
         let seed = u32::try_from(stamp).unwrap_or(0);
         let Memory { files, kept_losses, .. } = &mut *memory;
         let file = files.entry(inode).or_insert_with(|| {
@@ -313,6 +371,7 @@ impl Process {
             file
         });
         if self.plant != Some(Plant::OutliveSession) {
+            file.session_lapsed(lapses);
             file.session_lost(lost);
         }
         what(file)

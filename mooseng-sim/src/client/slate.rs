@@ -101,7 +101,10 @@ impl Client {
         slate.written.push((number, self.call.process.sent(slate.inode)));
         let bytes = number.to_le_bytes().repeat(cells.len() * CELL / 8);
         let mtime = TimeNs::from_raw(i64::try_from(now.as_nanos()).unwrap_or(0));
-        self.call.process.with(slate.inode, |file| file.write(offset_of(cells.start), &bytes, mtime));
+        self.call.process.with(slate.inode, |file| {
+            file.write(offset_of(cells.start), &bytes, mtime);
+            file.mark_dirty(offset_of(cells.start), bytes.len() as u64, now);
+        });
         if self.call.port.rng(|rng| rng.chance(400)) {
             let send = self.call.process.with(slate.inode, |file| Flush::only_send(file, now));
             // What could not be sent is told by the next sync.

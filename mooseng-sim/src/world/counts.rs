@@ -46,11 +46,17 @@ pub enum Happening {
     Direct,
     /// A server got the last piece of a part that another one had rebuilt.
     Delivery,
+    /// All chunkservers or all masters were away for more than a minute.
+    LongOutage,
+    /// A client was stopped or cut off for longer than its session's timeout.
+    LongPause,
+    /// A client reclaimed its session with dirty data in an open file.
+    Reclaim,
 }
 
 impl Happening {
     /// All of them.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 21] = [
         Self::Snapshot,
         Self::SnapshotAmidFaults,
         Self::SnapshotCut,
@@ -69,7 +75,12 @@ impl Happening {
         Self::Reshape,
         Self::Direct,
         Self::Delivery,
+        Self::LongOutage,
+        Self::LongPause,
+        Self::Reclaim,
     ];
+    /// What happens only where outages are long.
+    pub const OF_OUTAGES: [Self; 3] = [Self::LongOutage, Self::LongPause, Self::Reclaim];
     /// What happens only where servers are away for long and lose their disks.
     pub const OF_HEALING: [Self; 2] = [Self::LostDisk, Self::Drain];
     /// What happens only where servers have two disks.
@@ -103,6 +114,9 @@ impl Happening {
             Self::Reshape => "chunks cut or joined",
             Self::Direct => "chunks begun in parts",
             Self::Delivery => "parts delivered",
+            Self::LongOutage => "long outages",
+            Self::LongPause => "long client pauses",
+            Self::Reclaim => "recordings reclaimed",
         }
     }
 }

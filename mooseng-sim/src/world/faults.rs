@@ -18,6 +18,9 @@ impl World {
         if self.time >= self.faults_until {
             return;
         }
+        if self.shape == Shape::Outages {
+            return self.outage();
+        }
         let next = self.shape.until_next_fault(&mut self.rng);
         self.after(next, Event::Fault);
         if self.shape.loses_servers() && self.rng.chance(200) {
@@ -338,6 +341,14 @@ impl World {
             server.close(self.time);
         }
         self.crash_server(index, false);
+    }
+
+    /// An operator stops it for this long.
+    pub(super) fn shut_down_server_for(&mut self, index: u32, down: Duration) {
+        if let Some(server) = self.servers.get(&index) {
+            server.close(self.time);
+        }
+        self.crash_server_for(index, false, down);
     }
 
     /// As an operator does who brings in a new release: each server is stopped and is back before the next one goes.

@@ -164,7 +164,7 @@ impl World {
             self.after(Duration::ZERO, Event::StartServer { index });
         }
         self.roll_to_the_end();
-        if self.rng.chance(300) {
+        if self.shape != Shape::Outages && self.rng.chance(300) {
             self.rot();
         }
     }

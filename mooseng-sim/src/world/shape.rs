@@ -29,6 +29,8 @@ pub enum Shape {
     Parts,
     /// The same with the code 2+2 only, and servers go away two at a time.
     Pairs,
+    /// Three masters, two chunkservers, two clients; outages and client pauses last minutes, and no disk loses anything.
+    Outages,
 }
 
 /// Cells of the worlds with several, beside the root's.
@@ -36,7 +38,7 @@ const OTHER_CELLS: [u16; 2] = [1, 0x1234];
 
 impl Shape {
     /// All of them.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::One,
         Self::Three,
         Self::Five,
@@ -47,6 +49,7 @@ impl Shape {
         Self::Disks,
         Self::Parts,
         Self::Pairs,
+        Self::Outages,
     ];
 
     /// Whether it is about servers that are lost.
@@ -70,7 +73,7 @@ impl Shape {
     pub(super) fn masters(self) -> u64 {
         match self {
             Self::One => 1,
-            Self::Three | Self::Mixed | Self::ThreeCells => 3,
+            Self::Three | Self::Mixed | Self::ThreeCells | Self::Outages => 3,
             Self::Healing | Self::Disks | Self::Parts | Self::Pairs => 3,
             Self::Five | Self::FiveCells => 5,
         }
@@ -90,6 +93,7 @@ impl Shape {
         match self {
             Self::One => 1,
             Self::Three | Self::Mixed | Self::Healing | Self::Disks | Self::Parts | Self::Pairs => 2,
+            Self::Outages => 2,
             Self::Five => 3,
             Self::ThreeCells => 4,
             Self::FiveCells => 6,
@@ -102,6 +106,7 @@ impl Shape {
             Self::One | Self::Three | Self::Five | Self::ThreeCells | Self::FiveCells => rng.ms(2000, 6000),
             Self::Healing | Self::Disks | Self::Parts => rng.ms(6000, 15_000),
             Self::Pairs => rng.ms(15_000, 25_000),
+            Self::Outages => rng.ms(90_000, 130_000),
             // An upgrade takes its time, as a session of a client that died keeps it waiting.
             Self::Mixed => rng.ms(15_000, 30_000),
         }
@@ -138,6 +143,7 @@ impl Shape {
             Self::Disks => "disks",
             Self::Parts => "parts",
             Self::Pairs => "pairs",
+            Self::Outages => "outages",
         }
     }
 }

@@ -164,6 +164,27 @@ fn bytes_that_outlive_their_session_are_found() {
 }
 
 #[test]
+fn a_client_that_drops_dirty_data_after_a_timeout_is_found() {
+    // Every third world has outages of servers alone.
+    assert!((1..=20).any(|third| breaks(
+        Plant::GiveUpOnTimer,
+        &["accepted_is_stored"],
+        3 * third,
+        Shape::Outages
+    )));
+}
+
+#[test]
+fn a_client_that_does_not_reclaim_its_session_is_found() {
+    assert!((0..20).any(|third| breaks(
+        Plant::NeverReclaim,
+        &["accepted_is_stored"],
+        3 * third + 1,
+        Shape::Outages
+    )));
+}
+
+#[test]
 fn damage_that_vouches_for_itself_is_found() {
     loses_data(Plant::TrustDamage);
 }

@@ -14,6 +14,8 @@ const SEEDS_OF_DISKS: u64 = 100;
 const SEEDS_OF_PARTS: u64 = 60;
 /// Seeds of worlds whose servers go away in pairs.
 const SEEDS_OF_PAIRS: u64 = 25;
+/// Seeds of worlds with outages of minutes.
+const SEEDS_OF_OUTAGES: u64 = 24;
 /// Seeds of worlds with several cells, which take longer to simulate.
 const SEEDS_OF_CELLS: u64 = 60;
 /// Seeds of worlds with an upgrade, which together last more than an hour.
@@ -55,6 +57,7 @@ fn of_masters() -> Vec<Happening> {
         &Happening::OF_PARTS,
         &Happening::OF_PAIRS,
         &Happening::OF_RELEASES,
+        &Happening::OF_OUTAGES,
     ]
     .concat();
     Happening::ALL.into_iter().filter(|what| !others.contains(what)).collect()
@@ -110,6 +113,11 @@ fn a_cluster_keeps_its_promises_while_it_is_upgraded_part_by_part() {
     let happenings = [&of_masters()[..], &Happening::OF_RELEASES].concat();
     let passed = promises_hold_amid(&happenings, Shape::Mixed, SEEDS_OF_UPGRADES);
     assert!(passed >= Duration::from_secs(3600), "only {passed:?} passed: more seeds are needed");
+}
+
+#[test]
+fn accepted_data_is_stored_through_long_outages_and_long_client_pauses() {
+    promises_hold_amid(&Happening::OF_OUTAGES, Shape::Outages, SEEDS_OF_OUTAGES);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Open files and their chunks: one typed function for each request.
 
+use std::time::Duration;
+
 use mooseng_protocol::convert::BadMessage;
 use mooseng_protocol::pb::batch_change::Change;
 use mooseng_protocol::{convert, pb};
@@ -11,6 +13,10 @@ use crate::Result;
 use crate::chunk::{Commit, Granted, Located, Opened};
 use crate::edge::held_back::SmallFile;
 use crate::file::{InlineJob, LocateJob, Wish};
+use crate::session::Kind;
+
+/// How long one request for a first lease is retried.
+const GRANT_TRY: Duration = Duration::from_secs(1);
 
 /// What came of a write into the metadata, and of the change of attributes that went with it.
 fn answer(inode: InodeId, written: pb::BatchAnswer, set: Option<pb::BatchAnswer>) -> Result<Attr> {
@@ -42,8 +48,11 @@ impl MasterClient {
     }
 
     pub(crate) fn grant_write(&self, inode: InodeId, index: ChunkIndex, wish: &Wish) -> Result<Granted> {
-        let reply =
-            self.mutate_bound("grant a write lease", |meta| messages::grant(meta, inode, index, wish))?;
+        self.tell_changes()?;
+        // With nothing at stake the file's core does the waiting, which frees the thread between tries.
+        let limit = if wish.nothing_written { self.retry.min(GRANT_TRY) } else { self.retry };
+        let request = |meta| messages::grant(meta, inode, index, wish);
+        let reply = self.numbered_within(limit, Kind::Bound, "grant a write lease", request)?;
         Ok(messages::granted(reply)?)
     }
 
@@ -52,20 +61,26 @@ impl MasterClient {
         Ok(convert::attr(reply.attr)?)
     }
 
-    /// Writes into a small file, and changes its attributes with it if that is asked for.
+    /// Writes into a small file, and changes its attributes with it if that is asked for. `expected` is the content version that the write has to find.
     pub(crate) fn write_inline(
         &self,
         inode: InodeId,
         job: &InlineJob,
         change: Option<SetAttr>,
+        expected: impl Fn() -> Option<u64>,
     ) -> Result<Attr> {
         let what = "write a small file";
+        let request = |meta| {
+            let content_version = expected().filter(|_| job.append.is_none());
+            let made_ns = content_version.map_or(0, |_| self.clock.wall().raw());
+            pb::WriteInlineRequest { content_version, made_ns, ..messages::write_inline(meta, inode, job) }
+        };
         let Some(change) = change else {
-            let reply = self.mutate_bound(what, |meta| messages::write_inline(meta, inode, job))?;
+            let reply = self.mutate_bound(what, request)?;
             return Ok(convert::attr(reply.attr)?);
         };
         let changes = |meta| {
-            let write = Change::WriteInline(messages::write_inline(meta, inode, job));
+            let write = Change::WriteInline(request(meta));
             let set = Change::SetAttr(pb::SetAttrRequest::new(meta, inode, change));
             [write, set].map(|change| pb::BatchChange { change: Some(change), ..Default::default() }).into()
         };

@@ -8,14 +8,15 @@ use super::MasterClient;
 use crate::edge::messages::names as messages;
 use crate::edge::teller::Task;
 use crate::session::{Kind, OwnAnswer, OwnChange};
-use crate::{ClientError, Result};
+use crate::{ClientError, Result, interrupt};
 
 impl MasterClient {
     /// When this returns the masters know of everything that was changed here before.
     pub(crate) fn tell_changes(&self) -> Result<()> {
         let Some(count) = self.teller.untold() else { return Ok(()) };
-        while let Some((changes, begun)) = self.teller.begin(count) {
-            match self.send_changes(&changes) {
+        while let Some((changes, begun)) = self.teller.begin(count)? {
+            // A batch that is sent again under a new number could conflict with itself.
+            match interrupt::masked(|| self.send_changes(&changes)) {
                 Ok(answers) => self.teller.answered(&answers, begun),
                 // They will never take it.
                 Err(ClientError::Refused(error)) if error != FsError::SessionExpired => {

@@ -102,8 +102,13 @@ fn serve(socket: Arc<Socket>, shared: &Shared) {
         let sent = match (rule, frame.header.kind) {
             (Rule::Frozen, _) => continue,
             (Rule::Leads, pb::OpenSessionRequest::KIND) => {
-                let reply =
-                    pb::OpenSessionReply { session: 7, timeout_ms: 10_000, copies: 2, read_lease_ms: None };
+                let reply = pb::OpenSessionReply {
+                    write_back_bytes: None,
+                    session: 7,
+                    timeout_ms: 10_000,
+                    copies: 2,
+                    read_lease_ms: None,
+                };
                 writer.send(header, &reply, &[])
             }
             (Rule::Leads, _) => {

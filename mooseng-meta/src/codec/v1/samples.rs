@@ -635,6 +635,13 @@ fn commands_of_level_10() -> [Command; 4] {
     ]
 }
 
+fn commands_of_level_13() -> [Command; 2] {
+    [
+        ClusterCommand::LapseSession { session: SessionId::from_raw(2) }.into(),
+        ClusterCommand::RevokeLease { inode: InodeId::from_raw(300), index: ChunkIndex::from_raw(1) }.into(),
+    ]
+}
+
 fn later_commands() -> impl Iterator<Item = Command> {
     let of_level_6 = commands_of_level_6();
     commands_of_level_3()
@@ -645,6 +652,7 @@ fn later_commands() -> impl Iterator<Item = Command> {
         .chain([command_of_level_8()])
         .chain(commands_of_level_9())
         .chain(commands_of_level_10())
+        .chain(commands_of_level_13())
 }
 
 /// One entry for each command.

@@ -1,0 +1,124 @@
+//! Dirty data across time: its bounded age, outages, and lapsed sessions.
+
+use super::*;
+
+const AGE: Duration = Duration::from_secs(4);
+
+fn write(cluster: &mut Cluster, file: &mut File, offset: u64, data: &[u8]) {
+    cluster.write(file, offset, data);
+    file.mark_dirty(offset, data.len() as u64, cluster.now);
+}
+
+fn write_back(cluster: &mut Cluster, file: &mut File) -> bool {
+    let expired = WriteBack::of_expired(file, AGE, cluster.now);
+    expired.map(|expired| cluster.run(1, file, expired).unwrap()).is_some()
+}
+
+fn opened(cluster: &mut Cluster) -> File {
+    let mut file = file();
+    cluster.open(&mut file);
+    file
+}
+
+#[test]
+fn a_file_that_is_written_all_the_time_is_committed_and_synced_within_the_age() {
+    let mut cluster = Cluster::new(2);
+    let mut file = opened(&mut cluster);
+    for second in 0..30u64 {
+        write(&mut cluster, &mut file, second * 1000, &pattern(1000, 1));
+        cluster.now += Duration::from_secs(1);
+        write_back(&mut cluster, &mut file);
+        assert!(cluster.size / 1000 + 4 > second, "{} bytes after {second} s", cluster.size);
+    }
+    (1..=2).for_each(|server| cluster.power_cut(server));
+    assert!(cluster.servers[&1].copies.values().all(|copy| copy.bytes.len() as u64 == cluster.size));
+}
+
+#[test]
+fn write_back_leaves_a_young_chunk_alone() {
+    let mut cluster = Cluster::new(2);
+    let mut file = opened(&mut cluster);
+    write(&mut cluster, &mut file, 0, &pattern(10_000, 1));
+    cluster.now += AGE;
+    write(&mut cluster, &mut file, CHUNK_SIZE, &pattern(10_000, 2));
+    assert!(write_back(&mut cluster, &mut file) && !write_back(&mut cluster, &mut file));
+    assert_eq!((cluster.size, file.buffered(), file.dirty_since()), (10_000, 10_000, Some(cluster.now)));
+}
+
+fn first_flush_action(cluster: &Cluster, file: &mut File) -> Action {
+    match Flush::new(file, false, cluster.now).next(file, cluster.now) {
+        Step::Do(action) => action,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_grant_that_times_out_or_is_interrupted_keeps_the_dirty_data() {
+    let gave_up = ClientError::GaveUp { what: "grant", after_ms: 1, last: String::new() };
+    for error in [gave_up, ClientError::Interrupted, FsError::LeaseHeld.into()] {
+        let (mut cluster, data) = (Cluster::new(2), pattern(10_000, 1));
+        let mut file = opened(&mut cluster);
+        write(&mut cluster, &mut file, 0, &data);
+        let Action::Grant(key, _) = first_flush_action(&cluster, &mut file) else { panic!("no grant") };
+        cluster.happened(&mut file, Event::Granted(key, Err(error)));
+        fsync(&mut cluster, 1, &mut file).unwrap();
+        assert!(file.damage().is_none());
+        let mut reader = opened(&mut cluster);
+        assert_eq!(cluster.read(2, &mut reader, 0, 10_000).unwrap(), data);
+    }
+}
+
+#[test]
+fn sent_and_unsent_data_survive_a_lapse() {
+    let (mut cluster, data) = (Cluster::new(2), pattern(20_000, 1));
+    let mut file = opened(&mut cluster);
+    write(&mut cluster, &mut file, 0, &data[..10_000]);
+    let send = Flush::only_send(&file, cluster.now);
+    cluster.run(1, &mut file, send).unwrap();
+    write(&mut cluster, &mut file, 10_000, &data[10_000..]);
+    file.session_lapsed(1);
+    fsync(&mut cluster, 1, &mut file).unwrap();
+    let mut reader = opened(&mut cluster);
+    assert!(file.damage().is_none() && cluster.read(2, &mut reader, 0, 20_000).unwrap() == data);
+}
+
+#[test]
+fn after_a_lapse_dirty_data_is_rescued_and_does_not_overwrite_another_clients() {
+    let (mut cluster, old, new) = (Cluster::new(2), pattern(10_000, 1), pattern(9000, 2));
+    let (mut a, mut b) = (opened(&mut cluster), opened(&mut cluster));
+    write(&mut cluster, &mut a, 0, &old);
+    write(&mut cluster, &mut b, 0, &new);
+    give_back_all(&mut cluster, &mut b);
+    a.session_lapsed(1);
+    fsync(&mut cluster, 1, &mut a).unwrap();
+    assert!(matches!(a.damage(), Some(ClientError::Lost(Loss::Conflict))));
+    assert_eq!(a.take_rescued().iter().map(|piece| &piece.data[..]).collect::<Vec<_>>(), [&old[..]]);
+    assert_eq!(cluster.read(1, &mut a, 0, 10_000).unwrap(), new);
+}
+
+fn give_back_all(cluster: &mut Cluster, file: &mut File) {
+    fsync(cluster, 2, file).unwrap();
+    give_back(cluster, 2, file).unwrap();
+}
+
+#[test]
+fn a_truncation_that_is_abandoned_keeps_the_dirty_data_behind_the_new_end() {
+    let (mut cluster, data) = (Cluster::new(2), pattern(10_000, 1));
+    let mut file = opened(&mut cluster);
+    write(&mut cluster, &mut file, 0, &data);
+    let change = SetAttr { size: Some(100), ..SetAttr::default() };
+    Truncate::new(&mut file, change, cluster.now).abandon(&mut file);
+    fsync(&mut cluster, 1, &mut file).unwrap();
+    assert_eq!(cluster.read(1, &mut file, 0, 10_000).unwrap(), data);
+}
+
+#[test]
+fn a_small_write_goes_to_the_chunk_if_another_client_holds_its_lease() {
+    let mut cluster = Cluster::new(2);
+    let mut file = opened(&mut cluster);
+    write(&mut cluster, &mut file, 0, b"ten bytes!");
+    let Action::WriteInline(job) = first_flush_action(&cluster, &mut file) else { panic!("not inline") };
+    cluster.happened(&mut file, Event::WroteInline(job, Err(FsError::LeaseHeld.into())));
+    fsync(&mut cluster, 1, &mut file).unwrap();
+    assert!(file.damage().is_none() && cluster.read(1, &mut file, 0, 10).unwrap() == b"ten bytes!");
+}

@@ -1,0 +1,52 @@
+//! Copies fenced dirty data into `lost+found`, as a sparse file that has each piece at its original offset.
+
+use std::sync::Arc;
+
+use mooseng_types::{Attr, FileKind, FileName, InodeId};
+
+use super::{Caller, NewNode};
+use crate::Result;
+use crate::client::Client;
+use crate::file::Piece;
+
+/// Dirty data that cannot be written to its file.
+#[derive(Debug)]
+pub(crate) struct Rescue {
+    /// The file.
+    pub(crate) attr: Attr,
+    pub(crate) pieces: Vec<Piece>,
+}
+
+impl Rescue {
+    pub(crate) fn bytes(&self) -> usize {
+        self.pieces.iter().map(|piece| piece.data.len()).sum()
+    }
+}
+
+impl Client {
+    /// Saves the data and logs the result. The file itself reports the loss to programs.
+    pub(crate) fn save_to_lost_and_found(self: &Arc<Self>, rescue: &Rescue) {
+        let inode = rescue.attr.inode;
+        let name = format!("inode-{}.{}", inode.raw(), self.clock.wall().raw());
+        match self.write_rescued(&name, rescue) {
+            Ok(()) => {
+                tracing::error!(%inode, "dirty data conflicts with another client's change; saved it as /lost+found/{name}")
+            }
+            Err(error) => {
+                self.masters.teller().incidents.add(self.clock.monotonic());
+                tracing::error!(%inode, %error, "failed to save conflicting dirty data in /lost+found; it is lost");
+            }
+        }
+    }
+
+    fn write_rescued(self: &Arc<Self>, name: &str, Rescue { attr, pieces }: &Rescue) -> Result<()> {
+        let caller = Caller { uid: attr.uid, gid: attr.gid };
+        let node = NewNode { kind: FileKind::File, mode: 0o600, rdev: 0, target: Vec::new(), caller };
+        let (_, file) =
+            self.create(InodeId::LOST_AND_FOUND, &FileName::parse(name.as_bytes())?, &node, true)?;
+        let written = pieces.iter().try_for_each(|piece| self.write(&file, piece.offset, &piece.data));
+        let synced = written.and_then(|()| self.fsync(&file));
+        self.release(&file);
+        synced
+    }
+}

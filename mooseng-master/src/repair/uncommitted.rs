@@ -1,0 +1,57 @@
+//! Assesses a chunk that is being written and has no commit yet. Repair cannot copy it, but it counts for health and for drains.
+
+use mooseng_meta::{ChunkRow, MetaState, ServerMode};
+use mooseng_types::{ChunkId, ServerId, TimeNs};
+
+use super::{Condition, CopyState, Ledger, Standing, Tally};
+use crate::registry::Registry;
+
+/// A chunk under its first write lease.
+#[derive(Debug)]
+pub(crate) struct Uncommitted {
+    pub(crate) row: ChunkRow,
+    /// Its copies or shards, each with its index. One on a server that is up counts as good: the writer drops those that fail.
+    pub(crate) pieces: Vec<(ServerId, u8, CopyState)>,
+    pub(crate) tally: Tally,
+    /// A server or disk that has a piece is being drained.
+    pub(crate) blocks_drain: bool,
+}
+
+impl Uncommitted {
+    /// `None` if the chunk has a commit or no writer.
+    pub(crate) fn of(
+        state: &MetaState,
+        registry: &Registry,
+        ledger: &Ledger,
+        now: TimeNs,
+        chunk: ChunkId,
+    ) -> Option<Self> {
+        let row = state.chunk(chunk).filter(|row| row.is_uncommitted() && row.lease.is_some())?;
+        let state_on = |server| match ledger.standings.of(server) {
+            Standing::Serving => CopyState::Good { version: row.granted, verified: false },
+            away => CopyState::Away(away),
+        };
+        let pieces: Vec<_> =
+            row.layout.parts(chunk).map(|(server, part)| (server, part.index(), state_on(server))).collect();
+        let blocks_drain = row.layout.parts(chunk).any(|(server, part)| {
+            registry.get(server).is_some_and(|server| {
+                server.mode == ServerMode::Draining
+                    || server.copies.get(&part).is_some_and(|copy| copy.leaving)
+            })
+        });
+        let (needed, wanted) = match row.layout.code() {
+            Some(code) => (code.data().into(), code.parts().into()),
+            None => (1, state.goal_for(&row, now).map_or(1, |(goal, _)| goal.while_written().copies().len())),
+        };
+        let live = pieces.iter().filter(|(.., state)| matches!(state, CopyState::Good { .. })).count();
+        let condition = match () {
+            // The writer may be dead, and then the chunk never becomes part of a file.
+            () if row.lease.is_some_and(|holder| !state.session_is_active(holder)) => None,
+            () if live < needed => Some(Condition::Missing),
+            () if live == needed && live < wanted => Some(Condition::Endangered),
+            () => (live < wanted).then_some(Condition::UnderGoal),
+        };
+        let tally = Tally::with(wanted, live, condition.into_iter());
+        Some(Self { row, pieces, tally, blocks_drain })
+    }
+}

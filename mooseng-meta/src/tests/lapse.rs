@@ -1,0 +1,95 @@
+//! Lapsed sessions, revoked leases, and `lost+found`.
+
+use std::sync::Arc;
+
+use mooseng_types::{ChunkIndex, FileKind, FsError, InodeId, Level, SetAttr, TimeNs};
+
+use crate::command::{AttrCommand, ClusterCommand, NameCommand, OwnChange, RenameMode};
+use crate::response::Response;
+use crate::state::MetaState;
+use crate::testing::World;
+
+fn world() -> World {
+    let mut world = World::new();
+    world.done(ClusterCommand::RaiseLevel { level: Level::RECLAIM });
+    world
+}
+
+/// A second session, with the lease of a new file's first chunk, that has lapsed.
+fn lapsed_writer(world: &mut World) -> (InodeId, crate::Grant) {
+    world.session = world.open(9);
+    let file = world.make(InodeId::ROOT, "f", FileKind::File);
+    let grant = world.grant(file, 0);
+    world.done(ClusterCommand::LapseSession { session: world.session });
+    (file, grant)
+}
+
+#[test]
+fn a_lapsed_session_changes_nothing_until_it_is_reclaimed_and_then_has_its_lease() {
+    let mut world = world();
+    let (file, grant) = lapsed_writer(&mut world);
+    let create = World::create(InodeId::ROOT, "g", FileKind::File);
+    assert_eq!(world.numbered(1, 1, create.clone()), Response::Refused(FsError::SessionExpired));
+    world.flush();
+    let reopened = MetaState::open(Arc::clone(world.state.store()), world.state.cell()).unwrap();
+    assert!(reopened.session_exists(world.session) && !reopened.session_is_active(world.session));
+
+    assert_eq!(world.open(9), world.session);
+    assert!(matches!(world.numbered(1, 1, create), Response::Attr(_)), "the same number works");
+    world.done(ClusterCommand::RevokeLease { inode: file, index: ChunkIndex::from_raw(0) });
+    let again = world.grant(file, 0);
+    assert_eq!((again.chunk, again.version), (grant.chunk, grant.version), "a late revocation has no effect");
+}
+
+#[test]
+fn a_revoked_lease_is_free_for_others() {
+    let mut world = world();
+    let other = world.session;
+    let (file, grant) = lapsed_writer(&mut world);
+    world.refused(FsError::LeaseHeld, World::grant_by(other, file, 0, &[]));
+    world.done(ClusterCommand::RevokeLease { inode: file, index: ChunkIndex::from_raw(0) });
+    assert_ne!(world.granted(World::grant_by(other, file, 0, &[])).chunk, grant.chunk);
+}
+
+#[test]
+fn lost_and_found_is_created_on_first_use_and_only_from_its_level_on() {
+    let create = World::create(InodeId::LOST_AND_FOUND, "kept", FileKind::File);
+    World::new().refused(FsError::NotFound, create.clone());
+    let mut world = world();
+    let rename = |name| NameCommand::Rename {
+        parent: InodeId::ROOT,
+        name: World::name(name),
+        new_parent: InodeId::LOST_AND_FOUND,
+        new_name: World::name(name),
+        mode: RenameMode::Replace,
+    };
+    world.refused(FsError::NotFound, rename("absent"));
+    world.make(InodeId::ROOT, "moved", FileKind::File);
+    world.done(rename("moved"));
+    let kept = world.attr(create);
+    let directory = world.lookup(InodeId::ROOT, "lost+found").unwrap();
+    assert_eq!((directory.mode, world.state.lost_and_found_entries()), (0o700, 2));
+    assert_eq!(world.lookup(directory.inode, "kept").unwrap().inode, kept.inode);
+    assert_eq!(crate::check(&world.state), []);
+}
+
+#[test]
+fn a_lost_and_found_of_another_user_is_not_used() {
+    let mut world = world();
+    let inode = world.make(InodeId::ROOT, "lost+found", FileKind::Directory);
+    world.attr(AttrCommand::SetAttr {
+        inode,
+        change: SetAttr { uid: Some(1234), ..SetAttr::default() },
+        session: None,
+    });
+    world.refused(FsError::AccessDenied, World::create(InodeId::LOST_AND_FOUND, "kept", FileKind::File));
+}
+
+#[test]
+fn a_delegated_chmod_that_comes_too_late_is_refused_and_not_dropped() {
+    let mut world = world();
+    let inode = world.make(InodeId::ROOT, "f", FileKind::File);
+    let change = SetAttr { mode: Some(0o400), ..SetAttr::default() };
+    let chmod = AttrCommand::SetAttr { inode, change, session: None };
+    world.refused(FsError::Stale, OwnChange::new(chmod.into(), (inode, None), TimeNs::from_raw(-1)).unwrap());
+}
