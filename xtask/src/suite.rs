@@ -17,6 +17,7 @@ mod kill_chunkserver;
 mod killed_mounts;
 mod load;
 mod membership;
+mod outages;
 mod parts;
 mod pjdfstest;
 mod released;
@@ -133,7 +134,7 @@ const fn alone(
     Suite { is_alone: true, ..suite(name, limit, run) }
 }
 
-pub(crate) const SUITES: [Suite; 24] = [
+pub(crate) const SUITES: [Suite; 25] = [
     suite("smoke", |_| minutes(8), smoke::run),
     suite("kill_all", |context| minutes(2 + kill_all::rounds(context)), kill_all::run),
     alone("kill_chunkserver", |_| minutes(5), kill_chunkserver::run),
@@ -151,6 +152,7 @@ pub(crate) const SUITES: [Suite; 24] = [
     suite("released", |_| minutes(8), released::run),
     suite("rolling_upgrade", |_| minutes(55), rolling_upgrade::run),
     suite("full_masters", |_| minutes(6), full_masters::run),
+    suite("outages", |_| minutes(10), outages::run),
     suite("fsx", |_| minutes(20), fsx::run),
     alone("failover", failover::limit, failover::run),
     suite("dead_mount", |_| minutes(4), dead_mount::run),
