@@ -109,6 +109,20 @@ pub fn write_inline(meta: pb::RequestMeta, inode: InodeId, job: &InlineJob) -> p
     }
 }
 
+/// An inline write that the masters refuse unless the file has the `expected` content version. An append overwrites nothing and is not guarded.
+#[must_use]
+pub fn guarded_write_inline(
+    meta: pb::RequestMeta,
+    inode: InodeId,
+    job: &InlineJob,
+    expected: Option<u64>,
+    now: mooseng_types::TimeNs,
+) -> pb::WriteInlineRequest {
+    let content_version = expected.filter(|_| job.append.is_none());
+    let made_ns = content_version.map_or(0, |_| now.raw());
+    pb::WriteInlineRequest { content_version, made_ns, ..write_inline(meta, inode, job) }
+}
+
 /// Gives leases back.
 #[must_use]
 pub fn release_leases(

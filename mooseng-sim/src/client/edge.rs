@@ -68,7 +68,10 @@ impl Process {
                 Event::Synced(job, done)
             }
             Action::WriteInline(job) => {
-                let request = |meta| messages::write_inline(meta, inode, &job);
+                let request = |meta| {
+                    let expected = self.with(inode, |file| file.expected_version());
+                    messages::guarded_write_inline(meta, inode, &job, expected, self.wall())
+                };
                 let done = self.for_attr("write a small file", request).await;
                 Event::WroteInline(job, done)
             }

@@ -114,7 +114,7 @@ impl Process {
     }
 
     /// The time of day.
-    fn wall(&self) -> TimeNs {
+    pub(super) fn wall(&self) -> TimeNs {
         TimeNs::from_timespec(EPOCH, 0)
             .plus_ms(u64::try_from(self.port.now().as_millis()).unwrap_or(u64::MAX))
     }

@@ -70,11 +70,7 @@ impl MasterClient {
         expected: impl Fn() -> Option<u64>,
     ) -> Result<Attr> {
         let what = "write a small file";
-        let request = |meta| {
-            let content_version = expected().filter(|_| job.append.is_none());
-            let made_ns = content_version.map_or(0, |_| self.clock.wall().raw());
-            pb::WriteInlineRequest { content_version, made_ns, ..messages::write_inline(meta, inode, job) }
-        };
+        let request = |meta| messages::guarded_write_inline(meta, inode, job, expected(), self.clock.wall());
         let Some(change) = change else {
             let reply = self.mutate_bound(what, request)?;
             return Ok(convert::attr(reply.attr)?);
