@@ -10,6 +10,7 @@ pub(crate) mod file;
 pub(crate) mod fsck;
 pub(crate) mod health;
 pub(crate) mod key;
+pub(crate) mod mount;
 pub(crate) mod scrub;
 pub(crate) mod server;
 pub(crate) mod trash;

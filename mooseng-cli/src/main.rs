@@ -74,6 +74,10 @@ enum Command {
     /// Deleted files and directories: what there is, and having them back.
     #[command(subcommand)]
     Trash(command::trash::TrashCommand),
+    /// Wait until everything written through a mount is durable. The kernel does not pass sync(1) on to FUSE.
+    Sync(command::mount::MountArgs),
+    /// Make everything written through a mount durable, and unmount it.
+    Umount(command::mount::MountArgs),
     /// Check the metadata against itself.
     Fsck(command::fsck::FsckArgs),
     /// Make the key of a client or of an administrator from the cluster's.
@@ -119,6 +123,8 @@ fn main() -> ExitCode {
         Command::Class(command) => command::class::run(&cli.target, &command),
         Command::File(command) => command::file::run(&cli.target, &command),
         Command::Trash(command) => command::trash::run(&cli.target, &command),
+        Command::Sync(args) => command::mount::sync(&args),
+        Command::Umount(args) => command::mount::umount(&args),
         Command::Fsck(args) => command::fsck::run(&cli.target, &args),
         Command::Key(args) => command::key::run(&args),
     };

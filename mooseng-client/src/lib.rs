@@ -32,7 +32,7 @@ pub use edge::inode::OpenFile;
 pub use edge::messages;
 pub use error::{ClientError, Loss, Unreadable};
 pub use fs::{Caller, DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMode};
-pub use mount::{is_dead_mount, run};
+pub use mount::{ControlError, is_dead_mount, run, sync_mount, unmount};
 
 /// The result of a file system operation.
 pub type Result<T> = std::result::Result<T, ClientError>;

@@ -1,32 +1,34 @@
 //! The daemon: arguments, mounting, waiting for the order to stop.
 
+mod control;
 mod point;
+mod stop;
+mod table;
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use clap::Parser;
-use fuser::{MountOption, Session, SessionACL, SessionUnmounter};
+use fuser::{MountOption, Session, SessionACL};
 use mooseng_env::{Threads, daemon};
 use mooseng_protocol::principal::PrincipalKey;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
+pub use self::control::{ControlError, sync_mount, unmount};
 pub use self::point::is_dead_mount;
+use self::stop::{Event, Mount};
 
 use crate::client::Client;
 use crate::config::{ClientConfig, ClientOptions, MountFlag};
 use crate::edge::subleases::Subleases;
-use crate::fuse::FuseFs;
-
-/// How long to wait for the kernel to let go after an unmount: programs may still have files open.
-const UNMOUNT_PATIENCE: Duration = Duration::from_secs(5);
+use crate::fuse::{Adapter, FuseFs, pages};
 
 /// Mounts a MooseNG file system and serves it until it is unmounted or told to stop.
 #[derive(Debug, Parser)]
@@ -41,13 +43,17 @@ struct Args {
     /// Masters, "host:port,host:port"; instead of those of the file.
     #[arg(long, value_delimiter = ',')]
     masters: Vec<String>,
+    /// How long to keep trying to save unwritten data after SIGTERM, in seconds; 0 waits indefinitely.
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    stop_timeout: u32,
     /// Where the file system shall appear; instead of the file's `mount_point`.
     mount_point: Option<PathBuf>,
 }
 
-enum Stop {
-    Signal,
-    Unmounted(io::Result<()>),
+impl Args {
+    fn stop_timeout(&self) -> Option<Duration> {
+        (self.stop_timeout > 0).then(|| Duration::from_secs(self.stop_timeout.into()))
+    }
 }
 
 /// Runs the mount daemon with these arguments (the first is the program's name). 0: ended in order; 1: could not mount
@@ -69,7 +75,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
     daemon::start_logging(options.config.json_logs);
     daemon::raise_open_files();
-    match serve(options, key) {
+    match serve(options, key, args.stop_timeout()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => complain(&error, 1),
     }
@@ -98,16 +104,27 @@ fn configure(args: &Args) -> anyhow::Result<(ClientOptions, PrincipalKey)> {
     Ok((options, key))
 }
 
-fn serve(mut options: ClientOptions, key: PrincipalKey) -> anyhow::Result<()> {
+fn serve(
+    mut options: ClientOptions,
+    key: PrincipalKey,
+    stop_timeout: Option<Duration>,
+) -> anyhow::Result<()> {
     let config = &mut options.config;
     point::check(&config.mount_point)?;
     config.instance = instance(&config.mount_point);
     let masters = config.masters.join(", ");
     let client = Client::connect_with_options(options, key)
         .map_err(|error| anyhow!("{error}; start the masters, or correct `masters` (now {masters})"))?;
-    let outcome = mount_and_wait(&client);
-    let saved = client.close().context("not everything that was written could be saved");
-    outcome.and(saved)
+    let (events, received) = sync_channel(stop::EVENTS_MAX);
+    let threads = Threads::default();
+    let started = watch_signals(&threads, events.clone())
+        .and_then(|signals| Ok((signals, start_session(&client, &threads, events.clone())?)));
+    let (signals, mount) = started.inspect_err(|_| drop(client.close()))?;
+    tracing::info!(mount_point = %client.config().mount_point.display(), "mounted");
+    daemon::notify("READY=1");
+    let outcome = mount.wait_and_stop(&threads, (events, &received), stop_timeout);
+    signals.close();
+    outcome
 }
 
 /// This mount point of this machine. Names of machines are not unique, their ids are.
@@ -117,60 +134,16 @@ fn instance(mount_point: &Path) -> String {
     format!("{}:{} {}", uname.nodename().to_string_lossy(), mount_point.display(), machine.trim())
 }
 
-fn mount_and_wait(client: &Arc<Client>) -> anyhow::Result<()> {
-    let mount_point = client.config().mount_point.clone();
-    let (stop, stopped) = sync_channel(4);
-    let threads = Threads::default();
-    let signals = watch_signals(&threads, stop.clone())?;
-    let mounted = start_session(client, &mount_point, &threads, stop);
-    let outcome = mounted.and_then(|unmounter| {
-        point::raise_read_ahead(&mount_point);
-        tracing::info!(mount_point = %mount_point.display(), "mounted");
-        daemon::notify("READY=1");
-        wait(client, &stopped, unmounter)
-    });
-    signals.close();
-    outcome
-}
-
-/// Has the kernel hand over what it has gathered for open files: it writes a dirty page before it drops it.
-fn collect_writes(client: &Client) {
-    let files: Vec<_> = client.known_inodes().iter().map(|file| file.id).collect();
-    files.iter().for_each(|file| client.foreign.note(*file));
-    if !client.foreign.await_dropped(&files, client.patience()) {
-        tracing::error!("the kernel has not handed over all that was written to open files");
-    }
-}
-
-fn wait(client: &Client, stopped: &Receiver<Stop>, mut unmounter: SessionUnmounter) -> anyhow::Result<()> {
-    let stop = stopped.recv();
-    daemon::notify("STOPPING=1");
-    match stop {
-        Ok(Stop::Unmounted(outcome)) => outcome.context("serve the kernel"),
-        Ok(Stop::Signal) | Err(_) => {
-            tracing::info!("told to stop");
-            if let Err(error) = unmounter.unmount() {
-                tracing::warn!(%error, "unmount");
-            }
-            // Whoever still has files open holds the kernel's side; what was written is saved all the same.
-            if stopped.recv_timeout(UNMOUNT_PATIENCE).is_err() {
-                tracing::warn!("programs still have files open; they will get errors");
-                if client.config().exclusive {
-                    collect_writes(client);
-                }
-            }
-            Ok(())
-        }
-    }
-}
-
-fn watch_signals(threads: &Threads, stop: SyncSender<Stop>) -> anyhow::Result<signal_hook::iterator::Handle> {
+fn watch_signals(
+    threads: &Threads,
+    events: SyncSender<Event>,
+) -> anyhow::Result<signal_hook::iterator::Handle> {
     let mut signals = signal_hook::iterator::Signals::new([SIGTERM, SIGINT]).context("watch signals")?;
     let handle = signals.handle();
     threads.spawn("signals", move || {
         for _ in signals.forever() {
             // A full queue: it has been told often enough.
-            drop(stop.try_send(Stop::Signal));
+            drop(events.try_send(Event::Signal));
         }
     })?;
     Ok(handle)
@@ -178,20 +151,24 @@ fn watch_signals(threads: &Threads, stop: SyncSender<Stop>) -> anyhow::Result<si
 
 fn start_session(
     client: &Arc<Client>,
-    mount_point: &Path,
     threads: &Threads,
-    stop: SyncSender<Stop>,
-) -> anyhow::Result<SessionUnmounter> {
+    events: SyncSender<Event>,
+) -> anyhow::Result<Mount> {
     let config = client.config();
+    let mount_point = &config.mount_point;
     let root = rustix::process::geteuid().is_root();
     let mut options = fuser::Config::default();
     options.mount_options = mount_options(config);
     options.acl = if root || config.allow_other { SessionACL::All } else { SessionACL::Owner };
-    options.n_threads = Some(config.threads);
+    // The additional thread keeps reading while all others wait for servers.
+    options.n_threads = Some(config.threads + 1);
     options.clone_fd = true;
     let fs = FuseFs::new(Arc::clone(client));
-    let (kernel, turns) = (fs.kernel(), fs.turns());
-    let mut session = Session::new(fs, mount_point, &options)
+    let (kernel, turns, calls, unreported) = (fs.kernel(), fs.turns(), fs.calls(), fs.unreported());
+    // Afterwards this would be a request to this very process.
+    let resolved =
+        mount_point.canonicalize().with_context(|| format!("resolve {}", mount_point.display()))?;
+    let mut session = Session::new(Adapter::new(fs), mount_point, &options)
         .map_err(|error| point::explain(mount_point, &error, config.allow_other && !root))?;
     kernel.connect(session.as_fd())?;
     client.beliefs.feed(Subleases::start(Arc::clone(&kernel) as _, Arc::clone(&client.foreign))?);
@@ -199,23 +176,24 @@ fn start_session(
     threads.spawn("names", move || for_names.beliefs.keep_kernel_current())?;
     turns.connect(session.as_fd())?;
     client.foreign.listen();
-    let foreign = Arc::clone(client);
+    let (for_pages, reads) = (Arc::clone(client), Arc::clone(&calls));
     threads.spawn("forget", move || {
-        while let Some(inode) = foreign.foreign.next() {
-            kernel.forget_content(inode);
-            kernel.doubt(inode, foreign.clock.monotonic());
-        }
+        pages::keep_current(&for_pages.foreign, &kernel, &reads, &for_pages.clock)
     })?;
-    let unmounter = session.unmount_callable();
+    let monitored = Arc::clone(&calls);
+    threads.spawn("fuse-monitor", move || monitored.monitor())?;
+    let unmounter = Mutex::new(session.unmount_callable());
+    let entry = table::at(&resolved);
+    entry.iter().for_each(|entry| point::raise_read_ahead(&entry.device));
     let ended = Arc::clone(client);
     threads.spawn("fuse", move || {
         let outcome = session.run();
         ended.foreign.stop();
         ended.beliefs.close();
         // Nobody listens any more when the order to stop has come.
-        drop(stop.try_send(Stop::Unmounted(outcome)));
+        drop(events.send(Event::Unmounted(outcome)));
     })?;
-    Ok(unmounter)
+    Ok(Mount { client: Arc::clone(client), calls, unreported, unmounter, entry })
 }
 
 fn mount_options(config: &ClientConfig) -> Vec<MountOption> {

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_types::{Attr, FileKind, FsError, InodeId, SetAttr, SetTime, XATTR_VALUE_MAX};
+use mooseng_types::{Attr, FsError, InodeId, SetAttr, SetTime, XATTR_VALUE_MAX};
 
 use super::XattrMode;
 use crate::client::Client;
@@ -68,13 +68,6 @@ impl Client {
         }
         let (attr, asked) = self.set_attributes(inode, change)?;
         Ok(self.seen(attr, asked))
-    }
-
-    /// The mode that a file keeps when somebody changes its content or its owner (`write(2)`, `chown(2)`); `None` if that is the one it has.
-    pub(crate) fn mode_without_privileges(&self, inode: InodeId) -> Option<u16> {
-        let known = self.known(inode).and_then(|known| known.enter(self).seen());
-        let attr = known.or_else(|| Some(self.getattr_believed(inode).ok()?.0))?;
-        (attr.kind == FileKind::File).then(|| without_privileges(attr.mode)).filter(|mode| *mode != attr.mode)
     }
 
     /// A file that is written loses its capabilities (`capabilities(7)`). The kernel sees to that only for writes through its cache.
@@ -233,23 +226,5 @@ impl Client {
         let changed = self.masters.remove_xattr(inode, name);
         self.beliefs.forget([inode]);
         changed
-    }
-}
-
-/// Without set-user-id, and without set-group-id where the group may execute the file: otherwise that means something else.
-fn without_privileges(mode: u16) -> u16 {
-    const GROUP_EXECUTES: u16 = 0o010;
-    let group_id = if mode & GROUP_EXECUTES == 0 { 0 } else { 0o2000 };
-    mode & !(0o4000 | group_id)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_file_that_somebody_else_has_changed_gives_nobody_the_rights_of_its_owner() {
-        let kept = [0o755, 0o4755, 0o2755, 0o6755, 0o2745, 0o1755].map(without_privileges);
-        assert_eq!(kept, [0o755, 0o755, 0o755, 0o755, 0o2745, 0o1755]);
     }
 }

@@ -1,10 +1,9 @@
 //! fuser's values from and to ours.
 
-use std::ffi::OsStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{Errno, FileAttr, FileType, INodeNo, TimeOrNow};
-use mooseng_types::{Attr, FileKind, FsError, InodeId, SetTime, TimeNs};
+use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId, SetTime, TimeNs};
 
 use crate::{ClientError, Result};
 
@@ -17,9 +16,13 @@ pub(super) fn errno(error: &ClientError) -> Errno {
 
 /// Why an extended attribute is not told. A kernel with SELinux answers for labels itself where it has them. Without one, `ls -l` asks for the label of each
 /// file until it hears that there are none here: half of its requests.
-pub(super) fn unlabelled(name: &OsStr, error: ClientError) -> ClientError {
-    let is_missing = error.is(FsError::NoAttribute) && name == "security.selinux";
+pub(super) fn unlabelled(name: &[u8], error: ClientError) -> ClientError {
+    let is_missing = error.is(FsError::NoAttribute) && name == b"security.selinux";
     if is_missing { FsError::NotSupported.into() } else { error }
+}
+
+pub(super) fn file_name(name: &[u8]) -> Result<FileName> {
+    Ok(FileName::parse(name)?)
 }
 
 pub(super) fn id(ino: INodeNo) -> InodeId {
@@ -100,7 +103,7 @@ mod tests {
 
     #[test]
     fn only_a_label_that_is_not_there_says_that_there_are_none() {
-        let told = |name: &str, error: FsError| unlabelled(OsStr::new(name), error.into()).errno();
+        let told = |name: &str, error: FsError| unlabelled(name.as_bytes(), error.into()).errno();
         assert_eq!(told("security.selinux", FsError::NoAttribute), libc::EOPNOTSUPP);
         assert_eq!(told("user.selinux", FsError::NoAttribute), libc::ENODATA);
         assert_eq!(told("security.selinux", FsError::Io), libc::EIO);

@@ -45,6 +45,13 @@ pub(super) struct Listed<'a> {
     pub(super) left: Duration,
 }
 
+impl Listed<'_> {
+    /// Whether it is `.` or `..`, which precede the wait for a page.
+    pub(super) fn is_dot(&self) -> bool {
+        self.cookie <= DOT_DOT
+    }
+}
+
 /// A directory that is being listed.
 #[derive(Debug)]
 pub(crate) struct OpenDir {

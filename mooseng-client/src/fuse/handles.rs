@@ -32,6 +32,10 @@ impl<T> Handles<T> {
         open.get(&handle.0).cloned().ok_or(ClientError::Refused(FsError::Stale))
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.open.read().unwrap_or_else(PoisonError::into_inner).len()
+    }
+
     pub(super) fn remove(&self, handle: FileHandle) -> Option<Arc<T>> {
         self.open.write().unwrap_or_else(PoisonError::into_inner).remove(&handle.0)
     }

@@ -37,6 +37,8 @@ struct Shard {
     doubted: HashMap<InodeId, Duration>,
     /// The same of all files, for want of room.
     all_doubted_until: Duration,
+    /// Files whose invalidation waits for a stalled read, and whether another one is due after it.
+    deferred: HashMap<InodeId, bool>,
     /// What was forgotten before this may still be believed.
     unknown_until: Duration,
 }
@@ -98,7 +100,7 @@ impl Kernel {
                 None => now <= shard.unknown_until,
             };
             let until = shard.doubted.get(&attr.inode).copied().unwrap_or_default();
-            (stale, now <= until.max(shard.all_doubted_until))
+            (stale, now <= until.max(shard.all_doubted_until) || shard.deferred.contains_key(&attr.inode))
         };
         // Nobody but programs here has changed the file since the kernel learnt its length.
         let own = pages == Pages::Right;
@@ -120,6 +122,21 @@ impl Kernel {
     /// Somebody else has changed the content: the kernel drops the pages too; waits for those that are being read.
     pub(crate) fn forget_content(&self, inode: InodeId) {
         self.forget(inode, Part::Everything);
+    }
+
+    /// Records an invalidation that has to wait. Returns whether the caller must start a thread for it.
+    pub(super) fn defer(&self, inode: InodeId) -> bool {
+        lock(self.shard(inode)).deferred.insert(inode, true).is_none()
+    }
+
+    /// Whether a deferred invalidation is due. After `false` the thread must end.
+    pub(super) fn take_deferred(&self, inode: InodeId) -> bool {
+        let mut shard = lock(self.shard(inode));
+        let is_due = shard.deferred.get_mut(&inode).is_some_and(std::mem::take);
+        if !is_due {
+            shard.deferred.remove(&inode);
+        }
+        is_due
     }
 
     /// The kernel is being made, or was just made, to forget what it believes of a file.

@@ -1,13 +1,12 @@
 //! What the kernel is told of names and attributes, and for how long it may believe that.
 
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
 use fuser::{Errno, Generation, INodeNo, ReplyEntry};
 use mooseng_types::{Attr, FileKind, FsError, InodeId};
 
-use super::convert::{errno, file_attr, id};
+use super::calls::Call;
+use super::convert::{file_attr, id};
 use super::stale::Again;
 use super::{FuseFs, dir};
 use crate::Result;
@@ -84,14 +83,21 @@ impl FuseFs {
     }
 
     /// Something was made, or not.
-    pub(super) fn entry(&self, parent: INodeNo, name: &OsStr, result: Result<Attr>, reply: ReplyEntry) {
+    pub(super) fn entry(
+        &self,
+        parent: INodeNo,
+        name: &[u8],
+        result: Result<Attr>,
+        call: &Call<'_, ReplyEntry>,
+    ) {
         self.names_changed(parent);
-        self.entry_until(parent, name, result.map(|attr| (attr, Duration::MAX)), reply);
+        self.entry_until(parent, name, result.map(|attr| (attr, Duration::MAX)), call);
     }
 
     /// There is no such name. The kernel remembers that where it will be told to forget it.
-    pub(super) fn absent(&self, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        if !self.client.beliefs.sublease_absence(id(parent), name.as_bytes()) {
+    pub(super) fn absent(&self, parent: INodeNo, name: &[u8], call: &Call<'_, ReplyEntry>) {
+        let Some(reply) = call.take() else { return };
+        if !self.client.beliefs.sublease_absence(id(parent), name) {
             return reply.error(Errno::ENOENT);
         }
         // Number 0 says that there is nothing.
@@ -103,21 +109,17 @@ impl FuseFs {
     pub(super) fn entry_until(
         &self,
         parent: INodeNo,
-        name: &OsStr,
+        name: &[u8],
         result: Result<(Attr, Duration)>,
-        reply: ReplyEntry,
+        call: &Call<'_, ReplyEntry>,
     ) {
-        match result {
-            Ok((attr, left)) => {
-                let (of_attributes, of_name) =
-                    self.believed(&attr, Some((id(parent), name.as_bytes())), left);
-                let told = self.tell(&attr);
-                let generation = Generation(attr.generation);
-                // A name that is believed would lead the next program to them, too.
-                let at_least = if of_name == SUBLEASED { Duration::ZERO } else { WITH_A_NAME };
-                reply.entry_with_ttls(&of_attributes.max(at_least), &of_name, &told, generation);
-            }
-            Err(error) => reply.error(errno(&error)),
-        }
+        call.finish(result, |reply, (attr, left)| {
+            let (of_attributes, of_name) = self.believed(&attr, Some((id(parent), name)), left);
+            let told = self.tell(&attr);
+            let generation = Generation(attr.generation);
+            // A name that is believed would lead the next program to them, too.
+            let at_least = if of_name == SUBLEASED { Duration::ZERO } else { WITH_A_NAME };
+            reply.entry_with_ttls(&of_attributes.max(at_least), &of_name, &told, generation);
+        });
     }
 }

@@ -25,7 +25,8 @@ const LOOK_EVERY: u64 = 7;
 const WATCH: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 const NOW: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
 /// If requests wait and none was read for this long, those at turn wait for something without having said so.
-const STUCK: Duration = Duration::from_secs(1);
+/// An interrupt may be among them, so this is well below a second.
+pub(super) const STUCK: Duration = Duration::from_millis(100);
 
 thread_local! {
     /// This thread's turn, while it has one.
@@ -53,6 +54,8 @@ pub(crate) struct Turns {
     begun: AtomicU64,
     queue: OnceLock<OwnedFd>,
     polling: Mutex<Polling>,
+    /// See [`STUCK`].
+    stuck: Duration,
 }
 
 /// Passed on when it goes.
@@ -126,7 +129,7 @@ impl<T> Rota<T> {
 }
 
 impl Turns {
-    pub(super) fn new(polling: Polling) -> Arc<Self> {
+    pub(super) fn new(polling: Polling, stuck: Duration) -> Arc<Self> {
         let most = std::thread::available_parallelism().map_or(1, usize::from);
         // On one processor nobody could ask meanwhile.
         let polling = Mutex::new(if most > 1 { polling } else { Polling::default() });
@@ -135,6 +138,7 @@ impl Turns {
             begun: AtomicU64::new(0),
             queue: OnceLock::new(),
             polling,
+            stuck,
         })
     }
 
@@ -223,7 +227,7 @@ impl Turns {
                 None => return,
                 Some(0) => {
                     let begun = self.begun.load(Ordering::Relaxed);
-                    std::thread::park_timeout(STUCK);
+                    std::thread::park_timeout(self.stuck);
                     if begun == self.begun.load(Ordering::Relaxed) && self.has_queued() {
                         self.take_turn(me);
                     }
@@ -309,7 +313,8 @@ mod tests {
             let (source, elsewhere) = std::io::pipe().unwrap();
             let (answer, answers) = sync_channel(100);
             let (let_go, wait) = sync_channel(THREADS);
-            let (turns, wait) = (Turns::new(Polling::default()), Arc::new(Mutex::new(wait)));
+            let (turns, wait) =
+                (Turns::new(Polling::default(), Duration::from_secs(1)), Arc::new(Mutex::new(wait)));
             turns.connect(reader.as_fd()).unwrap();
             let thread = |_| {
                 let (readers, answer) =

@@ -1,0 +1,620 @@
+//! The kernel's requests, one call each: classify, call the client, reply.
+//!
+//! Long because the trait has one function for each kind of request and cannot be implemented in parts.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use fuser::{
+    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, KernelConfig, LockOwner,
+    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
+    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow,
+    WriteFlags,
+};
+use mooseng_env::disk::page_size;
+use mooseng_types::{FileKind, FsError, NAME_MAX, SetAttr};
+
+use super::caller::Ids;
+use super::calls::{self, Call, Kind};
+use super::convert::{self, file_name, id, kind_of_mode, set_time, unlabelled};
+use super::dir::OpenDir;
+use super::files::Write;
+use super::privileges::Cause;
+use super::reply::Sent;
+use super::unreported::Scope;
+use super::{FuseFs, control, short_read};
+use crate::Result;
+use crate::fs::{Caller, NewNode, RenameMode, XattrMode};
+
+/// What `statfs(2)` counts in.
+const STAT_BLOCK: u64 = 4096;
+/// The object of a request that concerns the whole mount.
+const MOUNT: INodeNo = INodeNo(0);
+
+/// The file system as fuser calls it.
+#[derive(Debug)]
+pub(crate) struct Adapter(Arc<FuseFs>);
+
+impl Adapter {
+    pub(crate) fn new(fs: FuseFs) -> Self {
+        Self(Arc::new(fs))
+    }
+
+    /// Makes a directory entry for a new object that is not opened.
+    fn make(&self, req: &Request, parent: INodeNo, name: &OsStr, node: NewNode, reply: ReplyEntry) {
+        self.0.serve(on(req, Kind::Change, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
+            let made = file_name(name).and_then(|name| fs.client.make(id(parent), &name, &node));
+            fs.entry(parent, name, made, call);
+        });
+    }
+
+    /// Rejects a request without calling the client.
+    fn reject<R: super::Reply>(&self, reply: R, error: Errno) {
+        let _answering = self.0.turns.answer();
+        reply.into_any().error(error);
+    }
+
+    fn sync_mount(&self, req: &Request, size: u32, reply: ReplyXattr) {
+        if size == 0 {
+            return reply.size(control::VALUE_MAX as u32);
+        }
+        if (size as usize) < control::VALUE_MAX {
+            return self.reject(reply, Errno::ERANGE);
+        }
+        self.0.serve(on(req, Kind::Sync, MOUNT), reply, [], |fs, call, []| {
+            match (fs.sync_mount(), call.take()) {
+                (Ok(()), Some(reply)) => reply.data(control::SYNCED.as_bytes()),
+                (Err(crate::ClientError::Interrupted), Some(reply)) => reply.error(Errno::EINTR),
+                (Err(error), Some(reply)) => {
+                    let message = error.to_string();
+                    reply.data(&message.as_bytes()[..message.len().min(control::VALUE_MAX)]);
+                }
+                (Err(error), None) => fs.unreported.keep(Scope::Mount, error),
+                (Ok(()), None) => {}
+            }
+        });
+    }
+}
+
+fn on(req: &Request, kind: Kind, object: INodeNo) -> calls::Request {
+    between(req, kind, [object; 2])
+}
+
+fn between(req: &Request, kind: Kind, objects: [INodeNo; 2]) -> calls::Request {
+    calls::Request {
+        id: req.request_id().0,
+        thread: req.pid(),
+        kind,
+        objects: objects.map(id),
+        is_direct: false,
+    }
+}
+
+fn node(owner: Owner, kind: FileKind, mode: u32) -> NewNode {
+    NewNode {
+        kind,
+        mode: (mode & 0o7777) as u16,
+        rdev: 0,
+        target: Vec::new(),
+        caller: Caller { uid: owner.uid, gid: owner.gid },
+    }
+}
+
+/// POSIX ACLs are not kept; programs take this answer for "there are none".
+fn is_acl(name: &OsStr) -> bool {
+    name.as_bytes().starts_with(b"system.posix_acl_")
+}
+
+fn empty(result: Result<()>, call: &Call<'_, ReplyEmpty>) {
+    call.finish(result, |reply, ()| reply.ok());
+}
+
+/// Answers a question for an attribute's bytes: with their number if there is no room, as `getxattr(2)` has it.
+fn xattr_bytes(result: Result<impl AsRef<[u8]>>, size: u32, call: &Call<'_, ReplyXattr>) {
+    call.finish(result, |reply, bytes| {
+        let length = u32::try_from(bytes.as_ref().len()).unwrap_or(u32::MAX);
+        match size {
+            0 => reply.size(length),
+            size if size < length => reply.error(Errno::ERANGE),
+            _ => reply.data(bytes.as_ref()),
+        }
+    });
+}
+
+impl Filesystem for Adapter {
+    fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        let fs = Arc::get_mut(&mut self.0).ok_or_else(|| io::Error::other("a request preceded FUSE_INIT"))?;
+        fs.negotiate(config);
+        Ok(())
+    }
+
+    fn interrupt(&self, _req: &Request, request_id: RequestId) -> std::result::Result<(), Errno> {
+        // After `EAGAIN` fuser repeats the interrupt for as long as the request is unanswered.
+        if self.0.calls.interrupt(request_id.0) { Ok(()) } else { Err(Errno::EAGAIN) }
+    }
+
+    fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let thread = req.pid();
+        self.0.serve(on(req, Kind::Query, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
+            let found = file_name(name).and_then(|name| {
+                if !fs.told_stale.has(thread, fs.now()) {
+                    return fs.client.lookup_believed(id(parent), &name);
+                }
+                // What came along earlier may be as old.
+                let attr = fs.client.lookup(id(parent), &name)?;
+                fs.told_stale.found(thread, attr);
+                Ok((attr, Duration::ZERO))
+            });
+            if let Err(error) = &found {
+                fs.told_stale.end(thread);
+                if error.is(FsError::NotFound) && fs.subleases {
+                    return fs.absent(parent, name, call);
+                }
+            }
+            fs.entry_until(parent, name, found, call);
+        });
+    }
+
+    fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
+        let thread = req.pid();
+        self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+            call.finish(fs.attributes(id(ino), thread), |reply, (attr, left)| {
+                reply.attr(&fs.believed(&attr, None, left).0, &fs.tell(&attr));
+            });
+        });
+    }
+
+    fn setattr(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        mode: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+        size: Option<u64>,
+        atime: Option<TimeOrNow>,
+        mtime: Option<TimeOrNow>,
+        _ctime: Option<SystemTime>,
+        _fh: Option<FileHandle>,
+        _crtime: Option<SystemTime>,
+        _chgtime: Option<SystemTime>,
+        _bkuptime: Option<SystemTime>,
+        _flags: Option<BsdFileFlags>,
+        kill_suid_gid: bool,
+        reply: ReplyAttr,
+    ) {
+        let mode = mode.map(|mode| (mode & 0o7777) as u16);
+        let mut change =
+            SetAttr { mode, uid, gid, size, atime: atime.map(set_time), mtime: mtime.map(set_time) };
+        let cause = match change {
+            SetAttr { mode: Some(_), .. } => None,
+            _ if uid.is_some() || gid.is_some() => Some(Cause::Chown),
+            _ if kill_suid_gid => Some(Cause::UnprivilegedWrite),
+            _ => (change == SetAttr::default()).then_some(Cause::EmptyChange),
+        };
+        // A kernel that caches writes also writes back their time.
+        let sets_only_mtime =
+            mtime.is_some() && change == SetAttr { mtime: change.mtime, ..SetAttr::default() };
+        let kind = if self.0.writes_back && sets_only_mtime { Kind::WriteBack } else { Kind::Change };
+        let ids = Ids::of(req);
+        self.0.serve(on(req, kind, ino), reply, [], move |fs, call, []| {
+            let reduced = cause.map_or(Ok(mode), |cause| fs.reduced_mode(id(ino), cause, ids));
+            let result = reduced.and_then(|mode| {
+                change.mode = mode;
+                // An empty change still asks for the attributes.
+                if change == SetAttr::default() {
+                    fs.client.getattr(id(ino))
+                } else {
+                    fs.client.setattr(id(ino), change)
+                }
+            });
+            call.finish(result, |reply, attr| {
+                reply.attr(&fs.believed(&attr, None, Duration::MAX).0, &fs.tell(&attr));
+            });
+        });
+    }
+
+    fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
+        self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+            call.finish(fs.client.readlink(id(ino)), |reply, target| reply.data(&target));
+        });
+    }
+
+    fn mknod(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _umask: u32,
+        rdev: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        match kind_of_mode(mode) {
+            Ok(kind) => self.make(req, parent, name, NewNode { rdev, ..node(owner, kind, mode) }, reply),
+            Err(error) => self.reject(reply, convert::errno(&error)),
+        }
+    }
+
+    fn mkdir(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _umask: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        self.make(req, parent, name, node(owner, FileKind::Directory, mode), reply);
+    }
+
+    fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.0.serve(on(req, Kind::Change, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
+            let removed = file_name(name).and_then(|name| fs.client.unlink(id(parent), &name));
+            fs.names_changed(parent);
+            empty(removed, call);
+        });
+    }
+
+    fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.0.serve(on(req, Kind::Change, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
+            let removed = file_name(name).and_then(|name| fs.client.rmdir(id(parent), &name));
+            fs.names_changed(parent);
+            empty(removed, call);
+        });
+    }
+
+    fn symlink(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        link_name: &OsStr,
+        target: &Path,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let target = target.as_os_str().as_bytes().to_vec();
+        self.make(req, parent, link_name, NewNode { target, ..node(owner, FileKind::Symlink, 0o777) }, reply);
+    }
+
+    fn rename(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        newparent: INodeNo,
+        newname: &OsStr,
+        flags: RenameFlags,
+        _owner: Option<Owner>,
+        reply: ReplyEmpty,
+    ) {
+        let mode = match flags {
+            none if none.is_empty() => RenameMode::Replace,
+            RenameFlags::RENAME_NOREPLACE => RenameMode::NoReplace,
+            RenameFlags::RENAME_EXCHANGE => RenameMode::Exchange,
+            _ => return self.reject(reply, Errno::EINVAL),
+        };
+        let request = between(req, Kind::Change, [parent, newparent]);
+        self.0.serve(
+            request,
+            reply,
+            [name.as_bytes(), newname.as_bytes()],
+            move |fs, call, [name, newname]| {
+                let result = file_name(name).and_then(|name| {
+                    fs.client.rename((id(parent), &name), (id(newparent), &file_name(newname)?), mode)
+                });
+                fs.names_changed(parent);
+                fs.names_changed(newparent);
+                if fs.subleases && result.is_ok() {
+                    let names = [(id(newparent), newname), (id(parent), name)];
+                    let moved = if mode == RenameMode::Exchange { &names[..] } else { &names[..1] };
+                    fs.client.beliefs.sublease_moved(moved);
+                }
+                empty(result, call);
+            },
+        );
+    }
+
+    fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
+        let request = between(req, Kind::Change, [ino, newparent]);
+        self.0.serve(request, reply, [newname.as_bytes()], move |fs, call, [newname]| {
+            let result = file_name(newname).and_then(|name| fs.client.link(id(ino), id(newparent), &name));
+            fs.entry(newparent, newname, result, call);
+        });
+    }
+
+    fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
+        let thread = req.pid();
+        self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+            let opened = fs.open_file(ino, flags, thread);
+            if let Some(Ok((handle, _))) =
+                call.deliver(opened, |reply, (handle, how)| reply.opened(handle, how))
+            {
+                fs.undo_open(id(ino), handle, flags);
+            }
+        });
+    }
+
+    fn create(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        _umask: u32,
+        flags: i32,
+        _kill_suid_gid: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        self.0.serve(on(req, Kind::Change, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
+            let created = fs.create_file(parent, name, &node(owner, FileKind::File, mode), OpenFlags(flags));
+            fs.names_changed(parent);
+            let late = call.deliver(created, |reply, (attr, handle, how)| {
+                // The kernel takes one time for both.
+                let (of_attributes, of_name) = fs.believed(&attr, Some((id(parent), name)), Duration::MAX);
+                let generation = Generation(attr.generation);
+                reply.created(&of_attributes.min(of_name), &fs.tell(&attr), generation, handle, how);
+            });
+            if let Some(Ok((attr, handle, _))) = late {
+                fs.undo_open(attr.inode, handle, OpenFlags(flags));
+            }
+        });
+    }
+
+    fn read(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        size: u32,
+        flags: OpenFlags,
+        lock_owner: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        // Only reads that bypass the page cache name a lock owner.
+        let kind = match lock_owner {
+            Some(_) => Kind::Query,
+            None if u64::from(size) <= page_size() => Kind::ReadPage,
+            None => Kind::ReadPages(offset..offset.saturating_add(size.into())),
+        };
+        let is_direct = lock_owner.is_some() && flags.0 & libc::O_DIRECT != 0;
+        self.0.serve(calls::Request { is_direct, ..on(req, kind, ino) }, reply, [], move |fs, call, []| {
+            let read = fs.files.get(fh).and_then(|file| fs.client.read(&file, offset, size.into()));
+            // A kernel that gathers writes knows the length better than we do.
+            let may_be_stale = lock_owner.is_none() && !fs.writes_back;
+            call.finish(read, |reply, data| {
+                if may_be_stale
+                    && short_read::is_stale_read_ahead(size.into(), data.len() as u64, page_size())
+                {
+                    reply.error(Errno::EIO);
+                } else {
+                    reply.data(&data);
+                }
+            });
+        });
+    }
+
+    fn write(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        data: &[u8],
+        write_flags: WriteFlags,
+        flags: OpenFlags,
+        _lock_owner: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        let kind =
+            if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) { Kind::WriteBack } else { Kind::Change };
+        let is_direct = kind == Kind::Change && flags.0 & libc::O_DIRECT != 0;
+        let write = Write { handle: fh, offset, write_flags, flags, ids: Ids::of(req) };
+        let request = calls::Request { is_direct, ..on(req, kind, ino) };
+        self.0.serve(request, reply, [data], move |fs, call, [data]| fs.write(call, write, data));
+    }
+
+    fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, _owner: LockOwner, reply: ReplyEmpty) {
+        self.0.serve(on(req, Kind::Flush, ino), reply, [], move |fs, call, []| {
+            // The client itself repeats the error of a close at the handle's next close or sync.
+            let flushed = fs.files.get(fh).and_then(|file| fs.client.flush(&file));
+            empty(flushed.and_then(|()| fs.unreported.peek(Scope::Handle(fh.0))), call);
+        });
+    }
+
+    fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        self.0.serve(on(req, Kind::Sync, ino), reply, [], move |fs, call, []| {
+            let synced = fs.files.get(fh).and_then(|file| fs.client.fsync(&file));
+            fs.finish_sync(call, Scope::Handle(fh.0), synced);
+        });
+    }
+
+    fn release(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        flags: OpenFlags,
+        _lock_owner: Option<LockOwner>,
+        _flush: bool,
+        reply: ReplyEmpty,
+    ) {
+        // No program waits for it, and an unanswered release takes a place in the kernel's background queue.
+        reply.ok();
+        self.0.serve(on(req, Kind::Release, ino), Sent, [], move |fs, _, []| fs.release(fh, flags));
+    }
+
+    fn fallocate(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        if mode != 0 {
+            return self.reject(reply, Errno::EOPNOTSUPP);
+        }
+        let ids = Ids::of(req);
+        self.0.serve(on(req, Kind::Change, ino), reply, [], move |fs, call, []| {
+            let allocated = fs.files.get(fh).and_then(|file| {
+                fs.clear_set_id(id(ino), Cause::Allocate, ids)?;
+                fs.client.fallocate(&file, offset, length)
+            });
+            empty(allocated, call);
+        });
+    }
+
+    fn opendir(&self, _req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+        let _answering = self.0.turns.answer();
+        if self.0.subleases {
+            // From then on the kernel opens directories by itself, and keeps lists of them.
+            return reply.error(Errno::ENOSYS);
+        }
+        let dir = OpenDir::new(id(ino));
+        reply.opened(self.0.dirs.add(Arc::new(Mutex::new(dir))), FopenFlags::empty());
+    }
+
+    fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
+        let thread = req.pid();
+        self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+            let listed = fs.list((thread, ino, fh), offset, false, |entry| {
+                let (kind, name) = (convert::file_type(entry.kind), OsStr::from_bytes(entry.name));
+                call.fill(!entry.is_dot(), |reply| reply.add(entry.ino, entry.cookie, kind, name))
+                    .unwrap_or(true)
+            });
+            call.finish(listed, |reply, ()| reply.ok());
+        });
+    }
+
+    fn readdirplus(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        reply: ReplyDirectoryPlus,
+    ) {
+        let thread = req.pid();
+        self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+            let listed = fs.list((thread, ino, fh), offset, true, |entry| {
+                let Some(attr) = &entry.attr else { return false };
+                let (name, generation) = (OsStr::from_bytes(entry.name), Generation(attr.generation));
+                let add = |reply: &mut ReplyDirectoryPlus| {
+                    reply.add(entry.ino, entry.cookie, name, &entry.left, &fs.tell(attr), generation)
+                };
+                call.fill(!entry.is_dot(), add).unwrap_or(true)
+            });
+            call.finish(listed, |reply, ()| reply.ok());
+        });
+    }
+
+    fn releasedir(
+        &self,
+        _req: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        _flags: OpenFlags,
+        reply: ReplyEmpty,
+    ) {
+        let _answering = self.0.turns.answer();
+        drop(self.0.dirs.remove(fh));
+        reply.ok();
+    }
+
+    fn fsyncdir(&self, req: &Request, ino: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        self.0.serve(on(req, Kind::Sync, ino), reply, [], move |fs, call, []| {
+            fs.finish_sync(call, Scope::Directory(id(ino)), fs.client.sync_directory(id(ino)));
+        });
+    }
+
+    fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
+        self.0.serve(on(req, Kind::Query, ino), reply, [], |fs, call, []| {
+            call.finish(fs.client.statfs(), |reply, stats| {
+                let free = stats.free_bytes / STAT_BLOCK;
+                let block = STAT_BLOCK as u32;
+                let total = stats.total_bytes / STAT_BLOCK;
+                // There is no limit on the number of objects; programs that check want to see room.
+                let inodes_free = u64::from(u32::MAX);
+                let inodes = stats.inodes.saturating_add(inodes_free);
+                reply.statfs(total, free, free, inodes, inodes_free, block, NAME_MAX as u32, block);
+            });
+        });
+    }
+
+    fn setxattr(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        name: &OsStr,
+        value: &[u8],
+        flags: i32,
+        _position: u32,
+        reply: ReplyEmpty,
+    ) {
+        if is_acl(name) || name == control::STATUS || name == control::SYNC {
+            return self.reject(reply, Errno::EOPNOTSUPP);
+        }
+        let mode = match flags {
+            0 => XattrMode::Any,
+            libc::XATTR_CREATE => XattrMode::Create,
+            libc::XATTR_REPLACE => XattrMode::Replace,
+            _ => return self.reject(reply, Errno::EINVAL),
+        };
+        self.0.serve(
+            on(req, Kind::Change, ino),
+            reply,
+            [name.as_bytes(), value],
+            move |fs, call, [name, value]| {
+                empty(fs.client.setxattr(id(ino), name, value, mode), call);
+            },
+        );
+    }
+
+    fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        if is_acl(name) {
+            return self.reject(reply, Errno::EOPNOTSUPP);
+        }
+        if name == control::SYNC {
+            return self.sync_mount(req, size, reply);
+        }
+        if name == control::STATUS {
+            let request = on(req, Kind::Query, MOUNT);
+            return self
+                .0
+                .serve(request, reply, [], move |fs, call, []| xattr_bytes(Ok(fs.status()), size, call));
+        }
+        self.0.serve(on(req, Kind::Query, ino), reply, [name.as_bytes()], move |fs, call, [name]| {
+            xattr_bytes(
+                fs.client.getxattr(id(ino), name).map_err(|error| unlabelled(name, error)),
+                size,
+                call,
+            );
+        });
+    }
+
+    fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+            let names = fs.client.listxattr(id(ino)).map(|names| {
+                names.iter().flat_map(|name| name.iter().copied().chain([0])).collect::<Vec<u8>>()
+            });
+            xattr_bytes(names, size, call);
+        });
+    }
+
+    fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        self.0.serve(on(req, Kind::Change, ino), reply, [name.as_bytes()], move |fs, call, [name]| {
+            empty(fs.client.removexattr(id(ino), name), call);
+        });
+    }
+}

@@ -1,0 +1,306 @@
+//! Runs the kernel's requests so that each can be interrupted, and none that waits blocks the others.
+//!
+//! A request normally runs on the thread that read it. When all readers but one are stalled, the last one hands requests
+//! to worker threads, so the kernel's queue, with its interrupts, is always read. Replies stay in a shared table until
+//! their handlers finish. The monitor thread can therefore answer `EINTR` while a handler is blocked: it abandons the
+//! request, and the handler undoes or records its late result.
+
+mod table;
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::marker::PhantomData;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use fuser::Errno;
+use mooseng_env::{Clock, Signal, Threads};
+use mooseng_types::InodeId;
+
+use self::table::{Condition, Key, Place, Table};
+pub(crate) use self::table::{Kind, Phase, Request};
+use super::caller;
+use super::convert::errno;
+use super::reply::{AnyReply, Reply};
+use crate::interrupt::{self, Interrupt, POLL_INTERVAL};
+use crate::{Result, lock};
+
+/// Worker threads. Further requests wait in a queue, where they can be interrupted.
+const WORKERS_MAX: usize = 1024;
+/// A worker ends after this long without a request.
+const WORKER_IDLE: Duration = Duration::from_secs(10);
+/// The monitor's period while an interrupt is pending.
+const BUSY_TICK: Duration = Duration::from_millis(20);
+/// Its period otherwise. Requests do not wake it.
+const IDLE_TICK: Duration = Duration::from_millis(200);
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// The requests in progress, and the threads that serve and watch them.
+pub(crate) struct Calls {
+    state: Mutex<State>,
+    /// A request has ended.
+    ended: Signal,
+    /// A job is queued.
+    queued: Signal,
+    /// An interrupt has arrived, or the mount has stopped.
+    interrupted: Signal,
+    workers: Threads,
+    clock: Arc<dyn Clock>,
+}
+
+struct State {
+    table: Table<AnyReply>,
+    jobs: VecDeque<(Key, Job)>,
+    workers: usize,
+    idle_workers: usize,
+}
+
+/// The right to run a request.
+pub(super) struct Ticket {
+    key: Key,
+    token: Interrupt,
+    is_blocked: bool,
+    /// Whether it must be passed to [`Calls::offload`].
+    pub(super) needs_worker: bool,
+}
+
+/// A handler's access to its reply of type `R`.
+pub(super) struct Call<'a, R> {
+    calls: &'a Calls,
+    key: Key,
+    is_abandoned: Cell<bool>,
+    reply: PhantomData<R>,
+}
+
+impl std::fmt::Debug for Calls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Calls").finish_non_exhaustive()
+    }
+}
+
+impl Calls {
+    /// The mount must have `concurrency + 1` readers.
+    pub(super) fn new(concurrency: usize, clock: Arc<dyn Clock>) -> Arc<Self> {
+        let state =
+            State { table: Table::new(concurrency), jobs: VecDeque::new(), workers: 0, idle_workers: 0 };
+        Arc::new(Self {
+            state: Mutex::new(state),
+            ended: Signal::default(),
+            queued: Signal::default(),
+            interrupted: Signal::default(),
+            workers: Threads::default(),
+            clock,
+        })
+    }
+
+    /// Records a request with `bytes` of arguments, and waits until it may run. `None` if a stopping mount has refused it.
+    pub(super) fn admit(&self, request: Request, reply: AnyReply, bytes: usize) -> Option<Ticket> {
+        let mut now = self.clock.monotonic();
+        let mut state = lock(&self.state);
+        let phase = state.table.phase();
+        if !phase.serves(&request.kind) {
+            drop(state);
+            reply.error(if request.kind == Kind::Change { Errno::EROFS } else { Errno::ENOTCONN });
+            return None;
+        }
+        let (key, token) = state.table.insert(request, reply, now);
+        loop {
+            match state.table.admit(key, bytes, now) {
+                Ok(place) => {
+                    let is_blocked = state.table.is_blocked(key);
+                    return Some(Ticket { key, token, is_blocked, needs_worker: place != Place::Reader });
+                }
+                Err(until) => state = wait(&self.ended, state, until.saturating_sub(now)),
+            }
+            now = self.clock.monotonic();
+        }
+    }
+
+    /// Runs a handler under the request's token, after abandoned requests on the same objects have ended.
+    pub(super) fn run<R: Reply>(&self, ticket: &Ticket, handler: impl FnOnce(&Call<'_, R>)) {
+        let key = ticket.key;
+        ticket.token.run(|| {
+            let unblocked =
+                if ticket.is_blocked { self.wait_while(|table| table.is_blocked(key)) } else { Ok(()) };
+            if unblocked.and_then(|()| interrupt::check()).is_ok() {
+                handler(&Call { calls: self, key, is_abandoned: Cell::new(false), reply: PhantomData });
+            }
+        });
+        let unsent = lock(&self.state).table.remove(key);
+        self.ended.notify_all();
+        if let Some(reply) = unsent {
+            reply.error(Errno::EINTR);
+        }
+    }
+
+    /// Has a worker call `job`, which must call [`Calls::run`].
+    pub(super) fn offload(self: &Arc<Self>, ticket: Ticket, job: impl FnOnce(&Ticket) + Send + 'static) {
+        lock(&self.state).jobs.push_back((ticket.key, Box::new(move || job(&ticket))));
+        self.queued.notify_one();
+        self.add_worker();
+    }
+
+    /// Starts a worker if a job has none.
+    fn add_worker(self: &Arc<Self>) {
+        let mut state = lock(&self.state);
+        if state.jobs.len() <= state.idle_workers || state.workers >= WORKERS_MAX {
+            return;
+        }
+        state.workers += 1;
+        state.idle_workers += 1;
+        drop(state);
+        let calls = Arc::clone(self);
+        if let Err(error) = self.workers.spawn("fuse-worker", move || calls.work()) {
+            tracing::warn!(%error, "failed to start a worker thread; the request stays queued");
+            let mut state = lock(&self.state);
+            state.workers -= 1;
+            state.idle_workers -= 1;
+        }
+    }
+
+    fn work(&self) {
+        let mut state = lock(&self.state);
+        loop {
+            let waited = self.queued.wait_timeout_while(state, WORKER_IDLE, |state| state.jobs.is_empty());
+            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            state.idle_workers -= 1;
+            let Some((_, job)) = state.jobs.pop_front() else {
+                state.workers -= 1;
+                return;
+            };
+            drop(state);
+            job();
+            state = lock(&self.state);
+            state.idle_workers += 1;
+        }
+    }
+
+    /// The kernel has interrupted a request. Returns `false` if that request is not recorded yet.
+    pub(super) fn interrupt(&self, id: u64) -> bool {
+        let is_known = lock(&self.state).table.interrupt(id);
+        self.interrupted.notify_one();
+        is_known
+    }
+
+    /// Cancels interrupted requests and stalled read-ahead, until the mount has stopped.
+    pub(crate) fn monitor(self: &Arc<Self>) {
+        loop {
+            let state = lock(&self.state);
+            if state.table.phase() == Phase::Stopped {
+                return;
+            }
+            let tick = if state.table.has_interrupts() { BUSY_TICK } else { IDLE_TICK };
+            let due = wait(&self.interrupted, state, tick).table.due(self.clock.monotonic());
+            for (key, thread, condition) in due {
+                let holds = match condition {
+                    Condition::Always => true,
+                    Condition::Killed => caller::is_killed(thread),
+                    Condition::KilledOrNotFaulting => {
+                        caller::is_killed(thread) || !caller::is_faulting(thread)
+                    }
+                };
+                let reply = holds.then(|| lock(&self.state).table.cancel(key, self.clock.monotonic()));
+                if let Some(reply) = reply.flatten() {
+                    self.abandoned(key, reply, Errno::EINTR);
+                }
+            }
+            self.add_worker();
+        }
+    }
+
+    /// Answers an abandoned request. One that is still queued never runs.
+    fn abandoned(&self, key: Key, reply: AnyReply, error: Errno) {
+        let mut state = lock(&self.state);
+        let queued = state.jobs.iter().position(|(queued, _)| *queued == key);
+        let job = queued.and_then(|at| state.jobs.remove(at));
+        if job.is_some() {
+            state.table.remove(key);
+        }
+        drop(state);
+        self.ended.notify_all();
+        reply.error(error);
+    }
+
+    /// Enters a later phase of stopping, and ends the requests that it does not serve.
+    pub(crate) fn enter(&self, phase: Phase) {
+        let over = lock(&self.state).table.enter(phase, self.clock.monotonic());
+        self.interrupted.notify_one();
+        over.into_iter().for_each(|(key, reply)| self.abandoned(key, reply, Errno::ENOTCONN));
+    }
+
+    /// How many requests have been received, and how many of them are in progress.
+    pub(super) fn counts(&self) -> (u64, usize) {
+        let state = lock(&self.state);
+        (state.table.received(), state.table.in_progress())
+    }
+
+    /// Waits for the reads that have locked pages of this file. Returns `false` if one of them is stalled.
+    pub(super) fn await_reads(&self, inode: InodeId) -> bool {
+        let mut state = lock(&self.state);
+        let received = state.table.received();
+        while let Some(stalls_at) = state.table.read_stalls_at(inode, received) {
+            let Some(left) = stalls_at.checked_sub(self.clock.monotonic()) else { return false };
+            state = wait(&self.ended, state, left);
+        }
+        true
+    }
+
+    /// How many write-back requests have been received.
+    pub(crate) fn write_backs(&self) -> u64 {
+        lock(&self.state).table.write_backs()
+    }
+
+    /// Waits for the write-back requests that have been received so far.
+    pub(crate) fn await_write_backs(&self) -> Result<()> {
+        let (received, _) = self.counts();
+        self.wait_while(|table| table.has_write_back_among(received))
+    }
+
+    fn wait_while(&self, condition: impl Fn(&Table<AnyReply>) -> bool) -> Result<()> {
+        let mut state = lock(&self.state);
+        while condition(&state.table) {
+            interrupt::check()?;
+            state = wait(&self.ended, state, POLL_INTERVAL);
+        }
+        Ok(())
+    }
+}
+
+fn wait<'a>(signal: &Signal, state: MutexGuard<'a, State>, time: Duration) -> MutexGuard<'a, State> {
+    signal.wait_timeout(state, time).unwrap_or_else(PoisonError::into_inner).0
+}
+
+impl<R: Reply> Call<'_, R> {
+    /// Takes the reply, which must then be sent without waiting. `None` if the request is abandoned.
+    pub(super) fn take(&self) -> Option<R> {
+        let reply = lock(&self.calls.state).table.take_reply(self.key).and_then(R::from_any);
+        self.is_abandoned.set(reply.is_none());
+        reply
+    }
+
+    /// Sends the error, or has `send` send the value. Returns the result if the request is abandoned.
+    pub(super) fn deliver<T>(&self, result: Result<T>, send: impl FnOnce(R, T)) -> Option<Result<T>> {
+        let Some(reply) = self.take() else { return Some(result) };
+        match result {
+            Ok(value) => send(reply, value),
+            Err(error) => reply.into_any().error(errno(&error)),
+        }
+        None
+    }
+
+    /// As [`Call::deliver`], for a result that needs no undoing.
+    pub(super) fn finish<T>(&self, result: Result<T>, send: impl FnOnce(R, T)) {
+        self.deliver(result, send);
+    }
+
+    /// Adds to the reply; `None` if the request is abandoned. After `commit` the handler must not wait any more.
+    pub(super) fn fill<T>(&self, commit: bool, add: impl FnOnce(&mut R) -> T) -> Option<T> {
+        lock(&self.calls.state).table.reply_mut(self.key, commit).and_then(R::from_any_mut).map(add)
+    }
+
+    /// Whether the handler has found that the kernel will not get its result.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.is_abandoned.get()
+    }
+}

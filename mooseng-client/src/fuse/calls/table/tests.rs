@@ -1,0 +1,157 @@
+//! The table's decisions, with request ids as replies.
+
+use super::*;
+use crate::interrupt;
+
+const START: Duration = Duration::from_secs(100);
+const MS: Duration = Duration::from_millis(1);
+const NONE: [u64; 0] = [];
+
+fn request(id: u64, kind: Kind, inode: u64) -> Request {
+    Request { id, thread: 7, kind, objects: [InodeId::from_raw(inode); 2], is_direct: false }
+}
+
+fn insert(table: &mut Table<u64>, id: u64, kind: Kind, now: Duration) -> (Key, Interrupt) {
+    table.insert(request(id, kind, 1), id, now)
+}
+
+/// The replies that are sent at `now` if no condition holds but `Always`.
+fn tick(table: &mut Table<u64>, now: Duration) -> Vec<u64> {
+    let due = table.due(now).into_iter().filter(|(_, _, condition)| *condition == Condition::Always);
+    due.filter_map(|(key, _, _)| table.cancel(key, now)).collect()
+}
+
+fn is_raised(token: &Interrupt) -> bool {
+    token.run(interrupt::check).is_err()
+}
+
+#[test]
+fn an_interrupted_request_completes_within_the_grace_period_and_fails_after_it() {
+    let mut table = Table::new(2);
+    let [(quick, _), (slow, token)] = [1, 2].map(|id| insert(&mut table, id, Kind::Query, START));
+    insert(&mut table, 3, Kind::Query, START);
+    assert!(table.interrupt(1) && table.interrupt(2) && !table.interrupt(4));
+    assert_eq!(tick(&mut table, START + GRACE - MS), NONE);
+    assert_eq!(table.take_reply(quick), Some(1));
+    assert_eq!(tick(&mut table, START + GRACE), [2]);
+    assert!(is_raised(&token));
+    assert_eq!(table.take_reply(slow), None);
+    assert_eq!(tick(&mut table, 1000 * START), NONE, "a request without an interrupt waits");
+    table.remove(slow);
+    assert!(!is_raised(&insert(&mut table, 5, Kind::Query, START).1), "the slot has a new token");
+}
+
+#[test]
+fn an_abandoned_change_blocks_later_requests_on_its_objects_until_it_ends() {
+    let mut table = Table::new(2);
+    let (change, token) = insert(&mut table, 1, Kind::Change, START);
+    table.interrupt(1);
+    assert_eq!(tick(&mut table, START + GRACE), NONE);
+    assert!(is_raised(&token));
+    assert_eq!(tick(&mut table, START + GRACE + UNWIND), [1]);
+    assert!(GRACE + UNWIND < Duration::from_secs(1));
+    let (same, _) = insert(&mut table, 2, Kind::Query, START);
+    let (other, _) = table.insert(request(3, Kind::Change, 2), 3, START);
+    assert_eq!([change, same, other].map(|key| table.is_blocked(key)), [false, true, false]);
+    table.remove(change);
+    assert!(!table.is_blocked(same));
+}
+
+#[test]
+fn an_abandoned_sync_blocks_the_next_sync_but_no_read() {
+    let mut table = Table::new(2);
+    insert(&mut table, 1, Kind::Sync, START);
+    table.interrupt(1);
+    assert_eq!(tick(&mut table, START + GRACE), [1]);
+    let later =
+        [(2, Kind::Sync), (3, Kind::ReadPage)].map(|(id, kind)| insert(&mut table, id, kind, START).0);
+    assert_eq!(later.map(|key| table.is_blocked(key)), [true, false]);
+}
+
+#[test]
+fn a_killed_process_does_not_wait_a_grace_period_for_each_of_its_files() {
+    let mut table = Table::new(2);
+    let mut now = START;
+    for (id, grace) in [(1, GRACE), (2, EXIT_GRACE), (3, EXIT_GRACE)] {
+        insert(&mut table, id, Kind::Flush, now);
+        table.interrupt(id);
+        assert_eq!(tick(&mut table, now + grace - MS), NONE);
+        now += grace;
+        assert_eq!(tick(&mut table, now), [id]);
+    }
+    insert(&mut table, 4, Kind::Flush, now + EXIT_WINDOW);
+    table.interrupt(4);
+    assert_eq!(tick(&mut table, now + EXIT_WINDOW + EXIT_GRACE), NONE);
+}
+
+#[test]
+fn stalled_read_ahead_fails_and_the_reads_that_follow_it_wait() {
+    let mut table = Table::new(2);
+    insert(&mut table, 1, Kind::ReadPages(0..1 << 20), START);
+    assert_eq!(tick(&mut table, START + READ_AHEAD_TIMEOUT - MS), NONE);
+    assert_eq!(tick(&mut table, START + READ_AHEAD_TIMEOUT), [1]);
+    insert(&mut table, 2, Kind::ReadPage, START);
+    insert(&mut table, 3, Kind::ReadPages(0..1 << 16), START);
+    assert_eq!(table.due(2 * START), []);
+}
+
+#[test]
+fn page_reads_and_direct_io_depend_on_the_calling_thread() {
+    let mut table = Table::new(2);
+    let (page, _) = insert(&mut table, 1, Kind::ReadPage, START);
+    let (direct, _) = table.insert(Request { is_direct: true, ..request(2, Kind::Query, 1) }, 2, START);
+    table.interrupt(1);
+    let due = [(page, 7, Condition::KilledOrNotFaulting), (direct, 7, Condition::Killed)];
+    assert_eq!(table.due(START + GRACE), due);
+    assert_eq!(table.due(START + GRACE + MS), []);
+    assert_eq!(table.due(START + GRACE + INSPECT_INTERVAL), due);
+}
+
+#[test]
+fn a_reply_that_is_being_built_is_not_abandoned() {
+    let mut table = Table::new(2);
+    let (key, _) = insert(&mut table, 1, Kind::Query, START);
+    table.interrupt(1);
+    table.reply_mut(key, true);
+    assert_eq!(tick(&mut table, 2 * START), NONE);
+    assert_eq!(table.take_reply(key), Some(1));
+}
+
+#[test]
+fn the_last_reader_hands_requests_to_workers_once_the_others_have_stalled() {
+    let mut table = Table::new(2);
+    let keys = [1, 2, 3, 4, 5].map(|id| insert(&mut table, id, Kind::Query, START).0);
+    assert_eq!([0, 1].map(|at| table.admit(keys[at], 9, START)), [Ok(Place::Reader); 2]);
+    let later = START + STALLED;
+    assert_eq!(table.admit(keys[2], 9, START), Err(later));
+    assert_eq!([2, 3].map(|at| table.admit(keys[at], 9, later)), [Ok(Place::Worker(9)); 2]);
+    assert_eq!(table.admit(keys[4], 9, later), Err(later + STALLED));
+    table.remove(keys[0]);
+    assert_eq!(table.admit(keys[4], 9, later), Ok(Place::Reader));
+}
+
+#[test]
+fn the_data_that_workers_hold_is_bounded() {
+    let mut table = Table::new(1);
+    let places: Vec<_> = (0..600)
+        .map(|id| {
+            let now = START + STALLED * id;
+            let (key, _) = insert(&mut table, id.into(), Kind::Change, now);
+            table.admit(key, 1 << 20, now)
+        })
+        .collect();
+    assert_eq!(places.iter().filter(|place| **place == Ok(Place::Worker(1 << 20))).count(), 512);
+}
+
+#[test]
+fn stopping_ends_everything_but_saving_first() {
+    let mut table = Table::new(2);
+    for (id, kind) in [(1, Kind::Change), (2, Kind::ReadPage), (3, Kind::WriteBack), (4, Kind::Sync)] {
+        insert(&mut table, id, kind, START);
+    }
+    let mut ended = |phase| table.enter(phase, START).into_iter().map(|(_, id)| id).collect::<Vec<_>>();
+    assert_eq!(ended(Phase::ReadOnly), NONE);
+    assert_eq!(ended(Phase::Draining), [1, 2]);
+    assert_eq!(ended(Phase::Stopped), [3, 4]);
+    assert!(!Phase::ReadOnly.serves(&Kind::Change) && Phase::ReadOnly.serves(&Kind::Query));
+}

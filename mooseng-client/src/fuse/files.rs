@@ -1,0 +1,169 @@
+//! Requests on open files: open, create, write, sync, release.
+
+use std::sync::Arc;
+
+use fuser::{FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags, ReplyEmpty, ReplyWrite, WriteFlags};
+use mooseng_types::{Attr, FsError, InodeId};
+
+use super::FuseFs;
+use super::caller::Ids;
+use super::calls::Call;
+use super::convert::{file_name, id};
+use super::privileges::Cause;
+use super::unreported::Scope;
+use crate::edge::inode::OpenFile;
+use crate::edge::subleases::KernelCache as _;
+use crate::file::Pages;
+use crate::fs::NewNode;
+use crate::{Result, interrupt, lock};
+
+/// A write request without its data.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Write {
+    pub(super) handle: FileHandle,
+    pub(super) offset: u64,
+    pub(super) write_flags: WriteFlags,
+    pub(super) flags: OpenFlags,
+    pub(super) ids: Ids,
+}
+
+impl FuseFs {
+    fn open_current(&self, ino: INodeNo, only_reads: bool, thread: u32) -> Result<Arc<OpenFile>> {
+        if self.told_stale.again(thread, id(ino), self.now()).is_some() {
+            // Once it has found something, it tries no more.
+            self.told_stale.end(thread);
+            return self.client.open(id(ino));
+        }
+        self.client.open_named(id(ino), only_reads).inspect_err(|error| {
+            if error.is(FsError::Stale) {
+                self.told_stale.note(thread, self.now());
+            }
+        })
+    }
+
+    pub(super) fn open_file(
+        &self,
+        ino: INodeNo,
+        flags: OpenFlags,
+        thread: u32,
+    ) -> Result<(FileHandle, FopenFlags)> {
+        let only_reads = flags.acc_mode() == OpenAccMode::O_RDONLY;
+        let file = self.open_current(ino, only_reads, thread)?;
+        let mut answer = self.cache_flags(id(ino), flags);
+        if let Some((attr, pages)) = file.as_opened() {
+            // Asked before the kernel's beliefs are looked at: what is done with meanwhile is doubted there.
+            let noted = self.client.foreign.is_noted(attr.inode);
+            let trusted = self.kernel.opens(&attr, pages, self.client.clock.monotonic());
+            if pages == Pages::Right {
+                answer |= FopenFlags::FOPEN_KEEP_CACHE;
+            }
+            if (noted || !trusted) && self.direct_maps && !self.writes_back {
+                answer |= FopenFlags::FOPEN_DIRECT_IO;
+            }
+        }
+        // Nothing that a close would have to wait for.
+        if only_reads {
+            answer |= FopenFlags::FOPEN_NOFLUSH;
+        }
+        Ok((self.files.add(file), answer))
+    }
+
+    /// Writes at the end. Where that is not where the kernel thought, it has to forget the length, and the pages there.
+    fn append(&self, file: &OpenFile, believed: u64, data: &[u8]) -> Result<()> {
+        let offset = self.client.append(file, data)?;
+        if offset != believed {
+            self.kernel.forget_attributes(file.inode());
+            self.client.foreign.note(file.inode());
+        }
+        Ok(())
+    }
+
+    pub(super) fn create_file(
+        &self,
+        parent: INodeNo,
+        name: &[u8],
+        node: &NewNode,
+        flags: OpenFlags,
+    ) -> Result<(Attr, FileHandle, FopenFlags)> {
+        let exclusive = flags.0 & libc::O_EXCL != 0;
+        let (attr, file) = self.client.create(id(parent), &file_name(name)?, node, exclusive)?;
+        Ok((attr, self.files.add(file), self.cache_flags(attr.inode, flags)))
+    }
+
+    /// Whether a new handle goes past the kernel's pages. One that appends always does: only the masters know where the end is.
+    fn cache_flags(&self, inode: InodeId, flags: OpenFlags) -> FopenFlags {
+        if self.writes_back {
+            return FopenFlags::empty();
+        }
+        let may_bypass = self.direct_maps && !self.client.config().cache_writes;
+        let bypasses = may_bypass && lock(&self.bypass).open(inode, flags.acc_mode());
+        if bypasses || flags.0 & libc::O_APPEND != 0 {
+            FopenFlags::FOPEN_DIRECT_IO
+        } else {
+            FopenFlags::empty()
+        }
+    }
+
+    pub(super) fn write(&self, call: &Call<'_, ReplyWrite>, write: Write, data: &[u8]) {
+        let is_write_back = write.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let appends = !is_write_back && write.flags.0 & libc::O_APPEND != 0 && !self.writes_back;
+        let written = self.files.get(write.handle).and_then(|file| {
+            if write.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
+                self.clear_set_id(file.inode(), Cause::UnprivilegedWrite, write.ids)?;
+            }
+            if is_write_back {
+                // A kernel that writes back sets the time afterwards, which commits.
+                if !self.writes_back && self.client.written_by_mapping(file.inode()) {
+                    self.kernel.ask_anew(file.inode());
+                }
+                return self.client.write(&file, write.offset, data);
+            }
+            self.client.drop_capabilities(&file.inode)?;
+            if appends {
+                if self.unreported.take_append(write.handle.0, data) {
+                    self.kernel.forget_attributes(file.inode());
+                    return Ok(());
+                }
+                return self.append(&file, write.offset, data);
+            }
+            // The kernel may keep these bytes, so the masters have to say when others replace them.
+            if !lock(&self.bypass).is_bypassed(file.inode()) {
+                self.client.look_again(&file.inode);
+            }
+            interrupt::check()?;
+            self.client.write(&file, write.offset, data)
+        });
+        if is_write_back && let Err(error) = &written {
+            self.unreported.keep(Scope::Mount, error.clone());
+        }
+        let length = u32::try_from(data.len()).unwrap_or(u32::MAX);
+        if let Some(Ok(())) = call.deliver(written, |reply, ()| reply.written(length))
+            && appends
+        {
+            self.unreported.keep_append(write.handle.0, data);
+        }
+    }
+
+    /// Replies to a sync. An error that the caller does not get is kept for the next one.
+    pub(super) fn finish_sync(&self, call: &Call<'_, ReplyEmpty>, scope: Scope, synced: Result<()>) {
+        let synced = synced.and_then(|()| self.unreported.take(scope));
+        if let Some(Err(error)) = call.deliver(synced, |reply, ()| reply.ok()) {
+            self.unreported.keep(scope, error);
+        }
+    }
+
+    pub(super) fn release(&self, handle: FileHandle, flags: OpenFlags) {
+        if let Some(file) = self.files.remove(handle) {
+            lock(&self.bypass).close(file.inode(), flags.acc_mode());
+            self.unreported.release(handle.0);
+            // A cancelled request also releases its handle.
+            interrupt::masked(|| self.client.release(&file));
+        }
+    }
+
+    /// Undoes an open whose reply the kernel has not got. That reply may have been the one to invalidate old pages.
+    pub(super) fn undo_open(&self, inode: InodeId, handle: FileHandle, flags: OpenFlags) {
+        self.client.foreign.note(inode);
+        self.release(handle, flags);
+    }
+}

@@ -1,0 +1,68 @@
+//! fuser's reply types as one type, so that a table can hold the reply of any request without allocating.
+
+use fuser::{
+    Errno, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
+    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
+};
+
+/// Converts to and from [`AnyReply`].
+pub(super) trait Reply: Sized + 'static {
+    fn into_any(self) -> AnyReply;
+    fn from_any(any: AnyReply) -> Option<Self>;
+    fn from_any_mut(any: &mut AnyReply) -> Option<&mut Self>;
+}
+
+/// The reply of a request that was answered before its handler ran.
+#[derive(Debug)]
+pub(super) struct Sent;
+
+impl Sent {
+    fn error(self, _: Errno) {}
+}
+
+macro_rules! replies {
+    ($($variant:ident($reply:ty)),* $(,)?) => {
+        /// The reply of any request.
+        #[derive(Debug)]
+        pub(super) enum AnyReply {
+            $($variant($reply)),*
+        }
+
+        impl AnyReply {
+            pub(super) fn error(self, error: Errno) {
+                match self {
+                    $(Self::$variant(reply) => reply.error(error)),*
+                }
+            }
+        }
+
+        $(impl Reply for $reply {
+            fn into_any(self) -> AnyReply {
+                AnyReply::$variant(self)
+            }
+
+            fn from_any(any: AnyReply) -> Option<Self> {
+                if let AnyReply::$variant(reply) = any { Some(reply) } else { None }
+            }
+
+            fn from_any_mut(any: &mut AnyReply) -> Option<&mut Self> {
+                if let AnyReply::$variant(reply) = any { Some(reply) } else { None }
+            }
+        })*
+    };
+}
+
+replies!(
+    Attr(ReplyAttr),
+    Create(ReplyCreate),
+    Data(ReplyData),
+    Directory(ReplyDirectory),
+    DirectoryPlus(ReplyDirectoryPlus),
+    Empty(ReplyEmpty),
+    Entry(ReplyEntry),
+    Open(ReplyOpen),
+    Sent(Sent),
+    Statfs(ReplyStatfs),
+    Write(ReplyWrite),
+    Xattr(ReplyXattr),
+);

@@ -1,0 +1,95 @@
+//! Results that no program has received, because the request was abandoned or came from the kernel's write-back.
+//!
+//! The client reports a loss once. If the request that got the report was abandoned, the next one must get it again.
+
+use std::sync::Mutex;
+
+use ahash::HashMap;
+use mooseng_types::InodeId;
+
+use crate::{ClientError, Result, lock};
+
+/// Directories with an error. Errors of further directories are reported for the mount only.
+const DIRECTORIES_MAX: usize = 4096;
+
+/// What a sync covers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Scope {
+    Handle(u64),
+    Directory(InodeId),
+    Mount,
+}
+
+/// The results. Those of a handle go when it is released.
+#[derive(Debug, Default)]
+pub(crate) struct Unreported {
+    errors: Mutex<HashMap<Scope, ClientError>>,
+    /// By handle, the data of an abandoned append that succeeded.
+    appends: Mutex<HashMap<u64, Vec<u8>>>,
+}
+
+impl Unreported {
+    /// Keeps an error for the next sync of `scope`.
+    pub(super) fn keep(&self, scope: Scope, error: ClientError) {
+        if matches!(error, ClientError::Interrupted) {
+            return;
+        }
+        let mut errors = lock(&self.errors);
+        let is_full = matches!(scope, Scope::Directory(_)) && errors.len() >= DIRECTORIES_MAX;
+        errors.insert(if is_full { Scope::Mount } else { scope }, error);
+    }
+
+    /// The error of `scope`, which stays for the next sync.
+    pub(super) fn peek(&self, scope: Scope) -> Result<()> {
+        lock(&self.errors).get(&scope).cloned().map_or(Ok(()), Err)
+    }
+
+    /// The error of `scope`, once.
+    pub(crate) fn take(&self, scope: Scope) -> Result<()> {
+        lock(&self.errors).remove(&scope).map_or(Ok(()), Err)
+    }
+
+    /// An append has succeeded after its caller got `EINTR`.
+    pub(super) fn keep_append(&self, handle: u64, data: &[u8]) {
+        lock(&self.appends).insert(handle, data.to_vec());
+    }
+
+    /// Whether this append retries such an append, so that its data is in the file already.
+    pub(super) fn take_append(&self, handle: u64, data: &[u8]) -> bool {
+        lock(&self.appends).remove(&handle).is_some_and(|appended| appended == data)
+    }
+
+    pub(super) fn release(&self, handle: u64) {
+        lock(&self.errors).remove(&Scope::Handle(handle));
+        lock(&self.appends).remove(&handle);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Loss;
+
+    #[test]
+    fn a_loss_reaches_the_next_sync_of_its_scope_once() {
+        let unreported = Unreported::default();
+        unreported.keep(Scope::Handle(1), Loss::LeaseTaken.into());
+        unreported.keep(Scope::Handle(1), ClientError::Interrupted);
+        assert!(unreported.take(Scope::Handle(2)).is_ok());
+        assert!(unreported.peek(Scope::Handle(1)).is_err());
+        assert!(matches!(unreported.take(Scope::Handle(1)), Err(ClientError::Lost(_))));
+        assert!(unreported.take(Scope::Handle(1)).is_ok());
+    }
+
+    #[test]
+    fn only_the_next_append_of_the_same_data_is_a_retry() {
+        let unreported = Unreported::default();
+        unreported.keep_append(1, b"record");
+        assert!(!unreported.take_append(2, b"record"));
+        assert!(unreported.take_append(1, b"record"));
+        assert!(!unreported.take_append(1, b"record"));
+        unreported.keep_append(1, b"record");
+        assert!(!unreported.take_append(1, b"other"));
+        assert!(!unreported.take_append(1, b"record"));
+    }
+}

@@ -1,0 +1,165 @@
+//! Syncs and unmounts a mount from another process. The daemon's side is `fuse/control.rs`.
+
+use std::io;
+use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use mooseng_env::{Clock as _, SystemClock};
+use rustix::fs::{CWD, Mode, OFlags};
+use rustix::io::{Errno, retry_on_intr};
+use rustix::mount::{OpenTreeFlags, UnmountFlags};
+
+use super::table;
+use crate::fuse::BACKGROUND_MAX;
+use crate::fuse::control::{STATUS, SYNC, SYNCED, Status, VALUE_MAX};
+
+/// How often a mount with a long queue of requests is checked.
+const PROBE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Why a mount could not be synced or unmounted.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ControlError {
+    /// The path is on another kind of file system.
+    #[error("not on a MooseNG mount")]
+    NotMooseng,
+    /// The path is below the mount point, which is given.
+    #[error("not a mount point; the file system is mounted at {}", .0.display())]
+    NotMountPoint(PathBuf),
+    /// The daemon is of an earlier release.
+    #[error("the mount daemon is too old for this command; stop it with SIGTERM, which saves its data")]
+    Unsupported,
+    /// The daemon has died or is exiting.
+    #[error("the mount daemon is not running; data that it had not synced may be lost")]
+    Disconnected,
+    /// Programs are using the mount.
+    #[error("the mount is busy; close the programs that use it (`fuser -vm` lists them)")]
+    Busy,
+    /// Some data is not durable, for the given reason.
+    #[error("written data was lost or could not be saved: {0}; the mount's log names the files")]
+    NotSaved(String),
+    /// A system call has failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl From<Errno> for ControlError {
+    fn from(errno: Errno) -> Self {
+        match errno {
+            Errno::NOTCONN | Errno::CONNABORTED => Self::Disconnected,
+            Errno::BUSY => Self::Busy,
+            other => Self::Io(other.into()),
+        }
+    }
+}
+
+type Result<T> = std::result::Result<T, ControlError>;
+
+/// Returns when everything written through the mount that holds `path` is durable, and says where that is mounted.
+///
+/// A loss is reported once.
+pub fn sync_mount(path: &Path) -> Result<PathBuf> {
+    let (resolved, point) = locate(path)?;
+    // The caller may not be allowed to read the root directory.
+    let directory = open_directory(&point).or_else(|error| open_directory(&resolved).map_err(|_| error))?;
+    sync(&directory)?;
+    Ok(point)
+}
+
+/// Syncs and unmounts the file system at `path`, and says where it was mounted.
+///
+/// It stays mounted if it is busy or the first sync fails. A mount without a daemon is detached, and reported as an error.
+pub fn unmount(path: &Path) -> Result<PathBuf> {
+    let (resolved, point) = locate(path)?;
+    if resolved != point {
+        return Err(ControlError::NotMountPoint(point));
+    }
+    match open_directory(&point).and_then(|root| sync(&root)) {
+        Err(ControlError::Disconnected) => return detach(&point).and(Err(ControlError::Disconnected)),
+        synced => synced?,
+    }
+    // Programs may write until the unmount, so a descriptor has to outlive it for a second sync.
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+    let root = if let Ok(clone) = rustix::mount::open_tree(CWD, &point, flags) {
+        // A descriptor on a private clone does not make the mount itself busy.
+        let root = open_directory(&descriptor_path(&clone))?;
+        rustix::mount::unmount(&point, UnmountFlags::empty())?;
+        root
+    } else {
+        let root = open_directory(&point)?;
+        if status(&root)?.open_files > 0 {
+            return Err(ControlError::Busy);
+        }
+        detach(&point)?;
+        root
+    };
+    sync(&root)?;
+    Ok(point)
+}
+
+/// The canonical form of `path`, and its mount point.
+fn locate(path: &Path) -> Result<(PathBuf, PathBuf)> {
+    let file = retry_on_intr(|| rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()))?;
+    let entry = table::of(file.as_fd())?.filter(|entry| entry.is_mooseng).ok_or(ControlError::NotMooseng)?;
+    Ok((std::fs::read_link(descriptor_path(&file))?, entry.point))
+}
+
+fn descriptor_path(file: &OwnedFd) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+fn open_directory(path: &Path) -> Result<OwnedFd> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    Ok(retry_on_intr(|| rustix::fs::open(path, flags, Mode::empty()))?)
+}
+
+fn sync(directory: &OwnedFd) -> Result<()> {
+    let mut before = status(directory)?;
+    // This queues a write for each dirty page of the kernel, but does not wait for the replies.
+    let queued = rustix::fs::syncfs(directory);
+    // The kernel passes on requests in order, but keeps writes back while its background queue is full. The queue was not
+    // full when a request was sent if few others were outstanding then.
+    loop {
+        let after = status(directory)?;
+        let outstanding = after.received.saturating_sub(before.received) + before.in_progress;
+        if outstanding < u64::from(BACKGROUND_MAX / 2) {
+            break;
+        }
+        SystemClock::default().sleep(PROBE_INTERVAL);
+        before = status(directory)?;
+    }
+    let outcome = read_attribute(directory, SYNC)?;
+    if outcome != SYNCED {
+        return Err(ControlError::NotSaved(outcome));
+    }
+    queued.map_err(|errno| ControlError::NotSaved(format!("the kernel's write-back failed: {errno}")))
+}
+
+fn status(directory: &OwnedFd) -> Result<Status> {
+    Status::decode(&read_attribute(directory, STATUS)?).ok_or(ControlError::Unsupported)
+}
+
+fn read_attribute(directory: &OwnedFd, name: &str) -> Result<String> {
+    let mut value = [0; VALUE_MAX];
+    match retry_on_intr(|| rustix::fs::fgetxattr(directory, name, &mut value[..])) {
+        Ok(length) => Ok(String::from_utf8_lossy(&value[..length]).into_owned()),
+        Err(Errno::NODATA | Errno::OPNOTSUPP) => Err(ControlError::Unsupported),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+/// Unmounts lazily.
+fn detach(point: &Path) -> Result<()> {
+    match rustix::mount::unmount(point, UnmountFlags::DETACH) {
+        Err(Errno::PERM) => {}
+        detached => return Ok(detached?),
+    }
+    let run = Command::new("fusermount3").args(["-u", "-z", "--"]).arg(point).stdin(Stdio::null()).output();
+    let output = run.map_err(|error| io::Error::other(format!("run fusermount3: {error}")))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()).into())
+}

@@ -1,0 +1,198 @@
+//! Stops a mount: refuses changes, detaches the mount point, saves all accepted data, and ends the session.
+//!
+//! Each step may wait for servers, so the steps run on a thread of their own while the main thread keeps the deadline.
+
+use std::io;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow};
+use fuser::SessionUnmounter;
+use mooseng_env::{Threads, daemon};
+use mooseng_types::InodeId;
+
+use super::table::{self, Entry};
+use crate::client::Client;
+use crate::fuse::{Calls, Phase, Scope, Unreported};
+use crate::lock;
+
+/// Events that may wait for the main thread.
+pub(super) const EVENTS_MAX: usize = 16;
+/// How long programs may keep reading and closing files after the mount point is detached.
+const LINGER: Duration = Duration::from_secs(1);
+/// Passes over the kernel's dirty pages. If the last one still finds some, a program is writing faster than they are saved.
+const WRITE_BACK_PASSES: usize = 4;
+/// Signals this close together count as one: a supervisor often forwards a signal that the process group got too.
+const SAME_SIGNAL: Duration = Duration::from_secs(1);
+/// What remains of the timeout after a second signal.
+const LAST_CHANCE: Duration = Duration::from_secs(2);
+/// How long to try to end the session once all data is safe. Otherwise it expires.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+const NOT_SAVED: &str = "not everything that was written could be saved";
+
+/// What the main thread waits for.
+pub(super) enum Event {
+    Signal,
+    /// The kernel has closed the connection.
+    Unmounted(io::Result<()>),
+    /// The final sync has ended.
+    Saved(Result<()>),
+    /// The session has ended.
+    Closed(crate::Result<()>),
+}
+
+/// A mounted file system.
+pub(super) struct Mount {
+    pub(super) client: Arc<Client>,
+    pub(super) calls: Arc<Calls>,
+    pub(super) unreported: Arc<Unreported>,
+    pub(super) unmounter: Mutex<SessionUnmounter>,
+    /// Its line of the mount table, if `/proc` is there.
+    pub(super) entry: Option<Entry>,
+}
+
+/// When the daemon exits whether or not the steps have ended. Pure.
+#[derive(Debug, Default)]
+struct Deadline {
+    first_signal: Option<Duration>,
+    at: Option<Duration>,
+}
+
+impl Deadline {
+    fn signalled(&mut self, now: Duration, timeout: Option<Duration>) {
+        let first = *self.first_signal.get_or_insert(now);
+        let left = if now >= first + SAME_SIGNAL { Some(LAST_CHANCE) } else { timeout };
+        left.into_iter().for_each(|left| self.limit(now + left));
+    }
+
+    fn limit(&mut self, at: Duration) {
+        self.at = Some(self.at.map_or(at, |earlier| earlier.min(at)));
+    }
+}
+
+impl Mount {
+    /// Serves until a signal or an unmount, then stops. Only a signal starts the `timeout`.
+    pub(super) fn wait_and_stop(
+        self,
+        threads: &Threads,
+        (events, received): (SyncSender<Event>, &Receiver<Event>),
+        timeout: Option<Duration>,
+    ) -> Result<()> {
+        let mount = Arc::new(self);
+        let clock = &mount.client.clock;
+        let (disconnected, connection) = sync_channel(1);
+        let (mut unstarted, mut deadline) = (Some((events, connection)), Deadline::default());
+        let (mut served, mut saved) = (Ok(()), None);
+        loop {
+            let left = deadline.at.map_or(Duration::MAX, |at| at.saturating_sub(clock.monotonic()));
+            match received.recv_timeout(left) {
+                Ok(Event::Signal) => {
+                    tracing::info!("received a signal; saving unwritten data before exiting");
+                    deadline.signalled(clock.monotonic(), timeout);
+                }
+                Ok(Event::Unmounted(outcome)) => {
+                    disconnected.try_send(()).ok();
+                    served = outcome.context("serve the kernel");
+                }
+                Ok(Event::Saved(outcome)) => {
+                    saved = Some(outcome.context(NOT_SAVED));
+                    deadline.limit(clock.monotonic() + CLOSE_TIMEOUT);
+                }
+                Ok(Event::Closed(closed)) => {
+                    return saved.unwrap_or(Ok(())).and(closed.context(NOT_SAVED)).and(served);
+                }
+                Err(_) => return saved.unwrap_or_else(|| mount.give_up()).and(served),
+            }
+            if let Some((events, connection)) = unstarted.take() {
+                daemon::notify("STOPPING=1");
+                mount.calls.enter(Phase::ReadOnly);
+                let (mount, is_mounted) = (Arc::clone(&mount), deadline.first_signal.is_some());
+                threads.spawn("stop", move || {
+                    // The receiver is gone if the deadline has passed.
+                    drop(events.send(Event::Saved(mount.save(is_mounted, &connection))));
+                    drop(events.send(Event::Closed(mount.client.close())));
+                })?;
+            }
+        }
+    }
+
+    fn save(&self, is_mounted: bool, connection: &Receiver<()>) -> Result<()> {
+        let mut collected = Ok(());
+        if is_mounted {
+            self.detach();
+            // The wait ends early when the kernel closes the connection.
+            connection.recv_timeout(LINGER).ok();
+            self.calls.enter(Phase::Draining);
+            collected = self.collect_dirty_pages();
+        }
+        self.calls.await_write_backs()?;
+        self.calls.enter(Phase::Stopped);
+        self.client.sync_all()?;
+        self.unreported.take(Scope::Mount)?;
+        collected
+    }
+
+    /// Unmounts lazily, so that open files leave no dead mount point behind.
+    fn detach(&self) {
+        // fuser unmounts by path. After a lazy unmount, another file system may be mounted there.
+        let is_replaced = |own: &Entry| table::at(&own.point).is_none_or(|top| top.device != own.device);
+        if self.entry.as_ref().is_some_and(is_replaced) {
+            return tracing::info!("the mount point no longer leads to this file system; leaving it alone");
+        }
+        if let Err(error) = lock(&self.unmounter).unmount() {
+            tracing::warn!(%error, "failed to unmount; run fusermount3 -uz on the mount point");
+        }
+    }
+
+    /// Has the kernel write back the dirty pages of mappings and of an exclusive mount, by invalidating them.
+    fn collect_dirty_pages(&self) -> Result<()> {
+        for _ in 0..WRITE_BACK_PASSES {
+            let before = self.calls.write_backs();
+            let files = self.open_files();
+            files.iter().for_each(|file| self.client.foreign.note(*file));
+            while !self.client.foreign.await_dropped(&files, LINGER) {}
+            if self.calls.write_backs() == before {
+                return Ok(());
+            }
+        }
+        Err(anyhow!("a program kept writing to the kernel's page cache; its last writes are lost"))
+    }
+
+    fn open_files(&self) -> Vec<InodeId> {
+        self.client.known_inodes().iter().map(|file| file.id).collect()
+    }
+
+    fn give_up(&self) -> Result<()> {
+        self.calls.enter(Phase::Stopped);
+        // A thread that is invalidating pages waits in the kernel for replies, and would keep the process from exiting.
+        self.client.foreign.await_dropped(&self.open_files(), LAST_CHANCE);
+        for file in self.client.known_inodes() {
+            let bytes = Some(file.enter(&self.client)).filter(|core| !core.file.is_clean());
+            if let Some(bytes) = bytes.map(|core| core.file.buffered()) {
+                tracing::error!(inode = %file.id, bytes, "exiting with unsaved data");
+            }
+        }
+        Err(anyhow!("the servers did not confirm it in time (see --stop-timeout)").context(NOT_SAVED))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn a_second_signal_shortens_the_timeout_unless_it_repeats_the_first() {
+        for timeout in [None, Some(60 * SECOND)] {
+            let mut deadline = Deadline::default();
+            deadline.signalled(SECOND, timeout);
+            deadline.signalled(SECOND + SAME_SIGNAL / 2, timeout);
+            assert_eq!(deadline.at, timeout.map(|timeout| SECOND + timeout));
+            deadline.signalled(10 * SECOND, timeout);
+            deadline.signalled(11 * SECOND, timeout);
+            assert_eq!(deadline.at, Some(10 * SECOND + LAST_CHANCE));
+        }
+    }
+}

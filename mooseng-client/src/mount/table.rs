@@ -1,0 +1,86 @@
+//! The kernel's mount table (`proc(5)`). Unlike `stat(2)`, reading it sends no request to a daemon, which may be stuck, dead
+//! or this very process.
+
+use std::ffi::OsString;
+use std::fs;
+use std::io;
+use std::os::fd::{AsRawFd as _, BorrowedFd};
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+
+/// One mount.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Entry {
+    id: u64,
+    /// "major:minor", which identifies the file system.
+    pub(super) device: String,
+    pub(super) point: PathBuf,
+    pub(super) is_mooseng: bool,
+}
+
+/// The topmost mount at a canonical path.
+pub(super) fn at(point: &Path) -> Option<Entry> {
+    read().ok()?.into_iter().rfind(|entry| entry.point == point)
+}
+
+/// The mount that an open file is on.
+pub(super) fn of(file: BorrowedFd<'_>) -> io::Result<Option<Entry>> {
+    let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
+    let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
+    Ok(read()?.into_iter().find(|entry| Some(entry.id) == id))
+}
+
+fn read() -> io::Result<Vec<Entry>> {
+    Ok(fs::read("/proc/self/mountinfo")?.split(|byte| *byte == b'\n').filter_map(parse).collect())
+}
+
+fn parse(line: &[u8]) -> Option<Entry> {
+    let fields: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
+    let text = |at: usize| str::from_utf8(fields.get(at)?).ok();
+    let separator = fields.iter().position(|field| *field == b"-")?;
+    // Without fusermount3 the type has no subtype.
+    let kind = (text(separator + 1), text(separator + 2));
+    Some(Entry {
+        id: text(0)?.parse().ok()?,
+        device: text(2)?.to_owned(),
+        point: unescape(fields.get(4)?),
+        is_mooseng: matches!(kind, (Some("fuse.mooseng"), _) | (Some("fuse"), Some("mooseng"))),
+    })
+}
+
+/// The kernel writes white space and backslashes as a backslash and three octal digits.
+fn unescape(mut field: &[u8]) -> PathBuf {
+    let mut path = Vec::new();
+    while let Some((&byte, rest)) = field.split_first() {
+        let digits = rest.get(..3).filter(|_| byte == b'\\').and_then(|digits| str::from_utf8(digits).ok());
+        let escaped = digits.and_then(|digits| u8::from_str_radix(digits, 8).ok());
+        path.push(escaped.unwrap_or(byte));
+        field = if escaped.is_some() { &rest[3..] } else { rest };
+    }
+    OsString::from_vec(path).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsFd as _;
+
+    use super::*;
+
+    #[test]
+    fn a_line_gives_device_mount_point_and_type() {
+        let line = "36 35 0:52 / /mnt/a\\040b\\134040 rw shared:1 - fuse.mooseng mooseng rw";
+        let entry = Entry { id: 36, device: "0:52".into(), point: "/mnt/a b\\040".into(), is_mooseng: true };
+        assert_eq!(parse(line.as_bytes()), Some(entry));
+        for (kind, is_mooseng) in [("fuse mooseng", true), ("fuse other", false), ("ext4 mooseng", false)] {
+            let line = line.replace("fuse.mooseng mooseng", kind);
+            assert_eq!(parse(line.as_bytes()).unwrap().is_mooseng, is_mooseng, "{kind}");
+        }
+    }
+
+    #[test]
+    fn the_mount_of_an_open_file_is_found() {
+        let entry = of(fs::File::open("/proc/self/status").unwrap().as_fd()).unwrap();
+        assert_eq!(entry.as_ref().map(|entry| &*entry.point), Some(Path::new("/proc")));
+        assert_eq!(at(Path::new("/proc")), entry);
+    }
+}
