@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -69,8 +69,14 @@ impl ExtraMount {
     /// Stops it in order: what was written is saved.
     pub(crate) fn stop(mut self) -> Result<()> {
         shell::signal(self.child.id(), Signal::TERM);
+        self.wait().map(drop)
+    }
+
+    /// Waits until the daemon has exited.
+    pub(crate) fn wait(&mut self) -> Result<ExitStatus> {
         let child = &mut self.child;
-        wait::until(STOP_LIMIT, "a mount daemon to end", || Ok(child.try_wait()?.is_some()))
+        wait::until(STOP_LIMIT, "a mount daemon to end", || Ok(child.try_wait()?.is_some()))?;
+        Ok(child.wait()?)
     }
 }
 

@@ -24,6 +24,7 @@ mod released;
 mod rolling_upgrade;
 mod rot;
 mod shared;
+mod signals;
 mod smoke;
 mod soak;
 mod stream;
@@ -134,7 +135,7 @@ const fn alone(
     Suite { is_alone: true, ..suite(name, limit, run) }
 }
 
-pub(crate) const SUITES: [Suite; 25] = [
+pub(crate) const SUITES: [Suite; 26] = [
     suite("smoke", |_| minutes(8), smoke::run),
     suite("kill_all", |context| minutes(2 + kill_all::rounds(context)), kill_all::run),
     alone("kill_chunkserver", |_| minutes(5), kill_chunkserver::run),
@@ -156,6 +157,7 @@ pub(crate) const SUITES: [Suite; 25] = [
     suite("fsx", |_| minutes(20), fsx::run),
     alone("failover", failover::limit, failover::run),
     suite("dead_mount", |_| minutes(4), dead_mount::run),
+    suite("signals", |_| minutes(8), signals::run),
     suite("killed_mounts", |context| minutes(2 + killed_mounts::rounds(context)), killed_mounts::run),
     suite("two_mounts", |context| minutes(5 + 2 * two_mounts::rounds(context)), two_mounts::run),
     alone("counts", |_| minutes(5), counts::run),

@@ -172,7 +172,7 @@ fn outage(cluster: &mut Cluster, other: &Path, content: &[u8]) -> Result<()> {
     let [(stalled, server), (healthy, _)] = &files[..] else { unreachable!("there are two files") };
     shell::signal(cluster.pid(server)?, Signal::STOP);
     std::thread::scope(|scope| {
-        let readers: Vec<_> = (0..2).map(|_| scope.spawn(|| read_past_cache(stalled))).collect();
+        let readers: Vec<_> = (0..4).map(|_| scope.spawn(|| read_past_cache(stalled))).collect();
         let meanwhile = wait::let_run(OUTAGE).and_then(|()| read_past_cache(healthy));
         let is_waiting = readers.iter().all(|reader| !reader.is_finished());
         cluster.kill(server).and_then(|()| cluster.restart(server))?;

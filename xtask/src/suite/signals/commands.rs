@@ -1,0 +1,72 @@
+//! What `mooseng sync` and `mooseng umount` have covered survives the death of the mount's daemon.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use rustix::process::Signal;
+
+use super::Unsynced;
+use crate::cluster::Cluster;
+use crate::extra_mount::{EXCLUSIVE, ExtraMount};
+use crate::{mounts, shell};
+
+const LIMIT: Duration = Duration::from_secs(60);
+
+pub(super) fn run(cluster: &Cluster) -> Result<()> {
+    for (name, settings) in [("sync", ""), ("sync-exclusive", EXCLUSIVE)] {
+        let mut mount = ExtraMount::start(cluster, name, settings)?;
+        let unsynced = Unsynced::write(&mount.point().join(name))?;
+        succeeds(cluster, "sync", &mount.point().join(name).join("open"))?;
+        mount.signal(Signal::KILL);
+        mount.wait()?;
+        drop(unsynced);
+        Unsynced::verify(cluster, name)?;
+        fails(cluster, "sync", mount.point(), "not running")?;
+        fails(cluster, "umount", mount.point(), "not running")?;
+        ensure!(!mounts::is_mounted(mount.point()), "umount has left a dead mount");
+    }
+
+    let mount = ExtraMount::start(cluster, "umount", "")?;
+    let unsynced = Unsynced::write(&mount.point().join("busy"))?;
+    fails(cluster, "umount", mount.point(), "busy")?;
+    fails(cluster, "umount", &mount.point().join("busy"), "not a mount point")?;
+    ensure!(mounts::is_mounted(mount.point()), "a failed umount has unmounted");
+    drop(unsynced);
+    drop(Unsynced::write(&mount.point().join("umount"))?);
+    succeeds(cluster, "umount", mount.point())?;
+    mount.signal(Signal::KILL);
+    ensure!(!mounts::is_mounted(mount.point()), "still mounted after umount");
+    Unsynced::verify(cluster, "umount")?;
+
+    for command in ["sync", "umount"] {
+        fails(cluster, command, cluster.data(), "not on a MooseNG mount")?;
+        fails(cluster, command, &cluster.data().join("missing"), "No such file")?;
+    }
+    println!("signals: sync and umount make closed, open and mapped files durable");
+    Ok(())
+}
+
+/// Runs a command without the cluster's addresses and keys. Returns its report and its messages.
+fn mooseng(cluster: &Cluster, command: &str, path: &Path) -> Result<(serde_json::Value, String)> {
+    let mut command = cluster.mooseng_elsewhere(&cluster.data().join("missing"), &[command, "--json"]);
+    let done = shell::finish(command.arg(path), LIMIT)?;
+    let report: serde_json::Value = serde_json::from_str(&done.stdout)?;
+    ensure!(report["ok"] == done.status.success(), "{}, but the report is {report}", done.status);
+    Ok((report, done.stderr))
+}
+
+fn succeeds(cluster: &Cluster, command: &str, path: &Path) -> Result<()> {
+    let (report, messages) = mooseng(cluster, command, path)?;
+    ensure!(report["ok"] == true && messages.is_empty(), "{command}: {messages}");
+    Ok(())
+}
+
+fn fails(cluster: &Cluster, command: &str, path: &Path, message: &str) -> Result<()> {
+    let (report, messages) = mooseng(cluster, command, path)?;
+    ensure!(
+        report["ok"] == false && messages.contains(message),
+        "{command}: expected {message:?}: {messages}"
+    );
+    Ok(())
+}
