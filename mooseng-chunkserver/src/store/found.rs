@@ -9,7 +9,6 @@ use std::thread;
 use mooseng_env::disk::OpenMode;
 use mooseng_types::Part;
 
-use super::anchor::out_of_files;
 use super::catalogue::Catalogue;
 use super::disk::ChunkDisk;
 use super::name::Stem;
@@ -144,9 +143,9 @@ fn finish_placing(disk: &ChunkDisk) -> io::Result<()> {
     for fetched in incoming_sidecars(disk)? {
         let file = match disk.disk.open(&fetched.meta, OpenMode::Read) {
             Ok(file) => file,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             // Skipping it would delete a copy that may be complete.
-            Err(error) if out_of_files(&error) => return Err(error),
-            Err(_) => continue,
+            Err(error) => return Err(error),
         };
         let Ok(header) = disk.read_header(fetched.part, &*file)? else { continue };
         let length = |path: &Path| match disk.disk.open(path, OpenMode::Read) {
