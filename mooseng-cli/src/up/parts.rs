@@ -15,6 +15,8 @@ use super::layout::{Layout, config_path};
 
 /// How long a part may take to stop before it is killed.
 const STOP_MAX: Duration = Duration::from_secs(15);
+/// The same for the mount, which tries for 60 s to save its dirty data.
+const MOUNT_STOP_MAX: Duration = Duration::from_secs(70);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
@@ -142,38 +144,45 @@ impl Parts {
 
     /// Stops all parts in order: the mount, so that everything is flushed, then chunkservers, then masters.
     pub(crate) fn stop(&mut self) -> anyhow::Result<()> {
-        let mut killed = Vec::new();
+        let mut failures = Vec::new();
         for kind in ["mount", "chunkserver", "master"] {
-            killed.extend(self.stop_kind(kind)?);
+            failures.extend(self.stop_kind(kind)?);
         }
         for part in &self.parts {
             // A file that is not there is as good as removed.
             drop(fs::remove_file(self.pid_file(&part.name)));
         }
-        ensure!(killed.is_empty(), "{} did not stop and had to be killed", killed.join(", "));
+        ensure!(failures.is_empty(), "{}", failures.join("; "));
         Ok(())
     }
 
+    /// Returns a message for each part that had to be killed, and for a mount that lost data.
     fn stop_kind(&mut self, kind: &str) -> anyhow::Result<Vec<String>> {
         let clock = SystemClock::default();
-        let mut killed = Vec::new();
+        let is_mount = kind == "mount";
+        let limit = if is_mount { MOUNT_STOP_MAX } else { STOP_MAX };
+        let mut failures = Vec::new();
         let mut asked = false;
         loop {
             let mut running =
                 self.parts.iter_mut().filter(|part| part.kind == kind && part.child.is_some()).peekable();
             if running.peek().is_none() {
-                return Ok(killed);
+                return Ok(failures);
             }
             for part in running {
                 let Some(child) = &mut part.child else { continue };
-                if child.try_wait()?.is_some() {
+                if let Some(status) = child.try_wait()? {
+                    if is_mount && asked && status.code().is_some_and(|code| code != 0) {
+                        let log = self.data.join("log").join(format!("{}.log", part.name));
+                        failures.push(format!("the mount did not save everything; see {}", log.display()));
+                    }
                     part.child = None;
                 } else if !asked {
                     signal(child, Signal::TERM);
-                } else if clock.monotonic() > STOP_MAX {
+                } else if clock.monotonic() > limit {
                     signal(child, Signal::KILL);
                     child.wait()?;
-                    killed.push(part.name.clone());
+                    failures.push(format!("{} did not stop and had to be killed", part.name));
                     part.child = None;
                 }
             }
