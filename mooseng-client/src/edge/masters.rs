@@ -283,7 +283,12 @@ impl MasterClient {
     ) -> Result<R::Reply> {
         self.request(kind, what, |session| {
             let number = Number::begin(session);
-            self.tries_in(session, limit, what, || make(number.meta()))
+            let tries = || self.tries_in(session, limit, what, || make(number.meta()));
+            match tries() {
+                // A master may still apply it, and only the reply updates this client's cache. The FUSE layer has released the caller.
+                (Err(ClientError::Interrupted), true) => (interrupt::masked(tries).0, true),
+                other => other,
+            }
         })
     }
 
@@ -365,9 +370,10 @@ impl MasterClient {
         make: impl Fn() -> R,
     ) -> (Result<R::Reply>, bool) {
         let mut retry = Retry::new(what, start, limit);
+        let mut is_unanswered = false;
         loop {
             let believed = self.watch.believed();
-            let (outcome, reused) = self.try_once(&believed, &make());
+            let (outcome, reused) = self.try_once(&believed, &make(), &mut is_unanswered);
             let now = self.clock.monotonic();
             let error = match outcome {
                 Ok(reply) => {
@@ -389,7 +395,7 @@ impl MasterClient {
             let stop = if is_closed { Err(ClientError::Closed) } else { interrupt::check() };
             match next {
                 Next::End(error) => return (Err(error), retry.is_in_doubt()),
-                _ if let Err(error) = stop => return (Err(error), retry.is_in_doubt()),
+                _ if let Err(error) = stop => return (Err(error), is_unanswered),
                 Next::Again => {}
                 Next::Pause(time) => self.clock.sleep(time),
                 Next::Await(time) => self.watch.wait(believed.news, time),
@@ -397,11 +403,12 @@ impl MasterClient {
         }
     }
 
-    /// One try on one connection. Tells also whether the connection had been used before.
+    /// One try on one connection. Tells also whether the connection had been used before. Sets `is_unanswered` if the request was sent and got no reply.
     fn try_once<R: Rpc>(
         &self,
         believed: &Believed,
         request: &R,
+        is_unanswered: &mut bool,
     ) -> (std::result::Result<R::Reply, CallError>, bool) {
         let begun = (self.clock.monotonic(), self.watch.answers());
         let keep_waiting = || self.may_wait(believed.term, begun, TRY_MAX);
@@ -415,6 +422,7 @@ impl MasterClient {
         let outcome = wire::call(&self.door, stream, request, SLICE, keep_waiting);
         match &outcome {
             Err(CallError::Transport(_)) => {
+                *is_unanswered = true;
                 // One that was closed while idle is seldom alone.
                 if reused {
                     lock(&self.idle).retain(|idle| idle.address != connection.address);

@@ -224,3 +224,25 @@ fn a_caller_that_has_just_dialled_a_frozen_leader_is_woken_too() {
     client.watch().claimed(&b.address);
     assert!(caller.join().unwrap() < Duration::from_millis(900), "less than the time-out of a hello");
 }
+
+#[test]
+fn an_interrupt_ends_a_change_only_if_no_master_has_received_it() {
+    let ((a, heard), (b, _b)) = (Straw::start(Rule::Leads), Straw::start(Rule::Leads));
+    let client = client(&[&a, &b]);
+    let change = |client: &MasterClient| {
+        let request = |_| pb::ResumeSessionRequest::default();
+        interrupt::within(Duration::ZERO, || client.numbered(Kind::Change, "change", request))
+    };
+    ask(&client);
+    a.set(Rule::Frozen);
+    heard.try_iter().for_each(drop);
+    std::thread::scope(|scope| {
+        let caller = scope.spawn(|| change(&client));
+        while heard.recv().unwrap() != pb::ResumeSessionRequest::KIND {}
+        client.watch().claimed(&b.address);
+        assert_eq!(caller.join().unwrap().unwrap().timeout_ms, 5);
+    });
+    a.set(Rule::Follows);
+    b.set(Rule::Follows);
+    assert!(matches!(change(&client), Err(ClientError::Interrupted)));
+}
