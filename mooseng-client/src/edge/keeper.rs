@@ -205,6 +205,17 @@ impl Keeper<'_> {
         }
     }
 
+    /// Adds the open files and the delegations to a keep-alive.
+    fn list_files(&self, client: &Client, request: &mut pb::ResumeSessionRequest) {
+        // A new epoch confirms that everything of the last one is forgotten.
+        client.beliefs.await_pass(client.beliefs.pass_needed(), FORGETTING_MAX);
+        let open = client.list_open();
+        request.open_inodes = open.inodes.iter().map(|inode| inode.raw()).collect();
+        (request.list_follows, request.as_of) = (true, open.as_of);
+        let held_back = client.held_back.list().into_iter().chain(self.masters.teller().directories());
+        request.delegated = held_back.map(InodeId::raw).collect();
+    }
+
     /// Tells the leader what it has to hear now. Returns whether it has to hear more at once: read leases were over, and can be had anew.
     fn keep_alive(&mut self, client: &Client, now: Duration) -> bool {
         let again = self.again.take();
@@ -235,13 +246,7 @@ impl Keeper<'_> {
             ..Default::default()
         };
         if list || client.opens().has_unlisted() {
-            // A new epoch confirms that everything of the last one is forgotten.
-            client.beliefs.await_pass(client.beliefs.pass_needed(), FORGETTING_MAX);
-            let open = client.list_open();
-            request.open_inodes = open.inodes.iter().map(|inode| inode.raw()).collect();
-            (request.list_follows, request.as_of) = (true, open.as_of);
-            let held_back = client.held_back.list().into_iter().chain(self.masters.teller().directories());
-            request.delegated = held_back.map(InodeId::raw).collect();
+            self.list_files(client, &mut request);
         }
         let sent = client.beliefs.now();
         // Whoever is believed to lead is asked first; if it is gone, another one may lead.

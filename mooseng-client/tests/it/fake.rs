@@ -294,13 +294,8 @@ impl State {
             pb::OpenSessionRequest::KIND => {
                 let session = self.id();
                 let read_lease_ms = self.gives_read_leases.then_some(60_000);
-                reply(&pb::OpenSessionReply {
-                    write_back_bytes: None,
-                    session,
-                    timeout_ms: 60_000,
-                    copies: 2,
-                    read_lease_ms,
-                })
+                let opened = pb::OpenSessionReply { session, read_lease_ms, ..Default::default() };
+                reply(&pb::OpenSessionReply { timeout_ms: 60_000, copies: 2, ..opened })
             }
             pb::ResumeSessionRequest::KIND => {
                 let request: pb::ResumeSessionRequest = ask(frame);

@@ -68,7 +68,8 @@ fn changed(
 
 /// Rows besides those that say what the store is.
 fn some_rows() -> impl Strategy<Value = Rows> {
-    let key = vec(b'n'..=b'z', 1..6);
+    // Opening a store decodes the table of lapsed sessions.
+    let key = vec(b'n'..=b'z', 1..6).prop_filter("table q", |key| key[0] != b'q');
     btree_map(key, vec(any::<u8>(), 0..40).prop_map(Bytes::from), 0..60)
 }
 

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use mooseng_chunkserver::Request;
 use mooseng_client::chunk::{Fault, Grant, Granted, Located, Opened, Placement};
 use mooseng_client::file::{
-    Action, Ask, Event, LocateJob, PartAnswer, PartRead, PartStep, Prepare, Source, Span, Split, SyncJob,
-    Wish,
+    Action, Ask, Event, InlineJob, LocateJob, PartAnswer, PartRead, PartStep, Prepare, Source, Span, Split,
+    SyncJob, Wish,
 };
 use mooseng_client::messages::{self, WriteHow};
 use mooseng_client::session::Kind;
@@ -68,11 +68,7 @@ impl Process {
                 Event::Synced(job, done)
             }
             Action::WriteInline(job) => {
-                let request = |meta| {
-                    let expected = self.with(inode, |file| file.expected_version());
-                    messages::guarded_write_inline(meta, inode, &job, expected, self.wall())
-                };
-                let done = self.for_attr("write a small file", request).await;
+                let done = self.write_inline(inode, &job).await;
                 Event::WroteInline(job, done)
             }
             Action::Commit(job) => {
@@ -96,6 +92,14 @@ impl Process {
                 Event::SizeSet(done)
             }
         }
+    }
+
+    async fn write_inline(&self, inode: InodeId, job: &InlineJob) -> Result<Attr> {
+        let request = |meta| {
+            let expected = self.with(inode, |file| file.expected_version());
+            messages::guarded_write_inline(meta, inode, job, expected, self.wall())
+        };
+        self.for_attr("write a small file", request).await
     }
 
     fn is_written(&self, job: &SyncJob) -> bool {

@@ -91,11 +91,12 @@ fn whoever_looks_at_a_new_file_sees_what_its_maker_has_closed() {
 }
 
 #[test]
-fn where_room_is_scarce_a_close_has_to_tell_so() {
+fn a_full_class_gets_no_reservation_and_no_delegation_under_an_old_one() {
     let (mut leader, _) = delegated();
     let disk = |free_bytes| pb::DiskStatus { total_bytes: 1 << 40, free_bytes, ..Default::default() };
     leader.serve_chunks(1);
     let mut delegates = |seq, free_bytes| {
+        leader.pass(Duration::from_millis(300));
         let beat = pb::HeartbeatRequest { server: 1, disks: vec![disk(free_bytes)], ..Default::default() };
         leader.ask(101, &beat).unwrap();
         let create = pb::CreateRequest {
@@ -107,9 +108,12 @@ fn where_room_is_scarce_a_close_has_to_tell_so() {
             delegate: true,
             ..Default::default()
         };
-        leader.ask(1, &create).unwrap().delegated
+        let is_delegated = leader.ask(1, &create).unwrap().delegated;
+        let keep_alive = pb::ResumeSessionRequest { session: 1, read_epoch: EPOCH, ..Default::default() };
+        (is_delegated, leader.ask(1, &keep_alive).unwrap().write_back_bytes)
     };
-    assert_eq!([(2, 1 << 30), (3, 1 << 39)].map(|(seq, free)| delegates(seq, free)), [false, true]);
+    assert_eq!(delegates(2, 1 << 39), (true, Some(32 << 20)));
+    assert_eq!(delegates(3, 1 << 30), (false, Some(0)));
 }
 
 #[test]

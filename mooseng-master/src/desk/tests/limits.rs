@@ -245,24 +245,10 @@ fn lists_of_any_length_end_no_master() {
         ..Default::default()
     });
     t.border("data", INLINE_MAX as usize, (Comes::Refused(FsError::LeaseHeld), BAD), |meta, length| {
-        pb::WriteInlineRequest {
-            content_version: None,
-            made_ns: 0,
-            meta,
-            inode,
-            data: bytes(length),
-            ..Default::default()
-        }
+        pb::WriteInlineRequest { meta, inode, data: bytes(length), ..Default::default() }
     });
-    let meta = t.meta();
-    let data = pb::WriteInlineRequest {
-        meta,
-        inode,
-        data: bytes(HUGE),
-        offset: u32::MAX,
-        append: true,
-        ..Default::default()
-    };
+    let data = pb::WriteInlineRequest { meta: t.meta(), inode, data: bytes(HUGE), ..Default::default() };
+    let data = pb::WriteInlineRequest { offset: u32::MAX, append: true, ..data };
     t.check("data", &data, BAD);
     let disk = || pb::DiskStatus {
         total_bytes: u64::MAX,

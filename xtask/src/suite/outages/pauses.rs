@@ -19,14 +19,18 @@ const PAUSE: Duration = Duration::from_secs(13);
 const LIMIT: Duration = Duration::from_secs(60);
 /// Writes 2 MB through a shell builtin, so that no other process closes the descriptor.
 const BULK: &str = "printf '%2000000s' '' >&3";
+/// The last changes have to be still on the client when it stops.
+const LONGEST_DELAYS: &str = "name_delay_ms = 500\nclose_delay_ms = 500";
 
 pub(super) fn run(cluster: &Cluster) -> Result<()> {
-    // The longest delay, so that the last changes are still on the client when it stops.
-    let paused = ExtraMount::start(cluster, "mount-paused", "name_delay_ms = 500")?;
+    let paused = ExtraMount::start(cluster, "mount-paused", LONGEST_DELAYS)?;
     let (a, b) = (paused.point(), cluster.mount_point());
     steady_log(a, b)?;
     small_and_large_writer(a, b)?;
     long_pause(&paused, b)?;
+    paused.stop()?;
+    // After a loss, a mount writes everything back at each close for a while.
+    let paused = ExtraMount::start(cluster, "mount-frozen", LONGEST_DELAYS)?;
     rejected_create(&paused, b)?;
     let health = shell::finish(&mut cluster.mooseng(&["health"]), LIMIT)?.stdout;
     ensure!(health.contains("LOST_AND_FOUND"), "health says: {health}");
