@@ -43,6 +43,8 @@ fn fill_and_free(cluster: &mut Cluster) -> Result<()> {
     write_files(&mount, 0)?;
     // The Raft log needs no new space for the next round then.
     wait::until(LIMIT, "all masters to have a spare log segment", || {
+        // A master fills its spare segment in steps, one after each log batch.
+        setxattr(&mount, "user.step", b"", XattrFlags::empty())?;
         Ok(MASTERS.iter().all(|master| data.join(master).join("log/prepared.spare").exists()))
     })?;
     for master in MASTERS {
