@@ -91,7 +91,7 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
         Ok(false) => Ok(()),
         Err(error) => Err(error),
     };
-    let stopped = parts.stop();
+    let stopped = parts.stop(&mount);
     // A mount that died, or had to be killed, has left its mount point behind.
     let cleared = system::clear_dead_mount(&mount);
     done.and(stopped).and(cleared).map(|()| ExitCode::SUCCESS)

@@ -12,10 +12,11 @@ use mooseng_env::{Clock as _, SystemClock};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 use super::layout::{Layout, config_path};
+use super::system;
 
 /// How long a part may take to stop before it is killed.
 const STOP_MAX: Duration = Duration::from_secs(15);
-/// The same for the mount, which tries for 60 s to save its dirty data.
+/// The same for a mount that has detached, and so is not stuck. It tries for 60 s to save its dirty data.
 const MOUNT_STOP_MAX: Duration = Duration::from_secs(70);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
@@ -143,10 +144,10 @@ impl Parts {
     }
 
     /// Stops all parts in order: the mount, so that everything is flushed, then chunkservers, then masters.
-    pub(crate) fn stop(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn stop(&mut self, mount: &Path) -> anyhow::Result<()> {
         let mut failures = Vec::new();
         for kind in ["mount", "chunkserver", "master"] {
-            failures.extend(self.stop_kind(kind)?);
+            failures.extend(self.stop_kind(kind, mount)?);
         }
         for part in &self.parts {
             // A file that is not there is as good as removed.
@@ -157,10 +158,12 @@ impl Parts {
     }
 
     /// Returns a message for each part that had to be killed, and for a mount that lost data.
-    fn stop_kind(&mut self, kind: &str) -> anyhow::Result<Vec<String>> {
+    fn stop_kind(&mut self, kind: &str, mount: &Path) -> anyhow::Result<Vec<String>> {
         let clock = SystemClock::default();
         let is_mount = kind == "mount";
-        let limit = if is_mount { MOUNT_STOP_MAX } else { STOP_MAX };
+        let is_saving = || {
+            is_mount && clock.monotonic() < MOUNT_STOP_MAX && matches!(system::is_mounted(mount), Ok(false))
+        };
         let mut failures = Vec::new();
         let mut asked = false;
         loop {
@@ -179,7 +182,7 @@ impl Parts {
                     part.child = None;
                 } else if !asked {
                     signal(child, Signal::TERM);
-                } else if clock.monotonic() > limit {
+                } else if clock.monotonic() > STOP_MAX && !is_saving() {
                     signal(child, Signal::KILL);
                     child.wait()?;
                     failures.push(format!("{} did not stop and had to be killed", part.name));
