@@ -1,5 +1,5 @@
-//! Buffers that are used again. The first touch of fresh memory costs about 10 µs per 4 KiB on a virtual machine, more
-//! than copying through it; and a budget is what bounds the memory of all requests at work.
+//! A pool of reusable buffers. Faulting in fresh memory costs about 10 µs per 4 KiB on a virtual machine, more than
+//! copying through it. The pool's budget bounds the memory of all requests in flight.
 
 mod pages;
 
@@ -9,12 +9,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use self::pages::Pages;
 use crate::Signal;
 
-/// The longest buffer, in bytes: a piece of 1 MiB that begins and ends in the midst of blocks.
+/// The largest buffer, in bytes: a 1 MiB piece that is not block-aligned at either end.
 pub const LENGTH_MAX: usize = PIECE + (128 << 10);
-/// Sizes of buffers, in bytes: one block and its neighbour, a part of a piece in 4+2, a client's piece, and the longest.
+/// Buffer size classes, in bytes: two adjacent blocks, a piece's shard in 4+2, a client's piece, and the maximum.
 const CLASSES: [usize; 4] = [128 << 10, PIECE / 4, PIECE, LENGTH_MAX];
 
-/// The classes whose buffers are shares of huge pages.
+/// The classes whose buffers are slices of huge pages.
 const OF_HUGE_PAGES: [usize; 2] = [1, 2];
 const PIECE: usize = 1 << 20;
 
@@ -30,14 +30,14 @@ pub struct BufferPool {
 struct State {
     used_bytes: usize,
     free: [Vec<Pages>; CLASSES.len()],
-    /// The fewest that were free at any time since the last [`BufferPool::trim`].
+    /// The minimum free count of each class since the last [`BufferPool::trim`].
     never_used: [usize; CLASSES.len()],
 }
 
-/// Bytes on loan from a pool. They begin at a page of memory, as direct I/O wants it.
+/// A buffer from a pool, page-aligned as direct I/O requires.
 #[derive(Debug)]
 pub struct Buffer {
-    /// There until the loan ends.
+    /// `Some` until the buffer is dropped.
     pages: Option<Pages>,
     length: usize,
     class: usize,
@@ -45,13 +45,14 @@ pub struct Buffer {
 }
 
 impl BufferPool {
-    /// A pool that has at most `budget_bytes` out at once.
+    /// Creates a pool that has at most `budget_bytes` in use at once.
     pub fn new(budget_bytes: usize) -> Arc<Self> {
         let budget_bytes = budget_bytes.max(LENGTH_MAX);
         Arc::new(Self { state: Mutex::default(), returned: Signal::default(), budget_bytes })
     }
 
-    /// A buffer of `length` bytes, at most [`LENGTH_MAX`], of any content. Waits while the budget is used up.
+    /// Returns a buffer of `length` bytes, at most [`LENGTH_MAX`], with arbitrary content. Waits while the budget is
+    /// used up.
     pub fn take(self: &Arc<Self>, length: usize) -> Buffer {
         let (length, class) = class_of(length);
         let size = CLASSES[class];
@@ -60,13 +61,13 @@ impl BufferPool {
         self.loan(state, class, length)
     }
 
-    /// The same without waiting: beyond the budget, the memory goes back to the kernel after its use.
+    /// Like `take`, without waiting. Memory beyond the budget returns to the kernel after use.
     pub fn lend(self: &Arc<Self>, length: usize) -> Buffer {
         let (length, class) = class_of(length);
         self.loan(self.lock(), class, length)
     }
 
-    /// The same within the budget; `None` if it is used up.
+    /// Like `take`, but returns `None` if the budget is used up.
     pub fn try_take(self: &Arc<Self>, length: usize) -> Option<Buffer> {
         let (length, class) = class_of(length);
         let state = self.lock();
@@ -82,7 +83,7 @@ impl BufferPool {
         Buffer { pages, length, class, pool: Arc::clone(self) }
     }
 
-    /// Memory that was not used before. The rest of a huge page is kept for the next buffers.
+    /// Allocates new memory. The rest of a huge page is kept for later buffers.
     fn fresh(&self, class: usize) -> Pages {
         if !OF_HUGE_PAGES.contains(&class) {
             return Pages::new(CLASSES[class]);
@@ -94,8 +95,8 @@ impl BufferPool {
         first
     }
 
-    /// Keeps memory for later; gives it back where the pool has enough. What is kept counts against the budget as well, so
-    /// that the classes together stay below it.
+    /// Keeps memory for reuse, or returns it if the pool has enough. Kept memory counts against the budget, so that all
+    /// classes together stay below it.
     fn keep(&self, state: &mut State, class: usize, pages: Pages) -> Option<Pages> {
         let kept: usize = state.free.iter().zip(CLASSES).map(|(free, size)| free.len() * size).sum();
         if kept + state.used_bytes + CLASSES[class] > self.budget_bytes {
@@ -105,7 +106,7 @@ impl BufferPool {
         None
     }
 
-    /// Gives back the memory of what nobody has needed since the last call.
+    /// Frees the memory that has been unused since the last call.
     pub fn trim(&self) {
         let mut state = self.lock();
         let mut unused = Vec::new();
@@ -114,7 +115,7 @@ impl BufferPool {
             unused.extend(state.free[class].drain(..never_used));
             state.never_used[class] = state.free[class].len();
         }
-        // To give memory back takes its time.
+        // Unmapping is slow, so release the lock first.
         drop(state);
         drop(unused);
     }
@@ -124,7 +125,7 @@ impl BufferPool {
     }
 }
 
-/// A length that a buffer can have, and the class of such a buffer.
+/// Returns the clamped length and its size class.
 fn class_of(length: usize) -> (usize, usize) {
     let length = length.min(LENGTH_MAX);
     (length, CLASSES.iter().position(|size| length <= *size).unwrap_or(CLASSES.len() - 1))
@@ -157,7 +158,7 @@ impl Drop for Buffer {
         let too_much = self.pages.take().and_then(|pages| self.pool.keep(&mut state, self.class, pages));
         drop(state);
         self.pool.returned.notify_all();
-        // To give memory back takes its time.
+        // Unmapping is slow, so it happens outside the lock.
         drop(too_much);
     }
 }

@@ -1,16 +1,16 @@
-//! Time: a monotonic clock for time-outs and leases, a wall clock for what people see.
+//! Clocks: a monotonic one for timeouts and leases, and a wall clock for timestamps.
 
 use std::fmt::Debug;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use mooseng_types::TimeNs;
 
-/// Where time comes from.
+/// A source of time.
 pub trait Clock: Send + Sync + Debug + 'static {
-    /// Time since some fixed moment; never goes back. Stands still while the machine is suspended.
+    /// Time since some fixed moment; never goes back. Stops while the machine is suspended.
     fn monotonic(&self) -> Duration;
 
-    /// The same with the time for which the machine was suspended: for leases that others time. Counts from another moment.
+    /// Monotonic time that includes suspension, for leases that other nodes time. It has a different origin.
     fn unsuspended(&self) -> Duration {
         self.monotonic()
     }
@@ -18,7 +18,7 @@ pub trait Clock: Send + Sync + Debug + 'static {
     /// The wall clock; may jump either way.
     fn wall(&self) -> TimeNs;
 
-    /// Waits. Only for back-off between tries; never to wait for something that could be waited for itself.
+    /// Sleeps. Use only for retry backoff, never to poll for an event that can be waited for.
     fn sleep(&self, duration: Duration);
 }
 

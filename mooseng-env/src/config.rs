@@ -1,6 +1,6 @@
-//! Configuration files: TOML becomes a struct, or one line that says which file, what is wrong, and what to do about it.
+//! Parses TOML configuration files into structs. An error is one line that gives the file, the problem and a remedy.
 //!
-//! What the values mean is checked by whoever has them.
+//! The caller validates the meaning of the values.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use mooseng_types::level::SUPPORTED;
 use mooseng_types::{Level, Levels};
 use serde::de::DeserializeOwned;
 
-/// Why a configuration cannot be used; one line. Nobody but a person can do anything about it.
+/// A one-line configuration error, which only an operator can fix.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ConfigError {
@@ -50,13 +50,13 @@ impl ConfigError {
         Self::Other { wrong: wrong.into(), remedy: remedy.into() }
     }
 
-    /// A value that cannot be: its key, and what it would have to be.
+    /// Creates the error for an invalid value: its key, and what it must be.
     #[must_use]
     pub fn value(key: &'static str, problem: impl Into<String>) -> Self {
         Self::Value { key, problem: problem.into() }
     }
 
-    /// The same, said of `file` unless it names a file already.
+    /// Attributes the error to `file`, unless it already names one.
     #[must_use]
     pub fn in_file(self, file: &Path) -> Self {
         match self {
@@ -88,7 +88,7 @@ pub fn load<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T, ConfigError>) 
     text.and_then(|text| parse(&text)).map_err(|error| error.in_file(path))
 }
 
-/// The struct that a TOML text is; the error names the line.
+/// Parses TOML text into a struct; the error names the line.
 pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, ConfigError> {
     toml::from_str(text).map_err(|error| {
         let line = error.span().map_or(1, |span| 1 + text[..span.start].matches('\n').count());
@@ -96,7 +96,7 @@ pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, ConfigError> {
     })
 }
 
-/// The levels of this release up to `level_max`, which a file may name to hold an upgrade back.
+/// Returns this release's format levels up to `level_max`, which a configuration may set to delay an upgrade.
 pub fn levels(level_max: Option<u16>) -> Result<Levels, ConfigError> {
     let Some(highest) = level_max else { return Ok(SUPPORTED) };
     SUPPORTED

@@ -1,4 +1,4 @@
-//! What every daemon does once: logs, the word to systemd, a lock on its data directory, what it asks of the kernel.
+//! Common daemon setup: logging, systemd notification, the data directory lock and kernel settings.
 
 use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
@@ -22,8 +22,8 @@ pub fn start_logging(json: bool) {
     drop(started);
 }
 
-/// Tells the service manager about a change of state, `READY=1` or `STOPPING=1` (`sd_notify(3)`). Does nothing where
-/// no service manager asked for it.
+/// Notifies the service manager of a state change, `READY=1` or `STOPPING=1` (`sd_notify(3)`). Does nothing if no
+/// service manager asked for it.
 pub fn notify(state: &str) {
     let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return };
     if let Err(error) = tell(&name, state) {
@@ -31,7 +31,7 @@ pub fn notify(state: &str) {
     }
 }
 
-/// A socket whose name begins with `@` is in no directory (`unix(7)`: abstract).
+/// Sends the state. A name that begins with `@` is an abstract socket (`unix(7)`).
 fn tell(name: &OsStr, state: &str) -> io::Result<()> {
     let address = match name.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
@@ -41,10 +41,10 @@ fn tell(name: &OsStr, state: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Open files that servers ask for: chunks, or the tables of many groups' stores, and connections.
+/// The open file limit that servers request, for chunks or many groups' store tables, and for connections.
 const OPEN_FILES: u64 = 65_536;
 
-/// Asks for more open files than the usual 1024, as many as the machine allows.
+/// Raises the open file limit from the usual 1024, as far as the machine allows.
 pub fn raise_open_files() {
     let now = getrlimit(Resource::Nofile);
     let most = now.maximum.unwrap_or(OPEN_FILES);
@@ -62,15 +62,15 @@ pub fn open_files_limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Has memory given to this process in pages of the usual size. For a process with many threads that seldom work: each keeps
-/// what it has last touched, which would be 2 MiB instead of some pages.
+/// Disables transparent huge pages. With many mostly idle threads, each would otherwise keep 2 MiB resident instead of
+/// a few pages.
 pub fn keep_pages_small() {
     if let Err(error) = disable_transparent_huge_pages(true) {
         tracing::warn!(%error, "huge pages were not turned off");
     }
 }
 
-/// A lock on a data directory that ends with the process, whatever happens to it.
+/// A lock on a data directory, released however the process ends.
 #[derive(Debug)]
 pub struct DirLock {
     _file: File,

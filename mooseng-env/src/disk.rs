@@ -1,14 +1,15 @@
-//! Files behind a trait, so that what survives a crash can be tested.
+//! A file system trait, so that crash behaviour can be tested.
 //!
 //! The contract, which [`contract`] checks for every implementation:
 //!
-//! - What was written is read back at once by everybody, in this process or after a kill of it.
-//! - After a power cut only this is certain: a file's bytes and length as of its last returned [`DiskFile::sync_data`],
-//!   and a directory's entries as of its last returned [`Disk::sync_dir`]. Of what was written since, any sector of 512
-//!   bytes may be there or not, in any order.
-//! - A failed `sync_data` says nothing about what is on the disk, and the next one may lie. Never try again: stop.
-//! - Without a power cut a byte is lost only if its write-back fails. [`Disk::kept_since`] and [`Disk::sync_all`] together tell
-//!   whether either has happened since another process wrote.
+//! - A write is visible to all readers at once, in this process or after it is killed.
+//! - A power cut preserves only a file's bytes and length as of its last completed [`DiskFile::sync_data`], and a
+//!   directory's entries as of its last completed [`Disk::sync_dir`]. Any 512-byte sector written since may survive or
+//!   not, in any order.
+//! - After a failed `sync_data` the disk's content is unknown, and the next call may falsely succeed. Stop instead of
+//!   retrying.
+//! - Without a power cut, data is lost only if its write-back fails. [`Disk::kept_since`] and [`Disk::sync_all`]
+//!   together detect whether either has happened since another process wrote.
 
 mod contract;
 mod file;
@@ -47,28 +48,29 @@ pub enum OpenMode {
 pub trait Disk: Send + Sync + Debug + 'static {
     /// Opens a file.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
-    /// Makes a directory and those above it.
+    /// Creates a directory and its parents.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Makes a directory's entries durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Renames a file, replacing what has the new name.
+    /// Renames a file, replacing any existing target.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// The entries of a directory, sorted.
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>>;
-    /// Bytes in all and bytes free for this process on the disk of `path`.
+    /// Returns the total bytes, and those free for this process, on the disk of `path`.
     fn space(&self, path: &Path) -> io::Result<(u64, u64)>;
-    /// Which device `path` is on: the same number for everything on one, another one where something else is mounted.
+    /// Returns the id of the device that `path` is on; it differs where something else is mounted.
     fn device(&self, path: &Path) -> io::Result<u64>;
-    /// Names the time for which whatever was written to the file system of `path` has been kept, but for failed write-backs: each
-    /// start of the machine and each mount begins another one. `None` where nobody can tell.
+    /// Identifies the period in which all writes to the file system of `path` have been kept, except for failed
+    /// write-backs. Each boot and each mount starts a new one. `None` if it cannot be determined.
     fn kept_since(&self, path: &Path) -> Option<String>;
-    /// Makes everything durable that was written to the file system of `path`, by whomever (`syncfs(2)`). Fails if a write-back has
-    /// failed of which nobody was told in this way before. The next call does not tell of it again.
+    /// Makes all writes to the file system of `path` durable, by any process (`syncfs(2)`). Fails if a write-back
+    /// failed that no earlier call reported; each failure is reported once.
     fn sync_all(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes `path` hold exactly `bytes`, durably and all or nothing: writes a file beside it, syncs, renames.
+    /// Replaces the content of `path` with `bytes`, durably and atomically: writes a temporary file, syncs and renames
+    /// it.
     fn write_whole(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let beside = path.with_extension("tmp");
         match self.remove(&beside) {
@@ -98,23 +100,23 @@ pub trait DiskFile: Send + Sync + Debug {
     fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Writes all of `bytes`, extending the file where needed.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
-    /// The same for bytes that nobody is likely to read soon: past the kernel's cache as far as address, length and offset
-    /// are multiples of 4 KiB and the file system can do it, which saves a copy and the cache's memory.
+    /// Writes data that is unlikely to be read soon. Uses direct I/O as far as address, length and offset are multiples
+    /// of 4 KiB and the file system supports it, which saves a copy and page cache memory.
     fn write_bulk_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.write_all_at(bytes, offset)
     }
-    /// Fills `into` with bytes that nobody is likely to read again soon: past the kernel's cache as far as address, length and offset
-    /// are multiples of 4 KiB and the file system can do it. Otherwise as [`Self::read_exact_at`].
+    /// Reads data that is unlikely to be read again soon. Uses direct I/O as far as address, length and offset are
+    /// multiples of 4 KiB and the file system supports it. Otherwise like [`Self::read_exact_at`].
     fn read_bulk_at(&self, into: &mut [u8], offset: u64) -> io::Result<()> {
         self.read_exact_at(into, offset)
     }
-    /// Whether the kernel has most of a range in its cache, or cannot tell.
+    /// Whether most of a range is in the page cache; `true` if unknown.
     fn is_cached(&self, _offset: u64, _length: u64) -> bool {
         true
     }
     /// Makes content and length durable (`fdatasync(2)`).
     fn sync_data(&self) -> io::Result<()>;
-    /// Cuts the file or extends it with zeros.
+    /// Truncates the file or extends it with zeros.
     fn set_len(&self, length: u64) -> io::Result<()>;
     /// The file's length.
     fn len(&self) -> io::Result<u64>;
@@ -122,11 +124,11 @@ pub trait DiskFile: Send + Sync + Debug {
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
-    /// Reserves room for `length` bytes at `offset` and extends the file to hold them (`posix_fallocate(3)`).
+    /// Allocates space for `length` bytes at `offset` and extends the file to hold them (`posix_fallocate(3)`).
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()>;
-    /// Begins to write back a range, to make a later `sync_data` short. Promises nothing.
+    /// Starts write-back of a range, to shorten a later `sync_data`. Guarantees nothing.
     fn start_writeback(&self, offset: u64, length: u64);
-    /// The descriptor, for `sendfile(2)` and its like; `None` where there is no kernel behind the file.
+    /// Returns the descriptor, for `sendfile(2)` and similar calls; `None` for a simulated file.
     fn fd(&self) -> Option<BorrowedFd<'_>>;
 
     /// Fills `into`; fails with `UnexpectedEof` where the file is too short.

@@ -1,13 +1,13 @@
-//! Randomness.
+//! Sources of random bytes.
 
 use std::fmt::Debug;
 
-/// Where random bytes come from.
+/// A source of random bytes.
 pub trait Entropy: Send + Sync + Debug + 'static {
-    /// Fills `into` with random bytes, good enough for keys.
+    /// Fills `into` with cryptographically secure random bytes.
     fn fill(&self, into: &mut [u8]);
 
-    /// A random number.
+    /// Returns a random number.
     fn next_u64(&self) -> u64 {
         let mut bytes = [0; 8];
         self.fill(&mut bytes);
@@ -15,13 +15,13 @@ pub trait Entropy: Send + Sync + Debug + 'static {
     }
 }
 
-/// The kernel's random numbers.
+/// The kernel's random number generator.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemEntropy;
 
 impl Entropy for SystemEntropy {
     /// # Panics
-    /// If the kernel has none: nothing safe can be done without.
+    /// If the kernel provides no random bytes, since no safe fallback exists.
     fn fill(&self, into: &mut [u8]) {
         if let Err(error) = getrandom::fill(into) {
             panic!("the kernel gives no random numbers: {error}");
@@ -29,10 +29,10 @@ impl Entropy for SystemEntropy {
     }
 }
 
-/// Random bytes for one use, good enough for keys.
+/// Returns cryptographically secure random bytes for a single use.
 ///
 /// # Panics
-/// As [`SystemEntropy`] does.
+/// Under the same conditions as [`SystemEntropy`].
 #[must_use]
 pub fn nonce() -> [u8; 32] {
     let mut bytes = [0; 32];

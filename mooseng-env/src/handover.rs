@@ -1,7 +1,7 @@
-//! An open file, handed from one process to another on the same machine (`unix(7)`, `SCM_RIGHTS`).
+//! Passes a file descriptor between processes on the same machine (`unix(7)`, `SCM_RIGHTS`).
 //!
-//! Whoever wants the file makes a [`Mailbox`] under a name that nobody can guess, and tells it over a connection on which both have proved
-//! who they are. The name leads there only on the same machine, and in the same network namespace.
+//! The receiver creates a [`Mailbox`] with an unguessable name and sends that name over a mutually authenticated
+//! connection. The name resolves only on the same machine and in the same network namespace.
 
 use std::fs::File;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -17,7 +17,7 @@ use rustix::net::{
 
 use crate::nonce;
 
-/// Where an open file can be sent to.
+/// A socket that receives file descriptors.
 #[derive(Debug)]
 pub struct Mailbox {
     socket: UnixDatagram,
@@ -25,10 +25,10 @@ pub struct Mailbox {
 }
 
 impl Mailbox {
-    /// A new one, under a name of its own.
+    /// Creates a mailbox with a unique name.
     ///
     /// # Errors
-    /// If the kernel gives no socket.
+    /// If the socket cannot be created.
     pub fn open() -> io::Result<Self> {
         let name = nonce();
         let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name)?)?;
@@ -36,13 +36,13 @@ impl Mailbox {
         Ok(Self { socket, name })
     }
 
-    /// What leads here.
+    /// Returns the address of the mailbox.
     #[must_use]
     pub fn name(&self) -> &[u8] {
         &self.name
     }
 
-    /// A file that has been sent.
+    /// Receives a file that was sent to the mailbox.
     ///
     /// # Errors
     /// `WouldBlock` if there is none.
@@ -60,7 +60,7 @@ impl Mailbox {
     }
 }
 
-/// Sends an open file to the mailbox of this name. It is the receiver's as well from then on, with the rights that it was opened with.
+/// Sends an open file to the named mailbox. The receiver then shares the file, with the access mode it was opened with.
 ///
 /// # Errors
 /// If there is no such mailbox on this machine, or it is full.

@@ -1,7 +1,7 @@
-//! The one door to the outside: clock, entropy, disk, owned threads, configuration files, logs.
+//! The sole interface to the operating system: clock, entropy, disk, owned threads, configuration files and logs.
 //!
-//! Cores take time and randomness as arguments; edges get them here, so that the simulator can put a world of its own
-//! behind the same traits.
+//! Cores take time and randomness as arguments. Runtimes obtain them here, so that the simulator can substitute its own
+//! implementations of the same traits.
 
 pub mod buffer;
 pub mod clock;

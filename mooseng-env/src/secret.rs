@@ -1,5 +1,5 @@
-//! Secrets in files: the key that masters and chunkservers of a cluster share, and those that are made from it for clients
-//! and administrators.
+//! Key files: the cluster key shared by masters and chunkservers, and the client and administrator keys derived from
+//! it.
 
 use std::fmt;
 use std::fs::{OpenOptions, Permissions};
@@ -13,15 +13,15 @@ use crate::config::ConfigError;
 
 const SIZE: usize = 32;
 
-/// What to do about a `key_file` that cannot be used.
+/// The advice shown for an unusable `key_file`.
 pub const REMEDY: &str = "copy the cluster's key from a master, or correct key_file";
 
-/// 32 bytes that are nobody else's business: not shown, and overwritten when they are dropped.
+/// A 32-byte secret that is never displayed and is zeroed on drop.
 #[derive(Clone)]
 pub struct Secret(Zeroizing<[u8; SIZE]>);
 
 impl Secret {
-    /// Takes over `bytes`, which are zero afterwards.
+    /// Creates a secret from `bytes` and zeroes them.
     #[must_use]
     pub fn take(bytes: &mut [u8; SIZE]) -> Self {
         let secret = Self(Zeroizing::new(*bytes));
@@ -29,7 +29,7 @@ impl Secret {
         secret
     }
 
-    /// Reads 64 hexadecimal digits; space around them does not count.
+    /// Parses 64 hexadecimal digits, ignoring surrounding whitespace.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let digits = text.trim().as_bytes();
@@ -45,7 +45,7 @@ impl Secret {
         Some(Self(bytes))
     }
 
-    /// Reads the file that a configuration names; `remedy` says what to do if it cannot be used.
+    /// Reads a configured key file. `remedy` is the advice shown if the file is unusable.
     pub fn load(path: &Path, remedy: &str) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(path).map(Zeroizing::new);
         let secret = text.map_err(|error| ConfigError::new(error.to_string(), remedy)).and_then(|text| {
@@ -54,19 +54,19 @@ impl Secret {
         secret.map_err(|error| error.in_file(path))
     }
 
-    /// Writes 64 hexadecimal digits into a file that nobody else may read; one that is there is replaced.
+    /// Writes 64 hexadecimal digits to a file that only its owner can read, replacing any existing file.
     pub fn save(&self, path: &Path) -> io::Result<()> {
         let digits: Zeroizing<String> =
             Zeroizing::new(self.0.iter().map(|byte| format!("{byte:02x}")).collect());
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
-        // One that was there keeps its mode otherwise.
+        // An existing file would otherwise keep its mode.
         file.set_permissions(Permissions::from_mode(0o600))?;
         file.write_all(digits.as_bytes())?;
         // A pipe or a terminal cannot be synced.
         if file.metadata()?.is_file() { file.sync_all() } else { Ok(()) }
     }
 
-    /// Whether [`Secret::save`] would destroy something: `path` is a file that is neither empty nor holds this secret.
+    /// Whether [`Secret::save`] would destroy data: `path` is a non-empty file that does not hold this secret.
     pub fn would_overwrite(&self, path: &Path) -> io::Result<bool> {
         match std::fs::metadata(path) {
             Ok(found) if found.is_file() && found.len() > 0 => {
@@ -77,7 +77,7 @@ impl Secret {
         }
     }
 
-    /// What it is.
+    /// Returns the secret bytes.
     #[must_use]
     pub fn bytes(&self) -> &[u8; SIZE] {
         &self.0

@@ -1,4 +1,5 @@
-//! A condition variable that asks nothing of the kernel while nobody waits; the standard one makes a system call for every notice.
+//! A condition variable that makes no system call while no thread waits. The standard one makes one for every
+//! notification.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Condvar, LockResult, MutexGuard, WaitTimeoutResult};
@@ -6,8 +7,8 @@ use std::time::Duration;
 
 use crate::waits;
 
-/// As [`Condvar`]. Whoever gives notice must have changed what is waited for under the mutex: then either the other one is seen to wait,
-/// or it sees the change.
+/// Like [`Condvar`]. The notifier must have changed the condition under the mutex, so that either it sees the waiter or
+/// the waiter sees the change.
 #[derive(Debug, Default)]
 pub struct Signal {
     condvar: Condvar,
@@ -34,7 +35,7 @@ impl Signal {
         waited
     }
 
-    /// Waits for a notice, or for something else to wake it, for `timeout` at most.
+    /// Waits for a notification or a spurious wake-up, for at most `timeout`.
     ///
     /// # Errors
     /// As [`Condvar::wait_timeout`].
@@ -50,7 +51,7 @@ impl Signal {
         waited
     }
 
-    /// As [`Self::wait_while`], for `timeout` at most.
+    /// Like [`Self::wait_while`], but waits at most `timeout`.
     ///
     /// # Errors
     /// As [`Condvar::wait_timeout_while`].
@@ -72,14 +73,14 @@ impl Signal {
         waited
     }
 
-    /// Wakes one of those who wait.
+    /// Wakes one waiter.
     pub fn notify_one(&self) {
         if self.waiting.load(Ordering::SeqCst) > 0 {
             self.condvar.notify_one();
         }
     }
 
-    /// Wakes all who wait.
+    /// Wakes all waiters.
     pub fn notify_all(&self) {
         if self.waiting.load(Ordering::SeqCst) > 0 {
             self.condvar.notify_all();

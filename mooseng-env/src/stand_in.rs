@@ -1,7 +1,7 @@
-//! Somebody who goes on with a value while its owner waits for a disk, if that takes long, and only then.
+//! A standby thread that takes over a value only while its owner is blocked in slow disk I/O.
 //!
-//! An owner that does short waits itself, instead of asking another thread to, saves two switches for each. But one that waits for a disk
-//! that hangs must not make others wait.
+//! An owner that performs short blocking calls itself, instead of passing them to another thread, saves two context
+//! switches per call. A hung disk must not stall other work, however.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use crate::{Signal, Threads};
 
-/// So many looks at which nothing was left, and the stand-in sleeps until something is.
+/// The number of idle polls after which the standby thread sleeps until a value is parked.
 const IDLE_LOOKS: u32 = 100;
 
-/// The way to a stand-in for values of this type. Dropping it ends the thread.
+/// A handle to a standby thread for values of this type. Dropping it stops the thread.
 #[derive(Debug)]
 pub struct StandIn<T> {
     shared: Arc<Shared<T>>,
@@ -30,9 +30,9 @@ struct Shared<T> {
 #[derive(Debug)]
 struct Place<T> {
     left: Option<T>,
-    /// How often something was left.
+    /// How many times a value was parked.
     times: u64,
-    /// Given back by the stand-in, which does not take it again, however long the owner needs to wake up.
+    /// The value returned by the standby thread, which does not take it again however late the owner wakes up.
     back: Option<T>,
     asleep: bool,
     ended: bool,
@@ -45,8 +45,8 @@ impl<T> Shared<T> {
 }
 
 impl<T: Send + 'static> StandIn<T> {
-    /// Starts the thread. It calls `look_after` again and again with a value whose owner has been away for `patience` or up to twice as
-    /// long, until the owner is back.
+    /// Starts the thread. Once the owner has been blocked for one to two times `patience`, the thread calls
+    /// `look_after` on the value repeatedly until the owner returns.
     pub fn start(
         threads: &Threads,
         name: &str,
@@ -64,8 +64,8 @@ impl<T: Send + 'static> StandIn<T> {
         Ok(Self { shared })
     }
 
-    /// Does `work`, which waits for something, and returns the value and what came of the work. `hurry` is called if the
-    /// stand-in has the value when the work is done: it makes a call of `look_after` end soon.
+    /// Runs the blocking `work` and returns the value and the result. If the standby thread holds the value when the
+    /// work ends, `hurry` is called to make `look_after` return soon.
     pub fn during<R>(&self, value: T, work: impl FnOnce() -> R, hurry: impl Fn()) -> (T, R) {
         let mut place = self.shared.lock();
         place.left = Some(value);
@@ -139,7 +139,7 @@ mod tests {
         let (tell, told) = mpsc::sync_channel(1);
         let count = move |looks: &mut u32| {
             *looks += 1;
-            // One that was not taken is still there.
+            // A full channel still holds an unreceived message.
             let _full = tell.try_send(*looks);
         };
         let stand_in = StandIn::start(&threads, "stand-in", Duration::from_millis(200), count).unwrap();
@@ -151,7 +151,7 @@ mod tests {
             looks = value;
         }
         assert!(quick > 990, "{quick}");
-        // The work ends when somebody else has gone on with the value.
+        // The work ends once the standby thread has advanced the value.
         while told.try_recv().is_ok() {}
         let (value, ()) = stand_in.during(looks, || while told.recv().unwrap() < looks + 3 {}, || {});
         assert!(value >= looks + 3);
@@ -166,7 +166,7 @@ mod tests {
         let look = move |_: &mut u32| {
             let _full = tell.try_send(());
         };
-        // It looks again before any owner can have woken up.
+        // The standby thread polls again before the owner can wake up.
         let stand_in = StandIn::start(&threads, "stand-in", Duration::ZERO, look).unwrap();
         let (done, ended) = mpsc::sync_channel(1);
         threads

@@ -1,5 +1,5 @@
-//! Owned threads: none is detached, and a panic in one ends the process, because a server without one of its parts
-//! would limp on and lie.
+//! Owned threads. None is detached, and a panic in one aborts the process, because a server that lost a thread would
+//! keep running and give wrong replies.
 
 use std::io;
 use std::sync::{Mutex, PoisonError};
@@ -23,7 +23,7 @@ impl Drop for AbortOnPanic {
 }
 
 impl Threads {
-    /// Starts a thread of the set.
+    /// Starts a thread in the set.
     pub fn spawn(&self, name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<()> {
         let handle = Builder::new().name(name.to_owned()).spawn(move || {
             let _guard = AbortOnPanic;
@@ -35,13 +35,14 @@ impl Threads {
         Ok(())
     }
 
-    /// Waits for every thread of the set, those included that are started meanwhile. The caller has told them to end.
+    /// Waits for every thread in the set, including those started meanwhile. The caller must have signaled them to
+    /// stop.
     pub fn join(&self) {
         loop {
             let next = self.handles.lock().unwrap_or_else(PoisonError::into_inner).pop();
             let Some(handle) = next else { return };
             if handle.thread().id() != std::thread::current().id() {
-                // A panic has ended the process already.
+                // A panic would already have aborted the process.
                 drop(handle.join());
             }
         }

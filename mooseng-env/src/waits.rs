@@ -1,29 +1,29 @@
-//! What a thread does before it waits: somebody else may have to take over what it was doing.
+//! A per-thread hook that runs before blocking, so that another thread can take over the work.
 
 use std::cell::Cell;
 use std::os::fd::BorrowedFd;
 
-/// Called with what the thread is going to read from, if it waits for that.
+/// The hook. Its argument is the descriptor that the thread is about to wait on, if any.
 pub type BeforeWait = fn(Option<BorrowedFd<'_>>);
 
 thread_local! {
     static BEFORE: Cell<Option<BeforeWait>> = const { Cell::new(None) };
 }
 
-/// This thread calls `action` before each wait from here on. `action` may wait only for what it is called with.
+/// Makes this thread call `action` before each wait. `action` may block only on the descriptor it is given.
 pub fn before_each(action: BeforeWait) {
     BEFORE.set(Some(action));
 }
 
-/// This thread is about to wait for an answer, a disk or another thread. [`Signal`](crate::Signal) and
-/// [`SystemClock`](crate::SystemClock) say so by themselves; who waits for anything else says it here.
+/// Announces that this thread is about to wait for a reply, a disk or another thread. [`Signal`](crate::Signal) and
+/// [`SystemClock`](crate::SystemClock) do so themselves; any other blocking code must call this.
 pub fn begin() {
     if let Some(action) = BEFORE.get() {
         action(None);
     }
 }
 
-/// This thread is about to wait until it can read from `source`, and not for long.
+/// Announces that this thread is about to wait briefly for `source` to become readable.
 pub fn begin_reading(source: BorrowedFd<'_>) {
     if let Some(action) = BEFORE.get() {
         action(Some(source));

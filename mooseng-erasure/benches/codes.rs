@@ -1,5 +1,5 @@
-//! `cargo bench -p mooseng-erasure`: how fast parity is made and lost parts come back, beside two other libraries. They take turns, and
-//! the best of many rounds counts for each: on a shared machine the others measure the neighbours.
+//! Benchmarks encoding and reconstruction against two other libraries (`cargo bench -p mooseng-erasure`). The libraries
+//! alternate and the best of many rounds counts, because on a shared machine slower rounds measure other load.
 
 #![expect(clippy::print_stdout, reason = "a program that prints what it has measured")]
 #![expect(clippy::unwrap_used, reason = "a program for developers: a panic says what is wrong")]
@@ -13,10 +13,10 @@ use reed_solomon_erasure::galois_8::ReedSolomon;
 const SHAPES: [(usize, usize); 4] = [(4, 2), (8, 3), (8, 4), (16, 4)];
 const LENGTHS: [usize; 3] = [4 << 10, 64 << 10, 1 << 20];
 const ROUNDS: usize = 40;
-/// Data that is coded in one round of one library.
+/// Bytes that one library encodes per round.
 const ROUND_BYTES: usize = 32 << 20;
 
-/// The best time of each, taking turns.
+/// Runs the runners alternately and returns the best time of each.
 fn race<const N: usize>(mut runners: [&mut dyn FnMut(); N], times: usize) -> [Duration; N] {
     let mut best = [Duration::MAX; N];
     for _ in 0..ROUNDS {
@@ -60,7 +60,7 @@ fn line(k: usize, m: usize, length: usize) {
         black_box(third.encode().unwrap().recovery_iter().count());
     };
     let mut lost = || {
-        // The first data part is lost, and parity part 1 takes its place: not plain XOR.
+        // The first data shard is lost and parity shard 1 replaces it, so this is not plain XOR.
         let there: Vec<_> = (1..k).map(|part| (part, inputs[part])).chain([(k + 1, inputs[0])]).collect();
         coder.rebuild(black_box(&there), &mut [(0, rebuilt[0].as_mut_slice())]).unwrap();
     };

@@ -1,4 +1,4 @@
-//! What callers do with parts: make parity, make what is lost, compare, and follow a change.
+//! Operations on shards: encode, rebuild, verify and update parity.
 
 use std::sync::{Arc, OnceLock};
 
@@ -8,46 +8,46 @@ use crate::kernel::{Kernel, Onto, Recipe};
 use crate::matrix::Matrix;
 use crate::{DATA_MAX, PARITY_MAX};
 
-/// Ways to make lost parts that are remembered: more than there are for 4+2, and enough of those that occur at a time.
+/// The number of cached decoding recipes: more than exist for 4+2, and enough for those in use at one time.
 const RECIPES_MAX: usize = 256;
-/// Bytes of each part that are compared at once.
+/// Bytes of each shard that are compared at once.
 const COMPARED: usize = 16 << 10;
 
-/// Why nothing was coded. Always the caller's mistake, or too much is lost.
+/// A coding error: either the caller's mistake, or too many shards are lost.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CodingError {
-    /// There is no such code.
+    /// The numbers of data and parity shards are unsupported.
     #[error("no code has {k} data and {m} parity parts: 1 to 32 and 0 to 16 are known")]
     Shape {
-        /// Data parts.
+        /// The number of data shards.
         k: usize,
-        /// Parity parts.
+        /// The number of parity shards.
         m: usize,
     },
-    /// Parts are missing in a call that needs all of them, or there are too many.
+    /// A call that needs all shards was given too few or too many.
     #[error("{given} parts were given, {needed} are needed")]
     Count {
-        /// How many there are.
+        /// The number of shards given.
         given: usize,
-        /// How many there should be.
+        /// The number of shards required.
         needed: usize,
     },
-    /// A part that the code does not have, or one that is named twice.
+    /// A shard index is out of range or repeated.
     #[error("part {index} does not exist or is named twice")]
     Index {
-        /// Which one, counted from 0.
+        /// The zero-based index.
         index: usize,
     },
-    /// Parts have different lengths.
+    /// The shards have different lengths.
     #[error("parts have different lengths")]
     Length,
 }
 
-/// A code with `k` data parts and `m` parity parts. Parts count from 0, the data first.
+/// A code with `k` data shards and `m` parity shards. Shards are numbered from 0, data first.
 ///
-/// Parity part `r` is the sum of all data parts `c`, each times (k ⊕ c) / ((k + r) ⊕ c): a Cauchy matrix with columns scaled so that parity
-/// part 0 is plain XOR. Any `k` parts are enough to make all others.
+/// Parity shard `r` is the sum of all data shards `c`, each times (k ⊕ c) / ((k + r) ⊕ c): a Cauchy matrix with columns
+/// scaled so that parity shard 0 is plain XOR. Any `k` shards suffice to rebuild all others.
 #[derive(Debug)]
 pub struct ErasureCoder {
     k: usize,
@@ -55,17 +55,17 @@ pub struct ErasureCoder {
     kernel: Kernel,
     generator: Matrix,
     parity: Recipe,
-    /// How lost parts are made, by a bit for each part that is there and each that is wanted.
+    /// Decoding recipes, keyed by the bitmaps of available and wanted shards.
     lost: Cache<(u64, u64), Arc<Recipe>>,
 }
 
 impl ErasureCoder {
-    /// A code of this shape, as fast as this machine can.
+    /// Creates a coder that uses the fastest kernel on this machine.
     pub fn new(k: usize, m: usize) -> Result<Self, CodingError> {
         Self::with_kernel(k, m, Kernel::fastest())
     }
 
-    /// The one coder of this shape that the whole process shares, so that each inverse matrix is computed once.
+    /// Returns the process-wide coder for this shape, so that each inverse matrix is computed once.
     pub fn shared(k: usize, m: usize) -> Result<&'static Self, CodingError> {
         static CODERS: [[OnceLock<Box<ErasureCoder>>; PARITY_MAX + 1]; DATA_MAX + 1] =
             [const { [const { OnceLock::new() }; PARITY_MAX + 1] }; DATA_MAX + 1];
@@ -77,7 +77,7 @@ impl ErasureCoder {
         Ok(slot.get_or_init(|| Box::new(coder)))
     }
 
-    /// A new one with a kernel of the caller's choice; byte by byte if this machine does not have it.
+    /// Creates a coder with the given kernel, or the scalar kernel if this machine does not support it.
     pub fn with_kernel(k: usize, m: usize, kernel: Kernel) -> Result<Self, CodingError> {
         if !(1..=DATA_MAX).contains(&k) || m > PARITY_MAX {
             return Err(CodingError::Shape { k, m });
@@ -89,19 +89,19 @@ impl ErasureCoder {
         Ok(Self { k, m, kernel, generator, parity, lost: Cache::new(RECIPES_MAX) })
     }
 
-    /// Data parts.
+    /// Returns the number of data shards.
     #[must_use]
     pub fn k(&self) -> usize {
         self.k
     }
 
-    /// Parity parts.
+    /// Returns the number of parity shards.
     #[must_use]
     pub fn m(&self) -> usize {
         self.m
     }
 
-    /// Makes all parity parts of all data parts.
+    /// Computes all parity shards from all data shards.
     pub fn encode(&self, data: &[&[u8]], parity: &mut [&mut [u8]]) -> Result<(), CodingError> {
         all_there(data.len(), self.k)?;
         all_there(parity.len(), self.m)?;
@@ -110,7 +110,7 @@ impl ErasureCoder {
         Ok(())
     }
 
-    /// Makes the parts that are `wanted`, data or parity, from any `k` or more that are there. Of more it takes the first `k`.
+    /// Rebuilds the `wanted` data or parity shards from `k` or more available ones, of which it uses the first `k`.
     pub fn rebuild(
         &self,
         there: &[(usize, &[u8])],
@@ -120,7 +120,7 @@ impl ErasureCoder {
         let known = self.bits(there.iter().map(|(index, _)| *index))?;
         let missing = self.bits(wanted.iter().map(|(index, _)| *index))?;
         alike(there.iter().map(|(_, part)| part.len()).chain(wanted.iter().map(|(_, part)| part.len())))?;
-        // A recipe goes by the order of the numbers.
+        // A recipe expects shards in index order.
         let mut inputs: Vec<_> = there.to_vec();
         inputs.sort_unstable_by_key(|(index, _)| *index);
         let inputs: Vec<_> = inputs.into_iter().map(|(_, part)| part).collect();
@@ -131,7 +131,7 @@ impl ErasureCoder {
         Ok(())
     }
 
-    /// Whether the parity parts are those of the data parts. `parts` are all, in order.
+    /// Whether the parity shards match the data shards. `parts` holds all shards, in order.
     pub fn verify(&self, parts: &[&[u8]]) -> Result<bool, CodingError> {
         all_there(parts.len(), self.k + self.m)?;
         alike(parts.iter().map(|part| part.len()))?;
@@ -151,7 +151,7 @@ impl ErasureCoder {
         Ok(true)
     }
 
-    /// Has the parity parts follow a change of one data part: `change` is what was there XOR what is there now.
+    /// Updates the parity shards for a change of one data shard. `change` is the old data XOR the new data.
     pub fn update(&self, index: usize, change: &[u8], parity: &mut [&mut [u8]]) -> Result<(), CodingError> {
         if index >= self.k {
             return Err(CodingError::Index { index });
@@ -164,7 +164,7 @@ impl ErasureCoder {
         Ok(())
     }
 
-    /// A bit for each part.
+    /// Returns a bitmap of the given shard indexes.
     fn bits(&self, indexes: impl Iterator<Item = usize>) -> Result<u64, CodingError> {
         let mut bits = 0;
         for index in indexes {

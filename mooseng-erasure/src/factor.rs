@@ -1,21 +1,22 @@
-//! A factor, prepared for each way to multiply many bytes by it.
+//! A coefficient, precomputed for each multiplication kernel.
 
 use crate::field::multiply;
 
-/// By what a part is multiplied. Aligned so that no table lies across two lines of the processor's cache.
+/// The coefficient by which a shard is multiplied. Aligned so that no table spans two CPU cache lines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(C, align(16))]
 pub(crate) struct Factor {
-    /// The products with 0 to 15: what the lower half of a byte gives.
+    /// The products with 0 to 15, for the low nibble.
     pub(crate) low: [u8; 16],
-    /// The products with 0, 16, … 240: what the upper half gives.
+    /// The products with 0, 16, … 240, for the high nibble.
     pub(crate) high: [u8; 16],
-    /// The product as a map of bits, as `GF2P8AFFINEQB` wants it: bit i of a product is the parity of those bits that byte 7 - i has set.
+    /// The multiplication as a bit matrix for `GF2P8AFFINEQB`: bit i of a product is the parity of the input bits
+    /// selected by byte 7 - i.
     pub(crate) bits: u64,
 }
 
 impl Factor {
-    /// Leaves bytes as they are.
+    /// The identity.
     pub(crate) const ONE: Self = Self::new(1);
 
     pub(crate) const fn new(value: u8) -> Self {
@@ -38,7 +39,7 @@ impl Factor {
         Self { low, high, bits: u64::from_le_bytes(rows) }
     }
 
-    /// The product with one byte.
+    /// Returns the product with one byte.
     pub(crate) const fn times(&self, byte: u8) -> u8 {
         self.low[(byte & 15) as usize] ^ self.high[(byte >> 4) as usize]
     }
@@ -48,7 +49,7 @@ impl Factor {
 mod tests {
     use super::*;
 
-    /// What the instruction does, by its description.
+    /// Emulates the instruction from its specification.
     fn affine(bits: u64, byte: u8) -> u8 {
         let rows = bits.to_le_bytes();
         (0..8).fold(0, |product, bit| product | ((rows[7 - bit] & byte).count_ones() as u8 & 1) << bit)

@@ -1,9 +1,9 @@
-//! GF(2⁸) with the polynomial x⁸ + x⁴ + x³ + x² + 1 (0x11d). To add is to XOR.
+//! Arithmetic in GF(2⁸) with the polynomial x⁸ + x⁴ + x³ + x² + 1 (0x11d). Addition is XOR.
 
-/// What is left of the polynomial when x⁸ is taken away.
+/// The polynomial without its x⁸ term.
 const REDUCTION: u8 = 0x1d;
 
-/// The product of two elements.
+/// Returns the product of two elements.
 pub(crate) const fn multiply(a: u8, b: u8) -> u8 {
     let (mut power, mut rest, mut product) = (a, b, 0);
     while rest != 0 {
@@ -20,7 +20,7 @@ pub(crate) const fn multiply(a: u8, b: u8) -> u8 {
     product
 }
 
-/// The element by which `a` gives 1; 0 for 0.
+/// Returns the multiplicative inverse of `a`, or 0 for 0.
 pub(crate) const fn invert(a: u8) -> u8 {
     // a²⁵⁵ is 1 for all but 0, so a²⁵⁴ is the inverse: the product of a², a⁴, … a¹²⁸.
     let (mut square, mut product, mut exponent) = (a, 1, 1);

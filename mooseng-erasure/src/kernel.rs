@@ -1,5 +1,5 @@
-//! Sums of products over long slices: the one loop that costs time. Each processor has its own way to multiply many bytes at once
-//! ([`Kernel`]); the loop around it is the same (`combine!`).
+//! The hot loop: sums of products over long slices. Each CPU type has its own vector multiplication ([`Kernel`]); the
+//! surrounding loop is shared (`combine!`).
 
 #[cfg(target_arch = "x86_64")]
 mod avx2;
@@ -14,20 +14,20 @@ mod scalar;
 use crate::DATA_MAX;
 use crate::factor::Factor;
 
-/// Bytes that one turn of a loop makes of each output.
+/// Bytes of each output that one loop iteration produces.
 const BLOCK: usize = 64;
 type Block = [u8; BLOCK];
 
-/// Outputs that one pass over the inputs makes: their sums stay in registers.
+/// Outputs computed in one pass over the inputs. Their sums stay in registers.
 const ROWS_MAX: usize = 4;
-/// Where one pass is not enough, the next ones find this much of each input in the cache.
+/// Bytes of each input processed at a time when several passes are needed, so that later passes hit the CPU cache.
 const STRETCH: usize = 16 << 10;
 
-/// A way to multiply many bytes at once.
+/// An implementation of vector multiplication.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Kernel {
-    /// Byte by byte, anywhere.
+    /// Portable, one byte at a time.
     Scalar,
     /// Two table look-ups for 32 bytes (x86-64).
     Avx2,
@@ -40,10 +40,10 @@ pub enum Kernel {
 }
 
 impl Kernel {
-    /// All of them, the fastest last.
+    /// All kernels, the fastest last.
     pub const ALL: [Self; 5] = [Self::Scalar, Self::Neon, Self::Avx2, Self::Avx512, Self::Gfni];
 
-    /// Whether this machine has it.
+    /// Whether this machine supports the kernel.
     #[must_use]
     pub fn is_here(self) -> bool {
         match self {
@@ -66,14 +66,14 @@ impl Kernel {
         }
     }
 
-    /// The fastest that this machine has.
+    /// Returns the fastest kernel that this machine supports.
     #[must_use]
     pub fn fastest() -> Self {
         Self::ALL.into_iter().rfind(|kernel| kernel.is_here()).unwrap_or(Self::Scalar)
     }
 }
 
-/// How outputs are made of inputs: sums of products, with a factor for each pair.
+/// The coefficients that compute outputs as sums of products of inputs, one for each input and output.
 #[derive(Clone, Debug)]
 pub(crate) struct Recipe {
     inputs: usize,
@@ -89,17 +89,17 @@ enum Group {
     Four(Vec<[Factor; 4]>),
 }
 
-/// What a pass does with the outputs that were there.
+/// How a pass treats the existing content of the outputs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Onto {
-    /// They are replaced.
+    /// The outputs are overwritten.
     Nothing,
-    /// The sums are added to them.
+    /// The sums are added to the outputs.
     Outputs,
 }
 
 impl Recipe {
-    /// `rows` has the factors of each output.
+    /// Creates a recipe. `rows` holds the factors of each output.
     pub(crate) fn new(rows: &[&[u8]]) -> Self {
         let inputs = rows.first().map_or(0, |row| row.len());
         let groups = rows.chunks(ROWS_MAX).map(|rows| match rows.len() {
@@ -111,7 +111,7 @@ impl Recipe {
         Self { inputs, groups: groups.collect() }
     }
 
-    /// Makes the outputs. All slices have the same length, and there are as many as the recipe knows.
+    /// Computes the outputs. All slices must have the same length, and their numbers must match the recipe.
     pub(crate) fn make(&self, kernel: Kernel, inputs: &[&[u8]], outputs: &mut [&mut [u8]], onto: Onto) {
         let Some(length) = outputs.first().map(|output| output.len()) else { return };
         assert!(inputs.len() == self.inputs && inputs.len() <= DATA_MAX, "a slice for each input");
@@ -142,7 +142,7 @@ fn take<'a, const ROWS: usize>(outputs: &mut impl Iterator<Item = &'a mut [u8]>)
     std::array::from_fn(|_| outputs.next().unwrap_or_default())
 }
 
-/// Makes a group of outputs: whole blocks as the kernel does, what is left byte by byte.
+/// Computes a group of outputs: full blocks with the kernel, the remainder byte by byte.
 fn pass<const ROWS: usize>(
     kernel: Kernel,
     factors: &[[Factor; ROWS]],
@@ -158,7 +158,7 @@ fn pass<const ROWS: usize>(
         _ => blocks.first().map_or(0, |blocks| blocks.len()),
     };
     let whole = outputs.each_mut().map(|output| output.as_chunks_mut::<BLOCK>().0);
-    // Only the first output can be the plain sum: in the generator, and where one part is lost.
+    // Only the first output can be a plain sum: when encoding, and when one shard is lost.
     let plain = factors.iter().all(|factors| factors[0] == Factor::ONE);
     match kernel {
         #[cfg(target_arch = "x86_64")]
@@ -174,7 +174,7 @@ fn pass<const ROWS: usize>(
     scalar::combine(factors, inputs, &mut outputs, made * BLOCK, onto);
 }
 
-/// The loop around the instructions of one kind of processor: `load`, `store`, `zero`, `add` and `multiply` come from where it is used.
+/// Generates the loop for one CPU type. `load`, `store`, `zero`, `add` and `multiply` come from the invoking module.
 /// With `PLAIN`, the first output is the plain sum.
 macro_rules! combine {
     ($feature:literal, $lanes:literal) => {
@@ -212,7 +212,7 @@ macro_rules! combine {
             }
         }
 
-        /// Makes as many blocks as there are whole ones. This machine must have the kernel.
+        /// Computes all full blocks. This machine must support the kernel.
         pub(super) fn combine<const ROWS: usize>(
             factors: &[[Factor; ROWS]],
             inputs: &[&[Block]],

@@ -1,9 +1,9 @@
-//! Reed–Solomon coding: `m` parity parts for `k` data parts, and whatever is lost from any `k` that are left.
+//! Reed–Solomon coding: computes `m` parity shards for `k` data shards, and rebuilds lost shards from any `k` others.
 //!
-//! The arithmetic only: no files, no threads, no knowledge of chunks. Client and chunkserver both use it.
+//! This crate contains only the arithmetic: no files, threads or chunks. The client and the chunkserver both use it.
 //!
-//! **The code is a format.** Parts on disks were made with it, so it can never change: GF(2⁸) with the polynomial 0x11d, and the
-//! generator of [`ErasureCoder`]. Golden vectors hold it (`tests/golden.rs`).
+//! **The code is an on-disk format** and must never change: GF(2⁸) with the polynomial 0x11d, and the generator of
+//! [`ErasureCoder`]. Golden vectors pin it (`tests/golden.rs`).
 
 mod coder;
 mod factor;
@@ -16,7 +16,7 @@ pub use coder::{CodingError, ErasureCoder};
 pub use kernel::Kernel;
 pub use sketch::{Agreement, Sketch, Sketcher, compare};
 
-/// The most data parts that a code may have.
+/// The maximum number of data shards.
 pub const DATA_MAX: usize = 32;
-/// The most parity parts.
+/// The maximum number of parity shards.
 pub const PARITY_MAX: usize = 16;

@@ -1,8 +1,8 @@
-//! Matrices over GF(2⁸): the generator of the code, and how lost parts follow from others.
+//! Matrices over GF(2⁸), for the generator of the code and for decoding.
 
 use crate::field::{invert, multiply};
 
-/// A matrix, row by row.
+/// A matrix in row-major order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Matrix {
     columns: usize,
@@ -10,9 +10,9 @@ pub(crate) struct Matrix {
 }
 
 impl Matrix {
-    /// What each of the `k` + `m` parts is made of: data parts of themselves, parity part `r` of all data parts with the factors
-    /// 1 / ((k + r) ⊕ c), each column divided by its first, so that parity part 0 is their XOR. Any `k` rows are independent: parity rows
-    /// are those of a Cauchy matrix, and to scale columns changes nothing about that.
+    /// Returns the generator for `k` + `m` shards. Data rows are the identity. Parity row `r` has the factors 1 / ((k +
+    /// r) ⊕ c), each column divided by its first entry, so that parity shard 0 is plain XOR. Any `k` rows are
+    /// independent: the parity rows form a Cauchy matrix, and scaling columns preserves that property.
     pub(crate) fn generator(k: usize, m: usize) -> Self {
         let cauchy = |row: usize, column: usize| invert(((k + row) ^ column) as u8);
         let value = |row: usize, column: usize| match row.checked_sub(k) {
@@ -31,7 +31,7 @@ impl Matrix {
         &mut self.values[row * self.columns..][..self.columns]
     }
 
-    /// These rows, in this order.
+    /// Returns a matrix of the given rows, in the given order.
     pub(crate) fn select(&self, rows: impl IntoIterator<Item = usize>) -> Self {
         let values = rows.into_iter().flat_map(|row| self.row(row).iter().copied());
         Self { columns: self.columns, values: values.collect() }
@@ -48,7 +48,7 @@ impl Matrix {
         product
     }
 
-    /// The inverse of a square matrix; `None` if it has none.
+    /// Returns the inverse of a square matrix, or `None` if it is singular.
     pub(crate) fn inverted(&self) -> Option<Self> {
         let size = self.columns;
         let (mut left, mut right) = (self.clone(), Self::generator(size, 0));

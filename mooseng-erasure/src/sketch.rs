@@ -1,7 +1,7 @@
-//! A few bytes that stand for a part. The code is linear and so is a sketch: the sketches of a stripe's parts go together exactly as the
-//! parts do. So parts on different servers are compared, and none is sent.
+//! Sketches: short linear digests of shards. The code is also linear, so the sketches of a stripe satisfy the same
+//! parity equations as its shards. Shards on different servers can thus be verified without transferring them.
 //!
-//! Servers of different releases compare theirs: how a sketch is made can never change. Golden values hold it.
+//! Servers of different releases compare sketches, so the algorithm must never change. Golden values pin it.
 
 use std::sync::LazyLock;
 
@@ -10,19 +10,19 @@ use crate::field::multiply;
 use crate::kernel::{Kernel, Onto, Recipe};
 use crate::matrix::Matrix;
 
-/// Bytes that are added up as one row.
+/// Bytes that are summed as one row.
 const ROW: usize = 4096;
 const LENGTH: usize = 4;
 
-/// To multiply a row by each factor but 0.
+/// Recipes that multiply a row by each non-zero factor.
 static TIMES: LazyLock<Vec<Recipe>> =
     LazyLock::new(|| (1..=u8::MAX).map(|factor| Recipe::new(&[&[factor]])).collect());
 
-/// What stands for a part. Parts that differ have the same one once in 2³² times.
+/// The digest of a shard. Different shards collide with a probability of 1 in 2³².
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sketch(pub [u8; LENGTH]);
 
-/// A sketch that is being made, of a part that is read from its start to its end.
+/// Computes the sketch of a shard that is read sequentially.
 #[derive(Clone, Debug)]
 pub struct Sketcher {
     kernel: Kernel,
@@ -30,14 +30,14 @@ pub struct Sketcher {
     rows: u64,
 }
 
-/// Whether the parts of a stripe go together.
+/// Whether the shards of a stripe are consistent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Agreement {
-    /// All of them do.
+    /// All shards are consistent.
     All,
-    /// All but this one, counted from 0.
+    /// All shards are consistent except the one with this zero-based index.
     AllBut(usize),
-    /// They do not, and nothing tells which of them are wrong.
+    /// The shards are inconsistent, and the wrong ones cannot be identified.
     None,
 }
 
@@ -48,7 +48,7 @@ impl Default for Sketcher {
 }
 
 impl Sketcher {
-    /// Adds the next bytes of the part. Only the last ones may end elsewhere than at a multiple of 4096 bytes.
+    /// Adds the next bytes of the shard. Only the last call may end at an offset that is not a multiple of 4096.
     pub fn add(&mut self, bytes: &[u8]) {
         for row in bytes.chunks(ROW) {
             if let Some(times) = TIMES.get(scramble(self.rows) as usize % TIMES.len()) {
@@ -58,13 +58,13 @@ impl Sketcher {
         }
     }
 
-    /// The sketch of what was added. Zeros at the end of a part do not change it.
+    /// Returns the sketch of the added bytes. Trailing zeros do not change it.
     #[must_use]
     pub fn finish(&self) -> Sketch {
         let mut sketch = [0; LENGTH];
         for (at, sum) in (0..).zip(&self.sum) {
             let factors = scramble(!at).to_le_bytes();
-            // No factor is 0, so that a single byte always counts.
+            // No factor is 0, so that a change of a single byte is always detected.
             let products = factors.map(|factor| multiply(factor.max(1), *sum));
             sketch.iter_mut().zip(products).for_each(|(byte, product)| *byte ^= product);
         }
@@ -72,15 +72,16 @@ impl Sketcher {
     }
 }
 
-/// Whether the parts go together whose sketches these are: all parts of `k` + `m`, in order. With two parity parts or more, a single wrong
-/// part is known by that. Two data parts in each other's place would look like one wrong parity part; their checksums tell them apart.
+/// Checks a stripe for consistency, given the sketches of all `k` + `m` shards in order. With two or more parity
+/// shards, a single wrong shard is identified. Two swapped data shards would look like one wrong parity shard; their
+/// checksums distinguish that case.
 pub fn compare(k: usize, m: usize, sketches: &[Sketch]) -> Result<Agreement, CodingError> {
     all_there(sketches.len(), k + m)?;
     let generator = Matrix::generator(k, m);
     let (data, parity) = sketches.split_at(k);
     let times = |factor: u8, sketch: [u8; LENGTH]| sketch.map(|byte| multiply(factor, byte));
     let add = |one: [u8; LENGTH], other: [u8; LENGTH]| std::array::from_fn(|at| one[at] ^ other[at]);
-    // What each parity part is too much by.
+    // Compute the syndrome of each parity shard.
     let excess = |(row, parity): (usize, &Sketch)| {
         generator
             .row(row)
@@ -94,7 +95,7 @@ pub fn compare(k: usize, m: usize, sketches: &[Sketch]) -> Result<Agreement, Cod
         [] => Agreement::All,
         _ if m < 2 => Agreement::None,
         [row] => Agreement::AllBut(k + row),
-        // Parity part 0 is the plain sum: it has too much what a wrong data part has too much.
+        // Parity shard 0 is the plain sum, so its syndrome equals the error of a wrong data shard.
         _ => {
             let explains = |part: &usize| {
                 (0..m).all(|row| excess[row] == times(generator.row(k + row)[*part], excess[0]))
@@ -104,7 +105,7 @@ pub fn compare(k: usize, m: usize, sketches: &[Sketch]) -> Result<Agreement, Cod
     })
 }
 
-/// Another number for each, without a pattern (the finalizer of SplitMix64).
+/// Maps each number to a distinct pseudo-random one (the finalizer of SplitMix64).
 fn scramble(number: u64) -> u64 {
     let mixed = (number ^ number >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);

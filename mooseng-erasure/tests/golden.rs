@@ -1,5 +1,5 @@
-//! The bytes of parity parts, for ever: what is on disks was made so. The expected values come from another implementation, written from
-//! the definition with tables of logarithms.
+//! Pins the bytes of parity shards, which are an on-disk format. The expected values come from another implementation,
+//! written from the definition with logarithm tables.
 
 #![expect(clippy::unwrap_used, reason = "a test: a panic is its verdict")]
 
@@ -7,7 +7,8 @@ use mooseng_erasure::ErasureCoder;
 
 const LENGTH: usize = 4096;
 
-/// The checksums (CRC-32C) of the parity parts of data parts that count, each from its own number on.
+/// Returns the CRC-32C of each parity shard, for data shards filled with counting patterns that start at the shard's
+/// index.
 fn parity(k: usize, m: usize) -> Vec<u32> {
     let data: Vec<Vec<u8>> = (0..k)
         .map(|part| (0..LENGTH).map(|at| (at * (2 * part + 1) + part + at / 256) as u8).collect())

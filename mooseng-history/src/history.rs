@@ -1,18 +1,18 @@
-//! The histories of what all clients share. Each object is used for so many operations and then left for a new one, so
-//! that the search for an order stays short.
+//! Operation histories of shared objects. Each object is replaced after a fixed number of operations, so that the
+//! linearizability search stays short.
 
 use std::time::Duration;
 
 use crate::order::{Call, Object, linearizable};
 
-/// Operations begun on an object before the next one takes its place.
+/// The number of operations started on an object before it is replaced.
 const OPERATIONS_MAX: usize = 60;
 
 /// The operations on one kind of shared object, by generation.
 #[derive(Debug)]
 pub struct History<O: Object>(Vec<Vec<Call<O>>>);
 
-/// An operation under way.
+/// A handle to an operation in progress.
 #[derive(Clone, Copy, Debug)]
 pub struct Ticket {
     generation: usize,
@@ -26,7 +26,7 @@ impl<O: Object> Default for History<O> {
 }
 
 impl<O: Object> History<O> {
-    /// Which object is in use.
+    /// Returns the generation of the object in use.
     pub fn generation(&mut self) -> usize {
         if self.0.last().is_none_or(|calls| calls.len() >= OPERATIONS_MAX) {
             self.0.push(Vec::new());
@@ -34,20 +34,20 @@ impl<O: Object> History<O> {
         self.0.len() - 1
     }
 
-    /// An operation on the object of this generation begins now.
+    /// Records the start of an operation on the object of this generation.
     pub fn begin(&mut self, generation: usize, now: Duration, op: O::Op) -> Ticket {
         let calls = &mut self.0[generation];
         calls.push(Call { invoked: now, op, answered: None, is_believed: false });
         Ticket { generation, place: calls.len() - 1 }
     }
 
-    /// It was answered, by the masters or by what the client believes.
+    /// Records the reply, which came from the masters or from the client's cache.
     pub fn end(&mut self, ticket: Ticket, now: Duration, answer: O::Answer, is_believed: bool) {
         let call = &mut self.0[ticket.generation][ticket.place];
         (call.answered, call.is_believed) = (Some((now, answer)), is_believed);
     }
 
-    /// What is wrong with all that was seen.
+    /// Returns the linearizability violations in the history.
     pub fn problems(&self) -> Vec<String> {
         self.0.iter().filter_map(|calls| linearizable(calls)).collect()
     }

@@ -1,7 +1,7 @@
-//! What several clients saw of shared objects, and whether it fits one order. The simulator asks that of its clients, and `cargo xtask test` of real
-//! mounts.
+//! A linearizability checker for what several clients observe of shared objects. The simulator applies it to its
+//! clients, and `cargo xtask test` to real mounts.
 //!
-//! [`History`] notes operations as they begin and end, and finds what is wrong with them; [`Object`] is what clients share.
+//! [`History`] records the start and end of operations and finds violations; [`Object`] models a shared object.
 
 mod history;
 mod objects;

@@ -1,4 +1,4 @@
-//! The objects that all clients share, each as simple as it can be said: a name, a directory, a file's attributes, its content.
+//! Minimal models of the shared objects: a name, a directory, a file's attributes and its content.
 
 use std::collections::BTreeMap;
 
@@ -6,27 +6,27 @@ use mooseng_types::FsError;
 
 use crate::order::Object;
 
-/// An inode whose maker never learned its number.
+/// Stands for an inode whose creator never learned its number.
 const UNKNOWN: u64 = 0;
 
-/// Whether an inode that was seen may be the one that is there; if so, it is known from now on.
+/// Whether an observed inode can be the current one. If so, its number is known from then on.
 fn is(there: u64, seen: u64) -> bool {
     there == seen || there == UNKNOWN
 }
 
-/// What was asked about a shared name.
+/// An operation on a shared name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NameOp {
-    /// Make it; refused if it is there.
+    /// Creates the name; fails if it exists.
     Create,
-    /// Remove it; refused if it is not there.
+    /// Removes the name; fails if it does not exist.
     Unlink,
-    /// Look where it leads.
+    /// Looks up the name.
     Lookup,
 }
 
-/// A name; its state is the inode it leads to, and an answer is the inode seen (0 from a removal), or none for a
-/// refusal.
+/// A shared name. Its state is the target inode. A reply is the observed inode (0 for a removal), or none for a
+/// failure.
 #[derive(Debug)]
 pub struct Name;
 
@@ -56,35 +56,35 @@ impl Object for Name {
     }
 }
 
-/// What was asked of the shared directory.
+/// An operation on the shared directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DirOp {
-    /// Makes a file; refused if the name is there.
+    /// Creates a file; fails if the name exists.
     Create(&'static str),
     /// Removes a name.
     Unlink(&'static str),
-    /// What has the new name is replaced.
+    /// Renames an entry, replacing any existing target.
     Rename(&'static str, &'static str),
-    /// Where a name leads.
+    /// Looks up a name.
     Lookup(&'static str),
-    /// All names at once, in one reply.
+    /// Lists all names in one reply.
     List,
 }
 
-/// What the shared directory answered.
+/// A reply to an operation on the shared directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DirAnswer {
-    /// Of a removal, and of a move.
+    /// A removal or rename succeeded.
     Done,
-    /// What was made or found.
+    /// The inode that was created or found.
     Inode(u64),
-    /// All names, and where they lead.
+    /// All names and their inodes.
     Names(BTreeMap<String, u64>),
-    /// Nothing was changed.
+    /// The operation failed and changed nothing.
     Refused(FsError),
 }
 
-/// The directory; its state is what each name leads to.
+/// The shared directory. Its state maps names to inodes.
 #[derive(Debug)]
 pub struct Directory;
 
@@ -139,31 +139,31 @@ impl Object for Directory {
     }
 }
 
-/// What was asked of the shared file.
+/// An operation on the shared file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FileOp {
-    /// Its permission bits.
+    /// Sets the permission bits.
     SetMode(u32),
-    /// Cuts or extends it; its time of change is then the master's.
+    /// Truncates or extends the file; the master then sets the modification time.
     SetSize(u64),
-    /// In nanoseconds since 1970.
+    /// Sets the modification time, in nanoseconds since 1970.
     SetMtime(i64),
-    /// Looks.
+    /// Reads the attributes.
     Get,
 }
 
-/// The attributes that clients set; no time where it is the master's and nobody has seen it.
+/// The attributes that clients set. The time is absent if the master set it and no client has observed it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Attributes {
     /// Permission bits.
     pub mode: u32,
-    /// In bytes.
+    /// The size in bytes.
     pub size: u64,
-    /// In nanoseconds since 1970.
+    /// The modification time, in nanoseconds since 1970.
     pub mtime: Option<i64>,
 }
 
-/// The mode of a shared file when it is made.
+/// The initial mode of a shared file.
 pub const FILE_MODE: u32 = 0o755;
 
 impl Default for Attributes {
@@ -172,7 +172,7 @@ impl Default for Attributes {
     }
 }
 
-/// The file; each answer is its attributes afterwards.
+/// The shared file. Each reply holds its post-operation attributes.
 #[derive(Debug)]
 pub struct File;
 
@@ -207,16 +207,16 @@ impl Object for File {
     }
 }
 
-/// What was asked of a value that is written and read as a whole.
+/// An operation on a value that is read and written as a whole.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RegisterOp {
-    /// Writes it. The answer is what was written.
+    /// Writes the value. The reply is the written value.
     Set(u64),
-    /// Reads it.
+    /// Reads the value.
     Get,
 }
 
-/// A value: the content of a small file, say. It is 0 at first.
+/// A register, such as the content of a small file. It is initially 0.
 #[derive(Debug)]
 pub struct Register;
 

@@ -1,54 +1,54 @@
-//! *What all clients see of an object fits one order, and an answer takes effect between request and reply* (Herlihy
-//! and Wing, 1990). Nothing another client has seen is ever taken back, and no deposed leader answers from memory. The
-//! search is the one of Wing and Gong, with a memory of where it has been (Lowe, 2017).
+//! Checks linearizability (Herlihy and Wing, 1990): *all clients' observations of an object fit one order, and each
+//! operation takes effect between request and reply*. So nothing that a client has observed is rolled back, and no
+//! deposed leader serves stale state. The search is that of Wing and Gong, with memoization (Lowe, 2017).
 //!
-//! What was never answered may have taken effect at any time since it was sent first, or not at all. A request that was
-//! sent several times under one number is one operation.
+//! An operation without a reply may have taken effect at any time after it was first sent, or not at all. Retries of a
+//! request under one id are one operation.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::time::Duration;
 
-/// Where the search gives up: histories are kept so short that it never comes there.
+/// The search limit. Histories are kept short enough never to reach it.
 const STATES_MAX: usize = 1_000_000;
 
-/// Something that clients share, as simple as it can be said.
+/// A minimal sequential model of an object that clients share.
 pub trait Object: Debug {
-    /// What is asked.
+    /// An operation.
     type Op: Clone + Debug;
-    /// What is answered.
+    /// A reply.
     type Answer: Clone + Debug;
-    /// What there is between two operations; the default is there at first.
+    /// The state between two operations. The default is the initial state.
     type State: Clone + Ord + Default + Debug;
 
-    /// Whether the operation changes nothing, so that it says nothing where it was not answered.
+    /// Whether the operation is read-only, and thus irrelevant if it got no reply.
     fn only_looks(op: &Self::Op) -> bool;
 
-    /// Whether the answer says that nothing was changed.
+    /// Whether the reply reports that nothing was changed.
     fn is_refusal(answer: &Self::Answer) -> bool;
 
-    /// The state after an operation; `None` if it cannot have been answered so in this state. Without an answer: the
-    /// state after it took effect, `None` where it has no effect.
+    /// Returns the state after an operation, or `None` if the reply is impossible in this state. Without a reply,
+    /// returns the state after the operation took effect, or `None` if it has no effect.
     fn step(state: &Self::State, op: &Self::Op, answer: Option<&Self::Answer>) -> Option<Self::State>;
 }
 
 /// One operation.
 #[derive(Debug)]
 pub struct Call<O: Object> {
-    /// When it was sent first.
+    /// When the request was first sent.
     pub invoked: Duration,
-    /// What was asked.
+    /// The requested operation.
     pub op: O::Op,
-    /// When it was answered, and what; `None` if it never was.
+    /// The time and content of the reply, or `None` if there was none.
     pub answered: Option<(Duration, O::Answer)>,
-    /// Nobody was asked: the client has answered itself, under a read lease.
+    /// Whether the client served the call from its cache, under a read lease.
     pub is_believed: bool,
 }
 
-/// What is wrong with the history of one object, given in the order of the invocations.
+/// Returns a violation in the history of one object, if any. The calls must be in invocation order.
 ///
-/// While a change is under way, a client with a read lease may go by what it replaces and another one see it already. So what clients have
-/// answered themselves is looked at one by one, with all changes and nothing that others have seen.
+/// While a change is in progress, a client with a read lease may serve the old state while another client already sees
+/// the new one. Each cached read is therefore checked separately, against all changes but no other reads.
 pub fn linearizable<O: Object>(calls: &[Call<O>]) -> Option<String> {
     let is_refused =
         |call: &&Call<O>| call.answered.as_ref().is_some_and(|(_, answer)| O::is_refusal(answer));
@@ -73,7 +73,7 @@ fn fits_one_order<O: Object>(calls: &[&Call<O>]) -> Option<String> {
     }
 }
 
-/// Which calls have taken effect, a bit for each.
+/// A bitmap of the calls that have taken effect.
 type Done = Vec<u64>;
 
 struct Search<'a, O: Object> {
@@ -86,7 +86,7 @@ fn is_done(done: &Done, at: usize) -> bool {
 }
 
 impl<O: Object> Search<'_, O> {
-    /// Whether some order fits; `None` if that took too long to find out.
+    /// Whether a valid order exists; `None` if the search limit was reached.
     fn fits(&mut self) -> Option<bool> {
         let mut left = vec![(vec![0; self.calls.len().div_ceil(64)], O::State::default())];
         while let Some((done, state)) = left.pop() {

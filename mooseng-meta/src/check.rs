@@ -1,4 +1,4 @@
-//! The file system check: do the tables agree with each other?
+//! File system check: verifies that the metadata tables are consistent with each other.
 
 mod chunks;
 mod classes;
@@ -18,7 +18,7 @@ use crate::store::{StoreView, Viewed};
 use crate::tables::decode;
 use crate::trash::TrashRow;
 
-/// Something in the metadata that contradicts itself.
+/// A metadata inconsistency.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation(String);
 
@@ -28,13 +28,13 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What is compared of an object. There may be very many of them.
+/// The fields of an inode that the check compares, kept small because there may be very many.
 #[derive(Clone, Copy)]
 struct Object {
     size: u64,
     parent: InodeId,
     nlink: u32,
-    /// Entries that lead to it.
+    /// Number of directory entries that refer to it.
     names: u32,
     xattr_names: u32,
     class: ClassId,
@@ -56,7 +56,7 @@ impl Object {
     }
 }
 
-/// What the check has read and found.
+/// The check's working state and results.
 struct Findings<'a> {
     state: &'a MetaState,
     inodes: BTreeMap<InodeId, Object>,
@@ -81,23 +81,23 @@ impl Findings<'_> {
     }
 }
 
-/// What a check has come to.
+/// The result of a check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Checked {
-    /// Everything that contradicts itself; empty if all is well.
+    /// All inconsistencies; empty if there are none.
     pub violations: Vec<Violation>,
-    /// What there is, by the counters.
+    /// The totals according to the counters.
     pub totals: Totals,
 }
 
-/// [`check`] of this cell's store as it stood at one time. Takes a while and wants no lock: for a thread of its own.
+/// Runs [`check`] on a point-in-time view of this cell's store. It is slow and needs no lock, so it should run on its
+/// own thread.
 pub fn check_view(view: Arc<dyn StoreView>, cell: CellId) -> Result<Checked, FormatError> {
     let state = MetaState::open(Arc::new(Viewed(view)), cell)?;
     Ok(Checked { violations: check(&state), totals: state.totals() })
 }
 
-/// Everything in the metadata that contradicts itself; empty if all is well. Takes memory in proportion to the
-/// namespace.
+/// Returns all inconsistencies in the metadata. Memory use is proportional to the namespace.
 #[must_use]
 pub fn check(state: &MetaState) -> Vec<Violation> {
     let id = |key: &[u8]| InodeId::from_raw(key::number_at(key, 1));
@@ -122,7 +122,7 @@ pub fn check(state: &MetaState) -> Vec<Violation> {
     findings.violations
 }
 
-/// Shows every row of a table, without having them all in memory.
+/// Visits every row of a table without loading them all into memory.
 fn each(state: &MetaState, table: &[u8], mut show: impl FnMut(&[u8], &[u8])) {
     state.tables.rows.scan(table, &[], &mut |key, value| {
         show(key, value);
@@ -130,7 +130,7 @@ fn each(state: &MetaState, table: &[u8], mut show: impl FnMut(&[u8], &[u8])) {
     });
 }
 
-/// Every object in the trash has its end, and no other.
+/// Checks that exactly the objects in the trash have an expiry row.
 fn check_trash(findings: &mut Findings<'_>) {
     let mut wanted = BTreeSet::new();
     each(findings.state, b"w", |key, value| {

@@ -1,4 +1,4 @@
-//! The row of a chunk: its place in a file, its versions, its lease and where it lies.
+//! The chunk row: position in the file, versions, lease and layout.
 
 use mooseng_types::{
     ByteRanges, CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, InodeId, PATCH_RANGES_MAX, SessionId,
@@ -6,75 +6,77 @@ use mooseng_types::{
 
 use crate::layout::Layout;
 
-/// [`ChunkRow::valid_length`] of a chunk none of whose bytes is void.
+/// [`ChunkRow::valid_length`] of a chunk whose bytes are all valid.
 pub(crate) const FULL_LENGTH: u32 = CHUNK_SIZE as u32;
 
-/// What is below a patch (RFC 0016).
+/// The erasure-coded chunk underneath a patch (see docs/design/erasure-coding.md).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Below {
-    /// The chunk in parts.
+    /// The erasure-coded chunk.
     pub chunk: ChunkId,
-    /// These bytes of the file's chunk are in the patch, all others in the parts.
+    /// The byte ranges stored in the patch; all other bytes are in the shards.
     pub patched: ByteRanges,
 }
 
-/// What the masters know of a chunk.
+/// The masters' record of a chunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChunkRow {
     /// The file it belongs to.
     pub inode: InodeId,
-    /// Which chunk of the file.
+    /// The chunk's index in the file.
     pub index: ChunkIndex,
-    /// The last version whose bytes are part of the file; 0: none yet. A copy below it is stale.
+    /// The last version whose bytes are part of the file, or 0 if none. A copy with a lower version is stale.
     pub committed: ChunkVersion,
-    /// The last version given out with a lease.
+    /// The last version issued with a lease.
     pub granted: ChunkVersion,
-    /// Who may write it now.
+    /// The session that holds the write lease.
     pub lease: Option<SessionId>,
-    /// Who has what of it.
+    /// The servers that store its copies or shards.
     pub layout: Layout,
-    /// Bytes of the chunk from here on read as zero, whatever a copy holds.
+    /// Bytes from this offset on read as zero, regardless of what a copy holds.
     pub valid_length: u32,
-    /// A writer's session ended while it held the lease: what it wrote may be on one copy and not on another. Readers
-    /// must all read the same copy.
+    /// Whether a writer's session ended while it held the lease, so that its writes may have reached only some copies.
+    /// All readers must then read the same copy.
     pub differs: bool,
-    /// It is a patch: what is written into a chunk in parts lies over it in whole copies.
+    /// Set if this chunk is a patch: replicated data that overlays an erasure-coded chunk with later writes.
     pub below: Option<Below>,
 }
 
 impl ChunkRow {
-    /// Nothing of it was ever part of the file.
+    /// Whether the chunk has never been committed.
     #[must_use]
     pub fn is_uncommitted(&self) -> bool {
         self.committed.raw() == 0
     }
 
-    /// All its good copies are alike and stay so: nothing was written since what is committed, and nobody may write now.
+    /// Whether all good copies are identical and stable: nothing was written since the last commit, and no lease is
+    /// held.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
         self.lease.is_none() && !self.differs && self.committed == self.granted
     }
 
-    /// A patch of so many ranges takes no more: what is below is made whole with it before anybody writes on.
+    /// Whether the patch has reached its range limit. It must be merged with the underlying chunk into full copies
+    /// before further writes.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.below.as_ref().is_some_and(|below| below.patched.len() >= PATCH_RANGES_MAX)
     }
 
-    /// The session that may write it, if that is not `asker`.
+    /// Returns the lease holder, unless that is `asker`.
     #[must_use]
     pub fn held_by_another(&self, asker: Option<SessionId>) -> Option<SessionId> {
         self.lease.filter(|holder| Some(*holder) != asker)
     }
 
-    /// The bytes of the chunk that lie before `file_size`.
+    /// Returns the number of the chunk's bytes before `file_size`.
     fn inside(&self, file_size: u64) -> u32 {
         let inside = file_size.saturating_sub(self.index.start()).min(CHUNK_SIZE);
         u32::try_from(inside).unwrap_or(FULL_LENGTH)
     }
 
-    /// The bytes before `file_size` are the file's as of this commit; copies may hold more, which is not. Those that were `written` are in
-    /// the patch, if it is one.
+    /// Commits the bytes before `file_size`; any further bytes in the copies are not part of the file. For a patch,
+    /// adds the `written` ranges to it.
     pub(crate) fn commit(&mut self, version: ChunkVersion, file_size: u64, written: &ByteRanges) {
         self.committed = version;
         self.valid_length = self.inside(file_size);
@@ -84,8 +86,8 @@ impl ChunkRow {
         }
     }
 
-    /// Limits the valid bytes to those before `file_size`: what copies hold beyond it was never part of the file.
-    /// Of a chunk without a commit nothing was.
+    /// Limits the valid bytes to those before `file_size`, since copy data beyond it was never part of the file. An
+    /// uncommitted chunk has no valid bytes.
     pub(crate) fn void_beyond(&mut self, file_size: u64) {
         let inside = if self.is_uncommitted() { 0 } else { self.inside(file_size) };
         self.valid_length = self.valid_length.min(inside);

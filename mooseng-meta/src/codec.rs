@@ -1,8 +1,8 @@
-//! Encodings of entries, answers and rows: compact, versioned, written by hand.
+//! Compact, versioned custom encodings of log entries, replies and rows.
 //!
-//! Every encoded value opens with the number of its format, so that a later release can change one kind of row and
-//! still read what this one wrote. Decoders take any bytes: they check each length against what is there before they
-//! allocate, and never panic.
+//! Every encoded value starts with its format number, so a later release can change one kind of row and still read
+//! older data. Decoders accept arbitrary input: they check each length against the remaining bytes before allocating,
+//! and never panic.
 
 mod field;
 pub mod legacy;
@@ -11,20 +11,20 @@ pub(crate) mod v1;
 
 use bytes::Bytes;
 
-/// Why bytes are not what they should be.
+/// A decoding error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CodecError {
-    /// The bytes end too early.
+    /// The input is truncated.
     #[error("the bytes end too early")]
     Truncated,
     /// Bytes are left after the value.
     #[error("{0} bytes are left after the value")]
     Trailing(usize),
-    /// A format of a later release.
+    /// The format belongs to a later release.
     #[error("format {0} is not known")]
     Format(u8),
-    /// A field has a value that it cannot have.
+    /// A field has an invalid value.
     #[error("bad {0}")]
     Value(&'static str),
 }
@@ -34,7 +34,7 @@ pub enum CodecError {
 pub(crate) struct Writer(Vec<u8>);
 
 impl Writer {
-    /// Opens a value of this format.
+    /// Starts a value of this format.
     pub(crate) fn new(format: u8, capacity: usize) -> Self {
         let mut bytes = Vec::with_capacity(capacity);
         bytes.push(format);
@@ -49,7 +49,7 @@ impl Writer {
         self.0.push(value);
     }
 
-    /// LEB128: seven bits to a byte, the lowest first.
+    /// Writes LEB128: seven bits per byte, least significant first.
     pub(crate) fn var(&mut self, mut value: u64) {
         while value >= 0x80 {
             self.0.push(value as u8 | 0x80);
@@ -58,7 +58,7 @@ impl Writer {
         self.0.push(value as u8);
     }
 
-    /// Fixed width: times are large.
+    /// Writes a fixed-width integer, because timestamps are large.
     pub(crate) fn i64(&mut self, value: i64) {
         self.0.extend_from_slice(&value.to_le_bytes());
     }
@@ -72,7 +72,7 @@ impl Writer {
         self.raw(bytes);
     }
 
-    /// 0, or 1 and the value.
+    /// Writes 0, or 1 followed by the value.
     pub(crate) fn option<T>(&mut self, value: Option<T>, write: impl FnOnce(&mut Self, T)) {
         self.u8(u8::from(value.is_some()));
         if let Some(value) = value {
@@ -84,7 +84,7 @@ impl Writer {
         self.each(items, |w, item| write(w, *item));
     }
 
-    /// The same of items that are more than numbers.
+    /// Like `list`, for items passed by reference.
     pub(crate) fn each<T>(&mut self, items: &[T], write: impl Fn(&mut Self, &T)) {
         self.var(items.len() as u64);
         for item in items {
@@ -93,12 +93,12 @@ impl Writer {
     }
 }
 
-/// Takes fields off the front of a slice.
+/// Reads fields from the front of a slice.
 #[derive(Debug)]
 pub(crate) struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
-    /// Opens a value and tells its format.
+    /// Starts reading a value and returns its format.
     pub(crate) fn new(bytes: &'a [u8]) -> Result<(u8, Self), CodecError> {
         let (&format, rest) = bytes.split_first().ok_or(CodecError::Truncated)?;
         Ok((format, Self(rest)))
@@ -124,7 +124,7 @@ impl<'a> Reader<'a> {
         self.array::<1>().map(|[byte]| byte)
     }
 
-    /// One value has one form: no number may end in a needless zero byte.
+    /// Reads LEB128. A redundant trailing zero byte is rejected, so each value has one encoding.
     pub(crate) fn var(&mut self) -> Result<u64, CodecError> {
         let mut value = 0u64;
         for shift in (0..64).step_by(7) {
@@ -140,7 +140,7 @@ impl<'a> Reader<'a> {
         Err(CodecError::Value("number"))
     }
 
-    /// A number of a narrower type.
+    /// Reads a number into a narrower type.
     pub(crate) fn narrow<T: TryFrom<u64>>(&mut self) -> Result<T, CodecError> {
         T::try_from(self.var()?).map_err(|_| CodecError::Value("number"))
     }
@@ -178,7 +178,8 @@ impl<'a> Reader<'a> {
         if self.bool()? { read(self).map(Some) } else { Ok(None) }
     }
 
-    /// Every item takes a byte or more, so a count above what is left is refused before anything is allocated.
+    /// Reads a list. Each item takes at least one byte, so a count above the remaining length is rejected before
+    /// allocation.
     pub(crate) fn list<T>(
         &mut self,
         read: impl Fn(&mut Self) -> Result<T, CodecError>,

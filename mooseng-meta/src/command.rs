@@ -1,9 +1,9 @@
-//! What can be asked of the namespace. A command travels in an [`Entry`] of the masters' log.
+//! Namespace commands. Each is stored in an [`Entry`] of the masters' log.
 //!
-//! Whatever is not a function of the log (the time, the servers chosen for a chunk, random ids) is decided by the
-//! leader before it proposes and travels along, so that every replica comes to the same rows.
+//! The leader fixes every nondeterministic input (the time, a chunk's servers, random ids) before proposing and
+//! includes it in the entry, so all replicas produce the same rows.
 //!
-//! Commands come in families, a file for each: what can be asked, its bytes, and what carries it out.
+//! Each command family has one module with its types, encoding and dispatch.
 
 mod attr;
 mod batch;
@@ -34,7 +34,7 @@ use crate::query::LeaseInTheWay;
 use crate::response::Response;
 use crate::tables::Tables;
 
-/// Numbers of the commands; never used again for another.
+/// Command tags. A tag is never reused.
 mod tag {
     pub(super) const BOOTSTRAP: u8 = 1;
     pub(super) const OPEN_SESSION: u8 = 2;
@@ -88,56 +88,57 @@ mod tag {
 /// One entry of the log that changes the namespace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// The leader's wall time; it becomes the time of whatever the command changes.
+    /// The leader's wall time, used as the timestamp of the command's changes.
     pub stamp: TimeNs,
-    /// The client's request behind the command; `None` for what the masters do of themselves.
+    /// The originating client request; `None` for commands that the masters initiate.
     pub request: Option<Request>,
-    /// What is to be done.
+    /// The command to apply.
     pub command: Command,
 }
 
-/// Makes a command happen once, however often it is sent.
+/// Identifies a request so that it executes exactly once, however often it is sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Request {
-    /// The session's number for it.
+    /// The session and its sequence number.
     pub id: RequestId,
-    /// Answers to all lower numbers have arrived and may be forgotten. Never above the request's own number.
+    /// The client has received the replies to all lower numbers, which may be discarded. Never above the request's own
+    /// number.
     pub acked_below: u64,
 }
 
-/// What can be asked for.
+/// A namespace command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command {
     /// Names and directories.
     Name(NameCommand),
     /// Attributes.
     Attr(AttrCommand),
-    /// What is in a file.
+    /// File content.
     Content(ContentCommand),
-    /// Copies, and what is really gone.
+    /// Copies and final deletion.
     Repair(RepairCommand),
     /// The cluster, its clients and its chunkservers.
     Cluster(ClusterCommand),
     /// Storage classes.
     Class(ClassCommand),
-    /// Deleted objects that can still be had back.
+    /// Deleted objects that can be restored.
     Trash(TrashCommand),
-    /// Several changes of names, attributes and small content.
+    /// Several changes to names, attributes and inline content.
     Batch(CommandBatch),
-    /// A change of a file that was made a while ago.
+    /// A file change that a client writes back after a delay.
     Late(LateChange),
-    /// What a client has changed by itself a while ago.
+    /// A delegated operation that a client has already performed.
     Own(OwnChange),
 }
 
-/// Files whose leases may have changed hands.
+/// The files whose write leases may have changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MovesLeases {
-    /// Of no file.
+    /// No file.
     None,
-    /// Of this one.
+    /// This file.
     Of(InodeId),
-    /// Of several.
+    /// Several files.
     Any,
 }
 
@@ -148,7 +149,7 @@ impl From<CommandBatch> for Command {
 }
 
 impl Command {
-    /// Refuses what has a length that no command may have, so that it is never proposed.
+    /// Rejects a command with an invalid length before it is proposed.
     pub fn check(&self) -> Result<(), FsError> {
         match self {
             Self::Name(command) => command.check(),
@@ -163,7 +164,7 @@ impl Command {
         }
     }
 
-    /// The lowest level of a cluster in whose log it may be.
+    /// Returns the lowest format level that allows the command in the log.
     #[must_use]
     pub fn level(&self) -> Level {
         match self {
@@ -179,7 +180,7 @@ impl Command {
         }
     }
 
-    /// Carries out the command. After an `Err` nothing has changed.
+    /// Executes the command. Nothing changes if it returns `Err`.
     pub(crate) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
         match self {
             Self::Name(command) => command.run(t, stamp),
@@ -195,8 +196,8 @@ impl Command {
         }
     }
 
-    /// The lease of another session for which the command would be refused. Of a batch none: each of its changes is refused by
-    /// itself. Nor of what comes late: its sender holds the leases.
+    /// Returns another session's lease that would block the command. There is none for a batch, whose changes are
+    /// refused individually, or for a write-back, whose sender holds the leases.
     pub(crate) fn lease_in_the_way(&self, t: &Tables) -> Option<LeaseInTheWay> {
         match self {
             Self::Content(command) => command.lease_in_the_way(t),
@@ -212,7 +213,7 @@ impl Command {
         }
     }
 
-    /// Whether it is no more than what a client has changed by itself.
+    /// Whether the command consists only of delegated operations.
     #[must_use]
     pub fn is_own(&self) -> bool {
         match self {
@@ -222,7 +223,8 @@ impl Command {
         }
     }
 
-    /// Calls `with` for the objects whose content, attributes or names it changes or tells, as far as it names them by their numbers.
+    /// Calls `with` for each inode, identified by number in the command, whose content, attributes or names it changes
+    /// or returns.
     pub fn each_object(&self, with: &mut impl FnMut(InodeId)) {
         match self {
             Self::Name(command) => command.each_object(with),
@@ -236,7 +238,7 @@ impl Command {
         }
     }
 
-    /// Calls `with` for the names that it takes away or moves: their directories, and what they are called.
+    /// Calls `with` with the directory and name of each entry that the command removes or moves.
     pub fn each_name(&self, with: &mut impl FnMut(InodeId, &FileName)) {
         match self {
             Self::Name(command) => command.each_name(with),
@@ -252,7 +254,7 @@ impl Command {
         }
     }
 
-    /// Which files' leases may have changed hands once the command is applied.
+    /// Returns the files whose write leases may change when the command is applied.
     #[must_use]
     pub fn moves_leases(&self) -> MovesLeases {
         match self {
@@ -266,7 +268,7 @@ impl Command {
         }
     }
 
-    /// Bytes of what may be long.
+    /// Returns the size of the variable-length payload in bytes.
     pub(crate) fn payload(&self) -> usize {
         match self {
             Self::Name(command) => command.payload(),
@@ -304,7 +306,7 @@ impl Command {
         }
     }
 
-    /// Reads one command that is no batch.
+    /// Decodes one non-batch command.
     fn decode_one(r: &mut Reader<'_>) -> Result<Self, CodecError> {
         let tag = r.u8()?;
         Self::decode_tagged(tag, r)

@@ -1,8 +1,8 @@
-//! Numbers that change with nearly every command: kept in memory, written as one row at a freeze.
+//! Counters that change with nearly every command. They are kept in memory and written as one row at each freeze.
 
 use crate::settings::Totals;
 
-/// The next ids and the totals. Of inodes, chunks and sessions these are numbers within the cell.
+/// The next ids and the totals. Inode, chunk and session numbers are relative to the cell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Counters {
     pub(crate) next_inode: u64,
@@ -13,20 +13,19 @@ pub(crate) struct Counters {
 }
 
 impl Default for Counters {
-    /// Those of an empty namespace; inode 1 is the cell's root.
+    /// Returns the counters of an empty namespace; inode 1 is the cell's root.
     fn default() -> Self {
         Self { next_inode: 2, next_chunk: 1, next_session: 1, next_server: 1, totals: Totals::default() }
     }
 }
 
-/// Ids of inodes, chunks and sessions that are left out when a state begins anew: more than anybody can have been given
-/// by entries that are lost.
+/// Inode, chunk and session ids skipped on forced recovery; more than lost entries can have issued.
 const IDS_SKIPPED: u64 = 1 << 32;
-/// The same for chunkservers, whose ids have 32 bits.
+/// Chunkserver ids skipped on forced recovery; these ids have only 32 bits.
 const SERVERS_SKIPPED: u32 = 1 << 12;
 
 impl Counters {
-    /// Leaves out all ids that somebody may have who is not known here.
+    /// Skips all ids that lost entries may have issued.
     pub(crate) fn skip_ids(&mut self) {
         self.next_inode += IDS_SKIPPED;
         self.next_chunk += IDS_SKIPPED;

@@ -1,24 +1,25 @@
-//! The rolling hash of a replica's state: a chain over every change of a row, in the order in which entries make them.
+//! Rolling hash of a replica's state, chained over every row change in log order.
 //!
-//! Replicas that have applied the same entries have the same hash; one that differed once, by a bug, a bad memory chip or
-//! another release, differs for ever. What a replica does by itself (when it flushes, what it keeps where) is not in it.
+//! Replicas that have applied the same entries have the same hash. Once a replica diverges, through a bug, faulty
+//! memory or a different release, its hash stays different. Local behavior, such as flush timing and where rows are
+//! held, does not affect it.
 //!
 //! ```text
 //! change:  next = xxh3(hash | xxh3(key) | xxh3(value) | key length, and 2^63 if deleted)    each u64 little-endian
 //! entry:   next = xxh3(hash | index | the counters)                                         each u64 little-endian
 //! ```
 //!
-//! Not proof against somebody who wants to deceive: a master that lies about its hash can lie about its rows too.
+//! The hash is no defense against a malicious master, which could falsify its rows as well as its hash.
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::counters::Counters;
 use crate::settings::Totals;
 
-/// The length's bit that says that the row is gone. No key is that long.
+/// The bit of the key length that marks a deletion. No key is that long.
 const DELETED: u64 = 1 << 63;
 
-/// The hash up to here.
+/// The hash so far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Rolling(u64);
 
@@ -27,14 +28,14 @@ fn hash<const N: usize>(words: [u64; N]) -> u64 {
     for (bytes, word) in bytes.iter_mut().zip(words) {
         *bytes = word.to_le_bytes();
     }
-    // 0 is kept for "not known".
+    // 0 is reserved for an unknown hash.
     xxh3_64(bytes.as_flattened()).max(1)
 }
 
 impl Rolling {
-    /// That of a store from before hashes were kept: it stays unknown, as what went before would be missing in it.
+    /// The hash of a store that predates hashing. It stays unknown, because it would omit the earlier changes.
     pub(crate) const UNKNOWN: Self = Self(0);
-    /// That of an empty state.
+    /// The hash of an empty state.
     pub(crate) const START: Self = Self(1);
 
     pub(crate) fn from_raw(hash: u64) -> Self {
@@ -45,7 +46,7 @@ impl Rolling {
         (self != Self::UNKNOWN).then_some(self.0)
     }
 
-    /// Takes in that a row has this value from now on, or is gone.
+    /// Adds a row update or deletion to the hash.
     pub(crate) fn change(&mut self, key: &[u8], value: Option<&[u8]>) {
         if *self != Self::UNKNOWN {
             let deleted = if value.is_none() { DELETED } else { 0 };
@@ -54,8 +55,8 @@ impl Rolling {
         }
     }
 
-    /// Takes in that the entry with this index is done. The counters, which change with most entries, are written as a
-    /// row only now and then, so they come in here.
+    /// Adds the completion of the entry at `index` to the hash. The counters are included here because they change with
+    /// most entries but are only occasionally written as a row.
     pub(crate) fn entry(&mut self, index: u64, counters: &Counters) {
         if *self != Self::UNKNOWN {
             let Counters { next_inode, next_chunk, next_session, next_server, totals } = *counters;
@@ -110,7 +111,7 @@ mod tests {
         }
     }
 
-    /// Replicas of different releases compare these.
+    /// The hash must be stable because replicas of different releases compare it.
     #[test]
     fn the_hash_is_that_of_its_first_day() {
         let mut rolling = Rolling::START;

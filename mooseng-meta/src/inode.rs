@@ -1,8 +1,8 @@
-//! The rows of an object and of a directory entry.
+//! Inode and directory entry rows.
 
 use mooseng_types::{Attr, ClassId, FileKind, InodeId, TimeNs};
 
-/// An object. For the meaning of the fields see [`Attr`].
+/// An inode. See [`Attr`] for the meaning of the fields.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct InodeRow {
     pub(crate) kind: FileKind,
@@ -17,13 +17,13 @@ pub(crate) struct InodeRow {
     pub(crate) mtime: TimeNs,
     pub(crate) ctime: TimeNs,
     pub(crate) btime: TimeNs,
-    /// The directory above a directory (the root's is the root); inode 0 for anything else.
+    /// The parent of a directory (the root is its own parent); inode 0 for other types.
     pub(crate) parent: InodeId,
     /// Counts the changes of a file's content and length.
     pub(crate) content: u64,
-    /// Bytes of the names of its extended attributes, with a NUL each.
+    /// Total bytes of its extended attribute names, each with a NUL.
     pub(crate) xattr_names: u32,
-    /// What is wanted for its content, and for that of new objects in a directory. 0 below [`Level::IDENTITY`].
+    /// The storage class of its content, or of new objects in a directory. 0 below [`Level::IDENTITY`].
     ///
     /// [`Level::IDENTITY`]: mooseng_types::Level::IDENTITY
     pub(crate) class: ClassId,
@@ -58,19 +58,19 @@ impl InodeRow {
         self.kind == FileKind::File
     }
 
-    /// Notes a change of a directory's entries.
+    /// Records a change to a directory's entries.
     pub(crate) fn touch(&mut self, stamp: TimeNs) {
         self.mtime = stamp;
         self.ctime = stamp;
     }
 
-    /// Notes a change of a file's content or length, whatever becomes of its times.
+    /// Records a change to a file's content or length, independently of its timestamps.
     pub(crate) fn count_change(&mut self) {
         self.content += 1;
     }
 }
 
-/// Where a directory entry leads.
+/// The target of a directory entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Dentry {
     pub(crate) inode: InodeId,

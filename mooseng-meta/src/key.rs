@@ -34,7 +34,7 @@ pub(crate) const APPLIED: [u8; 2] = *b"ma";
 pub(crate) const COUNTERS: [u8; 2] = *b"mc";
 pub(crate) const SETTINGS: [u8; 2] = *b"ms";
 pub(crate) const MEMBERSHIP: [u8; 2] = *b"mm";
-/// The row that says what the store began with; every replica has its own.
+/// The key of the store's base entry row, which is local to each replica.
 pub const BASE: [u8; 2] = *b"mb";
 pub(crate) const DIGEST: [u8; 2] = *b"md";
 pub(crate) const LEVEL: [u8; 2] = *b"ml";
@@ -45,7 +45,7 @@ pub(crate) const TOPOLOGY: [u8; 2] = *b"mt";
 /// `.` and `..` have the cookies 1 and 2, and 0 is the start of a directory.
 const FIRST_HASH: u64 = 3;
 
-/// A key that lives on the stack: an id or two, and a name or the name of an extended attribute.
+/// A stack-allocated key: one or two ids, and a file or extended attribute name.
 #[derive(Clone, Copy)]
 pub(crate) struct NameKey {
     bytes: [u8; 17 + NAME_MAX],
@@ -124,7 +124,8 @@ pub(crate) fn target(inode: InodeId) -> [u8; 9] {
     one(b't', inode.raw())
 }
 
-/// `name` is at most 255 bytes; a longer one is cut, and so is the key of no attribute that could be set.
+/// Returns the key of an extended attribute. Valid names have at most 255 bytes; a longer one is truncated to a key
+/// that matches no valid attribute.
 pub(crate) fn xattr(inode: InodeId, name: &[u8]) -> NameKey {
     named(&one(b'x', inode.raw()), &name[..name.len().min(NAME_MAX + 8)])
 }
@@ -183,12 +184,12 @@ pub(crate) fn trashed(inode: InodeId) -> [u8; 9] {
     one(b'w', inode.raw())
 }
 
-/// In the order of time; what ended before 1970 ends then.
+/// Returns a trash expiry key, ordered by time. Times before 1970 are clamped to 1970.
 pub(crate) fn trash_end(end: TimeNs, inode: InodeId) -> [u8; 17] {
     two(b'e', u64::try_from(end.raw()).unwrap_or(0), inode.raw())
 }
 
-/// Of all reservations of inode numbers.
+/// The key prefix of all inode number reservations.
 pub(crate) const RESERVATIONS: &[u8] = b"p";
 
 pub(crate) fn reservation(first: InodeId) -> [u8; 9] {
@@ -204,7 +205,7 @@ pub(crate) fn server(server: ServerId) -> [u8; 5] {
     [b'v', a, b, c, d]
 }
 
-/// All that a server has.
+/// Returns the key prefix of a server's copies and shards.
 pub(crate) fn held_by(server: ServerId) -> [u8; 5] {
     let [a, b, c, d] = server.raw().to_be_bytes();
     [b'h', a, b, c, d]
@@ -217,7 +218,7 @@ pub(crate) fn held(server: ServerId, part: Part) -> [u8; 14] {
     key
 }
 
-/// What a key that [`held`] made says; `None` for any other.
+/// Parses a key created by [`held`]; `None` for any other key.
 pub(crate) fn held_at(key: &[u8]) -> Option<(ServerId, Part)> {
     let &[b'h', .., index] = key else { return None };
     let part = Part::new(ChunkId::from_raw(number_at(key, 5)), index)?;
@@ -237,18 +238,18 @@ pub(crate) fn class_objects(class: ClassId) -> [u8; 3] {
     of_class(b'z', class)
 }
 
-/// The class that a key of the two tables names.
+/// Returns the class in a key of either class table.
 pub(crate) fn class_at(key: &[u8]) -> ClassId {
     let bytes = key.get(1..3).and_then(|bytes| bytes.try_into().ok());
     ClassId::from_raw(bytes.map_or(0, u16::from_be_bytes))
 }
 
-/// The big-endian number at `at` of a key; 0 if the key is too short, which no key of ours is.
+/// Returns the big-endian number at offset `at`, or 0 if the key is too short, which no valid key is.
 pub(crate) fn number_at(key: &[u8], at: usize) -> u64 {
     key.get(at..at + 8).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes)
 }
 
-/// The big-endian number of 32 bits at `at` of a key.
+/// Returns the big-endian 32-bit number at offset `at`.
 pub(crate) fn short_number_at(key: &[u8], at: usize) -> u32 {
     key.get(at..at + 4).and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_be_bytes)
 }

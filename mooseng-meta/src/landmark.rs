@@ -1,5 +1,5 @@
-//! The rows that tell of a store as a whole: for those who copy rows without knowing what they mean, and still must not
-//! take a store for another.
+//! Rows that describe a store as a whole. Code that copies rows without interpreting them uses these to identify the
+//! store.
 
 use bytes::Bytes;
 use mooseng_types::Level;
@@ -10,19 +10,19 @@ use crate::codec::v1::row::{Base, Number, RowValue};
 use crate::key;
 use crate::membership::Membership;
 
-/// What a row says of its store.
+/// A property of a store, decoded from one row.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Landmark {
-    /// Its format is one that this release reads.
+    /// The store has a format that this release reads.
     Format,
-    /// The last entry whose changes are in it.
+    /// The last entry applied to the store.
     AppliedIndex(u64),
-    /// The group of masters as of that entry.
+    /// The master group as of that entry.
     Membership(Membership),
-    /// The cluster's level as of that entry; a store without it is of the first.
+    /// The cluster's format level as of that entry. A store without this row is at the first level.
     Level(Level),
-    /// The entry that it began with.
+    /// The store's base entry.
     Base {
         /// Its index.
         index: u64,
@@ -31,8 +31,8 @@ pub enum Landmark {
     },
 }
 
-/// What the row says of its store; `None` for one that says nothing. Fails if it cannot be read, or if it is of a format
-/// that this release does not know.
+/// Decodes a row that describes the store; `None` for any other row. Fails if the row is invalid or its format is
+/// unknown to this release.
 pub fn landmark(key: &[u8], value: &[u8]) -> Result<Option<Landmark>, CodecError> {
     let Ok(key) = <[u8; 2]>::try_from(key) else { return Ok(None) };
     let found = match key {
@@ -57,7 +57,7 @@ pub fn landmark(key: &[u8], value: &[u8]) -> Result<Option<Landmark>, CodecError
     Ok(Some(found))
 }
 
-/// The row that says that a store began with this entry.
+/// Returns the row that records this entry as a store's base.
 #[must_use]
 pub fn base_row(index: u64, term: u64) -> (Bytes, Bytes) {
     (Bytes::from_static(&key::BASE), Base { index, term }.encode().into())

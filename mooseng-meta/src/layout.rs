@@ -1,17 +1,17 @@
-//! How the bytes of a chunk lie on servers: whole copies, or the parts of an erasure code.
+//! Chunk layouts: full copies or erasure-coded shards.
 
 use mooseng_types::{ChunkId, Code, FsError, Part, ServerId};
 
-/// Where a chunk is.
+/// The placement of a chunk on servers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Layout {
-    /// Each of these has a whole copy; in chain order.
+    /// Each server has a full copy; listed in chain order.
     Copies(Vec<ServerId>),
-    /// Each has a part.
+    /// Each server has a shard.
     Striped(Stripe),
 }
 
-/// A chunk in parts, any `k` of which are enough to read it.
+/// An erasure-coded chunk, readable from any `k` shards.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stripe {
     k: u8,
@@ -19,40 +19,40 @@ pub struct Stripe {
 }
 
 impl Stripe {
-    /// `k` data parts and `m` parity parts, on as many servers: the part with index i + 1 is on `parts[i]`. `None` if there is
-    /// no such code.
+    /// Creates a stripe of `k` data and `m` parity shards, with shard i + 1 on `parts[i]`. Returns `None` for an
+    /// unsupported code.
     #[must_use]
     pub fn new(k: u8, m: u8, parts: Vec<ServerId>) -> Option<Self> {
         let known = (1..=Part::DATA_MAX).contains(&k) && m <= Part::PARITY_MAX;
         (known && parts.len() == usize::from(k) + usize::from(m)).then_some(Self { k, parts })
     }
 
-    /// Data parts.
+    /// Returns the number of data shards.
     #[must_use]
     pub fn k(&self) -> u8 {
         self.k
     }
 
-    /// Parity parts.
+    /// Returns the number of parity shards.
     #[must_use]
     pub fn m(&self) -> u8 {
         (self.parts.len() - usize::from(self.k)) as u8
     }
 
-    /// How many parts there are, and how many may be lost; `None` if none may.
+    /// Returns the erasure code, or `None` if there are no parity shards.
     #[must_use]
     pub fn code(&self) -> Option<Code> {
         Code::new(self.k(), self.m())
     }
 
-    /// The same with another server for the part with this index; `None` if there is no such part.
+    /// Returns the stripe with shard `index` on another server, or `None` if there is no such shard.
     #[must_use]
     pub fn with(mut self, index: u8, server: ServerId) -> Option<Self> {
         *self.parts.get_mut(usize::from(index).checked_sub(1)?)? = server;
         Some(self)
     }
 
-    /// The servers of the parts, in the parts' order.
+    /// Returns the servers in shard order.
     #[must_use]
     pub fn servers(&self) -> &[ServerId] {
         &self.parts
@@ -60,7 +60,8 @@ impl Stripe {
 }
 
 impl Layout {
-    /// The servers with whole copies, for what knows nothing else: `EOPNOTSUPP` if the chunk is in parts.
+    /// Returns the servers with full copies, for callers that handle only those. Returns `EOPNOTSUPP` for an
+    /// erasure-coded chunk.
     pub fn copies(&self) -> Result<&[ServerId], FsError> {
         match self {
             Self::Copies(servers) => Ok(servers),
@@ -68,7 +69,7 @@ impl Layout {
         }
     }
 
-    /// The code of its parts; `None` of whole copies.
+    /// Returns the erasure code, or `None` for full copies.
     #[must_use]
     pub fn code(&self) -> Option<Code> {
         match self {
@@ -77,7 +78,7 @@ impl Layout {
         }
     }
 
-    /// What servers have of `chunk`, which lies like this.
+    /// Returns each server with its copy or shard of `chunk`.
     pub fn parts(&self, chunk: ChunkId) -> impl Iterator<Item = (ServerId, Part)> {
         let (servers, step) = match self {
             Self::Copies(servers) => (servers.as_slice(), 0),

@@ -1,9 +1,10 @@
 //! The MooseNG namespace as a deterministic state machine over an ordered store.
 //!
-//! In reading order: [`command`] says what can be asked for and [`response`] what is answered; [`state`] applies one
-//! to get the other; `op` holds one family of commands per file, [`query`] the questions that change nothing; `tables`
-//! gives rows their types, `overlay` holds changed rows until the [`store`] has them; [`mod@check`] is the file system
-//! check, [`names`] finds the names of objects, [`trash`] those that were deleted. Nothing here reads a clock, a file or a socket: the same entries make the same rows on every replica.
+//! In reading order: [`command`] defines the commands and [`response`] their replies; [`state`] applies commands; `op`
+//! implements one command family per file, and [`query`] the read-only queries; `tables` provides typed rows; `overlay`
+//! holds changed rows until the [`store`] has them; [`mod@check`] is the file system check; [`names`] finds the names
+//! of objects, and [`trash`] finds deleted objects. This crate uses no clock, file or socket, so the same entries
+//! produce the same rows on every replica.
 
 pub mod check;
 pub mod chunk;

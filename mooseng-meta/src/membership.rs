@@ -1,28 +1,28 @@
-//! Who the masters are: part of the replicated state, changed by entries of the log only.
+//! Master group membership. It is part of the replicated state and changes only through log entries.
 
 use mooseng_types::MasterId;
 
 /// A master of the group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
-    /// Its number, and which of its lives this is.
+    /// Its node number and incarnation.
     pub id: MasterId,
-    /// For people.
+    /// The display name.
     pub name: String,
-    /// Where its peers reach it.
+    /// The address that its peers connect to.
     pub address: String,
-    /// Counts for majorities; otherwise it is a learner, which only follows.
+    /// Whether it counts toward majorities; otherwise it is a learner, which only replicates.
     pub voter: bool,
-    /// A learner that shall become a voter once it has caught up; also true for a voter.
+    /// Whether it is a voter, or a learner to be promoted once it has caught up.
     pub wants_vote: bool,
 }
 
 /// The group of masters.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Membership {
-    /// From 1; rises when a majority was lost for good and the group was made anew. 0: not founded.
+    /// Starts at 1 and increases with each forced recovery after a permanent loss of the majority. 0 before bootstrap.
     pub epoch: u64,
-    /// Its members by rising id, each once.
+    /// The members, sorted by id, without duplicates.
     pub members: Vec<Member>,
 }
 
@@ -31,13 +31,13 @@ impl Membership {
         self.members.iter().filter(|member| member.voter == voter).map(|member| member.id).collect()
     }
 
-    /// Those that count for majorities.
+    /// Returns the voters.
     #[must_use]
     pub fn voters(&self) -> Vec<MasterId> {
         self.ids(true)
     }
 
-    /// Those that only follow.
+    /// Returns the learners.
     #[must_use]
     pub fn learners(&self) -> Vec<MasterId> {
         self.ids(false)
@@ -50,8 +50,8 @@ impl Membership {
         self.members.get(at)
     }
 
-    /// The member with this configured [number](MasterId::number), in whichever of its lives; while a life is being
-    /// replaced there may be two, and this is the one with the lower id.
+    /// Returns the member with this configured [number](MasterId::number), in any incarnation. While an incarnation is
+    /// being replaced there may be two; the lower id is returned.
     #[must_use]
     pub fn by_number(&self, number: u64) -> Option<&Member> {
         self.members.iter().find(|member| member.id.number() == number)
@@ -65,7 +65,7 @@ impl Membership {
         }
     }
 
-    /// Takes a member out; one that is not there is fine.
+    /// Removes a member, if present.
     pub fn remove(&mut self, id: MasterId) {
         if let Ok(at) = self.position(id) {
             self.members.remove(at);

@@ -1,4 +1,4 @@
-//! A naive namespace for tests: plain maps, nothing counted ahead, every question answered by looking everywhere.
+//! A naive reference namespace for tests: plain maps, no precomputed counts, and a full scan for every query.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::command::{RenameMode, XattrMode};
 
 pub(crate) const ROOT: u64 = 1;
 
-/// What is done, in the model's words: objects and sessions by number, names by text.
+/// A model operation. Objects and sessions are numbers, and names are strings.
 #[derive(Clone, Debug)]
 pub(crate) enum Op {
     Create { parent: u64, name: &'static str, kind: FileKind },
@@ -35,7 +35,7 @@ pub(crate) enum Op {
     Purge { inode: u64 },
 }
 
-/// The name of the class whose objects can be had back once they are deleted.
+/// The name of the class whose deleted objects go to the trash.
 pub(crate) const KEPT: &str = "y";
 
 #[derive(Debug)]
@@ -47,9 +47,9 @@ pub(crate) struct Node {
     pub(crate) xattrs: BTreeSet<&'static str>,
     pub(crate) inline: Vec<u8>,
     pub(crate) class: u16,
-    /// Where it was when it lost its last name, if it can be had back.
+    /// Its last directory and name, if it is in the trash.
     pub(crate) trashed: Option<(u64, &'static str)>,
-    /// Who has the lease of each chunk.
+    /// The lease holder of each chunk.
     pub(crate) chunks: BTreeMap<u32, Option<usize>>,
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct Node {
 pub(crate) struct Model {
     pub(crate) nodes: BTreeMap<u64, Node>,
     pub(crate) created: u64,
-    /// From 2 on it has the table from servers to chunks, from 3 on classes.
+    /// The format level: 2 adds the server-to-chunk index, and 3 adds classes.
     pub(crate) level: u16,
     pub(crate) classes: BTreeMap<u16, &'static str>,
     pub(crate) indexed: bool,
@@ -146,7 +146,7 @@ impl Model {
         self.dir(parent)?.entries.get(name).copied().ok_or(FsError::NotFound)
     }
 
-    /// `inode` is `dir` or somewhere below it.
+    /// Whether `inode` is `dir` or one of its descendants.
     fn contains(&self, dir: u64, inode: u64) -> bool {
         dir == inode || self.nodes[&dir].entries.values().any(|&below| self.contains(below, inode))
     }
@@ -258,7 +258,7 @@ impl Model {
         Ok(())
     }
 
-    /// What has lost its last name can be had back if its class says so.
+    /// Moves an object that lost its last name to the trash, if its class requires it.
     fn keep(&mut self, removed: Option<u64>, name: (u64, &'static str)) {
         if let Some(inode) = removed.filter(|inode| self.orphan(*inode))
             && self.classes.get(&self.nodes[&inode].class) == Some(&KEPT)

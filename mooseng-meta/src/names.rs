@@ -1,5 +1,5 @@
-//! By which names objects are found. Entries lead from names to objects; the way back is to read all entries once. So this is for a
-//! view of the store and a thread of its own.
+//! Finds the path names of inodes. There is no reverse index, so this scans all directory entries once; it should run
+//! on a store view in its own thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use crate::state::{FormatError, MetaState};
 use crate::store::{StoreView, Viewed};
 use crate::tables::decode;
 
-/// Names told of one object; the others are counted.
+/// Maximum number of names returned per object; the rest are only counted.
 pub const NAMES_MAX: usize = 8;
-/// A longer path is told without its beginning.
+/// Longer paths are truncated at the front.
 const PATH_MAX: usize = 64 << 10;
 
 /// The names of an object.
@@ -22,18 +22,18 @@ const PATH_MAX: usize = 64 << 10;
 pub struct Names {
     /// The object.
     pub inode: InodeId,
-    /// Whether there is such an object.
+    /// Whether the object exists.
     pub exists: bool,
-    /// How many names it has; 0 for one that was deleted and is still open, or in the trash.
+    /// The number of names; 0 if it is unlinked but still open, or in the trash.
     pub links: u32,
-    /// The first of them, each with the directories above it, from the root on; of one in the trash its last name.
+    /// The full paths of its first names, or its last path if it is in the trash.
     pub paths: Vec<Vec<u8>>,
 }
 
-/// Where an entry is: its directory, and its name there.
+/// A directory entry: parent directory and name.
 type Entry = (InodeId, Vec<u8>);
 
-/// The names of these objects of a cell, in their order, as its store stood at one time.
+/// Returns the names of these inodes, in order, from a point-in-time view of a cell's store.
 pub fn names_in_view(
     view: Arc<dyn StoreView>,
     cell: CellId,
@@ -53,7 +53,7 @@ pub fn names_in_view(
     Ok(inodes.iter().map(names).collect())
 }
 
-/// The first entries that lead to each object, or the one that did so last. Ends when all are found.
+/// Returns each inode's first entries, or its last one if it is in the trash. The scan stops once all are found.
 fn entries_of(state: &MetaState, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec<Entry>> {
     let links = |inode: &InodeId| {
         let row = state.tables.inode(*inode)?;
@@ -83,8 +83,8 @@ fn entries_of(state: &MetaState, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec<En
     found
 }
 
-/// The entries of these directories and of all above them, without the root's; of deleted ones that can be had back, their last. What
-/// is in one directory is read once.
+/// Returns the entries of these directories and their ancestors, excluding the root. A directory in the trash yields
+/// its last entry. Each directory is read once.
 pub(crate) fn directories_above(
     state: &MetaState,
     directories: impl Iterator<Item = InodeId>,
@@ -123,7 +123,7 @@ fn name_in(key: &[u8]) -> Vec<u8> {
     key.get(17..).unwrap_or_default().to_vec()
 }
 
-/// An entry with all above it. What cannot be told begins with dots.
+/// Returns an entry's full path. An unknown or truncated prefix is shown as dots.
 pub(crate) fn path(above: &BTreeMap<InodeId, Entry>, root: InodeId, entry: &Entry) -> Vec<u8> {
     let &(mut directory, ref name) = entry;
     let (mut names, mut length) = (vec![&name[..]], name.len());

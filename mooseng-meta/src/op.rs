@@ -1,5 +1,5 @@
-//! What carries commands out. Each refuses first and changes second: after its first change there is no way
-//! back, so there is no `?` either.
+//! Command implementations. Each validates before it modifies: there is no rollback, so no `?` may follow the first
+//! change.
 
 pub(crate) mod attr;
 pub(crate) mod class;
@@ -25,16 +25,16 @@ use mooseng_types::{InodeId, TimeNs};
 
 use crate::tables::Tables;
 
-/// How a directory's counts change.
+/// A change to a directory's counts.
 #[derive(Clone, Copy)]
 struct DirChange {
-    /// More entries.
+    /// Change in the number of entries.
     entries: i64,
-    /// More subdirectories.
+    /// Change in the number of subdirectories.
     subdirs: i32,
 }
 
-/// Notes in a directory that its entries have changed.
+/// Updates a directory's counts and times after its entries have changed.
 fn change_dir(t: &mut Tables, stamp: TimeNs, dir: InodeId, change: DirChange) {
     let Some(mut row) = t.inode(dir) else { return };
     row.size = row.size.saturating_add_signed(change.entries);

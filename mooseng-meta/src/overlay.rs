@@ -1,7 +1,8 @@
-//! Changed rows above the store: those changed since the last freeze (active), above those being written (frozen).
+//! In-memory overlay of changed rows. Active rows (changed since the last freeze) take precedence over frozen rows
+//! (being written), and both over the store.
 //!
-//! A change is first in the masters' log, so rows reach the store only in large batches. Reads look into the active
-//! rows, then the frozen ones, then the store; a scan merges the three.
+//! The masters' log already holds each change, so rows reach the store only in large batches. Reads check the active
+//! rows, the frozen rows and then the store; a scan merges all three.
 
 use std::collections::{BTreeMap, btree_map};
 use std::iter::Peekable;
@@ -16,10 +17,10 @@ use crate::row::Row;
 use crate::store::{Batch, MetaStore};
 use crate::tables::decode;
 
-/// Changed rows; `None` says the row is gone.
+/// Changed rows; `None` marks a deletion.
 type Rows = BTreeMap<Vec<u8>, Option<Bytes>>;
 
-/// What a changed row takes in memory besides its key and value, in bytes, about.
+/// Approximate memory overhead per changed row, in bytes.
 const ROW_OVERHEAD: usize = 64;
 
 #[derive(Debug)]
@@ -28,7 +29,7 @@ pub(crate) struct Overlay {
     frozen: Option<Arc<Batch>>,
     active: Rows,
     active_bytes: usize,
-    /// Over every change that entries make.
+    /// The hash of all changes made by entries.
     pub(crate) digest: Rolling,
 }
 
@@ -45,7 +46,7 @@ impl Overlay {
         &self.store
     }
 
-    /// Bytes that the rows changed since the last freeze take, about.
+    /// Returns the approximate size in bytes of the rows changed since the last freeze.
     pub(crate) fn active_bytes(&self) -> usize {
         self.active_bytes
     }
@@ -64,7 +65,7 @@ impl Overlay {
         }
     }
 
-    /// Lets `f` see a row where it lies.
+    /// Passes a row to `f` without copying it.
     pub(crate) fn read<R>(&self, key: &[u8], f: impl FnOnce(&[u8]) -> R) -> Option<R> {
         match self.changed(key) {
             Some(value) => value.map(|value| f(value)),
@@ -72,7 +73,7 @@ impl Overlay {
         }
     }
 
-    /// A row of a kind that the store may have decoded already; `typed` takes it out of that form.
+    /// Returns a row that the store may already have decoded; `typed` extracts the value from that form.
     pub(crate) fn decoded<T: RowValue>(&self, key: &[u8], typed: fn(Row, &[u8]) -> T) -> Option<T> {
         match self.changed(key) {
             Some(value) => value.map(|value| decode(key, value)),
@@ -84,7 +85,7 @@ impl Overlay {
         self.changed(key).map_or_else(|| self.store.row(key).is_some(), |value| value.is_some())
     }
 
-    /// Sets a row that says where this replica stands: not part of what replicas must have alike.
+    /// Sets a replica-local row, which is excluded from the divergence check.
     pub(crate) fn put_own(&mut self, key: &[u8], value: Bytes) {
         self.set(key, Some(value));
     }
@@ -106,9 +107,9 @@ impl Overlay {
         self.set(key, None);
     }
 
-    /// Deletes a row of a kind that is written once in its life and never again after its deletion: if it is among
-    /// the active rows it is nowhere below, and leaves no trace. Which of the two depends on when this replica flushed,
-    /// so the digest takes it for a deletion either way.
+    /// Deletes a row that is written once and never after its deletion. If it is among the active rows, no lower layer
+    /// has it and no tombstone is needed. That depends on when this replica flushed, so the digest records a deletion
+    /// either way.
     pub(crate) fn delete_written_once(&mut self, key: &[u8]) {
         self.digest.change(key, None);
         match self.active.get(key) {
@@ -121,7 +122,7 @@ impl Overlay {
         }
     }
 
-    /// Rows with this prefix and a key not below `from`, ascending, until `visit` says false.
+    /// Visits rows with this prefix in ascending order, starting at `from`, until `visit` returns false.
     pub(crate) fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
         let mut changes = ChangedRows::new(self, prefix, from.max(prefix));
         let mut stopped = false;
@@ -146,7 +147,7 @@ impl Overlay {
         }
     }
 
-    /// Rows with this prefix, at most `limit` of them, as `read` makes of key and value.
+    /// Returns up to `limit` rows with this prefix, mapped by `read`.
     pub(crate) fn collect<T>(
         &self,
         prefix: &[u8],
@@ -164,7 +165,7 @@ impl Overlay {
         rows
     }
 
-    /// Takes the active rows away to be written; they stay readable until [`Overlay::flushed`].
+    /// Freezes the active rows for writing. They stay readable until [`Overlay::flushed`].
     pub(crate) fn freeze(&mut self, applied_index: u64) -> Option<Arc<Batch>> {
         if self.frozen.is_some() {
             return None;
@@ -179,7 +180,7 @@ impl Overlay {
         self.frozen.is_some()
     }
 
-    /// The frozen rows are in the store.
+    /// Drops the frozen rows once the store has them.
     pub(crate) fn flushed(&mut self) {
         self.frozen = None;
     }
@@ -187,7 +188,7 @@ impl Overlay {
 
 type Range<'a> = Peekable<btree_map::Range<'a, Vec<u8>, Option<Bytes>>>;
 
-/// Active and frozen rows of a prefix in one order.
+/// Merges the active and frozen rows of a prefix in key order.
 struct ChangedRows<'a> {
     prefix: &'a [u8],
     active: Range<'a>,

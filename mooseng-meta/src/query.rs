@@ -1,4 +1,4 @@
-//! Questions that change nothing.
+//! Read-only queries.
 
 mod chunk;
 mod class;

@@ -1,14 +1,14 @@
-//! What is answered to a command.
+//! Replies to commands.
 
 use bytes::Bytes;
 use mooseng_types::{Attr, ChunkId, ChunkVersion, ClassId, FsError, InodeId, ServerId, SessionId};
 
-/// The answer to a command. Stored under the request's number, so that a repeated request gets it again.
+/// The reply to a command. It is stored under the request's number and returned again for a repeated request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Response {
-    /// Done; there is nothing more to say.
+    /// Success, with no result.
     Done,
-    /// Done; the object's attributes after it.
+    /// Success, with the object's resulting attributes.
     Attr(Attr),
     /// The session.
     Session(SessionId),
@@ -16,15 +16,15 @@ pub enum Response {
     Server(ServerId),
     /// The write lease.
     Grant(Grant),
-    /// Reserved inode numbers, from this one on.
+    /// The first of the reserved inode numbers.
     Inodes(InodeId),
     /// The storage class.
     Class(ClassId),
     /// How many objects were changed.
     Changed(u32),
-    /// What each change of a batch came to, up to the first that was refused; none of them is a batch.
+    /// The result of each change in a batch, up to the first refusal. None is itself a batch.
     Batch(Vec<Response>),
-    /// Not done, and nothing was changed.
+    /// The command was refused and changed nothing.
     Refused(FsError),
 }
 
@@ -33,17 +33,18 @@ pub enum Response {
 pub struct Grant {
     /// The chunk.
     pub chunk: ChunkId,
-    /// The version last committed; copies have it or [`Grant::version`] or one between, abandoned by an earlier lease.
+    /// The last committed version. A copy has this version, [`Grant::version`], or one in between from an abandoned
+    /// lease.
     pub base_version: ChunkVersion,
     /// The version to write under; a copy adopts it with the first write.
     pub version: ChunkVersion,
     /// The servers to write to, in chain order.
     pub servers: Vec<ServerId>,
-    /// Bytes of the chunk from here on are to read as zero: below 64 MiB, copies are cut to it before writing.
+    /// Bytes from this offset on must read as zero. If it is below 64 MiB, copies are truncated to it before writing.
     pub valid_length: u32,
-    /// The file's first bytes so far, if they live in the metadata: to be written at offset 0 before anything else.
+    /// The file's inline data, if any, which must be written at offset 0 first.
     pub inline: Option<Bytes>,
-    /// The chunk was made by this grant: no copy exists yet.
+    /// Whether this grant created the chunk, so that no copy exists yet.
     pub fresh: bool,
     /// The file's attributes as of the grant.
     pub attr: Attr,

@@ -1,4 +1,4 @@
-//! The value of a row as a cache keeps it: inodes, dentries and chunks are decoded once, all others stay bytes.
+//! Cached row values. Inodes, dentries and chunks are decoded once; all other rows stay as bytes.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ enum Form {
 }
 
 impl Row {
-    /// Decodes the value of the row with this key. A damaged one stays bytes, and stops whoever uses it.
+    /// Decodes the value of the row with this key. A damaged value stays as bytes and causes a panic when used.
     #[must_use]
     pub fn decoded(key: &[u8], value: &[u8]) -> Self {
         let form = match key.first() {
@@ -44,10 +44,10 @@ impl Row {
         }
     }
 
-    /// About how much memory it refers to.
+    /// Returns its approximate heap size.
     #[must_use]
     pub fn heap_bytes(&self) -> usize {
-        /// For a server of a layout, or a range of a patch, with its share of the collection.
+        /// Bytes per layout server or patch range, including collection overhead.
         const ITEM: usize = 16;
         match &self.0 {
             Form::Inode(_) => size_of::<InodeRow>(),

@@ -2,39 +2,39 @@
 
 use mooseng_types::{Labels, ServerId, TimeNs};
 
-/// What the masters remember of a chunkserver; whether it is up they know from its heartbeats only.
+/// The masters' persistent record of a chunkserver. Liveness comes only from heartbeats.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServerRow {
     /// Its id.
     pub server: ServerId,
-    /// Its random identity, made at its first start.
+    /// Its random identity, generated at its first start.
     pub uuid: [u8; 16],
-    /// For people.
+    /// The display name.
     pub name: String,
-    /// Where it serves chunks.
+    /// The address at which it serves chunks.
     pub address: String,
-    /// Where it stands. Empty below [`Level::CLASSES`](mooseng_types::Level::CLASSES).
+    /// Its location. Empty below [`Level::CLASSES`](mooseng_types::Level::CLASSES).
     pub place: ServerPlace,
-    /// What it is there for. [`ServerMode::Normal`] below [`Level::CLASSES`](mooseng_types::Level::CLASSES).
+    /// Its mode. [`ServerMode::Normal`] below [`Level::CLASSES`](mooseng_types::Level::CLASSES).
     pub mode: ServerMode,
 }
 
-/// What a chunkserver is there for, as an operator has said.
+/// A chunkserver's mode, as set by an operator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ServerMode {
     /// It keeps copies and gets new ones.
     #[default]
     Normal,
-    /// It gets no new copies, and those it has go to other servers.
+    /// It gets no new copies, and its copies move to other servers.
     Draining,
-    /// It gets no new copies and may be away for a while: those it has are not made again elsewhere.
+    /// It gets no new copies and may be offline for a while without its copies being re-replicated.
     Maintenance {
-        /// When the leader ends it.
+        /// The time at which the leader ends the maintenance.
         until: TimeNs,
     },
 }
 
-/// Where a chunkserver stands, and what it is called by: what placement goes by.
+/// A chunkserver's location and labels, which determine placement.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ServerPlace {
     /// Its labels.

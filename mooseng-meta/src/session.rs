@@ -2,32 +2,33 @@
 
 use mooseng_types::SessionId;
 
-/// A client that is registered.
+/// A registered client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SessionRow {
     /// Its id.
     pub session: SessionId,
-    /// For people: host and mount point.
+    /// Host and mount point, for display.
     pub name: String,
     /// The client's random identity.
     pub client: [u8; 16],
 }
 
-/// What is stored of a session besides its requests.
+/// The stored state of a session, apart from its requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct SessionRecord {
     /// The client's random identity.
     pub(crate) client: [u8; 16],
-    /// For people.
+    /// The display name.
     pub(crate) name: String,
 }
 
-/// Which answers of a session are stored. Kept in memory and written at a freeze: it changes with every request.
+/// The range of a session's stored replies. It changes with every request, so it is kept in memory and written at each
+/// freeze.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Window {
-    /// Answers below this are forgotten; a request below it is refused.
+    /// Replies below this number are discarded, and requests below it are refused.
     pub(crate) acked_below: u64,
-    /// No answer above this is stored, which spares a look into the store for nearly every request.
+    /// No reply above this number is stored, which saves a store lookup for nearly every request.
     pub(crate) highest: u64,
     /// Changed since the last freeze.
     pub(crate) dirty: bool,

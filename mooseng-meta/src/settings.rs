@@ -1,26 +1,26 @@
-//! What holds for the whole cluster.
+//! Cluster-wide settings and totals.
 
 use std::collections::BTreeMap;
 
 use mooseng_types::ClusterId;
 
-/// What was settled when the cluster was made.
+/// The settings fixed at bootstrap.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Settings {
     /// The cluster's identity.
     pub cluster: ClusterId,
-    /// Copies of a chunk by default.
+    /// The default number of copies per chunk.
     pub copies: u8,
 }
 
-/// What an administrator has set, by name, and the values as text. What has its default is not in it.
+/// Values set by an administrator, as text, by name. Settings at their default are omitted.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct NamedValues(pub(crate) BTreeMap<String, String>);
 
-/// Sums over the namespace, kept with every change.
+/// Namespace totals, updated with every change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Totals {
-    /// Objects, with those that have no name any more but are not reaped yet.
+    /// Objects, including unlinked ones that are not yet reaped.
     pub inodes: u64,
     /// Sum of the lengths of all files, in bytes.
     pub used_bytes: u64,

@@ -1,8 +1,9 @@
-//! The state machine: entries in, answers out, changed rows to the store when the caller has time for it.
+//! The state machine: applies entries, returns replies, and hands changed rows to the store when the caller requests
+//! it.
 //!
-//! The masters' log is the only write-ahead log. [`MetaState::apply`] changes rows in memory; now and then the caller
-//! takes them with [`MetaState::freeze`], writes them to the store on a thread of its own, and says
-//! [`MetaState::flushed`]. The index of the last applied entry is in the same batch, so a restart goes on right there.
+//! The masters' log is the only write-ahead log. [`MetaState::apply`] changes rows in memory. The caller periodically
+//! takes them with [`MetaState::freeze`], writes them to the store on another thread, and calls [`MetaState::flushed`].
+//! The batch includes the applied index, so a restart resumes there.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,37 +25,37 @@ use crate::session::Window;
 use crate::store::{Batch, MetaStore};
 use crate::tables::{Tables, Touched};
 
-/// A request that skips more numbers than this makes us look which answers there are to forget.
+/// If a request acknowledges more numbers than this, the stored replies are scanned instead of deleted by number.
 const FORGET_BLINDLY_MAX: u64 = 64;
 
 /// Why a store cannot be opened.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FormatError {
-    /// It has rows, but none that says what they are.
+    /// The store has rows but no format row.
     #[error("the store holds something else than metadata")]
     Foreign,
-    /// A later release has written it.
+    /// A later release wrote the store.
     #[error("the store has format {found}, this release knows {}", v1::FORMAT)]
     Unknown {
-        /// The format it has.
+        /// The store's format.
         found: u64,
     },
-    /// A cluster of a later level has written it.
+    /// The store has a later format level.
     #[error("the store has level {found}, this release knows {SUPPORTED}: upgrade it")]
     Level {
-        /// The level it has.
+        /// The store's format level.
         found: u64,
     },
-    /// Another cell has written it.
+    /// The store belongs to another cell.
     #[error("the store is of {found}, not of {wanted}")]
     Cell {
-        /// Whose it is.
+        /// The store's cell.
         found: CellId,
-        /// Whose it should be.
+        /// The expected cell.
         wanted: CellId,
     },
-    /// A row that every store has is missing.
+    /// A required row is missing.
     #[error("the store has no row {0}")]
     Missing(String),
     /// A row cannot be read.
@@ -62,7 +63,7 @@ pub enum FormatError {
     Damaged {
         /// The row.
         key: String,
-        /// What is wrong with it.
+        /// The decoding error.
         source: CodecError,
     },
 }
@@ -87,14 +88,14 @@ fn needed<T: RowValue>(rows: &Overlay, key: &[u8]) -> Result<T, FormatError> {
     stored(rows, key)?.ok_or_else(|| FormatError::Missing(key.escape_ascii().to_string()))
 }
 
-/// The level that a store says; one that says none is of the first.
+/// Returns a store's format level; the first level if the row is absent.
 fn level_of(row: Option<Number>) -> Result<Level, FormatError> {
     let Some(Number(found)) = row else { return Ok(Level::FIRST) };
     let level = u16::try_from(found).map(Level::from_raw).ok().filter(|level| SUPPORTED.has(*level));
     level.ok_or(FormatError::Level { found })
 }
 
-/// Ids given out by one cell in the store of another would be given out twice.
+/// Rejects another cell's store, whose use would issue ids twice.
 fn check_cell(rows: &Overlay, wanted: CellId) -> Result<(), FormatError> {
     let first = rows.collect(b"i", &[], 1, |key, _| InodeId::from_raw(key::number_at(key, 1)).cell());
     match first.first() {
@@ -104,7 +105,7 @@ fn check_cell(rows: &Overlay, wanted: CellId) -> Result<(), FormatError> {
 }
 
 impl MetaState {
-    /// The part of the namespace that this cell has, in this store; an empty store is an empty namespace.
+    /// Opens this cell's part of the namespace. An empty store is an empty namespace.
     pub fn open(store: Arc<dyn MetaStore>, cell: CellId) -> Result<Self, FormatError> {
         let mut empty = true;
         store.scan(&[], &[], &mut |_, _| {
@@ -139,7 +140,7 @@ impl MetaState {
         rows.digest =
             stored(&rows, &key::DIGEST)?.map_or(Rolling::UNKNOWN, |Digest(hash)| Rolling::from_raw(hash));
         check_cell(&rows, cell)?;
-        // Read when asked for, so it is only looked at here.
+        // The base row is read on demand and only validated here.
         stored::<Base>(&rows, &key::BASE)?;
         let windows = rows
             .collect(b"a", &[], usize::MAX, |key, value| {
@@ -164,7 +165,7 @@ impl MetaState {
         Ok(Self { tables, applied_index, frozen_index: applied_index, membership })
     }
 
-    /// Whose part of the namespace it is.
+    /// Returns the cell that owns this part of the namespace.
     #[must_use]
     pub fn cell(&self) -> CellId {
         self.tables.cell
@@ -176,7 +177,7 @@ impl MetaState {
         self.applied_index
     }
 
-    /// What the entries applied since the last call have changed.
+    /// Returns the changes made by entries applied since the last call.
     pub fn take_touched(&mut self) -> Touched {
         std::mem::take(&mut self.tables.touched)
     }
@@ -193,7 +194,7 @@ impl MetaState {
         response
     }
 
-    /// Passes over an entry without a command, such as a new leader's empty one.
+    /// Skips an entry without a command, such as a new leader's empty entry.
     pub fn skip(&mut self, index: u64) {
         self.advance(index);
         self.tables.rows.digest.entry(index, &self.tables.counters);
@@ -204,9 +205,9 @@ impl MetaState {
         self.applied_index = index;
     }
 
-    /// The rolling hash of all changes that entries up to the applied index have made: the same on every replica that
-    /// has applied the same entries, whenever it flushed and however often it was restarted. 0 if it is not known,
-    /// because the store is from a release that did not keep it.
+    /// Returns the rolling hash of all changes up to the applied index. It is equal on all replicas that have applied
+    /// the same entries, regardless of flushes and restarts. Returns 0 if the store comes from a release that did not
+    /// keep it.
     #[must_use]
     pub fn digest(&self) -> u64 {
         self.tables.rows.digest.known().unwrap_or(0)
@@ -218,14 +219,14 @@ impl MetaState {
         &self.membership
     }
 
-    /// Applies an entry that changes the group: as [`MetaState::skip`], and the group is `membership` from here on.
+    /// Applies a membership entry: like [`MetaState::skip`], and sets the group to `membership`.
     pub fn set_membership(&mut self, index: u64, membership: Membership) {
         self.advance(index);
         self.put_membership(membership);
         self.tables.rows.digest.entry(index, &self.tables.counters);
     }
 
-    /// Makes an empty state that of a newly founded group, whose log goes on after this entry.
+    /// Initializes an empty state for a newly bootstrapped group whose log continues after this entry.
     pub fn found(&mut self, index: u64, term: u64, membership: Membership) {
         assert_eq!(self.applied_index, 0, "a group is founded once");
         self.advance(index);
@@ -234,9 +235,9 @@ impl MetaState {
         self.tables.rows.digest.entry(index, &self.tables.counters);
     }
 
-    /// Makes this state that of a group made anew after it lost its majority for good: its log goes on after this entry.
-    /// Entries that came after the applied one may be lost with the other masters, and with them ids that they gave
-    /// out; so ids go on far above, that none is given to two things.
+    /// Converts this state for a group that is force-recovered after a permanent loss of its majority; its log
+    /// continues after this entry. Entries after the applied one may be lost with the other masters, so the id counters
+    /// jump far ahead to avoid reissuing ids.
     pub fn begin_anew(&mut self, index: u64, term: u64, membership: Membership) {
         assert!(
             membership.epoch > self.membership.epoch,
@@ -249,28 +250,28 @@ impl MetaState {
         self.tables.rows.digest.entry(index, &self.tables.counters);
     }
 
-    /// Index and term of the entry that the store began with, at the group's founding, at its being made anew or by a
-    /// snapshot: what the log begins after. (0, 0) if it began empty.
+    /// Returns the index and term of the store's base entry, after which the log begins. It is set by bootstrap, forced
+    /// recovery or a snapshot, and is (0, 0) if the store began empty.
     #[must_use]
     pub fn base(&self) -> (u64, u64) {
         self.tables.row(&key::BASE).map_or((0, 0), |Base { index, term }| (index, term))
     }
 
-    /// The store below. Changes since the last flush are not in it.
+    /// Returns the underlying store, which lacks changes since the last flush.
     #[must_use]
     pub fn store(&self) -> &Arc<dyn MetaStore> {
         self.tables.rows.store()
     }
 
-    /// Bytes of rows changed since the last freeze, about.
+    /// Returns the approximate bytes of rows changed since the last freeze.
     #[must_use]
     pub fn unflushed_bytes(&self) -> usize {
         self.tables.rows.active_bytes()
     }
 
-    /// Takes the rows changed since the last freeze, for the store to write; they stay readable. `None` if the last
-    /// ones are not [flushed](MetaState::flushed) yet, or nothing was applied. Freeing a large batch takes a while: who
-    /// drops the last reference pays, so the writing thread should keep its own until after `flushed`.
+    /// Takes the rows changed since the last freeze for writing to the store; they stay readable. Returns `None` if the
+    /// previous batch is not yet [flushed](MetaState::flushed) or nothing was applied. Freeing a large batch is slow,
+    /// so the writing thread should keep its reference until after `flushed` and bear that cost.
     pub fn freeze(&mut self) -> Option<Arc<Batch>> {
         if self.tables.rows.is_frozen() || self.applied_index == self.frozen_index {
             return None;
@@ -290,7 +291,7 @@ impl MetaState {
         rows.freeze(self.applied_index)
     }
 
-    /// The frozen rows are durable in the store.
+    /// Records that the frozen rows are durable in the store.
     pub fn flushed(&mut self) {
         self.tables.rows.flushed();
     }
@@ -304,11 +305,11 @@ impl MetaState {
         entry.command.run(&mut self.tables, entry.stamp).unwrap_or_else(Response::Refused)
     }
 
-    /// Runs a client's request unless its answer is stored, and stores the answer.
+    /// Returns a request's stored reply, or runs the request and stores its reply.
     fn run_once(&mut self, request: Request, entry: &Entry) -> Response {
         let Request { id, acked_below } = request;
         let Some(&window) = self.tables.windows.get(&id.session) else {
-            // Whose session is gone has what closing it would give.
+            // Closing a session that is already gone succeeds.
             return match entry.command {
                 Command::Cluster(ClusterCommand::CloseSession { session }) if session == id.session => {
                     Response::Done
@@ -330,7 +331,7 @@ impl MetaState {
             return response;
         }
         let response = self.run(entry);
-        // "Try again": with the same number, so no answer may stand in the way.
+        // The client retries with the same number, so this reply must not be stored.
         if response == Response::Refused(FsError::LeaseHeld) {
             return response;
         }
@@ -340,7 +341,7 @@ impl MetaState {
 
     fn remember(&mut self, request: Request, response: &Response) {
         let Request { id, acked_below } = request;
-        // The command may have been the session's end.
+        // The command may have closed the session.
         let Some(window) = self.tables.windows.get_mut(&id.session) else { return };
         let forgotten = window.acked_below..acked_below.max(window.acked_below);
         *window = Window { acked_below: forgotten.end, highest: window.highest.max(id.seq), dirty: true };

@@ -1,7 +1,8 @@
-//! The ordered store under the namespace, and the one in memory that tests and the simulator use.
+//! The ordered store interface for the namespace, and an in-memory implementation for tests and the simulator.
 //!
-//! Infallible by contract: an implementation that cannot read or write its disk stops the process, because a replica
-//! that goes on without its rows would answer differently from the others. What else it must do, `contract` checks for every implementation.
+//! The interface is infallible: an implementation that cannot read or write its disk stops the process, because a
+//! replica without its rows would diverge from the others. `contract` checks the remaining requirements for every
+//! implementation.
 
 mod contract;
 
@@ -24,58 +25,58 @@ pub trait MetaStore: Send + Sync + std::fmt::Debug + 'static {
     /// The value of a row.
     fn get(&self, key: &[u8]) -> Option<Bytes>;
 
-    /// The same, decoded. A cache answers this without decoding again.
+    /// Returns a row's decoded value. A cache serves this without decoding again.
     fn row(&self, key: &[u8]) -> Option<Row> {
         self.get(key).map(|value| Row::decoded(key, &value))
     }
 
-    /// Rows with this prefix and a key not below `from`, ascending, until `visit` says false.
+    /// Visits rows with this prefix in ascending order, starting at `from`, until `visit` returns false.
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool);
 
-    /// Writes all rows of the batch at once, durable on return.
+    /// Writes the batch atomically. It is durable on return.
     fn write(&self, batch: &Batch);
 
-    /// All rows as they stand now, whatever is written later.
+    /// Returns a point-in-time view that later writes do not affect.
     fn view(&self) -> Box<dyn StoreView>;
 
-    /// The cache before it, if there is one.
+    /// Returns the store's cache, if any.
     fn cache(&self) -> Option<&dyn StoreCache> {
         None
     }
 }
 
-/// A cache of rows, for those who watch it and say how large it is.
+/// Monitoring and sizing interface of a row cache.
 pub trait StoreCache {
-    /// How it has done since the start, table by table.
+    /// Returns per-table statistics since startup.
     fn counts(&self) -> Vec<TableCounts>;
 
-    /// It may hold so many bytes from now on; `None`: as many as it was configured with.
+    /// Sets the capacity in bytes; `None` restores the configured capacity.
     fn resize(&self, capacity_bytes: Option<u64>);
 }
 
-/// How the rows of one table have done in a cache.
+/// Cache statistics of one table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TableCounts {
-    /// What the table is called.
+    /// The table name.
     pub table: &'static str,
-    /// Rows found in it.
+    /// Rows found in the cache.
     pub hits: u64,
     /// Rows fetched from the store.
     pub misses: u64,
-    /// Rows that had to go for others.
+    /// Rows evicted.
     pub evictions: u64,
-    /// Bytes it holds.
+    /// Current size in bytes.
     pub bytes: u64,
-    /// Bytes it may hold.
+    /// Capacity in bytes.
     pub capacity_bytes: u64,
-    /// How long all fetches took together, in microseconds.
+    /// Total fetch time in microseconds.
     pub load_us: u64,
 }
 
-/// The rows of a store as they stood at one time: whole batches, from the first to one of them. A store may keep what it
-/// would else throw away for as long as a view of it lives.
+/// A point-in-time view of a store, containing all complete batches up to some batch. The store may retain obsolete
+/// data while a view exists.
 pub trait StoreView: Send + Sync {
-    /// Rows with a key not below `from`, ascending, until `visit` says false.
+    /// Visits rows in ascending order, starting at `from`, until `visit` returns false.
     fn scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool);
 
     /// The value of a row.
@@ -97,7 +98,7 @@ pub struct Batch {
     pub rows: BTreeMap<Vec<u8>, Option<Bytes>>,
 }
 
-/// A view as a store that nobody writes to.
+/// Adapts a view to a read-only store.
 pub(crate) struct Viewed(pub(crate) Arc<dyn StoreView>);
 
 impl std::fmt::Debug for Viewed {
@@ -134,7 +135,7 @@ impl StoreView for Viewed {
     }
 }
 
-/// Rows in memory; gone with the process.
+/// A volatile in-memory store.
 #[derive(Debug, Default)]
 pub struct MemoryStore {
     rows: RwLock<BTreeMap<Vec<u8>, Bytes>>,
@@ -178,7 +179,7 @@ impl MetaStore for MemoryStore {
     }
 }
 
-/// A copy of all rows: what is in memory anyway is small.
+/// A copy of all rows, which is affordable because in-memory stores are small.
 #[derive(Debug)]
 struct MemoryView(BTreeMap<Vec<u8>, Bytes>);
 

@@ -1,4 +1,4 @@
-//! The rows with their types: what commands and queries read and write.
+//! Typed access to the rows, for commands and queries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,10 +20,10 @@ use crate::session::Window;
 use crate::settings::Settings;
 use crate::trash::TrashRow;
 
-/// The value of a row that only has to be there.
+/// The value of a row whose presence alone is significant.
 const PRESENT: &[u8] = &[1];
 
-/// The rows, and what is kept in memory of them.
+/// The rows and their in-memory state.
 #[derive(Debug)]
 pub(crate) struct Tables {
     pub(crate) rows: Overlay,
@@ -32,28 +32,28 @@ pub(crate) struct Tables {
     /// The lapsed sessions, with the time at which each lapsed. Mirrors table `q`.
     pub(crate) lapsed: BTreeMap<SessionId, TimeNs>,
     pub(crate) settings: Option<Settings>,
-    /// Whose ids are given out.
+    /// The cell whose ids are issued.
     pub(crate) cell: CellId,
-    /// What is written is of this level.
+    /// The format level of written rows.
     pub(crate) level: Level,
-    /// What has changed since somebody [took](crate::MetaState::take_touched) it.
+    /// Changes since they were last [taken](crate::MetaState::take_touched).
     pub(crate) touched: Touched,
 }
 
-/// What entries have changed or removed, in order. One may come twice.
+/// The items that entries changed or removed, in order. Duplicates are possible.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Touched {
-    /// Chunks with other rows.
+    /// Chunks whose rows changed.
     pub chunks: Vec<ChunkId>,
-    /// Objects with other attributes, content or names in them.
+    /// Objects whose attributes, content or entries changed.
     pub inodes: Vec<InodeId>,
-    /// Names that were made, removed or replaced, each with its directory.
+    /// Names that were created, removed or replaced, each with its directory.
     pub names: Vec<(InodeId, FileName)>,
-    /// A request was answered as before, and nothing was changed for it.
+    /// Whether a request got its stored reply and changed nothing.
     pub again: bool,
 }
 
-/// Reads a row. A row that cannot be read stops the process: going on would make this replica answer differently.
+/// Decodes a row. An invalid row stops the process, because continuing would make this replica diverge.
 pub(crate) fn decode<T: RowValue>(key: &[u8], value: &[u8]) -> T {
     match T::decode(value) {
         Ok(row) => row,
@@ -86,7 +86,7 @@ impl Tables {
         if row.is_dir() { Ok(row) } else { Err(FsError::NotDirectory) }
     }
 
-    /// The directory, into which names may be put: a removed one that is still open is `ENOENT`.
+    /// Returns a directory that accepts new entries. A removed directory that is still open gives `ENOENT`.
     pub(crate) fn need_live_dir(&self, inode: InodeId) -> Result<InodeRow, FsError> {
         let row = self.need_dir(inode)?;
         if row.nlink > 0 { Ok(row) } else { Err(FsError::NotFound) }
@@ -130,8 +130,8 @@ impl Tables {
         self.rows.put(&key::chunk(chunk), row.encode(self.level).into());
     }
 
-    /// Keeps the table from servers to chunks, before a chunk's row says that it lies like this, or is gone: no such row is changed
-    /// without it. What does not move is not entered here, though it may not be in the table yet: [`crate::op::index`] does that.
+    /// Updates the server-to-chunk index. Must be called before every change or deletion of a chunk row. Unmoved copies
+    /// and shards are not added even if missing; [`crate::op::index`] adds those.
     fn move_parts(&mut self, chunk: ChunkId, new: Option<&Layout>) {
         if self.level < Level::IDENTITY {
             return;
@@ -152,17 +152,18 @@ impl Tables {
         }
     }
 
-    /// Enters into the table from servers to chunks that a server has this.
+    /// Adds a server's copy or shard to the server-to-chunk index.
     pub(crate) fn enter_part(&mut self, server: ServerId, part: Part) {
         self.rows.put(&key::held(server, part), Bytes::from_static(PRESENT));
     }
 
-    /// From which chunk on the table from servers to chunks lacks what is older than the table; `None`: it is complete.
+    /// Returns the id from which chunks that predate the server-to-chunk index are missing from it, or `None` if it is
+    /// complete.
     pub(crate) fn indexed_to(&self) -> Option<ChunkId> {
         self.row(&key::INDEXED).map_or(Some(ChunkId::from_raw(0)), |Indexed(next)| next)
     }
 
-    /// The chunk at this place of a file; the two tables agree, or the process stops.
+    /// Returns the chunk at this index of a file. Stops the process if the two tables disagree.
     pub(crate) fn chunk_at(&self, inode: InodeId, index: ChunkIndex) -> Option<(ChunkId, ChunkRow)> {
         let chunk = self.row::<Number>(&key::file_chunk(inode, index))?.chunk();
         match self.chunk(chunk) {
@@ -185,7 +186,7 @@ impl Tables {
         })
     }
 
-    /// Makes the chunk a lease's, in place of whoever had it.
+    /// Replaces the chunk's lease holder.
     pub(crate) fn set_lease(&mut self, chunk: ChunkId, row: &mut ChunkRow, holder: Option<SessionId>) {
         if row.lease == holder {
             return;
@@ -199,18 +200,18 @@ impl Tables {
         row.lease = holder;
     }
 
-    /// Gives a chunk its place in its file.
+    /// Assigns a chunk to an index of its file.
     pub(crate) fn place_chunk(&mut self, chunk: ChunkId, inode: InodeId, index: ChunkIndex) {
         self.rows.put(&key::file_chunk(inode, index), Number(chunk.raw()).encode().into());
     }
 
-    /// The patch that lies over a chunk in parts, if there is one.
+    /// Returns the patch over an erasure-coded chunk, if any.
     pub(crate) fn patch_over(&self, chunk: ChunkId, row: &ChunkRow) -> Option<(ChunkId, ChunkRow)> {
         row.layout.code()?;
         self.chunk_at(row.inode, row.index).filter(|(placed, _)| *placed != chunk)
     }
 
-    /// Takes a chunk from its file, with what is below it; what servers have of it is deleted by and by.
+    /// Removes a chunk, and any chunk underneath it, from its file. The servers delete the data later.
     pub(crate) fn kill_chunk(&mut self, chunk: ChunkId, row: ChunkRow) {
         self.rows.delete(&key::file_chunk(row.inode, row.index));
         if let Some(below) = &row.below {
@@ -219,14 +220,14 @@ impl Tables {
         self.kill_row(chunk, row);
     }
 
-    /// Takes away the parts below a patch.
+    /// Removes the erasure-coded chunk underneath a patch.
     pub(crate) fn kill_below(&mut self, chunk: ChunkId) {
         if let Some(row) = self.chunk(chunk) {
             self.kill_row(chunk, row);
         }
     }
 
-    /// Takes a patch away: what was below it has its place.
+    /// Removes a patch; the underlying chunk takes its place.
     pub(crate) fn kill_patch(&mut self, patch: ChunkId, row: ChunkRow, below: ChunkId) {
         self.place_chunk(below, row.inode, row.index);
         self.touched.chunks.push(below);
@@ -247,7 +248,7 @@ impl Tables {
         self.rows.get(&key::inline(inode))
     }
 
-    /// A new object's id; `ENOSPC` if the cell has no more, and nothing is changed.
+    /// Allocates an inode id. Returns `ENOSPC`, changing nothing, if the cell has none left.
     pub(crate) fn new_inode(&mut self) -> Result<InodeId, FsError> {
         let inode = InodeId::of_cell(self.cell, self.counters.next_inode).ok_or(FsError::NoSpace)?;
         self.counters.next_inode += 1;
@@ -255,7 +256,7 @@ impl Tables {
         Ok(inode)
     }
 
-    /// A new chunk's id; `ENOSPC` if the cell has no more, and nothing is changed.
+    /// Allocates a chunk id. Returns `ENOSPC`, changing nothing, if the cell has none left.
     pub(crate) fn new_chunk(&mut self) -> Result<ChunkId, FsError> {
         let chunk = ChunkId::of_cell(self.cell, self.counters.next_chunk).ok_or(FsError::NoSpace)?;
         self.counters.next_chunk += 1;
@@ -263,7 +264,7 @@ impl Tables {
         Ok(chunk)
     }
 
-    /// A new session's id; `ENOSPC` if the cell has no more, and nothing is changed.
+    /// Allocates a session id. Returns `ENOSPC`, changing nothing, if the cell has none left.
     pub(crate) fn new_session(&mut self) -> Result<SessionId, FsError> {
         let session = SessionId::of_cell(self.cell, self.counters.next_session).ok_or(FsError::NoSpace)?;
         self.counters.next_session += 1;
@@ -276,25 +277,25 @@ impl Tables {
         server
     }
 
-    /// Sets a file's length; the totals follow.
+    /// Sets a file's length and updates the totals.
     pub(crate) fn set_size(&mut self, row: &mut InodeRow, size: u64) {
         let used = &mut self.counters.totals.used_bytes;
         *used = *used - row.size + size;
         row.size = size;
     }
 
-    /// What is known of a deleted object that can still be had back.
+    /// Returns an object's trash row.
     pub(crate) fn trashed(&self, inode: InodeId) -> Option<TrashRow> {
         self.row(&key::trashed(inode))
     }
 
-    /// An object without a name that can be had back.
+    /// Adds an unlinked object to the trash.
     pub(crate) fn add_trashed(&mut self, inode: InodeId, row: &TrashRow) {
         self.rows.put(&key::trashed(inode), row.encode());
         self.rows.put(&key::trash_end(row.end, inode), Bytes::from_static(PRESENT));
     }
 
-    /// An object without a name that nobody can have back.
+    /// Marks an unlinked object as an orphan, which cannot be restored.
     pub(crate) fn add_orphan(&mut self, inode: InodeId) {
         self.rows.put(&key::orphan(inode), Bytes::from_static(PRESENT));
     }

@@ -1,4 +1,4 @@
-//! A small world for tests: a state, a session, servers, and commands in few words.
+//! Test fixture: a state, a session, servers and command helpers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::response::{Grant, Response};
 use crate::state::MetaState;
 use crate::store::{MemoryStore, MetaStore};
 
-/// A chunk in a commit, in which nothing of a patch was written.
+/// Returns a committed chunk without patch ranges.
 pub(crate) fn committed(
     index: ChunkIndex,
     chunk: ChunkId,
@@ -26,7 +26,7 @@ pub(crate) fn committed(
     CommittedChunk { index, chunk, version, release, written: ByteRanges::new() }
 }
 
-/// An answer as it is given again: what it says of attributes does not say that there are no extended ones.
+/// Returns a reply as it is replayed: without the flag that indicates no extended attributes.
 pub(crate) fn again(response: &Response) -> Response {
     match response {
         Response::Attr(attr) => Response::Attr(Attr { bare: false, ..*attr }),
@@ -52,7 +52,7 @@ impl World {
         Self::of(CellId::ROOT)
     }
 
-    /// The same of another cell.
+    /// Like `new`, for the given cell.
     pub(crate) fn of(cell: CellId) -> Self {
         let store = Arc::new(MemoryStore::new());
         let state = MetaState::open(Arc::clone(&store) as Arc<dyn MetaStore>, cell).unwrap();
@@ -86,7 +86,7 @@ impl World {
         self.state.apply(index, &entry)
     }
 
-    /// A request of the world's session.
+    /// Applies a numbered request of the fixture's session.
     pub(crate) fn numbered(&mut self, seq: u64, acked_below: u64, command: impl Into<Command>) -> Response {
         let id = RequestId { session: self.session, seq };
         self.request(Some(Request { id, acked_below }), command)
@@ -96,7 +96,7 @@ impl World {
         assert_eq!(self.run(command), Response::Done);
     }
 
-    /// The command is refused, and no row has changed.
+    /// Asserts that the command is refused and changes no row.
     pub(crate) fn refused(&mut self, error: FsError, command: impl Into<Command>) {
         let (before, command) = (self.rows(), command.into());
         assert_eq!(self.run(command.clone()), Response::Refused(error), "{command:?}");
@@ -181,7 +181,7 @@ impl World {
         self.commit_written(inode, size, index, grant, (release, &ByteRanges::new()))
     }
 
-    /// The same of a patch, of which these bytes were `written`.
+    /// Like `commit`, for a patch with these `written` ranges.
     pub(crate) fn commit_written(
         &self,
         inode: InodeId,
@@ -201,7 +201,7 @@ impl World {
         }
     }
 
-    /// All rows, and what is kept besides them.
+    /// Returns all rows and the in-memory state.
     pub(crate) fn rows(&self) -> (BTreeMap<Vec<u8>, Vec<u8>>, String) {
         let rows =
             self.state.tables.rows.collect(b"", &[], usize::MAX, |key, value| (key.to_vec(), value.to_vec()));

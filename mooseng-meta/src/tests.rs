@@ -1,4 +1,4 @@
-//! Tests of the whole machine.
+//! Tests of the whole state machine.
 
 mod cell;
 mod class;

@@ -1,4 +1,4 @@
-//! What is in the trash: objects that were deleted and can still be had back.
+//! Queries on the trash, which holds deleted objects that can be restored.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::state::{FormatError, MetaState};
 use crate::store::{StoreView, Viewed};
 use crate::tables::decode;
 
-/// Where a deleted object was, and until when it can be had back.
+/// A deleted object's last location and expiry time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct TrashRow {
     pub(crate) deleted: TimeNs,
@@ -21,14 +21,14 @@ pub(crate) struct TrashRow {
 }
 
 impl TrashRow {
-    /// For how long it is kept, in seconds.
+    /// Returns the retention in seconds.
     pub(crate) fn retention_s(&self) -> u64 {
         self.end.seconds_since(self.deleted)
     }
 }
 
 impl MetaState {
-    /// Deleted objects that nobody can have back after this time, the first to end first; at most `limit`.
+    /// Returns up to `limit` deleted objects that expire by `time`, earliest first.
     #[must_use]
     pub fn trash_ending_by(&self, time: TimeNs, limit: usize) -> Vec<InodeId> {
         let mut ending = Vec::new();
@@ -43,24 +43,25 @@ impl MetaState {
     }
 }
 
-/// A deleted object that can still be had back.
+/// A deleted object that can be restored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Trashed {
-    /// What it is.
+    /// Its attributes.
     pub attr: Attr,
-    /// Its last name with the directories above it, from the root on. Names of directories that are gone for good are `...`.
+    /// Its last full path. Permanently deleted directories appear as `...`.
     pub path: Vec<u8>,
-    /// The directory of that name.
+    /// Its last parent directory.
     pub parent: InodeId,
-    /// That directory is in the trash as well, or gone for good.
+    /// Whether that directory is also in the trash, or permanently deleted.
     pub is_parent_deleted: bool,
     /// When it was deleted.
     pub deleted: TimeNs,
-    /// Until when it is kept.
+    /// When it expires.
     pub end: TimeNs,
 }
 
-/// What is in the trash of a cell, by inode from `from` on and at most `limit`, as its store stood at one time.
+/// Returns up to `limit` objects in a cell's trash, in inode order starting at `from`, from a point-in-time view of its
+/// store.
 pub fn trash_in_view(
     view: Arc<dyn StoreView>,
     cell: CellId,

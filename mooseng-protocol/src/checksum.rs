@@ -1,13 +1,13 @@
-//! Block checksums: CRC-32C, begun with a seed of the chunk, the block and the part, so that intact bytes in the wrong
-//! place do not pass.
+//! Block checksums: CRC-32C seeded with the chunk, block and shard index, so that intact data in the wrong place fails
+//! verification.
 
 use mooseng_types::{BLOCK_SIZE, Part};
 
-/// Bytes of a seed's identity without a part's index.
+/// Length of the seed input without a shard index.
 const WHOLE: usize = 12;
 
-/// The value with which the checksum of a section inside block number `block` of `part` begins: CRC-32C of the chunk's number
-/// (8 bytes, little-endian), the block's (4), and for all but a whole copy the part's index (1).
+/// Returns the checksum seed for block `block` of `part`: the CRC-32C of the chunk id (8 bytes, little-endian), the
+/// block number (4) and, for a shard, its index (1).
 #[must_use]
 pub fn seed(part: Part, block: u32) -> u32 {
     let mut identity = [0; WHOLE + 1];
@@ -17,7 +17,7 @@ pub fn seed(part: Part, block: u32) -> u32 {
     crc32c::crc32c(if part.is_whole() { &identity[..WHOLE] } else { &identity })
 }
 
-/// Cuts `data`, which lies at byte `offset` of a copy or part, at block borders: the block's number and the section.
+/// Splits `data`, at byte `offset` of a copy or shard, at block boundaries. Yields each block number and section.
 pub fn sections(offset: u64, data: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
     let mut rest = data;
     let mut at = offset;

@@ -1,5 +1,5 @@
-//! Messages from and to the vocabulary of `mooseng-types`. Validation is the receiving side's: everything that comes
-//! off the wire passes through a `TryFrom` here or a checked constructor.
+//! Converts between wire messages and `mooseng-types`. The receiver validates all wire input through a `TryFrom` here
+//! or a checked constructor.
 
 mod class;
 
@@ -13,11 +13,11 @@ use mooseng_types::{
 use crate::pb;
 use crate::status::CallError;
 
-/// A message that is well-formed protobuf and still makes no sense.
+/// A message that is valid protobuf but semantically invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("bad {field} in message")]
 pub struct BadMessage {
-    /// Which field.
+    /// The invalid field.
     pub field: &'static str,
 }
 
@@ -27,13 +27,13 @@ impl From<BadMessage> for CallError {
     }
 }
 
-/// A message that names a part which no chunk has.
+/// An invalid shard index in a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{chunk} has no part {index}: 0 is a whole copy, parts have numbers from 1 to {}", Part::INDEX_MAX)]
 pub struct BadPart {
-    /// Of which chunk.
+    /// The chunk.
     pub chunk: ChunkId,
-    /// What was taken for its number.
+    /// The invalid index.
     pub index: u32,
 }
 
@@ -43,13 +43,13 @@ impl From<BadPart> for CallError {
     }
 }
 
-/// A copy or part off the wire; index 0 is a whole copy.
+/// Decodes a copy or shard id; index 0 is a full copy.
 pub fn part(chunk: u64, index: u32) -> Result<Part, BadPart> {
     let chunk = ChunkId::from_raw(chunk);
     u8::try_from(index).ok().and_then(|index| Part::new(chunk, index)).ok_or(BadPart { chunk, index })
 }
 
-/// An erasure code off the wire.
+/// Decodes an erasure code.
 pub fn code(data_parts: u32, parity_parts: u32) -> Result<Code, BadMessage> {
     let number = |parts| u8::try_from(parts).ok();
     let code =
@@ -57,7 +57,7 @@ pub fn code(data_parts: u32, parity_parts: u32) -> Result<Code, BadMessage> {
     code.ok_or(BadMessage { field: "data_parts" })
 }
 
-/// Bytes of a chunk off the wire.
+/// Decodes byte ranges of a chunk.
 pub fn ranges(list: &[pb::ByteRange]) -> Result<ByteRanges, BadMessage> {
     let (mut ranges, mut end) = (ByteRanges::new(), 0);
     for (at, range) in list.iter().enumerate() {
@@ -71,7 +71,7 @@ pub fn ranges(list: &[pb::ByteRange]) -> Result<ByteRanges, BadMessage> {
     Ok(ranges)
 }
 
-/// Bytes of a chunk, for the wire.
+/// Encodes byte ranges of a chunk.
 #[must_use]
 pub fn ranges_to_wire(ranges: &ByteRanges) -> Vec<pb::ByteRange> {
     ranges.iter().map(|range| pb::ByteRange { from: range.start, to: range.end }).collect()
@@ -137,27 +137,27 @@ impl TryFrom<pb::Attr> for Attr {
     }
 }
 
-/// The attributes in a reply that must have them.
+/// Decodes the required attributes of a reply.
 pub fn attr(attr: Option<pb::Attr>) -> Result<Attr, BadMessage> {
     attr.ok_or(BadMessage { field: "attr" })?.try_into()
 }
 
-/// A kind off the wire.
+/// Decodes a file type.
 pub fn kind(raw: u32) -> Result<FileKind, BadMessage> {
     u8::try_from(raw).ok().and_then(FileKind::from_raw).ok_or(BadMessage { field: "kind" })
 }
 
-/// Permission bits off the wire.
+/// Decodes permission bits.
 pub fn mode(raw: u32) -> Result<u16, BadMessage> {
     u16::try_from(raw).ok().filter(|mode| *mode <= 0o7777).ok_or(BadMessage { field: "mode" })
 }
 
-/// Sixteen bytes off the wire: a cluster's or a client's id.
+/// Decodes a 16-byte cluster or client id.
 pub fn id16(bytes: &[u8], field: &'static str) -> Result<[u8; 16], BadMessage> {
     bytes.try_into().map_err(|_| BadMessage { field })
 }
 
-/// Who asks for the nth time; a session and a sequence number of 0 are nobody's.
+/// Decodes a request id and its `acked_below`. A session or sequence number of 0 is invalid.
 pub fn request_id(meta: Option<&pb::RequestMeta>) -> Result<(RequestId, u64), BadMessage> {
     let meta = meta.ok_or(BadMessage { field: "meta" })?;
     if meta.session == 0 || meta.seq == 0 || meta.acked_below > meta.seq {
@@ -197,7 +197,7 @@ impl TryFrom<&pb::SetAttrRequest> for SetAttr {
 }
 
 impl pb::SetAttrRequest {
-    /// The request that makes `change` to `inode`.
+    /// Builds the request that applies `change` to `inode`.
     #[must_use]
     pub fn new(meta: pb::RequestMeta, inode: InodeId, change: SetAttr) -> Self {
         Self {

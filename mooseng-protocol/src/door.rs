@@ -1,9 +1,9 @@
-//! A door: where requests enter a process and their answers leave. It counts and times them by kind, so that what handles
-//! a request need not know of it.
+//! RPC metrics: counts and times requests by kind as they enter and leave a process, independently of the request
+//! handlers.
 //!
-//! Each kind has a row of plain atomics. A request that passes costs a few additions, no lock and no allocation; readers
-//! see each number as it was a moment ago, not all of them as of the same moment. Time is an argument: the duration since
-//! any fixed moment, the same one for `enter` and `leave`.
+//! Each kind has a row of atomics. A request costs a few additions, with no lock or allocation. Readers see recent
+//! values, but not a consistent snapshot. Callers pass the time as a duration since any fixed origin, which must be the
+//! same for `enter` and `leave`.
 
 mod message;
 mod moved;
@@ -23,9 +23,9 @@ pub use self::snapshot::{Requests, Snapshot};
 
 /// Buckets of the histogram. The last one begins at 2^22 µs, about 4 s.
 pub const BUCKETS: usize = 24;
-/// One for each kind, behind the one for all that are not known.
+/// One row for all unknown kinds, followed by one per kind.
 const ROWS: usize = KINDS.len() + 1;
-/// Above every kind.
+/// An exclusive upper bound of all kinds.
 const KIND_END: usize = kind_end();
 /// The row of each kind; 0 for those that are not known.
 static ROW_OF: [u8; KIND_END] = row_of();
@@ -38,7 +38,7 @@ pub struct Door {
     moved: Moved,
 }
 
-/// A request that has entered. To be handed to [`Door::leave`] once; until then it counts as under way.
+/// A request in flight. It must be passed to [`Door::leave`] exactly once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub struct Entered {
@@ -47,28 +47,28 @@ pub struct Entered {
 }
 
 impl Entered {
-    /// For how long it has been under way.
+    /// Returns the time in flight.
     #[must_use]
     pub fn age(self, now: Duration) -> Duration {
         now.saturating_sub(self.at)
     }
 }
 
-/// How a request has left.
+/// The outcome of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It was done.
+    /// It succeeded.
     Done,
-    /// The answer was a final no.
+    /// It was permanently refused.
     Refused,
-    /// The answer was that it cannot be done now, or here.
+    /// It could not be served at that time or by this node.
     Failed,
-    /// The connection ended before the answer.
+    /// The connection ended before the reply.
     Lost,
 }
 
 impl Outcome {
-    /// Of a request with this answer.
+    /// Classifies a result.
     #[must_use]
     pub fn of<T>(answer: &Result<T, CallError>) -> Self {
         match answer {
@@ -77,7 +77,7 @@ impl Outcome {
         }
     }
 
-    /// Of a request that was answered with this error.
+    /// Classifies an error.
     #[must_use]
     pub fn of_error(error: &CallError) -> Self {
         match error {
@@ -89,7 +89,7 @@ impl Outcome {
         }
     }
 
-    /// Of a request to which this is the answer.
+    /// Classifies an error reply.
     #[must_use]
     pub fn of_reply(error: &pb::ErrorReply) -> Self {
         match error.failure() {
@@ -101,7 +101,7 @@ impl Outcome {
     }
 }
 
-/// What is counted of one kind. Threads that serve different kinds share no cache line.
+/// The counters of one kind, aligned so that different kinds share no cache line.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct Row {
@@ -125,19 +125,19 @@ impl Default for Door {
 }
 
 impl Door {
-    /// A request of this kind has come.
+    /// Records the arrival of a request.
     pub fn enter(&self, kind: u16, now: Duration) -> Entered {
         let row = ROW_OF.get(usize::from(kind)).copied().unwrap_or(0);
         self.row(row).requests.fetch_add(1, Relaxed);
         Entered { row, at: now }
     }
 
-    /// Its answer leaves, or nobody is there to take it.
+    /// Records that a request was answered or its connection was lost.
     pub fn leave(&self, entered: Entered, outcome: Outcome, now: Duration) {
         let row = self.row(entered.row);
         let ns = u64::try_from(entered.age(now).as_nanos()).unwrap_or(u64::MAX);
         row.total_ns.fetch_add(ns, Relaxed);
-        // Nearly always it is not: looking first spares the others the line.
+        // A new maximum is rare, and loading first avoids invalidating other threads' cache line.
         if ns > row.longest_ns.load(Relaxed) {
             row.longest_ns.fetch_max(ns, Relaxed);
         }
@@ -152,19 +152,19 @@ impl Door {
         }
     }
 
-    /// Where strangers and requests of wrong roles are counted.
+    /// Returns the counters of unauthenticated peers and forbidden requests.
     #[must_use]
     pub fn refused(&self) -> &Refused {
         &self.refused
     }
 
-    /// Where the content of chunks is counted.
+    /// Returns the chunk data counters.
     #[must_use]
     pub fn moved(&self) -> &Moved {
         &self.moved
     }
 
-    /// What has passed so far, without the kinds of which nothing has come.
+    /// Returns the current metrics, omitting kinds that were never received.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         let kinds = std::iter::once(0).chain(KINDS.iter().copied());
@@ -186,7 +186,7 @@ impl Door {
 impl Row {
     fn read(&self, kind: u16) -> Requests {
         let load = |number: &AtomicU64| number.load(Relaxed);
-        // What has left is read before what has come, so that no more leave than have come.
+        // Completions are read before arrivals, so they never exceed the arrivals.
         let below_us: Vec<u64> = self.buckets.iter().map(load).collect();
         Requests {
             kind,
@@ -201,7 +201,8 @@ impl Row {
     }
 }
 
-/// The bucket of a time: bucket `i` has those below 2^i µs that no earlier one has, the last one all others.
+/// Returns the bucket of a latency. Bucket `i` holds values below 2^i µs that no earlier bucket holds; the last holds
+/// all the rest.
 fn bucket_of(us: u64) -> usize {
     ((u64::BITS - us.leading_zeros()) as usize).min(BUCKETS - 1)
 }
@@ -319,7 +320,7 @@ mod tests {
         }
     }
 
-    /// What a request costs at the door. Run it with
+    /// Measures the metrics overhead per request. Run it with
     /// `cargo test --release -p mooseng-protocol door -- --ignored --nocapture`.
     #[test]
     #[ignore = "a measurement"]
@@ -374,7 +375,7 @@ mod tests {
                 for percent in [0u8, 1, 50, 90, 99, 100] {
                     let rank = (model.times.len() * usize::from(percent)).div_ceil(100).max(1);
                     let (exact, told) = (model.times[rank - 1], row.percentile_us(percent));
-                    // Never too little; and less than twice as much where buckets are narrow.
+                    // The estimate is never too low, and within a factor of two where buckets are narrow.
                     prop_assert!(told >= exact && told <= row.max_us, "{percent}: {exact}, {told}");
                     prop_assert!(exact >= 1 << (BUCKETS - 2) || told <= (2 * exact).max(1));
                 }

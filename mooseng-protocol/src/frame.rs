@@ -11,9 +11,9 @@
 //!      28  u32  CRC-32C of bytes 0..28 and the body
 //! ```
 //!
-//! All little-endian. The payload is not covered here: chunk data carries checksums of its own in the body, which
-//! travel on to the disk. The magic comes first so that a stranger is recognised by the first word; the lengths come
-//! before anything is allocated.
+//! All fields are little-endian. The CRC excludes the payload: chunk data has its own checksums in the body, which are
+//! stored on disk. The magic comes first to identify a foreign peer from the first word; the lengths are checked before
+//! allocation.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -32,13 +32,13 @@ pub const FLAG_REPLY: u16 = 1;
 pub const FLAG_ERROR: u16 = 2;
 /// No reply is wanted.
 pub const FLAG_ONE_WAY: u16 = 4;
-/// Sent by a server on its own account.
+/// The frame is an unsolicited message from a server.
 pub const FLAG_PUSH: u16 = 8;
 
 /// A frame's header without magic, lengths and checksum, which the codec fills in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Header {
-    /// Which request.
+    /// The request kind.
     pub kind: u16,
     /// `FLAG_*`.
     pub flags: u16,
@@ -48,7 +48,7 @@ pub struct Header {
     pub deadline_ms: u32,
 }
 
-/// What a decoder has found.
+/// A decoded frame.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Frame {
     /// The header.
@@ -59,7 +59,7 @@ pub struct Frame {
     pub payload_length: usize,
 }
 
-/// Why bytes are not a frame. The connection is of no more use.
+/// A framing error. The connection is unusable afterwards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
     /// The peer does not speak this protocol.
@@ -68,30 +68,30 @@ pub enum FrameError {
     /// A length above its limit.
     #[error("frame of kind {kind:#x} has {length} bytes of {part}, above the limit")]
     TooLong {
-        /// Which request.
+        /// The request kind.
         kind: u16,
         /// "body" or "payload".
         part: &'static str,
-        /// The length it says.
+        /// The declared length.
         length: u32,
     },
     /// The checksum does not match.
     #[error("frame of kind {kind:#x} is damaged")]
     Damaged {
-        /// Which request.
+        /// The request kind.
         kind: u16,
     },
 }
 
-/// The bytes of header and body, to be followed by `payload_length` bytes of payload. Refused if body or payload are
-/// above their limits: what is in them may have come from somebody else.
+/// Encodes the header and body, to be followed by `payload_length` bytes of payload. Returns an error if either exceeds
+/// its limit, since the content may come from another peer.
 pub fn encode(header: Header, body: &[u8], payload_length: usize) -> Result<Vec<u8>, FrameError> {
     let mut out = Vec::with_capacity(HEADER_SIZE + body.len());
     encode_into(&mut out, header, payload_length, |out| out.extend_from_slice(body))?;
     Ok(out)
 }
 
-/// Appends a frame to `out`; `body` appends the body. If it is refused, as by [`encode`], `out` is as it was.
+/// Appends a frame to `out`; `body` appends the body. On an error, as in [`encode`], `out` is unchanged.
 pub fn encode_into(
     out: &mut Vec<u8>,
     header: Header,
@@ -138,13 +138,13 @@ fn word(head: &[u8; HEADER_SIZE], at: usize) -> u32 {
     u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]])
 }
 
-/// Takes one frame's header and body off the front of `input`; `None` if more bytes are needed. The payload, if any,
-/// follows and is the caller's to take.
+/// Removes one frame's header and body from `input`; `None` if more bytes are needed. The caller reads any payload that
+/// follows.
 pub fn decode(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
     decode_up_to(input, BODY_MAX)
 }
 
-/// The same for a body that must not be longer than this, because nobody knows yet who sends it.
+/// Like `decode`, with a lower body limit for unauthenticated senders.
 pub fn decode_up_to(input: &mut BytesMut, body_max: usize) -> Result<Option<Frame>, FrameError> {
     let Some(head) = input.first_chunk::<HEADER_SIZE>() else {
         return Ok(None);

@@ -1,23 +1,23 @@
-//! What the log's entries that change the masters' group carry, in the bytes that they have in the log.
+//! Encoding of the log entries that change the master group.
 
 use bytes::Bytes;
 use prost::Message as _;
 
 use crate::pb;
 
-/// The entry itself, laid out as the Raft library does.
+/// A membership change, in the Raft library's layout.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ChangeEntry {
     /// 0: becomes a voter, 1: leaves, 2: becomes a learner.
     pub kind: u32,
-    /// Number and life of the master it is about.
+    /// The affected master's node number and incarnation.
     pub node: u64,
     /// A [`MemberNote`].
     pub context: Bytes,
 }
 
 impl ChangeEntry {
-    /// Reads an entry's bytes; `None` if they are no such entry's.
+    /// Decodes an entry; `None` if it is invalid.
     #[must_use]
     pub fn decode(data: Bytes) -> Option<Self> {
         let pb::MembershipChange { id: _, kind, node, context } = pb::MembershipChange::decode(data).ok()?;
@@ -32,21 +32,21 @@ impl ChangeEntry {
     }
 }
 
-/// What goes with a change: the member that it is about.
+/// The member affected by a change.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MemberNote {
-    /// Number and life.
+    /// Node number and incarnation.
     pub id: u64,
     /// Its name.
     pub name: String,
-    /// Where its peers reach it.
+    /// The address that its peers connect to.
     pub address: String,
-    /// It is to vote, once it has caught up.
+    /// Whether it becomes a voter once it has caught up.
     pub wants_vote: bool,
 }
 
 impl MemberNote {
-    /// Reads a note; `None` if the bytes are none.
+    /// Decodes a note; `None` if it is invalid.
     #[must_use]
     pub fn decode(bytes: Bytes) -> Option<Self> {
         let pb::GroupMember { id, name, address, voter } = pb::GroupMember::decode(bytes).ok()?;

@@ -1,4 +1,5 @@
-//! How the two sides of a connection prove that they belong to one cluster, before anything else is said (RFC 0010).
+//! Mutual authentication at the start of a connection: both sides prove that they belong to the same cluster (see
+//! docs/design/protocol.md).
 //!
 //! ```text
 //! caller                                   called
@@ -12,12 +13,12 @@
 //!                                                              ‖ u32 length of HelloReply ‖ HelloReply)
 //! ```
 //!
-//! Lengths are little-endian. Hello and HelloReply are covered as the bytes that went over the wire, so that nothing in them
-//! can be changed, a field of a later release included: role, name, number, cluster, levels, and the caller's nonce. The
-//! labels keep one direction's proof from being used in the other.
+//! Lengths are little-endian. The MACs cover the wire bytes of Hello and HelloReply, which protects every field: role,
+//! name, number, cluster, format levels, the caller's nonce, and fields of later releases. The labels prevent reusing a
+//! proof in the other direction.
 //!
-//! Frames in, frames out: sockets, clocks and random numbers are the caller's. [`Caller`] begins on one side, [`Opening`] on
-//! the other.
+//! This module only processes frames; its user provides sockets, clocks and random numbers. [`Caller`] starts the
+//! connecting side and [`Opening`] the accepting side.
 
 mod called;
 mod calling;
@@ -34,9 +35,9 @@ pub use self::calling::{Asking, Caller, Proving};
 
 use crate::principal::PrincipalKey;
 
-/// How long a caller may take until it has proved its role.
+/// Time limit for a caller to authenticate.
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(1);
-/// The longest body of a frame from a caller that has not proved its role.
+/// Maximum body length from an unauthenticated caller.
 pub const OPENING_MAX: usize = 4 << 10;
 
 /// Random bytes that are used for one connection.
@@ -48,7 +49,7 @@ const ANSWERING: &[u8; 8] = b"MNG1answ";
 fn transcript(key: &PrincipalKey, direction: &[u8; 8], nonce: &Nonce, said: &[&[u8]]) -> Hmac<Sha256> {
     let mut mac = key.mac().chain_update(direction).chain_update(nonce);
     for bytes in said {
-        // Nothing that fits into a frame is longer.
+        // Anything that fits in a frame has a 32-bit length.
         let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         mac.update(&length.to_le_bytes());
         mac.update(bytes);

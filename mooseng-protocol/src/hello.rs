@@ -1,15 +1,15 @@
-//! What the two sides of a connection say first.
+//! Constructors of the hello messages.
 
 use bytes::Bytes;
 use mooseng_types::{ClusterId, Levels};
 
 use crate::{PROTOCOL_VERSION, pb};
 
-/// What stands for the cluster in the hello of a part that has yet to learn it.
+/// The cluster id sent by a node that does not know its cluster yet.
 const UNKNOWN_CLUSTER: [u8; 16] = [0; 16];
 
 impl pb::Hello {
-    /// What a part says that opens a connection. `cluster` is `None` if it has yet to learn it.
+    /// Creates the connecting node's Hello. `cluster` is `None` if it is not known yet.
     #[must_use]
     pub fn new(role: pb::Role, name: &str, cluster: Option<ClusterId>, levels: Levels) -> Self {
         let cluster = cluster.map_or(UNKNOWN_CLUSTER, ClusterId::bytes);
@@ -29,7 +29,7 @@ impl pb::Hello {
 }
 
 impl pb::HelloReply {
-    /// What a part says that was called.
+    /// Creates the accepting node's reply.
     #[must_use]
     pub fn new(name: &str, cluster: ClusterId, levels: Levels) -> Self {
         Self {

@@ -1,19 +1,19 @@
 //! The schema of MooseNG and its two transports.
 //!
-//! - [`pb`]: the generated messages. They stay at the edges: a handler decodes, makes one domain call, encodes.
+//! - [`pb`]: the generated messages. Only handlers use them: decode, make one domain call, encode.
 //! - [`rpc`]: ties each request to its number on the wire and to its reply.
 //! - [`frame`]: the fixed 32-byte header, limits before allocation, an incremental decoder. No I/O.
 //! - [`transport`]: frames over blocking sockets: [`transport::FrameStream`] for one caller at a time,
 //!   [`transport::Mux`] for many in flight, with push.
 //! - [`status`]: what a failed call means, and whether to send it again.
-//! - [`door`]: counts and times requests by kind, where they pass.
-//! - [`token`]: the capability that lets a client at a chunk.
+//! - [`door`]: RPC metrics, which count and time requests by kind.
+//! - [`token`]: the capability that grants a client access to a chunk.
 //! - [`checksum`]: block checksums with identity in the seed.
 //! - [`limits`]: how much one request may carry.
-//! - [`group_entry`]: what the log's entries that change the masters' group carry.
-//! - [`principal`]: who sends a request; [`handshake`]: how the two sides of a connection prove it. No I/O.
-//! - [`recall`]: what the leader wants back from a session.
-//! - [`convert`]: messages from and to the vocabulary of `mooseng-types`.
+//! - [`group_entry`]: the log entries that change the master group.
+//! - [`principal`]: the identity of a sender; [`handshake`]: mutual authentication. No I/O.
+//! - [`recall`]: the leader's lease recalls.
+//! - [`convert`]: conversion between messages and `mooseng-types`.
 
 pub mod checksum;
 pub mod convert;
@@ -46,5 +46,5 @@ pub mod pb {
 /// The encoded descriptor set of the schema, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// The version of the wire this release speaks; both sides of a connection must speak the same.
+/// This release's wire protocol version. Both sides of a connection must use the same.
 pub const PROTOCOL_VERSION: u32 = 2;

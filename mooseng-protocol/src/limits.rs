@@ -1,14 +1,14 @@
-//! How much one request may carry. Whoever sends keeps these; masters refuse what exceeds them before it is proposed, so
-//! that whatever one master must forward to another fits into a frame.
+//! Request size limits. Senders observe them, and masters refuse oversized requests before proposing, so that
+//! everything forwarded between masters fits in a frame.
 
 pub use mooseng_types::UNACKED_MAX;
 
-/// Chunks of one `CommitWriteRequest`. A commit of more goes in several, by rising index; each says the size up to the
-/// end of its own chunks, the last one the whole.
+/// Chunks per `CommitWriteRequest`. A larger commit is split in index order; each request gives the size up to the end
+/// of its chunks, and the last gives the full size.
 pub const COMMIT_MAX: usize = 1024;
 /// Indexes of one `ReleaseLeaseRequest`.
 pub const INDEXES_MAX: usize = 1024;
-/// Servers that one `GrantWriteRequest` says have failed.
+/// Failed servers per `GrantWriteRequest`.
 pub const FAILED_MAX: usize = 64;
 /// Inodes of one `ReleaseRequest`.
 pub const RELEASE_MAX: usize = 4096;
@@ -16,7 +16,7 @@ pub const RELEASE_MAX: usize = 4096;
 pub const OPEN_MAX: usize = 400_000;
 /// Changes of one `BatchRequest`.
 pub const BATCH_MAX: usize = 64;
-/// Closed files whose content one session holds back, and directories in which it has made names that the masters do not know.
+/// Per session: closed files awaiting write-back, and directories with unsent delegated operations.
 pub const HELD_BACK_MAX: usize = 1024;
 /// Chunks of one `LocateReply`; more are located by further requests.
 pub const LOCATE_MAX: u32 = 1024;
@@ -28,7 +28,7 @@ pub const CLIENT_NAME_MAX: usize = 200;
 pub const TEXT_MAX: usize = 255;
 /// Disks of one chunkserver.
 pub const DISKS_MAX: usize = 256;
-/// Bytes of what is said for people in an error; more are cut off.
+/// Bytes of an error message; longer ones are truncated.
 pub const MESSAGE_MAX: usize = 1024;
 /// Objects of one `Forget`.
 pub const FORGET_MAX: usize = 4096;

@@ -1,5 +1,5 @@
-//! Who sends a request: a role and an identity, proved when the connection was opened ([`crate::handshake`]), and the keys
-//! by which roles are proved.
+//! Principals and role keys. A principal is a sender's role and identity, established when the connection opens
+//! ([`crate::handshake`]).
 //!
 //! ```text
 //! cluster's key ──HMAC("MooseNG principals 1", key)──► secret ──HMAC(secret, "master" ‖ 1)──────► a master's key
@@ -8,8 +8,8 @@
 //!                                                             └─HMAC(secret, "client" ‖ 1)──────► …
 //! ```
 //!
-//! This is HKDF (RFC 5869) with HMAC-SHA-256, one block for each role. No key of a role leads to another, or back to the
-//! cluster's, which alone signs tokens.
+//! This is HKDF (RFC 5869) with HMAC-SHA-256, one block per role. A role key reveals neither another role's key nor the
+//! cluster key, which alone signs tokens.
 
 use std::fmt;
 
@@ -23,7 +23,7 @@ use crate::status::CallError;
 
 const SALT: &[u8; 20] = b"MooseNG principals 1";
 
-/// What a part of the cluster is to the others.
+/// A node's role in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Role {
     /// A mount, or a program that uses the client's library.
@@ -40,7 +40,7 @@ impl Role {
     /// All roles.
     pub const ALL: [Self; 4] = [Self::Client, Self::Master, Self::Chunkserver, Self::Admin];
 
-    /// The role that a message names; `None` if it names none that is known.
+    /// Converts a wire role; `None` if it is unknown.
     #[must_use]
     pub fn said(role: pb::Role) -> Option<Self> {
         match role {
@@ -52,7 +52,7 @@ impl Role {
         }
     }
 
-    /// Its name, for people and for deriving its key.
+    /// Returns the role's name, used for display and key derivation.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -84,14 +84,14 @@ impl From<Role> for pb::Role {
 /// The sender of requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Principal {
-    /// What it is. Proved.
+    /// The authenticated role.
     pub role: Role,
-    /// How it calls itself.
+    /// The self-reported name.
     pub name: String,
-    /// A master's id, a listening client's session, else 0; as it says itself.
+    /// Self-reported: a master's id, a listening client's session, or 0.
     pub node: u64,
-    /// The id that a client's sessions are known by; all zero if it has shown none. `None` for one that speaks for all
-    /// clients, which nobody becomes by a handshake.
+    /// The client id that owns its sessions; all zero if none was sent. `None` acts for all clients, and cannot be
+    /// obtained by a handshake.
     pub client: Option<[u8; 16]>,
 }
 
@@ -110,7 +110,7 @@ impl Principal {
         self.client.is_none_or(|own| own == client)
     }
 
-    /// Whether this request is one for its role.
+    /// Checks that its role may send this request.
     pub fn may_send(&self, kind: u16) -> Result<(), CallError> {
         if rpc::senders(kind).contains(&self.role) {
             Ok(())
@@ -120,7 +120,7 @@ impl Principal {
     }
 }
 
-/// What proves a role; overwritten when it is dropped.
+/// A role's key, zeroed on drop.
 #[derive(Clone)]
 pub struct PrincipalKey(Zeroizing<[u8; 32]>);
 
@@ -131,7 +131,7 @@ impl PrincipalKey {
         Self(Zeroizing::new(*secret))
     }
 
-    /// The key's bytes, to be written into a file for the part that is to have it.
+    /// Returns the key's bytes, for writing a node's key file.
     #[must_use]
     pub fn bytes(&self) -> &[u8; 32] {
         &self.0
@@ -148,7 +148,7 @@ impl fmt::Debug for PrincipalKey {
     }
 }
 
-/// The keys of all roles: what a part has that has the cluster's key.
+/// The keys of all roles, available to a node with the cluster key.
 #[derive(Clone, Debug)]
 pub struct Keyring {
     client: PrincipalKey,
@@ -158,7 +158,7 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// The keys that follow from the cluster's.
+    /// Derives the role keys from the cluster key.
     #[must_use]
     pub fn derive(cluster: &[u8; 32]) -> Self {
         let secret = Zeroizing::new(finish(hmac(SALT).chain_update(cluster)));

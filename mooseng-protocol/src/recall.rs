@@ -1,4 +1,4 @@
-//! What the leader wants back from a session: what it is, and the number by which the session acknowledges it.
+//! Lease recalls: the recalled item, and the number by which the session acknowledges it.
 
 use mooseng_types::{ChunkIndex, InodeId, SessionId};
 
@@ -13,13 +13,13 @@ pub enum Recalled {
     Chunk {
         /// The file.
         inode: InodeId,
-        /// Which chunk of it.
+        /// The chunk's index in the file.
         index: ChunkIndex,
     },
 }
 
 impl Recalled {
-    /// The inode that it is of.
+    /// Returns the affected inode.
     #[must_use]
     pub fn inode(self) -> InodeId {
         match self {
@@ -31,11 +31,11 @@ impl Recalled {
 /// A recall.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Recall {
-    /// Who is to give something back.
+    /// The holder.
     pub session: SessionId,
-    /// Rises within a cell, also from one leader to the next. A recall that is sent again keeps its number.
+    /// Increases within a cell, also across leaders. A resent recall keeps its number.
     pub number: u64,
-    /// What is to be given back.
+    /// The item to release.
     pub what: Recalled,
 }
 
@@ -50,7 +50,7 @@ impl From<Recall> for pb::Recall {
 impl TryFrom<pb::Recall> for Recall {
     type Error = BadMessage;
 
-    /// A kind that is not known here is as good as none.
+    /// An unknown kind is treated as missing.
     fn try_from(recall: pb::Recall) -> Result<Self, BadMessage> {
         let Wire::Chunk(chunk) = recall.recalled.ok_or(BadMessage { field: "recalled" })?;
         let (inode, index) = (InodeId::from_raw(chunk.inode), ChunkIndex::from_raw(chunk.index));

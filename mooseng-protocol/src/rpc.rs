@@ -9,9 +9,9 @@ pub trait Rpc: prost::Message + Default {
     const KIND: u16;
     /// The name in logs and metrics.
     const NAME: &'static str;
-    /// Who may send it.
+    /// The roles that may send it.
     const SENDERS: &'static [Role];
-    /// What answers it; `Empty` for one-way requests and pushes.
+    /// The reply type; `Empty` for one-way requests and pushes.
     type Reply: prost::Message + Default;
 }
 
@@ -48,7 +48,7 @@ macro_rules! rpcs {
 }
 
 rpcs! {
-    // The handshake comes before the roles: nobody sends these afterwards.
+    // These belong to the handshake, so no role may send them afterwards.
     0x0001 Hello [] => Challenge,
     0x0002 Proof [] => Welcome,
 

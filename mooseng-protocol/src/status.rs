@@ -1,4 +1,4 @@
-//! What a call without a result means: a refusal, or a failure that says whether sending it again may help.
+//! Call errors: refusals, and failures classified by whether a retry may succeed.
 
 use mooseng_types::{ChunkCause, FsError, ServerId};
 
@@ -8,47 +8,47 @@ use crate::pb;
 use crate::principal::Role;
 use crate::rpc;
 
-/// A call without a result.
+/// A failed call.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
-    /// The answer is no. Final.
+    /// The request was permanently refused.
     #[error(transparent)]
     Refused(#[from] FsError),
-    /// Not done: only the leader does this. Send it there.
+    /// Not executed; resend it to the leader.
     #[error("not the leader (which is {})", leader.as_deref().unwrap_or("not known yet"))]
     NotLeader {
         /// The leader's address, if known.
         leader: Option<String>,
     },
-    /// Not done now, or not known whether done: send the same request again.
+    /// Not executed, or outcome unknown; resend the same request.
     #[error("unavailable: {message}")]
     Unavailable {
-        /// Why, for people.
+        /// A human-readable reason.
         message: String,
     },
-    /// Never to be done: malformed, or of another cluster or version.
+    /// Permanently rejected: malformed, or from another cluster or version.
     #[error("rejected: {message}")]
     Rejected {
-        /// Why, for people.
+        /// A human-readable reason.
         message: String,
     },
-    /// The one that sent it has a role that must not. Final.
+    /// The sender's role may not send this request. Final.
     #[error("a {role} must not send {} ({kind:#x})", rpc::name(*kind))]
     Forbidden {
-        /// The role that it proved.
+        /// The authenticated role.
         role: Role,
         /// The request's number.
         kind: u16,
     },
-    /// A chunkserver could not do its part.
+    /// A chunkserver failed the request.
     #[error("{}{cause}: {message}", server.map(|server| format!("{server}: ")).unwrap_or_default())]
     Chunk {
-        /// Which server of the chain; `None`: the one that was asked.
+        /// The failing server of the chain; `None` for the one that was called.
         server: Option<ServerId>,
-        /// Why.
+        /// The cause.
         cause: ChunkCause,
-        /// More of it, for people.
+        /// Human-readable details.
         message: String,
     },
     /// The connection failed; it is not known whether the request was done. Send the same request again elsewhere.
@@ -56,7 +56,7 @@ pub enum CallError {
     Transport(#[from] TransportError),
 }
 
-/// A connection that is of no more use.
+/// A connection error. The connection is unusable afterwards.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransportError {
@@ -67,7 +67,7 @@ pub enum TransportError {
         action: &'static str,
         /// The other side's address.
         peer: String,
-        /// How.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// The peer closed the connection.
@@ -76,28 +76,28 @@ pub enum TransportError {
         /// The other side's address.
         peer: String,
     },
-    /// No answer within the deadline.
+    /// No reply within the deadline.
     #[error("no answer from {peer} within {deadline_ms} ms")]
     TimedOut {
         /// The other side's address.
         peer: String,
-        /// How long it had.
+        /// The deadline.
         deadline_ms: u64,
     },
-    /// The peer sent something that is no frame.
+    /// The peer sent an invalid frame.
     #[error("receive from {peer}")]
     Frame {
         /// The other side's address.
         peer: String,
-        /// What is wrong.
+        /// The framing error.
         source: FrameError,
     },
-    /// What was to be sent to the peer does not fit into a frame; nothing was sent.
+    /// The message does not fit in a frame; nothing was sent.
     #[error("too much to send to {peer} at once")]
     TooLong {
         /// The other side's address.
         peer: String,
-        /// What is too long.
+        /// The exceeded limit.
         source: FrameError,
     },
     /// The peer sent a frame that does not belong here, or a body that does not decode.
@@ -105,7 +105,7 @@ pub enum TransportError {
     Unexpected {
         /// The other side's address.
         peer: String,
-        /// What came.
+        /// A description of what was received.
         what: String,
     },
 }
@@ -121,8 +121,8 @@ impl CallError {
         }
     }
 
-    /// The call's error reply. A transport's error is the caller's own and is told as unavailable. What is said for people
-    /// is cut, as it may repeat what somebody else has sent.
+    /// Converts to an error reply. A local transport error is reported as unavailable. The text is truncated, because
+    /// it may quote another peer's input.
     #[must_use]
     pub fn to_reply(&self) -> pb::ErrorReply {
         let mut reply = pb::ErrorReply { message: self.to_string(), ..Default::default() };
@@ -162,7 +162,7 @@ impl CallError {
         reply
     }
 
-    /// What an error reply says. An unknown kind of failure, of a later release, reads as unavailable.
+    /// Converts from an error reply. An unknown failure from a later release becomes unavailable.
     #[must_use]
     pub fn from_reply(reply: pb::ErrorReply) -> Self {
         match reply.failure() {

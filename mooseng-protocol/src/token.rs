@@ -1,4 +1,5 @@
-//! The capability for one copy or part of a chunk: made by the leader, carried by the client, checked by a chunkserver on its own.
+//! Capability tokens for one copy or shard of a chunk. The leader issues them, clients present them, and chunkservers
+//! verify them locally.
 //!
 //! ```text
 //! byte  0  u8   format: 1 for a whole copy, 2 for a part
@@ -14,8 +15,8 @@
 //!      40  16 bytes of HMAC-SHA-256 over bytes 0..40
 //! ```
 //!
-//! All little-endian. What keeps a late writer out is the version (a copy refuses a version below its own), not the
-//! expiry: that only bounds how long a stolen token is worth anything, and may lie hours ahead.
+//! All fields are little-endian. The version fences late writers, because a copy refuses a version below its own. The
+//! expiry only limits the value of a stolen token, and may be hours away.
 
 use hmac::Mac as _;
 use mooseng_types::{ChunkId, ChunkVersion, Part, SessionId};
@@ -32,12 +33,12 @@ const READ: u8 = 1;
 const WRITE: u8 = 2;
 const CREATE: u8 = 4;
 
-/// What the bearer may do.
+/// The bearer's rights.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Token {
-    /// Which copy or part of which chunk.
+    /// The copy or shard.
     pub part: Part,
-    /// A copy older than this must not take part.
+    /// A copy older than this must not be used.
     pub base_version: ChunkVersion,
     /// The version of the write lease, or for readers the version that they must at least see.
     pub version: ChunkVersion,
@@ -45,11 +46,11 @@ pub struct Token {
     pub read: bool,
     /// May write.
     pub write: bool,
-    /// May make the copy if there is none.
+    /// May create the copy if it is missing.
     pub create: bool,
-    /// For whom.
+    /// The session that it was issued to.
     pub session: SessionId,
-    /// Until when, in seconds since the epoch.
+    /// Expiry in seconds since the epoch.
     pub expiry_unix_s: u64,
 }
 
@@ -67,8 +68,8 @@ pub enum TokenError {
     Expired,
 }
 
-/// The secret that masters and chunkservers of a cluster share; overwritten when it is dropped. (What HMAC makes of it while
-/// it signs is not: the hash has no way to.)
+/// The secret shared by a cluster's masters and chunkservers, zeroed on drop. HMAC's internal state is not zeroed,
+/// because the hash does not support it.
 #[derive(Clone)]
 pub struct TokenKey(Zeroizing<[u8; 32]>);
 
@@ -181,7 +182,7 @@ mod tests {
         assert_eq!(bytes[SIGNED..SIGNED + 4], [94, 192, 130, 49]);
     }
 
-    /// `token`'s bytes with others at the beginning, signed again.
+    /// Returns `token` with its first bytes replaced, signed again.
     fn resigned(key: &TokenKey, token: &Token, start: [u8; 4]) -> [u8; TOKEN_SIZE] {
         let mut bytes = key.sign(token);
         bytes[..4].copy_from_slice(&start);

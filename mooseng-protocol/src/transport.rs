@@ -1,9 +1,9 @@
 //! Frames over blocking sockets.
 //!
-//! Threads and blocking sockets, not tasks: on two cores a round trip costs 20 µs this way and about 60 µs over a
-//! work-stealing runtime (RFC 0001). [`FrameStream`] is one connection used by one caller at a time, without any hop
-//! between threads; [`Mux`] is one connection shared by many callers, with a reader thread, answers out of order, and
-//! push. Both are made of a [`Socket`], as everything is that has a connection.
+//! The transport uses threads and blocking sockets: on two cores a round trip costs 20 µs, against about 60 µs on a
+//! work-stealing runtime (see docs/design/protocol.md). [`FrameStream`] serves one caller at a time without a thread
+//! hop. [`Mux`] is shared by many callers, with a reader thread, out-of-order replies and push. Like every connection,
+//! both are built on a [`Socket`].
 
 mod mux;
 mod reader;

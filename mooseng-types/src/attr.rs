@@ -1,4 +1,4 @@
-//! What `stat(2)` tells of an object, and what may be changed about it.
+//! Object attributes as `stat(2)` reports them, and changes to them.
 
 use crate::{InodeId, TimeNs};
 
@@ -38,7 +38,7 @@ impl FileKind {
         })
     }
 
-    /// The number behind the kind, as `d_type` has it.
+    /// Returns the kind's `d_type` value.
     #[must_use]
     pub const fn raw(self) -> u8 {
         self as u8
@@ -56,9 +56,9 @@ impl FileKind {
 pub struct Attr {
     /// The object.
     pub inode: InodeId,
-    /// Tells apart two objects that would share an inode number; constant for one object.
+    /// Distinguishes two objects that would share an inode number; constant for one object.
     pub generation: u64,
-    /// What it is.
+    /// The object's type.
     pub kind: FileKind,
     /// Permission bits, with set-uid, set-gid and sticky: `mode & 0o7777`.
     pub mode: u16,
@@ -66,11 +66,11 @@ pub struct Attr {
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// Names that lead here; for a directory 2 and one more for each subdirectory.
+    /// The link count; for a directory, 2 plus the number of subdirectories.
     pub nlink: u32,
     /// Device number of a device, as in `st_rdev`.
     pub rdev: u32,
-    /// Length in bytes: of a file its end, of a link its target, of a directory its number of entries.
+    /// The length in bytes of a file or of a link's target; for a directory, its number of entries.
     pub size: u64,
     /// Last read.
     pub atime: TimeNs,
@@ -78,18 +78,18 @@ pub struct Attr {
     pub mtime: TimeNs,
     /// Last change of content or attributes.
     pub ctime: TimeNs,
-    /// Birth.
+    /// Creation time.
     pub btime: TimeNs,
-    /// Of a file: counts the changes of its content and length, whoever makes them and whatever its times say.
+    /// For a file: counts changes of content and length by any client, independently of its timestamps.
     pub content_version: u64,
-    /// It has no extended attributes. `false` also where that is not known.
+    /// Whether the object has no extended attributes; `false` if unknown.
     pub bare: bool,
 }
 
-/// An object that is to be made.
+/// An object to be created.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NewObject {
-    /// What it is.
+    /// The object's type.
     pub kind: FileKind,
     /// Permission bits, with the umask already applied.
     pub mode: u16,
@@ -108,8 +108,8 @@ const MODE_BITS: u16 = 0o7777;
 const SYMLINK_MODE: u16 = 0o777;
 
 impl NewObject {
-    /// Its attributes in a directory with this mode and this group, as of `now`. A set-gid directory passes on its group, and to directories the bit
-    /// itself (`inode(7)`).
+    /// Returns the attributes of the object created at `now` in a directory with this mode and group. A set-gid
+    /// directory passes on its group, and to subdirectories also the bit (`inode(7)`).
     #[must_use]
     pub fn attr(&self, inode: InodeId, (dir_mode, dir_gid): (u16, u32), now: TimeNs) -> Attr {
         let inherits = dir_mode & SET_GID != 0;
@@ -141,17 +141,17 @@ impl NewObject {
 }
 
 impl Attr {
-    /// That of every object: inode numbers are never used twice.
+    /// The generation of every object, since inode numbers are never reused.
     pub const GENERATION: u64 = 1;
 
-    /// A directory's attributes once it has one more entry, of this kind.
+    /// Returns a directory's attributes after adding an entry of this kind.
     #[must_use]
     pub fn with_entry(self, kind: FileKind, now: TimeNs) -> Attr {
         let nlink = self.nlink + u32::from(kind == FileKind::Directory);
         Attr { size: self.size + 1, nlink, mtime: now, ctime: now, ..self }
     }
 
-    /// The same once it has one less.
+    /// Returns a directory's attributes after removing an entry of this kind.
     #[must_use]
     pub fn without_entry(self, kind: FileKind, now: TimeNs) -> Attr {
         let nlink = self.nlink.saturating_sub(u32::from(kind == FileKind::Directory));
@@ -168,7 +168,7 @@ pub enum SetTime {
     At(TimeNs),
 }
 
-/// A change of attributes; what is `None` stays as it is.
+/// A change of attributes; `None` fields stay unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SetAttr {
     /// Permission bits, `mode & 0o7777`.
@@ -186,7 +186,7 @@ pub struct SetAttr {
 }
 
 impl SetAttr {
-    /// Whether somebody but root may do less with the object after the change.
+    /// Whether the change reduces any non-root user's access.
     #[must_use]
     pub fn takes_rights_away(&self, attr: &Attr) -> bool {
         self.mode.is_some_and(|mode| attr.mode & !mode & 0o777 != 0)
@@ -194,7 +194,7 @@ impl SetAttr {
             || self.gid.is_some_and(|gid| gid != attr.gid && attr.mode & 0o070 != 0)
     }
 
-    /// These attributes after the change, made at `now`. Of a length it says nothing.
+    /// Returns the attributes after applying the change at `now`. Ignores the size.
     #[must_use]
     pub fn applied_to(&self, attr: Attr, now: TimeNs) -> Attr {
         let time = |set: Option<SetTime>, old| match set {

@@ -1,12 +1,12 @@
-//! Storage classes: what is wanted for the content of objects, by state of the content.
+//! Storage classes: the goal for each state of an object's content.
 
 use std::fmt;
 
 use crate::goal::{Goal, Strictness};
 
-/// Classes of a cluster.
+/// Maximum classes per cluster.
 pub const CLASSES_MAX: usize = 256;
-/// Bytes of a description.
+/// Maximum length of a description in bytes.
 pub const DESCRIPTION_MAX: usize = 255;
 
 /// The name of a class: 1 to 64 letters, digits, `-`, `_`, `.` and `+`, the first of them a letter or digit. MooseFS's `2CP` and
@@ -14,20 +14,20 @@ pub const DESCRIPTION_MAX: usize = 255;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClassName(Box<str>);
 
-/// Why a text is no class name.
+/// An invalid class name.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0:?} is no name of a class: give 1 to 64 letters, digits and - _ . +, first a letter or digit")]
 pub struct ClassNameError(String);
 
 impl ClassName {
-    /// Bytes of a name.
+    /// Maximum length of a name in bytes.
     pub const LENGTH_MAX: usize = 64;
 
     /// Checks `text`.
     ///
     /// # Errors
     ///
-    /// [`ClassNameError`] if it is no name.
+    /// [`ClassNameError`] if `text` is not a valid name.
     pub fn parse(text: &str) -> Result<Self, ClassNameError> {
         let may_hold = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'+');
         let is_good = text.len() <= Self::LENGTH_MAX
@@ -68,12 +68,12 @@ pub enum ClassState {
     Keep,
     /// It has not been changed for long.
     Archive,
-    /// Its file has been deleted and can still be had back.
+    /// Its file has been deleted and can still be restored.
     Trash,
 }
 
 impl ClassState {
-    /// All of them.
+    /// All states.
     pub const ALL: [Self; 4] = [Self::Create, Self::Keep, Self::Archive, Self::Trash];
 
     /// Its name.
@@ -94,32 +94,32 @@ impl fmt::Display for ClassState {
     }
 }
 
-/// What is wanted for the content of objects. Times are whole seconds, as they are stored.
+/// A storage policy for the content of objects. Times are whole seconds, as stored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StorageClass {
-    /// What people call it.
+    /// The class name.
     pub name: ClassName,
-    /// The goal of content in use, and of any other that has none of its own.
+    /// The goal of content in use, and the default for the other states.
     pub keep: Goal,
-    /// That of content that is written for the first time.
+    /// The goal of content being written for the first time.
     pub create: Option<Goal>,
-    /// That of content that was not changed for [`StorageClass::archive_delay_s`].
+    /// The goal of content unchanged for [`StorageClass::archive_delay_s`].
     pub archive: Option<Goal>,
-    /// That of content of deleted files that are kept for [`StorageClass::trash_retention_min_s`] or longer.
+    /// The goal of deleted files that are kept for [`StorageClass::trash_retention_min_s`] or longer.
     pub trash: Option<Goal>,
     /// How long content is left unchanged before it is archived.
     pub archive_delay_s: u32,
     /// Shorter files are not archived.
     pub archive_length_min_bytes: u64,
-    /// For so long a deleted object can be had back; 0: it is gone at once.
+    /// How long a deleted object can be restored; 0 deletes it immediately.
     pub trash_retention_s: u32,
     /// Content of deleted files that are kept for less keeps its goal.
     pub trash_retention_min_s: u32,
-    /// How strictly labels are taken where a goal does not say it.
+    /// The label strictness for goals that do not specify one.
     pub strictness: Strictness,
-    /// Of several classes that want the same chunk the one with the highest has it.
+    /// If several classes apply to a chunk, the highest priority wins.
     pub priority: u8,
-    /// For people.
+    /// A free-text description.
     pub description: String,
 }
 
@@ -152,7 +152,7 @@ impl StorageClass {
         self.own_goal(state).unwrap_or(&self.keep)
     }
 
-    /// The goal that the class has for this state itself.
+    /// Returns the goal set explicitly for this state.
     #[must_use]
     pub const fn own_goal(&self, state: ClassState) -> Option<&Goal> {
         match state {
@@ -163,13 +163,13 @@ impl StorageClass {
         }
     }
 
-    /// Whether content is in parts in some state.
+    /// Whether any state is erasure-coded.
     #[must_use]
     pub fn is_coded(&self) -> bool {
         ClassState::ALL.into_iter().filter_map(|state| self.own_goal(state)).any(|goal| goal.code().is_some())
     }
 
-    /// The state of a file's content in use, by the file's length and how long nobody has changed the file.
+    /// Returns the state of a live file's content, given its length and the time since its last change.
     #[must_use]
     pub const fn state_in_use(&self, length_bytes: u64, unchanged_s: u64) -> ClassState {
         let is_old = unchanged_s >= self.archive_delay_s as u64;
@@ -180,7 +180,7 @@ impl StorageClass {
         }
     }
 
-    /// How strictly labels are taken in this state.
+    /// Returns the label strictness in this state.
     #[must_use]
     pub fn strictness(&self, state: ClassState) -> Strictness {
         self.goal(state).strictness().unwrap_or(self.strictness)

@@ -1,11 +1,11 @@
-//! Erasure codes: how many parts a chunk is cut into, and how many of them may be lost.
+//! Erasure codes: the number of shards of a chunk, and how many may be lost.
 
 use std::fmt;
 
 use crate::geometry::BLOCK_SIZE;
 use crate::part::Part;
 
-/// A code with data parts and parity parts. As many parts as there are data parts are enough to read a chunk, whichever they are.
+/// A code with data and parity shards. Any set of as many shards as there are data shards suffices to read a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Code {
     data: u8,
@@ -13,39 +13,39 @@ pub struct Code {
 }
 
 impl Code {
-    /// 1 to 32 data parts and 1 to 16 parity parts; `None` of any other numbers.
+    /// Returns a code with 1 to 32 data shards and 1 to 16 parity shards, or `None` outside these ranges.
     #[must_use]
     pub const fn new(data: u8, parity: u8) -> Option<Self> {
         let is_known = 1 <= data && data <= Part::DATA_MAX && 1 <= parity && parity <= Part::PARITY_MAX;
         if is_known { Some(Self { data, parity }) } else { None }
     }
 
-    /// Data parts.
+    /// Returns the number of data shards.
     #[must_use]
     pub const fn data(self) -> u8 {
         self.data
     }
 
-    /// Parity parts: so many parts may be lost.
+    /// Returns the number of parity shards, which is how many shards may be lost.
     #[must_use]
     pub const fn parity(self) -> u8 {
         self.parity
     }
 
-    /// All parts.
+    /// Returns the total number of shards.
     #[must_use]
     pub const fn parts(self) -> u8 {
         self.data + self.parity
     }
 
-    /// Bytes of a row: one block of each data part.
+    /// Returns the bytes in a row: one block of each data shard.
     #[must_use]
     pub const fn row_bytes(self) -> u64 {
         self.data as u64 * BLOCK_SIZE
     }
 
-    /// Bytes of a part of a chunk that has `length` bytes. Parts count from 1, those with data first; block `b` of the chunk is block
-    /// `b / data` of part `b % data + 1`, and a parity block is as long as the first block of its row.
+    /// Returns the length of a shard of a chunk of `length` bytes. Shards count from 1, data first. Block `b` of the
+    /// chunk is block `b / data` of shard `b % data + 1`, and a parity block is as long as the first block of its row.
     #[must_use]
     pub fn part_length(self, index: u8, length: u64) -> u64 {
         let (rows, rest) = (length / self.row_bytes(), length % self.row_bytes());

@@ -1,6 +1,6 @@
-//! Refusals: the answers of a file system that are not results. One table ties them to errno and to the wire.
+//! File system errors, with one table that maps them to errno values and wire codes.
 
-/// Why an operation was refused. A refusal is an answer: the same on every replica, final, and nothing was changed.
+/// Why an operation was refused. The error is final, is the same on every replica, and means that nothing changed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FsError {
@@ -22,7 +22,7 @@ pub enum FsError {
     /// A bad argument.
     #[error("invalid argument")]
     Invalid,
-    /// Not allowed to this caller.
+    /// The caller is not permitted to do this.
     #[error("operation not permitted")]
     NotPermitted,
     /// The permission bits forbid it.
@@ -34,7 +34,7 @@ pub enum FsError {
     /// Beyond the largest file.
     #[error("file too large")]
     FileTooLarge,
-    /// No chunkserver has room, or there are no more ids.
+    /// No chunkserver has free space, or ids are exhausted.
     #[error("no space left on device")]
     NoSpace,
     /// A quota is used up.
@@ -55,7 +55,7 @@ pub enum FsError {
     /// The object is in use; a lease of another session is being recalled, try again shortly.
     #[error("busy: another client holds the lease")]
     LeaseHeld,
-    /// The lease under which this was sent has ended or been replaced.
+    /// The request's lease has ended or been replaced.
     #[error("the write lease is not held any more")]
     LeaseLost,
     /// The session is not known: it has expired.
@@ -64,18 +64,18 @@ pub enum FsError {
     /// Not supported for this object.
     #[error("operation not supported")]
     NotSupported,
-    /// No readable copy, or a copy failed for good.
+    /// No copy is readable, or a copy failed permanently.
     #[error("input/output error")]
     Io,
     /// The file system is mounted or exported read-only.
     #[error("read-only file system")]
     ReadOnly,
-    /// Something has it.
+    /// The object is in use.
     #[error("in use")]
     InUse,
 }
 
-/// Every refusal with its number on the wire (never reused) and its errno.
+/// Every error with its wire code (never reused) and errno.
 const TABLE: &[(FsError, u32, i32)] = &[
     (FsError::NotFound, 1, 2),
     (FsError::Exists, 2, 17),
@@ -113,13 +113,13 @@ impl FsError {
         self.row().2
     }
 
-    /// The number on the wire and in stored answers.
+    /// Returns the code used on the wire and in stored replies.
     #[must_use]
     pub fn code(self) -> u32 {
         self.row().1
     }
 
-    /// The refusal with this number; a number of a later release reads as [`FsError::Io`].
+    /// Returns the error with this code; a code from a later release maps to [`FsError::Io`].
     #[must_use]
     pub fn from_code(code: u32) -> Self {
         TABLE.iter().find(|row| row.1 == code).map_or(FsError::Io, |row| row.0)

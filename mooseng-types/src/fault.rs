@@ -1,25 +1,25 @@
-//! Why a chunkserver could not do its part of a request, by what the asker would do differently.
+//! Causes of chunkserver request failures, classified by how the caller should react.
 
-/// Why a chunkserver could not do its part.
+/// Why a chunkserver failed a request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChunkCause {
-    /// It has no copy, and the token does not let it make one.
+    /// The server has no copy, and the token does not allow creating one.
     #[error("no copy here")]
     NoCopy,
-    /// Its copy missed a lease and must not take part.
+    /// The copy missed a lease and must not be used.
     #[error("the copy missed a write lease")]
     Stale,
-    /// Its copy has seen a newer lease than the asker's.
+    /// The copy has seen a newer lease than the caller's.
     #[error("the copy has seen a newer write lease")]
     Fenced,
-    /// It stopped while the copy was written: what no sync covered may be lost.
+    /// The server stopped during a write to the copy; unsynced data may be lost.
     #[error("the server stopped while the copy was written")]
     Interrupted,
-    /// No disk has room.
+    /// No disk has free space.
     #[error("no space on the server's disks")]
     Full,
-    /// Something passing is in the way: the same request may succeed in a moment.
+    /// A transient condition; a retry may succeed.
     #[error("the server is busy")]
     Busy,
     /// Its copy is damaged; it has been moved aside and reported lost.
@@ -28,7 +28,7 @@ pub enum ChunkCause {
     /// The disk of its copy is out of use.
     #[error("the copy's disk has failed")]
     DiskFailed,
-    /// The token's time is over: the masters give a new one.
+    /// The token has expired; the masters issue a new one.
     #[error("the chunk token has expired")]
     TokenExpired,
     /// The token is forged, or for something else.
@@ -37,16 +37,16 @@ pub enum ChunkCause {
     /// The bytes that arrived are not those that were sent.
     #[error("the bytes were damaged on the way")]
     Garbled,
-    /// It could not be connected to, or the connection broke.
+    /// The connection to the server failed or broke.
     #[error("the server was not reached")]
     Unreachable,
-    /// It did not answer in time.
+    /// The server did not reply in time.
     #[error("the server did not answer in time")]
     Silent,
-    /// It is being stopped in order.
+    /// The server is shutting down cleanly.
     #[error("the server is stopping")]
     Stopping,
-    /// Its copy may lack what was written before a crash, and one that does not was asked for.
+    /// The copy may lack data written before a crash, and the request excludes such copies.
     #[error("the copy is in doubt since a crash")]
     InDoubt,
 }
@@ -77,7 +77,8 @@ impl ChunkCause {
         TABLE.iter().find(|row| row.0 == self).map_or(0, |row| row.1)
     }
 
-    /// The cause with this number. One of a later release reads as [`ChunkCause::Busy`]: to be tried again.
+    /// Returns the cause with this code. A code from a later release maps to [`ChunkCause::Busy`], so the caller
+    /// retries.
     #[must_use]
     pub fn from_code(code: i32) -> Self {
         TABLE.iter().find(|row| row.1 == code).map_or(Self::Busy, |row| row.0)

@@ -1,4 +1,4 @@
-//! How a file is cut up: chunks of 64 MiB, blocks of 64 KiB, and the arithmetic between offsets and both.
+//! File geometry: chunks of 64 MiB, blocks of 64 KiB, and conversions from offsets.
 
 use std::fmt;
 
@@ -16,18 +16,18 @@ pub const NAME_MAX: usize = 255;
 pub const SYMLINK_MAX: usize = 4095;
 /// The longest value of an extended attribute, in bytes (`xattr(7)`).
 pub const XATTR_VALUE_MAX: usize = 65536;
-/// The names of all extended attributes of one object with a NUL each, in bytes (`listxattr(2)`).
+/// Maximum total size of an object's extended attribute names, each with a NUL, in bytes (`listxattr(2)`).
 pub const XATTR_NAMES_MAX: usize = 65536;
 /// The largest file, in bytes: `u32::MAX` chunks would be 256 PiB; this leaves `off_t` and chunk indexes far from overflow.
 pub const FILE_SIZE_MAX: u64 = CHUNK_SIZE << 30;
 
-/// Ranges after which a patch takes no more: its chunk is made whole before it is written on.
+/// Maximum ranges in a patch. At this limit the chunk is decoded into full copies before the next write.
 pub const PATCH_RANGES_MAX: usize = 1024;
 
-/// Which bytes of a chunk, as ranges that do not touch each other.
+/// A set of non-adjacent byte ranges of a chunk.
 pub type ByteRanges = rangemap::RangeSet<u32>;
 
-/// Which chunk of a file, counted from 0.
+/// The index of a chunk in a file, from 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChunkIndex(u32);
 
@@ -38,7 +38,7 @@ impl ChunkIndex {
         Self(raw)
     }
 
-    /// The number behind the index.
+    /// Returns the raw index.
     #[must_use]
     pub const fn raw(self) -> u32 {
         self.0
@@ -66,7 +66,7 @@ impl fmt::Debug for ChunkIndex {
     }
 }
 
-/// Which block of a chunk, counted from 0; below [`BLOCKS_PER_CHUNK`].
+/// The index of a block in a chunk, from 0 and below [`BLOCKS_PER_CHUNK`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BlockIndex(u32);
 
@@ -80,7 +80,7 @@ impl BlockIndex {
         u32::try_from(offset / BLOCK_SIZE).ok().map(Self)
     }
 
-    /// The number behind the index.
+    /// Returns the raw index.
     #[must_use]
     pub const fn raw(self) -> u32 {
         self.0
@@ -99,18 +99,18 @@ impl fmt::Debug for BlockIndex {
     }
 }
 
-/// A part of a file that lies in one chunk.
+/// A range of a file within one chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChunkExtent {
     /// The chunk.
     pub index: ChunkIndex,
-    /// Where the part begins, in bytes from the chunk's start.
+    /// The offset in the chunk, in bytes.
     pub offset: u64,
-    /// How long it is, in bytes; never 0.
+    /// The length in bytes; never 0.
     pub length: u64,
 }
 
-/// Cuts `length` bytes at `offset` of a file at chunk borders, in order. Bytes beyond [`FILE_SIZE_MAX`] are left out.
+/// Splits `length` bytes at `offset` of a file at chunk boundaries, in order. Omits bytes beyond [`FILE_SIZE_MAX`].
 pub fn chunk_extents(offset: u64, length: u64) -> impl Iterator<Item = ChunkExtent> {
     let end = offset.saturating_add(length).min(FILE_SIZE_MAX);
     let mut at = offset;

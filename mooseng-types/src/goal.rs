@@ -1,5 +1,5 @@
-//! Goals: how many copies are wanted, and on servers with which labels. The language is that of MooseFS's label
-//! expressions, with words beside its single letters.
+//! Goals: the number of copies and the labels required of their servers. The syntax is MooseFS's label expressions,
+//! with words in addition to single letters.
 //!
 //! ```text
 //! goal        = wanted [ "/" distinguish ] [ ":" strictness ]
@@ -17,8 +17,8 @@
 //! strictness  = "loose" | "l" | "std" | "d" | "strict" | "s"
 //! ```
 //!
-//! Spaces between these are allowed, except within a word. What follows a code says which servers get parts: all of them, or those with
-//! data and those with parity.
+//! Spaces are allowed between tokens. The expressions after a code select the servers for all shards, or for data and
+//! parity shards separately.
 
 mod distinguish;
 mod error;
@@ -39,16 +39,16 @@ pub use strictness::Strictness;
 use crate::code::Code;
 use crate::label::Labels;
 
-/// Data parts of a code that says only how many may be lost, as in MooseFS.
+/// Data shards of a code that gives only the parity count, as in MooseFS.
 const DATA_PARTS: u8 = 8;
 /// Copies that a goal may ask for, as in MooseFS.
 pub const COPIES_MAX: usize = 9;
-/// Bytes of a goal's text, as it is given and as it is shown.
+/// Maximum length of a goal in bytes, both as given and as displayed.
 pub const GOAL_LENGTH_MAX: usize = 255;
-/// Brackets and negations within each other: whoever reads or matches an expression goes as deep.
+/// Maximum nesting of brackets and negations, which bounds recursion in parsing and matching.
 pub const NESTING_MAX: usize = 8;
 
-/// What is wanted for the copies of a chunk, or for its parts.
+/// The requirements for a chunk's copies or shards.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Goal {
     copies: Vec<LabelExpression>,
@@ -65,30 +65,30 @@ impl Goal {
         Self { copies: vec![LabelExpression::ANY; copies], code: None, distinguish: None, strictness: None }
     }
 
-    /// What is asked of the server of each copy: 1 to [`COPIES_MAX`] of them. With a code, of the server of each part.
+    /// Returns the server requirement of each copy (1 to [`COPIES_MAX`]) or, with a code, of each shard.
     #[must_use]
     pub fn copies(&self) -> &[LabelExpression] {
         &self.copies
     }
 
-    /// The code of the parts; `None`: whole copies are wanted.
+    /// Returns the erasure code, or `None` for full copies.
     #[must_use]
     pub fn code(&self) -> Option<Code> {
         self.code
     }
 
-    /// What is wanted of content that is being written, which is in whole copies: as many that the loss of any but one of them is survived,
-    /// as with the code.
+    /// Returns the goal for content being written: enough full copies to survive as many losses as the code does.
     #[must_use]
     pub fn while_written(&self) -> Self {
         let Some(code) = self.code else { return self.clone() };
         let count = (usize::from(code.parity()) + 1).min(COPIES_MAX);
-        // There are as many servers for parts.
+        // The shards need at least as many servers.
         let copies = self.copies.iter().cycle().take(count).cloned().collect();
         Self { copies, code: None, ..self.clone() }
     }
 
-    /// The same for those parts only of whose servers the same is asked as of that of one part, and which these are. Parts count from 1.
+    /// Returns the goal restricted to the shards with the same server requirement as shard `index`, and their indexes.
+    /// Shards count from 1.
     #[must_use]
     pub fn alike(&self, index: u8) -> (Self, Vec<u8>) {
         let asked = self.copies.get(usize::from(index).saturating_sub(1)).unwrap_or(&LabelExpression::ANY);
@@ -104,13 +104,13 @@ impl Goal {
         self.distinguish.as_ref()
     }
 
-    /// What becomes of copies for which there is no right server; `None`: as the class says.
+    /// Returns the policy for copies without a matching server; `None` defers to the class.
     #[must_use]
     pub fn strictness(&self) -> Option<Strictness> {
         self.strictness
     }
 
-    /// Whether a server with these labels is right for some copy.
+    /// Whether a server with these labels matches any copy.
     #[must_use]
     pub fn wants(&self, labels: &Labels) -> bool {
         self.copies.iter().any(|copy| copy.matches(labels))
@@ -149,7 +149,7 @@ impl FromStr for Goal {
             return Err(GoalError::at(GOAL_LENGTH_MAX, GoalProblem::TooLong));
         }
         let goal = parse::goal(text)?;
-        // What is shown must be readable again, and may be longer than what was given: `:l` is shown as `:loose`.
+        // The displayed form must parse again and may be longer than the input: `:l` is shown as `:loose`.
         if goal.to_string().len() > GOAL_LENGTH_MAX {
             return Err(GoalError::at(text.len(), GoalProblem::TooLong));
         }

@@ -1,4 +1,4 @@
-//! Identities. Each is a number of its own type, so that a chunk can never be looked up by an inode's number.
+//! Identifiers. Each has its own type, so that an inode number can never be used as a chunk id.
 //!
 //! `from_raw` and `raw` are for codecs; everything else passes ids through unchanged.
 
@@ -17,7 +17,7 @@ macro_rules! id {
                 Self(raw)
             }
 
-            /// The number behind the id; for codecs.
+            /// Returns the raw number; for codecs.
             #[must_use]
             pub const fn raw(self) -> $raw {
                 self.0
@@ -47,7 +47,7 @@ id!(
     ChunkId(u64), "c"
 );
 id!(
-    /// Counts the write leases of a chunk; a copy with an older version than asked for is stale and fenced off.
+    /// Counts a chunk's write leases. A copy older than the requested version is stale and fenced off.
     ChunkVersion(u32), "v"
 );
 id!(
@@ -55,41 +55,42 @@ id!(
     ServerId(u32), "s"
 );
 id!(
-    /// A client's registration with the masters; it owns leases, open files and the memory of its requests.
+    /// A client's registration with the masters. It owns leases, open files and stored replies.
     SessionId(u64), "n"
 );
 id!(
-    /// A member of the masters' Raft group: the number that its configuration gives it, and which of its lives this is.
-    /// A master that has lost its disk has forgotten what it promised, so it comes back as another member. Never 0.
+    /// A member of the masters' Raft group: the configured node number plus an incarnation. A master that lost its disk
+    /// has lost its votes and log, so it rejoins as a different member. Never 0.
     MasterId(u64), "m"
 );
 
 id!(
-    /// What is wanted for the content of an object: how many copies, or which erasure code, and where. 0 is the cluster's
+    /// A storage class: the copy count or erasure code, and the placement, of an object's content. 0 is the cluster's
     /// default.
     ClassId(u16), "class"
 );
 
 id!(
-    /// A group of masters with a part of the namespace. It is the high part of the ids that it gives out, so that an id alone
-    /// says which group to ask.
+    /// A master group that owns a part of the namespace. It forms the high bits of the ids that it allocates, so an id
+    /// identifies its group.
     CellId(u16), "cell"
 );
 
-/// Numbers from 0 up to here can be given out by a cell for things of one kind.
+/// The highest number that a cell can allocate for one kind of id.
 pub const ID_COUNT_MAX: u64 = (1 << COUNT_BITS) - 1;
 const COUNT_BITS: u32 = 48;
 
 macro_rules! of_cell {
     ($name:ident) => {
         impl $name {
-            /// The id of a cell's thing with this number; `None` above [`ID_COUNT_MAX`]: the cell has no more ids.
+            /// Returns the id with this number in a cell, or `None` above [`ID_COUNT_MAX`], where the cell's ids are
+            /// exhausted.
             #[must_use]
             pub const fn of_cell(cell: CellId, count: u64) -> Option<Self> {
                 if count > ID_COUNT_MAX { None } else { Some(Self((cell.0 as u64) << COUNT_BITS | count)) }
             }
 
-            /// The cell that has given it out.
+            /// Returns the cell that allocated the id.
             #[must_use]
             pub const fn cell(self) -> CellId {
                 CellId((self.0 >> COUNT_BITS) as u16)
@@ -112,7 +113,7 @@ impl CellId {
     /// The cell of the root directory.
     pub const ROOT: Self = Self(0);
 
-    /// The directory that everything of the cell lies in.
+    /// Returns the cell's root directory.
     #[must_use]
     pub const fn root(self) -> InodeId {
         InodeId((self.0 as u64) << COUNT_BITS | 1)
@@ -120,13 +121,13 @@ impl CellId {
 }
 
 impl MasterId {
-    /// The member with this configured number, in the life that it drew `life` for when its directory was made.
+    /// Returns the member with this configured number and the incarnation `life`, drawn when its directory was created.
     #[must_use]
     pub const fn new(number: u16, life: u32) -> Self {
         Self(number as u64 | (life as u64) << 16)
     }
 
-    /// The number that its configuration gives it.
+    /// Returns the configured node number.
     #[must_use]
     pub const fn number(self) -> u64 {
         self.0 & 0xffff
@@ -148,7 +149,7 @@ impl ChunkVersion {
     }
 }
 
-/// The random number that every part of one cluster carries, so that parts of two clusters never mix.
+/// A random id shared by all nodes of a cluster, so that nodes of different clusters never mix.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId([u8; 16]);
 
@@ -159,7 +160,7 @@ impl ClusterId {
         Self(bytes)
     }
 
-    /// The bytes behind the id.
+    /// Returns the raw bytes.
     #[must_use]
     pub const fn bytes(self) -> [u8; 16] {
         self.0
@@ -187,12 +188,12 @@ impl fmt::Debug for ClusterId {
     }
 }
 
-/// How many numbers of a session, from the lowest that is not acknowledged on, may be in use: each may leave an answer
-/// that the masters keep until it is acknowledged.
+/// The window of request numbers that a session may use, from its lowest unacknowledged one. The masters may store a
+/// reply for each until it is acknowledged.
 pub const UNACKED_MAX: u64 = 4096;
 
-/// One request of one session. The masters remember the answer until the session acknowledges it, so that a
-/// request sent again is answered again and done once.
+/// Identifies a request within a session. The masters store the reply until the session acknowledges it, so a retried
+/// request gets the same reply and executes exactly once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct RequestId {
     /// The session that numbers its requests.

@@ -1,9 +1,9 @@
-//! Labels: what an administrator calls a chunkserver by, so that storage classes can ask for it.
+//! Labels: tags that an administrator gives to chunkservers for storage classes to select.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// Labels of one server.
+/// Maximum labels per server.
 pub const LABELS_MAX: usize = 32;
 
 /// One capital letter, as in MooseFS (`A`), or a word (`ssd`, `rack-friendly`): a small letter, then small letters, digits, `-`
@@ -11,7 +11,7 @@ pub const LABELS_MAX: usize = 32;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Label(Box<str>);
 
-/// Why a text is no label, or no list of them.
+/// An invalid label or label list.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LabelError {
@@ -26,14 +26,14 @@ pub enum LabelError {
 }
 
 impl Label {
-    /// Bytes of a word.
+    /// Maximum length of a word in bytes.
     pub const LENGTH_MAX: usize = 32;
 
     /// Checks `text`.
     ///
     /// # Errors
     ///
-    /// [`LabelError::Form`] if it is no label.
+    /// [`LabelError::Form`] if `text` is not a label.
     pub fn parse(text: &str) -> Result<Self, LabelError> {
         let bytes = text.as_bytes();
         let is_good = match bytes {
@@ -62,7 +62,7 @@ impl Label {
         &self.0
     }
 
-    /// The capital letter that it is, if it is no word.
+    /// Returns the capital letter, or `None` for a word.
     #[must_use]
     pub fn letter(&self) -> Option<u8> {
         self.0.bytes().next().filter(u8::is_ascii_uppercase)
@@ -81,16 +81,16 @@ impl fmt::Debug for Label {
     }
 }
 
-/// The labels of a server, each once, in their order.
+/// The sorted set of a server's labels.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Labels(BTreeSet<Label>);
 
 impl Labels {
-    /// Checks a list of labels; one that comes twice counts once.
+    /// Parses a list of labels, ignoring duplicates.
     ///
     /// # Errors
     ///
-    /// [`LabelError`] if one of them is none, or if there are more than [`LABELS_MAX`].
+    /// [`LabelError`] if a label is invalid, or if there are more than [`LABELS_MAX`].
     pub fn parse<T: AsRef<str>>(labels: &[T]) -> Result<Self, LabelError> {
         if labels.len() > LABELS_MAX {
             return Err(LabelError::TooMany(labels.len()));
@@ -104,7 +104,7 @@ impl Labels {
         self.0.contains(label)
     }
 
-    /// Each of them.
+    /// Iterates over the labels.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Label> {
         self.0.iter()
     }

@@ -1,38 +1,39 @@
-//! Levels: which formats may be written in a cluster, so that it can be upgraded while it runs (RFC 0008).
+//! Format levels: the formats that a cluster may write, which enable rolling upgrades (docs/design/masters.md).
 //!
-//! The cluster has one level, which only rises. Every release supports a range of them. What a release writes is a
-//! function of the cluster's level, so releases side by side write the same bytes.
+//! A cluster has one level, which only rises. Each release supports a range of levels. Its output depends on the
+//! cluster's level, so different releases write the same bytes.
 
 use std::fmt;
 
-/// A level of formats, from 1.
+/// A format level, from 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Level(u16);
 
 impl Level {
-    /// What releases wrote before there were levels.
+    /// The format of releases without format levels.
     pub const FIRST: Self = Self(1);
-    /// The storage class of an object, the layout of a chunk, what each server has.
+    /// Per-object storage classes, chunk layouts, and the chunks on each server.
     pub const IDENTITY: Self = Self(2);
-    /// Storage classes; the labels and the place of a chunkserver.
+    /// Storage classes; chunkserver labels and locations.
     pub const CLASSES: Self = Self(3);
-    /// What administrators decide while the cluster runs, and the trash.
+    /// Runtime administration, and the trash.
     pub const UPKEEP: Self = Self(4);
-    /// Chunks in parts, and storage classes that ask for them.
+    /// Erasure-coded chunks, and storage classes that request them.
     pub const CODES: Self = Self(5);
-    /// Chunks that are written in parts at once. One of which nothing was committed dies when its lease ends.
+    /// Chunks written directly as shards. Such a chunk is deleted if its lease ends with nothing committed.
     pub const DIRECT: Self = Self(6);
-    /// Read leases. A leader has to know that an earlier one may have given some.
+    /// Read leases. A leader must know that a predecessor may have granted some.
     pub const LEASES: Self = Self(7);
-    /// Patches: what is written into a chunk in parts lies over it in whole copies, until both are made one.
+    /// Patches: writes to an erasure-coded chunk overlay it as full copies until they are merged.
     pub const PATCHES: Self = Self(8);
-    /// New files are delegated to the client that makes them, and changes of files may come late.
+    /// New files are delegated to the client that creates them, and file changes may arrive late.
     pub const DELEGATIONS: Self = Self(9);
-    /// Clients change names by themselves, where nobody else looks, and make objects under inode numbers that are reserved for them.
+    /// Delegated namespace operations in directories that no other client accesses, using inode numbers reserved for
+    /// the client.
     pub const OWN_CHANGES: Self = Self(10);
-    /// They change attributes of files by themselves, which the next leader has to know.
+    /// Delegated changes of file attributes, which the next leader must know about.
     pub const OWN_ATTRIBUTES: Self = Self(11);
-    /// A directory is left to a client that asks for it, however old its last change is, which the next leader has to know.
+    /// A directory is delegated on request regardless of when it last changed, which the next leader must know about.
     pub const OWN_DIRECTORIES: Self = Self(12);
     /// A session that times out lapses instead of ending, and its client may reclaim it. Rejected changes go to `lost+found`.
     pub const RECLAIM: Self = Self(13);
@@ -62,7 +63,7 @@ impl fmt::Debug for Level {
     }
 }
 
-/// The levels that a part of the cluster can read and write, both ends included.
+/// The inclusive range of format levels that a node can read and write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Levels {
     lowest: Level,
@@ -79,8 +80,8 @@ impl Levels {
         if lowest.0 == 0 || lowest.0 > highest.0 { None } else { Some(Self { lowest, highest }) }
     }
 
-    /// What a part says in a Hello. Releases from before levels say nothing, which is (0, 0), and speak level 1. `None` if it
-    /// makes no sense.
+    /// Decodes the range in a Hello. Releases without format levels send (0, 0), which means level 1. Returns `None`
+    /// for an invalid range.
     #[must_use]
     pub const fn said(lowest: u32, highest: u32) -> Option<Self> {
         match (lowest, highest) {

@@ -1,5 +1,5 @@
-//! The vocabulary of MooseNG, in reading order: ids, parts, codes, levels, geometry, names, attributes, labels, goals, storage
-//! classes, settings, topology, errors, faults.
+//! The basic types of MooseNG, in reading order: ids, copies and shards, codes, format levels, geometry, names,
+//! attributes, labels, goals, storage classes, settings, topology, errors, faults.
 //!
 //! Everything here is a value. Nothing reads a clock, a file or a socket, and nothing is serialised from here:
 //! the wire (`mooseng-protocol`) and the disk (`mooseng-meta`, `mooseng-chunkserver`) have encodings of their own.

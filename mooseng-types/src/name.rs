@@ -14,7 +14,8 @@ const INLINE: usize = 24;
 pub struct FileName(SmallVec<[u8; INLINE]>);
 
 impl FileName {
-    /// Checks `bytes`. Refuses with `ENAMETOOLONG` a name that is too long and with `EINVAL` any other bad one.
+    /// Validates `bytes`. Fails with `ENAMETOOLONG` if the name is too long and with `EINVAL` if it is otherwise
+    /// invalid.
     pub fn parse(bytes: &[u8]) -> Result<Self, FsError> {
         if bytes.len() > NAME_MAX {
             return Err(FsError::NameTooLong);

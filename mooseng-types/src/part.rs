@@ -1,11 +1,11 @@
-//! What a chunkserver stores: a whole copy of a chunk, or one part of a chunk that is erasure coded.
+//! Identifies what a chunkserver stores: a full copy of a chunk, or one shard of an erasure-coded chunk.
 
 use std::fmt;
 
 use crate::id::ChunkId;
 
-/// A copy or a part of a chunk. Its index goes into file names, checksum seeds, tokens and reports, so that a part is never
-/// taken for a copy.
+/// A copy or a shard of a chunk. The index is part of file names, checksum seeds, tokens and reports, so that a shard
+/// is never mistaken for a copy.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Part {
     chunk: ChunkId,
@@ -13,39 +13,39 @@ pub struct Part {
 }
 
 impl Part {
-    /// Most parts of a chunk that hold its data.
+    /// Maximum data shards per chunk.
     pub const DATA_MAX: u8 = 32;
-    /// Most parts of a chunk that hold parity.
+    /// Maximum parity shards per chunk.
     pub const PARITY_MAX: u8 = 16;
     /// The highest index.
     pub const INDEX_MAX: u8 = Self::DATA_MAX + Self::PARITY_MAX;
 
-    /// A whole copy of the chunk.
+    /// A full copy of the chunk.
     #[must_use]
     pub const fn whole(chunk: ChunkId) -> Self {
         Self { chunk, index: 0 }
     }
 
-    /// The part with this index: 0 is a whole copy, 1 to k are data, k + 1 to k + m are parity. `None` above
-    /// [`Part::INDEX_MAX`].
+    /// Returns the replica with this index: 0 is a full copy, 1 to k are data shards, k + 1 to k + m are parity shards.
+    /// Returns `None` above [`Part::INDEX_MAX`].
     #[must_use]
     pub const fn new(chunk: ChunkId, index: u8) -> Option<Self> {
         if index > Self::INDEX_MAX { None } else { Some(Self { chunk, index }) }
     }
 
-    /// Of which chunk.
+    /// Returns the chunk.
     #[must_use]
     pub const fn chunk(self) -> ChunkId {
         self.chunk
     }
 
-    /// Which one of the chunk; 0 is a whole copy.
+    /// Returns the shard index; 0 is a full copy.
     #[must_use]
     pub const fn index(self) -> u8 {
         self.index
     }
 
-    /// Whether it is a whole copy.
+    /// Whether it is a full copy.
     #[must_use]
     pub const fn is_whole(self) -> bool {
         self.index == 0

@@ -1,17 +1,17 @@
-//! Numbers of bytes as people write them.
+//! Parses and formats human-readable sizes.
 
 const UNITS: [(&str, u32); 5] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10), ("B", 0)];
 
-/// A text is no number of bytes.
+/// An invalid size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("a size is a number and B, KiB, MiB, GiB or TiB, as in 64MiB")]
 pub struct NoSize;
 
-/// Reads a number with `B`, `KiB`, `MiB`, `GiB` or `TiB` behind it.
+/// Parses a number followed by `B`, `KiB`, `MiB`, `GiB` or `TiB`.
 ///
 /// # Errors
 ///
-/// [`NoSize`] if it is something else, or more than there can be.
+/// [`NoSize`] if the text is malformed or the size overflows.
 pub fn parse(text: &str) -> Result<u64, NoSize> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit = text.strip_prefix(digits).unwrap_or_default();
@@ -20,7 +20,7 @@ pub fn parse(text: &str) -> Result<u64, NoSize> {
     number.checked_mul(1 << shift).ok_or(NoSize)
 }
 
-/// In the largest unit that divides it, which [`parse`] reads.
+/// Formats a size in the largest unit that divides it, as [`parse`] accepts.
 #[must_use]
 pub fn show(bytes: u64) -> String {
     let whole = |(_, shift): &&(&str, u32)| bytes > 0 && bytes.trailing_zeros() >= *shift;

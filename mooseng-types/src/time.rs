@@ -1,4 +1,4 @@
-//! A point in time as a value, and lengths of time as people write them.
+//! Timestamps and human-readable durations.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ impl TimeNs {
         (self.0.div_euclid(SECOND), self.0.rem_euclid(SECOND) as u32)
     }
 
-    /// Whole seconds since an earlier time; 0 if that is yet to come.
+    /// Returns the whole seconds since `earlier`, or 0 if that is in the future.
     #[must_use]
     pub const fn seconds_since(self, earlier: Self) -> u64 {
         let passed = self.0.saturating_sub(earlier.0);
@@ -47,16 +47,16 @@ impl TimeNs {
     }
 }
 
-/// A text is no length of time.
+/// An invalid duration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("a time is a number and ms, s, m, h, d or w, as in 90s")]
 pub struct NoTime;
 
-/// Reads a number with `ms`, `s`, `m`, `h`, `d` or `w` behind it.
+/// Parses a number followed by `ms`, `s`, `m`, `h`, `d` or `w`.
 ///
 /// # Errors
 ///
-/// [`NoTime`] if it is something else.
+/// [`NoTime`] if the text is malformed.
 pub fn parse(text: &str) -> Result<Duration, NoTime> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let number: u64 = digits.parse().map_err(|_| NoTime)?;
@@ -72,7 +72,7 @@ pub fn parse(text: &str) -> Result<Duration, NoTime> {
     Ok(Duration::from_millis(number.saturating_mul(unit_ms)))
 }
 
-/// Whole seconds in the largest unit that divides them, which [`parse`] reads.
+/// Formats seconds in the largest unit that divides them, as [`parse`] accepts.
 #[must_use]
 pub fn seconds(seconds: u32) -> String {
     const UNITS: [(u32, &str); 4] = [(7 * 86_400, "w"), (86_400, "d"), (3600, "h"), (60, "m")];

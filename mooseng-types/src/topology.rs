@@ -1,5 +1,5 @@
-//! Where machines stand, by their addresses: what an administrator writes down once for servers and clients that do not say it
-//! themselves.
+//! The network topology: an administrator's map from addresses to locations, for servers and clients that do not report
+//! their own.
 //!
 //! A line is `ADDRESSES PATH`, as in MooseFS's `mfstopology.cfg`; what follows `#` is a comment:
 //!
@@ -8,21 +8,22 @@
 //! PATH       rack  |  region|rack  |  region|rack|…       what follows the region is the rack
 //! ```
 //!
-//! Of several lines that have an address the last one counts.
+//! If several lines match an address, the last one wins.
 
 // Addresses without sockets.
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::fmt;
 
-/// Lines of a topology, not counting comments. With the longest addresses and paths all of them fit into one entry of the log.
+/// Maximum lines in a topology, excluding comments. Even with the longest addresses and paths, they fit in one log
+/// entry.
 pub const SITES_MAX: usize = 1024;
-/// Bytes of a path.
+/// Maximum length of a path in bytes.
 pub const PATH_MAX: usize = 100;
 
-/// Between the parts of a path.
+/// Separates the components of a path.
 const SEPARATOR: char = '|';
 
-/// Addresses, and where the machines stand that have them.
+/// A map from addresses to locations.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Topology(Vec<(Addresses, Site)>);
 
@@ -35,21 +36,21 @@ pub struct Site {
     pub rack: String,
 }
 
-/// Why a text is no topology.
+/// A topology parse error.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("line {line}: {problem}")]
 pub struct TopologyError {
     /// Counted from 1.
     pub line: usize,
-    /// What is wrong there, and what would be right.
+    /// The problem, and the expected input.
     pub problem: String,
 }
 
-/// Some addresses of one family, or all there are.
+/// An address range of one family, or all addresses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Addresses {
     All,
-    /// From the first to the last.
+    /// An inclusive range.
     Range(IpAddr, IpAddr),
 }
 
@@ -79,7 +80,7 @@ impl Topology {
         Ok(Self(sites))
     }
 
-    /// Where the machine with this address stands; `None` if nobody has written it down.
+    /// Returns the location of an address, or `None` if no line matches.
     #[must_use]
     pub fn site(&self, address: IpAddr) -> Option<&Site> {
         let address = address.to_canonical();
@@ -92,14 +93,14 @@ impl Topology {
         self.0.len()
     }
 
-    /// Whether it says nothing.
+    /// Whether the topology has no lines.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
-/// In the one form in which it is kept and shown.
+/// The canonical form, used for storage and display.
 impl fmt::Display for Topology {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|(addresses, site)| writeln!(f, "{addresses} {site}"))
@@ -292,7 +293,7 @@ mod tests {
             prop_assert_eq!(&Topology::parse(&shown).unwrap(), &topology);
             for bits in asked {
                 let address = IpAddr::from(Ipv4Addr::from_bits(bits & 0xff00_00ff));
-                // The plainest way to say it: the last line alone that has the address.
+                // Reference model: the last line that matches the address on its own.
                 let last = text.lines().rev().find_map(|line| Topology::parse(line).unwrap().site(address).cloned());
                 prop_assert_eq!(topology.site(address).cloned(), last);
             }

@@ -1,45 +1,44 @@
-//! What an administrator changes while the cluster runs: which settings there are, what each may be, and what holds where nobody has set
-//! anything.
+//! Runtime settings: their names, allowed values and defaults.
 //!
-//! A value is kept as the text in which it is shown. So a later release may know more settings and more values without another format,
-//! and one that this release does not know is as if it had not been set.
+//! A value is stored as its display text, so a later release can add settings and values without a format change. This
+//! release treats unknown ones as unset.
 
 use std::time::Duration;
 
 use crate::{size, time};
 
-/// Bytes of a setting's name.
+/// Maximum length of a setting's name in bytes.
 pub const SETTING_NAME_MAX: usize = 64;
-/// Bytes of a setting's value.
+/// Maximum length of a setting's value in bytes.
 pub const SETTING_VALUE_MAX: usize = 255;
-/// Settings that have another value than by default.
+/// Maximum number of non-default settings.
 pub const SETTINGS_MAX: usize = 256;
 
-/// No chunkserver is told to fetch slower than this, in bytes per second: what the leader orders of it at a time would not come before he
-/// orders it of another.
+/// The lowest repair rate, in bytes per second. At a lower rate a chunkserver would not finish its fetches before the
+/// leader reassigns them.
 pub const REPAIR_RATE_MIN: u64 = 8 << 20;
 
-/// The cache of metadata is of no use below this, in bytes.
+/// The smallest useful metadata cache, in bytes.
 pub const CACHE_BYTES_MIN: u64 = 1 << 20;
 
-/// What holds now.
+/// The effective settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Tuning {
-    /// Copies go from fuller chunkservers to emptier ones.
+    /// Whether copies move from fuller chunkservers to emptier ones.
     pub balance: bool,
-    /// Until none is fuller than another by more percentage points than this.
+    /// Balancing stops when usage differs by at most this many percentage points.
     pub balance_percent: u64,
-    /// Bytes of metadata that each master keeps in memory; 0 for what its own configuration says.
+    /// Bytes of metadata that each master caches; 0 uses its own configuration.
     pub cache_bytes: u64,
-    /// A chunkserver that has been silent for this long has lost its copies, as far as repair goes.
+    /// Repair treats a chunkserver's copies as lost after it has been silent this long.
     pub repair_delay: Duration,
-    /// Bytes per second that a chunkserver fetches for repair and balancing; 0 for any number.
+    /// Bytes per second that a chunkserver fetches for repair and balancing; 0 is unlimited.
     pub repair_rate: u64,
-    /// Chunkservers fetch slower while clients' requests take longer than usual.
+    /// Whether chunkservers throttle fetches while client requests are slower than usual.
     pub repair_gives_way: bool,
-    /// How long a copy that is not wanted any more can be restored.
+    /// How long a surplus copy can be restored.
     pub quarantine: Duration,
-    /// Content that nobody has changed for so long is cut into parts, where its storage class says so.
+    /// Content unchanged for this long is erasure-coded, if its storage class has a code.
     pub parts_delay: Duration,
     /// How long a client may reclaim its session after it timed out.
     pub session_reclaim: Duration,
@@ -55,18 +54,18 @@ pub struct Setting {
     field: Field,
 }
 
-/// Where a setting is, and what it may be.
+/// A setting's field and allowed values.
 #[derive(Debug)]
 enum Field {
     /// On or off.
     Switch(fn(&mut Tuning) -> &mut bool),
     /// 1 to 100.
     Percent(fn(&mut Tuning) -> &mut u64),
-    /// Bytes per second, at least [`REPAIR_RATE_MIN`]; 0 for any number.
+    /// Bytes per second, at least [`REPAIR_RATE_MIN`]; 0 is unlimited.
     Rate(fn(&mut Tuning) -> &mut u64),
-    /// Bytes of memory, at least [`CACHE_BYTES_MIN`]; 0 for what each master's configuration says.
+    /// Bytes of memory, at least [`CACHE_BYTES_MIN`]; 0 uses each master's configuration.
     Memory(fn(&mut Tuning) -> &mut u64),
-    /// Whole seconds, at least and at most so many.
+    /// Whole seconds, with a minimum and a maximum.
     Time(fn(&mut Tuning) -> &mut Duration, u32, u32),
 }
 
@@ -119,23 +118,23 @@ pub const SETTINGS: &[Setting] = &[
     },
 ];
 
-/// Why a setting is not taken.
+/// Why a setting was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SettingError {
-    /// There is none with this name.
+    /// The name is unknown.
     #[error("no setting is called {name:?}: there are {}", names())]
     Name {
         /// The name.
         name: String,
     },
-    /// It cannot have this value.
+    /// The value is not allowed.
     #[error("{name} cannot be {value:?}: give {allowed}")]
     Value {
         /// Its name.
         name: &'static str,
         /// The value.
         value: String,
-        /// What it may be.
+        /// The allowed values.
         allowed: String,
     },
 }
@@ -145,7 +144,7 @@ fn names() -> String {
 }
 
 impl Tuning {
-    /// What holds where nobody has set anything.
+    /// The defaults.
     pub const DEFAULT: Self = Self {
         balance: true,
         balance_percent: 5,
@@ -158,12 +157,12 @@ impl Tuning {
         session_reclaim: Duration::from_secs(24 * 3600),
     };
 
-    /// The same with what was set, by name.
+    /// Returns these settings with the named overrides applied.
     #[must_use]
     pub fn with<'a>(mut self, set: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
         for (name, value) in set {
             if let Ok(setting) = Setting::named(name) {
-                // What a later release has set may mean nothing to this one.
+                // This release may not understand a value set by a later one.
                 drop(setting.set(&mut self, value));
             }
         }
@@ -182,13 +181,13 @@ impl Setting {
     ///
     /// # Errors
     ///
-    /// [`SettingError::Name`] if there is none; it says which there are.
+    /// [`SettingError::Name`], listing the known settings, if there is none.
     pub fn named(name: &str) -> Result<&'static Self, SettingError> {
         let found = SETTINGS.iter().find(|setting| setting.name == name);
         found.ok_or_else(|| SettingError::Name { name: name.chars().take(SETTING_NAME_MAX).collect() })
     }
 
-    /// Its value, in the one form in which it is shown.
+    /// Returns the value in its canonical form.
     #[must_use]
     pub fn get(&self, mut tuning: Tuning) -> String {
         match self.field {
@@ -208,11 +207,11 @@ impl Setting {
         }
     }
 
-    /// Gives it a value.
+    /// Sets the value.
     ///
     /// # Errors
     ///
-    /// [`SettingError::Value`] if it cannot have that; it says what it may be. Nothing has changed then.
+    /// [`SettingError::Value`], listing the allowed values, if the value is invalid. Nothing changes then.
     pub fn set(&self, tuning: &mut Tuning, value: &str) -> Result<(), SettingError> {
         let refused = || SettingError::Value {
             name: self.name,
@@ -259,7 +258,7 @@ impl Setting {
         Ok(())
     }
 
-    /// What its values are.
+    /// Returns the unit of the values.
     #[must_use]
     pub fn unit(&self) -> &'static str {
         match self.field {
@@ -271,7 +270,7 @@ impl Setting {
         }
     }
 
-    /// What it may be.
+    /// Describes the allowed values.
     #[must_use]
     pub fn allowed(&self) -> String {
         match self.field {

@@ -1,11 +1,11 @@
-//! Memory straight from the kernel and straight back to it (`mmap(2)`): an allocator keeps what another thread frees.
+//! Memory mapped and unmapped directly (`mmap(2)`), because an allocator retains memory that another thread frees.
 #![expect(unsafe_code, reason = "system calls without a safe wrapper, and the slice over what they give")]
 
 use std::mem::ManuallyDrop;
 use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
 
-/// A piece of memory of its own, zeroed, at the beginning of a page.
+/// An owned, zeroed, page-aligned memory region.
 #[derive(Debug)]
 pub(super) struct Pages {
     start: NonNull<u8>,
@@ -17,17 +17,17 @@ unsafe impl Send for Pages {}
 // SAFETY: shared references give shared slices only.
 unsafe impl Sync for Pages {}
 
-/// The size of a huge page, in bytes, and what its address is a multiple of.
+/// The size and alignment of a huge page, in bytes.
 const HUGE: usize = 2 << 20;
 
 impl Pages {
-    /// `length` bytes, which must not be 0.
+    /// Maps `length` bytes, which must not be 0.
     ///
     /// # Panics
-    /// If the kernel has no more memory: what an allocator does, too.
+    /// If the kernel is out of memory, like an allocator.
     pub(super) fn new(length: usize) -> Self {
         let (access, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
-        // SAFETY: a new anonymous mapping at an address of the kernel's choice touches nothing that there is.
+        // SAFETY: a new anonymous mapping at an address of the kernel's choice affects no existing memory.
         let start = unsafe { libc::mmap(std::ptr::null_mut(), length, access, flags, -1, 0) };
         match NonNull::new(start.cast::<u8>()) {
             Some(start) if start.as_ptr().cast() != libc::MAP_FAILED => Self { start, length },
@@ -35,8 +35,9 @@ impl Pages {
         }
     }
 
-    /// A huge page, where the kernel has one, in shares of `length` bytes: the first, and the others. Its bytes lie one after another in the machine's memory,
-    /// so a disk takes a share in one request. Of single pages, each is a segment of its own, and few disks take 256.
+    /// Maps a huge page, if available, and splits it into slices of `length` bytes: the first and the rest. It is
+    /// physically contiguous, so a disk transfers a slice in one request. With normal pages each is a separate segment,
+    /// and few disks accept 256.
     ///
     /// # Panics
     /// As [`Pages::new`].
@@ -57,12 +58,12 @@ impl Pages {
         (first, others)
     }
 
-    /// The first `at` bytes and the others; either may be none. `at` is a multiple of a page's size.
+    /// Splits into the first `at` bytes and the rest; either may be empty. `at` is a multiple of the page size.
     fn split_at(self, at: usize) -> (Self, Self) {
         assert!(at <= self.length, "pages are split within them");
         let whole = ManuallyDrop::new(self);
         let rest = whole.length - at;
-        // SAFETY: it is not beyond the end of the mapping.
+        // SAFETY: the offset is not beyond the end of the mapping.
         let middle = unsafe { whole.start.add(at) };
         (Self { start: whole.start, length: at }, Self { start: middle, length: rest })
     }
@@ -79,7 +80,7 @@ impl Deref for Pages {
 
 impl DerefMut for Pages {
     fn deref_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as above, writable, and `self` is borrowed for nobody else.
+        // SAFETY: as above, writable, and `self` is borrowed exclusively.
         unsafe { std::slice::from_raw_parts_mut(self.start.as_ptr(), self.length) }
     }
 }

@@ -1,4 +1,4 @@
-//! What every disk must do, as one check that each implementation's test runs.
+//! The contract of a disk, as one check that each implementation's test runs.
 
 use std::io;
 use std::path::Path;
@@ -8,7 +8,7 @@ use super::{Disk, DiskFile, OpenMode};
 /// Checks `disk` in the empty directory `dir`.
 ///
 /// # Panics
-/// Where the contract is broken.
+/// If the contract is violated.
 #[doc(hidden)]
 #[expect(clippy::unwrap_used, reason = "called by tests only; a panic is its verdict")]
 pub fn check_contract(disk: &dyn Disk, dir: &Path) {
@@ -55,7 +55,7 @@ pub fn check_contract(disk: &dyn Disk, dir: &Path) {
     );
 }
 
-/// A bulk write is a write, aligned or not, and mixes with the other kind.
+/// Checks that bulk writes work aligned or not, and mix with normal writes.
 #[expect(clippy::unwrap_used, reason = "called by tests only; a panic is its verdict")]
 fn check_bulk(file: &dyn DiskFile) {
     let room = vec![7; 3 * 4096];
@@ -70,7 +70,7 @@ fn check_bulk(file: &dyn DiskFile) {
     let mut expected = vec![7; 8192 + 99];
     expected[904..909].copy_from_slice(b"mixed");
     assert_eq!(back, expected);
-    // An aligned place of an odd length, and an odd place.
+    // An aligned address with an odd length, and an unaligned address.
     let mut room = vec![0; 4 * 4096];
     let start = room.as_ptr().align_offset(4096);
     for from in [start, start + 1] {

@@ -17,7 +17,7 @@ use super::{Disk, DiskFile, OpenMode};
 pub struct FsDisk;
 
 impl FsDisk {
-    /// A file that was opened elsewhere, to be read.
+    /// Wraps a file that was opened elsewhere, for reading.
     #[must_use]
     pub fn opened(file: File) -> Arc<dyn DiskFile> {
         Arc::new(FsFile::new(file, OpenMode::Read))
@@ -50,7 +50,7 @@ impl Disk for FsDisk {
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
         let mut entries =
             fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-        // By their bytes: to compare paths by their parts takes ten times as long.
+        // Sort by bytes: comparing paths by component takes ten times as long.
         entries.sort_unstable_by(|one, other| one.as_os_str().cmp(other.as_os_str()));
         Ok(entries)
     }
@@ -73,7 +73,7 @@ impl Disk for FsDisk {
     }
 }
 
-/// What direct I/O wants multiples of: no disk has larger sectors.
+/// The alignment for direct I/O; no disk has larger sectors.
 const ALIGNMENT: usize = 4096;
 
 /// An open file.
@@ -81,7 +81,7 @@ const ALIGNMENT: usize = 4096;
 struct FsFile {
     file: File,
     mode: OpenMode,
-    /// The same file opened for direct I/O, once that was wanted; `None` where it cannot be.
+    /// The same file, opened for direct I/O on first use; `None` if that is unsupported.
     direct: OnceLock<Option<File>>,
     direct_refused: AtomicBool,
 }
@@ -104,11 +104,12 @@ impl FsFile {
         self.direct.get_or_init(reopen).as_ref()
     }
 
-    /// Does `transfer` with the file opened for direct I/O. `false` if that cannot be, and nothing was done or only a part of it.
+    /// Runs `transfer` with direct I/O. Returns `false` if that is unsupported; the transfer is then missing or
+    /// partial.
     fn directly(&self, transfer: impl FnOnce(&File) -> io::Result<()>) -> io::Result<bool> {
         let Some(direct) = self.direct() else { return Ok(false) };
         match transfer(direct) {
-            // The file system takes the flag and not the transfer.
+            // The file system accepts the flag but rejects the transfer.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 self.direct_refused.store(true, Ordering::Relaxed);
                 Ok(false)
@@ -118,7 +119,7 @@ impl FsFile {
     }
 }
 
-/// How many of these bytes direct I/O can transfer; the others are behind them.
+/// Returns the length of the prefix that direct I/O can transfer.
 fn aligned_length(bytes: &[u8], offset: u64) -> usize {
     let begins_well =
         bytes.as_ptr().addr().is_multiple_of(ALIGNMENT) && offset.is_multiple_of(ALIGNMENT as u64);

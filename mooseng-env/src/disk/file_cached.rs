@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::os::fd::AsRawFd;
 
-/// The same on every architecture, as all calls of its time.
+/// The system call number, the same on every architecture like all recent ones.
 const CACHESTAT: libc::c_long = 451;
 
 #[repr(C)]
@@ -24,7 +24,7 @@ struct Pages {
     recently_evicted: u64,
 }
 
-/// How many bytes of a range of `file` the kernel has in its cache, by whole pages; `None` from a kernel that does not tell (before 6.5).
+/// Returns how many bytes of a range of `file` are in the page cache, in whole pages; `None` before Linux 6.5.
 pub(super) fn cached_bytes(file: &File, offset: u64, length: u64) -> Option<u64> {
     let (range, mut pages) = (Range { offset, length }, Pages::default());
     // SAFETY: the descriptor is open for the duration of the borrow; the kernel reads `range` and writes `pages`, which live longer and
@@ -37,7 +37,7 @@ pub(super) fn cached_bytes(file: &File, offset: u64, length: u64) -> Option<u64>
 /// The size of a page of the kernel's cache, in bytes.
 #[must_use]
 pub fn page_size() -> u64 {
-    // SAFETY: the call has no conditions.
+    // SAFETY: the call has no preconditions.
     u64::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4096)
 }
 

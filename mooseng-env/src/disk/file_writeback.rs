@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::os::fd::AsRawFd;
 
-/// Begins to write back a range of `file`. A failure will show at the next `fdatasync`, and only that one counts.
+/// Starts write-back of a range of `file`. Errors are ignored, because the next `fdatasync` reports them.
 pub(super) fn start(file: &File, offset: u64, length: u64) {
     let (Ok(offset), Ok(length)) = (i64::try_from(offset), i64::try_from(length)) else { return };
     // SAFETY: the descriptor is open for the duration of the borrow, and the call touches no memory of ours.

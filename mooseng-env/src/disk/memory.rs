@@ -1,4 +1,4 @@
-//! A disk in memory that loses, on a power cut, what the contract lets it lose.
+//! An in-memory disk that, on a power cut, loses whatever the contract allows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,9 +22,9 @@ pub struct MemoryDisk {
 #[derive(Debug)]
 struct State {
     directories: BTreeSet<PathBuf>,
-    /// What processes see.
+    /// The names that processes see.
     names: BTreeMap<PathBuf, FileId>,
-    /// What a power cut leaves of it.
+    /// The names that survive a power cut.
     durable_names: BTreeMap<PathBuf, FileId>,
     files: BTreeMap<FileId, Content>,
     next_file: FileId,
@@ -33,9 +33,9 @@ struct State {
     failing_syncs: bool,
     power_cuts: u64,
     syncs: u64,
-    /// Changes that the process still makes.
+    /// The number of changes until the process is killed.
     left: i64,
-    /// Write-backs have failed since somebody was last told so.
+    /// Whether a write-back failure is unreported.
     failed_writebacks: bool,
 }
 
@@ -48,7 +48,7 @@ struct Content {
 }
 
 impl MemoryDisk {
-    /// An empty disk with room for `capacity` bytes of file content.
+    /// Creates an empty disk with space for `capacity` bytes of file content.
     #[must_use]
     pub fn new(capacity: u64) -> Self {
         let state = State {
@@ -68,8 +68,8 @@ impl MemoryDisk {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Cuts the power: of what was not made durable, each sector survives or not as `survives` says, asked once a
-    /// sector. Files open before the cut must not be used after it.
+    /// Simulates a power cut: `survives` is called once for each unsynced sector to decide whether it is kept. Files
+    /// opened before the cut must not be used after it.
     pub fn power_cut(&self, mut survives: impl FnMut() -> bool) {
         let mut state = self.lock();
         state.power_cuts += 1;
@@ -80,20 +80,20 @@ impl MemoryDisk {
         state.files.values_mut().for_each(|content| content.lose_unsynced(&mut survives));
     }
 
-    /// Write-backs fail while the machine runs on: of what was not made durable, each sector survives or not, as after a power cut.
+    /// Simulates failed write-backs on a running machine: each unsynced sector survives or not, as after a power cut.
     pub fn fail_writebacks(&self, mut survives: impl FnMut() -> bool) {
         let mut state = self.lock();
         state.failed_writebacks = true;
         state.files.values_mut().for_each(|content| content.lose_unsynced(&mut survives));
     }
 
-    /// Kills the process after so many more changes: of one write more half the pages are written, and then nothing. With `i64::MAX` another
-    /// process begins.
+    /// Kills the process after this many more changes: the next write stores half its pages, and later ones nothing.
+    /// `i64::MAX` starts a new process.
     pub fn kill_after(&self, changes: i64) {
         self.lock().left = changes;
     }
 
-    /// Counts a change, and says how many are left: -1 for the one in which the process dies, and less after that.
+    /// Counts a change and returns how many are left: -1 for the one in which the process dies, and less after that.
     fn spend(&self) -> i64 {
         let mut state = self.lock();
         if state.left < i64::MAX {
@@ -106,8 +106,7 @@ impl MemoryDisk {
         if self.spend() < 0 { Err(io::Error::other("the process is dead")) } else { Ok(()) }
     }
 
-    /// What a file holds in its first `length` bytes, without what reads as zeros: for each page that holds something else where it
-    /// begins, and its bytes.
+    /// Returns the offset and bytes of each non-zero page in the first `length` bytes of a file.
     ///
     /// # Errors
     /// There is no such file.
@@ -118,23 +117,23 @@ impl MemoryDisk {
         Ok(content.now.without_zeros(index(length)?))
     }
 
-    /// How often somebody has waited until something was durable.
+    /// Returns the number of syncs so far.
     #[must_use]
     pub fn syncs(&self) -> u64 {
         self.lock().syncs
     }
 
-    /// From now on every `sync_data` fails, or none.
+    /// Sets whether every `sync_data` fails.
     pub fn fail_syncs(&self, fail: bool) {
         self.lock().failing_syncs = fail;
     }
 
-    /// Changes the room for file content.
+    /// Sets the capacity for file content.
     pub fn set_capacity(&self, capacity: u64) {
         self.lock().capacity = capacity;
     }
 
-    /// Says from now on that it is another device.
+    /// Sets the device id.
     pub fn set_device(&self, device: u64) {
         self.lock().device = device;
     }
@@ -158,7 +157,7 @@ impl Content {
 
 impl State {
     fn used(&self) -> u64 {
-        // What is removed gives its room back, though a power cut may bring it back; a file has one name.
+        // Removing a file frees its space, though a power cut may restore it; a file has one name.
         self.names.values().filter_map(|id| self.files.get(id)).map(|content| content.now.len() as u64).sum()
     }
 }
@@ -205,7 +204,7 @@ impl Disk for MemoryDisk {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        // Directories survive a cut at once: losing one would only repeat the making of it.
+        // Directories are durable at once: a lost one would only be created again.
         self.lock().directories.extend(path.ancestors().map(Path::to_owned));
         Ok(())
     }
@@ -300,7 +299,7 @@ impl MemoryFile {
         let state = self.disk.lock();
         let have = state.files.get(&self.id).ok_or_else(not_found)?.now.len() as u64;
         let more = length.saturating_sub(have);
-        // What needs no more room is done on a full disk too.
+        // An operation that needs no more space succeeds on a full disk too.
         if more > 0 && state.used() + more > state.capacity {
             Err(io::ErrorKind::StorageFull.into())
         } else {
@@ -324,7 +323,7 @@ impl DiskFile for MemoryFile {
         self.reserve(offset + bytes.len() as u64)?;
         let done = match self.disk.spend() {
             0.. => bytes.len(),
-            // A kill comes between two pages, not in the midst of one.
+            // A kill happens between pages, never within one.
             -1 => ((start + bytes.len() / 2) / PAGE * PAGE).saturating_sub(start),
             _ => 0,
         };

@@ -1,8 +1,8 @@
-//! Which start of the machine and which mount of a file system it is that keeps what was written.
+//! Identifies the boot and the file system mount that hold unsynced writes.
 //!
-//! The kernel has every byte that a killed process has written, until the machine stops or the file system is unmounted. An
-//! ext4 or XFS file system has a directory in sysfs from its mount to its end, whose inode number is not used again before the next
-//! start. Unlike the number of a mount, it is the same in every container. Other file systems do not tell as much.
+//! The kernel keeps every byte that a killed process wrote until the machine stops or the file system is unmounted. An
+//! ext4 or XFS file system has a directory in sysfs while it is mounted, whose inode number is not reused before the
+//! next boot. Unlike a mount id, that number is the same in every container. Other file systems do not expose this.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -10,14 +10,14 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 
-/// File systems that tell of every failed write-back, and have their directory in `/sys/fs` under the name of their device.
+/// File systems that report every failed write-back and have a directory in `/sys/fs` named after their device.
 const KNOWN: [&str; 2] = ["ext4", "xfs"];
 
-/// The name of the time for which everything on the file system of `path` has been kept.
+/// Returns an identifier of the period during which the file system of `path` has retained all writes.
 pub(super) fn name(path: &Path) -> Option<String> {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let stat = rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok()?;
-    // Linux 5.8 brought this field, and a `syncfs` that tells of failed write-backs.
+    // Linux 5.8 added this field, and a `syncfs` that reports failed write-backs.
     if stat.stx_mask & StatxFlags::MNT_ID.bits() == 0 {
         return None;
     }

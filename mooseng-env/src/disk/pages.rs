@@ -1,22 +1,21 @@
-//! The bytes of a file in memory, with holes: pages that nobody has written take no room, and a copy shares its pages
-//! with the original until one of both is written.
+//! Sparse in-memory file content. Unwritten pages use no memory, and clones share pages copy-on-write.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const PAGE: usize = 4096;
-/// To compare with: much faster than looking at byte after byte.
+/// A zero page for comparisons, which are much faster than checking each byte.
 static ZEROS: [u8; PAGE] = [0; PAGE];
 
 /// A file's bytes.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Pages {
     length: usize,
-    /// By number; nothing in them lies behind the length.
+    /// Pages by number. They hold no data beyond the length.
     pages: BTreeMap<usize, Arc<[u8; PAGE]>>,
 }
 
-/// The parts of a range that lie in one page each: the page, and where in it they begin and end.
+/// Splits a range at page boundaries. Yields each page number with the start and end offsets in that page.
 fn parts(from: usize, to: usize) -> impl Iterator<Item = (usize, usize, usize)> {
     let pages = if from < to { from / PAGE..(to - 1) / PAGE + 1 } else { 0..0 };
     pages.map(move |page| {
@@ -30,7 +29,7 @@ impl Pages {
         self.length
     }
 
-    /// Copies what there is from `from` on; tells how many bytes that were.
+    /// Copies the available bytes from offset `from` and returns their count.
     pub(super) fn read(&self, from: usize, into: &mut [u8]) -> usize {
         let count = self.length.saturating_sub(from).min(into.len());
         let mut left = &mut into[..count];
@@ -45,7 +44,8 @@ impl Pages {
         count
     }
 
-    /// The pages that hold something in the first `length` bytes: where each begins, and its bytes up to the last that is not zero.
+    /// Returns the non-zero pages in the first `length` bytes: the offset of each, and its bytes without trailing
+    /// zeros.
     pub(super) fn without_zeros(&self, length: usize) -> Vec<(usize, Vec<u8>)> {
         let held = self.pages.iter().filter_map(|(page, bytes)| {
             let start = page * PAGE;
@@ -59,7 +59,7 @@ impl Pages {
         held.collect()
     }
 
-    /// Writes, and makes the file long enough.
+    /// Writes `bytes`, extending the file if needed.
     pub(super) fn write(&mut self, from: usize, bytes: &[u8]) {
         let mut left = bytes;
         for (page, start, end) in parts(from, from + bytes.len()) {
@@ -74,7 +74,7 @@ impl Pages {
         self.length = self.length.max(from + bytes.len());
     }
 
-    /// Cuts, or lengthens by zeros.
+    /// Truncates the file or extends it with zeros.
     pub(super) fn resize(&mut self, length: usize) {
         if length < self.length {
             drop(self.pages.split_off(&length.div_ceil(PAGE)));
@@ -85,7 +85,7 @@ impl Pages {
         self.length = length;
     }
 
-    /// Takes over sectors of `size` bytes in which `newer` differs, each if `takes` says so, in their order.
+    /// Copies, in order, each sector of `size` bytes that differs in `newer` and for which `takes` returns true.
     pub(super) fn take_sectors(&mut self, newer: &Self, size: usize, mut takes: impl FnMut() -> bool) {
         let shared = self.length.min(newer.length);
         let mut numbers: Vec<usize> = self.pages.keys().chain(newer.pages.keys()).copied().collect();

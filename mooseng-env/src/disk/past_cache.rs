@@ -1,31 +1,33 @@
-//! Which bytes of a copy were read past the kernel's cache not long ago: to read them once would fill it in vain, to read them from
-//! the disk again and again would be slow.
+//! Tracks the ranges of a copy that recently bypassed the page cache. Caching data that is read once wastes the cache,
+//! and reading data from disk repeatedly is slow.
 
 use std::time::Duration;
 
-/// The longest read, in bytes.
+/// The maximum read length, in bytes.
 pub const READ_MAX: u64 = 1 << 20;
-/// The shortest read of a part of an erasure coded chunk that may go past the cache. Whoever reads a whole row reads a share of it from each.
+/// The shortest read of a shard that may bypass the page cache. A reader of a full row reads a fraction of it from each
+/// shard.
 const READ_OF_PART: u64 = 128 << 10;
-/// Bytes that were read past the kernel's cache are read through it when they are wanted again within this time.
+/// Data that bypassed the page cache is read through the cache if it is requested again within this time.
 const SOON: Duration = Duration::from_secs(60);
 
-/// The long reads of a copy that went past the cache.
+/// The large reads of a copy that bypassed the page cache.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PastCache {
-    /// A bit for each place, in units of a read's length, at which one began.
+    /// One bit for each offset, in units of the read length, at which such a read began.
     begun: u64,
     last: Duration,
 }
 
 impl PastCache {
-    /// Whether a read is long enough to go past the cache at all.
+    /// Whether a read is large enough to bypass the page cache.
     #[must_use]
     pub fn is_for(length: u64, of_whole_copy: bool) -> bool {
         length >= if of_whole_copy { READ_MAX } else { READ_OF_PART }
     }
 
-    /// Whether a long read from here on is to go past the cache now; if so, the next one in a while will not.
+    /// Whether a large read at this offset should bypass the page cache. If so, a repeated read soon afterwards will
+    /// not.
     pub fn admit(&mut self, now: Duration, from: u64, length: u64) -> bool {
         if now.saturating_sub(self.last) > SOON {
             self.begun = 0;
@@ -48,7 +50,7 @@ mod tests {
     #[test]
     fn the_second_read_within_a_minute_goes_through_the_cache() {
         let (mut past, at) = (PastCache::default(), Duration::from_secs);
-        // In parallel, so in any order.
+        // Parallel reads arrive in any order.
         for piece in [0, 2, 1, 63] {
             assert!(past.admit(at(100), piece * READ_MAX, READ_MAX));
         }

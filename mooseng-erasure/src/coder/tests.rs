@@ -1,4 +1,4 @@
-//! The code beside itself: whatever is lost comes back, whichever kernel made it.
+//! Round-trip tests: lost shards are rebuilt correctly with every kernel.
 
 use proptest::prelude::*;
 
@@ -6,7 +6,7 @@ use super::*;
 
 const SHAPES: [(usize, usize); 4] = [(4, 2), (8, 3), (8, 4), (16, 4)];
 
-/// Bytes that look like nothing, the same for the same seed.
+/// Returns pseudo-random bytes determined by the seed.
 fn noise(length: usize, seed: u64) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let next = || {
@@ -32,7 +32,7 @@ fn slices(parts: &[Vec<u8>]) -> Vec<&[u8]> {
     parts.iter().map(Vec::as_slice).collect()
 }
 
-/// Loses these parts and has them made again.
+/// Drops the given shards and checks that they are rebuilt.
 fn comes_back(coder: &ErasureCoder, parts: &[Vec<u8>], lost: &[usize]) {
     let there: Vec<_> =
         slices(parts).into_iter().enumerate().filter(|(index, _)| !lost.contains(index)).collect();
@@ -63,7 +63,7 @@ fn all_data_parts_come_back_from_parity_alone_where_there_is_as_much() {
 #[test]
 fn every_kernel_of_this_machine_gives_the_same_bytes() {
     for (k, m) in SHAPES.into_iter().chain([(1, 1), (32, 16), (5, 7)]) {
-        // Whole blocks, none, and something behind them; more than a stretch.
+        // The lengths cover full blocks, no block, a remainder, and more than one stretch.
         for length in [0, 1, 63, 64, 1000, 40_000] {
             let of = |kernel| parts(&ErasureCoder::with_kernel(k, m, kernel).unwrap(), length, 3);
             let expected = of(Kernel::Scalar);

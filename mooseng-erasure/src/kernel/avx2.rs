@@ -1,4 +1,4 @@
-//! x86-64 with AVX2: a product is the sum of two look-ups, one for each half of a byte.
+//! The x86-64 AVX2 kernel. A product is the sum of two table look-ups, one for each nibble.
 #![expect(
     unsafe_code,
     reason = "vectors are loaded and stored by pointers, and the processor's kind is known at run time"
@@ -22,14 +22,14 @@ pub(super) fn zero() -> __m256i {
 #[inline]
 #[target_feature(enable = "avx2")]
 pub(super) fn load(bytes: &[u8; 32]) -> __m256i {
-    // SAFETY: 32 bytes are read from an array of as many; no alignment is asked for.
+    // SAFETY: reads 32 bytes from a 32-byte array; no alignment is required.
     unsafe { _mm256_loadu_si256(bytes.as_ptr().cast()) }
 }
 
 #[inline]
 #[target_feature(enable = "avx2")]
 pub(super) fn store(vector: __m256i, bytes: &mut [u8; 32]) {
-    // SAFETY: 32 bytes are written to an array of as many; no alignment is asked for.
+    // SAFETY: writes 32 bytes to a 32-byte array; no alignment is required.
     unsafe { _mm256_storeu_si256(bytes.as_mut_ptr().cast(), vector) }
 }
 
@@ -43,7 +43,7 @@ pub(super) fn add(a: __m256i, b: __m256i) -> __m256i {
 #[target_feature(enable = "avx2")]
 fn table(products: &[u8; 16]) -> __m256i {
     let products: *const __m128i = products.as_ptr().cast();
-    // SAFETY: 16 bytes are read from an array of as many; no alignment is asked for.
+    // SAFETY: reads 16 bytes from a 16-byte array; no alignment is required.
     _mm256_broadcastsi128_si256(unsafe { _mm_loadu_si128(products) })
 }
 

@@ -1,4 +1,4 @@
-//! x86-64 with AVX-512: as with AVX2, 64 bytes at once.
+//! The x86-64 AVX-512 kernel. It works like the AVX2 kernel, on 64 bytes at once.
 #![expect(
     unsafe_code,
     reason = "vectors are loaded and stored by pointers, and the processor's kind is known at run time"
@@ -22,14 +22,14 @@ fn zero() -> __m512i {
 #[inline]
 #[target_feature(enable = "avx512f,avx512bw")]
 fn load(bytes: &[u8; 64]) -> __m512i {
-    // SAFETY: 64 bytes are read from an array of as many; no alignment is asked for.
+    // SAFETY: reads 64 bytes from a 64-byte array; no alignment is required.
     unsafe { _mm512_loadu_si512(bytes.as_ptr().cast()) }
 }
 
 #[inline]
 #[target_feature(enable = "avx512f,avx512bw")]
 fn store(vector: __m512i, bytes: &mut [u8; 64]) {
-    // SAFETY: 64 bytes are written to an array of as many; no alignment is asked for.
+    // SAFETY: writes 64 bytes to a 64-byte array; no alignment is required.
     unsafe { _mm512_storeu_si512(bytes.as_mut_ptr().cast(), vector) }
 }
 
@@ -43,7 +43,7 @@ fn add(a: __m512i, b: __m512i) -> __m512i {
 #[target_feature(enable = "avx512f,avx512bw")]
 fn table(products: &[u8; 16]) -> __m512i {
     let products: *const __m128i = products.as_ptr().cast();
-    // SAFETY: 16 bytes are read from an array of as many; no alignment is asked for.
+    // SAFETY: reads 16 bytes from a 16-byte array; no alignment is required.
     _mm512_broadcast_i32x4(unsafe { _mm_loadu_si128(products) })
 }
 

@@ -1,4 +1,4 @@
-//! x86-64 with GFNI: a product is one instruction, which maps the bits of each byte.
+//! The x86-64 GFNI kernel. A product is one instruction, which applies a bit matrix to each byte.
 #![expect(unsafe_code, reason = "the processor's kind is known at run time")]
 
 use std::arch::x86_64::{__m256i, _mm256_gf2p8affine_epi64_epi8, _mm256_set1_epi64x};

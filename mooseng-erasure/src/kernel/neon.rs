@@ -1,4 +1,4 @@
-//! AArch64 with NEON: a product is the sum of two look-ups, one for each half of a byte.
+//! The AArch64 NEON kernel. A product is the sum of two table look-ups, one for each nibble.
 #![expect(
     unsafe_code,
     reason = "vectors are loaded and stored by pointers, and the processor's kind is known at run time"
@@ -20,14 +20,14 @@ fn zero() -> uint8x16_t {
 #[inline]
 #[target_feature(enable = "neon")]
 fn load(bytes: &[u8; 16]) -> uint8x16_t {
-    // SAFETY: 16 bytes are read from an array of as many.
+    // SAFETY: reads 16 bytes from a 16-byte array.
     unsafe { vld1q_u8(bytes.as_ptr()) }
 }
 
 #[inline]
 #[target_feature(enable = "neon")]
 fn store(vector: uint8x16_t, bytes: &mut [u8; 16]) {
-    // SAFETY: 16 bytes are written to an array of as many.
+    // SAFETY: writes 16 bytes to a 16-byte array.
     unsafe { vst1q_u8(bytes.as_mut_ptr(), vector) }
 }
 

@@ -1,9 +1,9 @@
-//! Byte by byte: anywhere, for what is left of others, and what they are compared with.
+//! The portable scalar kernel. It also handles the remainders of the other kernels and is their reference in tests.
 
 use super::Onto;
 use crate::factor::Factor;
 
-/// Makes all bytes from `from` on.
+/// Computes all bytes from offset `from`.
 pub(super) fn combine<const ROWS: usize>(
     factors: &[[Factor; ROWS]],
     inputs: &[&[u8]],

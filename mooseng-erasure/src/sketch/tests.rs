@@ -1,4 +1,4 @@
-//! Sketches beside the parts that they stand for.
+//! Tests of sketches against their shards.
 
 use proptest::prelude::*;
 
@@ -15,7 +15,7 @@ fn counting(length: usize, from: usize) -> Vec<u8> {
     (from..from + length).map(|at| (at * 31 + at / 256 * 7) as u8).collect()
 }
 
-/// A stripe with parts of this length.
+/// Returns a stripe with shards of this length.
 fn stripe(k: usize, m: usize, length: usize, seed: usize) -> Vec<Vec<u8>> {
     let data: Vec<Vec<u8>> = (0..k).map(|part| counting(length, seed + part * 1000)).collect();
     let mut parity = vec![vec![0; length]; m];
@@ -50,7 +50,7 @@ fn one_wrong_part_is_named_where_two_parity_parts_tell_and_two_wrong_ones_are_no
             let mut parts = right.clone();
             parts[wrong][9_999] ^= 0x40;
             assert_eq!(agreement(k, m, &parts), Agreement::AllBut(wrong), "{k}+{m}");
-            // Of another stripe.
+            // Use a shard of another stripe.
             parts[wrong] = stripe(k, m, 10_000, 77)[wrong].clone();
             assert_eq!(agreement(k, m, &parts), Agreement::AllBut(wrong), "{k}+{m}");
         }
@@ -78,7 +78,7 @@ proptest! {
     ) {
         let mut parts = stripe(k, m, length, seed);
         prop_assert_eq!(agreement(k, m, &parts), Agreement::All);
-        // Zeros at the end say nothing.
+        // Trailing zeros do not affect the sketch.
         parts[0].extend([0; 5000]);
         prop_assert_eq!(agreement(k, m, &parts), Agreement::All);
         let wrong = wrong.index(k + m);

@@ -1,11 +1,11 @@
-//! Hand-made histories, good and bad, of each shared object.
+//! Tests with fixed valid and invalid histories of each shared object.
 
 use std::time::Duration;
 
 use super::*;
 use crate::order::{Call, linearizable};
 
-/// A call from and to a millisecond; without a second one it was never answered.
+/// Returns a call with start and end times in milliseconds. An end of 0 means that it got no reply.
 fn call<O: Object>(span: (u64, u64), op: O::Op, answer: O::Answer) -> Call<O> {
     let ms = Duration::from_millis;
     Call { invoked: ms(span.0), op, answered: (span.1 > 0).then(|| (ms(span.1), answer)), is_believed: false }

@@ -1,4 +1,4 @@
-//! Chunks, their places and their leases.
+//! Checks chunks, their positions in files and their leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +65,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     }
 }
 
-/// The table from servers to chunks says what the chunks' rows say, as far as it is entered.
+/// Checks that the server-to-chunk index, as far as it is built, matches the chunk rows.
 fn check_held(findings: &mut Findings<'_>, chunks: &BTreeMap<ChunkId, ChunkRow>) {
     let tables = &findings.state.tables;
     let kept = tables.level >= Level::IDENTITY;
@@ -101,7 +101,7 @@ fn check_row(
     findings.demand(row.layout.parts(chunk).next().is_some(), || format!("{chunk} is on no server"));
     let twice = match &row.layout {
         Layout::Copies(servers) => servers.iter().collect::<BTreeSet<_>>().len() < servers.len(),
-        // Two parts on one server are a matter of safety, not of sense.
+        // Two shards on one server reduce redundancy but are not an inconsistency.
         Layout::Striped(_) => false,
     };
     findings.demand(!twice, || format!("{chunk} is on one server twice"));

@@ -1,4 +1,4 @@
-//! Storage classes: whether those exist that objects have, and how many have them.
+//! Checks that the storage classes of objects exist and that their object counts are correct.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Directories, the objects in them, and what belongs to an object besides chunks.
+//! Checks directories, their objects, and per-object data other than chunks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +9,10 @@ use crate::inode::Dentry;
 use crate::key;
 use crate::tables::decode;
 
-/// What the entries say, to be compared with what the objects say.
+/// Link information derived from directory entries, for comparison with the inodes.
 #[derive(Default)]
 struct Links {
-    /// The last directory found to have an entry for this one.
+    /// For each directory, the last parent found with an entry for it.
     above: BTreeMap<InodeId, InodeId>,
     entries: BTreeMap<InodeId, u64>,
     subdirs: BTreeMap<InodeId, u32>,
@@ -90,8 +90,8 @@ fn check_object(findings: &mut Findings<'_>, links: &Links, inode: InodeId, row:
     });
 }
 
-/// From every directory with a name the way up leads to the root. (That files have entries, and entries live
-/// directories, is checked where they are counted.)
+/// Checks that the parent chain of every linked directory reaches the root. The code that counts entries checks that
+/// files have entries and that entries are in live directories.
 fn check_tree(findings: &mut Findings<'_>) {
     let mut reached = BTreeSet::from([findings.root()]);
     let dirs: Vec<InodeId> =

@@ -1,4 +1,4 @@
-//! The check finds what it is there to find.
+//! Tests that the check detects each kind of corruption.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::settings::Totals;
 use crate::store::MetaStore as _;
 use crate::testing::World;
 
-/// Damages a world that has a bit of everything; the check must say something with `expected` in it.
+/// Damages a sample namespace and asserts that a reported violation contains `expected`.
 fn found(expected: &str, damage: impl FnOnce(&mut World, InodeId)) {
     let mut world = World::new();
     let dir = world.make(InodeId::ROOT, "dir", FileKind::Directory);

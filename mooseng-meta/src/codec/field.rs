@@ -1,4 +1,4 @@
-//! Fields with types of their own, the same in every entry, answer and row.
+//! Encodings of the typed fields shared by entries, replies and rows.
 
 use mooseng_types::{
     ByteRanges, CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, FileKind, FileName, InodeId, ServerId,
@@ -40,7 +40,7 @@ impl Writer {
         self.i64(time.raw());
     }
 
-    /// How many there are; of each, how far behind the last one it begins, and how long it is.
+    /// Writes the range count, then each range's gap from the previous one and its length.
     pub(crate) fn ranges(&mut self, ranges: &ByteRanges) {
         self.var(ranges.len() as u64);
         let mut end = 0;
@@ -89,7 +89,7 @@ impl Reader<'_> {
         self.i64().map(TimeNs::from_raw)
     }
 
-    /// Ranges that do not touch each other, all within a chunk.
+    /// Reads ranges, which must be non-adjacent and within a chunk.
     pub(crate) fn ranges(&mut self) -> Result<ByteRanges, CodecError> {
         let (mut ranges, mut end) = (ByteRanges::new(), 0);
         for at in 0..self.var()? {

@@ -1,4 +1,4 @@
-//! Format 1: entries, answers and rows, a file for each.
+//! Format 1, with one module each for entries, replies and rows.
 
 pub(crate) mod entry;
 pub(crate) mod response;
@@ -52,7 +52,7 @@ fn attr(r: &mut Reader<'_>) -> Result<Attr, CodecError> {
         ctime: r.time()?,
         btime: r.time()?,
         content_version: r.var()?,
-        // Not kept: whoever is told an answer again may ask.
+        // This flag is not stored; a client that receives a replayed reply can query it.
         bare: false,
     })
 }

@@ -1,4 +1,4 @@
-//! Commands on attributes, extended ones among them.
+//! Commands on attributes and extended attributes.
 
 use bytes::Bytes;
 use mooseng_types::{FsError, InodeId, SessionId, SetAttr, SetTime, TimeNs};
@@ -10,14 +10,14 @@ use crate::query::LeaseInTheWay;
 use crate::response::Response;
 use crate::tables::Tables;
 
-/// How `setxattr(2)` treats an attribute that exists, or does not.
+/// Whether `setxattr(2)` may create or replace an attribute.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum XattrMode {
-    /// Made or replaced.
+    /// Create or replace.
     Any,
-    /// Only made (`XATTR_CREATE`).
+    /// Create only (`XATTR_CREATE`).
     Create,
-    /// Only replaced (`XATTR_REPLACE`).
+    /// Replace only (`XATTR_REPLACE`).
     Replace,
 }
 
@@ -30,7 +30,7 @@ pub enum AttrCommand {
         inode: InodeId,
         /// The change.
         change: SetAttr,
-        /// Who asks: its own leases do not stand in the way of a truncation.
+        /// The calling session, whose own leases do not block a truncation.
         session: Option<SessionId>,
     },
     /// `setxattr(2)`.
@@ -68,7 +68,7 @@ impl AttrCommand {
         }
     }
 
-    /// Bytes of what may be long.
+    /// Returns the size of the variable-length payload in bytes.
     pub(super) fn payload(&self) -> usize {
         match self {
             Self::SetXattr { value, .. } => value.len(),
@@ -76,7 +76,7 @@ impl AttrCommand {
         }
     }
 
-    /// The lease of another session for which the command would be refused.
+    /// Returns another session's lease that would block the command.
     pub(super) fn lease_in_the_way(&self, t: &Tables) -> Option<LeaseInTheWay> {
         match self {
             Self::SetAttr { inode, change, session } => {
@@ -86,7 +86,7 @@ impl AttrCommand {
         }
     }
 
-    /// The object that is changed.
+    /// Returns the inode that the command changes.
     pub(super) fn inode(&self) -> InodeId {
         match self {
             Self::SetAttr { inode, .. } | Self::SetXattr { inode, .. } | Self::RemoveXattr { inode, .. } => {
@@ -95,7 +95,7 @@ impl AttrCommand {
         }
     }
 
-    /// The file that may lose leases by it.
+    /// Returns the file whose leases the command may end by truncation.
     pub(super) fn shortened(&self) -> Option<InodeId> {
         match self {
             Self::SetAttr { inode, change, .. } => change.size.map(|_| *inode),
@@ -141,7 +141,7 @@ impl AttrCommand {
         }
     }
 
-    /// The command with this number; `None` if it is of another family.
+    /// Decodes the command with this tag; `None` if it belongs to another family.
     pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Option<Self>, CodecError> {
         Ok(Some(match tag {
             tag::SET_ATTR => {

@@ -1,4 +1,4 @@
-//! A list of changes as one command: carried out one by one, up to the first that is refused.
+//! Batches: several changes in one command, executed in order until one is refused.
 
 use mooseng_types::{FsError, Level, TimeNs};
 
@@ -7,14 +7,14 @@ use crate::codec::{CodecError, Reader, Writer};
 use crate::response::Response;
 use crate::tables::Tables;
 
-/// Changes in one batch.
+/// Maximum number of changes per batch.
 pub const BATCH_MAX: usize = 64;
 
-/// Changes of names, attributes and small content, at least one and at most [`BATCH_MAX`].
+/// Between 1 and [`BATCH_MAX`] changes to names, attributes and inline content.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommandBatch(Vec<Command>);
 
-/// Whether a command may be one of a batch: what answers with no more than attributes.
+/// Whether a command may be batched: its reply must contain at most attributes.
 fn may_be_in_a_batch(command: &Command) -> bool {
     match command {
         Command::Name(_)
@@ -32,14 +32,14 @@ fn may_be_in_a_batch(command: &Command) -> bool {
 }
 
 impl CommandBatch {
-    /// A batch of these; `EINVAL` if there are none or too many of them, or one that cannot be in a batch.
+    /// Creates a batch. Returns `EINVAL` if it is empty, too large, or has a command that cannot be batched.
     pub fn new(changes: Vec<Command>) -> Result<Self, FsError> {
         let counted = (1..=BATCH_MAX).contains(&changes.len());
         let batch = Self(changes);
         if counted && batch.0.iter().all(may_be_in_a_batch) { Ok(batch) } else { Err(FsError::Invalid) }
     }
 
-    /// Its changes, in order.
+    /// Returns the changes in order.
     #[must_use]
     pub fn changes(&self) -> &[Command] {
         &self.0
@@ -54,12 +54,12 @@ impl CommandBatch {
     }
 
     pub(super) fn payload(&self) -> usize {
-        // Each has a few numbers beside what may be long.
+        // Each change has a few numeric fields in addition to its payload.
         self.0.iter().map(|change| 64 + change.payload()).sum()
     }
 
-    /// Each change is done or refused by itself: one that is refused changes nothing, and those before it stay. At a level
-    /// without batches none is done.
+    /// Executes the changes individually. A refused change has no effect, and earlier ones remain applied. Nothing runs
+    /// at a format level without batches.
     pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
         if t.level < Level::IDENTITY {
             return Err(FsError::NotSupported);
@@ -87,7 +87,7 @@ impl CommandBatch {
         self.0.iter().for_each(|change| change.encode(w));
     }
 
-    /// Reads a batch whose tag has been read; `None` if the tag is another's.
+    /// Decodes a batch after its tag; `None` for any other tag.
     pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Option<Self>, CodecError> {
         if tag != tag::BATCH {
             return Ok(None);
@@ -96,7 +96,7 @@ impl CommandBatch {
         if !(1..=BATCH_MAX).contains(&count) {
             return Err(CodecError::Value("batch"));
         }
-        // One without a batch in it, which would be read to any depth.
+        // Nested batches are rejected to prevent unbounded recursion.
         let changes = (0..count).map(|_| Command::decode_one(r)).collect::<Result<_, _>>()?;
         Self::new(changes).map(Some).map_err(|_| CodecError::Value("batch"))
     }

@@ -1,4 +1,4 @@
-//! Commands on storage classes, and on which class an object has.
+//! Commands that define storage classes and assign them to objects.
 
 use mooseng_types::{ClassId, DESCRIPTION_MAX, FsError, InodeId, Level, StorageClass, TimeNs};
 
@@ -8,34 +8,34 @@ use crate::op::class;
 use crate::response::Response;
 use crate::tables::Tables;
 
-/// Objects that one command gives a class.
+/// Maximum number of objects assigned a class by one command.
 pub const SET_CLASS_MAX: usize = 1024;
 
-/// A change of classes.
+/// A storage class command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ClassCommand {
-    /// Makes a class.
+    /// Creates a class.
     Create {
-        /// What it is.
+        /// The definition.
         class: Box<StorageClass>,
     },
-    /// Makes a class another one, for all objects that have it.
+    /// Redefines a class for all objects that use it.
     Change {
-        /// Which.
+        /// The class.
         id: ClassId,
-        /// What it is from now on.
+        /// The new definition.
         class: Box<StorageClass>,
     },
-    /// Removes a class that no object has.
+    /// Removes an unused class.
     Remove {
-        /// Which.
+        /// The class.
         id: ClassId,
     },
-    /// Gives objects a class. What is made in a directory afterwards has it too, what is in it already has not.
+    /// Assigns a class to objects. New objects in a directory inherit its class; existing ones do not.
     Set {
         /// The class.
         id: ClassId,
-        /// The objects, at most [`SET_CLASS_MAX`]; those that are gone are passed over.
+        /// At most [`SET_CLASS_MAX`] objects; missing ones are skipped.
         inodes: Vec<InodeId>,
     },
 }
@@ -56,7 +56,7 @@ impl ClassCommand {
         if fits { Ok(()) } else { Err(FsError::Invalid) }
     }
 
-    /// The level that the cluster needs.
+    /// Returns the required format level.
     pub(super) fn level(&self) -> Level {
         match self {
             Self::Create { class } | Self::Change { class, .. } if class.is_coded() => Level::CODES,
@@ -79,7 +79,7 @@ impl ClassCommand {
         }
     }
 
-    /// Bytes of what may be long.
+    /// Returns the size of the variable-length payload in bytes.
     pub(super) fn payload(&self) -> usize {
         match self {
             Self::Create { class } | Self::Change { class, .. } => class.description.len(),
@@ -111,7 +111,7 @@ impl ClassCommand {
         }
     }
 
-    /// The command with this number; `None` if it is of another family.
+    /// Decodes the command with this tag; `None` if it belongs to another family.
     pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Option<Self>, CodecError> {
         let id = |r: &mut Reader<'_>| r.narrow().map(ClassId::from_raw);
         Ok(Some(match tag {

@@ -12,24 +12,24 @@ use crate::response::Response;
 use crate::server::{ServerMode, ServerPlace};
 use crate::tables::Tables;
 
-/// A change of the cluster, or of who is known in it.
+/// A change to the cluster, its sessions or its chunkservers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ClusterCommand {
-    /// Makes the root directory, once in the life of a cluster.
+    /// Creates the root directory, once per cluster.
     Bootstrap {
         /// The cluster's identity.
         cluster: ClusterId,
-        /// Copies of a chunk by default.
+        /// The default number of copies per chunk.
         copies: u8,
     },
-    /// Makes a client known; the same client gets the same session.
+    /// Opens a session. The same client gets the same session.
     OpenSession {
         /// The client's random identity.
         client: [u8; 16],
-        /// For people: host and mount point.
+        /// Host and mount point, for display.
         name: String,
     },
-    /// Ends a session and its leases; also how the leader lets one expire.
+    /// Ends a session and its leases. The leader also uses it to expire a session.
     CloseSession {
         /// The session.
         session: SessionId,
@@ -46,53 +46,53 @@ pub enum ClusterCommand {
         /// The chunk of the file.
         index: ChunkIndex,
     },
-    /// Makes a chunkserver known; the same server gets the same id, its name and address are brought up to date.
+    /// Registers a chunkserver. A known server keeps its id, and its name and address are updated.
     RegisterServer {
         /// The server's random identity.
         uuid: [u8; 16],
-        /// For people.
+        /// The display name.
         name: String,
-        /// Where it serves chunks.
+        /// The address at which it serves chunks.
         address: String,
-        /// Where it stands; `None` below [`Level::CLASSES`].
+        /// Its location; `None` below [`Level::CLASSES`].
         place: Option<ServerPlace>,
     },
-    /// Raises the cluster's level: from here on formats of this level may be written. Never lowers it.
+    /// Raises the cluster's format level, allowing that level's formats to be written. Never lowers it.
     RaiseLevel {
         /// The level.
         level: Level,
     },
-    /// Enters chunks into the table from servers to chunks that are older than the table.
+    /// Adds chunks that predate the server-to-chunk index to it.
     IndexChunks {
-        /// The first: where the table goes on.
+        /// The first chunk, where indexing resumes.
         from: ChunkId,
-        /// How many, at most [`INDEX_MAX`](crate::INDEX_MAX).
+        /// The number of chunks, at most [`INDEX_MAX`](crate::INDEX_MAX).
         count: u32,
     },
-    /// Reserves inode numbers for a client that makes objects by itself.
+    /// Reserves inode numbers for a client that creates objects under a delegation.
     ReserveInodes,
-    /// Says what a chunkserver is there for.
+    /// Sets a chunkserver's mode.
     SetServerMode {
-        /// Which.
+        /// The server.
         server: ServerId,
-        /// From now on.
+        /// The new mode.
         mode: ServerMode,
     },
-    /// Makes a chunkserver unknown that no row counts any more. If it comes back, it gets another id.
+    /// Unregisters a chunkserver that no row refers to. If it returns, it gets a new id.
     ForgetServer {
-        /// Which.
+        /// The server.
         server: ServerId,
     },
-    /// Gives a setting of the cluster a value.
+    /// Sets a cluster setting.
     SetValue {
         /// Its name.
         name: String,
-        /// In the form in which it is shown; `None` for the default.
+        /// The value in display form; `None` for the default.
         value: Option<String>,
     },
-    /// Says where machines stand, in place of what was said before.
+    /// Replaces the topology.
     SetTopology {
-        /// By their addresses.
+        /// Machine locations by address.
         topology: Topology,
     },
 }
@@ -103,14 +103,14 @@ impl From<ClusterCommand> for Command {
     }
 }
 
-/// A level that this release knows: it must not apply what raises the cluster beyond it.
+/// Decodes a format level that this release supports. It must not apply an entry that raises the cluster beyond those.
 fn known_level(r: &mut Reader<'_>) -> Result<Level, CodecError> {
     let level = Level::from_raw(r.narrow()?);
     if SUPPORTED.has(level) { Ok(level) } else { Err(CodecError::Value("level")) }
 }
 
 impl ClusterCommand {
-    /// The lowest level of a cluster in whose log it may be.
+    /// Returns the lowest format level that allows the command in the log.
     pub(super) fn level(&self) -> Level {
         match self {
             Self::RegisterServer { place: Some(_), .. }
@@ -128,7 +128,7 @@ impl ClusterCommand {
         }
     }
 
-    /// Which files' leases may have changed hands.
+    /// Returns the files whose write leases may change.
     pub(super) fn moves_leases(&self) -> MovesLeases {
         match self {
             Self::CloseSession { .. } => MovesLeases::Any,
@@ -147,7 +147,7 @@ impl ClusterCommand {
         }
     }
 
-    /// Bytes of what may be long.
+    /// Returns the size of the variable-length payload in bytes.
     pub(super) fn payload(&self) -> usize {
         if let Self::SetTopology { topology } = self { topology.to_string().len() } else { 0 }
     }
@@ -238,7 +238,7 @@ impl ClusterCommand {
         }
     }
 
-    /// The command with this number; `None` if it is of another family.
+    /// Decodes the command with this tag; `None` if it belongs to another family.
     pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Option<Self>, CodecError> {
         Ok(Some(match tag {
             tag::BOOTSTRAP => Self::Bootstrap { cluster: ClusterId::from_bytes(r.array()?), copies: r.u8()? },

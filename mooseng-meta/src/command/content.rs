@@ -1,4 +1,4 @@
-//! Commands on what is in a file: leases, commits, and the bytes of small files.
+//! Commands on file content: write leases, commits and inline data.
 
 use bytes::Bytes;
 use mooseng_types::{
@@ -14,85 +14,86 @@ use crate::query::LeaseInTheWay;
 use crate::response::Response;
 use crate::tables::Tables;
 
-/// A chunk of which a session says: its bytes are on every server of the grant.
+/// A chunk that a session reports as written to every server of its grant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommittedChunk {
-    /// Which chunk of the file.
+    /// The chunk's index in the file.
     pub index: ChunkIndex,
     /// The chunk, as granted.
     pub chunk: ChunkId,
     /// The version, as granted.
     pub version: ChunkVersion,
-    /// The lease ends with the commit.
+    /// Whether the commit also releases the lease.
     pub release: bool,
-    /// Of a patch: the bytes that were written since the last commit.
+    /// For a patch, the ranges written since the last commit.
     pub written: ByteRanges,
 }
 
-/// A change of a file's content, or of who may change it.
+/// A change to a file's content or write leases.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ContentCommand {
-    /// Gives a session the write lease of a chunk, with a version of its own; makes the chunk if there is none.
+    /// Grants a session a chunk's write lease with a new version, creating the chunk if necessary.
     GrantWrite {
-        /// Who wants to write.
+        /// The writing session.
         session: SessionId,
         /// The file.
         inode: InodeId,
-        /// Which chunk of it.
+        /// The chunk's index in the file.
         index: ChunkIndex,
         /// Servers for a new chunk, chosen by the leader, in chain order.
         candidates: Vec<ServerId>,
-        /// Servers that the holder could not write: they lose the chunk, if one that is up still has it then.
+        /// Servers that the holder failed to write to. They are removed from the chunk if a live server still has it.
         failed: Vec<ServerId>,
         /// Servers that the leader knows to be up.
         up: Vec<ServerId>,
-        /// The holder says that no server has confirmed anything that was written under the lease.
+        /// Whether the holder reports that no server acknowledged any write under the lease.
         nothing_written: bool,
-        /// The holder wants a new version though no server is to be left out: its copies are whole, but one stopped.
+        /// Whether the holder requests a new version without dropping a server: the copies are intact, but one stopped.
         renew: bool,
     },
-    /// The same of a chunk that is written from its start on, and in parts at once. If there is one already, it is given as it is.
+    /// Grants the lease of a chunk that is written sequentially and erasure-coded directly. An existing chunk is
+    /// granted unchanged.
     GrantParts {
-        /// Who wants to write.
+        /// The writing session.
         session: SessionId,
         /// The file.
         inode: InodeId,
-        /// Which chunk of it.
+        /// The chunk's index in the file.
         index: ChunkIndex,
-        /// Where its parts go, chosen by the leader.
+        /// The shard placement, chosen by the leader.
         layout: Layout,
     },
     /// Makes written bytes part of the file.
     CommitWrite {
-        /// Who has written.
+        /// The writing session.
         session: SessionId,
         /// The file.
         inode: InodeId,
-        /// The file is at least this long now, in bytes.
+        /// The minimum new file size in bytes.
         size_at_least: u64,
         /// Time of the last write; `None`: the entry's stamp.
         mtime: Option<TimeNs>,
         /// The chunks written.
         chunks: Vec<CommittedChunk>,
     },
-    /// Writes into a small file that lives in the metadata.
+    /// Writes to a small file stored inline in the metadata.
     WriteInline {
         /// The file.
         inode: InodeId,
-        /// Where, in bytes from the start. Without meaning in an append.
+        /// The byte offset; ignored for an append.
         offset: u32,
         /// Write at the file's end, wherever that is when the command is applied.
         append: bool,
-        /// What; never empty.
+        /// The data; never empty.
         data: Bytes,
     },
-    /// Gives write leases back without a commit.
+    /// Releases write leases without a commit.
     ReleaseLease {
-        /// Who holds them.
+        /// The lease holder.
         session: SessionId,
         /// The file.
         inode: InodeId,
-        /// Which chunks of it.
+        /// The chunk indexes.
         indexes: Vec<ChunkIndex>,
     },
 }
@@ -108,7 +109,7 @@ impl From<ContentCommand> for Command {
 }
 
 impl ContentCommand {
-    /// The level of the cluster from which on it may be proposed.
+    /// Returns the required format level.
     pub(super) fn level(&self) -> Level {
         match self {
             Self::GrantParts { .. } => Level::DIRECT,
@@ -130,7 +131,7 @@ impl ContentCommand {
         }
     }
 
-    /// Bytes of what may be long.
+    /// Returns the size of the variable-length payload in bytes.
     pub(super) fn payload(&self) -> usize {
         match self {
             Self::WriteInline { data, .. } => data.len(),
@@ -141,7 +142,7 @@ impl ContentCommand {
         }
     }
 
-    /// The lease of another session for which the command would be refused.
+    /// Returns another session's lease that would block the command.
     pub(super) fn lease_in_the_way(&self, t: &Tables) -> Option<LeaseInTheWay> {
         match self {
             Self::GrantWrite { session, inode, index, .. }
@@ -155,7 +156,7 @@ impl ContentCommand {
         }
     }
 
-    /// The file whose content, or whose leases, it changes.
+    /// Returns the file whose content or leases the command changes.
     pub(super) fn inode(&self) -> InodeId {
         match self {
             Self::GrantWrite { inode, .. }
@@ -241,7 +242,7 @@ impl ContentCommand {
         }
     }
 
-    /// The command with this number; `None` if it is of another family.
+    /// Decodes the command with this tag; `None` if it belongs to another family.
     pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Option<Self>, CodecError> {
         Ok(Some(match tag {
             tag::GRANT_WRITE => Self::GrantWrite {

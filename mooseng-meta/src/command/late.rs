@@ -1,4 +1,4 @@
-//! A change of a file that a client has held back: it counts from when it was made.
+//! File changes that a client writes back after a delay. They carry the time at which they were made.
 
 use mooseng_types::{FsError, InodeId, Level, TimeNs};
 
@@ -7,16 +7,16 @@ use crate::codec::{CodecError, Reader, Writer};
 use crate::response::Response;
 use crate::tables::Tables;
 
-/// A change of attributes, a write into a small file, or a commit, with the time at which the client has shown it to its programs.
+/// An attribute change, inline write or commit, with the time at which the client made it visible to applications.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LateChange {
     made: TimeNs,
-    /// The file's content version on which the change builds; `None`: any.
+    /// The content version that the change is based on; `None` matches any.
     content: Option<u64>,
     change: Box<Command>,
 }
 
-/// The file that a command changes which may come late.
+/// Returns the target file if the command supports delayed write-back.
 fn file_of(change: &Command) -> Option<InodeId> {
     match change {
         Command::Attr(AttrCommand::SetAttr { inode, change, .. }) if change.size.is_none() => Some(*inode),
@@ -28,14 +28,14 @@ fn file_of(change: &Command) -> Option<InodeId> {
 }
 
 impl LateChange {
-    /// `EINVAL` for a command that cannot come late.
+    /// Wraps a command. Returns `EINVAL` if it does not support delayed write-back.
     pub fn new(change: impl Into<Command>, made: TimeNs, content: Option<u64>) -> Result<Self, FsError> {
         let change = Box::new(change.into());
         file_of(&change).ok_or(FsError::Invalid)?;
         Ok(Self { made, content, change })
     }
 
-    /// What is changed.
+    /// Returns the wrapped command.
     #[must_use]
     pub fn change(&self) -> &Command {
         &self.change
@@ -57,7 +57,7 @@ impl LateChange {
         self.change.moves_leases()
     }
 
-    /// `ESTALE` if somebody else has changed the content meanwhile.
+    /// Applies the change. Returns `ESTALE` if another client has changed the content since.
     pub(super) fn run(&self, t: &mut Tables) -> Result<Response, FsError> {
         let file = file_of(&self.change).ok_or(FsError::Invalid)?;
         let content = t.need_file(file)?.content;
@@ -74,13 +74,13 @@ impl LateChange {
         self.change.encode(w);
     }
 
-    /// Reads one whose tag has been read; `None` if the tag is another's.
+    /// Decodes the change after its tag; `None` for any other tag.
     pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Option<Self>, CodecError> {
         if tag != tag::LATE {
             return Ok(None);
         }
         let (made, content, tag) = (r.time()?, r.option(Reader::var)?, r.u8()?);
-        // None in another, which would be read to any depth.
+        // Nesting is rejected to prevent unbounded recursion.
         let change = match AttrCommand::decode(tag, r)? {
             Some(change) => change.into(),
             None => Command::from(ContentCommand::decode(tag, r)?.ok_or(CodecError::Value("late change"))?),

@@ -1,4 +1,4 @@
-//! Commands on names: what changes directories.
+//! Commands that change directory entries.
 
 use bytes::Bytes;
 use mooseng_types::{FileKind, FileName, FsError, InodeId, NewObject, TimeNs};
@@ -9,18 +9,18 @@ use crate::op::{create, lost_found, rename, reserve, unlink};
 use crate::response::Response;
 use crate::tables::Tables;
 
-/// How `rename(2)` treats a new name that is taken.
+/// How `rename(2)` treats an existing target.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RenameMode {
-    /// What has the new name is replaced.
+    /// Replace the target.
     Replace,
-    /// Refused (`RENAME_NOREPLACE`).
+    /// Fail (`RENAME_NOREPLACE`).
     NoReplace,
-    /// The two names change places (`RENAME_EXCHANGE`).
+    /// Swap the two entries (`RENAME_EXCHANGE`).
     Exchange,
 }
 
-/// A change of names.
+/// A change to directory entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NameCommand {
     /// `mkdir(2)`, `mknod(2)`, `symlink(2)` and `open(2)` with `O_CREAT | O_EXCL`.
@@ -29,17 +29,17 @@ pub enum NameCommand {
         parent: InodeId,
         /// The new name.
         name: FileName,
-        /// What to make.
+        /// The type of the new object.
         kind: FileKind,
         /// Permission bits, with the umask already applied.
         mode: u16,
         /// Owner.
         uid: u32,
-        /// Group, unless the directory passes on its own.
+        /// Group, unless it is inherited from the directory.
         gid: u32,
-        /// Device number; 0 unless a device is made.
+        /// Device number; 0 for other types.
         rdev: u32,
-        /// Where a symbolic link leads; empty unless one is made.
+        /// Symbolic link target; empty for other types.
         target: Bytes,
     },
     /// `link(2)`.
@@ -60,7 +60,7 @@ pub enum NameCommand {
     },
     /// `rmdir(2)`.
     Rmdir {
-        /// The directory above.
+        /// The parent directory.
         parent: InodeId,
         /// The name to remove.
         name: FileName,
@@ -75,7 +75,7 @@ pub enum NameCommand {
         new_parent: InodeId,
         /// The new name.
         new_name: FileName,
-        /// What to do if the new name is taken.
+        /// The behavior if the target exists.
         mode: RenameMode,
     },
 }
@@ -118,7 +118,7 @@ impl NameCommand {
         }
     }
 
-    /// Bytes of what may be long.
+    /// Returns the size of the variable-length payload in bytes.
     pub(super) fn payload(&self) -> usize {
         match self {
             Self::Create { name, target, .. } => name.as_bytes().len() + target.len(),
@@ -130,7 +130,7 @@ impl NameCommand {
         self.run_with(t, stamp, None)
     }
 
-    /// The same; what is made gets this number, if one was reserved for it.
+    /// Like `run`, but a created object gets the `reserved` inode number, if any.
     pub(super) fn run_with(
         &self,
         t: &mut Tables,
@@ -210,7 +210,7 @@ impl NameCommand {
         }
     }
 
-    /// The command with this number; `None` if it is of another family.
+    /// Decodes the command with this tag; `None` if it belongs to another family.
     pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Option<Self>, CodecError> {
         Ok(Some(match tag {
             tag::CREATE => Self::Create {

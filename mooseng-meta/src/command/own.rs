@@ -1,4 +1,5 @@
-//! A change that a client has made by itself, in a directory that the masters had left to it; told a moment later.
+//! Delegated operations: changes that a client performs locally in a delegated directory and sends to the masters
+//! shortly afterwards.
 
 use mooseng_types::{Attr, FsError, InodeId, Level, TimeNs};
 
@@ -8,19 +9,19 @@ use crate::op::lost_found;
 use crate::response::Response;
 use crate::tables::Tables;
 
-/// What was changed, with the time that programs have seen. It is done once, also if it is told again under another session, and takes the place of
-/// nothing newer.
+/// A delegated operation, with the time that applications observed. It is applied exactly once, even if resent under
+/// another session, and never overwrites a newer change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OwnChange {
-    /// What was made, removed, moved or changed. The number of what was made had been reserved.
+    /// The inode that was created, removed, moved or changed. A created inode uses a reserved number.
     inode: InodeId,
-    /// What a move has replaced.
+    /// The inode that a rename replaced.
     replaced: Option<InodeId>,
     made: TimeNs,
     change: Box<Command>,
 }
 
-/// Whether a client may do this by itself.
+/// Whether the command may be delegated.
 fn is_own(change: &Command) -> bool {
     match change {
         Command::Name(NameCommand::Rename { mode, .. }) => *mode == RenameMode::Replace,
@@ -31,7 +32,7 @@ fn is_own(change: &Command) -> bool {
 }
 
 impl OwnChange {
-    /// `EINVAL` for what no client does by itself.
+    /// Wraps a command. Returns `EINVAL` if it cannot be delegated.
     pub fn new(
         change: Command,
         (inode, replaced): (InodeId, Option<InodeId>),
@@ -44,7 +45,7 @@ impl OwnChange {
         }
     }
 
-    /// What does the same.
+    /// Returns the equivalent ordinary command.
     #[must_use]
     pub fn change(&self) -> &Command {
         &self.change
@@ -70,7 +71,7 @@ impl OwnChange {
                     Ok(Response::Attr(t.need(self.inode)?.attr(self.inode)))
                 }
                 NameCommand::Create { .. } => change.run_with(t, self.made, Some(self.inode)),
-                // It was removed before.
+                // The entry was already removed.
                 NameCommand::Unlink { parent, name } | NameCommand::Rmdir { parent, name }
                     if leads_to(*parent, name) != Some(self.inode) =>
                 {
@@ -116,13 +117,13 @@ impl OwnChange {
         self.change.encode(w);
     }
 
-    /// Reads one whose tag has been read; `None` if the tag is another's.
+    /// Decodes the operation after its tag; `None` for any other tag.
     pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Option<Self>, CodecError> {
         if tag != tag::OWN {
             return Ok(None);
         }
         let (inode, replaced, made, tag) = (r.inode()?, r.option(Reader::inode)?, r.time()?, r.u8()?);
-        // None in another, which would be read to any depth.
+        // Nesting is rejected to prevent unbounded recursion.
         let change = match NameCommand::decode(tag, r)? {
             Some(change) => change.into(),
             None => Command::from(AttrCommand::decode(tag, r)?.ok_or(CodecError::Value("own change"))?),

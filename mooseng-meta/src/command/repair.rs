@@ -1,4 +1,4 @@
-//! Commands of the masters' own: copies that come and go, and what is really gone.
+//! Commands that the masters initiate: adding and removing copies, and final deletion.
 
 use mooseng_types::{ChunkId, ChunkVersion, FsError, InodeId, Level, ServerId};
 
@@ -9,10 +9,10 @@ use crate::op::{reap, replica};
 use crate::response::Response;
 use crate::tables::Tables;
 
-/// A change of which copies there are, or the end of an object that has no name.
+/// A change to a chunk's copies, or the deletion of an unlinked object.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RepairCommand {
-    /// A further server has a full copy.
+    /// Records a full copy on an additional server.
     AddReplica {
         /// The chunk.
         chunk: ChunkId,
@@ -21,54 +21,54 @@ pub enum RepairCommand {
         /// The server.
         server: ServerId,
     },
-    /// A server's copy is lost or not wanted any more.
+    /// Removes a lost or surplus copy.
     RemoveReplica {
         /// The chunk.
         chunk: ChunkId,
         /// The server.
         server: ServerId,
     },
-    /// Copies of a chunk that nobody writes may differ: one of them is going to take on a version that nobody else gets, and the
-    /// others follow it.
+    /// Starts reconciling the possibly divergent copies of an unleased chunk. One copy takes a version reserved for
+    /// this purpose, and the others are updated from it.
     BeginSettle {
         /// The chunk.
         chunk: ChunkId,
-        /// The last version that was given out until now.
+        /// The last version issued so far.
         granted: ChunkVersion,
     },
-    /// Every copy that the row counts and that is there is like the chosen one.
+    /// Ends reconciliation: every available copy listed in the row matches the chosen one.
     EndSettle {
         /// The chunk.
         chunk: ChunkId,
         /// Their version.
         version: ChunkVersion,
     },
-    /// The chunk lies like this from now on: in parts, or in whole copies again.
+    /// Changes a chunk's layout to shards, or back to full copies.
     Reshape {
         /// The chunk.
         chunk: ChunkId,
-        /// The version with which all of it was made.
+        /// The version of all the new shards or copies.
         version: ChunkVersion,
-        /// Who has what.
+        /// The new layout.
         layout: Layout,
     },
-    /// Another server has a part of a chunk.
+    /// Assigns a shard to another server.
     MovePart {
         /// The chunk.
         chunk: ChunkId,
-        /// The version of the part.
+        /// The shard's version.
         version: ChunkVersion,
-        /// Which part.
+        /// The shard index.
         index: u8,
         /// The server.
         server: ServerId,
     },
-    /// Removes objects without a name that nobody has open.
+    /// Removes unlinked objects that no client has open.
     ReapOrphans {
         /// The objects.
         inodes: Vec<InodeId>,
     },
-    /// The copies of dead chunks are deleted everywhere.
+    /// Drops the records of dead chunks whose copies are all deleted.
     ForgetDead {
         /// The chunks.
         chunks: Vec<ChunkId>,
@@ -82,7 +82,7 @@ impl From<RepairCommand> for Command {
 }
 
 impl RepairCommand {
-    /// The level of the cluster from which on it may be proposed.
+    /// Returns the required format level.
     pub(super) fn level(&self) -> Level {
         match self {
             Self::BeginSettle { .. } | Self::EndSettle { .. } => Level::CLASSES,
@@ -94,10 +94,10 @@ impl RepairCommand {
         }
     }
 
-    /// Which files' leases may have changed hands.
+    /// Returns the files whose write leases may change.
     pub(super) fn moves_leases(&self) -> MovesLeases {
         match self {
-            // Who wanted to write a chunk in parts has waited for this.
+            // A writer to an erasure-coded chunk may be waiting for the layout change.
             Self::ReapOrphans { .. } | Self::Reshape { .. } => MovesLeases::Any,
             Self::AddReplica { .. }
             | Self::RemoveReplica { .. }
@@ -170,7 +170,7 @@ impl RepairCommand {
         }
     }
 
-    /// The command with this number; `None` if it is of another family.
+    /// Decodes the command with this tag; `None` if it belongs to another family.
     pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Option<Self>, CodecError> {
         Ok(Some(match tag {
             tag::ADD_REPLICA => {

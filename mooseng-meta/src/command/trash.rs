@@ -1,4 +1,4 @@
-//! Commands on deleted objects that can still be had back.
+//! Commands on deleted objects in the trash.
 
 use mooseng_types::{FileName, FsError, InodeId, TimeNs};
 
@@ -9,24 +9,24 @@ use crate::op::trash;
 use crate::response::Response;
 use crate::tables::Tables;
 
-/// Objects that one command lets go.
+/// Maximum number of objects purged by one command.
 pub const PURGE_MAX: usize = 1024;
 
-/// A change of what is in the trash.
+/// A trash command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TrashCommand {
-    /// Gives a deleted object a name again.
+    /// Restores a deleted object under a name.
     Restore {
         /// The object.
         inode: InodeId,
-        /// The directory of the name.
+        /// The destination directory.
         parent: InodeId,
-        /// The name, which must be free.
+        /// The name, which must not exist.
         name: FileName,
     },
-    /// Lets go of deleted objects for good.
+    /// Permanently deletes objects from the trash.
     Purge {
-        /// The objects, at most [`PURGE_MAX`]; those that are not in the trash are passed over.
+        /// At most [`PURGE_MAX`] objects; those not in the trash are skipped.
         inodes: Vec<InodeId>,
     },
 }
@@ -70,7 +70,7 @@ impl TrashCommand {
         }
     }
 
-    /// The command with this number; `None` if it is of another family.
+    /// Decodes the command with this tag; `None` if it belongs to another family.
     pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Option<Self>, CodecError> {
         Ok(Some(match tag {
             tag::RESTORE => Self::Restore { inode: r.inode()?, parent: r.inode()?, name: r.name()? },

@@ -1,4 +1,4 @@
-//! Changes of attributes; a file's length is one of them.
+//! Attribute changes, including the file size.
 
 use mooseng_types::{
     ChunkId, ChunkIndex, FILE_SIZE_MAX, FsError, InodeId, SessionId, SetAttr, SetTime, TimeNs,
@@ -19,7 +19,7 @@ fn time(set: SetTime, stamp: TimeNs) -> TimeNs {
     }
 }
 
-/// Changes what `change` names. Clearing set-uid bits after a `chown` is the kernel's doing: it comes as a mode.
+/// Applies `change`. The kernel clears set-uid bits after a `chown` and sends that as a mode change.
 pub(crate) fn set(
     t: &mut Tables,
     stamp: TimeNs,
@@ -61,7 +61,7 @@ pub(crate) fn set(
     Ok(Response::Attr(row.attr(inode)))
 }
 
-/// Where a file that is to be `size` long changes: the lower one of the old end and the new. `None`: it is that long.
+/// Returns the lower of the old and new size, or `None` if the size is unchanged.
 fn resized_at(t: &Tables, inode: InodeId, size: u64) -> Result<Option<u64>, FsError> {
     let old = t.need_file(inode)?.size;
     if size > FILE_SIZE_MAX {
@@ -70,8 +70,8 @@ fn resized_at(t: &Tables, inode: InodeId, size: u64) -> Result<Option<u64>, FsEr
     Ok((size != old).then(|| size.min(old)))
 }
 
-/// The chunks behind `end`, where a file's length changes: a cut shortens or removes them, and when a file
-/// grows, bytes that a writer has not committed yet may lie there. Refused while another session may write one of them.
+/// Returns the chunks beyond `end` that a resize affects: truncation shortens or removes them, and extension may expose
+/// uncommitted bytes. Fails while another session holds a lease on one.
 fn affected(
     t: &Tables,
     inode: InodeId,
@@ -90,7 +90,7 @@ fn affected(
     Ok(cut)
 }
 
-/// The lease for which a change of the file's length is refused.
+/// Returns the lease that blocks a change of the file's size.
 pub(crate) fn lease_in_the_way(
     t: &Tables,
     inode: InodeId,

@@ -1,4 +1,4 @@
-//! Storage classes, and which of them objects have.
+//! Storage class definitions and assignments.
 
 use mooseng_types::{CLASSES_MAX, ClassId, ClassName, FsError, Goal, InodeId, Level, StorageClass, TimeNs};
 
@@ -7,16 +7,16 @@ use crate::key;
 use crate::response::Response;
 use crate::tables::{Tables, decode};
 
-/// The class of the root of a new cluster, and of everything from before there were classes.
+/// The class of a new cluster's root, and of all objects that predate classes.
 pub(crate) const DEFAULT: ClassId = ClassId::from_raw(0);
 
-/// Classes that every cluster begins with, as MooseFS has them, after the default one.
+/// The predefined classes that follow the default one, as in MooseFS.
 const PREDEFINED: [(&str, u8); 2] = [("2CP", 2), ("3CP", 3)];
-/// Those with a code, which come with the level of codes.
+/// The predefined erasure-coded classes, added at the format level that supports them.
 const CODED: [(&str, &str); 4] =
     [("EC4+2", "@4+2"), ("EC8+3", "@8+3"), ("EC8+4", "@8+4"), ("EC16+4", "@16+4")];
 
-/// Makes the classes that every cluster begins with, once the level has classes and it is known how many copies are the default.
+/// Creates the predefined classes once the format level supports classes and the default copy count is known.
 pub(crate) fn found(t: &mut Tables) {
     let Some(settings) = t.settings.filter(|_| t.level >= Level::CLASSES) else { return };
     if t.rows.contains(&key::class(DEFAULT)) {
@@ -31,7 +31,7 @@ pub(crate) fn found(t: &mut Tables) {
     found_coded(t);
 }
 
-/// Makes the classes with a code that every cluster has, but for those whose name another class has.
+/// Creates the predefined erasure-coded classes, except those whose name is taken.
 pub(crate) fn found_coded(t: &mut Tables) {
     if t.level < Level::CODES || !t.rows.contains(&key::class(DEFAULT)) {
         return;
@@ -43,7 +43,7 @@ pub(crate) fn found_coded(t: &mut Tables) {
     }
 }
 
-/// Makes a class, under the lowest number that is free.
+/// Creates a class with the lowest free id.
 pub(crate) fn create(t: &mut Tables, class: &StorageClass) -> Result<Response, FsError> {
     if t.level < Level::CLASSES || !can_keep(t, class) {
         return Err(FsError::NotSupported);
@@ -61,7 +61,7 @@ pub(crate) fn create(t: &mut Tables, class: &StorageClass) -> Result<Response, F
     Ok(Response::Class(id))
 }
 
-/// Makes a class another one.
+/// Redefines a class.
 pub(crate) fn change(t: &mut Tables, id: ClassId, class: &StorageClass) -> Result<Response, FsError> {
     let known = t.classes();
     let now = known.iter().find(|(known, _)| *known == id).map(|(_, now)| now).ok_or(FsError::NotFound)?;
@@ -78,7 +78,7 @@ pub(crate) fn change(t: &mut Tables, id: ClassId, class: &StorageClass) -> Resul
     Ok(Response::Class(id))
 }
 
-/// Removes a class that no object has.
+/// Removes an unused class.
 pub(crate) fn remove(t: &mut Tables, id: ClassId) -> Result<Response, FsError> {
     if !t.rows.contains(&key::class(id)) {
         return Err(FsError::NotFound);
@@ -93,7 +93,7 @@ pub(crate) fn remove(t: &mut Tables, id: ClassId) -> Result<Response, FsError> {
     Ok(Response::Class(id))
 }
 
-/// Gives objects a class; how many have another one than before.
+/// Assigns a class to objects and returns how many changed.
 pub(crate) fn set(
     t: &mut Tables,
     stamp: TimeNs,
@@ -116,7 +116,7 @@ pub(crate) fn set(
     Ok(Response::Changed(changed))
 }
 
-/// The cluster has a trash, and chunks in parts, if the class wants them.
+/// Whether the format level supports the trash and erasure coding, if the class uses them.
 fn can_keep(t: &Tables, class: &StorageClass) -> bool {
     (class.trash_retention_s == 0 || t.level >= Level::UPKEEP)
         && (!class.is_coded() || t.level >= Level::CODES)
@@ -132,17 +132,17 @@ impl Tables {
         self.rows.collect(b"y", &[], usize::MAX, |key, value| (key::class_at(key), decode(key, value)))
     }
 
-    /// How many objects have a class. Of the default one nobody counts them: it is there for good.
+    /// Returns the number of objects in a class. The default class is not counted, because it cannot be removed.
     pub(crate) fn objects_of(&self, class: ClassId) -> u64 {
         self.row::<Number>(&key::class_objects(class)).map_or(0, |Number(count)| count)
     }
 
-    /// An object more has the class.
+    /// Increments the class's object count.
     pub(crate) fn join_class(&mut self, class: ClassId) {
         self.count_objects(class, |count| count + 1);
     }
 
-    /// An object less has the class.
+    /// Decrements the class's object count.
     pub(crate) fn leave_class(&mut self, class: ClassId) {
         self.count_objects(class, |count| count.saturating_sub(1));
     }

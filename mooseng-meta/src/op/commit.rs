@@ -1,4 +1,4 @@
-//! Written bytes become part of the file.
+//! Commits written data to a file.
 
 use mooseng_types::{FILE_SIZE_MAX, FsError, InodeId, SessionId, TimeNs};
 
@@ -8,14 +8,15 @@ use crate::key;
 use crate::response::Response;
 use crate::tables::Tables;
 
-/// What becomes of the file.
+/// The file's new size and times.
 pub(crate) struct FileUpdate {
     pub(crate) size_at_least: u64,
     pub(crate) mtime: TimeNs,
     pub(crate) stamp: TimeNs,
 }
 
-/// A patch that has every byte of its chunk is the chunk. Elsewhere its copies may hold what a dead writer has left.
+/// Drops the underlying chunk once a patch covers every byte. Outside its ranges, a patch's copies may hold data left
+/// by a dead writer.
 fn drop_covered(t: &mut Tables, patch: &mut ChunkRow) {
     let length = patch.valid_length;
     let is_covered = |below: &mut Below| below.patched.gaps(&(0..length)).next().is_none();
@@ -24,7 +25,7 @@ fn drop_covered(t: &mut Tables, patch: &mut ChunkRow) {
     }
 }
 
-/// Commits the chunks, all or none: one lease that is lost refuses them all.
+/// Commits the chunks atomically: one lost lease fails them all.
 pub(crate) fn commit(
     t: &mut Tables,
     session: SessionId,
@@ -43,7 +44,7 @@ pub(crate) fn commit(
                 && row.index == committed.index
                 && row.lease == Some(session)
                 && row.granted == committed.version
-                // Nobody writes parts that are committed.
+                // Committed shards are immutable, so their lease must end.
                 && (committed.release || row.layout.code().is_none())
         });
         if !held {
@@ -61,7 +62,7 @@ pub(crate) fn commit(
         }
         t.put_chunk(committed.chunk, &row);
     }
-    // The session has written the inline bytes into the chunk, as its grant told it to.
+    // The grant required the session to write the inline data into the chunk.
     if chunks.iter().any(|committed| committed.index.raw() == 0) && t.rows.contains(&key::inline(inode)) {
         t.rows.delete(&key::inline(inode));
     }

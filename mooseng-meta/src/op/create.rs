@@ -1,4 +1,4 @@
-//! New names: for a new object, and for one that exists.
+//! Creates objects and hard links.
 
 use bytes::Bytes;
 use mooseng_types::{Attr, ClassId, FileKind, FileName, FsError, InodeId, NewObject, SYMLINK_MAX, TimeNs};
@@ -9,10 +9,10 @@ use crate::key;
 use crate::response::Response;
 use crate::tables::Tables;
 
-/// Most names of one file, as ext4 has it. Subdirectories are limited by the width of the counter only.
+/// Maximum links per file, as in ext4. Subdirectories are limited only by the counter's width.
 pub(crate) const LINKS_MAX: u32 = 65_000;
 
-/// Refuses a target that no object of this kind can have.
+/// Validates the link target for an object of this kind.
 pub(crate) fn check(kind: FileKind, target: &Bytes) -> Result<(), FsError> {
     let link = kind == FileKind::Symlink;
     if target.len() > SYMLINK_MAX {
@@ -46,7 +46,7 @@ fn row_of(attr: &Attr, parent: InodeId, class: ClassId) -> InodeRow {
     }
 }
 
-/// Makes an object, under this number if one was [reserved](super::reserve) for it.
+/// Creates an object, using its [reserved](super::reserve) inode number if there is one.
 pub(crate) fn create(
     t: &mut Tables,
     stamp: TimeNs,
@@ -83,7 +83,7 @@ pub(crate) fn create(
     Ok(Response::Attr(attr))
 }
 
-/// Gives an object a further name (`link(2)`).
+/// Adds a hard link (`link(2)`).
 pub(crate) fn link(
     t: &mut Tables,
     stamp: TimeNs,

@@ -1,7 +1,7 @@
 //! Write leases.
 //!
-//! Each lease has a chunk version of its own. A server that missed a lease has an older version and is fenced off; a
-//! session whose lease ended cannot commit, because the version has moved on.
+//! Each lease has its own chunk version. A server that missed a lease has an older version and is fenced off; a session
+//! whose lease ended cannot commit, because the version has advanced.
 
 use mooseng_types::{
     Attr, ByteRanges, ChunkId, ChunkIndex, ChunkVersion, FILE_SIZE_MAX, FsError, InodeId, Level, ServerId,
@@ -14,41 +14,41 @@ use crate::query::LeaseInTheWay;
 use crate::response::{Grant, Response};
 use crate::tables::Tables;
 
-/// Nothing is committed.
+/// The committed version of a chunk without a commit.
 const NONE: ChunkVersion = ChunkVersion::from_raw(0);
 
-/// A chunk's place.
+/// A chunk's position in a file.
 #[derive(Clone, Copy)]
 pub(crate) struct Place {
     pub(crate) inode: InodeId,
     pub(crate) index: ChunkIndex,
 }
 
-/// What is known of servers.
+/// Server information for a grant.
 #[derive(Clone, Copy)]
 pub(crate) struct Servers<'a> {
-    /// For a new chunk.
+    /// Candidates for a new chunk.
     pub(crate) candidates: &'a [ServerId],
-    /// The holder could not write these.
+    /// Servers that the holder failed to write to.
     pub(crate) failed: &'a [ServerId],
-    /// These are up.
+    /// Servers that are up.
     pub(crate) up: &'a [ServerId],
-    /// None of the chunk's has confirmed anything.
+    /// Whether none of the chunk's servers has acknowledged a write.
     pub(crate) nothing_written: bool,
-    /// A new version is wanted, though none has failed.
+    /// Whether a new version is requested although no server failed.
     pub(crate) renew: bool,
 }
 
-/// Who has the chunk from the grant on.
+/// The servers that store the chunk after the grant.
 enum Keep {
-    /// These, under a new version.
+    /// These servers keep the chunk under a new version.
     These(Vec<ServerId>),
-    /// Nobody: these get a chunk in its place, of which there is nothing yet.
+    /// The chunk is replaced by a new, empty one on these servers.
     Anew(Vec<ServerId>),
 }
 
-/// Gives the lease to the session. Asked again by its holder the same lease is given, unless servers failed or it is to be
-/// renewed.
+/// Grants the lease to the session. A repeated request by the holder returns the same lease, unless servers failed or a
+/// renewal is requested.
 pub(crate) fn grant(
     t: &mut Tables,
     session: SessionId,
@@ -103,7 +103,8 @@ pub(crate) fn grant(
     Ok(answer(t, chunk, &row, false, attr))
 }
 
-/// Gives the lease of a new chunk in parts to the session. Nobody else knows the chunk before its one commit, with which the lease ends.
+/// Grants the lease of a new erasure-coded chunk. The chunk is invisible to other clients until its single commit,
+/// which ends the lease.
 pub(crate) fn grant_parts(
     t: &mut Tables,
     session: SessionId,
@@ -117,7 +118,7 @@ pub(crate) fn grant_parts(
     }
     let is_small = place.index.raw() == 0 && t.inline(place.inode).is_some_and(|content| !content.is_empty());
     if is_small || t.chunk_at(place.inode, place.index).is_some() {
-        // As many copies survive as much.
+        // Using m + 1 copies tolerates the same number of failures.
         let copies = &stripe.servers()[..usize::from(stripe.m()) + 1];
         let servers =
             Servers { candidates: copies, failed: &[], up: &[], nothing_written: false, renew: false };
@@ -127,7 +128,7 @@ pub(crate) fn grant_parts(
     Ok(begin(t, session, place, (chunk, layout.clone()), None, attr))
 }
 
-/// Gives the lease of a new chunk that lies over one in parts. Its commits say which bytes are there.
+/// Grants the lease of a new patch over an erasure-coded chunk. Its commits record which bytes it holds.
 fn patch(
     t: &mut Tables,
     session: SessionId,
@@ -147,7 +148,7 @@ fn patch(
     Ok(begin(t, session, place, (patch, Layout::Copies(chosen)), Some(below), attr))
 }
 
-/// Whole copies that are being made of parts, and of the patch over them as it was, will not be the chunk.
+/// Invalidates full copies that are being decoded from the shards and the previous state of their patch.
 fn void_merge(t: &mut Tables, parts: ChunkId) -> Result<(), FsError> {
     let Some(mut row) = t.chunk(parts).filter(|row| row.committed < row.granted) else { return Ok(()) };
     if row.granted.raw() == u32::MAX {
@@ -158,7 +159,8 @@ fn void_merge(t: &mut Tables, parts: ChunkId) -> Result<(), FsError> {
     Ok(())
 }
 
-/// Gives the lease of a chunk in parts that the session is writing. Nobody can write what is committed: it is made whole for who asks again.
+/// Renews the lease of an erasure-coded chunk that the session is writing. Committed shards are immutable: the chunk is
+/// decoded into full copies before a retry succeeds.
 fn renew_parts(
     t: &mut Tables,
     session: SessionId,
@@ -185,27 +187,27 @@ fn renew_parts(
     Ok(answer(t, chunk, &row, false, attr))
 }
 
-/// The lease for which a grant is refused.
+/// Returns the lease that blocks a grant.
 pub(crate) fn lease_in_the_way(t: &Tables, session: SessionId, place: Place) -> Option<LeaseInTheWay> {
     admit(t, session, place).ok()?;
     LeaseInTheWay::of(&t.chunk_at(place.inode, place.index)?.1, Some(session))
 }
 
-/// Refuses what no session may write, whoever has a lease.
+/// Rejects writes that are invalid regardless of leases.
 fn admit(t: &Tables, session: SessionId, place: Place) -> Result<Attr, FsError> {
     t.need_session(session)?;
     let attr = t.need_file(place.inode)?.attr(place.inode);
     if place.index.start() >= FILE_SIZE_MAX { Err(FsError::FileTooLarge) } else { Ok(attr) }
 }
 
-/// What becomes of a chunk some of whose servers could not be written. The last copy that is up is never dropped: if
-/// only servers that are down, or none, would be left, all stay, and may come back.
+/// Decides a chunk's servers after some failed to write. The last live copy is never dropped: if no server that is up
+/// would remain, all are kept, since they may return.
 fn keep(row: &ChunkRow, has: &[ServerId], servers: Servers<'_>) -> Keep {
     let left = without(has, servers.failed);
     let chosen = without(servers.candidates, servers.failed);
     let is_up = |server: &ServerId| servers.up.contains(server);
-    // Without a commit and a confirmed byte nothing is lost with a chunk, and a new one can have all its copies. Without
-    // any copy left it can only be given up.
+    // A chunk with no commit and no acknowledged write holds no data, and a replacement can have all its copies. A
+    // chunk with no copy left can only be abandoned.
     let anew =
         row.is_uncommitted() && if left.is_empty() { !chosen.is_empty() } else { servers.nothing_written };
     match () {
@@ -219,7 +221,7 @@ fn without(servers: &[ServerId], failed: &[ServerId]) -> Vec<ServerId> {
     servers.iter().copied().filter(|server| !failed.contains(server)).collect()
 }
 
-/// Puts a new chunk into its place.
+/// Creates a chunk at its position in the file.
 fn begin(
     t: &mut Tables,
     session: SessionId,

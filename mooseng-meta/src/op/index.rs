@@ -1,4 +1,4 @@
-//! The table from servers to chunks: entering what is older than the table.
+//! Adds chunks that predate the server-to-chunk index to it.
 
 use mooseng_types::{ChunkId, FsError, Level};
 
@@ -8,11 +8,11 @@ use crate::key;
 use crate::response::Response;
 use crate::tables::{Tables, decode};
 
-/// Most chunks that one command looks at: bounds the time for which other commands wait.
+/// Maximum chunks per command, which bounds the delay of other commands.
 pub const INDEX_MAX: u32 = 1024;
 
-/// Enters the next `count` chunks from `from` on. `EINVAL` at a level without the table, `ESTALE` if the table does not go on there:
-/// an earlier leader may have asked for the same.
+/// Indexes `count` chunks starting at `from`. Returns `EINVAL` at a format level without the index, and `ESTALE` if
+/// indexing does not resume at `from`, since an earlier leader may have proposed the same range.
 pub(crate) fn chunks(t: &mut Tables, from: ChunkId, count: u32) -> Result<Response, FsError> {
     if t.level < Level::IDENTITY || !(1..=INDEX_MAX).contains(&count) {
         return Err(FsError::Invalid);

@@ -1,4 +1,4 @@
-//! Small files whose content lives in the metadata.
+//! Small files stored inline in the metadata.
 
 use bytes::{Bytes, BytesMut};
 use mooseng_types::{ChunkIndex, FsError, INLINE_MAX, InodeId, TimeNs};
@@ -14,12 +14,12 @@ use crate::tables::Tables;
 pub(crate) enum At {
     /// At this offset, in bytes.
     Offset(u32),
-    /// At the file's end as it is now.
+    /// At the current end of the file.
     End,
 }
 
-/// Writes into the file's first bytes. `EBUSY` while a session writes its first chunk, `EINVAL` once it has one or if
-/// the bytes do not fit: then a chunk is the way.
+/// Writes inline data. Returns `EBUSY` while a session writes the file's first chunk. Returns `EINVAL` if that chunk
+/// exists or the data does not fit; the caller must then write a chunk.
 pub(crate) fn write(
     t: &mut Tables,
     stamp: TimeNs,
@@ -44,13 +44,13 @@ pub(crate) fn write(
     Ok(Response::Attr(file.attr(inode)))
 }
 
-/// The lease for which a write is refused.
+/// Returns the lease that blocks the write.
 pub(crate) fn lease_in_the_way(t: &Tables, inode: InodeId, at: At, data: &Bytes) -> Option<LeaseInTheWay> {
     admit(t, inode, at, data).ok()?;
     LeaseInTheWay::of(&t.chunk_at(inode, ChunkIndex::from_raw(0))?.1, None)
 }
 
-/// The file, and where in it the bytes end. Refuses what cannot be in the metadata, whoever has a lease.
+/// Returns the file and the end offset of the write. Rejects writes that cannot be inline, regardless of leases.
 fn admit(t: &Tables, inode: InodeId, at: At, data: &Bytes) -> Result<(InodeRow, u64), FsError> {
     let file = t.need_file(inode)?;
     let offset = match at {
@@ -61,7 +61,7 @@ fn admit(t: &Tables, inode: InodeId, at: At, data: &Bytes) -> Result<(InodeRow, 
     if data.is_empty() || end > INLINE_MAX { Err(FsError::Invalid) } else { Ok((file, end)) }
 }
 
-/// `old` with `data` at `offset`; a gap between them is zero.
+/// Returns `old` with `data` at `offset`, zero-filling any gap.
 fn patched(old: &Bytes, offset: usize, data: &Bytes) -> Bytes {
     let end = offset + data.len();
     if offset == 0 && end >= old.len() {

@@ -1,4 +1,4 @@
-//! Leases that end without a commit.
+//! Ends leases without a commit.
 
 use mooseng_types::{ChunkId, ChunkIndex, FsError, InodeId, Level, SessionId};
 
@@ -6,9 +6,9 @@ use crate::chunk::ChunkRow;
 use crate::response::Response;
 use crate::tables::Tables;
 
-/// Ends a chunk's lease. Copies may hold bytes beyond the file's end that were never committed, even after an earlier
-/// commit under the same lease; they must not appear when the file grows. A chunk without a commit has no other bytes: it is given up, or
-/// its copies would lie on their servers until somebody writes there again (below that level they do).
+/// Ends a chunk's lease. Copies may hold uncommitted bytes beyond the file's end, even after an earlier commit under
+/// the same lease; these must not appear when the file grows. A chunk without a commit has no valid bytes and is
+/// dropped. Below `Level::DIRECT` it is kept, and its copies stay on their servers until the next write to it.
 pub(crate) fn end(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, file_size: u64) {
     if row.is_uncommitted() && t.level >= Level::DIRECT {
         return match row.below.take() {
@@ -21,15 +21,15 @@ pub(crate) fn end(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, file_size: 
     t.put_chunk(chunk, &row);
 }
 
-/// Ends the lease of a session that is over: it may have died in the midst of a write, so the copies may differ where
-/// they count.
+/// Ends the lease of a terminated session. It may have died during a write, so the copies may differ in their valid
+/// bytes.
 pub(crate) fn end_with_session(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, file_size: u64) {
     row.differs |= !row.is_uncommitted();
     end(t, chunk, row, file_size);
 }
 
-/// Gives back what the session holds of these; what it does not hold is passed over. A writer that could not write all copies alike ends
-/// its lease with a version that it has not committed.
+/// Releases the session's leases on these chunks, skipping those it does not hold. A writer that failed to write all
+/// copies identically releases its lease at an uncommitted version.
 pub(crate) fn release(
     t: &mut Tables,
     session: SessionId,

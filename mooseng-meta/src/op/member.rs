@@ -14,10 +14,10 @@ use crate::session::{SessionRecord, Window};
 use crate::settings::Settings;
 use crate::tables::Tables;
 
-/// Open to everybody, as in MooseFS, so that whoever mounts a new cluster can begin.
+/// World-writable, as in MooseFS, so that any user can start using a new cluster.
 const ROOT_MODE: u16 = 0o777;
 
-/// Makes the root directory.
+/// Creates the root directory.
 pub(crate) fn bootstrap(
     t: &mut Tables,
     stamp: TimeNs,
@@ -55,7 +55,7 @@ pub(crate) fn bootstrap(
     Ok(Response::Done)
 }
 
-/// The client's session, a new one if it has none. A lapsed one becomes active again.
+/// Returns the client's session, creating it if necessary. A lapsed session becomes active again.
 pub(crate) fn open_session(t: &mut Tables, client: &[u8; 16], name: &str) -> Result<Response, FsError> {
     if let Some(known) = t.row::<Number>(&key::client(client)) {
         super::lapse::end(t, known.session());
@@ -69,7 +69,7 @@ pub(crate) fn open_session(t: &mut Tables, client: &[u8; 16], name: &str) -> Res
     Ok(Response::Session(session))
 }
 
-/// Ends a session with its leases and its stored answers; one that is gone already is fine.
+/// Ends a session with its leases and stored replies. Succeeds if the session is already gone.
 pub(crate) fn close_session(t: &mut Tables, session: SessionId) -> Response {
     let Some(record) = t.row::<SessionRecord>(&key::session(session)) else { return Response::Done };
     let leases = t
@@ -91,7 +91,7 @@ pub(crate) fn close_session(t: &mut Tables, session: SessionId) -> Response {
     Response::Done
 }
 
-/// The server's id, a new one if it has none; its name, address and place are those it came with last.
+/// Returns the server's id, allocating one if necessary, and updates its name, address and location.
 pub(crate) fn register_server(
     t: &mut Tables,
     uuid: [u8; 16],
@@ -110,7 +110,7 @@ pub(crate) fn register_server(
     Response::Server(server)
 }
 
-/// Says what a server is there for.
+/// Sets a server's mode.
 pub(crate) fn set_server_mode(
     t: &mut Tables,
     server: ServerId,
@@ -122,11 +122,11 @@ pub(crate) fn set_server_mode(
     Ok(Response::Done)
 }
 
-/// Makes a server unknown, unless a row of this cell counts a copy of its.
+/// Unregisters a server, unless a row of this cell lists a copy on it.
 pub(crate) fn forget_server(t: &mut Tables, server: ServerId) -> Result<Response, FsError> {
     let row = t.row::<ServerRow>(&key::server(server)).ok_or(FsError::NotFound)?;
     let holds = !t.rows.collect(&key::held_by(server), &[], 1, |_, _| ()).is_empty();
-    // Until the table is complete, it does not say that there is nothing.
+    // An incomplete index cannot prove that the server is empty.
     if holds || t.indexed_to().is_some() {
         return Err(FsError::NotEmpty);
     }
@@ -135,13 +135,13 @@ pub(crate) fn forget_server(t: &mut Tables, server: ServerId) -> Result<Response
     Ok(Response::Done)
 }
 
-/// Says where machines stand.
+/// Replaces the topology.
 pub(crate) fn set_topology(t: &mut Tables, topology: &Topology) -> Response {
     t.rows.put(&key::TOPOLOGY, row::class::encode_topology(topology));
     Response::Done
 }
 
-/// From here on formats of this level are written. A level that the cluster has, or has left behind, changes nothing.
+/// Raises the format level, enabling that level's formats. The current or a lower level has no effect.
 pub(crate) fn raise_level(t: &mut Tables, level: Level) -> Response {
     if level > t.level {
         let had_codes = t.level >= Level::CODES;

@@ -1,4 +1,4 @@
-//! What is really gone.
+//! Final deletion of orphans and dead chunks.
 
 use mooseng_types::{ChunkId, ChunkIndex, FileKind, InodeId};
 
@@ -6,11 +6,11 @@ use crate::key;
 use crate::response::Response;
 use crate::tables::Tables;
 
-/// Chunks of one object that one command takes away: bounds the time for which other commands wait.
+/// Maximum chunks of one object removed per command, which bounds the delay of other commands.
 const CHUNKS_MAX: usize = 1024;
 
-/// Removes objects that have no name. One with very many chunks loses some and is for the next command to finish; one
-/// that has a name is passed over.
+/// Removes orphans, skipping objects that have a name. An orphan with very many chunks is removed over several
+/// commands.
 pub(crate) fn orphans(t: &mut Tables, inodes: &[InodeId]) -> Response {
     for &inode in inodes {
         if t.rows.contains(&key::orphan(inode)) {
@@ -47,12 +47,12 @@ fn reap(t: &mut Tables, inode: InodeId) {
     }
     t.rows.delete(&key::inode(inode));
     t.leave_class(row.class);
-    // No object is an orphan twice: none of them gets a name again.
+    // An orphan never regains a name, so this row is written only once.
     t.rows.delete_written_once(&key::orphan(inode));
     t.counters.totals.inodes -= 1;
 }
 
-/// Forgets dead chunks whose copies are all deleted.
+/// Drops the records of dead chunks whose copies are all deleted.
 pub(crate) fn forget(t: &mut Tables, chunks: &[ChunkId]) -> Response {
     for &chunk in chunks {
         let key = key::dead_chunk(chunk);

@@ -1,4 +1,4 @@
-//! Names that move.
+//! Renames and exchanges directory entries.
 
 use mooseng_types::{FileKind, FileName, FsError, InodeId, TimeNs};
 
@@ -20,7 +20,8 @@ fn is_dir(dentry: Dentry) -> bool {
     dentry.kind == FileKind::Directory
 }
 
-/// `dir` is `above` or lies somewhere below it. Ends at the cell's root: directories form a tree.
+/// Whether `dir` is `above` or one of its descendants. The walk ends at the cell's root because directories form a
+/// tree.
 fn lies_in(t: &Tables, mut dir: InodeId, above: InodeId) -> Result<bool, FsError> {
     while dir != above {
         if dir == t.cell.root() {
@@ -31,7 +32,7 @@ fn lies_in(t: &Tables, mut dir: InodeId, above: InodeId) -> Result<bool, FsError
     Ok(true)
 }
 
-/// A directory cannot move into itself or below, nor into another one that counts no more subdirectories.
+/// Rejects moving a directory into its own subtree, or into a directory at its subdirectory limit.
 fn check_move(t: &Tables, moved: Dentry, from: InodeId, to: InodeId) -> Result<(), FsError> {
     if !is_dir(moved) || from == to {
         return Ok(());
@@ -59,7 +60,7 @@ pub(crate) fn rename(
     match (mode, t.dentry(new.dir, new.name)) {
         (RenameMode::NoReplace, Some(_)) => Err(FsError::Exists),
         (RenameMode::Exchange, None) => Err(FsError::NotFound),
-        // Two names of one object: rename(2) leaves both.
+        // If both names refer to the same object, rename(2) keeps both.
         (_, Some(there)) if there.inode == moved.inode => Ok(Response::Done),
         (RenameMode::Exchange, Some(there)) => exchange(t, stamp, (old, moved), (new, there)),
         (_, there) => replace(t, stamp, (old, moved), new, there),
@@ -120,7 +121,7 @@ fn exchange(
     Ok(Response::Done)
 }
 
-/// Puts an entry in its new place and tells its object.
+/// Writes an entry at its new location and updates its inode.
 fn put_moved(t: &mut Tables, stamp: TimeNs, dentry: Dentry, place: Place<'_>) {
     t.put_dentry(place.dir, place.name, dentry);
     let Some(mut row) = t.inode(dentry.inode) else { return };

@@ -1,4 +1,4 @@
-//! Copies and parts that repair has made or lost.
+//! Records the copies and shards that repair creates or removes.
 
 use mooseng_types::{ChunkId, ChunkVersion, FsError, Level, ServerId};
 
@@ -6,7 +6,7 @@ use crate::layout::Layout;
 use crate::response::Response;
 use crate::tables::Tables;
 
-/// Counts a further copy, if it is of the committed bytes and nobody can have written since it was made.
+/// Adds a copy, if it has the committed version and no write can have occurred since it was made.
 pub(crate) fn add(
     t: &mut Tables,
     chunk: ChunkId,
@@ -25,7 +25,7 @@ pub(crate) fn add(
     Ok(Response::Done)
 }
 
-/// Strikes a copy off, but never the last: that one may still come back.
+/// Removes a copy from the row, but never the last one, which may still return.
 pub(crate) fn remove(t: &mut Tables, chunk: ChunkId, server: ServerId) -> Result<Response, FsError> {
     let mut row = t.chunk(chunk).ok_or(FsError::Invalid)?;
     let mut copies = row.layout.copies()?.to_vec();
@@ -39,7 +39,7 @@ pub(crate) fn remove(t: &mut Tables, chunk: ChunkId, server: ServerId) -> Result
     Ok(Response::Done)
 }
 
-/// Gives out a version to nobody: whoever wrote under an earlier one is fenced off wherever it is taken on.
+/// Issues a version that no session holds. Each server that adopts it fences off earlier writers.
 pub(crate) fn begin_settle(
     t: &mut Tables,
     chunk: ChunkId,
@@ -59,10 +59,10 @@ pub(crate) fn begin_settle(
     Ok(Response::Done)
 }
 
-/// What has this version is the chunk: a copy without it is stale.
+/// Commits this version, which makes copies without it stale.
 pub(crate) fn end_settle(t: &mut Tables, chunk: ChunkId, version: ChunkVersion) -> Result<Response, FsError> {
     let mut row = t.chunk(chunk).ok_or(FsError::Stale)?;
-    // Parts never take on another version.
+    // Shards never change version.
     row.layout.copies()?;
     if row.lease.is_some() || row.granted != version || row.is_uncommitted() {
         return Err(FsError::Stale);
@@ -74,8 +74,8 @@ pub(crate) fn end_settle(t: &mut Tables, chunk: ChunkId, version: ChunkVersion) 
     Ok(Response::Done)
 }
 
-/// Gives a chunk another layout, all of which was made of what is committed, with a version that nobody else got. Of a chunk with a patch that
-/// is in it from here on: whoever writes there makes the version void ([`super::grant`]).
+/// Changes a chunk's layout. The new copies or shards were built from committed data under a version reserved for them.
+/// They include the chunk's patch, if any; a write to the patch invalidates that version ([`super::grant`]).
 pub(crate) fn reshape(
     t: &mut Tables,
     chunk: ChunkId,
@@ -83,7 +83,7 @@ pub(crate) fn reshape(
     layout: &Layout,
 ) -> Result<Response, FsError> {
     let mut row = t.chunk(chunk).ok_or(FsError::Stale)?;
-    // Parts are never written. Copies were alike and at rest when the version was given out.
+    // Shards are immutable. Copies must have been identical and quiescent when the version was issued.
     let was_at_rest = row.layout.code().is_some() || row.committed.next() == row.granted;
     let is_untouched = row.lease.is_none() && !row.differs && was_at_rest && row.committed < version;
     let patch = t.patch_over(chunk, &row);
@@ -105,7 +105,7 @@ pub(crate) fn reshape(
     Ok(Response::Done)
 }
 
-/// Has another server have a part that it was given, of what is committed.
+/// Assigns a shard to the server that received it at the committed version.
 pub(crate) fn move_part(
     t: &mut Tables,
     chunk: ChunkId,

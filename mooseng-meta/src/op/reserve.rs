@@ -1,4 +1,4 @@
-//! Inode numbers that are reserved for clients, which make objects by themselves and tell the masters later.
+//! Inode number reservations for clients that create objects locally and report them later.
 
 use mooseng_types::{FsError, InodeId, Level, TimeNs};
 
@@ -7,17 +7,17 @@ use crate::key;
 use crate::response::Response;
 use crate::tables::Tables;
 
-/// Numbers that are reserved at a time. The first is a multiple of it.
+/// Inode numbers per reservation. The first is a multiple of this value.
 pub const RESERVED_INODES: u64 = 4096;
 
-/// What is left of older reservations is given up: in nanoseconds.
+/// Age in nanoseconds after which the rest of a reservation expires.
 const KEPT_NS: i64 = 24 * 3600 * 1_000_000_000;
-/// The same where sessions can be reclaimed: longer than the highest `session_reclaim`.
+/// The expiry age when sessions can be reclaimed; longer than the highest `session_reclaim`.
 const KEPT_FOR_RECLAIM_NS: i64 = 8 * KEPT_NS;
-/// Reservations that are given up at a time.
+/// Maximum reservations expired per command.
 const GIVEN_UP_MAX: usize = 16;
 
-/// Reserves the next numbers, and gives up some old ones.
+/// Reserves the next range and expires some old reservations.
 pub(crate) fn reserve(t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
     let count = t.counters.next_inode.next_multiple_of(RESERVED_INODES);
     let last = InodeId::of_cell(t.cell, count + RESERVED_INODES - 1);
@@ -52,7 +52,8 @@ pub(crate) fn reservation_of(t: &Tables, inode: InodeId) -> Result<Reserved, FsE
     reserved.filter(|reserved| inode >= reserved.next).ok_or(FsError::Stale)
 }
 
-/// Uses a number, and gives up the unused ones before it: objects come in the order of their numbers. `ESTALE` if it is not reserved, or not any more.
+/// Consumes a number and discards the unused ones before it, because objects arrive in inode order. Returns `ESTALE` if
+/// it is not currently reserved.
 pub(crate) fn take(t: &mut Tables, inode: InodeId) -> Result<InodeId, FsError> {
     let reserved = reservation_of(t, inode)?;
     let next = InodeId::from_raw(inode.raw() + 1);

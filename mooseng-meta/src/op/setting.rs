@@ -1,4 +1,4 @@
-//! What an administrator has set for the whole cluster.
+//! Cluster-wide settings made by an administrator.
 
 use mooseng_types::tuning::{SETTING_NAME_MAX, SETTING_VALUE_MAX, SETTINGS_MAX};
 use mooseng_types::{FsError, Level};
@@ -8,8 +8,8 @@ use crate::response::Response;
 use crate::settings::NamedValues;
 use crate::tables::Tables;
 
-/// Notes a value, or that the default holds again. Whether it makes sense the leader has checked: masters of different releases know
-/// different settings, and all of them must come to the same row.
+/// Stores a value or restores the default. Only the leader validates the value, because masters of different releases
+/// know different settings and must all produce the same row.
 pub(crate) fn set(t: &mut Tables, name: &str, value: Option<&str>) -> Result<Response, FsError> {
     if t.level < Level::UPKEEP {
         return Err(FsError::NotSupported);
@@ -33,7 +33,7 @@ pub(crate) fn set(t: &mut Tables, name: &str, value: Option<&str>) -> Result<Res
 }
 
 impl Tables {
-    /// What an administrator has set.
+    /// Returns the explicitly set values.
     pub(crate) fn values(&self) -> NamedValues {
         self.row(&key::VALUES).unwrap_or_default()
     }

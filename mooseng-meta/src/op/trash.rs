@@ -1,4 +1,4 @@
-//! Objects that were deleted and can still be had back.
+//! Trash operations on deleted objects.
 
 use mooseng_types::{FsError, InodeId, TimeNs};
 
@@ -11,7 +11,7 @@ use crate::response::Response;
 use crate::tables::Tables;
 use crate::trash::TrashRow;
 
-/// Has an object that lost its last name kept, if its class says so.
+/// Moves an object that lost its last name to the trash, if its class has a trash retention.
 pub(super) fn take(t: &mut Tables, stamp: TimeNs, inode: InodeId, row: &InodeRow, name: Place<'_>) -> bool {
     let retention = t.row(&key::class(row.class)).map_or(0, |TrashRetention(seconds)| seconds);
     if retention == 0 {
@@ -22,7 +22,7 @@ pub(super) fn take(t: &mut Tables, stamp: TimeNs, inode: InodeId, row: &InodeRow
     true
 }
 
-/// Gives an object its last name back, or another one.
+/// Restores an object under its last name or a new one.
 pub(crate) fn restore(
     t: &mut Tables,
     stamp: TimeNs,
@@ -52,7 +52,7 @@ pub(crate) fn restore(
     Ok(Response::Attr(row.attr(inode)))
 }
 
-/// Lets go of deleted objects for good; what is not in the trash is passed over.
+/// Permanently deletes objects, skipping those not in the trash.
 pub(crate) fn purge(t: &mut Tables, inodes: &[InodeId]) -> Response {
     let mut purged = 0;
     for &inode in inodes {

@@ -1,4 +1,4 @@
-//! Names that go.
+//! Removes directory entries.
 
 use mooseng_types::{FileKind, FileName, FsError, InodeId, TimeNs};
 
@@ -51,8 +51,8 @@ pub(crate) fn rmdir(
     Ok(Response::Done)
 }
 
-/// Takes one name from an object. Without the last it is in the trash for as long as its class says, and then an orphan, to be
-/// reaped when nobody has it open.
+/// Removes one link from an object. After the last link, it stays in the trash for its class's retention, and then
+/// becomes an orphan that is reaped once no client has it open.
 pub(super) fn drop_name(t: &mut Tables, stamp: TimeNs, inode: InodeId, mut row: InodeRow, name: Place<'_>) {
     row.nlink = if row.is_dir() { 0 } else { row.nlink - 1 };
     row.ctime = stamp;

@@ -15,12 +15,12 @@ pub(crate) struct Value<'a> {
     pub(crate) mode: XattrMode,
 }
 
-/// What a name takes of the room for names.
+/// Returns the bytes that a name takes in the name list.
 fn listed(name: &Bytes) -> u32 {
     u32::try_from(name.len() + 1).unwrap_or(u32::MAX)
 }
 
-/// Refuses a name or a value that no attribute can have; also asked before a command with them is proposed.
+/// Validates an attribute name and value. Also called before a command is proposed.
 pub(crate) fn check(name: &[u8], value: &[u8]) -> Result<(), FsError> {
     match () {
         () if name.len() > NAME_MAX => Err(FsError::NameTooLong),
@@ -30,7 +30,7 @@ pub(crate) fn check(name: &[u8], value: &[u8]) -> Result<(), FsError> {
     }
 }
 
-/// `setxattr(2)`; `ENOSPC` if the names could not be listed any more.
+/// `setxattr(2)`. Returns `ENOSPC` if the name list would become too long to list.
 pub(crate) fn set(
     t: &mut Tables,
     stamp: TimeNs,

@@ -1,4 +1,4 @@
-//! Questions about chunks.
+//! Chunk queries.
 
 use mooseng_types::{ChunkId, ChunkIndex, FsError, InodeId, Part, ServerId};
 
@@ -13,8 +13,8 @@ fn id(key: &[u8]) -> ChunkId {
 }
 
 impl MetaState {
-    /// The chunks of `count` places of a file from `first` on. A place without one is a hole; so is a chunk whose
-    /// committed version is 0, as far as readers are concerned.
+    /// Returns a file's chunks for `count` indexes starting at `first`. A missing index is a hole; readers also treat a
+    /// chunk with committed version 0 as a hole.
     pub fn locate(
         &self,
         inode: InodeId,
@@ -29,13 +29,13 @@ impl MetaState {
         Ok(places.into_iter().filter_map(row).collect())
     }
 
-    /// The patch that lies over a chunk in parts, if there is one.
+    /// Returns the patch over an erasure-coded chunk, if any.
     #[must_use]
     pub fn patch_over(&self, chunk: ChunkId, row: &ChunkRow) -> Option<(ChunkId, ChunkRow)> {
         self.tables.patch_over(chunk, row)
     }
 
-    /// The chunks of a file from this place on, at most `limit` places, each patch before what it lies over.
+    /// Returns a file's chunks for up to `limit` indexes starting at `first`. Each patch precedes its underlying chunk.
     pub fn chunks_of(
         &self,
         inode: InodeId,
@@ -50,19 +50,19 @@ impl MetaState {
         Ok(self.tables.chunks_from(inode, first, limit).into_iter().flat_map(with_below).collect())
     }
 
-    /// A chunk's row; `None` if it is dead or never was.
+    /// Returns a chunk's row, or `None` if it is dead or never existed.
     #[must_use]
     pub fn chunk(&self, chunk: ChunkId) -> Option<ChunkRow> {
         self.tables.chunk(chunk)
     }
 
-    /// Chunks from `from` on, by id, at most `limit`.
+    /// Returns up to `limit` chunks in id order, starting at `from`.
     #[must_use]
     pub fn chunks(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, ChunkRow)> {
         self.tables.rows.collect(b"c", &key::chunk(from), limit, |key, value| (id(key), decode(key, value)))
     }
 
-    /// Dead chunks from `from` on, by id, at most `limit`, with what servers had of them.
+    /// Returns up to `limit` dead chunks in id order, starting at `from`, with their copies and shards.
     #[must_use]
     pub fn dead_chunks(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, Vec<(ServerId, Part)>)> {
         self.tables.rows.collect(b"g", &key::dead_chunk(from), limit, |key, value| {
@@ -72,19 +72,19 @@ impl MetaState {
         })
     }
 
-    /// The chunk's file has let it go, and servers are to delete what they have of it.
+    /// Whether the chunk was removed from its file and awaits deletion on the servers.
     #[must_use]
     pub fn is_dead(&self, chunk: ChunkId) -> bool {
         self.tables.rows.contains(&key::dead_chunk(chunk))
     }
 
-    /// Whether this state has given out the number of a chunk of its cell. A chunk that it has not is of a later state than this.
+    /// Whether this state has issued this chunk id of its cell. An id that it has not issued belongs to a later state.
     #[must_use]
     pub fn has_given_out(&self, chunk: ChunkId) -> bool {
         chunk.cell() == self.tables.cell && chunk.count() < self.tables.counters.next_chunk
     }
 
-    /// About how many bytes a whole copy of a chunk has.
+    /// Returns the approximate length of a full copy of the chunk.
     #[must_use]
     pub fn copy_length(&self, row: &ChunkRow) -> u64 {
         let size = self.tables.inode(row.inode).map_or(0, |file| file.size);

@@ -1,4 +1,4 @@
-//! Questions about storage classes.
+//! Storage class queries.
 
 use mooseng_types::{
     ClassId, ClassName, ClassState, FsError, Goal, InodeId, StorageClass, Strictness, TimeNs, Tuning,
@@ -10,7 +10,7 @@ use crate::key;
 use crate::state::MetaState;
 
 impl MetaState {
-    /// All classes, by number. None below the level of classes.
+    /// Returns all classes in id order; empty at format levels without classes.
     #[must_use]
     pub fn classes(&self) -> Vec<(ClassId, StorageClass)> {
         self.tables.classes()
@@ -28,19 +28,19 @@ impl MetaState {
         self.classes().into_iter().find(|(_, class)| class.name == *name)
     }
 
-    /// How many objects have a class; `None` for the default one, of which nobody counts them.
+    /// Returns the number of objects in a class, or `None` for the default class, which is not counted.
     #[must_use]
     pub fn objects_of(&self, class: ClassId) -> Option<u64> {
         (class.raw() != 0).then(|| self.tables.objects_of(class))
     }
 
-    /// Which class an object has.
+    /// Returns an object's class.
     pub fn class_of(&self, inode: InodeId) -> Result<ClassId, FsError> {
         self.tables.need(inode).map(|row| row.class)
     }
 
-    /// The class whose goals hold for an object. Below the level of classes, and for what is gone, it is the one that the settings
-    /// say; `None` before there are any.
+    /// Returns the class whose goals apply to an object. For a missing object, or at format levels without classes,
+    /// this is the default from the settings. Returns `None` before settings exist.
     #[must_use]
     pub fn class_for(&self, inode: InodeId) -> Option<StorageClass> {
         let class = self.tables.inode(inode).map(|row| row.class).unwrap_or(ClassId::from_raw(0));
@@ -50,7 +50,7 @@ impl MetaState {
         })
     }
 
-    /// The class whose goals hold for a file's content that has been written, and which of them does now.
+    /// Returns the class of a file's written content, and the state whose goal currently applies.
     #[must_use]
     pub fn class_in_use(&self, inode: InodeId, now: TimeNs) -> Option<(StorageClass, ClassState)> {
         let class = self.class_for(inode)?;
@@ -68,10 +68,10 @@ impl MetaState {
         Some((class, state))
     }
 
-    /// What is wanted of a chunk now, and how strictly labels are taken where that does not say it.
+    /// Returns a chunk's current goal, and the label strictness to use if the goal specifies none.
     ///
-    /// What is in parts stays so, as long as its class has that code for any state: only who writes it needs it otherwise. What is in whole
-    /// copies becomes parts when nobody has changed its file for a while, and if that saves room.
+    /// An erasure-coded chunk stays encoded while its class uses that code in any state; only a writer needs another
+    /// layout. Full copies are encoded once the file has been idle for a while, if that saves space.
     #[must_use]
     pub fn goal_for(&self, row: &ChunkRow, now: TimeNs) -> Option<(Goal, Strictness)> {
         let (class, state) = self.class_in_use(row.inode, now)?;
@@ -91,7 +91,7 @@ impl MetaState {
         Some((if is_at_rest && saves_room { goal.clone() } else { whole }, strictness))
     }
 
-    /// Whether nobody has changed a file for so long that its chunks may be cut into parts.
+    /// Whether a file has been unchanged long enough for its chunks to be erasure-coded.
     #[must_use]
     pub fn is_at_rest(&self, inode: InodeId, now: TimeNs) -> bool {
         let unchanged_s = self.tables.inode(inode).map_or(0, |file| now.seconds_since(file.ctime));

@@ -1,4 +1,4 @@
-//! Questions about the cluster: sessions, servers, settings, sums.
+//! Cluster queries: sessions, servers, settings and totals.
 
 use mooseng_types::{Level, RequestId, SessionId, TimeNs, Topology, Tuning};
 
@@ -21,7 +21,7 @@ impl MetaState {
         })
     }
 
-    /// The session is open.
+    /// Whether the session is open.
     #[must_use]
     pub fn session_exists(&self, session: SessionId) -> bool {
         self.tables.windows.contains_key(&session)
@@ -39,14 +39,15 @@ impl MetaState {
         self.session_exists(session) && self.session_lapsed_at(session).is_none()
     }
 
-    /// The session was open, and never will be again. One that a later entry opens has not ended.
+    /// Whether the session was opened and has ended permanently. A session that a later entry opens has not ended.
     #[must_use]
     pub fn session_has_ended(&self, session: SessionId) -> bool {
         let next = SessionId::of_cell(self.tables.cell, self.tables.counters.next_session);
         !self.session_exists(session) && next.is_none_or(|next| session < next)
     }
 
-    /// Below which number a session has acknowledged all answers; `None` if there is no such session.
+    /// Returns the sequence number below which a session has acknowledged all replies, or `None` for an unknown
+    /// session.
     #[must_use]
     pub fn acked_below(&self, session: SessionId) -> Option<u64> {
         Some(self.tables.windows.get(&session)?.acked_below)
@@ -58,44 +59,44 @@ impl MetaState {
         self.tables.rows.collect(b"v", &[], usize::MAX, decode)
     }
 
-    /// Where machines stand that do not say it themselves.
+    /// Returns the locations of machines that do not report their own.
     #[must_use]
     pub fn topology(&self) -> Topology {
         self.tables.row(&key::TOPOLOGY).unwrap_or_default()
     }
 
-    /// What was settled when the cluster was made; `None` before.
+    /// Returns the settings fixed at bootstrap, or `None` before it.
     #[must_use]
     pub fn settings(&self) -> Option<Settings> {
         self.tables.settings
     }
 
-    /// What holds for the whole cluster now, where an administrator has set something and where not.
+    /// Returns the effective cluster settings: `defaults` with the administrator's overrides.
     #[must_use]
     pub fn tuning(&self, defaults: Tuning) -> Tuning {
         let values = self.tables.values().0;
         defaults.with(values.iter().map(|(name, value)| (name.as_str(), value.as_str())))
     }
 
-    /// The cache before the store, if there is one.
+    /// Returns the store's cache, if any.
     #[must_use]
     pub fn cache(&self) -> Option<&dyn StoreCache> {
         self.tables.rows.store().cache()
     }
 
-    /// The cluster's level: no format of a higher one is written.
+    /// Returns the cluster's format level. No higher format is written.
     #[must_use]
     pub fn level(&self) -> Level {
         self.tables.level
     }
 
-    /// Sums over the namespace.
+    /// Returns the namespace totals.
     #[must_use]
     pub fn totals(&self) -> Totals {
         self.tables.counters.totals
     }
 
-    /// The answer that a request was given, unless it is acknowledged or was never asked.
+    /// Returns a request's stored reply, unless it was acknowledged or the request was never made.
     #[must_use]
     pub fn stored_response(&self, id: RequestId) -> Option<Response> {
         if self.tables.windows.get(&id.session)?.highest < id.seq {

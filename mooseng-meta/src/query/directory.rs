@@ -10,31 +10,31 @@ use crate::tables::decode;
 /// One entry of a directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DirEntry {
-    /// Where it leads.
+    /// The target inode.
     pub inode: InodeId,
-    /// What is there.
+    /// The target's type.
     pub kind: FileKind,
     /// Its name.
     pub name: FileName,
-    /// Its place: a listing from this cookie goes on after it.
+    /// Its position; a listing from this cookie resumes after it.
     pub cookie: u64,
 }
 
-/// A part of a directory.
+/// A page of directory entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listing {
-    /// The directory above: what `..` is.
+    /// The parent directory (`..`).
     pub parent: InodeId,
-    /// The entries, by rising cookie.
+    /// The entries in ascending cookie order.
     pub entries: Vec<DirEntry>,
-    /// Nothing follows.
+    /// Whether this is the last page.
     pub end: bool,
 }
 
 impl MetaState {
-    /// The entries behind `cookie` (0: from the start), about `entries_max` of them and at least one: entries that
-    /// share a cookie are never parted over two listings. What is added or removed meanwhile shifts nothing, because
-    /// an entry's place follows from its name.
+    /// Returns about `entries_max` entries, and at least one, after `cookie` (0 for the start). Entries that share a
+    /// cookie are never split across listings. Concurrent changes do not shift entries, because an entry's position
+    /// depends only on its name.
     pub fn readdir(&self, inode: InodeId, cookie: u64, entries_max: usize) -> Result<Listing, FsError> {
         let parent = self.tables.need_dir(inode)?.parent;
         let mut entries: Vec<DirEntry> = Vec::new();

@@ -1,4 +1,5 @@
-//! Which lease stands in a command's way: what a leader asks before it proposes, so that a refusal is no entry of the log.
+//! Finds the lease that would block a command. The leader checks this before proposing, so that a refusal needs no log
+//! entry.
 
 use mooseng_types::{ChunkIndex, InodeId, SessionId};
 
@@ -6,19 +7,19 @@ use crate::chunk::ChunkRow;
 use crate::command::Command;
 use crate::state::MetaState;
 
-/// A lease for which a command would be refused.
+/// A lease that blocks a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaseInTheWay {
     /// The file.
     pub inode: InodeId,
-    /// Which chunk of it.
+    /// The chunk's index in the file.
     pub index: ChunkIndex,
-    /// Who has the lease.
+    /// The lease holder.
     pub holder: SessionId,
 }
 
 impl LeaseInTheWay {
-    /// The chunk's lease, if it is in the way of `asker`.
+    /// Returns the chunk's lease if it conflicts with `asker`.
     pub(crate) fn of(row: &ChunkRow, asker: Option<SessionId>) -> Option<Self> {
         let holder = row.held_by_another(asker)?;
         Some(Self { inode: row.inode, index: row.index, holder })
@@ -26,8 +27,8 @@ impl LeaseInTheWay {
 }
 
 impl MetaState {
-    /// The lease for which the command would be [refused](mooseng_types::FsError::LeaseHeld), were it applied now. `None` also
-    /// for what would be refused for another reason.
+    /// Returns the lease for which the command would be [refused](mooseng_types::FsError::LeaseHeld) if applied now.
+    /// Also returns `None` if it would be refused for another reason.
     #[must_use]
     pub fn lease_in_the_way(&self, command: &Command) -> Option<LeaseInTheWay> {
         command.lease_in_the_way(&self.tables)

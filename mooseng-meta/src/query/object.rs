@@ -1,4 +1,4 @@
-//! Questions about one object.
+//! Queries on a single object.
 
 use bytes::Bytes;
 use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId, XATTR_NAMES_MAX};
@@ -7,7 +7,7 @@ use crate::key;
 use crate::state::MetaState;
 
 impl MetaState {
-    /// What the name leads to.
+    /// Looks up a name in a directory.
     pub fn lookup(&self, parent: InodeId, name: &FileName) -> Result<Attr, FsError> {
         match self.tables.dentry(parent, name) {
             Some(dentry) => self.getattr(dentry.inode),
@@ -15,17 +15,17 @@ impl MetaState {
         }
     }
 
-    /// The object's attributes, also of one that has no name any more but is not reaped yet.
+    /// Returns an object's attributes, even if it is unlinked but not yet reaped.
     pub fn getattr(&self, inode: InodeId) -> Result<Attr, FsError> {
         self.tables.need(inode).map(|row| row.attr(inode))
     }
 
-    /// The directory above a directory; the root's is the root.
+    /// Returns a directory's parent; the root is its own parent.
     pub fn parent_of(&self, dir: InodeId) -> Result<InodeId, FsError> {
         self.tables.need_dir(dir).map(|row| row.parent)
     }
 
-    /// Where a symbolic link leads.
+    /// Returns a symbolic link's target.
     pub fn readlink(&self, inode: InodeId) -> Result<Bytes, FsError> {
         if self.tables.need(inode)?.kind != FileKind::Symlink {
             return Err(FsError::Invalid);
@@ -49,25 +49,25 @@ impl MetaState {
         Ok(self.tables.rows.collect(&prefix, &[], XATTR_NAMES_MAX, name))
     }
 
-    /// A small file's first bytes, if they live in the metadata; beyond them the file reads as zero.
+    /// Returns a file's inline data, if any. The rest of the file reads as zero.
     #[must_use]
     pub fn inline(&self, inode: InodeId) -> Option<Bytes> {
         self.tables.inline(inode)
     }
 
-    /// The object has no name any more.
+    /// Whether the object is an orphan.
     #[must_use]
     pub fn is_orphan(&self, inode: InodeId) -> bool {
         self.tables.rows.contains(&key::orphan(inode))
     }
 
-    /// Objects without a name, the oldest first, at most `limit`.
+    /// Returns up to `limit` orphans, oldest first.
     #[must_use]
     pub fn orphans(&self, limit: usize) -> Vec<InodeId> {
         self.orphans_from(InodeId::from_raw(0), limit)
     }
 
-    /// The same, beginning with the inode number `from`.
+    /// Like `orphans`, starting at inode number `from`.
     #[must_use]
     pub fn orphans_from(&self, from: InodeId, limit: usize) -> Vec<InodeId> {
         let inode = |key: &[u8], _: &[u8]| InodeId::from_raw(key::number_at(key, 1));

@@ -1,4 +1,4 @@
-//! What every store must do, as checks that each implementation's test runs.
+//! Conformance checks that the tests of every store implementation run.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use crate::key;
 
 /// Rows of a batch; `None` deletes.
 type Rows = BTreeMap<Vec<u8>, Option<Bytes>>;
-/// What a store should hold.
+/// The expected contents of a store.
 type Model = BTreeMap<Vec<u8>, Bytes>;
 
-/// The contract: what holds for every store that is new and empty. Each panics where it does not.
+/// The checks for a new, empty store. Each panics on a violation.
 #[doc(hidden)]
 pub const CONTRACT: [fn(&dyn MetaStore); 6] = [
     an_empty_store_has_nothing,
@@ -24,11 +24,11 @@ pub const CONTRACT: [fn(&dyn MetaStore); 6] = [
     a_batch_may_be_large,
 ];
 
-/// Writes `history`, batch by batch, and compares rows, scans and views with a map: those of each batch when it is
-/// written, and again when all are.
+/// Writes `history` batch by batch and compares rows, scans and views with a map, after each batch and again at the
+/// end.
 ///
 /// # Panics
-/// Where they differ.
+/// Panics if they differ.
 #[doc(hidden)]
 pub fn check_history(store: &dyn MetaStore, history: Vec<Rows>) {
     let mut model = Model::new();
@@ -57,10 +57,10 @@ pub fn check_history(store: &dyn MetaStore, history: Vec<Rows>) {
     }
 }
 
-/// What was written before a store was dropped is there when `open` opens it again, and what was deleted is not.
+/// Checks that writes and deletions persist when a store is dropped and reopened with `open`.
 ///
 /// # Panics
-/// Where it is otherwise.
+/// Panics if they do not.
 #[doc(hidden)]
 pub fn check_reopened(open: &dyn Fn() -> Box<dyn MetaStore>) {
     let mut model = Model::new();

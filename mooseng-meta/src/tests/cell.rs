@@ -1,4 +1,4 @@
-//! Ids say the cell that has given them out, and none is given out twice.
+//! Tests that ids identify the issuing cell and are never issued twice.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Storage classes: what every cluster begins with, who may have which, and how they end.
+//! Tests of storage classes: predefined classes, assignment and removal.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! Which bytes a reader may see, with clients and copies that do as the grants tell them.
+//! Tests which bytes a reader may see when clients and copies follow their grants.
 //!
-//! The file has one chunk and the chunk one copy. For every byte the test knows which values are allowed: the one
-//! committed last, and those written since under a lease that was not committed; beyond the file's end only zero, also
-//! after the file has grown again.
+//! The file has one chunk with one copy. The test tracks each byte's allowed values: the last committed one, and those
+//! written since under an uncommitted lease. Beyond the file's end only zero is allowed, even after the file grows
+//! again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +45,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
 
 struct Client {
     session: SessionId,
-    /// The lease it believes to have.
+    /// The lease that the client assumes it holds.
     grant: Option<Grant>,
     /// Bytes written to the copy and not committed.
     pending: BTreeMap<usize, u8>,
@@ -84,7 +84,7 @@ impl Scene {
         self.world.state.tables.chunk_at(self.file, FIRST).and_then(|(_, row)| row.lease)
     }
 
-    /// What a lease that is gone leaves behind: a client without it, and nothing beyond the file's end.
+    /// Updates the model after a lease ends: the client loses it, and no data remains beyond the file's end.
     fn settle(&mut self) {
         let (lease, size) = (self.lease(), self.size());
         for client in self.clients.iter_mut().filter(|client| lease != Some(client.session)) {

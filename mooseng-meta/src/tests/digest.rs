@@ -1,4 +1,5 @@
-//! The rolling hash: the same on replicas that applied the same entries, for ever another on one that differs once.
+//! Tests that the rolling hash is equal on replicas with the same entries, and differs permanently after one
+//! divergence.
 
 use std::sync::Arc;
 
@@ -73,7 +74,7 @@ fn where_a_store_began_is_its_own_matter_but_who_is_in_the_group_is_not() {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(64) })]
 
-    /// One bit of one row differs, as a bad memory chip would have it.
+    /// Flips one bit of one row, as faulty memory would.
     #[test]
     fn replicas_that_differ_once_never_agree_again(
         row in any::<prop::sample::Index>(),

@@ -1,4 +1,4 @@
-//! The table from servers to chunks beside the naive answer, which looks at every chunk.
+//! Compares the server-to-chunk index with a scan of all chunks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ const FILES: [&str; 3] = ["a", "b", "c"];
 
 type Place = (usize, u32);
 
-/// What changes which servers a chunk is on, or might.
+/// An operation that may change a chunk's servers.
 #[derive(Clone, Debug)]
 enum Op {
     Grant {
@@ -50,7 +50,7 @@ enum Op {
         at: Place,
         server: u32,
     },
-    /// What nothing does yet.
+    /// Converts the chunk to a stripe.
     Stripe {
         at: Place,
         first: u32,
@@ -83,7 +83,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
         1 => Just(Op::Restart),
     ];
     let index = (1u32..4).prop_map(|count| Op::Index { count });
-    // The raise is somewhere in the middle, and the table is entered while things go on.
+    // The format level is raised midway, and the index is built during further operations.
     let later = vec(prop_oneof![5 => op.clone(), 1 => index], 0..40);
     (vec(op, 0..40), later).prop_map(|(before, after)| [before, vec![Op::Raise], after].concat())
 }
@@ -92,7 +92,7 @@ fn server(raw: u32) -> ServerId {
     ServerId::from_raw(raw)
 }
 
-/// The world with its files, and the session that writes.
+/// The fixture with its files and writing session.
 struct Busy {
     world: World,
     files: [InodeId; 3],
@@ -184,7 +184,7 @@ impl Busy {
         }
     }
 
-    /// The naive answer.
+    /// Computes the result by scanning all chunks.
     fn scan(&self, of: ServerId) -> Vec<Part> {
         let chunks = self.world.state.chunks(ChunkId::from_raw(0), usize::MAX);
         let parts = chunks.iter().flat_map(|(chunk, row)| row.layout.parts(*chunk));
@@ -192,7 +192,7 @@ impl Busy {
         parts.into_iter().collect()
     }
 
-    /// The table's answer, in pages.
+    /// Reads the result from the index, page by page.
     fn held(&self, of: ServerId, page: usize) -> Option<Vec<Part>> {
         let mut all: Vec<Part> = Vec::new();
         loop {
@@ -226,7 +226,7 @@ proptest! {
     }
 }
 
-/// A file with a chunk at each of so many places, on servers 1, 2 and 3.
+/// Creates a file with this many chunks on servers 1, 2 and 3.
 fn world(chunks: u32) -> (World, InodeId) {
     let mut world = World::new();
     let file = world.make(InodeId::ROOT, "f", FileKind::File);

@@ -1,4 +1,4 @@
-//! Changes of files that come late.
+//! Tests of file changes that are written back after a delay.
 
 use bytes::Bytes;
 use mooseng_types::{FileKind, FsError, InodeId, Level, SetAttr, SetTime, TimeNs};

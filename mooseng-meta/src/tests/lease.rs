@@ -1,4 +1,4 @@
-//! Write leases, commits, small files, and chunks that go.
+//! Tests of write leases, commits, inline files and chunk removal.
 
 use bytes::Bytes;
 use mooseng_types::{
@@ -111,7 +111,7 @@ fn a_failed_server_loses_the_chunk_under_a_new_version() {
     assert_eq!(third.servers, servers(&[1]));
 }
 
-/// A grant to the world's session that says who failed and who is up.
+/// Returns a grant command for the fixture's session with these failed and live servers.
 fn grant_with(
     world: &World,
     file: InodeId,
@@ -157,7 +157,7 @@ fn the_last_copy_that_is_up_is_never_dropped() {
     assert_eq!((left.chunk, left.version, left.servers.clone()), (grant.chunk, version(4), servers(&[3])));
     let last = world.granted(grant_with(&world, file, &[3], &[], true));
     assert_eq!((last.version, last.servers.clone()), (version(5), servers(&[3])));
-    // What was proposed before the chain had changed.
+    // This request was proposed before the chain changed.
     let again = world.granted(grant_with(&world, file, &[1, 2], &[3], true));
     assert_eq!((again.version, again.servers), (version(5), servers(&[3])));
     assert_eq!(check(&world.state), []);
@@ -242,7 +242,7 @@ fn copies_may_differ_where_a_lease_ends_with_a_version_that_has_no_commit() {
     world.grant(file, 0);
     let indexes = vec![ChunkIndex::from_raw(0)];
     world.done(ContentCommand::ReleaseLease { session: world.session, inode: file, indexes });
-    // The next writer commits, and does not know.
+    // The next writer commits, unaware that the copies may differ.
     let next = world.grant(file, 0);
     world.attr(world.commit(file, 100, 0, &next, true));
     let row = world.state.chunk(grant.chunk).unwrap();
@@ -272,7 +272,7 @@ fn a_chunk_of_which_nothing_was_committed_dies_when_its_lease_ends() {
     let indexes = vec![ChunkIndex::from_raw(0)];
     let release = ContentCommand::ReleaseLease { session: world.session, inode: file, indexes };
     world.done(release.clone());
-    // Releases that know no higher level do no more than this, and all masters must come to the same rows.
+    // Releases without the higher level keep the chunk, and all masters must produce the same rows.
     assert!(world.state.chunk(lost.chunk).is_some());
     world.done(ClusterCommand::RaiseLevel { level: Level::DIRECT });
     assert_eq!(world.grant(file, 0).chunk, lost.chunk);
@@ -298,7 +298,7 @@ fn a_chunk_that_is_written_in_parts_has_one_commit_and_its_lease_ends_with_it() 
     world.done(ClusterCommand::RaiseLevel { level: Level::DIRECT });
     let grant = world.granted(first.clone());
     assert_eq!((grant.fresh, grant.version, grant.servers.clone()), (true, version(1), servers(&[3, 4, 5])));
-    // A server that fails has an old part from then on.
+    // After the renewal, the failed server's shard is stale.
     let renewed = world.granted(World::grant_by(world.session, file, 0, &[4]));
     assert_eq!((renewed.chunk, renewed.version, renewed.fresh), (grant.chunk, version(2), false));
     assert_eq!(renewed.servers, grant.servers);
@@ -309,7 +309,7 @@ fn a_chunk_that_is_written_in_parts_has_one_commit_and_its_lease_ends_with_it() 
     assert_eq!((row.committed, row.lease, row.valid_length), (version(2), None, 100));
     world.refused(FsError::LeaseHeld, first);
 
-    // Where nothing was written yet, copies take its place.
+    // If nothing was written yet, full copies replace the stripe.
     let lost = world.granted(second);
     let mut anew = World::grant_by(world.session, file, 1, &[3]);
     if let ContentCommand::GrantWrite { nothing_written, .. } = &mut anew {
@@ -331,7 +331,8 @@ fn uncommitted_bytes_of_a_dead_writer_never_appear_when_the_file_grows() {
     let grant = world.grant(file, 0);
     world.attr(world.commit(file, 100, 0, &grant, false));
     let other = world.open(2);
-    // It may grow by another's commit of another chunk, whatever the first writes behind the end meanwhile.
+    // Another session may extend the file by committing another chunk, regardless of what the first writes beyond the
+    // end.
     let far = world.granted(World::grant_by(other, file, 1, &[]));
     let dead = std::mem::replace(&mut world.session, other);
     world.attr(world.commit(file, CHUNK_SIZE + 9, 1, &far, true));
@@ -583,7 +584,7 @@ fn copies_that_may_differ_are_settled_by_a_version_that_nobody_has_and_a_grant_i
     assert_eq!(check(&world.state), []);
 }
 
-/// Makes a stripe of a chunk, whatever its state.
+/// Converts a chunk to a stripe, regardless of its state.
 fn striped(world: &mut World, chunk: ChunkId) {
     let mut row = world.state.chunk(chunk).unwrap();
     row.layout = Layout::Striped(Stripe::new(2, 1, servers(&[1, 2, 3])).unwrap());
@@ -597,7 +598,7 @@ fn what_knows_only_copies_refuses_a_stripe() {
     let chunk = grant.chunk;
     world.attr(world.commit(file, 1, 0, &grant, true));
     striped(&mut world, chunk);
-    // Who wants to write it waits until it is whole.
+    // A writer waits until the chunk is decoded into full copies.
     for failed in [&[][..], &[1]] {
         world.refused(FsError::LeaseHeld, World::grant_by(world.session, file, 0, failed));
     }
@@ -640,7 +641,7 @@ fn a_chunk_at_rest_gets_parts_under_a_version_of_their_own_unless_somebody_write
     world.refused(FsError::Invalid, moved(4, 4));
     world.done(moved(4, 3));
     assert_eq!(world.state.chunk(chunk).unwrap().layout, stripe(9));
-    // An attempt that another leader has begun is in nobody's way.
+    // An attempt started by another leader does not block a new one.
     world.done(begin(4));
     world.done(begin(5));
     world.refused(FsError::NotSupported, RepairCommand::EndSettle { chunk, version: version(6) });

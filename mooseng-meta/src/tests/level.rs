@@ -1,4 +1,4 @@
-//! Nothing of a higher level is written before the cluster has it, and what was written before is read as it is.
+//! Tests that no format is written before the cluster reaches its level, and that older rows remain readable.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The machine beside the naive model, and beside itself.
+//! Compares the state machine with the naive model and with another replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,12 +29,12 @@ fn names() -> impl Strategy<Value = &'static str> {
     prop::sample::select(vec!["a", "b", "c"])
 }
 
-/// The first, one among many, and the last.
+/// Generates the first, a middle or the last cell.
 fn cells() -> impl Strategy<Value = CellId> {
     prop::sample::select(vec![0, 3, u16::MAX]).prop_map(CellId::from_raw)
 }
 
-/// Few objects, so that commands meet.
+/// Generates few distinct inodes, so that commands interact.
 fn inodes() -> impl Strategy<Value = u64> {
     prop_oneof![3 => Just(1u64), 7 => 1u64..12]
 }
@@ -102,7 +102,7 @@ fn file_ops() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Those beside names that a batch may hold.
+/// Generates the batchable operations other than name changes.
 fn small_ops() -> impl Strategy<Value = Op> {
     prop_oneof![
         2 => (inodes(), 0u16..0o1000).prop_map(|(inode, mode)| Op::Chmod { inode, mode }),
@@ -114,12 +114,12 @@ fn small_ops() -> impl Strategy<Value = Op> {
 }
 
 fn ops() -> impl Strategy<Value = Vec<Op>> {
-    // A tree to begin with, so that most commands find something.
+    // An initial tree gives most commands an existing target.
     let begin = vec((prop::sample::select(vec![1u64, 2]), names(), kinds()), 4..8);
     let begin = begin.prop_map(|list| {
         list.into_iter().map(|(parent, name, kind)| Op::Create { parent, name, kind }).collect::<Vec<_>>()
     });
-    // And in some a root whose objects can be had back.
+    // Some cases enable the trash on the root.
     let kept =
         [Op::Raise { level: 4 }, Op::CreateClass { name: KEPT }, Op::SetClass { id: 3, inodes: [1, 1] }];
     let classes = prop::sample::select(vec![Vec::new(), kept.to_vec()]);
@@ -132,7 +132,7 @@ fn object(world: &World, number: u64) -> InodeId {
     InodeId::of_cell(world.state.cell(), number).unwrap()
 }
 
-/// The command for an op, with what only the state knows: chunk ids and versions.
+/// Builds the command for an op, taking chunk ids and versions from the state.
 fn command(world: &World, sessions: &[SessionId; 2], op: &Op) -> Command {
     let id = |number| object(world, number);
     match *op {
@@ -281,7 +281,7 @@ fn holders(world: &World) -> Vec<(InodeId, ChunkId, SessionId)> {
     chunks.into_iter().filter_map(|(chunk, row)| Some((row.inode, chunk, row.lease?))).collect()
 }
 
-/// Runs the ops in a world of this cell and in the model, and gives the commands back.
+/// Runs the ops on a state of this cell and on the model, and returns the commands.
 fn run_beside_model(cell: CellId, ops: &[Op]) -> Result<Vec<Command>, TestCaseError> {
     let mut world = World::of(cell);
     let mut sessions = CLIENTS.map(|client| world.open(client));
@@ -332,7 +332,7 @@ fn run_beside_model(cell: CellId, ops: &[Op]) -> Result<Vec<Command>, TestCaseEr
     Ok(commands)
 }
 
-/// What happens to a replica besides the commands.
+/// An event that a replica undergoes between commands.
 #[derive(Clone, Copy, Debug)]
 enum Event {
     Nothing,
@@ -352,7 +352,7 @@ fn events() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// A replica that may be busy with more than the commands.
+/// A replica that may undergo events between commands.
 struct Replica {
     world: World,
     out: Option<Arc<Batch>>,
@@ -379,7 +379,7 @@ impl Replica {
         }
     }
 
-    /// Lets something happen after `entry` was applied and answered.
+    /// Runs an event after `entry` was applied.
     fn suffer(&mut self, event: Event, entry: &Entry, response: &Response) -> Result<(), TestCaseError> {
         match event {
             Event::Nothing => {}
@@ -425,7 +425,7 @@ proptest! {
         run_beside_model(cell, &ops)?;
     }
 
-    /// As a list of commands of their own, with the same stamp, up to the first that is refused.
+    /// A batch equals its commands run individually with the same timestamp, up to the first refusal.
     #[test]
     fn a_batch_is_its_changes_one_after_the_other_up_to_the_first_that_is_refused(
         cell in cells(),
@@ -458,7 +458,7 @@ proptest! {
         let batch = CommandBatch::new(commands).unwrap().into();
         let answer = together.state.apply(together.state.applied_index() + 1, &entry(batch));
         prop_assert_eq!(answer, Response::Batch(answers));
-        // But for what the store says of itself: how many entries it has applied, and their hash.
+        // The comparison excludes the store's own rows: the applied index and the hash.
         let rows = |world: &World| {
             let mut rows = world.rows().0;
             rows.retain(|key, _| !key.starts_with(b"m"));
@@ -467,7 +467,7 @@ proptest! {
         prop_assert_eq!(rows(&alone), rows(&together));
     }
 
-    /// One replica only applies. The other freezes and flushes now and then, is restarted, and gets entries twice.
+    /// One replica only applies entries. The other also freezes, flushes, restarts and receives duplicate entries.
     #[test]
     fn replicas_come_to_the_same_rows_whatever_else_happens_to_them(
         cell in cells(),
@@ -486,7 +486,7 @@ proptest! {
             }
             busy.suffer(event, entry, &response)?;
             if matches!(event, Event::SentAgain) {
-                // The second time is an entry too, one that changes nothing.
+                // The duplicate also takes a log index, without changing anything.
                 calm.world.state.skip(calm.world.state.applied_index() + 1);
             }
             prop_assert_eq!(calm.world.state.digest(), busy.world.state.digest());

@@ -1,4 +1,4 @@
-//! What POSIX says of names, links and times.
+//! Tests POSIX semantics of names, links and timestamps.
 
 use bytes::Bytes;
 use mooseng_types::{FileKind, FileName, FsError, InodeId, SetAttr, SetTime, TimeNs};
@@ -258,7 +258,7 @@ fn a_listing_in_parts_shows_each_entry_once_and_goes_on_where_it_stopped() {
         let part = world.state.readdir(ROOT, cookie, 7).unwrap();
         assert!(part.entries.len() <= 7 && part.parent == ROOT);
         cookie = part.entries.last().map_or(cookie, |entry| entry.cookie);
-        // What is removed behind the reader's back shifts nothing.
+        // Removing entries during the listing does not shift the others.
         let first: Option<FileName> = part.entries.first().map(|entry| entry.name.clone());
         seen.extend(
             part.entries.into_iter().map(|entry| String::from_utf8_lossy(entry.name.as_bytes()).into_owned()),
@@ -280,7 +280,7 @@ fn a_listing_in_parts_shows_each_entry_once_and_goes_on_where_it_stopped() {
 fn entries_of_one_cookie_are_not_parted() {
     use crate::inode::Dentry;
     let mut world = World::new();
-    // No two names with one hash are at hand, so the rows are made by hand.
+    // No colliding names are available, so the test writes the rows directly.
     for (hash, name) in [(5u64, "a"), (5, "b"), (5, "c"), (9, "d")] {
         let mut key = key_of(hash);
         key.extend_from_slice(name.as_bytes());

@@ -1,4 +1,4 @@
-//! Sessions, and requests that are sent again.
+//! Tests of sessions and repeated requests.
 
 use std::sync::Arc;
 
@@ -181,7 +181,7 @@ fn a_state_opened_again_goes_on_where_it_stopped() {
     assert!(world.state.unflushed_bytes() > 0);
     let batch = world.state.freeze().unwrap();
     assert_eq!((world.state.unflushed_bytes(), batch.applied_index), (0, world.state.applied_index()));
-    // While the batch is out its rows stay readable, and there is no second one.
+    // While a batch is being written, its rows stay readable and no second batch is frozen.
     assert!(world.lookup(ROOT, "f").is_ok());
     world.make(ROOT, "g", FileKind::File);
     assert!(world.state.freeze().is_none());

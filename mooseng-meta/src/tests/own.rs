@@ -1,4 +1,4 @@
-//! What clients change by themselves, and the inode numbers that are reserved for it.
+//! Tests of delegated operations and their inode number reservations.
 
 use mooseng_types::{FileKind, FsError, InodeId, Level, SetAttr, TimeNs};
 
@@ -11,7 +11,7 @@ use crate::testing::World;
 
 const MADE: TimeNs = TimeNs::from_raw(5_000);
 
-/// A world with reserved numbers, and the first of them.
+/// Returns a fixture with a reservation, and the first reserved number.
 fn world() -> (World, InodeId) {
     let mut world = World::new();
     world.done(ClusterCommand::RaiseLevel { level: Level::OWN_CHANGES });

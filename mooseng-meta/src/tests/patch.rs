@@ -1,4 +1,4 @@
-//! Patches over chunks in parts.
+//! Tests of patches over erasure-coded chunks.
 
 use mooseng_types::{ByteRanges, CHUNK_SIZE, ChunkId, ChunkVersion, FsError, InodeId, Level, ServerId};
 
@@ -18,7 +18,7 @@ fn version(raw: u32) -> ChunkVersion {
     ChunkVersion::from_raw(raw)
 }
 
-/// A file of 1,000 bytes whose only chunk is in parts.
+/// Creates a 1,000-byte file whose only chunk is erasure-coded.
 fn world() -> (World, InodeId, ChunkId) {
     let mut world = World::new();
     world.done(ClusterCommand::RaiseLevel { level: Level::PATCHES });
@@ -39,7 +39,7 @@ fn whole(chunk: ChunkId, raw: u32) -> RepairCommand {
     RepairCommand::Reshape { chunk, version: version(raw), layout: Layout::Copies(servers(&[4, 5])) }
 }
 
-/// Writes some bytes, and gives the lease back.
+/// Writes some bytes and releases the lease.
 fn write(world: &mut World, file: InodeId, size: u64, written: &[(u32, u32)]) -> Grant {
     let grant = world.grant(file, 0);
     world.attr(world.commit_written(file, size, 0, &grant, (true, &ranges(written))));
@@ -54,7 +54,7 @@ fn patched(world: &World, patch: ChunkId) -> ByteRanges {
     world.state.chunk(patch).unwrap().below.unwrap().patched
 }
 
-/// The chunk at the file's start, and the others that there are.
+/// Returns the file's chunks, beginning with the one at its start.
 fn chunks(world: &World, file: InodeId) -> Vec<ChunkId> {
     assert_eq!(check(&world.state), []);
     world.state.chunks_of(file, mooseng_types::ChunkIndex::from_raw(0), 9).unwrap()

@@ -1,4 +1,4 @@
-//! What an administrator sets for the whole cluster.
+//! Tests of cluster-wide settings.
 
 use std::sync::Arc;
 use std::time::Duration;

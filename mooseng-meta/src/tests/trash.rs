@@ -1,4 +1,4 @@
-//! Deleted objects that can be had back: what goes to the trash, what comes back, and what is let go.
+//! Tests of the trash: deletion, restoration and purging.
 
 use mooseng_types::{
     CellId, ClassId, ClassName, ClassState, FileKind, FsError, Goal, InodeId, Level, StorageClass, TimeNs,
@@ -16,7 +16,7 @@ use crate::trash::{Trashed, trash_in_view};
 const ROOT: InodeId = InodeId::ROOT;
 const DIR: FileKind = FileKind::Directory;
 const FILE: FileKind = FileKind::File;
-/// Stamps of the tests' entries are their indexes, in ns: nothing ends by itself meanwhile.
+/// Test entries use their index as the timestamp in ns, so nothing expires during a test.
 const RETENTION_S: u32 = 60;
 const ALL_ENDED: TimeNs = TimeNs::from_raw(i64::MAX);
 
@@ -26,7 +26,7 @@ fn keeping() -> Box<StorageClass> {
     Box::new(StorageClass { trash_retention_s: RETENTION_S, trash, ..class })
 }
 
-/// A world in which everything that is made below the root can be had back.
+/// Returns a fixture with the trash enabled for everything created under the root.
 fn world() -> World {
     let mut world = World::new();
     world.done(ClusterCommand::RaiseLevel { level: Level::UPKEEP });

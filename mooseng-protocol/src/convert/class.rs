@@ -1,4 +1,4 @@
-//! Storage classes. Goals travel as the text that people read.
+//! Wire conversion of storage classes. Goals are sent as display text.
 
 use mooseng_types::{
     ClassName, ClassNameError, ClassState, DESCRIPTION_MAX, Goal, GoalError, StorageClass, Strictness,
@@ -7,27 +7,27 @@ use mooseng_types::{
 use crate::pb;
 use crate::status::CallError;
 
-/// Why a message is no storage class.
+/// An invalid storage class in a message.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BadClass {
-    /// Its name is none.
+    /// The name is invalid.
     #[error(transparent)]
     Name(#[from] ClassNameError),
-    /// A goal is none.
+    /// A goal is invalid.
     #[error("{state} \"{text}\": {source}")]
     Goal {
-        /// Of which state.
+        /// The state that the goal is for.
         state: ClassState,
-        /// What was given.
+        /// The goal text.
         text: String,
-        /// What is wrong with it.
+        /// The parse error.
         source: GoalError,
     },
     /// There is no goal for content in use.
     #[error("a class needs a goal for content in use: give keep")]
     NoKeep,
-    /// No way to take labels.
+    /// The strictness is invalid.
     #[error("strictness \"{0}\": give loose, std or strict")]
     Strictness(String),
     /// The priority is too high.

@@ -1,12 +1,12 @@
-//! Snapshots on the wire. What another process tells is cut to what a door of this release can have; nothing of it is a
-//! reason to refuse the request that it comes with.
+//! Wire form of metrics snapshots. Metrics from another process are truncated to this release's limits, and never cause
+//! the accompanying request to be refused.
 
 use crate::pb;
 use crate::rpc::KINDS;
 
 use super::{BUCKETS, MovedBytes, Requests, Snapshot};
 
-/// Kinds that are taken from another process: a later release may know some more.
+/// Maximum number of kinds accepted from another process; a later release may know more.
 const KINDS_MAX: usize = 2 * KINDS.len();
 
 impl From<&Snapshot> for pb::DoorStatus {
@@ -55,7 +55,7 @@ impl From<pb::RequestCounts> for Requests {
         let pb::RequestCounts { kind, requests, refused, failed, lost, total_us, max_us, mut below_us } =
             counts;
         below_us.resize(BUCKETS, 0);
-        // Whoever sent it may have reserved much more.
+        // The sender may have caused a much larger allocation.
         below_us.shrink_to_fit();
         Self {
             kind: u16::try_from(kind).unwrap_or(0),

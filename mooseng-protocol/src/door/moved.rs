@@ -1,9 +1,9 @@
-//! The content of chunks that passes a door beside the requests and their answers, in bytes. Much of it need not take the long way, from a
-//! disk through the memory of a chunkserver and a socket into that of a client: how much did not is counted too.
+//! Byte counters for the chunk data carried by requests and replies. They also count the zero-copy and short-circuit
+//! bytes, which avoid the full path from disk through chunkserver memory and a socket to the client.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// What has been moved so far.
+/// Counters of transferred bytes.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub struct Moved {
@@ -12,30 +12,30 @@ pub struct Moved {
     shortcut: AtomicU64,
 }
 
-/// The same as of a moment.
+/// A snapshot of the byte counters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MovedBytes {
-    /// Came with a request, or with an answer.
+    /// Bytes received with requests or replies.
     pub received: u64,
-    /// Went out with one.
+    /// Bytes sent with requests or replies.
     pub sent: u64,
-    /// Of both, what took a shorter way: out of a chunkserver, from the kernel's cache into the socket; into a client, from a file of a
-    /// chunkserver on the same machine.
+    /// Of both, bytes that a chunkserver sent zero-copy from the page cache, or that a client read directly from a
+    /// local chunkserver's file.
     pub shortcut: u64,
 }
 
 impl Moved {
-    /// So many bytes have come.
+    /// Counts received bytes.
     pub fn received(&self, bytes: usize) {
         self.received.fetch_add(bytes as u64, Relaxed);
     }
 
-    /// So many bytes went out.
+    /// Counts sent bytes.
     pub fn sent(&self, bytes: usize) {
         self.sent.fetch_add(bytes as u64, Relaxed);
     }
 
-    /// So many of them took a shorter way.
+    /// Counts zero-copy or short-circuit bytes.
     pub fn took_shortcut(&self, bytes: usize) {
         self.shortcut.fetch_add(bytes as u64, Relaxed);
     }

@@ -1,12 +1,12 @@
-//! What a door has turned away, or refused for the sender's role: counted, and told in the log ever more rarely, so that
-//! nobody can fill a disk by knocking.
+//! Counts unauthenticated peers and requests forbidden for the sender's role. Logging backs off exponentially, so that
+//! a peer cannot fill the disk.
 
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::status::CallError;
 
-/// The counts of one door.
+/// Rejection counters.
 #[derive(Debug, Default)]
 pub struct Refused {
     strangers: AtomicU64,
@@ -14,7 +14,7 @@ pub struct Refused {
 }
 
 impl Refused {
-    /// A connection has ended on which nobody had proved a role.
+    /// Records a connection that ended without authenticating.
     pub fn stranger(&self, peer: &dyn Display, why: &dyn Display) {
         if let Some(count) = count(&self.strangers) {
             tracing::warn!(%peer, %why, count, "a stranger was refused");
@@ -28,20 +28,20 @@ impl Refused {
         }
     }
 
-    /// How many strangers there were.
+    /// Returns the number of unauthenticated peers.
     #[must_use]
     pub fn strangers(&self) -> u64 {
         self.strangers.load(Ordering::Relaxed)
     }
 
-    /// How many requests came from a wrong role.
+    /// Returns the number of forbidden requests.
     #[must_use]
     pub fn requests(&self) -> u64 {
         self.forbidden.load(Ordering::Relaxed)
     }
 }
 
-/// Counts one more; the number if it is worth a line: the first, and each that doubles it.
+/// Increments the counter. Returns the count if it should be logged: at each power of two.
 fn count(counter: &AtomicU64) -> Option<u64> {
     let count = counter.fetch_add(1, Ordering::Relaxed) + 1;
     count.is_power_of_two().then_some(count)

@@ -1,4 +1,4 @@
-//! What has passed a door, as of a moment: numbers to show, and to send to others who show them.
+//! Snapshots of the RPC metrics, for display and for sending to other processes.
 
 use std::time::Duration;
 
@@ -6,16 +6,16 @@ use crate::rpc;
 
 use super::{BUCKETS, MovedBytes};
 
-/// What has passed a door since its process started.
+/// The RPC metrics since the process started.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Snapshot {
-    /// By kind, of those of which something has come.
+    /// By kind; only kinds that were received.
     pub requests: Vec<Requests>,
-    /// Connections that have ended without a proof of their role.
+    /// Connections that ended without authenticating.
     pub strangers: u64,
     /// Requests from a role that must not send them.
     pub forbidden: u64,
-    /// The content of chunks that came and went with the requests.
+    /// Chunk data received and sent.
     pub moved: MovedBytes,
 }
 
@@ -26,8 +26,8 @@ impl Snapshot {
         self.requests.iter().find(|row| row.kind == kind)
     }
 
-    /// How long requests of one kind took that have left since an earlier snapshot, on average; `None` if none has. Of a process
-    /// that has started anew meanwhile: since then.
+    /// Returns the mean latency of one kind's requests completed since an earlier snapshot, or since a restart in
+    /// between. Returns `None` if there are none.
     #[must_use]
     pub fn mean_since(&self, earlier: Option<&Self>, kind: u16) -> Option<Duration> {
         let now = self.of(kind)?;
@@ -42,21 +42,21 @@ impl Snapshot {
 /// The requests of one kind.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Requests {
-    /// The number of the kind; 0 for all that are not known.
+    /// The kind; 0 for all unknown kinds.
     pub kind: u16,
-    /// That have come; those that are not answered yet included.
+    /// Requests received, including those in flight.
     pub requests: u64,
-    /// The answer was a final no.
+    /// Requests permanently refused.
     pub refused: u64,
-    /// The answer was that it cannot be done now, or here.
+    /// Requests that could not be served at that time or by this node.
     pub failed: u64,
-    /// The connection ended before the answer.
+    /// Requests whose connection ended before the reply.
     pub lost: u64,
-    /// From the arrival to the answer, all together.
+    /// Total time from arrival to reply.
     pub total_us: u64,
-    /// The longest.
+    /// Maximum latency.
     pub max_us: u64,
-    /// How many took less than 2^i µs and are in no earlier bucket; the last one has all others.
+    /// Bucket i counts latencies below 2^i µs that are in no earlier bucket; the last counts all the rest.
     pub below_us: Vec<u64>,
 }
 
@@ -67,20 +67,20 @@ impl Requests {
         rpc::name(self.kind)
     }
 
-    /// Those that were not done.
+    /// Returns the number of unsuccessful requests.
     #[must_use]
     pub fn errors(&self) -> u64 {
         self.refused.saturating_add(self.failed).saturating_add(self.lost)
     }
 
-    /// Those that have not left yet.
+    /// Returns the number of requests in flight.
     #[must_use]
     pub fn under_way(&self) -> u64 {
         self.requests.saturating_sub(self.left())
     }
 
-    /// The time within which so many in a hundred have left: the upper end of the bucket in which the last of them is,
-    /// so never too little, and less than twice as much up to 4 s. 0 if none has left.
+    /// Returns a latency percentile as the upper bound of its bucket: never too low, and within a factor of two up to 4
+    /// s. Returns 0 if no request has completed.
     #[must_use]
     pub fn percentile_us(&self, percent: u8) -> u64 {
         let left = u128::from(self.left());

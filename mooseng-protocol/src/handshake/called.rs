@@ -1,4 +1,4 @@
-//! The side to which a connection was opened.
+//! The accepting side of the handshake.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::rpc::Rpc as _;
 use crate::status::CallError;
 use crate::{PROTOCOL_VERSION, pb};
 
-/// A connection over which nothing has been proved yet.
+/// An unauthenticated connection.
 #[derive(Debug)]
 pub struct Opening {
     since: Duration,
@@ -24,11 +24,11 @@ pub struct Opening {
 enum Turn {
     Hello,
     Proof(Box<Said>),
-    /// It has ended well, or will not any more.
+    /// The handshake has succeeded or failed.
     Over,
 }
 
-/// The caller's Hello, read and as it came.
+/// The caller's Hello, decoded and raw.
 #[derive(Debug)]
 struct Said {
     hello: pb::Hello,
@@ -36,17 +36,17 @@ struct Said {
     principal: Principal,
 }
 
-/// What a frame leads to.
+/// The result of a handshake frame.
 #[derive(Debug)]
 pub enum Heard {
-    /// This is the answer, and a Proof is to come.
+    /// The reply to send; a Proof is expected next.
     Challenge(pb::Challenge),
-    /// The caller has proved its role; it is to be welcomed, or refused for another reason.
+    /// The caller is authenticated. It must be welcomed, or refused for another reason.
     Proven(Box<Proven>),
 }
 
 impl Opening {
-    /// A connection begins. `nonce` must be random, and used for no other.
+    /// Starts a handshake. `nonce` must be random and unique to the connection.
     #[must_use]
     pub fn new(now: Duration, nonce: Nonce) -> Self {
         Self { since: now, nonce, turn: Turn::Hello }
@@ -58,7 +58,7 @@ impl Opening {
         now.saturating_sub(self.since) >= HANDSHAKE_MAX
     }
 
-    /// A frame has come. An error is the answer, and the end of the connection.
+    /// Processes a frame. An error is sent as the reply and ends the connection.
     pub fn hear(&mut self, keys: &Keyring, kind: u16, body: &Bytes) -> Result<Heard, CallError> {
         match (std::mem::replace(&mut self.turn, Turn::Over), kind) {
             (Turn::Hello, pb::Hello::KIND) => {
@@ -69,7 +69,7 @@ impl Opening {
                 let key = keys.of(said.principal.role).clone();
                 let mac = transcript(&key, CALLING, &self.nonce, &[&said.bytes]);
                 let proof = pb::Proof::decode(body.clone()).unwrap_or_default();
-                // In the same time for every wrong proof.
+                // The comparison takes constant time.
                 mac.verify_slice(&proof.mac).map_err(|_| reject(UNPROVEN))?;
                 Ok(Heard::Proven(Box::new(Proven { said: *said, nonce: self.nonce, key })))
             }
@@ -78,7 +78,7 @@ impl Opening {
     }
 }
 
-/// All that a caller learns whose proof is wrong.
+/// The only information given to a caller with a wrong proof.
 const UNPROVEN: &str = "you have not proved that you belong to this cluster: give masters and chunkservers its key (key_file), \
     mounts its client key (client_key_file) and the command line its admin key (--key-file), or correct the addresses";
 
@@ -111,19 +111,19 @@ pub struct Proven {
 }
 
 impl Proven {
-    /// What it has said of itself.
+    /// Returns the caller's Hello.
     #[must_use]
     pub fn hello(&self) -> &pb::Hello {
         &self.said.hello
     }
 
-    /// Who it is.
+    /// Returns the caller's identity.
     #[must_use]
     pub fn principal(&self) -> &Principal {
         &self.said.principal
     }
 
-    /// Says `reply`, and proves that this side has the key too.
+    /// Builds the Welcome, which carries `reply` and proves that this side also has the key.
     #[must_use]
     pub fn welcome(&self, reply: &pb::HelloReply) -> pb::Welcome {
         let reply: Bytes = reply.encode_to_vec().into();

@@ -9,29 +9,29 @@ use crate::pb;
 use crate::principal::{PrincipalKey, finish};
 use crate::status::CallError;
 
-/// What a part calls others with.
+/// A node's credentials for outgoing connections.
 #[derive(Clone, Debug)]
 pub struct Caller {
-    /// What it says of itself. The nonce is drawn for each connection.
+    /// The Hello to send. Each connection gets a new nonce.
     pub hello: pb::Hello,
     key: PrincipalKey,
     draw: fn() -> Nonce,
 }
 
 impl Caller {
-    /// Whoever says this, and proves its role by this key. `draw` gives random bytes that nobody can foretell.
+    /// Creates a caller that sends `hello` and authenticates with `key`. `draw` must return unpredictable random bytes.
     #[must_use]
     pub fn new(hello: pb::Hello, key: PrincipalKey, draw: fn() -> Nonce) -> Self {
         Self { hello, key, draw }
     }
 
-    /// The same caller, which says something else.
+    /// Returns the same caller with another Hello.
     #[must_use]
     pub fn saying(&self, hello: pb::Hello) -> Self {
         Self { hello, ..self.clone() }
     }
 
-    /// Begins on a connection.
+    /// Starts a handshake.
     #[must_use]
     pub fn begin(&self) -> Asking {
         let nonce = Bytes::copy_from_slice(&(self.draw)());
@@ -39,7 +39,7 @@ impl Caller {
     }
 }
 
-/// The Hello is to be sent, and a Challenge to come.
+/// Handshake state: send the Hello and await a Challenge.
 #[derive(Debug)]
 pub struct Asking {
     hello: pb::Hello,
@@ -47,13 +47,13 @@ pub struct Asking {
 }
 
 impl Asking {
-    /// What is to be sent first.
+    /// Returns the Hello to send.
     #[must_use]
     pub fn hello(&self) -> &pb::Hello {
         &self.hello
     }
 
-    /// The Challenge has come.
+    /// Processes the Challenge.
     pub fn challenged(self, challenge: &pb::Challenge) -> Result<Proving, CallError> {
         let Ok(nonce) = Nonce::try_from(&challenge.nonce[..]) else {
             return Err(CallError::Rejected { message: "the challenge is malformed".into() });
@@ -62,7 +62,7 @@ impl Asking {
     }
 }
 
-/// The Proof is to be sent, and a Welcome to come.
+/// Handshake state: send the Proof and await a Welcome.
 #[derive(Debug)]
 pub struct Proving {
     hello: Vec<u8>,
@@ -71,14 +71,14 @@ pub struct Proving {
 }
 
 impl Proving {
-    /// What is to be sent next.
+    /// Returns the Proof to send.
     #[must_use]
     pub fn proof(&self) -> pb::Proof {
         let mac = transcript(&self.key, CALLING, &self.nonce, &[&self.hello]);
         pb::Proof { mac: Bytes::copy_from_slice(&finish(mac)) }
     }
 
-    /// The Welcome has come: what the other side says of itself, if it has the key too.
+    /// Verifies the Welcome and returns the peer's reply.
     pub fn welcomed(self, welcome: &pb::Welcome) -> Result<pb::HelloReply, CallError> {
         let reject = |message: &str| CallError::Rejected { message: message.into() };
         let mac = transcript(&self.key, ANSWERING, &self.nonce, &[&self.hello, &welcome.reply]);

@@ -1,4 +1,4 @@
-//! Both sides against each other, with somebody in between who changes what they say.
+//! Tests both sides of the handshake, with an intermediary that alters frames.
 
 use std::time::Duration;
 
@@ -34,8 +34,8 @@ fn mine() -> pb::HelloReply {
 /// The four frames' bodies.
 type Bodies = [Vec<u8>; 4];
 
-/// A whole handshake, in which `change` has its way with the body of each frame, by number. What the caller is told in the
-/// end, and how far the two came.
+/// Runs a handshake in which `change` may alter each frame's body, by number. Returns the caller's result and the
+/// bodies exchanged.
 fn shake(
     caller: &Caller,
     mut change: impl FnMut(usize, &mut Vec<u8>),
@@ -92,7 +92,7 @@ fn a_wrong_key_or_the_key_of_another_role_proves_nothing_and_the_refusal_says_wh
 fn a_called_side_without_the_key_is_found_out() {
     let (caller, strangers) = (caller(Role::Client, &keys()), Keyring::derive(&[8; 32]));
     let asking = caller.begin();
-    // It takes whatever proof comes, and makes a welcome of its own.
+    // The impostor accepts any proof and builds its own Welcome.
     let proving = asking.challenged(&pb::Challenge { nonce: vec![5; 32].into() }).unwrap();
     let imposter = Caller::new(caller.hello.clone(), strangers.of(Role::Client).clone(), || CALLERS_NONCE);
     let mut opening = Opening::new(Duration::ZERO, [5; 32]);
@@ -120,7 +120,7 @@ fn a_proof_is_good_for_one_connection_only_and_for_one_direction() {
     assert!(replayed([4; 32], proof).is_err());
     let reflected = pb::Proof { mac: pb::Welcome::decode(&welcome[..]).unwrap().mac };
     assert!(replayed(CALLED_NONCE, reflected.encode_to_vec()).is_err());
-    // And an old welcome is none to a new nonce of the caller's.
+    // An old Welcome is invalid for a new caller nonce.
     let other = Caller::new(client.hello.clone(), keys().of(Role::Client).clone(), || [6; 32]);
     let proving = other.begin().challenged(&pb::Challenge { nonce: CALLED_NONCE.to_vec().into() }).unwrap();
     assert!(proving.welcomed(&pb::Welcome::decode(&welcome[..]).unwrap()).is_err());
@@ -137,7 +137,7 @@ fn frames_come_in_their_order_and_each_once() {
     assert!(hear(&[pb::GetAttrRequest::KIND])[0].is_err());
     assert!(hear(&[pb::Hello::KIND, pb::Hello::KIND])[1].is_err());
     assert!(hear(&[pb::Hello::KIND, pb::GetAttrRequest::KIND])[1].is_err());
-    // Nothing can be mended after a refusal.
+    // A refusal is final.
     assert!(hear(&[pb::Proof::KIND, pb::Hello::KIND])[1].is_err());
 }
 

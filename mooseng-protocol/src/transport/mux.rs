@@ -1,4 +1,4 @@
-//! One connection for many callers: requests are pipelined, answers come in any order, the peer may push.
+//! A multiplexed connection: requests are pipelined, replies arrive in any order, and the peer may push.
 
 use std::collections::HashMap;
 use std::io::IoSlice;
@@ -20,7 +20,7 @@ use crate::pb;
 use crate::rpc::Rpc;
 use crate::status::{CallError, TransportError};
 
-/// Requests that may wait for their answers on one connection; one more is refused as unavailable.
+/// Maximum requests in flight per connection; further ones fail as unavailable.
 pub const CALLS_MAX: usize = 4096;
 
 type Done = Box<dyn FnOnce(Result<Frame, CallError>) + Send>;
@@ -29,7 +29,7 @@ type Done = Box<dyn FnOnce(Result<Frame, CallError>) + Send>;
 /// and waits for the reader thread (unless dropped by that thread itself).
 pub struct Mux {
     writer: Mutex<FrameWriter>,
-    /// For closing while somebody is stuck in sending.
+    /// Allows closing while a sender is blocked.
     socket: Arc<Socket>,
     waiting: Arc<Mutex<Waiting>>,
     next_request: AtomicU64,
@@ -50,7 +50,7 @@ impl std::fmt::Debug for Mux {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A callback that panics does so outside the locks; what they guard is never half-changed.
+    // Callbacks run outside the locks, so a panic never leaves the guarded state inconsistent.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -130,7 +130,7 @@ impl Mux {
         }
     }
 
-    /// Sends `request`, to which no reply will come.
+    /// Sends `request` without expecting a reply.
     pub fn send_one_way<R: Rpc>(&self, request: &R) -> Result<(), TransportError> {
         let header = Header { kind: R::KIND, flags: FLAG_ONE_WAY, ..Header::default() };
         let sent = lock(&self.writer).send(header, request, &[]);
@@ -154,7 +154,7 @@ impl Mux {
 
     /// Ends the connection: every waiting call gets an error.
     pub fn close(&self) {
-        // An error means that it was closed already.
+        // An error means that the socket is already closed.
         drop(self.socket.shutdown(Shutdown::Both));
         fail_all(&self.waiting, &self.peer);
     }

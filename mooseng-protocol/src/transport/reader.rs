@@ -10,7 +10,7 @@ use super::Socket;
 use crate::frame::{self, BODY_MAX, Frame, FrameError};
 use crate::status::TransportError;
 
-/// How much is asked of the socket at once while looking for a header.
+/// Bytes read from the socket at once while looking for a header.
 const READ_AHEAD: usize = 16 << 10;
 
 /// The receiving half.
@@ -34,7 +34,7 @@ impl FrameReader {
         self.body_max = max;
     }
 
-    /// Waits at most this long for each piece of what comes; `None` waits for ever.
+    /// Sets the timeout of each read; `None` waits indefinitely.
     pub fn set_timeout(&mut self, timeout: Option<Duration>) -> Result<(), TransportError> {
         if self.timeout != timeout {
             self.socket.set_read_timeout(timeout).map_err(|source| self.io(source))?;
@@ -43,7 +43,7 @@ impl FrameReader {
         Ok(())
     }
 
-    /// The next frame. What is left of the payload of the one before is dropped.
+    /// Receives the next frame, discarding any unread payload of the previous one.
     pub fn receive(&mut self) -> Result<Frame, TransportError> {
         self.skip_payload()?;
         loop {
@@ -63,7 +63,7 @@ impl FrameReader {
         Ok(decoded)
     }
 
-    /// The next frame, if all of it comes within `total`, in however many pieces.
+    /// Receives the next frame within `total`, however many reads it takes.
     pub fn receive_within(&mut self, total: Duration) -> Result<Frame, TransportError> {
         let begun = Instant::now();
         loop {
@@ -103,14 +103,14 @@ impl FrameReader {
         socket.read_exact(rest).map_err(|source| self.io(source))
     }
 
-    /// Whether bytes are here already that were not asked for: the kernel does not call the socket readable for them.
+    /// Whether read-ahead bytes are buffered. The kernel does not report the socket as readable for these.
     #[must_use]
     pub fn has_buffered(&self) -> bool {
         !self.input.is_empty()
     }
 
-    /// Reads what has come of the last frame's payload, as much as there is room for; waits if nothing has. Returns how many
-    /// bytes: 0 only without room or at the payload's end. After a time-out it can be called again: no byte is lost.
+    /// Reads available payload bytes into `into`, waiting if there are none. Returns 0 only if `into` is empty or the
+    /// payload has ended. It can be called again after a timeout without losing data.
     pub fn read_some_payload(&mut self, into: &mut [u8]) -> Result<usize, TransportError> {
         let wanted = into.len().min(self.payload_left);
         let into = &mut into[..wanted];

@@ -1,9 +1,8 @@
-//! One connected stream of bytes to another machine: everything else in MooseNG that speaks to one holds a [`Socket`].
+//! A byte stream to another machine. All network connections in MooseNG use a [`Socket`].
 //!
-//! Today its bytes go out as they are. TLS will be in here: [`Socket::connect`], [`Socket::dial`] and [`Socket::accepted`]
-//! will take the keys, reads and writes will be of plain bytes, and [`Socket::send_file`] will have no way. Whoever waits
-//! for the kernel to call a socket readable will have to ask the socket too: it may hold plain bytes of which the kernel
-//! knows nothing any more.
+//! Data is unencrypted. This type is the intended place for TLS: [`Socket::connect`], [`Socket::dial`] and
+//! [`Socket::accepted`] would take the keys, reads and writes would use plaintext, and [`Socket::send_file`] would be
+//! unavailable. Callers that poll for readability would also have to check the socket for buffered plaintext.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -18,15 +17,15 @@ use rustix::net::{
 
 use super::unsent::unsent_bytes;
 
-/// Silence after which the other machine is asked whether it still has the connection.
+/// Idle time before the first keep-alive probe.
 const IDLE: Duration = Duration::from_secs(30);
-/// Time between two such questions.
+/// Interval between probes.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// Questions without an answer after which the connection has failed.
+/// Unanswered probes after which the connection fails.
 const UNANSWERED_MAX: u32 = 3;
 
-/// A stream that is connected, or about to be. Reading and writing need no more than a reference, and may be done by two
-/// threads at once; dropping it closes it.
+/// A connected or connecting stream. Two threads may read and write at once through shared references. Dropping it
+/// closes it.
 #[derive(Debug)]
 pub struct Socket(TcpStream);
 
@@ -61,8 +60,7 @@ impl Socket {
         Ok(socket)
     }
 
-    /// Begins to connect. The socket does not block; when it has become writable, [`Socket::is_connected`] says what came
-    /// of it.
+    /// Starts a non-blocking connect. Once the socket is writable, [`Socket::is_connected`] returns the result.
     pub fn dial(address: SocketAddr) -> io::Result<Self> {
         let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
@@ -73,12 +71,12 @@ impl Socket {
         }
     }
 
-    /// Takes over what a listener has accepted, blocking or not.
+    /// Wraps an accepted socket, blocking or not.
     pub fn accepted(stream: impl Into<OwnedFd>) -> Self {
         Self(stream.into().into())
     }
 
-    /// Whether a dialled socket is connected by now; an error if it will not be.
+    /// Whether a dialled socket is connected yet; an error if the attempt failed.
     pub fn is_connected(&self) -> io::Result<bool> {
         if let Some(error) = self.0.take_error()? {
             return Err(error);
@@ -105,7 +103,8 @@ impl Socket {
         self.0.set_read_timeout(timeout)
     }
 
-    /// A write that waits longer for room fails with `WouldBlock`, [`Socket::send_file`] too; `None` waits for ever.
+    /// Sets the time after which a blocked write or [`Socket::send_file`] fails with `WouldBlock`; `None` waits
+    /// indefinitely.
     pub fn set_write_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
         self.0.set_write_timeout(timeout)
     }
@@ -115,8 +114,8 @@ impl Socket {
         self.0.set_nodelay(true)
     }
 
-    /// Lets the connection fail within a minute if the machine at its other end is gone (`tcp(7)`, `SO_KEEPALIVE`): whoever
-    /// only waits, for a request or for an answer, sends nothing that would tell.
+    /// Makes the connection fail within a minute if the peer machine is gone (`tcp(7)`, `SO_KEEPALIVE`). A side that
+    /// only waits sends nothing and would otherwise not notice.
     pub fn keep_alive(&self) -> io::Result<()> {
         sockopt::set_tcp_keepidle(&self.0, IDLE)?;
         sockopt::set_tcp_keepintvl(&self.0, INTERVAL)?;
@@ -124,20 +123,19 @@ impl Socket {
         Ok(sockopt::set_socket_keepalive(&self.0, true)?)
     }
 
-    /// Lets the connection fail when the other machine has acknowledged nothing of what was sent for so long
-    /// (`TCP_USER_TIMEOUT`).
+    /// Makes the connection fail if sent data stays unacknowledged for `timeout` (`TCP_USER_TIMEOUT`).
     pub fn set_user_timeout(&self, timeout: Duration) -> io::Result<()> {
         let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         Ok(sockopt::set_tcp_user_timeout(&self.0, timeout_ms)?)
     }
 
-    /// Ends a direction or both. Whoever is blocked in it on another thread wakes up.
+    /// Shuts down one or both directions, waking threads blocked on them.
     pub fn shutdown(&self, how: Shutdown) -> io::Result<()> {
         self.0.shutdown(how)
     }
 
-    /// Waits at most `timeout` until a write would be taken; also a socket that has failed takes one, to say so. The kernel
-    /// calls a socket writable when a third of its buffer is free.
+    /// Waits up to `timeout` until the socket is writable or has failed. The kernel reports a socket as writable when a
+    /// third of its buffer is free.
     pub fn wait_writable(&self, timeout: Duration) -> io::Result<bool> {
         let timeout = Timespec::try_from(timeout).map_err(io::Error::other)?;
         match poll(&mut [PollFd::new(&self.0, PollFlags::OUT)], Some(&timeout)) {
@@ -147,7 +145,7 @@ impl Socket {
         }
     }
 
-    /// Which of these have something to read, or have ended, by their places. Waits at most `timeout` for the first.
+    /// Returns the indexes of the sockets that are readable or closed, waiting up to `timeout` for the first.
     pub fn readable(sockets: &[&Self], timeout: Duration) -> io::Result<Vec<usize>> {
         let timeout = Timespec::try_from(timeout).map_err(io::Error::other)?;
         let mut polled: Vec<_> = sockets.iter().map(|socket| PollFd::new(&socket.0, PollFlags::IN)).collect();
@@ -160,7 +158,7 @@ impl Socket {
         Ok(ready.map(|(place, _)| place).collect())
     }
 
-    /// Bytes on their way that the other machine has not acknowledged; 0 if the kernel does not say.
+    /// Returns the bytes that the peer has not acknowledged; 0 if the kernel does not report them.
     #[must_use]
     pub fn unsent_bytes(&self) -> u64 {
         unsent_bytes(self.0.as_fd())
@@ -175,17 +173,16 @@ impl Socket {
         }
     }
 
-    /// Sends at most `length` bytes of `file`, from `offset` on, from the page cache without passing through this process
-    /// (`sendfile(2)`). Returns how many have gone: 0 at the end of the file. The socket refers to the file's own pages
-    /// until they are acknowledged.
+    /// Sends up to `length` bytes of `file` at `offset` directly from the page cache (`sendfile(2)`). Returns the bytes
+    /// sent, or 0 at end of file. The socket references the file's pages until they are acknowledged.
     ///
-    /// `None` says that there is no such way out of this file or into this socket, and that nothing has gone: the caller
-    /// reads the bytes and writes them.
+    /// `None` means that this file or socket does not support it and nothing was sent; the caller must read and write
+    /// the bytes itself.
     pub fn send_file(&self, file: BorrowedFd<'_>, offset: u64, length: usize) -> io::Result<Option<usize>> {
         let mut at = offset;
         match rustix::fs::sendfile(&self.0, file, Some(&mut at), length) {
             Ok(sent) => Ok(Some(sent)),
-            // After which a program is told to read and write (`sendfile(2)`).
+            // For these errors, `sendfile(2)` recommends falling back to read and write.
             Err(Errno::INVAL | Errno::NOSYS) => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -212,7 +209,7 @@ impl Write for &Socket {
     }
 }
 
-/// For a poll that waits for many.
+/// Allows polling many sockets at once.
 impl AsFd for Socket {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
@@ -236,7 +233,7 @@ mod tests {
         (calling, Socket::accepted(listener.accept().unwrap().0))
     }
 
-    /// Sends until the other side, which does not read, has no more room. Returns how many bytes went.
+    /// Sends until the buffers of the non-reading peer are full. Returns the bytes sent.
     fn fill(socket: &Socket) -> usize {
         socket.set_nonblocking(true).unwrap();
         let sent = std::iter::from_fn(|| { socket }.write(&[0; 65_536]).ok()).sum();

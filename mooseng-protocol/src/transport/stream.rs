@@ -1,4 +1,4 @@
-//! One connection, used by one caller at a time: what is sent and received passes through no other thread.
+//! A connection used by one caller at a time, with no intermediate thread.
 
 use std::io::IoSlice;
 use std::net::ToSocketAddrs;
@@ -21,7 +21,7 @@ use crate::status::{CallError, TransportError};
 /// A peer that takes no bytes for this long is dead.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Both halves in one hand.
+/// Both halves of a connection.
 #[derive(Debug)]
 pub struct FrameStream {
     reader: FrameReader,
@@ -44,7 +44,7 @@ impl FrameStream {
         })
     }
 
-    /// Connects to `address` ("host:port"), and both sides prove that they belong together, within `timeout` for each step.
+    /// Connects to `address` ("host:port") and authenticates both sides, with `timeout` for each step.
     pub fn connect(
         address: &str,
         caller: &Caller,
@@ -101,8 +101,8 @@ impl FrameStream {
         }
     }
 
-    /// Hears out whoever has opened this connection, for [`HANDSHAKE_MAX`] at most, and welcomes it with what `greet` says.
-    /// After an error, of which the caller has been told, the connection is of no use.
+    /// Runs the accepting side of the handshake, for at most [`HANDSHAKE_MAX`], and replies with the result of `greet`.
+    /// An error is reported to the peer and leaves the connection unusable.
     pub fn welcome(
         &mut self,
         keys: &Keyring,
@@ -136,14 +136,13 @@ impl FrameStream {
 
     fn refuse(&mut self, reply: Header, error: CallError) -> CallError {
         let header = Header { flags: reply.flags | FLAG_ERROR, ..reply };
-        // The other side may have gone; nothing is lost by it.
+        // The peer may have disconnected, which is harmless.
         drop(self.writer.send(header, &error.to_reply(), &[]));
         error
     }
 
-    /// Sends `request` and waits for its reply, at most `timeout` for each piece of it. A payload of the reply is to be
-    /// read next, by [`FrameReader::read_payload`] of [`FrameStream::reader`]. After a transport's error the stream is
-    /// of no more use.
+    /// Sends `request` and waits for its reply, with `timeout` for each read. Read any reply payload next, with
+    /// [`FrameReader::read_payload`] on [`FrameStream::reader`]. The stream is unusable after a transport error.
     pub fn call<R: Rpc>(
         &mut self,
         request: &R,
@@ -154,7 +153,7 @@ impl FrameStream {
         self.receive_reply::<R>(id, timeout)
     }
 
-    /// Sends `request` without waiting; the answer is fetched by [`FrameStream::receive_reply`] with the id returned.
+    /// Sends `request` without waiting. Pass the returned id to [`FrameStream::receive_reply`].
     pub fn send<R: Rpc>(
         &mut self,
         request: &R,
@@ -168,8 +167,8 @@ impl FrameStream {
         Ok(id)
     }
 
-    /// As [`FrameStream::send`], to a peer that may take the request slowly: each time that the socket has taken nothing for
-    /// its write time-out, `keep_trying` says whether to go on. A request that was given up has timed out.
+    /// Like [`FrameStream::send`], for a slow peer. After each write timeout without progress, `keep_trying` decides
+    /// whether to continue. An abandoned request is reported as timed out.
     pub fn send_while<R: Rpc>(
         &mut self,
         request: &R,
@@ -190,7 +189,7 @@ impl FrameStream {
         }
     }
 
-    /// Sends `request`, to which no reply will come.
+    /// Sends `request` without expecting a reply.
     pub fn send_one_way<R: Rpc>(&mut self, request: &R) -> Result<(), TransportError> {
         self.writer.send(Header { kind: R::KIND, flags: FLAG_ONE_WAY, ..Header::default() }, request, &[])
     }
@@ -206,7 +205,7 @@ impl FrameStream {
         decode_reply::<R>(&frame, self.reader.peer())
     }
 
-    /// The socket, for whoever waits for several.
+    /// Returns the socket, for polling.
     #[must_use]
     pub fn socket(&self) -> &Socket {
         self.writer.socket()
@@ -222,7 +221,7 @@ impl FrameStream {
         &mut self.writer
     }
 
-    /// Parts the halves, for two threads.
+    /// Splits the stream for use by two threads.
     #[must_use]
     pub fn split(self) -> (FrameReader, FrameWriter) {
         (self.reader, self.writer)
@@ -242,20 +241,19 @@ pub(super) fn decode_reply<R: Rpc>(frame: &Frame, peer: &str) -> Result<R::Reply
     Ok(R::Reply::decode(frame.body.clone()).map_err(bad)?)
 }
 
-/// Why a connection does not go on.
+/// A failed handshake on the accepting side.
 #[derive(Debug, thiserror::Error)]
 pub enum NotWelcome {
-    /// Nobody has proved a role on it.
+    /// The peer did not authenticate.
     #[error(transparent)]
     Stranger(CallError),
-    /// The caller has proved its role, and does not fit, or is gone.
+    /// The peer authenticated, but is incompatible or has disconnected.
     #[error(transparent)]
     Known(CallError),
 }
 
-/// What the accepting side finds in the hello of a caller that has proved its role: that the two fit together, or the
-/// rejection that closes the connection. A hello with an all-zero cluster id comes from a part that has yet to learn it, and
-/// passes.
+/// Checks that an authenticated caller is compatible; an error closes the connection. An all-zero cluster id, from a
+/// node that does not know its cluster yet, is accepted.
 pub fn greet(hello: &pb::Hello, mine: &pb::HelloReply) -> Result<(), CallError> {
     let unknown = hello.cluster_id.iter().all(|byte| *byte == 0);
     if !unknown && hello.cluster_id != mine.cluster_id {
@@ -268,7 +266,7 @@ pub fn greet(hello: &pb::Hello, mine: &pb::HelloReply) -> Result<(), CallError> 
     share_a_level(hello, mine)
 }
 
-/// Refuses a part that cannot read what this one may write, or the other way round.
+/// Rejects a node if either side may write formats that the other cannot read.
 fn share_a_level(hello: &pb::Hello, mine: &pb::HelloReply) -> Result<(), CallError> {
     let reject = |message| Err(CallError::Rejected { message });
     let (name, own) = (&hello.name, Levels::said(mine.level_lowest, mine.level_highest).unwrap_or(SUPPORTED));

@@ -174,7 +174,7 @@ fn parts_without_a_common_level_do_not_mix_and_are_told_which_of_them_to_upgrade
     assert!(refused(&theirs(2, 1), &mine((1, 2), 1)).contains("no range"));
 }
 
-/// Somebody connects and does `strange`; what the called side makes of it, and what the stranger was sent.
+/// Connects a peer that runs `strange`. Returns the accepting side's error and the bytes that the peer received.
 fn stranger(strange: impl FnOnce(&mut TcpStream)) -> (NotWelcome, Vec<u8>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -186,7 +186,7 @@ fn stranger(strange: impl FnOnce(&mut TcpStream)) -> (NotWelcome, Vec<u8>) {
     assert!(begun.elapsed() < HANDSHAKE_MAX + SOON, "{:?}", begun.elapsed());
     drop(called);
     let mut sent = Vec::new();
-    // What it had not read yet resets the connection; what was sent to it before counts.
+    // Unread data causes a connection reset; the bytes received before it still count.
     drop(socket.read_to_end(&mut sent));
     (refused, sent)
 }

@@ -3,7 +3,7 @@
 
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 
-/// Bytes in the send queue of `socket` that the other machine has not acknowledged; 0 if the kernel does not say.
+/// Returns the unacknowledged bytes in the send queue of `socket`; 0 if the kernel does not report them.
 pub(super) fn unsent_bytes(socket: BorrowedFd<'_>) -> u64 {
     let mut bytes: libc::c_int = 0;
     // SAFETY: the descriptor is open for the duration of the borrow, and the call writes one `int`, which outlives it.

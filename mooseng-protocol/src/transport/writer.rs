@@ -34,8 +34,8 @@ impl FrameWriter {
         if payload.is_empty() { self.flush_head() } else { self.flush_with(payload, &mut || false) }
     }
 
-    /// Sends as much of a frame as the socket takes without waiting. Unless that is all, returns how many bytes of the payload have gone:
-    /// then [`Self::finish`] must be the next call.
+    /// Sends as much of a frame as possible without blocking. If incomplete, returns the payload bytes sent, and
+    /// [`Self::finish`] must be called next.
     pub fn begin(
         &mut self,
         header: Header,
@@ -50,7 +50,7 @@ impl FrameWriter {
         Ok((sent < head + payload.len()).then_some(sent.saturating_sub(head)))
     }
 
-    /// Sends what [`Self::begin`] has left of its frame; `rest` is that of the payload.
+    /// Completes the frame started by [`Self::begin`]; `rest` is the remaining payload.
     pub fn finish(&mut self, rest: &[u8]) -> Result<(), TransportError> {
         self.flush_with(&[IoSlice::new(rest)], &mut || false)
     }
@@ -66,7 +66,7 @@ impl FrameWriter {
         self.flush_head()
     }
 
-    /// The socket, for a caller that sends a payload itself, or is to shut it down under another.
+    /// Returns the socket, to send a payload directly or to shut it down while another thread uses it.
     #[must_use]
     pub fn socket(&self) -> &Arc<Socket> {
         &self.socket
@@ -94,7 +94,7 @@ impl FrameWriter {
         socket.write_all(&self.scratch).map_err(|source| self.io(source))
     }
 
-    /// After each write time-out in which the socket has taken nothing, `keep_trying` says whether to go on.
+    /// Writes the frame. After each write timeout without progress, `keep_trying` decides whether to continue.
     pub(super) fn flush_with(
         &mut self,
         payload: &[IoSlice<'_>],

@@ -1,4 +1,4 @@
-//! What no two copies of a chunk may share.
+//! Failure domains that no two copies of a chunk may share.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,8 +19,8 @@ pub enum Distinguish {
 }
 
 impl Distinguish {
-    /// The first of the listed labels that a server has: the one that its copy stands for. `None` if it has none of them,
-    /// or if labels are not what copies are distinguished by.
+    /// Returns the first listed label that a server has, which its copy counts for. Returns `None` if it has none, or
+    /// if copies are not distinguished by label.
     #[must_use]
     pub fn label_of<'a>(&'a self, labels: &Labels) -> Option<&'a Label> {
         match self {

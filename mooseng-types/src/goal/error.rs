@@ -1,12 +1,12 @@
-//! Why a text is no goal.
+//! Goal parse errors.
 
 /// What is wrong with a goal, and where.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("at character {}: {problem}", .at + 1)]
 pub struct GoalError {
-    /// After how many bytes.
+    /// The byte offset.
     pub at: usize,
-    /// What.
+    /// The kind of error.
     pub problem: GoalProblem,
 }
 
@@ -14,12 +14,12 @@ pub struct GoalError {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum GoalProblem {
-    /// Something else should be there.
+    /// An unexpected character.
     #[error("expected {expected}, found {}", found.map_or_else(|| "the end".to_owned(), |c| format!("{c:?}")))]
     Expected {
-        /// What.
+        /// The expected input.
         expected: &'static str,
-        /// What is there; `None`: the end.
+        /// The character found, or `None` at the end.
         found: Option<char>,
     },
     /// More copies than [`COPIES_MAX`](super::COPIES_MAX).
@@ -31,7 +31,7 @@ pub enum GoalProblem {
     /// Nested deeper than [`NESTING_MAX`](super::NESTING_MAX).
     #[error("more than {} brackets and negations within each other", super::NESTING_MAX)]
     TooDeep,
-    /// A word that is no label: too long, or with `-` or `_` at its end.
+    /// An invalid label: too long, or ending in `-` or `_`.
     #[error("a label has at most 32 characters and ends in a letter or a digit")]
     Label,
     /// A range whose end comes before its beginning.

@@ -1,11 +1,11 @@
-//! What is asked of a server's labels.
+//! Label expressions: conditions on a server's labels.
 
 use std::fmt;
 
 use crate::label::{Label, Labels};
 
-/// A condition on the labels of a server. There is one form of each: what joins several of a kind joins at least two, none of
-/// which is of the same kind.
+/// A condition on a server's labels, in canonical form: an "and" or "or" node has at least two children, none of its
+/// own kind.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LabelExpression(Node);
 
@@ -26,7 +26,7 @@ impl LabelExpression {
         Self(Node::Has(label))
     }
 
-    /// The opposite; the opposite of that is the first again.
+    /// Negates an expression; double negation cancels.
     pub(super) fn not(of: Self) -> Self {
         match of.0 {
             Node::Not(inner) => *inner,
@@ -61,13 +61,13 @@ impl LabelExpression {
         }
     }
 
-    /// Whether it asks for nothing.
+    /// Whether the expression is `*`.
     #[must_use]
     pub fn is_any(&self) -> bool {
         self.0 == Node::Any
     }
 
-    /// Whether a server with these labels is right.
+    /// Whether a server with these labels matches.
     #[must_use]
     pub fn matches(&self, labels: &Labels) -> bool {
         match &self.0 {
@@ -91,7 +91,7 @@ impl LabelExpression {
         }
     }
 
-    /// As part of something that binds stronger than "or".
+    /// Formats the expression as an operand that binds tighter than "or".
     fn fmt_tight(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if matches!(self.0, Node::AnyOf(_)) { write!(f, "[{self}]") } else { write!(f, "{self}") }
     }

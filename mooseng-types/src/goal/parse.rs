@@ -1,4 +1,4 @@
-//! Reads goals. The grammar is at the head of [`goal`](super).
+//! Parses goals. The grammar is at the top of [`goal`](super).
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use super::{COPIES_MAX, Code, DATA_PARTS, Distinguish, Goal, LabelExpression, NE
 use crate::label::Label;
 use crate::part::Part;
 
-/// A whole goal.
+/// Parses a complete goal.
 pub(super) fn goal(text: &str) -> Result<Goal, GoalError> {
     let mut parser = Parser { text, at: 0 };
     let code = if parser.takes(b'@') { Some(parser.code()?) } else { None };
@@ -37,7 +37,7 @@ impl<'a> Parser<'a> {
         self.text.get(self.at..).unwrap_or("")
     }
 
-    /// The next byte that is no space.
+    /// Returns the next non-space byte.
     fn peek(&mut self) -> Option<u8> {
         self.at += self.rest().bytes().take_while(|b| *b == b' ').count();
         self.rest().bytes().next()
@@ -53,7 +53,7 @@ impl<'a> Parser<'a> {
         GoalError::at(self.at, GoalProblem::Expected { expected, found: self.rest().chars().next() })
     }
 
-    /// What fits, from here on.
+    /// Consumes the bytes that satisfy `fits`.
     fn run(&mut self, fits: impl Fn(u8) -> bool) -> &'a str {
         let rest = self.rest();
         let length = rest.bytes().take_while(|b| fits(*b)).count();
@@ -81,7 +81,7 @@ impl<'a> Parser<'a> {
         self
     }
 
-    /// What follows an `@`: `8+2`, or the parity alone.
+    /// Parses the code after `@`: `8+2`, or the parity count alone.
     fn code(&mut self) -> Result<Code, GoalError> {
         let many = |expected| GoalProblem::Expected { expected, found: None };
         let (at, first) = (self.at, self.number(Part::DATA_MAX, &many("at most 32 data parts"))?);
@@ -94,7 +94,7 @@ impl<'a> Parser<'a> {
         Code::new(data, parity).ok_or(GoalError::at(at, few))
     }
 
-    /// What follows a code: servers for all parts, or for those with data and those with parity.
+    /// Parses the servers after a code: for all shards, or for data and parity shards.
     fn parts(&mut self, code: Code) -> Result<Vec<LabelExpression>, GoalError> {
         let data = if self.takes(b',') { self.servers()? } else { LabelExpression::ANY };
         let parity = if self.takes(b',') { self.servers()? } else { data.clone() };
@@ -209,7 +209,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// A label, or a range of letters; whether it was a word.
+    /// Parses a label or a letter range. Returns whether it was a word.
     fn item(&mut self, labels: &mut BTreeSet<Label>) -> Result<bool, GoalError> {
         let first = self.label("[ or a label")?;
         let letter = first.letter();

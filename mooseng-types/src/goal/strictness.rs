@@ -1,8 +1,8 @@
-//! How strictly labels are taken.
+//! How strictly labels are enforced.
 
 use std::fmt;
 
-/// What becomes of a copy for which no right server can be had.
+/// The placement policy when no matching server is available.
 ///
 /// | the right servers are | standard | strict | loose |
 /// |---|---|---|---|
@@ -12,7 +12,7 @@ use std::fmt;
 pub enum Strictness {
     /// Any other server, at once.
     Loose,
-    /// Any other server, unless the right ones only have much to do.
+    /// Any other server, unless the matching ones are only overloaded.
     #[default]
     Standard,
     /// Never another server.
@@ -20,7 +20,7 @@ pub enum Strictness {
 }
 
 impl Strictness {
-    /// All of them.
+    /// All policies.
     pub const ALL: [Self; 3] = [Self::Loose, Self::Standard, Self::Strict];
 
     /// Its name.
@@ -33,7 +33,7 @@ impl Strictness {
         }
     }
 
-    /// The one with this name, or with MooseFS's letter for it.
+    /// Parses a policy's name or its MooseFS letter.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         match text {

@@ -1,4 +1,4 @@
-//! Goals as people write them, and any that can be written.
+//! Tests of typical and generated goals.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -76,7 +76,7 @@ fn what_is_wrong_is_said_with_its_place() {
     }
     let long = vec!["A"; 200].join("+");
     assert_eq!(long.parse::<Goal>().unwrap_err().problem, GoalProblem::TooLong);
-    // Shown, it would be four bytes longer.
+    // The displayed form would be four bytes longer.
     let text = format!("{}:l", vec!["A"; 127].join("+"));
     assert_eq!((text.len(), text.parse::<Goal>().unwrap_err().problem), (255, GoalProblem::TooLong));
 }
@@ -126,7 +126,7 @@ fn expressions_match_by_their_labels() {
     assert_eq!((label("Y Z"), label("B Z"), label("A")), (Some("Y"), Some("B"), None));
 }
 
-/// The naive reading of an expression: the text is made beside its meaning.
+/// A naive model of an expression, which yields both its text and its meaning.
 #[derive(Clone, Debug)]
 enum Written {
     Label(&'static str),

@@ -1,4 +1,4 @@
-//! Entries of the log: stamp, request, then the command's number and its fields in the order of the type.
+//! Log entry encoding: timestamp, request, command tag, then the command's fields in declaration order.
 
 use mooseng_types::RequestId;
 
@@ -6,11 +6,11 @@ use super::{FORMAT, open};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::command::{Command, Entry, Request};
 
-/// Room for an entry without a payload.
+/// Buffer capacity for an entry without a payload.
 const USUAL_SIZE: usize = 96;
 
 impl Entry {
-    /// The entry as bytes, for the log.
+    /// Encodes the entry for the log.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut w = Writer::new(FORMAT, USUAL_SIZE + self.command.payload());
@@ -24,7 +24,7 @@ impl Entry {
         w.finish()
     }
 
-    /// Reads an entry back. Any bytes may be given.
+    /// Decodes an entry. Accepts arbitrary input.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let mut r = open(bytes)?;
         let entry = Self { stamp: r.time()?, request: r.option(request)?, command: Command::decode(&mut r)? };

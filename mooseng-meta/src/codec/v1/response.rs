@@ -1,4 +1,4 @@
-//! Answers, as they are stored.
+//! Encoding of stored replies.
 
 use mooseng_types::{ClassId, FsError};
 
@@ -19,11 +19,11 @@ mod tag {
     pub(super) const INODES: u8 = 9;
 }
 
-/// Room for an answer with attributes.
+/// Buffer capacity for a reply with attributes.
 const USUAL_SIZE: usize = 72;
 
 impl Response {
-    /// The answer as bytes.
+    /// Encodes the reply.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut w = Writer::new(FORMAT, USUAL_SIZE);
@@ -81,7 +81,7 @@ impl Response {
         }
     }
 
-    /// Reads an answer back.
+    /// Decodes a reply.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let mut r = open(bytes)?;
         let response = match r.u8()? {
@@ -94,7 +94,7 @@ impl Response {
         r.finish(response)
     }
 
-    /// Reads one answer that is not a batch's.
+    /// Decodes one non-batch reply.
     fn read(tag: u8, r: &mut Reader<'_>) -> Result<Self, CodecError> {
         Ok(match tag {
             tag::DONE => Self::Done,

@@ -1,6 +1,6 @@
-//! Values of rows.
+//! Encoding of row values.
 //!
-//! An object's row is of fixed width, because nearly every command reads and writes one:
+//! An inode row has a fixed width, because nearly every command reads and writes one:
 //!
 //! ```text
 //! 0 format | 1 kind | 2 mode u16 | 4 uid u32 | 8 gid u32 | 12 nlink u32 | 16 rdev u32 | 20 size u64
@@ -25,16 +25,16 @@ use crate::server::{ServerMode, ServerPlace, ServerRow};
 use crate::session::{SessionRecord, Window};
 use crate::settings::{NamedValues, Settings, Totals};
 
-/// Bytes of an object's row in its first format.
+/// Size of an inode row in format 1.
 const INODE_SIZE: usize = 80;
-/// The format of an object's row that says its class, and its bytes.
+/// The format and size of an inode row that includes the storage class.
 const INODE_WITH_CLASS: u8 = 2;
 const INODE_WITH_CLASS_SIZE: usize = 82;
 
-/// The format of a chunkserver's row that says where it stands.
+/// The format of a chunkserver row that includes its location.
 const SERVER_WITH_PLACE: u8 = 2;
 
-/// A value of a row: what the tables are made of.
+/// A value stored in a table row.
 pub(crate) trait RowValue: Sized {
     fn decode(bytes: &[u8]) -> Result<Self, CodecError>;
 }
@@ -44,7 +44,7 @@ fn put<const N: usize>(row: &mut [u8; INODE_WITH_CLASS_SIZE], at: usize, bytes: 
 }
 
 impl InodeRow {
-    /// The row as a cluster of this level has it.
+    /// Encodes the row for a cluster at this format level.
     pub(crate) fn encode(&self, level: Level) -> Bytes {
         let mut row = [0; INODE_WITH_CLASS_SIZE];
         let has_class = level >= Level::IDENTITY;
@@ -151,9 +151,9 @@ impl RowValue for Window {
 /// Inode numbers that are reserved for a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Reserved {
-    /// The lowest that may still be used.
+    /// The lowest number still available.
     pub(crate) next: InodeId,
-    /// Since when.
+    /// The time of the reservation.
     pub(crate) at: TimeNs,
 }
 
@@ -175,7 +175,7 @@ impl RowValue for Reserved {
 }
 
 impl ServerRow {
-    /// The row as a cluster of this level has it.
+    /// Encodes the row for a cluster at this format level.
     pub(crate) fn encode(&self, level: Level) -> Vec<u8> {
         let has_place = level >= Level::CLASSES;
         let format = if has_place { SERVER_WITH_PLACE } else { FORMAT };
@@ -240,7 +240,7 @@ impl RowValue for NamedValues {
     fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let mut r = open(bytes)?;
         let list = r.list(|r| Ok((r.text()?, r.text()?)))?;
-        // One value has one form.
+        // Only the canonical encoding is accepted.
         if !list.is_sorted_by(|(one, _), (next, _)| one < next) {
             return Err(CodecError::Value("order of settings"));
         }
@@ -310,7 +310,7 @@ impl RowValue for Membership {
     fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let mut r = open(bytes)?;
         let row = Self { epoch: r.var()?, members: r.list(member)? };
-        // Looked up by halving, so the order counts.
+        // Members are found by binary search, so they must be sorted.
         if !row.members.is_sorted_by(|one, next| one.id < next.id) {
             return Err(CodecError::Value("order of members"));
         }
@@ -318,7 +318,7 @@ impl RowValue for Membership {
     }
 }
 
-/// Index and term of the entry that a store began with: the group's founding, or that of a snapshot.
+/// Index and term of a store's base entry: the group's bootstrap or a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Base {
     pub(crate) index: u64,
@@ -342,7 +342,7 @@ impl RowValue for Base {
     }
 }
 
-/// The rolling hash of all changes up to the applied index; of fixed width, as a hash is large.
+/// The rolling hash of all changes up to the applied index. It has a fixed width because hashes are large.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Digest(pub(crate) u64);
 
@@ -365,8 +365,8 @@ impl RowValue for Digest {
     }
 }
 
-/// How far the table from servers to chunks is entered: from this chunk on what is older than the table is missing; `None`: it
-/// is complete.
+/// Progress of the server-to-chunk index. Chunks that predate the index are missing from this id on; `None` means it is
+/// complete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Indexed(pub(crate) Option<ChunkId>);
 
@@ -386,7 +386,7 @@ impl RowValue for Indexed {
     }
 }
 
-/// A row that is one number: an id that a key leads to, or the applied index.
+/// A row that holds one number: the id that a key maps to, or the applied index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Number(pub(crate) u64);
 
@@ -405,7 +405,7 @@ impl Number {
         SessionId::from_raw(self.0)
     }
 
-    /// `None` if the number is no server's.
+    /// Returns `None` if the number is not a valid server id.
     pub(crate) fn server(self) -> Option<ServerId> {
         u32::try_from(self.0).ok().map(ServerId::from_raw)
     }

@@ -1,4 +1,4 @@
-//! One of each thing that is encoded, and strategies that make any of them. It is long because it is a list: an entry for each kind.
+//! Sample values and proptest strategies for every encoded type. The file is long because it lists each kind.
 
 use bytes::Bytes;
 use mooseng_types::{
@@ -84,7 +84,7 @@ fn server() -> impl Strategy<Value = ServerId> {
     any::<u32>().prop_map(ServerId::from_raw)
 }
 
-/// With copies only, or with parts.
+/// Generates dead chunks with only copies, or with shards.
 pub(crate) fn dead_chunks() -> impl Strategy<Value = DeadChunk> {
     let parts = || vec((server(), 0..=Part::INDEX_MAX), 0..50);
     prop_oneof![vec((server(), Just(0)), 0..5), parts()].prop_map(DeadChunk)
@@ -207,7 +207,7 @@ fn topology(lines: &[([u8; 4], u8, String)]) -> Topology {
     Topology::parse(&lines.iter().map(line).collect::<String>()).unwrap()
 }
 
-/// Goals as people write them.
+/// Generates goals in user syntax.
 fn goals() -> impl Strategy<Value = Goal> {
     const GOALS: [&str; 7] = ["*", "2", "A,B", "3BC/[RACK]:s", "ssd&!x+A[B+C]", "3/AX-Z+hdd:l", "9*"];
     prop::sample::select(&GOALS[..]).prop_map(|text| text.parse().unwrap())
@@ -511,7 +511,7 @@ pub(crate) fn sample_topology() -> Topology {
     Topology::parse("* r1\n10.0.0.0/8 eu|r2\n").unwrap()
 }
 
-/// Those of level 3.
+/// Commands introduced at format level 3.
 fn commands_of_level_3() -> [Command; 12] {
     let (inode, class) = (InodeId::from_raw(300), ClassId::from_raw(300));
     let (chunk, version, server) = (ChunkId::from_raw(5), ChunkVersion::from_raw(6), ServerId::from_raw(7));
@@ -541,7 +541,7 @@ fn commands_of_level_3() -> [Command; 12] {
     ]
 }
 
-/// Those of level 4.
+/// Commands introduced at format level 4.
 fn commands_of_level_4() -> [Command; 8] {
     let inode = InodeId::from_raw(300);
     let class = Box::new(StorageClass { trash_retention_s: 3600, ..sample_class() });
@@ -558,7 +558,7 @@ fn commands_of_level_4() -> [Command; 8] {
     ]
 }
 
-/// Those of level 5.
+/// Commands introduced at format level 5.
 fn commands_of_level_5() -> [Command; 2] {
     let (chunk, version, server) = (ChunkId::from_raw(5), ChunkVersion::from_raw(6), ServerId::from_raw(7));
     [
@@ -597,7 +597,7 @@ fn command_of_level_8() -> Command {
     .into()
 }
 
-/// Some bytes of a chunk, the first and the last among them.
+/// Sample ranges that include the first and last byte of a chunk.
 pub(crate) fn sample_ranges() -> ByteRanges {
     [0..1, 300..4096, CHUNK_SIZE as u32 - 1..CHUNK_SIZE as u32].into_iter().collect()
 }

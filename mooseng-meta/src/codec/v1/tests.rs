@@ -1,4 +1,4 @@
-//! What is written is read back; nothing else is, and nothing panics. The bytes are those of the format's first day.
+//! Tests that values round-trip, invalid input is rejected without a panic, and the encoding never changes.
 
 use bytes::Bytes;
 use mooseng_types::{
@@ -85,7 +85,7 @@ fn membership() -> Membership {
     Membership { epoch: 300, members: vec![member(1, 0, true, true), member(2, 7, false, true)] }
 }
 
-/// Encodes and reads back.
+/// Encodes a row and checks that it decodes.
 fn row<T: RowValue + PartialEq + std::fmt::Debug>(row: T, encode: impl Fn(&T) -> Vec<u8>) -> Vec<u8> {
     let bytes = encode(&row);
     assert_eq!(T::decode(&bytes).as_ref(), Ok(&row));
@@ -217,7 +217,7 @@ fn keys() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// What the format was when it was fixed. A difference here is a new format, not a new fixture.
+/// The fixture is frozen. A difference requires a new format, not an updated fixture.
 #[test]
 fn the_bytes_are_those_of_the_formats_first_day() {
     let mut lines = Vec::new();
@@ -283,7 +283,7 @@ fn ranges_that_touch_are_empty_or_go_beyond_the_chunk_are_refused() {
             .map(|row| row.below.unwrap().patched.len())
     };
     assert_eq!(row(&[2, 0, 1, 1, 1]), Ok(2));
-    // The second begins where the first has ended; the first is empty; 64 MiB and one byte.
+    // The cases are adjacent ranges, an empty range, and a range that ends at 64 MiB plus one byte.
     for wrong in [&[2, 0, 1, 0, 1][..], &[1, 0, 0], &[1, 1, 0x80, 0x80, 0x80, 0x20]] {
         assert_eq!(row(wrong), Err(CodecError::Value("range")));
     }
@@ -392,7 +392,7 @@ proptest! {
         prop_assert_eq!(ChunkRow::decode(&bytes), Ok(row));
     }
 
-    /// Of each of its two formats a row has one form.
+    /// A row has exactly one encoding in each of its two formats.
     #[test]
     fn a_chunk_has_one_form(
         row in samples::chunk_rows(),
@@ -443,7 +443,7 @@ proptest! {
             }
             decode_all(&bytes);
         }
-        // A well-formed head, so that the fields of every command are reached.
+        // A valid header lets the input reach the fields of every command.
         let mut entry = vec![1, 0, 0, 0, 0, 0, 0, 0, 0, 0, tag];
         entry.extend_from_slice(&bytes);
         decode_all(&entry);
@@ -458,7 +458,7 @@ proptest! {
         decode_all(&bytes[..at]);
     }
 
-    /// What one value is decoded from, it is encoded to: no two forms of one value.
+    /// A decoded value encodes to the same bytes, so each value has one encoding.
     #[test]
     fn an_entry_has_one_form(entry in samples::entries(), at in any::<prop::sample::Index>(), new: u8) {
         let mut bytes = entry.encode();

@@ -1,4 +1,4 @@
-//! Rows of chunks, dead ones among them.
+//! Encoding of live and dead chunk rows.
 
 use mooseng_types::{Level, Part, ServerId};
 
@@ -7,19 +7,19 @@ use crate::chunk::{Below, ChunkRow};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::layout::{Layout, Stripe};
 
-/// The format of rows that tell parts of a chunk from whole copies.
+/// The format of rows that distinguish shards from full copies.
 const WITH_PARTS: u8 = 2;
-/// The format of the row of a patch.
+/// The format of a patch row.
 const PATCH: u8 = 3;
 
-/// Numbers of the layouts; never used again for another.
+/// Layout tags. A tag is never reused.
 mod tag {
     pub(super) const COPIES: u8 = 0;
     pub(super) const STRIPED: u8 = 1;
 }
 
 impl Writer {
-    /// How a chunk lies, in a row or a command.
+    /// Writes a chunk layout in a row or command.
     pub(crate) fn layout(&mut self, layout: &Layout) {
         match layout {
             Layout::Copies(servers) => {
@@ -50,8 +50,8 @@ impl Reader<'_> {
 }
 
 impl ChunkRow {
-    /// The row as a cluster of this level has it. Below the level of layouts there are only copies. Should there be a stripe all
-    /// the same, its row is of the later format, as the first cannot say it. Only a patch has the format of one.
+    /// Encodes the row for a cluster at this format level. Levels that predate layouts have only copies; a stripe still
+    /// uses the later format, because the first cannot represent it. Only patches use the patch format.
     pub(crate) fn encode(&self, level: Level) -> Vec<u8> {
         let plain = match &self.layout {
             Layout::Copies(servers) if level < Level::IDENTITY && self.below.is_none() => Some(servers),
@@ -109,13 +109,13 @@ impl RowValue for ChunkRow {
     }
 }
 
-/// What is still to be deleted of a dead chunk: on which server, and the index of the part there; 0 is a whole copy.
+/// The remaining deletions of a dead chunk, as server and shard index. Index 0 is a full copy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct DeadChunk(pub(crate) Vec<(ServerId, u8)>);
 
 impl DeadChunk {
-    /// The row as a cluster of this level has it. Below the level of parts there are only whole copies. Should there be a part all
-    /// the same, its row is of the later format, as the first would call it a copy.
+    /// Encodes the row for a cluster at this format level. Levels that predate shards have only full copies; a shard
+    /// still uses the later format, because the first would record it as a copy.
     pub(crate) fn encode(&self, level: Level) -> Vec<u8> {
         let with_parts = level >= Level::IDENTITY || self.0.iter().any(|(_, index)| *index != 0);
         let mut w = Writer::new(if with_parts { WITH_PARTS } else { FORMAT }, 16);

@@ -1,7 +1,7 @@
-//! Rows of storage classes, and what rows and commands have of servers.
+//! Encoding of storage class rows, and of the server fields in rows and commands.
 //!
-//! Goals are kept as the text that people read: its grammar only grows, and what is written is the one form in which a goal is shown. A class
-//! that keeps deleted objects begins with the time for which it does. One that keeps none has no such field, as before level 4.
+//! Goals are stored as their canonical display text, whose grammar is only ever extended. A class with a trash
+//! retention starts with that time. A class without one omits the field, as at format levels below 4.
 
 use bytes::Bytes;
 use mooseng_types::{ClassName, DESCRIPTION_MAX, Goal, Label, Labels, StorageClass, Strictness, Topology};
@@ -10,10 +10,10 @@ use super::{FORMAT, RowValue, open};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::server::{ServerMode, ServerPlace};
 
-/// The format of the row of a class that keeps deleted objects.
+/// The row format of a class with a trash retention.
 const KEEPING: u8 = 2;
 
-/// Numbers of the ways to take labels; never used again for another.
+/// Tags of the label strictness modes. A tag is never reused.
 const STRICTNESS: [(Strictness, u8); 3] =
     [(Strictness::Loose, 0), (Strictness::Standard, 1), (Strictness::Strict, 2)];
 
@@ -22,7 +22,7 @@ impl Writer {
         self.bytes(goal.to_string().as_bytes());
     }
 
-    /// A class in a row or a command, whose format or number tells whether it keeps deleted objects.
+    /// Writes a class. The row format or command tag indicates whether it has a trash retention.
     pub(crate) fn class(&mut self, class: &StorageClass) {
         if class.trash_retention_s > 0 {
             self.var(class.trash_retention_s.into());
@@ -41,7 +41,7 @@ impl Writer {
         self.bytes(class.description.as_bytes());
     }
 
-    /// A server's place in a row or a command.
+    /// Writes a server's location in a row or command.
     pub(crate) fn place(&mut self, place: &ServerPlace) {
         self.var(place.labels.iter().len() as u64);
         place.labels.iter().for_each(|label| self.bytes(label.as_str().as_bytes()));
@@ -49,12 +49,12 @@ impl Writer {
         self.bytes(place.rack.as_bytes());
     }
 
-    /// Where machines stand, in a row or a command: the text in which it is shown.
+    /// Writes the topology as its display text.
     pub(crate) fn topology(&mut self, topology: &Topology) {
         self.bytes(topology.to_string().as_bytes());
     }
 
-    /// A server's mode in a row or a command.
+    /// Writes a server's mode in a row or command.
     pub(crate) fn mode(&mut self, mode: ServerMode) {
         match mode {
             ServerMode::Normal => self.u8(0),
@@ -74,7 +74,7 @@ impl Reader<'_> {
         goal.ok_or(CodecError::Value("goal"))
     }
 
-    /// A class that keeps deleted objects.
+    /// Reads a class with a trash retention.
     pub(crate) fn keeping_class(&mut self) -> Result<StorageClass, CodecError> {
         let TrashRetention(trash_retention_s) = self.retention()?;
         Ok(StorageClass { trash_retention_s, ..self.class()? })
@@ -82,11 +82,11 @@ impl Reader<'_> {
 
     fn retention(&mut self) -> Result<TrashRetention, CodecError> {
         let seconds = self.narrow()?;
-        // There is one form for a class that keeps none.
+        // A class without a retention has only one encoding, which omits the field.
         if seconds == 0 { Err(CodecError::Value("time in the trash")) } else { Ok(TrashRetention(seconds)) }
     }
 
-    /// A class that keeps none.
+    /// Reads a class without a trash retention.
     pub(crate) fn class(&mut self) -> Result<StorageClass, CodecError> {
         let name = ClassName::parse(&self.text()?).map_err(|_| CodecError::Value("class name"))?;
         let class = StorageClass {
@@ -117,7 +117,7 @@ impl Reader<'_> {
 
     pub(crate) fn place(&mut self) -> Result<ServerPlace, CodecError> {
         let labels = self.list(|r| Label::parse(&r.text()?).map_err(|_| CodecError::Value("label")))?;
-        // Of a set there is one form.
+        // A set has only one encoding: sorted.
         if !labels.is_sorted_by(|one, next| one < next) {
             return Err(CodecError::Value("order of labels"));
         }
@@ -142,7 +142,7 @@ impl Reader<'_> {
     }
 }
 
-/// The row that says where machines stand.
+/// Encodes the topology row.
 pub(crate) fn encode_topology(topology: &Topology) -> Bytes {
     let mut w = Writer::new(FORMAT, 64);
     w.topology(topology);
@@ -157,7 +157,7 @@ impl RowValue for Topology {
     }
 }
 
-/// A row of a class as it is stored.
+/// Encodes a class row.
 pub(crate) fn encode(class: &StorageClass) -> Bytes {
     let mut w = Writer::new(if class.trash_retention_s > 0 { KEEPING } else { FORMAT }, 64);
     w.class(class);
@@ -176,7 +176,7 @@ impl RowValue for StorageClass {
     }
 }
 
-/// How long objects of a class can be had back after they were deleted, in seconds; the rest of the row is not read.
+/// A class's trash retention in seconds. Decoding ignores the rest of the row.
 pub(crate) struct TrashRetention(pub(crate) u32);
 
 impl RowValue for TrashRetention {

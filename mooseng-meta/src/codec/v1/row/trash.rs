@@ -1,4 +1,4 @@
-//! Rows of what is in the trash.
+//! Encoding of trash rows.
 
 use bytes::Bytes;
 
