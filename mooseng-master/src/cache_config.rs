@@ -1,41 +1,42 @@
-//! Limits of the cache of metadata rows, and which tables share it.
+//! Limits of the metadata row cache, and its division among tables.
 
 use mooseng_types::tuning::CACHE_BYTES_MIN;
 
-/// Rows that are used alike have a share of the cache of their own, so that one kind cannot push out another.
+/// A class of rows with a similar access pattern. Each has its own share of the cache, so that one cannot evict
+/// another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Table {
-    /// Attributes of objects.
+    /// Inode attributes.
     Inodes,
-    /// Names in directories, absent ones too.
+    /// Directory entries, including negative ones.
     Entries,
-    /// What small files hold.
+    /// The content of inline files.
     Content,
-    /// Chunks, and which of them a file has.
+    /// Chunks, and the chunk lists of files.
     Chunks,
-    /// Everything else: extended attributes, links' targets, sessions, servers.
+    /// All other rows: extended attributes, symlink targets, sessions, servers.
     Others,
 }
 
-/// How much the cache may hold.
+/// The size limits of the cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CacheConfig {
-    /// Bytes of keys and values, with what it costs to keep them.
+    /// The capacity in bytes for keys, values and their overhead.
     pub capacity_bytes: u64,
-    /// What a row costs beside its key and value, in bytes: slots of the table and the allocations' heads.
+    /// The overhead per row in bytes: hash table slots and allocation headers.
     pub row_overhead_bytes: u64,
 }
 
-/// Why a cache cannot be as it is configured.
+/// The error for a cache size below the minimum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0} bytes are too few for the cache of metadata: give at least {CACHE_BYTES_MIN}")]
 pub struct TooSmall(pub u64);
 
 impl Table {
-    /// All of them.
+    /// All tables.
     pub const ALL: [Self; 5] = [Self::Inodes, Self::Entries, Self::Content, Self::Chunks, Self::Others];
 
-    /// That of a row with this key.
+    /// Returns the table of the row with this key.
     #[must_use]
     pub fn of(key: &[u8]) -> Self {
         match key.first() {
@@ -47,7 +48,7 @@ impl Table {
         }
     }
 
-    /// As status calls it.
+    /// Returns the name used in status output.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -59,7 +60,7 @@ impl Table {
         }
     }
 
-    /// Its part of the cache, in percent.
+    /// Returns the table's share of the cache, in percent.
     #[must_use]
     pub fn share_percent(self) -> u64 {
         match self {
@@ -69,7 +70,7 @@ impl Table {
         }
     }
 
-    /// Its part of a cache of this size.
+    /// Returns the table's share, in bytes, of a cache of this size.
     #[must_use]
     pub fn share(self, capacity_bytes: u64) -> u64 {
         capacity_bytes / 100 * self.share_percent() + capacity_bytes % 100 * self.share_percent() / 100
@@ -77,17 +78,17 @@ impl Table {
 }
 
 impl CacheConfig {
-    /// A cache of this size.
+    /// Returns the configuration for a cache of this size.
     #[must_use]
     pub fn new(capacity_bytes: u64) -> Self {
         Self { capacity_bytes, row_overhead_bytes: 96 }
     }
 
-    /// The same, if it is large enough to be of use.
+    /// Returns the configuration for a cache of this size, if it is large enough to be useful.
     ///
     /// # Errors
     ///
-    /// [`TooSmall`] says how large it must be.
+    /// [`TooSmall`], whose message gives the minimum size.
     pub fn checked(capacity_bytes: u64) -> Result<Self, TooSmall> {
         if capacity_bytes < CACHE_BYTES_MIN {
             Err(TooSmall(capacity_bytes))
@@ -96,7 +97,7 @@ impl CacheConfig {
         }
     }
 
-    /// How many rows of a table to expect: inodes and entries take about 120 bytes.
+    /// Returns the expected number of rows of a table. Inodes and entries take about 120 bytes each.
     #[must_use]
     pub fn expected_rows(&self, table: Table) -> usize {
         let rows = table.share(self.capacity_bytes) / (self.row_overhead_bytes + 120);

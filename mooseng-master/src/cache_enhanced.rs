@@ -1,12 +1,12 @@
-//! The cache of metadata rows: decoded inodes, entries and chunks, absent ones too. `docs/metadata-cache.md` says how to
-//! size it and what its counts mean.
+//! The metadata row cache: decoded inodes, entries and chunks, including negative entries. See `docs/metadata-cache.md`
+//! for sizing and counters.
 //!
-//! A lookup in the store costs some microseconds even when all of it is in memory; here it costs a hash. Bounded in
-//! bytes, with a share for each [`Table`], and scan-resistant (S3-FIFO), so that one walk over the tree does not push out what is used all
-//! day. It sits below the namespace's own table of changed rows, so a row being flushed is never asked for here until the store has
-//! it; [`CachedStore::write`] brings the cache up to date before it returns.
+//! A store lookup costs a few microseconds even when the store is fully in memory; a cache lookup costs a hash. The
+//! cache is bounded in bytes, with a share for each [`Table`], and is scan-resistant (S3-FIFO), so that a tree walk
+//! does not evict hot rows. It sits below the namespace's table of dirty rows, so a row being flushed is never
+//! requested here until the store has it; [`CachedStore::write`] updates the cache before it returns.
 //!
-//! All stores of a process share one [`RowCache`]: a busy cell may use what an idle one does not.
+//! All stores of a process share one [`RowCache`], so a busy cell can use space that an idle one does not.
 
 mod hot;
 
@@ -23,21 +23,23 @@ use crate::cache_config::{CacheConfig, Table};
 
 pub use hot::HotRows;
 
-/// Of so many entries of a directory one after the other, all are taken to be cached if the first is: to look for each costs as much as to read it.
+/// The number of consecutive directory entries assumed to be cached if the first one is. Checking each would cost as
+/// much as reading it.
 const LIKE_THE_FIRST: usize = 32;
-/// Rows of a listing that are kept: a client asks for the names one by one afterwards.
+/// The maximum number of rows cached from a listing. Clients typically look up the names individually afterwards.
 const PREFETCHED_MAX: usize = 4096;
-/// The prefix of a directory's entries has so many bytes: the table's and an inode's.
+/// The length of the key prefix of a directory's entries: the table tag and an inode number.
 const DIRECTORY_PREFIX: usize = 9;
 
-/// Which store a row is of, and its key there.
+/// The store number and key of a row.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct RowKey {
     store: u64,
     key: Box<[u8]>,
 }
 
-/// A [`RowKey`] to look for. It has the same hash, because the fields are hashed in order and a box as what is in it.
+/// A borrowed [`RowKey`] for lookups. It has the same hash, because fields are hashed in order and a box hashes as its
+/// content.
 #[derive(Hash)]
 struct Wanted<'a> {
     store: u64,
@@ -61,7 +63,7 @@ impl Weighter<RowKey, Option<Row>> for RowWeight {
     }
 }
 
-/// Counts the rows that had to go.
+/// Counts evicted rows.
 #[derive(Clone, Debug, Default)]
 struct Evictions(Arc<AtomicU64>);
 
@@ -75,7 +77,7 @@ impl Lifecycle<RowKey, Option<Row>> for Evictions {
     }
 }
 
-/// The rows of one table, of all stores.
+/// The cached rows of one table, across all stores.
 #[derive(Debug)]
 struct TableCache {
     rows: Cache<RowKey, Option<Row>, RowWeight, DefaultHashBuilder, Evictions>,
@@ -85,7 +87,7 @@ struct TableCache {
     evictions: Evictions,
 }
 
-/// The cache of all stores of a process.
+/// The row cache shared by all stores of a process.
 #[derive(Clone, Debug)]
 pub struct RowCache(Arc<Shared>);
 
@@ -95,10 +97,10 @@ struct Shared {
     tables: [TableCache; Table::ALL.len()],
     configured_bytes: u64,
     capacity_bytes: AtomicU64,
-    /// Stores so far. No number is used again, so what a store that was replaced has left behind is found by nobody.
+    /// The number of stores created. Numbers are never reused, so rows left by a replaced store are never found.
     stores: AtomicU64,
-    /// Whoever brings in rows that nobody has asked for holds this, and none come in while a batch is written: what was read before it would
-    /// stay for ever.
+    /// Held while prefetched rows are inserted. None are inserted while a batch is written, because a row read before
+    /// the batch would stay stale forever.
     writes: Mutex<Writes>,
 }
 
@@ -109,7 +111,7 @@ struct Writes {
 }
 
 impl RowCache {
-    /// An empty cache.
+    /// Creates an empty cache.
     #[must_use]
     pub fn new(config: CacheConfig) -> Self {
         let table = |table: Table| {
@@ -133,7 +135,7 @@ impl RowCache {
         }))
     }
 
-    /// Puts the cache before `store`.
+    /// Wraps `store` with this cache.
     #[must_use]
     pub fn before<S: MetaStore>(&self, store: S) -> CachedStore<S> {
         let number = self.0.stores.fetch_add(1, Ordering::Relaxed);
@@ -188,7 +190,7 @@ impl<S> CachedStore<S> {
         self.cache.table(&key).rows.insert(RowKey { store: self.number, key }, row);
     }
 
-    /// The batches that were written so far; `None` while one is.
+    /// Returns the count of written batches, or `None` while one is being written.
     fn writes(&self) -> Option<Writes> {
         let writes = match self.cache.0.writes.try_lock() {
             Ok(writes) => *writes,
@@ -198,7 +200,7 @@ impl<S> CachedStore<S> {
         (writes.begun == writes.ended).then_some(writes)
     }
 
-    /// Keeps rows that were read when so much was written, unless more was since.
+    /// Caches rows that were read at the write count `read_at`, unless a batch has been written since.
     fn keep_all(&self, read_at: Writes, rows: Vec<(Box<[u8]>, Option<Row>)>) {
         let writes = self.cache.0.writes.lock().unwrap_or_else(PoisonError::into_inner);
         if *writes == read_at {
@@ -208,7 +210,7 @@ impl<S> CachedStore<S> {
 }
 
 impl<S: MetaStore> MetaStore for CachedStore<S> {
-    /// The bytes of a row that is kept decoded come from the store.
+    /// Reads the bytes from the store if the row is cached in decoded form.
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         self.row(key)?.into_bytes().or_else(|| self.store.get(key))
     }
@@ -227,7 +229,7 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
         row
     }
 
-    /// The entries of a directory that is listed are kept.
+    /// Also caches the entries of a listed directory.
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
         let is_directory = prefix.len() == DIRECTORY_PREFIX && Table::of(prefix) == Table::Entries;
         let Some(writes) = self.writes().filter(|_| is_directory) else {
@@ -255,7 +257,7 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
         let writes = || self.cache.0.writes.lock().unwrap_or_else(PoisonError::into_inner);
         writes().begun += 1;
         self.store.write(batch);
-        // What was just changed is likely to be wanted, but only what was wanted before is worth its place.
+        // A changed row is likely to be read again, but only rows that were already cached are worth the space.
         for (key, value) in &batch.rows {
             if self.cache.table(key).rows.remove(&self.wanted(key)).is_some() {
                 self.keep(key.as_slice().into(), value.as_ref().map(|value| Row::decoded(key, value)));
@@ -264,7 +266,7 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
         writes().ended += 1;
     }
 
-    /// Past the cache: who wants a view reads every row once.
+    /// Bypasses the cache, because users of a view read every row once.
     fn view(&self) -> Box<dyn StoreView> {
         self.store.view()
     }

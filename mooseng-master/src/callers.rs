@@ -1,5 +1,5 @@
-//! Levels: which parts are connected and which levels they know, when the cluster's level may rise, and which parts lose
-//! their connections when it does (RFC 0008).
+//! Tracks the connected nodes and the format levels they support. Decides when the cluster's level may rise, and which
+//! nodes are disconnected when it does (see `docs/design/masters.md`).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,44 +14,44 @@ use crate::group::Group;
 use crate::registry::Registry;
 use crate::sessions::Sessions;
 
-/// Parts that are named as what keeps a level from rising; the others are counted.
+/// The maximum number of nodes named as blocking an upgrade. The others are only counted.
 const NAMED_MAX: usize = 20;
 
-/// The part that speaks over a connection, by its Hello.
+/// The node at the other end of a connection, as described by its Hello.
 #[derive(Debug)]
 struct Caller {
     name: String,
-    /// Another master.
+    /// The id, if the node is another master.
     master: Option<MasterId>,
     levels: Levels,
-    /// Where it speaks from; `None` if it has no connection of its own.
+    /// The source address, or `None` if the node has no connection of its own.
     address: Option<IpAddr>,
 }
 
-/// The connections that have said Hello.
+/// The connections that have sent Hello.
 #[derive(Debug, Default)]
 pub(crate) struct Callers(BTreeMap<ConnId, Caller>);
 
-/// How far the level may rise.
+/// How far the format level can be raised.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Survey {
     /// The cluster's level.
     pub(crate) level: Level,
-    /// The highest level that all parts that were heard know.
+    /// The highest level that all connected nodes support.
     pub(crate) highest: Level,
-    /// Parts that were not heard: the level cannot rise without them.
+    /// Nodes that are not connected. The level cannot rise without them.
     pub(crate) unheard: Vec<String>,
-    /// Parts that were heard, and know less than this master.
+    /// Connected nodes whose highest level is below this master's.
     pub(crate) behind: Vec<String>,
 }
 
 impl Survey {
-    /// The level that the cluster can be raised to now.
+    /// Returns the level to which the cluster can be raised now.
     pub(crate) fn target(&self) -> Option<Level> {
         (self.unheard.is_empty() && self.highest > self.level).then_some(self.highest)
     }
 
-    /// The command that raises the level as far as all parts can go.
+    /// Returns the command that raises the level to the highest that all nodes support.
     pub(crate) fn raise_level(&self) -> Result<ClusterCommand, CallError> {
         let refuse = |message| Err(CallError::Rejected { message });
         if let Some(level) = self.target() {
@@ -72,19 +72,19 @@ impl Survey {
 }
 
 impl Callers {
-    /// A part has said Hello, another master with its id.
+    /// Records a node's Hello. `master` is the id if the node is another master.
     pub(crate) fn called(&mut self, conn: ConnId, name: &str, master: Option<MasterId>, levels: Levels) {
         self.0.insert(conn, Caller { name: name.to_owned(), master, levels, address: None });
     }
 
-    /// It speaks from this address.
+    /// Records the source address of a connection.
     pub(crate) fn located(&mut self, conn: ConnId, address: IpAddr) {
         if let Some(caller) = self.0.get_mut(&conn) {
             caller.address = Some(address);
         }
     }
 
-    /// Where a part speaks from, if that is known.
+    /// Returns the source address of a connection, if known.
     pub(crate) fn address(&self, conn: ConnId) -> Option<IpAddr> {
         self.0.get(&conn)?.address
     }
@@ -93,17 +93,17 @@ impl Callers {
         Some(self.0.get(&conn?)?.levels)
     }
 
-    /// Of a master that has several connections, what it said over the last one.
+    /// Returns the levels that a master reported over its newest connection.
     fn levels_of_master(&self, id: MasterId) -> Option<Levels> {
         self.0.values().rev().find(|caller| caller.master == Some(id)).map(|caller| caller.levels)
     }
 
-    /// A connection has ended.
+    /// Removes a closed connection.
     pub(crate) fn hung_up(&mut self, conn: ConnId) {
         self.0.remove(&conn);
     }
 
-    /// What the masters of a group know.
+    /// Surveys the levels supported by the masters of a group.
     fn survey_masters(&self, group: &Group) -> Survey {
         let (own, id) = (group.config().levels, group.config().id);
         let mut survey = Survey {
@@ -119,7 +119,7 @@ impl Callers {
         survey
     }
 
-    /// What all masters of a group, all chunkservers that are registered and all its sessions know.
+    /// Surveys the levels supported by a group's masters, all registered chunkservers and the group's sessions.
     pub(crate) fn survey(
         &self,
         group: &Group,
@@ -142,16 +142,16 @@ impl Callers {
         survey
     }
 
-    /// The highest level at which a new cluster may begin, as there is nobody else to ask; `None` before all founders have
-    /// been heard: what is missed then is raised by an order only. Chunkservers may have come before the founders were
-    /// complete. One that was not heard again, or knows less, keeps the cluster at its first level.
+    /// Returns the highest level at which a new cluster can start, or `None` until all bootstrapping masters have
+    /// connected, since only an explicit command raises the level later. Chunkservers may have registered before that.
+    /// One that has not reconnected, or supports less, keeps the cluster at its first level.
     pub(crate) fn first_level(&self, survey: &Survey, group: &Group) -> Option<Level> {
         let founders = self.survey_masters(group);
         founders.unheard.is_empty().then(|| survey.target().unwrap_or(survey.level))
     }
 
-    /// The level has risen. The connections of parts that came between the survey and now and cannot go along; when they
-    /// come again, they are told why they are refused.
+    /// Removes and returns the connections of nodes that connected after the survey and do not support the new level.
+    /// When they reconnect, the refusal gives the reason.
     pub(crate) fn take_below(&mut self, level: Level) -> Vec<ConnId> {
         let behind = |(conn, caller): (&ConnId, &Caller)| {
             (!caller.levels.has(level)).then(|| (*conn, caller.name.clone(), caller.levels))
@@ -166,7 +166,7 @@ impl Callers {
 }
 
 impl Survey {
-    /// Notes what a part knows; `levels` is `None` if it was not heard.
+    /// Records a node's levels; `levels` is `None` if the node is not connected.
     fn note(&mut self, own: Levels, levels: Option<Levels>, name: impl FnOnce() -> String) {
         match levels {
             None => self.unheard.push(name()),

@@ -1,4 +1,4 @@
-//! `mooseng-master.toml`.
+//! Parses and validates `mooseng-master.toml`.
 
 mod moved;
 
@@ -16,42 +16,42 @@ use crate::cache_config::CacheConfig;
 use crate::core::{CoreConfig, DeskConfig, GroupConfig, Limits};
 pub use crate::group::Peer;
 
-/// The file as it is written. Every key may be left out; `examples/mooseng-master.toml` shows the defaults.
+/// The raw configuration file. Every key is optional; `examples/mooseng-master.toml` shows the defaults.
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConfigFile {
-    /// For logs and status.
+    /// The name shown in logs and status.
     pub name: String,
     /// This master's number in `peers`, from 1 to 65535.
     pub id: u64,
     /// Directory of the log and the store.
     pub data: PathBuf,
-    /// Where clients, chunkservers and the other masters connect.
+    /// The listen address for clients, chunkservers and other masters.
     pub listen: String,
-    /// Where gRPC is served; empty: not at all.
+    /// The gRPC listen address. Empty disables gRPC.
     pub grpc_listen: String,
     /// 32 hexadecimal digits, the same in the whole cluster.
     pub cluster_id: String,
     /// File with the secret that masters and chunkservers share: 64 hexadecimal digits.
     pub key_file: PathBuf,
-    /// In a new cluster: all its masters, this one included; they found the group together. Later: where to look for
-    /// the group; who is in it, the group itself knows.
+    /// For a new cluster, all masters that bootstrap the group, including this one. Later, only addresses for finding
+    /// the group, which stores its own membership.
     pub peers: Vec<Peer>,
-    /// Copies of a chunk.
+    /// The number of copies of a chunk.
     pub copies: u8,
     /// Time between heartbeats of the leader, in milliseconds.
     pub heartbeat_ms: u64,
-    /// Time without a leader after which an election begins: drawn between this and twice this, in milliseconds.
+    /// The election timeout in milliseconds. The actual timeout is random, between this value and twice this value.
     pub election_ms: u64,
-    /// Time without a word after which a client's session ends, in milliseconds.
+    /// Idle time after which a client's session expires, in milliseconds.
     pub session_timeout_ms: u64,
-    /// Memory for rows of the store, in bytes.
+    /// The size of the row cache, in bytes.
     pub cache_bytes: u64,
     /// Bytes of the Raft log kept, in memory and on disk, for masters that lag behind.
     pub log_keep_bytes: usize,
-    /// The highest level that this master takes part in; unset for the highest that it knows.
+    /// The highest format level that this master accepts. Defaults to the highest it supports.
     pub level_max: Option<u16>,
-    /// Groups that this master hosts, the root's and others that nothing leads to yet: for measuring.
+    /// The number of groups that this master hosts: the root's, and unreferenced ones for benchmarking.
     pub cells: u16,
     /// Log as JSON.
     pub json_logs: bool,
@@ -81,40 +81,40 @@ impl Default for ConfigFile {
     }
 }
 
-/// The checked configuration.
+/// The validated configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// For logs and status.
+    /// The name shown in logs and status.
     pub name: String,
     /// This master's number.
     pub number: u16,
     /// Directory of the log and the store.
     pub data: PathBuf,
-    /// Where clients, chunkservers and the other masters connect.
+    /// The listen address for clients, chunkservers and other masters.
     pub listen: String,
-    /// Where gRPC is served.
+    /// The gRPC listen address.
     pub grpc_listen: Option<String>,
-    /// The cluster.
+    /// The cluster id.
     pub cluster: ClusterId,
     /// The secret that masters and chunkservers share.
     pub secret: Secret,
-    /// Masters of a new cluster, or where to look for the group; this one included, by number.
+    /// The masters of a new cluster, or addresses for finding the group. Includes this master; sorted by number.
     pub peers: Vec<Peer>,
-    /// Copies of a chunk.
+    /// The number of copies of a chunk.
     pub copies: u8,
     /// Time between heartbeats of the leader.
     pub heartbeat: Duration,
     /// The shortest election time-out.
     pub election: Duration,
-    /// When a silent client's session ends.
+    /// Idle time after which a client's session expires.
     pub session_timeout: Duration,
-    /// Memory for rows of the store.
+    /// The size of the row cache.
     pub cache: CacheConfig,
     /// Bytes of the log kept for masters that lag behind.
     pub log_keep_bytes: usize,
-    /// The levels that it takes part in.
+    /// The format levels that this master accepts.
     pub levels: Levels,
-    /// How many cells' groups it hosts.
+    /// The number of cell groups that this master hosts.
     pub cells: u16,
     /// Log as JSON.
     pub json_logs: bool,
@@ -126,7 +126,8 @@ impl Config {
         config::load(path, |text| ConfigFile::parse(text)?.check())
     }
 
-    /// What the core needs of it. `lost_group`: this master was in a group of which it has nothing any more.
+    /// Returns the core's configuration. `lost_group` means that this master belonged to a group whose state it has
+    /// lost.
     pub(crate) fn core(&self, id: MasterId, lost_group: bool) -> CoreConfig {
         let own = self.peers.iter().find(|peer| peer.id == id.number());
         CoreConfig {
@@ -152,7 +153,7 @@ impl Config {
 }
 
 impl ConfigFile {
-    /// Reads the text of a file, and does not judge the values; the error names the line.
+    /// Parses the text of a file without validating the values. The error names the line.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
         moved::refuse(text)?;
         config::parse(text)

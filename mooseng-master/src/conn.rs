@@ -1,10 +1,10 @@
-//! A connection, as the parts of the master name it.
+//! The connection id used throughout the master.
 
-/// Where a request has come from and its answer goes.
+/// The source of a request and the destination of its reply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum ConnId {
-    /// A connection of the framed transport, as the edge numbers it: a later one has a higher number.
+    /// A connection of the framed transport. The runtime numbers connections in increasing order.
     Framed(usize),
-    /// One request of the gRPC facade: a connection of its own, which ends with the answer.
+    /// One request of the gRPC facade, treated as a connection that ends with the reply.
     Facade(u64),
 }

@@ -1,10 +1,9 @@
-//! The master without its sockets, files and threads: events in, effects out.
+//! The master's state machine, without sockets, files or threads. It consumes events and produces effects.
 //!
-//! One owner, one event at a time. The edge ([`crate::server`]) and the simulator feed it the same way: requests and
-//! peers' messages as they arrive, the time, the word that something is durable; and after a round of events
-//! [`MasterCore::end_turn`], which turns everything that has gathered into one batch for the log and one message per
-//! peer. It only hands events on: to the [`Group`] of a cell, which agrees, or to the desk ([`crate::desk`]), which
-//! answers.
+//! The core has one owner and handles one event at a time. The runtime ([`crate::server`]) and the simulator feed it
+//! the same events: requests, peer messages, the time and durability notifications. After each round,
+//! [`MasterCore::end_turn`] combines the accumulated work into one log batch and one message per peer. The core only
+//! routes events: to a cell's [`Group`] for consensus, or to the service ([`crate::desk`]), which replies.
 
 #[cfg(test)]
 pub(crate) mod testing;
@@ -33,44 +32,44 @@ use crate::group::PeerMessages;
 use crate::raft::{Message, Node, Recovered};
 use crate::{desk, group};
 
-/// What the core knows of itself.
+/// The configuration of the core.
 #[derive(Clone, Debug)]
 pub struct CoreConfig {
-    /// For its groups.
+    /// The configuration of the groups.
     pub group: GroupConfig,
-    /// For its desk.
+    /// The configuration of the service.
     pub desk: DeskConfig,
 }
 
-/// What the edge has to do, in order.
+/// An action for the runtime. Effects must be performed in order.
 #[derive(Debug)]
 pub enum Effect {
-    /// For the group of a cell.
+    /// An effect of a cell's group.
     Group(CellId, group::Effect),
-    /// For the desk.
+    /// An effect of the service.
     Desk(desk::Effect),
-    /// To another master, all that the groups have to say to it; may be lost.
+    /// Send all groups' messages to another master. They may be lost.
     Send(MasterId, Vec<PeerMessages>),
-    /// These masters are to be reached from now on, at these addresses, and no others.
+    /// Keep connections to exactly these masters, at these addresses.
     Link(BTreeMap<MasterId, String>),
 }
 
-/// The master without its edges.
+/// The master without its runtime.
 #[derive(Debug)]
 pub struct MasterCore {
     pub(crate) groups: Groups,
     pub(crate) desk: Desk,
-    /// Cells to whose groups something has happened in this turn.
+    /// Cells whose groups had an event in this turn.
     touched: BTreeSet<CellId>,
     effects: Vec<Effect>,
-    /// What the groups have to say to other masters.
+    /// The groups' outgoing messages to other masters.
     said: BTreeMap<MasterId, Vec<PeerMessages>>,
-    /// The masters that this one was told to reach.
+    /// The masters that the runtime was last asked to connect to.
     linked: BTreeMap<MasterId, String>,
 }
 
 impl MasterCore {
-    /// A master that goes on where its log and its stores left off: that of the root's group, and those of others.
+    /// Creates a master from the recovered log and stores of the root group and the other groups.
     #[must_use]
     pub fn new(
         config: &CoreConfig,
@@ -88,7 +87,7 @@ impl MasterCore {
         Self { groups, desk, touched, effects: Vec::new(), said: BTreeMap::new(), linked: BTreeMap::new() }
     }
 
-    /// Lets time pass; to be called at least every 10 ms.
+    /// Advances timers. Must be called at least every 10 ms.
     pub fn tick(&mut self, now: Now) {
         for group in self.groups.iter_mut() {
             group.tick(now);
@@ -99,7 +98,7 @@ impl MasterCore {
         }
     }
 
-    /// Lets what the events so far have led to happen: everything proposed meanwhile becomes one batch.
+    /// Processes the results of this turn's events. All proposals of the turn become one batch.
     pub fn end_turn(&mut self, now: Now) {
         for HeldRequest { from, conn, header, body, .. } in self.desk.take_ready(now.mono) {
             self.request(now, &from, conn, header, body);
@@ -121,8 +120,8 @@ impl MasterCore {
         }
     }
 
-    /// What is to be done since the last call, in order. A group that must not serve any more says so before the desk
-    /// answers anybody.
+    /// Returns the effects since the last call, in order. A group's effect to stop serving precedes all replies of the
+    /// service.
     pub fn take_effects(&mut self) -> Vec<Effect> {
         for cell in self.touched.clone() {
             self.drain(cell);
@@ -133,7 +132,7 @@ impl MasterCore {
         effects
     }
 
-    /// Takes over what a group wants to have done.
+    /// Collects a group's effects.
     fn drain(&mut self, cell: CellId) {
         let Some(group) = self.groups.get_mut(cell) else { return };
         let mut relink = false;
@@ -153,14 +152,14 @@ impl MasterCore {
         }
     }
 
-    /// The group of a cell, to which something happens.
+    /// Returns the group of a cell and marks it for processing in this turn.
     fn touch(&mut self, cell: CellId) -> Option<&mut Group> {
         let group = self.groups.get_mut(cell)?;
         self.touched.insert(cell);
         Some(group)
     }
 
-    /// Hands all changed rows to the stores, unless they are still busy with the ones before.
+    /// Passes all dirty rows to the stores, unless they are still writing the previous ones.
     pub fn flush(&mut self, now: Duration) {
         for group in self.groups.iter_mut() {
             group.flush(now);
@@ -168,27 +167,27 @@ impl MasterCore {
         }
     }
 
-    /// Whether rows are on their way to a store: others do not follow before they are there.
+    /// Whether a flush is in progress. No further rows are flushed until it completes.
     #[must_use]
     pub fn is_flushing(&self) -> bool {
         self.groups.iter().any(Group::is_flushing)
     }
 
-    /// The rows last handed out are durable in the store of a cell.
+    /// Reports that the last flushed rows are durable in a cell's store.
     pub fn flushed(&mut self, now: Now, cell: CellId) {
         if let Some(group) = self.touch(cell) {
             group.flushed(now);
         }
     }
 
-    /// Messages of another master.
+    /// Handles messages from another master.
     pub fn peer_messages(&mut self, now: Now, said: PeerMessages) {
         if let Some(group) = self.touch(said.cell) {
             group.hear(now.mono, said);
         }
     }
 
-    /// The connection to another master broke.
+    /// Reports that the connection to another master broke.
     pub fn peer_lost(&mut self, now: Now, peer: MasterId) {
         for group in self.groups.iter_mut() {
             group.peer_lost(now.mono, peer);
@@ -196,7 +195,7 @@ impl MasterCore {
         }
     }
 
-    /// Another master that this one has called has answered.
+    /// Handles the reply of another master to this master's Hello.
     pub fn greeted(&mut self, said: &Greeting) {
         for group in self.groups.iter_mut() {
             group.greeted(said);
@@ -204,66 +203,67 @@ impl MasterCore {
         }
     }
 
-    /// The log is durable up to this batch of a cell.
+    /// Reports that the log is durable up to this batch of a cell.
     pub fn persisted(&mut self, cell: CellId, number: u64) {
         if let Some(group) = self.touch(cell) {
             group.persisted(number);
         }
     }
 
-    /// Too much of the log is kept, and this cell needs what is oldest: up to this entry it must let go.
+    /// Makes a cell release the log up to this entry, because the log is too large and the cell pins its oldest
+    /// entries.
     pub fn let_go(&mut self, now: Now, cell: CellId, index: u64) {
         if let Some(group) = self.touch(cell) {
             group.let_go(now.mono, index);
         }
     }
 
-    /// All rows of a snapshot are there, in a store of their own.
+    /// Reports that all rows of a snapshot have been received into a separate store.
     pub fn snapshot_received(&mut self, now: Now, cell: CellId, message: Message, store: Arc<dyn MetaStore>) {
         if let Some(group) = self.touch(cell) {
             group.snapshot_received(now.mono, message, store);
         }
     }
 
-    /// The rows of a snapshot that was to be sent have arrived there, or will not.
+    /// Reports whether the rows of an outgoing snapshot reached the peer.
     pub fn snapshot_sent(&mut self, cell: CellId, peer: MasterId, arrived: bool) {
         if let Some(group) = self.touch(cell) {
             group.snapshot_sent(peer, arrived);
         }
     }
 
-    /// A part that has proved who it is says Hello. It is told what this master is, or why the two cannot work together,
-    /// and then the connection is of no use.
+    /// Handles the Hello of an authenticated node. Returns this master's description, or the reason why the two are
+    /// incompatible, in which case the connection is unusable.
     pub fn welcome(&mut self, conn: ConnId, hello: &pb::Hello) -> Result<pb::HelloReply, CallError> {
         self.desk.welcome(&mut self.groups, conn, hello)
     }
 
-    /// A part that was welcomed speaks from this address.
+    /// Records the source address of an accepted node.
     pub fn located(&mut self, conn: ConnId, address: IpAddr) {
         self.desk.located(conn, address);
     }
 
-    /// A connection ended.
+    /// Handles a closed connection.
     pub fn closed(&mut self, now: Now, conn: ConnId) {
         self.desk.closed(now.mono, conn);
     }
 
-    /// A request off the wire, of one that has proved who it is. The answer comes as an effect, now or when a majority has it.
+    /// Handles a request from an authenticated sender. The reply is an effect, produced immediately or after commit.
     pub fn request(&mut self, now: Now, from: &Principal, conn: ConnId, header: Header, body: Bytes) {
         if let Some(cell) = self.desk.request(&mut self.groups, now, from, conn, header, body) {
             self.touched.insert(cell);
         }
     }
 
-    /// What a scan has found, or why it could not be made.
+    /// Handles the result of a scan, or its failure.
     pub fn scanned(&mut self, now: Now, found: Result<Scanned, CallError>) {
         let root = self.groups.root_mut();
         self.touched.insert(root.cell());
         self.desk.scanned(root, now, found);
     }
 
-    /// Asks the voters that are best prepared to lead instead of this master, before this one stops. Returns whom;
-    /// `None` if this master leads no group, or nobody could.
+    /// Transfers leadership to the most up-to-date voters before this master stops. Returns the successor, or `None` if
+    /// this master leads no group or no voter qualifies.
     pub fn hand_over(&mut self, now: Now) -> Option<MasterId> {
         let mut to = None;
         for group in self.groups.iter_mut() {
@@ -273,14 +273,14 @@ impl MasterCore {
         to
     }
 
-    /// Whether this master still leads a group, or nobody is known to lead one of them.
+    /// Whether this master still leads a group, or a group has no known leader.
     #[must_use]
     pub fn awaits_leaders(&self) -> bool {
         let id = self.id();
         self.groups.iter().any(|group| group.node().leader().is_none_or(|leader| leader == id))
     }
 
-    /// The connections that this master needs to others. The addresses that the root's group knows count more.
+    /// Returns the masters that this one must connect to. Addresses known to the root group take precedence.
     #[must_use]
     pub fn links(&self) -> BTreeMap<MasterId, String> {
         let by_number = |id: &MasterId| id.number();
@@ -291,67 +291,67 @@ impl MasterCore {
         links.into_values().collect()
     }
 
-    /// This master.
+    /// Returns this master's id.
     #[must_use]
     pub fn id(&self) -> MasterId {
         self.groups.root().config().id
     }
 
-    /// Which making of the root's group this master belongs to; 0 while it is in none.
+    /// Returns the epoch of the root group to which this master belongs, or 0 while it is in none.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.groups.root().members().epoch
     }
 
-    /// The last entry of each group's log.
+    /// Returns the last index of each group's log.
     #[must_use]
     pub fn last_indexes(&self) -> BTreeMap<CellId, u64> {
         self.groups.iter().map(|group| (group.cell(), group.node().last_index())).collect()
     }
 
-    /// Whether it leads the root's group. One that led when the others went on without it does not.
+    /// Whether this master leads the root group. A leader that the others have continued without does not.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.groups.root().leads()
     }
 
-    /// Where the leader of the root's group serves, if another one leads.
+    /// Returns the address of the root group's leader, if another master leads.
     #[must_use]
     pub fn leader_address(&self) -> Option<String> {
         self.groups.root().leader_address()
     }
 
-    /// How far the chunks of a cell are, if this master leads it.
+    /// Returns the repair progress of a cell, if this master leads it.
     #[must_use]
     pub fn healing(&self, cell: CellId) -> Option<Healing> {
         self.desk.healing(cell)
     }
 
-    /// The groups, to look at.
+    /// Returns the groups.
     #[must_use]
     pub fn groups(&self) -> &Groups {
         &self.groups
     }
 
-    /// The consensus core of the root's group, to look at.
+    /// Returns the Raft node of the root group.
     #[must_use]
     pub fn node(&self) -> &Node {
         self.groups.root().node()
     }
 
-    /// The root's namespace, to look at.
+    /// Returns the root namespace.
     #[must_use]
     pub fn state(&self) -> &MetaState {
         self.groups.root().state()
     }
 
-    /// When the next turn must end, events or not: `None` if the next tick is early enough.
+    /// Returns when the next turn must end even without events, or `None` if the next tick is early enough.
     #[must_use]
     pub fn held_until(&self) -> Option<Duration> {
         self.groups.iter().filter_map(|group| group.node().held_until()).min()
     }
 
-    /// Time of the next thing that is due without an event: never further off than one tick.
+    /// Returns the time until the next timer is due, which is at most one tick.
     #[must_use]
     pub fn next_tick() -> Duration {
         Duration::from_millis(10)

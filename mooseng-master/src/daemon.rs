@@ -1,4 +1,4 @@
-//! The process: reads its configuration, opens log and store, serves until told to stop.
+//! The master daemon: reads the configuration, opens the log and the store, and serves until it is stopped.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -17,19 +17,19 @@ use crate::config::Config;
 use crate::server::grpc;
 use crate::server::{Ended, Server};
 
-/// A MooseNG master.
+/// Run a MooseNG master.
 #[derive(Debug, Parser)]
 #[command(name = "mooseng-master", version)]
 struct Args {
-    /// The configuration file.
+    /// Read the configuration from this file.
     #[arg(long)]
     config: PathBuf,
-    /// Only check the configuration.
+    /// Check the configuration and exit.
     #[arg(long)]
     check_config: bool,
 }
 
-/// Runs a master as the process's whole business. Exit code 2 means a mistake in the configuration.
+/// Runs a master as the main function of the process. Exit code 2 means a configuration error.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args = match Args::try_parse_from(args) {
         Ok(args) => args,
@@ -92,7 +92,7 @@ fn serve_once(config: &Config) -> anyhow::Result<Ended> {
     served.context("serve")
 }
 
-/// Takes the data directory for this process.
+/// Locks the data directory for this process.
 pub(crate) fn claim(dir: &Path) -> anyhow::Result<DirLock> {
     std::fs::create_dir_all(dir).with_context(|| format!("make the data directory {}", dir.display()))?;
     match DirLock::take(dir) {

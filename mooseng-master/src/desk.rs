@@ -1,13 +1,13 @@
-//! The desk: what a master has once, above its groups. A request comes in, is decoded, leads to one call into a group or to
-//! one look at it, and is answered.
+//! The request service: the per-master layer above the groups. It decodes each request, makes one call into a group or
+//! reads its state, and replies.
 //!
-//! - `requests`: which request is whose, and what completes it; `metadata` (and `changes`, `batch`), `servers`, `admin`, `health`,
-//!   `settings`: the requests.
-//! - `askers`: who waits for what was proposed; `parked`: requests that wait for a lease; `scans`: for what all rows are read for.
-//! - `recalls`: the write leases that others wait for; `read_leases`: who may believe what; `held`: answers that wait until others believe nothing
-//!   older.
-//! - `look`: questions about objects, and requests that wait for the content that others hold back.
-//! - `outbox`: frames for connections.
+//! - `requests`: routing and completion; `metadata` (and `changes`, `batch`), `servers`, `admin`, `health`, `settings`:
+//!   the request handlers.
+//! - `askers`: pending proposals; `parked`: requests that wait for a lease; `scans`: full metadata scans.
+//! - `recalls`: write leases that other sessions wait for; `read_leases`: which session may cache what; `held`: replies
+//!   that wait until other sessions have invalidated their caches.
+//! - `look`: delegation conflict checks, and requests that wait for other sessions' write-back.
+//! - `outbox`: outgoing frames.
 
 mod admin;
 mod askers;
@@ -89,36 +89,36 @@ use crate::repair::{Ledger, Settling, Urgency};
 use crate::sessions::Sessions;
 use crate::worker::{Fetch, Order, Source, Supervisor, Surroundings};
 
-/// Chunkservers find a master that has started within this time.
+/// The time within which chunkservers find a newly started master.
 const YOUNG: Duration = Duration::from_secs(4);
 
-/// What the desk is told of the cluster.
+/// The configuration of the service.
 #[derive(Clone, Debug)]
 pub struct DeskConfig {
-    /// The cluster.
+    /// The cluster id.
     pub cluster: ClusterId,
-    /// Copies of a chunk in a new cluster.
+    /// The number of copies of a chunk in a new cluster.
     pub copies: u8,
-    /// When a silent session ends.
+    /// Idle time after which a session expires.
     pub session_timeout: Duration,
-    /// How patient and how eager repair is.
+    /// The delays and limits of repair.
     pub repair: Limits,
 }
 
-/// How far the chunks of a cell are.
+/// The repair progress of a cell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Healing {
-    /// Some are still to be looked at.
+    /// Whether some chunks remain to be examined.
     pub busy: bool,
-    /// About so many something is to be done.
+    /// The number of chunks that need work.
     pub todo: usize,
-    /// One of these.
+    /// One of the chunks that need work.
     pub first: Option<ChunkId>,
-    /// So many chunkservers are not there, or have not told of all their copies.
+    /// The number of chunkservers that are down or have not reported all their copies.
     pub away: usize,
 }
 
-/// What one master has once.
+/// The request service, of which each master has one.
 #[derive(Debug)]
 pub struct Desk {
     config: DeskConfig,
@@ -130,12 +130,12 @@ pub struct Desk {
     scans: Scans,
     cells: BTreeMap<CellId, CellDesk>,
     out: Outbox,
-    /// What has passed the master's door, to show. The edge counts.
+    /// RPC metrics, which the runtime updates.
     door: Arc<Door>,
     started: Duration,
 }
 
-/// What the desk has for each cell.
+/// The per-cell state of the service.
 #[derive(Debug)]
 struct CellDesk {
     sessions: Sessions,
@@ -146,9 +146,9 @@ struct CellDesk {
     held: HeldAnswers,
     held_requests: HeldRequests,
     workers: Supervisor,
-    /// How the cell's chunks are, while this master leads.
+    /// The state of the cell's chunks, while this master leads.
     ledger: Ledger,
-    /// This master leads the cell's group, as far as the desk has heard.
+    /// Whether this master leads the cell's group, according to the events processed so far.
     leads: bool,
 }
 
@@ -171,7 +171,7 @@ impl CellDesk {
 }
 
 impl Desk {
-    /// A desk that has been asked nothing yet.
+    /// Creates an idle service.
     #[must_use]
     pub fn new(
         config: DeskConfig,
@@ -195,17 +195,17 @@ impl Desk {
         }
     }
 
-    /// Where requests are to be counted.
+    /// Returns the RPC metrics.
     pub(crate) fn door(&self) -> Arc<Door> {
         Arc::clone(&self.door)
     }
 
-    /// What there is for a cell.
+    /// Returns the state of a cell, creating it if needed.
     fn cell(&mut self, cell: CellId) -> &mut CellDesk {
         self.cells.entry(cell).or_insert_with(|| CellDesk::new(&self.config))
     }
 
-    /// Lets time pass for a group.
+    /// Advances the timers for a group.
     pub(crate) fn tick(&mut self, group: &mut Group, now: Now) {
         let cell = self.cells.entry(group.cell()).or_insert_with(|| CellDesk::new(&self.config));
         if cell.leads {
@@ -231,8 +231,8 @@ impl Desk {
         self.look_after_held(group.cell(), now.mono);
     }
 
-    /// A part that has proved who it is says Hello. It is told what this master is, or why the two cannot work together,
-    /// and then the connection is of no use.
+    /// Handles the Hello of an authenticated node. Returns this master's description, or the reason why the two are
+    /// incompatible, in which case the connection is unusable.
     pub(crate) fn welcome(
         &mut self,
         groups: &mut Groups,
@@ -250,7 +250,7 @@ impl Desk {
         }
         let leader_address = root.leader_address().unwrap_or_default();
         let id = MasterId::from_raw(hello.node_id);
-        // Levels that make no sense were refused above.
+        // Invalid levels were refused above.
         if let Some(levels) = Levels::said(hello.level_lowest, hello.level_highest) {
             self.callers.called(conn, &hello.name, is_master.then_some(id), levels);
         }
@@ -267,18 +267,17 @@ impl Desk {
         })
     }
 
-    /// A part that was welcomed speaks from this address.
+    /// Records the source address of an accepted node.
     pub(crate) fn located(&mut self, conn: ConnId, address: IpAddr) {
         self.callers.located(conn, address);
     }
 
-    /// Where the part stands that speaks over a connection; `None` if nothing is known of it.
+    /// Returns the topological location of a connection's peer, or `None` if it is unknown.
     fn whereabouts(&self, conn: ConnId) -> Option<Place<'_>> {
         self.registry.whereabouts(self.callers.address(conn)?)
     }
 
-    /// Whether `from` may use a session: one is used by the client alone that has opened it. Who knows its number only gets
-    /// nothing by it.
+    /// Checks that `from` may use a session. Only the client that opened it may; knowing its number is not enough.
     fn may_use(&self, from: &Principal, session: SessionId) -> Result<(), CallError> {
         let owner = self.cells.get(&session.cell()).and_then(|cell| cell.sessions.client(session));
         if owner.is_none_or(|owner| from.may_be(owner)) {
@@ -289,7 +288,7 @@ impl Desk {
         Err(error)
     }
 
-    /// A connection ended.
+    /// Handles a closed connection.
     pub(crate) fn closed(&mut self, now: Duration, conn: ConnId) {
         self.registry.closed(conn);
         for cell in self.cells.values_mut() {
@@ -301,8 +300,8 @@ impl Desk {
         self.callers.hung_up(conn);
     }
 
-    /// A request off the wire, of one that has proved who it is. The answer comes as an effect, now or when a majority has it.
-    /// Returns the cell to whose group it leads.
+    /// Handles a request from an authenticated sender. The reply is an effect, produced immediately or after commit.
+    /// Returns the cell whose group is affected.
     pub(crate) fn request(
         &mut self,
         groups: &mut Groups,
@@ -352,7 +351,7 @@ impl Desk {
         }
     }
 
-    /// Hands a command to the group, at once or when no lease is in its way any more.
+    /// Proposes a command to the group, immediately or once no lease conflicts with it.
     fn propose(
         &mut self,
         group: &mut Group,
@@ -363,7 +362,7 @@ impl Desk {
     ) {
         let deadline = asker.deadline();
         let ticket = self.askers.enter(asker);
-        // Masters of an earlier release could not read it.
+        // Masters of an earlier release could not decode a command above the cluster's level.
         let known = command.level() <= group.state().level();
         if let Err(error) = command.check().and(known.then_some(()).ok_or(FsError::NotSupported)) {
             return self.fail(ticket, &error.into());
@@ -382,14 +381,15 @@ impl Desk {
         }
     }
 
-    /// Something has happened in the group.
+    /// Handles an event of the group.
     pub(crate) fn hear(&mut self, group: &mut Group, now: Now, news: News) {
         let is_root = group.cell() == CellId::ROOT;
         match news {
             News::Applied { command, response, session, ticket, touched } => {
                 self.touched(group, &touched.chunks, now.mono);
                 let waits = self.forget_changed(group.cell(), &touched, session, now.mono);
-                // Programs have seen it long ago, and before its client confirms anything, it waits for this answer: two clients would wait for each other.
+                // Applications have long seen a delegated operation, and its client waits for this reply before it
+                // acknowledges any invalidation. Delaying the reply could deadlock two clients.
                 let waits = if command.is_own() { Waits::default() } else { waits };
                 self.applied(group, now, &command, &response, ticket.is_some());
                 if let Some(ticket) = ticket {
@@ -400,10 +400,10 @@ impl Desk {
                 self.complete(group, now, ticket, (Response::Done, None, &[]), Waits::default());
             }
             News::Refused(ticket, why) => self.refuse(ticket, &why),
-            // The root's group knows the chunkservers, and is the one that is scanned.
+            // Only the root group stores the chunkservers and is scanned.
             News::Installed if is_root => {
                 self.registry = Registry::of_state(group.state());
-                // The entry that raised the level may be one of those that the snapshot stands for.
+                // The snapshot may cover the entry that raised the level.
                 self.cut_off_below(group.state().level());
             }
             News::Flushed if is_root => self.scans.begin(group, now.mono, &mut self.out),
@@ -431,10 +431,10 @@ impl Desk {
         }
     }
 
-    /// A command has been applied, whoever proposed it.
+    /// Handles an applied command, regardless of which master proposed it.
     fn applied(&mut self, group: &mut Group, now: Now, command: &Command, response: &Response, mine: bool) {
         match command {
-            // A follower may lead next, before a server that another master has made known speaks to it. A copy on a
+            // A follower may become leader before a server registered through another master contacts it. A copy on a
             // server without an address would be left out of the next write.
             Command::Cluster(
                 ClusterCommand::RegisterServer { .. }
@@ -446,10 +446,10 @@ impl Desk {
             }
             Command::Cluster(ClusterCommand::RaiseLevel { level }) => {
                 self.cut_off_below(*level);
-                // More can be done about chunks.
+                // The new level may enable more repair actions.
                 self.cell(group.cell()).ledger.sweep_rows();
             }
-            // Only what has come about counts: refused, the version may have become a writer's meanwhile.
+            // Only a successful command counts. If it was refused, a writer may have taken the version meanwhile.
             Command::Repair(RepairCommand::BeginSettle { chunk, granted }) if *response == Response::Done => {
                 let (state, cell) = (group.state(), self.cell(group.cell()));
                 if let Some(row) = state.chunk(*chunk).filter(|_| cell.leads) {
@@ -476,11 +476,11 @@ impl Desk {
                     self.cell(group.cell()).sessions.reclaimed(*session, now.mono);
                 }
             }
-            // What is wanted of chunks may be something else now.
+            // The goals of chunks may have changed.
             Command::Class(_) => self.cell(group.cell()).ledger.sweep_rows(),
             _ => {}
         }
-        // A session that an earlier leader opened has come to light.
+        // Track a session that an earlier leader opened and that was applied only now.
         let cell = self.cell(group.cell());
         if let (false, true, Response::Session(session)) = (mine, cell.leads, response)
             && let Command::Cluster(ClusterCommand::OpenSession { client, .. }) = command
@@ -491,21 +491,21 @@ impl Desk {
         self.leases_moved(group, command.moves_leases(), now.mono);
     }
 
-    /// Rows of chunks have changed. What servers tell of them comes later.
+    /// Marks chunks whose rows changed. The servers' reports on them arrive later.
     fn touched(&mut self, group: &Group, chunks: &[ChunkId], now: Duration) {
         let report_lag = self.config.repair.report_lag;
         if let Some(cell) = self.cells.get_mut(&group.cell()).filter(|cell| cell.leads) {
             for chunk in chunks {
                 let is_in_parts =
                     || group.state().chunk(*chunk).is_some_and(|row| row.layout.code().is_some());
-                // What servers tell of parts does not change with the row, and somebody waits.
+                // Shard reports do not change with the row, and a request is waiting.
                 let is_ripe = cell.ledger.is_wanted_whole(*chunk) && is_in_parts();
                 cell.ledger.mark(*chunk, if is_ripe { now } else { now + report_lag });
             }
         }
     }
 
-    /// A chunkserver has told of its copies.
+    /// Handles a chunkserver's report of its copies.
     fn told(&mut self, now: Duration, server: ServerId, told: &Told) {
         for cell in self.cells.values_mut().filter(|cell| cell.leads && told.everything) {
             cell.ledger.sweep_server(server);
@@ -522,7 +522,8 @@ impl Desk {
         }
     }
 
-    /// What was proposed with this ticket has been applied, for this session if it was one's request, and has changed these objects.
+    /// Completes the applied proposal with this ticket, given the response, the requesting session, if any, and the
+    /// changed inodes.
     fn complete(
         &mut self,
         group: &Group,
@@ -551,31 +552,31 @@ impl Desk {
         }
     }
 
-    /// A client's request is answered with an error. (Workers wait for the group only.)
+    /// Replies to a client's request with an error. (Workers wait only for the group.)
     fn fail(&mut self, ticket: Ticket, error: &CallError) {
         if let Some(Asker::Client { conn, header, .. }) = self.askers.leave(ticket) {
             self.out.reply(conn, header, Err(error));
         }
     }
 
-    /// Parts that do not know this level lose their connections.
+    /// Disconnects the nodes that do not support this level.
     fn cut_off_below(&mut self, level: Level) {
         self.callers.take_below(level).into_iter().for_each(|conn| self.out.cut(conn));
     }
 
-    /// Of a chunkserver that the state knows of.
+    /// Adds a chunkserver from the state to the registry.
     #[cfg(test)]
     pub(crate) fn know(&mut self, row: &mooseng_meta::ServerRow) {
         self.registry.know(row);
     }
 
-    /// How often the workers of the root's cell have looked around.
+    /// Returns the number of turns that the root cell's workers have run.
     #[cfg(test)]
     pub(crate) fn turns_of_workers(&mut self) -> usize {
         self.cell(CellId::ROOT).workers.turns
     }
 
-    /// How far the chunks of a cell are, if this master leads it.
+    /// Returns the repair progress of a cell, if this master leads it.
     pub(crate) fn healing(&self, cell: CellId) -> Option<Healing> {
         let ledger = &self.cells.get(&cell).filter(|cell| cell.leads)?.ledger;
         let busy = !ledger.is_complete() || ledger.is_due(Duration::MAX);
@@ -583,7 +584,7 @@ impl Desk {
         Some(Healing { busy, todo: ledger.todo_len(), first, away: ledger.standings.away() })
     }
 
-    /// What all parts know.
+    /// Surveys the format levels that all nodes support.
     pub(crate) fn survey(&self, group: &Group, now: Duration) -> Survey {
         let sessions = self.cells.get(&group.cell()).map(|cell| &cell.sessions);
         self.callers.survey(group, &self.registry, sessions, now)
@@ -611,7 +612,7 @@ impl Desk {
         }
     }
 
-    /// What a scan has found, or why it could not be made.
+    /// Handles the result of a scan, or its failure.
     pub(crate) fn scanned(&mut self, group: &mut Group, now: Now, found: Result<Scanned, CallError>) {
         self.scans.done(found, &mut self.out);
         self.scans.begin(group, now.mono, &mut self.out);
@@ -702,12 +703,12 @@ impl Desk {
         }
     }
 
-    /// Whether this master has started so lately that chunkservers may not have found it yet.
+    /// Whether this master started so recently that chunkservers may not have found it yet.
     fn is_young(&self, now: Duration) -> bool {
         now.saturating_sub(self.started) < YOUNG
     }
 
-    /// What is to be done since the last call, in order.
+    /// Returns the effects since the last call, in order.
     pub(crate) fn take_effects(&mut self) -> Vec<Effect> {
         self.out.take()
     }

@@ -1,8 +1,8 @@
-//! One group of masters: it agrees by Raft on one state. Events in, effects and news out.
+//! A Raft group of masters that replicates one state. It consumes inputs and produces effects and events.
 //!
-//! It knows no connection and no request: it is given commands with a [`Ticket`] each, messages of the other masters and
-//! the time. What becomes of a command it tells by [`News`], which the desk above it reads in order; what is to be done with
-//! disks and peers is an [`Effect`] for the edge.
+//! A group knows nothing of connections or requests. Its inputs are commands, each with a [`Ticket`], peer messages and
+//! the time. It reports the outcome of commands as [`News`], which the service reads in order, and requests disk and
+//! network I/O from the runtime as an [`Effect`].
 
 mod alike;
 mod apply;
@@ -49,25 +49,25 @@ use self::install::Received;
 use self::leaderless::Leaderless;
 use crate::raft::{Message, Node, Output, Recovered, Role};
 
-/// What time it is: `mono` for time-outs and leases, `wall` for what people see.
+/// The current time: `mono` for timeouts and leases, `wall` for user-visible timestamps.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// Never goes back.
+    /// The monotonic time.
     pub mono: Duration,
-    /// May jump.
+    /// The wall-clock time, which may jump.
     pub wall: TimeNs,
 }
 
-/// What a group is told of the master that it is in.
+/// The configuration of the master that hosts a group.
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
-    /// This master: its number and life.
+    /// This master's number and incarnation.
     pub id: MasterId,
-    /// Its name.
+    /// This master's name.
     pub name: String,
-    /// Where its peers reach it.
+    /// The address at which peers reach this master.
     pub address: String,
-    /// The masters that found the group, or that know it: this one and where it looks for the others.
+    /// The masters that bootstrap the group or are contacted to find it, including this one.
     pub peers: Vec<Peer>,
     /// Time between heartbeats.
     pub heartbeat: Duration,
@@ -75,13 +75,13 @@ pub struct GroupConfig {
     pub election: Duration,
     /// Bytes of the log kept for masters that lag behind.
     pub log_keep_bytes: usize,
-    /// The levels that this master takes part in.
+    /// The format levels that this master accepts.
     pub levels: Levels,
-    /// This master was in a group, and what it had is damaged: it never founds another.
+    /// Whether this master was in a group and its data is damaged. It then never bootstraps another.
     pub lost_group: bool,
 }
 
-/// A group, as one of its masters has it.
+/// One master's replica of a group.
 #[derive(Debug)]
 pub struct Group {
     config: GroupConfig,
@@ -91,9 +91,9 @@ pub struct Group {
     node: Node,
     state: MetaState,
     entropy: Arc<dyn Entropy>,
-    /// Commands that wait for the log to be free, so that all that come while it syncs share the next sync.
+    /// Commands that wait for the log to be idle, so that all that arrive during a sync share the next one.
     gathered: Vec<Proposal>,
-    /// What was proposed, by index in the log; the term tells whether what is applied there is what was proposed.
+    /// Pending proposals by log index. The term shows whether the entry applied at that index is the proposed one.
     waiting: BTreeMap<u64, (u64, Option<Ticket>)>,
     effects: Vec<Effect>,
     news: Vec<News>,
@@ -102,12 +102,12 @@ pub struct Group {
     flushing: Flushing,
     received: Option<Received>,
     digests: Digests,
-    /// Until then a new leader is expected to make itself known, and commands wait for it.
+    /// The time until which commands wait for an expected new leader.
     successor_until: Duration,
 }
 
 impl Group {
-    /// A group that goes on where this master's log and store left off.
+    /// Creates a group from this master's recovered log and store.
     #[must_use]
     pub fn new(
         config: GroupConfig,
@@ -143,7 +143,7 @@ impl Group {
         group
     }
 
-    /// Lets time pass; to be called at least every 10 ms.
+    /// Advances timers. Must be called at least every 10 ms.
     pub fn tick(&mut self, now: Now) {
         if self.door.removed {
             return;
@@ -154,7 +154,7 @@ impl Group {
         self.flush_if_due(now.mono);
     }
 
-    /// Messages of another master.
+    /// Handles messages from another master.
     pub fn hear(&mut self, now: Duration, mut said: PeerMessages) {
         self.hear_of_group(now, &mut said);
         if self.door.removed || !self.is_of_this_epoch(&said) {
@@ -174,19 +174,19 @@ impl Group {
         }
     }
 
-    /// The connection to another master broke.
+    /// Reports that the connection to another master broke.
     pub fn peer_lost(&mut self, now: Duration, peer: MasterId) {
         self.node.peer_lost(now, peer);
     }
 
-    /// The log is durable up to this batch.
+    /// Reports that the log is durable up to this batch.
     pub fn persisted(&mut self, number: u64) {
         let messages = self.node.persisted(number);
         self.send(messages);
     }
 
-    /// Proposes what has gathered and does what the consensus core wants done next. Returns whether there was anything: the
-    /// desk then reads the news, and calls again.
+    /// Proposes the queued commands and processes the next output of the consensus core. Returns whether there was any
+    /// work; the service then reads the events and calls again.
     pub(crate) fn advance(&mut self, now: Now) -> bool {
         let held = self.node.take_held(now.mono);
         self.send(held);
@@ -211,12 +211,12 @@ impl Group {
         true
     }
 
-    /// What has become of commands since the last call, in order.
+    /// Returns the events since the last call, in order.
     pub(crate) fn take_news(&mut self) -> Vec<News> {
         std::mem::take(&mut self.news)
     }
 
-    /// What is to be done since the last call, in order.
+    /// Returns the effects since the last call, in order.
     pub fn take_effects(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.effects)
     }
@@ -256,83 +256,83 @@ impl Group {
         PeerMessages::of(self.cell())
     }
 
-    /// The cell whose group it is.
+    /// Returns the group's cell.
     #[must_use]
     pub fn cell(&self) -> CellId {
         self.state.cell()
     }
 
-    /// Whether the group goes on without this master.
+    /// Whether this master has been excluded from the group.
     #[must_use]
     pub fn is_removed(&self) -> bool {
         self.door.removed
     }
 
-    /// This master, and how it takes part.
+    /// Returns this master's configuration.
     #[must_use]
     pub fn config(&self) -> &GroupConfig {
         &self.config
     }
 
-    /// As if the process had been started anew by a release that knows these levels.
+    /// Simulates a restart with a release that supports these levels.
     #[cfg(test)]
     pub(crate) fn upgrade(&mut self, levels: Levels) {
         self.config.levels = levels;
     }
 
-    /// The members, as of the last entry applied.
+    /// Returns the members, as of the last entry applied.
     #[must_use]
     pub fn members(&self) -> &Membership {
         &self.members
     }
 
-    /// The consensus core, to look at.
+    /// Returns the consensus core.
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.node
     }
 
-    /// The namespace, to look at.
+    /// Returns the namespace.
     #[must_use]
     pub fn state(&self) -> &MetaState {
         &self.state
     }
 
-    /// What this master knows of the group beside what the group has agreed on.
+    /// Returns the local, unreplicated membership state.
     pub(crate) fn door(&self) -> &Door {
         &self.door
     }
 
-    /// Whether this master leads. One that led when the others went on without it does not.
+    /// Whether this master leads. A leader that the others have continued without does not.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.node.role() == Role::Leader && !self.door.removed
     }
 
-    /// Where the leader serves, if another master leads.
+    /// Returns the leader's address, if another master leads.
     #[must_use]
     pub fn leader_address(&self) -> Option<String> {
         let leader = self.node.leader().filter(|id| *id != self.config.id)?;
         Some(self.members.get(leader)?.address.clone())
     }
 
-    /// The refusal of everything but the leader.
+    /// Returns the error with which a non-leader refuses requests.
     pub(crate) fn not_leader(&self) -> Unready {
         Unready::NotLeader { leader: self.leader_address() }
     }
 
-    /// Only the leader takes commands.
+    /// Fails unless this master leads, since only the leader accepts commands.
     pub(crate) fn must_lead(&self) -> Result<(), Unready> {
         if self.leads() { Ok(()) } else { Err(self.not_leader()) }
     }
 
-    /// Changes are taken by the leader, once the state has been founded.
+    /// Fails unless this master leads and the state has been bootstrapped.
     pub(crate) fn must_take_changes(&self) -> Result<(), Unready> {
         self.must_lead()?;
         if self.state.settings().is_some() { Ok(()) } else { Err(Unready::Founding) }
     }
 
-    /// Only a leader that is sure to be the only one answers reads.
+    /// Fails unless this master is certain to be the only leader, as reads require.
     pub(crate) fn must_serve_reads(&self, now: Duration) -> Result<(), Unready> {
         self.must_lead()?;
         let sure = self.node.may_serve_reads(now) && self.state.settings().is_some();

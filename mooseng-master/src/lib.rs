@@ -1,20 +1,21 @@
-//! The master: keeps the namespace, by Raft with its peers, and knows where every chunk is.
+//! The master: replicates the namespace with Raft and tracks the location of every chunk.
 //!
-//! In reading order, from below; imports run one way, which `cargo xtask tidy` checks:
-//! - [`raft`]: one log that a majority has on disk.
+//! The modules, from the lowest layer up. Imports run one way, which `cargo xtask tidy` checks:
+//! - [`raft`]: the replicated log.
 //! - [`store`] and [`cache_enhanced`]: the namespace's rows on disk and in memory.
-//! - [`snapshot`]: all rows, from one master to another.
-//! - [`group`]: one Raft group: consensus, state, membership, digests, who waits. It knows no connection and no request.
-//! - [`registry`] and [`sessions`]: the chunkservers and the clients, as the leader sees them now; `callers`: which levels the
-//!   parts that are connected know.
-//! - `repair`: what is wrong with a chunk, and what is to be done about it.
-//! - `worker`: what the leader does without being asked.
-//! - [`multiregion`]: where copies are put.
-//! - [`desk`]: a request: decode, one call, encode.
-//! - [`core`]: groups and desk, without sockets, files and threads.
-//! - [`wire`]: what masters say to each other, to and from the schema.
-//! - [`recover`]: the group made anew from one master, after a majority was lost for good.
-//! - [`server`]: the edge: one thread that owns the core and all sockets.
+//! - [`snapshot`]: transfers all rows from one master to another.
+//! - [`group`]: one Raft group: consensus, state, membership, digests and pending proposals. It knows nothing of
+//!   connections or requests.
+//! - [`registry`] and [`sessions`]: the leader's current view of chunkservers and clients; `callers`: the format levels
+//!   of connected nodes.
+//! - `repair`: assesses chunks and plans their repair.
+//! - `worker`: the leader's background tasks.
+//! - [`multiregion`]: the placement of copies.
+//! - [`desk`]: the request service: decode, one call, encode.
+//! - [`core`]: the groups and the service, without sockets, files or threads.
+//! - [`wire`]: converts peer messages to and from the schema.
+//! - [`recover`]: force-recovers the group from one master after the permanent loss of a majority.
+//! - [`server`]: the runtime: one thread that owns the core and all sockets.
 //! - [`daemon`]: the process.
 
 pub mod cache_config;

@@ -1,3 +1,3 @@
-//! Where things are put, and later: how several regions share one namespace.
+//! Placement across regions. Sharing one namespace among several regions is not implemented.
 
 pub mod placement;

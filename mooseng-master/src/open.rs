@@ -1,4 +1,4 @@
-//! Opens a master's data directory: whose it is, its store, its log; and sets damaged ones aside.
+//! Opens a master's data directory: its identity, store and log. Damaged data is moved aside.
 //!
 //! ```text
 //! DATA/cluster.id       the cluster and this master's id: its number, and the life that this directory is
@@ -33,7 +33,7 @@ use crate::raft::log::{LogFormatError, LogOpenError, LogOptions, Segments};
 use crate::raft::{LogEntry, Recovered};
 use crate::store::{FjallStore, StorePlace};
 
-/// Bytes of a log segment: some seconds of full load.
+/// The size of a log segment: a few seconds of full load.
 pub(crate) const SEGMENT_BYTES: u64 = 16 << 20;
 const OUT_OF_SERVICE: &str = "out-of-service";
 const LOST_LOG: &str = "lost-log";
@@ -41,30 +41,30 @@ const CLUSTER_ID: &str = "cluster.id";
 const HOT_ROWS: &str = "hot-rows";
 const FORMAT_FILE: &str = "format";
 const FORMAT: &str = "mooseng master, format 1\n";
-/// What to do about data that this release cannot decode.
+/// The advice for data that this release cannot decode.
 const UNREADABLE: &str =
     "a later release wrote it, or it is damaged: run the release that wrote it, or see docs/operations.md";
 const ASIDE: &str = "damaged-";
 
-/// What a master has on its disk.
+/// The opened contents of a data directory.
 pub(crate) struct Opened {
     pub(crate) id: MasterId,
-    /// The root's group, and what the log holds of it.
+    /// The root group's state and recovered log.
     pub(crate) root: (MetaState, Recovered),
-    /// Those of other cells.
+    /// The states and recovered logs of the other cells.
     pub(crate) others: Vec<(MetaState, Recovered)>,
     pub(crate) segments: Segments,
     pub(crate) place: StorePlace,
-    /// Before all stores.
+    /// The row cache shared by all stores.
     pub(crate) cache: RowCache,
-    /// The rows of each store that were in use.
+    /// The cache warm-up file of each store.
     pub(crate) hot: Vec<HotRows<FjallStore>>,
-    /// An earlier life of this directory was set aside.
+    /// Whether an earlier incarnation of this directory was moved aside.
     pub(crate) lost_group: bool,
 }
 
-/// Opens the directory of `config`, which is locked for this process. A log that has lost what it had promised is set
-/// aside if there are other masters that may have it: this one comes back as a new one.
+/// Opens the directory of `config`, which this process has locked. A log that lost durable data is moved aside if other
+/// masters may have that data; this master then rejoins as a new one.
 pub(crate) fn open(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> {
     let data = &config.data;
     refuse_if_out_of_service(data)?;
@@ -90,7 +90,7 @@ pub(crate) fn open(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Ope
     }
 }
 
-/// Opens the directory of `config` as [`open`] does, and sets nothing aside: damage is an error.
+/// Opens the directory of `config` like [`open`], but treats damage as an error and moves nothing aside.
 pub(crate) fn open_undamaged(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> {
     refuse_if_out_of_service(&config.data)?;
     try_open(config, entropy)
@@ -170,7 +170,7 @@ fn open_files(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> 
     let id = identity(data, config.cluster, config.number, entropy)?;
     std::fs::create_dir_all(data.join("log"))
         .with_context(|| format!("make {}", data.join("log").display()))?;
-    // A process that was killed may have left names that the disk does not have yet, and what follows builds on them.
+    // A killed process may have left unsynced directory entries, on which the following steps depend.
     FsDisk.sync_dir(data).with_context(|| format!("sync {}", data.display()))?;
     let options = LogOptions {
         dir: data.join("log"),
@@ -203,7 +203,7 @@ fn open_files(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> 
     Ok(Opened { id, root, others, segments, place, cache, hot, lost_group })
 }
 
-/// Opens the store of a cell, making it where there is none.
+/// Opens the store of a cell, creating it if needed.
 fn open_store(
     cache: &RowCache,
     place: &StorePlace,
@@ -220,7 +220,7 @@ fn open_store(
     Ok(state)
 }
 
-/// Brings the log and a store together.
+/// Reconciles the log with a store.
 fn brought_together(
     data: &Path,
     levels: Levels,
@@ -249,8 +249,8 @@ fn brought_together(
     Ok((state, recovered))
 }
 
-/// Which member this directory is. A new directory is a new life of its master: whatever an earlier one has promised
-/// its peers is not known here.
+/// Returns the member id of this directory. A new directory is a new incarnation of its master, since the votes and
+/// acknowledgements of an earlier one are unknown.
 fn identity(data: &Path, cluster: ClusterId, number: u16, entropy: &dyn Entropy) -> anyhow::Result<MasterId> {
     let path = data.join(CLUSTER_ID);
     match std::fs::read_to_string(&path) {
@@ -292,17 +292,18 @@ fn refuse_if_out_of_service(data: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Notes that this master must not be started again as it is.
+/// Records that this master must not be restarted as it is.
 pub(crate) fn take_out_of_service(data: &Path, why: &str) -> io::Result<()> {
     FsDisk.write_whole(&data.join(OUT_OF_SERVICE), why.as_bytes())
 }
 
-/// Notes that this master's log lacks what it had acknowledged, so that the next start begins anew.
+/// Records that this master's log lacks acknowledged entries, so that the next start creates a new incarnation.
 pub(crate) fn note_lost_log(data: &Path, why: &str) -> io::Result<()> {
     FsDisk.write_whole(&data.join(LOST_LOG), why.as_bytes())
 }
 
-/// Makes the directory a new master's. The note goes last: until then every start does this again.
+/// Resets the directory for a new incarnation. The marker file is removed last, so that an interrupted reset is
+/// repeated.
 fn begin_anew(data: &Path) -> io::Result<()> {
     if data.join(CLUSTER_ID).try_exists()? || data.join("log").try_exists()? {
         let aside = set_aside(data)?;
@@ -317,7 +318,7 @@ fn has_set_aside(data: &Path) -> io::Result<bool> {
     Ok(names.any(|path| path.file_name().and_then(|it| it.to_str()).is_some_and(|it| it.starts_with(ASIDE))))
 }
 
-/// Moves all that a life of this master has left out of the way; nothing is deleted.
+/// Moves all files of this incarnation aside. Nothing is deleted.
 fn set_aside(data: &Path) -> io::Result<PathBuf> {
     let mut number = 1;
     let aside = loop {
@@ -327,8 +328,8 @@ fn set_aside(data: &Path) -> io::Result<PathBuf> {
             done => break done.map(|()| aside)?,
         }
     };
-    // First whose it is, and the log last: if this is interrupted, the log is another member's at the next start, and what
-    // is still here is set aside too.
+    // Move the identity first and the log last. After an interruption, the next start finds another member's log and
+    // moves the remaining files aside too.
     rename_if_there(&data.join(CLUSTER_ID), &aside.join(CLUSTER_ID))?;
     FsDisk.sync_dir(data)?;
     for entry in std::fs::read_dir(data)? {
@@ -345,7 +346,7 @@ fn set_aside(data: &Path) -> io::Result<PathBuf> {
     Ok(aside)
 }
 
-/// An interrupted attempt may have moved it already.
+/// Renames a file unless it is missing, since an interrupted attempt may have moved it.
 fn rename_if_there(from: &Path, to: &Path) -> io::Result<()> {
     match std::fs::rename(from, to) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

@@ -1,11 +1,11 @@
-//! Consensus: one log that a majority of masters has on disk, behind a facade. Nothing outside this folder names the
-//! Raft library.
+//! Raft consensus: the replicated log, behind a facade. No code outside this folder refers to the Raft library.
 //!
 //! - [`node`]: the sans-I/O core: ticks, messages and proposals in; entries to persist, messages to send and committed
-//!   entries out. Persist before send is an order inside its output.
-//! - [`log`]: the log on disk and its writer thread, which syncs once for all that has gathered meanwhile.
+//!   entries out. Its output enforces persist-before-send.
+//! - [`log`]: the on-disk log and its writer thread, which syncs all queued batches at once.
 //! - [`memory_log`]: the part of the log that the core reads, in memory from the last purge on.
-//! - `message`: what goes between masters; `convert`: the library's messages to and from our own, field by field; `admit`: which of them reach the core.
+//! - `message`: peer messages; `convert`: field-by-field conversion to and from the library's messages; `admit`:
+//!   validation before they reach the core.
 
 mod admit;
 mod convert;
@@ -25,7 +25,7 @@ use bytes::Bytes;
 pub struct LogEntry {
     /// The leader's term.
     pub term: u64,
-    /// Its place, counted from 1 without gaps.
+    /// The index, counted from 1 without gaps.
     pub index: u64,
     /// The library's kind of entry: 0 carries a command or, from a new leader, nothing.
     pub kind: u8,
@@ -33,21 +33,21 @@ pub struct LogEntry {
     pub data: Bytes,
 }
 
-/// What a voter must never forget.
+/// The state that a voter must persist.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HardState {
     /// The highest term seen.
     pub term: u64,
-    /// Whom it voted for in that term; 0 for nobody.
+    /// The master voted for in that term, or 0 for none.
     pub vote: u64,
     /// A lower bound of the committed index.
     pub commit: u64,
 }
 
-/// What the log held when it was opened.
+/// The content of the log when it was opened.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Recovered {
-    /// The last state of the voter.
+    /// The last hard state.
     pub hard_state: HardState,
     /// Index and term of the last entry that is no longer kept.
     pub purged: (u64, u64),

@@ -1,4 +1,4 @@
-//! The group made anew from one master's data directory, after a majority of the masters was lost for good.
+//! Force-recovers the group from one master's data directory, after the permanent loss of a majority.
 //!
 //! ```text
 //! before   store: applied a, epoch e         log: .. entries up to n, term t
@@ -6,12 +6,12 @@
 //! 2        log: begins anew behind (n + 1, e << 32)
 //! ```
 //!
-//! Every entry of the log is applied, also those that a majority may never have had: what was acknowledged is among
-//! them if this master had it. The base is a made-up entry that no other master has. So a crash before 1 leaves the old
-//! state, and after it the next start, or the next recovery, finds a base that the log does not lead to and does 2.
+//! Every log entry is applied, even those that may never have reached a majority, so every acknowledged change that
+//! this master had is kept. The base is a synthetic entry that no other master has. A crash before step 1 leaves the
+//! old state. After it, the next start or recovery finds a base that the log does not contain, and performs step 2.
 //!
-//! Terms of a later epoch are above all terms of an earlier one (2³² elections in one epoch are more than there is time
-//! for): no leader of the old group is ever believed by a member of the new one.
+//! The terms of a later epoch are above all terms of an earlier one (there is no time for 2³² elections in one epoch),
+//! so no member of the new group accepts a leader of the old one.
 
 use anyhow::{Context as _, bail, ensure};
 use mooseng_env::SystemEntropy;
@@ -31,7 +31,7 @@ const TERM_BITS: u32 = 32;
 /// The kind of an entry that carries a command; the others change the group.
 const COMMAND: u8 = 0;
 
-/// What a stopped master's data directory holds, and so what the group made anew would have.
+/// The content of a stopped master's data directory, which the recovered group would have.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
     /// The cluster.
@@ -42,46 +42,46 @@ pub struct Plan {
     pub last: (u64, u64),
     /// The last entry that is in its store already.
     pub applied: u64,
-    /// The last entry that this master knows to be on the disks of a majority; those after it may or may not be.
+    /// The last entry known to be committed. Later ones may or may not be.
     pub committed: u64,
-    /// When the last entry that has a time was proposed, by the clock of the leader of that time. `None` if the log
-    /// holds none any more.
+    /// The time at which the last timestamped entry was proposed, by its leader's clock. `None` if the log holds no
+    /// such entry.
     pub stamp: Option<TimeNs>,
     /// The group as of the last entry.
     pub group: Membership,
-    /// Its voters without this master.
+    /// The voters other than this master.
     pub left_out: Vec<Member>,
     /// The highest term that this master has seen.
     term: u64,
 }
 
 impl Plan {
-    /// Whether this master is a group of its own already, so that there is nothing to make anew.
+    /// Whether this master is already the only voter, so that there is nothing to recover.
     #[must_use]
     pub fn is_alone(&self) -> bool {
         self.group.voters() == [self.id]
     }
 
-    /// The epoch of the group made anew.
+    /// Returns the epoch of the recovered group.
     #[must_use]
     pub fn next_epoch(&self) -> u64 {
         self.group.epoch + 1
     }
 
-    /// Index and term of the entry that the group made anew begins with.
+    /// Returns the index and term of the entry with which the recovered group starts.
     fn base(&self) -> (u64, u64) {
         (self.last.0 + 1, (self.group.epoch << TERM_BITS).max(self.term + 1))
     }
 }
 
-/// What the data directory of `config` holds. The master must be stopped; its directory is opened as at a start, and
-/// nothing in it is changed beyond what a start does.
+/// Reads the recovery plan from the data directory of `config`. The master must be stopped. The directory is opened as
+/// at startup, with no other changes.
 pub fn plan(config: &Config) -> anyhow::Result<Plan> {
     with_directory(config, |config, opened| read_plan(config, &opened))
 }
 
-/// Makes the group anew as `plan` says, which must be what the directory still holds. Durable when this returns; after a
-/// crash it is as before, or done at the next start.
+/// Force-recovers the group according to `plan`, which must still match the directory. The result is durable on return.
+/// After a crash, the directory is either unchanged or recovery completes at the next start.
 pub fn recover(config: &Config, plan: &Plan) -> anyhow::Result<()> {
     with_directory(config, |config, opened| {
         let found = read_plan(config, &opened)?;
@@ -166,7 +166,7 @@ fn change_group(group: &mut Membership, entry: &LogEntry) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Everything that the log has, and the new group, in one batch of the store.
+/// Writes all log entries and the new membership to the store in one batch.
 fn begin_anew(
     config: &Config,
     plan: &Plan,
@@ -180,7 +180,7 @@ fn begin_anew(
             })?;
             state.apply_logged(entry.index, &command);
         } else {
-            // The group is replaced below, whatever the changes were.
+            // Membership changes are skipped, because the membership is replaced below.
             state.skip(entry.index);
         }
     }

@@ -1,5 +1,5 @@
-//! The chunkservers as this master sees them now: who is up, how full, what each has reported. Soft state, rebuilt
-//! from heartbeats and reports; never replicated.
+//! The chunkserver registry: liveness, free space and reported copies, as seen by this master. This is soft state,
+//! rebuilt from heartbeats and reports and never replicated.
 
 mod known_server;
 
@@ -16,62 +16,63 @@ pub use self::known_server::KnownServer;
 use crate::conn::ConnId;
 use crate::multiregion::placement::{Candidate, Distance, Place};
 
-/// So much free room is ample, however small a part of all it is.
+/// The free space that counts as ample, however small a fraction of the total it is.
 const AMPLE_BYTES: u64 = 64 << 30;
 
-/// A disk of a chunkserver, as the server tells of it.
+/// A disk of a chunkserver, as reported by the server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Disk {
     /// Its size.
     pub total_bytes: u64,
-    /// What it can still take.
+    /// Its free space.
     pub free_bytes: u64,
-    /// It is out of use.
+    /// Whether it has failed and is out of use.
     pub failed: bool,
     /// Copies on it.
     pub copies: u64,
-    /// What is in its quarantine.
+    /// The bytes in its quarantine.
     pub quarantine_bytes: u64,
-    /// It gets no new copies.
+    /// Whether it is closed to new copies.
     pub closed: bool,
 }
 
-/// How long ago all copies of a server were read and checked, by its disk that was left alone for longest.
+/// The scrub status of a server, determined by its least recently scrubbed disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Scrubbed {
-    /// The time of a pass in seconds; 0: there are none, or the server does not tell.
+    /// The duration of a pass in seconds; 0 if scrubbing is off or not reported.
     pub period_s: u64,
-    /// When the last pass ended, by the server's wall clock; where none has, when the first began. 0: it has not.
+    /// When the last pass ended or, if none has, when the first began, by the server's wall clock. 0 if none has begun.
     pub since_unix_s: u64,
-    /// Every disk has had a whole pass.
+    /// Whether every disk has completed a pass.
     pub complete: bool,
 }
 
-/// A copy, as its server tells of it.
+/// A copy, as reported by its server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Copy {
     /// The last version it has adopted.
     pub version: ChunkVersion,
-    /// Its server stopped while it was written: what no sync covered may be lost.
+    /// Whether its server stopped during a write, so that unsynced data may be lost.
     pub in_doubt: bool,
-    /// Every block of this version was read and matched its checksum since this master was first told of it.
+    /// Whether every block of this version has passed a checksum check since the copy was first reported to this
+    /// master.
     pub verified: bool,
-    /// Its disk is drained: another server is to have it.
+    /// Whether its disk is being drained, so that it must move to another server.
     pub leaving: bool,
-    /// Of a part that was read and matched: what stands for it beside the others of its chunk.
+    /// The sketch of a verified shard, for comparison with the other shards of its chunk.
     pub sketch: Option<Sketch>,
 }
 
-/// What a server tells of its copies: everything, in parts, or what has changed.
+/// A server's report of its copies: either a page of a full report, or the changes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Report {
-    /// Everything.
+    /// Whether this belongs to a full report.
     pub full: bool,
-    /// The last part of everything.
+    /// Whether this is the last page of a full report.
     pub last: bool,
-    /// Copies and parts that it has.
+    /// The copies and shards that the server has.
     pub copies: Vec<(Part, Copy)>,
-    /// Those that it has no more.
+    /// The copies and shards that it no longer has.
     pub lost: Vec<Part>,
 }
 
@@ -79,14 +80,14 @@ pub struct Report {
 #[derive(Debug, Default)]
 pub struct Registry {
     servers: BTreeMap<ServerId, KnownServer>,
-    /// Where machines stand that do not say it themselves.
+    /// The locations of machines that do not report their own.
     topology: Topology,
-    /// Rises whenever copies may belong elsewhere than before.
+    /// A counter that increases whenever the correct placement of copies may have changed.
     places: u64,
 }
 
 impl Registry {
-    /// The servers that the state knows.
+    /// Creates a registry of these servers.
     #[must_use]
     pub fn of(servers: &[ServerRow]) -> Self {
         let mut registry = Self::default();
@@ -94,7 +95,7 @@ impl Registry {
         registry
     }
 
-    /// All servers of a state, where its topology says that they stand.
+    /// Creates a registry of a state's servers, located by its topology.
     #[must_use]
     pub fn of_state(state: &MetaState) -> Self {
         let mut registry = Self { topology: state.topology(), ..Self::default() };
@@ -102,13 +103,13 @@ impl Registry {
         registry
     }
 
-    /// Machines stand elsewhere from now on.
+    /// Replaces the topology and updates the servers' locations.
     pub fn know_topology(&mut self, topology: Topology, rows: &[ServerRow]) {
         self.topology = topology;
         self.know_all(rows);
     }
 
-    /// Where the machine with this address stands: as a chunkserver on it says, or the topology.
+    /// Returns the location of the machine with this address, from a chunkserver on it or from the topology.
     #[must_use]
     pub fn whereabouts(&self, address: IpAddr) -> Option<Place<'_>> {
         let address = address.to_canonical();
@@ -119,7 +120,7 @@ impl Registry {
         Some(Place { region, rack, host: "" })
     }
 
-    /// Takes over what the replicated state knows of a server.
+    /// Updates a server from its row in the replicated state.
     pub fn know(&mut self, row: &ServerRow) {
         let is_known = self.servers.contains_key(&row.server);
         let server = self.servers.entry(row.server).or_default();
@@ -141,20 +142,20 @@ impl Registry {
         server.mode = row.mode;
     }
 
-    /// Takes over all that the replicated state knows of servers: what it knows no more is gone here, too.
+    /// Updates all servers from the replicated state, removing those that it no longer has.
     pub fn know_all(&mut self, rows: &[ServerRow]) {
         rows.iter().for_each(|row| self.know(row));
         self.servers.retain(|id, _| rows.iter().any(|row| row.server == *id));
     }
 
-    /// Another number than before where copies may belong elsewhere than before: a server is new, or it has other labels or
-    /// another mode.
+    /// Returns a counter that changes when the correct placement of copies may have changed: a server is new, or its
+    /// labels or mode changed.
     #[must_use]
     pub fn places(&self) -> u64 {
         self.places
     }
 
-    /// A server speaks over `conn`. `None` if it is not known, or is up over a newer connection.
+    /// Records contact with a server over `conn`. Returns `None` if it is unknown, or is up over a newer connection.
     pub fn heard(
         &mut self,
         id: ServerId,
@@ -163,12 +164,12 @@ impl Registry {
         disks: Vec<Disk>,
     ) -> Option<&mut KnownServer> {
         let server = self.servers.get_mut(&id)?;
-        // After a partition, the last heartbeat of a connection that the server has given up may still arrive, and then its end.
+        // After a partition, the last heartbeat of an abandoned connection may still arrive, followed by its close.
         if server.is_up(now) && server.conn > Some(conn) {
             return None;
         }
         if server.conn != Some(conn) {
-            // A new connection may be a new process: what it has must be told again.
+            // A new connection may be a new process, which must report its copies again.
             server.conn = Some(conn);
             server.has_placed = false;
             server.reported = false;
@@ -182,14 +183,14 @@ impl Registry {
         Some(server)
     }
 
-    /// A connection has ended.
+    /// Handles a closed connection.
     pub fn closed(&mut self, conn: ConnId) {
         for server in self.servers.values_mut().filter(|server| server.conn == Some(conn)) {
             server.conn = None;
         }
     }
 
-    /// Forgets all reports: another master leads, and deletions may be decided without this one.
+    /// Discards all reports, because another leader may decide deletions without this master.
     pub fn forget_reports(&mut self) {
         for server in self.servers.values_mut() {
             server.reported = false;
@@ -200,12 +201,12 @@ impl Registry {
         }
     }
 
-    /// Deletions that were ordered and not confirmed are to be ordered again.
+    /// Clears the unconfirmed deletions, so that they are sent again.
     pub fn forget_deletions(&mut self) {
         self.servers.values_mut().for_each(|server| server.deleting.clear());
     }
 
-    /// The masters have agreed that these are gone everywhere.
+    /// Drops the confirmations of replicas whose deletion everywhere has been committed.
     pub fn forget_confirmed(&mut self, parts: &[Part]) {
         for server in self.servers.values_mut() {
             for part in parts {
@@ -214,7 +215,7 @@ impl Registry {
         }
     }
 
-    /// Takes in a report; `false` if the server is not known.
+    /// Applies a report. Returns `false` if the server is unknown.
     pub fn report(&mut self, id: ServerId, report: Report) -> bool {
         let Some(server) = self.servers.get_mut(&id) else { return false };
         if report.full {
@@ -235,7 +236,7 @@ impl Registry {
         true
     }
 
-    /// Where new copies could go.
+    /// Returns the servers that could take new copies.
     pub fn candidates(&self, now: Duration, leave_out: &[ServerId]) -> Vec<Candidate<'_>> {
         let usable = self.servers.iter().filter(|(id, server)| {
             server.is_up(now) && server.mode == ServerMode::Normal && !leave_out.contains(id)
@@ -243,30 +244,31 @@ impl Registry {
         usable.map(|(id, server)| server.candidate(*id)).collect()
     }
 
-    /// A new copy goes to `server`.
+    /// Records that a new copy was assigned to `server`.
     pub fn given(&mut self, server: ServerId) {
         if let Some(server) = self.servers.get_mut(&server) {
             server.recently_given += 1;
         }
     }
 
-    /// A server.
+    /// Returns a server.
     #[must_use]
     pub fn get(&self, id: ServerId) -> Option<&KnownServer> {
         self.servers.get(&id)
     }
 
-    /// A server, to be changed.
+    /// Returns a server mutably.
     pub fn get_mut(&mut self, id: ServerId) -> Option<&mut KnownServer> {
         self.servers.get_mut(&id)
     }
 
-    /// All servers.
+    /// Iterates over all servers.
     pub fn iter(&self) -> impl Iterator<Item = (ServerId, &KnownServer)> {
         self.servers.iter().map(|(id, server)| (*id, server))
     }
 
-    /// Whether what clients hold back for a moment will find room, so that none of them has to be told afterwards that there was none.
+    /// Whether there is enough free space for the data that clients briefly buffer, so that no write-back fails for
+    /// lack of space.
     #[must_use]
     pub fn has_ample_room(&self, now: Duration) -> bool {
         let up = self.servers.values().filter(|server| server.is_up(now));
@@ -277,19 +279,19 @@ impl Registry {
         !self.are_all_silent(now) && free >= (total / 10).min(AMPLE_BYTES)
     }
 
-    /// Whether some server, not counting `leave_out`, has not spoken to this master since it started.
+    /// Whether a server outside `leave_out` has not contacted this master since it started.
     #[must_use]
     pub fn awaits(&self, leave_out: &[ServerId]) -> bool {
         self.servers.iter().any(|(id, server)| server.heard.is_none() && !leave_out.contains(id))
     }
 
-    /// Whether there are servers and none is up. Then nothing is known of their room.
+    /// Whether there are servers and none is up. Their free space is then unknown.
     #[must_use]
     pub fn are_all_silent(&self, now: Duration) -> bool {
         !self.servers.is_empty() && !self.servers.values().any(|server| server.is_up(now))
     }
 
-    /// Those of `servers` that are up and, with `sure`, have told that they have a copy of `chunk`.
+    /// Returns those of `servers` that are up and, with `sure`, have reported a copy of `chunk`.
     #[must_use]
     pub fn up_with(&self, chunk: ChunkId, sure: bool, servers: &[ServerId], now: Duration) -> Vec<ServerId> {
         let part = Part::whole(chunk);
@@ -299,15 +301,15 @@ impl Registry {
         servers.iter().copied().filter(is_up).collect()
     }
 
-    /// Whether it knows all of them. The root's group makes servers known; a master that leads another cell may not have
-    /// heard of all of them yet.
+    /// Whether all these servers are known. Servers register through the root group, so the leader of another cell may
+    /// not know all of them yet.
     #[must_use]
     pub fn knows(&self, servers: &[ServerId]) -> bool {
         servers.iter().all(|id| self.servers.contains_key(id))
     }
 
-    /// Addresses of `servers`, which have `chunk`: first those that are up and whose copy is whole, then those that are up,
-    /// each in their order.
+    /// Returns the addresses of `servers`, which hold `chunk`. Servers that are up come first, and among them those
+    /// whose copy is not in doubt; the order is otherwise kept.
     #[must_use]
     pub fn addresses(&self, chunk: ChunkId, servers: &[ServerId], now: Duration) -> Vec<(ServerId, String)> {
         let mut known: Vec<_> = servers.iter().filter_map(|id| Some((*id, self.servers.get(id)?))).collect();
@@ -315,8 +317,9 @@ impl Registry {
         known.into_iter().map(|(id, server)| (id, server.address.clone())).collect()
     }
 
-    /// The same for a reader who may take any: of those that are as good the nearest first. And how many of the first are better
-    /// than the others, 0 if all are alike. Where all are in doubt every reader gets the same order.
+    /// Returns the addresses for a reader that may use any copy, the nearest first among equally good ones. Also
+    /// returns how many leading entries are better than the rest, or 0 if all are equal. If all copies are in doubt,
+    /// every reader gets the same order.
     #[must_use]
     pub fn nearest_first(
         &self,
@@ -345,7 +348,7 @@ impl Registry {
         (ranked.into_iter().filter_map(address).collect(), nearest)
     }
 
-    /// What servers tell of a chunk, each that has told of everything, in their order: whole copies with index 0, and parts.
+    /// Returns the reported replicas of a chunk, in server order: full copies with index 0, and shards.
     #[must_use]
     pub fn pieces(&self, chunk: ChunkId) -> Vec<(ServerId, u8, Copy)> {
         let Some(last) = Part::new(chunk, Part::INDEX_MAX) else { return Vec::new() };
@@ -357,14 +360,14 @@ impl Registry {
         self.servers.iter().flat_map(pieces).collect()
     }
 
-    /// Where these servers are, in their order; empty of one that is not known.
+    /// Returns the addresses of these servers in order, with an empty one for an unknown server.
     #[must_use]
     pub fn in_order(&self, servers: &[ServerId]) -> Vec<(ServerId, String)> {
         let address = |id: &ServerId| self.servers.get(id).map(|server| server.address.clone());
         servers.iter().map(|id| (*id, address(id).unwrap_or_default())).collect()
     }
 
-    /// What a server has behind `after`, in order, at most `limit`.
+    /// Returns up to `limit` of a server's replicas after `after`, in order.
     #[must_use]
     pub fn parts_of(&self, id: ServerId, after: Option<Part>, limit: usize) -> Vec<Part> {
         let from = after.map_or(Unbounded, Excluded);

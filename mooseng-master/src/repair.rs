@@ -1,14 +1,15 @@
-//! Healing: what is wrong with a chunk, and what is to be done about it. Pure: rows, reports and the time are arguments.
+//! Repair: assesses chunks and decides what to do about them. Pure: rows, reports and the time are arguments.
 //!
-//! - `subject` and `view`: a chunk's row beside what its servers tell; `moves`: which copies are in the wrong place; `assess`: what is wrong with it and the next step towards its goal.
-//! - `parts`: the same of chunks in parts, and of those that are to be.
-//! - `ledger`: what is known of all chunks of a cell, kept up to date chunk by chunk; nobody who asks it scans anything.
-//! - `balance`: which copies go from fuller servers to emptier ones.
-//! - `rest`: which chunks that are being written must not be for a while, so that something can be done about them.
-//! - `plan`: which steps are taken now: the most dangerous first, within limits, nobody for ever left out.
+//! - `subject` and `view`: a chunk's row combined with its servers' reports; `moves`: misplaced copies; `assess`: its
+//!   condition and the next step toward its goal.
+//! - `parts`: the same for chunks that are or should be erasure-coded.
+//! - `ledger`: the state of all chunks of a cell, updated incrementally so that queries need no scan.
+//! - `balance`: which copies move from fuller servers to emptier ones.
+//! - `rest`: which actively written chunks must be quiesced so that they can be repaired.
+//! - `plan`: which steps run now: the most urgent first, within limits, without starvation.
 //!
-//! A step is found again from row and reports alone, so a new leader goes on where the old one stopped, and nothing is
-//! forgotten with it.
+//! Each step is derived from the row and the reports alone, so a new leader continues where the old one stopped and no
+//! work is lost.
 
 mod assess;
 mod balance;

@@ -1,11 +1,12 @@
-//! The edge of the master: one thread that owns the core and all sockets.
+//! The master's runtime: one thread that owns the core and all sockets.
 //!
-//! *Wait for events → feed the core → end the turn → perform the effects.* All that arrived in one turn becomes one batch for
-//! the log and one message per peer. The thread does not wait for the store, nor for a log that is slow: the log's writer and the flusher
-//! are threads of their own, and tell by a flag and a wake-up that something is durable. Only where little is asked of this master and its
-//! disk is quick, it writes the log itself, and another thread stands by to go on with all else ([`in_place`]).
+//! *Wait for events → feed the core → end the turn → perform the effects.* Everything that arrives in one turn becomes
+//! one log batch and one message per peer. The thread waits neither for the store nor for a slow log: the log writer
+//! and the flusher are separate threads, which signal durability with a flag and a wake-up. Only under light load and
+//! with a fast disk does it write the log itself, with a standby thread ready to take over the loop ([`in_place`]).
 //!
-//! Long because a turn is one sequence over everything that the thread owns; what can be said without that is in modules of its own.
+//! This file is long because a turn is one sequence over everything that the thread owns. Independent code is in
+//! separate modules.
 
 mod connection;
 mod connections;
@@ -70,23 +71,23 @@ use crate::wire;
 
 const LISTENER: Token = Token(0);
 const WAKER: Token = Token(1);
-/// That of the first connection.
+/// The token of the first connection.
 const FIRST_CONNECTION: usize = 2;
-/// Events taken in one turn.
+/// The maximum number of events per turn.
 const EVENTS_MAX: usize = 1024;
-/// Bytes asked of a socket at once.
+/// The size of one socket read.
 const SCRATCH: usize = 64 << 10;
-/// Full segments of the log that are kept beside those with what lagging masters need.
+/// The full log segments kept in addition to those for lagging masters.
 const FULL_SPARE: usize = 4;
-/// How often it is looked how large the cache is to be.
+/// The interval for checking the cache size setting.
 const CACHE_LOOK: Duration = Duration::from_secs(1);
-/// How long a master that is told to stop waits for another to lead, and for its stores.
+/// How long a stopping master waits for a new leader and for its stores.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 
-/// The master at work.
+/// A running master.
 pub struct Server {
     core: MasterCore,
-    /// Where every request is counted, that is not known to those who handle it.
+    /// The RPC metrics, recorded without involving the request handlers.
     door: Arc<Door>,
     clock: Arc<dyn Clock>,
     poll: Poll,
@@ -97,22 +98,22 @@ pub struct Server {
     readable: BTreeSet<Token>,
     peers: Peers,
     log: LogWriter,
-    /// To be written by this thread when all else is done.
+    /// A batch that this thread writes itself at the end of the turn.
     unwritten: Option<(CellId, Persist)>,
     quiet: Quiet,
-    /// The end of a turn by the stand-in.
+    /// The error from a turn run by the standby thread.
     failed: Option<io::Error>,
     flusher: SyncSender<Flush>,
     snapshots: Snapshots,
     place: StorePlace,
     cache: RowCache,
-    /// When it was looked last how large that is to be.
+    /// When the cache size setting was last checked.
     cache_looked: Duration,
     hot: Hot,
-    /// The thread that fetches these rows ends with it.
+    /// Dropping this stops the cache warm-up thread.
     _warmth: SyncSender<()>,
     data: PathBuf,
-    /// The stores of snapshots that have come and are not in their places yet.
+    /// The stores of received snapshots that are not yet installed.
     incoming: BTreeMap<CellId, PathBuf>,
     inbox: Arc<Inbox>,
     threads: Arc<Threads>,
@@ -122,12 +123,12 @@ pub struct Server {
     ended: Ended,
 }
 
-/// How a master's work has come to its end.
+/// The reason why a master stopped serving.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ended {
-    /// It was told to stop.
+    /// It was asked to stop.
     Stopped,
-    /// It lacks what it had acknowledged. Opened again it is another master, which asks to be let in.
+    /// Its log lacks acknowledged entries. When reopened, it is a new incarnation that asks to join.
     LostLog,
 }
 
@@ -138,7 +139,7 @@ impl std::fmt::Debug for Server {
 }
 
 impl Server {
-    /// Opens the data directory, which is this process's alone, and begins to listen. Nothing is served before
+    /// Opens the data directory, which this process has locked, and starts listening. Nothing is served before
     /// [`Server::run`].
     pub fn open(config: &Config, clock: Arc<dyn Clock>, threads: &Arc<Threads>) -> anyhow::Result<Self> {
         let opened = open(config, &SystemEntropy)?;
@@ -206,18 +207,18 @@ impl Server {
         })
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.listener.address()
     }
 
-    /// How others reach the loop.
+    /// Returns the inbox through which other threads reach the loop.
     #[must_use]
     pub fn inbox(&self) -> Arc<Inbox> {
         Arc::clone(&self.inbox)
     }
 
-    /// Serves until told to stop; then lets another master lead, and writes to the store what is not there yet.
+    /// Serves until stopped, then transfers leadership and flushes the dirty rows to the store.
     pub fn run(self) -> io::Result<Ended> {
         let mut events = Events::with_capacity(EVENTS_MAX);
         let stand_in = in_place::stand_in(&self.threads)?;
@@ -233,7 +234,7 @@ impl Server {
         let begun = self.now();
         if let Some(to) = self.core.hand_over(begun) {
             tracing::info!(%to, "another master is to lead");
-            // Until the new ones are known: they may need this master's vote.
+            // Keep running until the new leaders are known, since they may need this master's vote.
             while self.core.awaits_leaders()
                 && self.clock.monotonic().saturating_sub(begun.mono) < HAND_OVER_MAX
             {
@@ -241,7 +242,7 @@ impl Server {
             }
         }
         if self.ended == Ended::Stopped {
-            // What is on its way to the stores has to be there before the rest can follow.
+            // A flush in progress must finish before the remaining rows can be flushed.
             while self.core.is_flushing() && self.clock.monotonic().saturating_sub(begun.mono) < HAND_OVER_MAX
             {
                 self.turn(events)?;
@@ -252,7 +253,7 @@ impl Server {
             warmth::save(&self.hot);
         }
         Ok(self.ended)
-        // Dropping the ways to the writer and the flusher ends these threads once their work is done.
+        // Dropping the handles of the writer and the flusher stops these threads once their work is done.
     }
 
     fn now(&self) -> Now {
@@ -314,7 +315,7 @@ impl Server {
         self.perform()
     }
 
-    /// The cache follows the setting of the cluster, where there is one.
+    /// Resizes the cache to the cluster setting, if there is one.
     fn size_cache(&mut self, now: Duration) {
         if now.saturating_sub(self.cache_looked) < CACHE_LOOK {
             return;
@@ -352,7 +353,7 @@ impl Server {
         }
     }
 
-    /// A frame comes in at the door. One that nobody answers leaves when it is taken in.
+    /// Handles a frame and records it in the RPC metrics. A one-way frame counts as finished once it is handled.
     fn enter(&mut self, now: Now, token: Token, frame: Frame) {
         let header = frame.header;
         if header.flags & FLAG_ONE_WAY == 0 {
@@ -393,7 +394,7 @@ impl Server {
         }
     }
 
-    /// A frame of one that has yet to prove who it is.
+    /// Handles a frame from an unauthenticated peer.
     fn greet(&mut self, token: Token, frame: &Frame) {
         let Some(connection) = self.connections.get(token) else { return };
         let peer = connection.peer();
@@ -433,7 +434,7 @@ impl Server {
             self.incoming.insert(arrived.cell, arrived.dir);
             self.core.snapshot_received(now, arrived.cell, arrived.message, arrived.store);
         }
-        // After what has arrived: a snapshot that has waited for this gives way to a later one.
+        // This comes after the arrivals, so that a snapshot waiting for the flush is superseded by a later one.
         for cell in flushed {
             self.core.flushed(now, cell);
         }
@@ -478,7 +479,7 @@ impl Server {
             group::Effect::SendSnapshot(to, message) => {
                 self.snapshots.want(&mut self.core, to, cell, message)
             }
-            // The core has made one of all groups'.
+            // The core has merged these effects across all groups.
             group::Effect::Relink | group::Effect::Send(..) => {}
             group::Effect::LeftBehind(why) => take_out_of_service(&self.data, &why)?,
             group::Effect::LostLog(why) => {
@@ -491,7 +492,7 @@ impl Server {
                 return Err(io::Error::other(why));
             }
             group::Effect::Purge { index, term } => self.log.submit(cell, Work::Purge { index, term }),
-            // The flusher has room for one batch of each group, and a group hands out one at a time.
+            // The flusher's queue holds one batch per group, and a group submits one at a time.
             group::Effect::Flush(store, batch) => drop(self.flusher.send((cell, store, batch))),
         }
         Ok(())
@@ -508,7 +509,7 @@ impl Server {
                     connection.close_when_sent();
                 }
             }
-            // The facade speaks for nobody that has levels.
+            // Facade requests have no format levels.
             desk::Effect::Cut(ConnId::Facade(_)) => {}
             desk::Effect::Announce(bytes) => self.connections.announce(&bytes),
             desk::Effect::Scan(store, scan) => {

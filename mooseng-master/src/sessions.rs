@@ -1,6 +1,6 @@
-//! The clients' sessions as the leader sees them now: who is alive, who has which inode open. Soft state: after a
-//! change of leader every session tells again what it has open, and until all have spoken (or run out of time) no
-//! unlinked file is reaped. A session that runs out of time lapses: it keeps its open files and write leases, but delays no other client.
+//! The leader's view of client sessions: which are alive, and which inodes each has open. This is soft state. After a
+//! leader change every session reports its open files again, and no unlinked file is reaped until all have done so or
+//! timed out. A session that times out lapses: it keeps its open files and write leases, but delays no other client.
 
 mod open_files;
 
@@ -12,7 +12,7 @@ use mooseng_types::{ChunkIndex, InodeId, SessionId};
 use self::open_files::OpenFiles;
 use crate::conn::ConnId;
 
-/// A mount that is said to be dead has so long to show that it is not: a live one is connected again well within it.
+/// How long a mount reported as dead has to show activity. A live one reconnects well within this time.
 const REPLACED_AFTER: Duration = Duration::from_secs(2);
 
 /// The most lapsed sessions that are kept. Beyond it the oldest ones end.
@@ -25,15 +25,15 @@ pub type ClientId = [u8; 16];
 
 #[derive(Debug)]
 struct Session {
-    /// Whose it is.
+    /// The client that owns the session.
     client: ClientId,
     conn: Option<ConnId>,
     heard: Duration,
     /// When its connection ended.
     left: Duration,
-    /// A mount of the same name says that this one is dead.
+    /// Whether a mount of the same name has reported this one as dead.
     replaced: bool,
-    /// It has told this leader what it has open.
+    /// Whether this leader knows its open files.
     confirmed: bool,
     /// It has sent this leader its open files at least once.
     listed: bool,
@@ -89,19 +89,19 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// This master begins to lead: the sessions in the state have their whole time to come forward.
+    /// Resets the table when this master becomes leader. The stored sessions get their full timeout to resume.
     pub fn begin(&mut self, now: Duration, sessions: impl IntoIterator<Item = (SessionId, ClientId)>) {
         self.sessions =
             sessions.into_iter().map(|(id, client)| (id, Session::new(client, now, false))).collect();
         self.revocations.clear();
     }
 
-    /// A session that an earlier leader opened has come to light: it has its whole time to tell what it has open.
+    /// Adds a session that an earlier leader opened. It gets its full timeout to report its open files.
     pub fn known(&mut self, id: SessionId, client: ClientId, now: Duration) {
         self.sessions.entry(id).or_insert(Session::new(client, now, false));
     }
 
-    /// A session was opened: nothing is open in it.
+    /// Adds a new session, which has no open files.
     pub fn opened(&mut self, id: SessionId, client: ClientId, now: Duration) {
         self.sessions.entry(id).or_insert(Session::new(client, now, true)).heard = now;
     }
@@ -113,7 +113,7 @@ impl Sessions {
         }
     }
 
-    /// The client has opened its session again. After a lapse it has to list its open files anew.
+    /// Records that the client has reopened its session. After a lapse it must list its open files again.
     pub fn reclaimed(&mut self, id: SessionId, now: Duration) {
         if let Some(session) = self.sessions.get_mut(&id)
             && session.lapse.take().is_some()
@@ -153,12 +153,12 @@ impl Sessions {
         self.sessions.get(&id).filter(|session| session.lapse.is_none()).map_or(0, |session| session.losses)
     }
 
-    /// A session ended.
+    /// Removes an ended session.
     pub fn closed(&mut self, id: SessionId) {
         self.sessions.remove(&id);
     }
 
-    /// A session is alive and takes pushes over `conn`.
+    /// Records that a session is alive and receives pushes over `conn`.
     pub fn resumed(&mut self, id: SessionId, conn: ConnId, now: Duration) {
         self.heard(id, now);
         if let Some(session) = self.sessions.get_mut(&id) {
@@ -166,14 +166,14 @@ impl Sessions {
         }
     }
 
-    /// What a session has open is not known any more, until it tells.
+    /// Marks a session's open files as unknown until it reports them.
     pub fn doubt(&mut self, id: SessionId) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.confirmed = false;
         }
     }
 
-    /// A session tells everything it has open, as of its open or release with the number `as_of`.
+    /// Records all open files of a session, as of its open or release numbered `as_of`.
     pub fn list_open(&mut self, id: SessionId, as_of: u64, open: impl IntoIterator<Item = InodeId>) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.files.list(as_of, open);
@@ -181,7 +181,7 @@ impl Sessions {
         }
     }
 
-    /// A request of the session has come.
+    /// Records that a request of the session has arrived.
     pub fn heard(&mut self, id: SessionId, now: Duration) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.heard = now;
@@ -189,29 +189,29 @@ impl Sessions {
         }
     }
 
-    /// The session opens an inode, by its open or release with this number.
+    /// Records that the session opened an inode. `number` orders its opens and releases.
     pub fn open(&mut self, id: SessionId, inode: InodeId, number: u64) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.files.open(inode, number);
         }
     }
 
-    /// The session closes an inode, unless it has opened it under a higher number.
+    /// Records that the session closed an inode, unless it has opened it under a higher number.
     pub fn release(&mut self, id: SessionId, inode: InodeId, number: u64) {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.files.release(inode, number);
         }
     }
 
-    /// Another mount says that it has taken the place of this session's, which is dead. If it shows no sign of life
-    /// soon, it has ended.
+    /// Records that another mount claims to replace this session's dead mount. The session ends unless it shows
+    /// activity soon.
     pub fn replaced(&mut self, id: SessionId) {
         if let Some(session) = self.sessions.get_mut(&id).filter(|session| session.conn.is_none()) {
             session.replaced = true;
         }
     }
 
-    /// A connection has ended. The session lives on: its client may be on its way back.
+    /// Handles a closed connection. The session stays, since its client may reconnect.
     pub fn disconnected(&mut self, conn: ConnId, now: Duration) {
         for session in self.sessions.values_mut().filter(|session| session.conn == Some(conn)) {
             session.conn = None;
@@ -219,13 +219,13 @@ impl Sessions {
         }
     }
 
-    /// Whose session this is; `None` if there is no such session as far as is known here.
+    /// Returns the client that owns a session, or `None` if the session is unknown here.
     #[must_use]
     pub fn client(&self, id: SessionId) -> Option<ClientId> {
         Some(self.sessions.get(&id)?.client)
     }
 
-    /// Where pushes to the session go.
+    /// Returns the connection for pushes to the session.
     #[must_use]
     pub fn conn(&self, id: SessionId) -> Option<ConnId> {
         self.sessions.get(&id)?.conn
@@ -269,13 +269,13 @@ impl Sessions {
         self.sessions.values().any(|session| session.files.is_open(inode))
     }
 
-    /// How many there are.
+    /// Returns the number of sessions.
     #[must_use]
     pub fn len(&self) -> usize {
         self.sessions.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no sessions.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty()

@@ -1,8 +1,8 @@
-//! A master that lacks more than the log still holds gets all rows from the leader: begin, rows in the order of their
-//! keys, end with their number and hash.
+//! Snapshot transfer to a master that is behind the retained log. The leader sends a begin frame, all rows in key
+//! order, and an end frame with their count and hash.
 //!
-//! Neither side ever has more than a few frames in memory. The sender reads a view of its store, so it goes on
-//! meanwhile; the receiver writes a store of its own, and nothing of it counts before the end has been checked.
+//! Neither side holds more than a few frames in memory. The sender reads a view of its store and keeps running. The
+//! receiver writes a separate store, which is used only after the end frame is verified.
 
 mod receiver;
 mod rows_hash;
@@ -18,116 +18,114 @@ pub use sender::{Ending, Sent, SnapshotFrame, frames};
 
 use crate::store::{FjallStore, IncomingError, IncomingStore};
 
-/// The longest key that is sent; the longest that a master makes has 272 bytes.
+/// Maximum key length in a snapshot. The longest key a master creates is 272 bytes.
 pub const KEY_MAX: usize = 1 << 10;
-/// The longest value that is sent.
+/// Maximum value length in a snapshot.
 pub const VALUE_MAX: usize = 1 << 20;
 
-/// Why a snapshot does not come across. It counts as not sent; the leader begins anew when it still finds the receiver
-/// behind.
+/// A failed snapshot transfer. The snapshot counts as not sent; the leader restarts it if the receiver is still behind.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SnapshotError {
     /// Sender: the connection or the receiver failed.
     #[error("send a snapshot, after {rows} rows")]
     Call {
-        /// Rows that were sent before.
+        /// Rows sent before the failure.
         rows: u64,
-        /// What the receiver said, or how the connection ended.
+        /// The receiver's error or the connection error.
         source: CallError,
     },
     /// Sender: this master is stopping.
     #[error("this master is stopping")]
     Stopped,
-    /// Sender: its own store cannot be sent. Sending again does not help.
+    /// Sender: its own store cannot be sent. Retrying does not help.
     #[error("this master's store cannot be sent: {0}")]
     Unsendable(Flaw),
-    /// Receiver: this is not what a sender sends. What has come is removed; it has to be sent again.
+    /// Receiver: the snapshot is invalid. The received rows are removed and it must be resent.
     #[error("the snapshot is refused at row {row}: {flaw}; the sender must send it again")]
     Refused {
-        /// Rows that had come before.
+        /// Rows received before the failure.
         row: u64,
-        /// What is wrong.
+        /// The defect.
         flaw: Flaw,
     },
-    /// Receiver: its own disk does not take the rows. What has come is removed.
+    /// Receiver: writing the rows to disk failed. The received rows are removed.
     #[error("receive a snapshot; see whether this master's disk is full or broken")]
     Sink(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// What is wrong with a snapshot.
+/// A defect in a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Flaw {
-    /// It begins without a message of a snapshot.
+    /// The begin frame has no snapshot message.
     #[error("it does not say what it is a snapshot of")]
     NoSnapshot,
-    /// A frame of rows has none.
+    /// A row frame is empty.
     #[error("a frame has no rows")]
     NoRows,
-    /// A row does not come after the one before it.
+    /// A key is not greater than the previous key.
     #[error("the rows are not in order")]
     Order,
-    /// A key or a value is longer than any.
+    /// A key or value exceeds its maximum length.
     #[error("a row of {key} and {value} bytes is too long")]
     TooLong {
-        /// The length of its key.
+        /// Key length.
         key: usize,
-        /// The length of its value.
+        /// Value length.
         value: usize,
     },
-    /// The base row, which every store has of its own, is among the rows.
+    /// The rows include the base row, which is local to each store.
     #[error("it has the sender's base row")]
     HasBase,
-    /// A row that says what the store is cannot be read here.
+    /// A row that describes the store cannot be decoded.
     #[error("a row that says what the store is: {0}")]
     Landmark(#[from] CodecError),
-    /// It is of a level that this master does not know.
+    /// This master does not support the snapshot's format level.
     #[error(
         "it has level {level}, this master knows {levels}: run a release that knows it, or raise level_max"
     )]
     Level {
-        /// The level it has.
+        /// The snapshot's format level.
         level: Level,
-        /// The levels that this master knows.
+        /// The format levels this master supports.
         levels: Levels,
     },
-    /// A row that every store has is missing.
+    /// A required row is missing.
     #[error("it has no {0}")]
     Missing(&'static str),
-    /// The store is as of another entry than was said.
+    /// The applied index in the rows differs from the index in the message.
     #[error("its rows are as of entry {found}, not {said}")]
     Index {
-        /// What the rows say.
+        /// The index in the rows.
         found: u64,
-        /// What the message says.
+        /// The index in the message.
         said: u64,
     },
-    /// Not as many rows as were sent.
+    /// The received row count differs from the sent count.
     #[error("{sent} rows were sent, {come} have come")]
     Count {
-        /// By the sender's count.
+        /// The sender's count.
         sent: u64,
-        /// By the receiver's.
+        /// The receiver's count.
         come: u64,
     },
-    /// The rows are not those that were sent.
+    /// The hash of the received rows differs from the sender's.
     #[error("the rows' hash is not the one that was sent")]
     Hash,
 }
 
-/// Where a receiver puts rows. Dropping it leaves nothing of them.
+/// The destination of received rows. Dropping it discards them.
 pub trait SnapshotSink {
-    /// What it becomes.
+    /// The resulting store.
     type Store;
-    /// Why it cannot take rows.
+    /// The write error.
     type Error: std::error::Error + Send + Sync + 'static;
 
-    /// Takes rows, whose keys are above all before.
+    /// Appends rows whose keys are greater than all earlier keys.
     fn write(&mut self, rows: Vec<(Bytes, Bytes)>) -> Result<(), Self::Error>;
 
-    /// All rows are there: adds that the store began with the entry `base` (index and term). Durable on return, where
-    /// the sink is a disk.
+    /// Completes the store and records its base entry `base` (index and term). A disk-backed sink is durable on return.
     fn finish(self, base: (u64, u64)) -> Result<Self::Store, Self::Error>;
 }
 
@@ -144,7 +142,7 @@ impl SnapshotSink for IncomingStore {
     }
 }
 
-/// Rows into memory, for the simulator and tests.
+/// An in-memory sink for the simulator and tests.
 #[derive(Debug, Default)]
 pub struct MemorySink(Vec<(Bytes, Bytes)>);
 

@@ -1,8 +1,8 @@
-//! The namespace's rows on disk: one fjall keyspace.
+//! On-disk store for the namespace rows, in one fjall keyspace.
 //!
-//! One keyspace, and every batch one table in it: whole or not at all, and synced before the Raft log is purged behind
-//! it. A write waits for a full disk or a failed compaction to clear. Any other failure stops the process: a master without its
-//! rows must not answer.
+//! Each batch is written atomically as one table and synced before the Raft log is purged up to it. A write waits for a
+//! full disk or a failed compaction to clear. Any other failure stops the process, because a master without its rows
+//! must not reply.
 
 mod engine;
 mod incoming;
@@ -66,7 +66,7 @@ fn is_transient(error: &fjall::Error) -> bool {
 }
 
 impl FjallStore {
-    /// Opens the store in `dir`, making it where there is none.
+    /// Opens the store in `dir`, creating it if necessary.
     pub fn open(dir: &Path) -> Result<Self, fjall::Error> {
         Ok(Self { dir: dir.to_owned(), engine: Mutex::new(Some(Arc::new(Engine::open(dir)?))) })
     }
@@ -89,8 +89,8 @@ impl FjallStore {
         true
     }
 
-    /// The batch becomes a sorted table of its own, beside the engine's journal and write buffer: it is sorted already,
-    /// and the Raft log holds it until this returns.
+    /// Writes the batch as its own table, bypassing the engine's journal and write buffer: it is already sorted, and
+    /// the Raft log holds it until this returns.
     fn write_with_retry(&self, batch: &Batch) -> Result<(), fjall::Error> {
         let clock = SystemClock::default();
         let deadline = clock.monotonic() + RETRY_MAX;
@@ -133,7 +133,7 @@ impl FjallStore {
     }
 }
 
-/// What a broken store means.
+/// Aborts the process on a store error.
 fn stop_on<T>(result: Result<T, fjall::Error>) -> T {
     match result {
         Ok(value) => value,
@@ -163,10 +163,10 @@ impl MetaStore for FjallStore {
     }
 }
 
-/// The rows as of one of the engine's sequence numbers. While it lives, compaction keeps what it shows.
+/// The rows as of one engine sequence number. Compaction retains them while the view exists.
 struct FjallView {
     snapshot: Snapshot,
-    /// The engine must not be closed under it.
+    /// Keeps the engine open while the view exists.
     engine: Arc<Engine>,
 }
 

@@ -1,4 +1,4 @@
-//! What masters say to each other, to and from the schema: field by field, and in frames that are not too large.
+//! Converts messages between masters to and from the schema, and packs them into frames of bounded size.
 
 pub mod snapshot;
 
@@ -13,17 +13,17 @@ use prost::Message as _;
 use crate::group::{Differing, ENTRY_MAX, Join, PeerMessages, View};
 use crate::raft::{LogEntry, MESSAGE_MAX, Message, SnapshotOf};
 
-/// Bytes of messages in one frame. A peer that was away is sent many megabytes at once, and a frame holds a few; half of
-/// that leaves room for a message, which is bounded, on top.
+/// Message bytes per frame. A returning peer is sent many megabytes at once, more than a frame holds. Half the frame
+/// limit leaves space for one more message, whose size is bounded.
 const FRAME_BYTES: usize = BODY_MAX / 2;
 
-/// Groups in one frame.
+/// Maximum number of groups per frame.
 const GROUPS_MAX: usize = 4096;
 
 const _: () =
     assert!(FRAME_BYTES + MESSAGE_MAX as usize + 2 * ENTRY_MAX <= BODY_MAX, "a message fits into a frame");
 
-/// The frames in which all that is `said` goes, in order.
+/// Packs `said` into frames, in order.
 #[must_use]
 pub fn frames(said: Vec<PeerMessages>) -> Vec<pb::RaftFrame> {
     let mut frames = Frames::default();
@@ -38,16 +38,16 @@ pub fn frames(said: Vec<PeerMessages>) -> Vec<pb::RaftFrame> {
     frames.whole
 }
 
-/// Frames while they are filled.
+/// Frames under construction.
 #[derive(Default)]
 struct Frames {
     whole: Vec<pb::RaftFrame>,
-    /// Bytes in the last one.
+    /// Bytes in the last frame.
     bytes: usize,
 }
 
 impl Frames {
-    /// Goes on with a group, in the last frame if there is room.
+    /// Starts a group, in the last frame if it fits.
     fn open(&mut self, group: &pb::RaftMessages) {
         match self.whole.last_mut() {
             Some(frame)
@@ -60,13 +60,13 @@ impl Frames {
         }
     }
 
-    /// Begins a frame with a group.
+    /// Starts a new frame with a group.
     fn begin(&mut self, group: &pb::RaftMessages) {
         self.bytes = group.encoded_len();
         self.whole.push(pb::RaftFrame { groups: vec![group.clone()] });
     }
 
-    /// Adds a message of `group`, which was opened last. One goes into a frame however long it is.
+    /// Adds a message to `group`, the last one opened. A frame accepts one message of any length.
     fn add(&mut self, group: &pb::RaftMessages, message: pb::RaftMessage) {
         let length = message.encoded_len();
         if self.bytes + length > FRAME_BYTES && self.last().is_some_and(|last| !last.messages.is_empty()) {
@@ -113,7 +113,7 @@ fn rest_to_wire(said: PeerMessages) -> pb::RaftMessages {
     }
 }
 
-/// What a frame of another master says.
+/// Decodes a frame from another master.
 pub fn read(frame: pb::RaftFrame) -> Result<Vec<PeerMessages>, BadMessage> {
     if frame.groups.len() > GROUPS_MAX {
         return Err(BadMessage { field: "groups" });
@@ -150,7 +150,7 @@ fn read_group(said: pb::RaftMessages) -> Result<PeerMessages, BadMessage> {
     })
 }
 
-/// The cell with this number.
+/// Converts a wire cell number.
 pub fn read_cell(cell: u32) -> Result<CellId, BadMessage> {
     u16::try_from(cell).map(CellId::from_raw).map_err(|_| BadMessage { field: "cell" })
 }
@@ -165,7 +165,7 @@ fn member_from_wire(member: pb::GroupMember) -> Member {
     Member { id: MasterId::from_raw(id), name, address, voter, wants_vote: voter }
 }
 
-/// A message of the consensus core for the schema.
+/// Converts a consensus message to its wire form.
 #[must_use]
 pub fn message_to_wire(message: Message) -> pb::RaftMessage {
     pb::RaftMessage {
@@ -192,7 +192,7 @@ pub fn message_to_wire(message: Message) -> pb::RaftMessage {
     }
 }
 
-/// A message of the consensus core out of the schema.
+/// Converts a consensus message from its wire form.
 pub fn read_message(message: pb::RaftMessage) -> Result<Message, BadMessage> {
     Ok(Message {
         kind: message.kind,

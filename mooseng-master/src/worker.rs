@@ -1,7 +1,8 @@
-//! What the leader does without being asked, one [`Worker`] for each kind, all under one [`Supervisor`].
+//! The leader's background work: one [`Worker`] per task, all run by one [`Supervisor`].
 //!
-//! A worker finds what is to be done again from the state, so a new leader goes on where the old one stopped. It proposes
-//! commands and gives orders to chunkservers; what it has proposed must be applied before it finds more of the same.
+//! A worker derives its work from the state, so a new leader resumes where the old one stopped. It proposes log
+//! commands and sends commands to chunkservers. Its proposals must be applied before it looks for more of the same
+//! work.
 
 mod balance;
 mod delete_dead_chunks;
@@ -30,43 +31,43 @@ use crate::registry::Registry;
 use crate::repair::{Ledger, Limits};
 use crate::sessions::Sessions;
 
-/// An order that has no effect after this time is given again: the server may have been too busy for it.
+/// A chunkserver command that has had no effect after this time is resent, because the server may have been too busy.
 const REPEAT_ORDERS: Duration = Duration::from_secs(10);
 
 /// Background work of one kind.
 pub(crate) trait Worker: std::fmt::Debug {
-    /// What it does, in a word or two, for `cluster status`.
+    /// A short name for `cluster status`.
     fn name(&self) -> &'static str;
 
-    /// Whether there must be a state before it works.
+    /// Whether the worker requires a bootstrapped state.
     fn needs_state(&self) -> bool {
         true
     }
 
-    /// Does what is to be done now, a bounded part of it.
+    /// Performs a bounded amount of the work that is due.
     fn work(&mut self, round: &mut Round<'_>);
 
-    /// This master has begun to lead: what an earlier time as leader has left does not count.
+    /// Resets state from earlier terms when this master becomes leader.
     fn begin(&mut self) {}
 
-    /// A chunkserver could not carry out an order about this chunk.
+    /// Reports that a chunkserver failed to execute a command for this chunk.
     fn failed(&mut self, now: Duration, chunk: ChunkId) {
         let _ = (now, chunk);
     }
 }
 
-/// What workers go by, beside the group, and what they keep for others to see.
+/// The state that workers read and update, other than the group.
 #[derive(Debug)]
 pub(crate) struct Surroundings<'a> {
     pub(crate) callers: &'a Callers,
     pub(crate) registry: &'a mut Registry,
     pub(crate) sessions: &'a mut Sessions,
-    /// Objects that sessions may have open of which nobody has heard yet.
+    /// Inodes that sessions may have open but have not reported yet.
     pub(crate) awaited: &'a BTreeSet<InodeId>,
     pub(crate) ledger: &'a mut Ledger,
 }
 
-/// What a worker sees and may do in one round.
+/// A worker's inputs and outputs for one round.
 #[derive(Debug)]
 pub(crate) struct Round<'a> {
     pub(crate) now: Duration,
@@ -77,36 +78,36 @@ pub(crate) struct Round<'a> {
     pub(crate) sessions: &'a mut Sessions,
     pub(crate) awaited: &'a BTreeSet<InodeId>,
     pub(crate) ledger: &'a mut Ledger,
-    /// With what holds for the cluster now.
+    /// Limits, including the cluster's current settings.
     pub(crate) limits: Limits,
-    /// What the supervisor is told to do.
+    /// Output for the supervisor.
     jobs: Jobs,
 }
 
-/// What is to be proposed and ordered.
+/// Pending log proposals and chunkserver commands.
 #[derive(Debug, Default)]
 pub(crate) struct Jobs {
     commands: Vec<Command>,
     orders: Vec<Order>,
 }
 
-/// An order to a chunkserver.
+/// A command to a chunkserver.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Order {
-    /// Its copies and parts of chunks are to go.
+    /// Delete these copies and shards.
     Delete(ServerId, Vec<Part>),
-    /// A copy is to be fetched from a server that has it whole.
+    /// Fetch a copy from a server that has an intact one.
     Fetch(ServerId, Fetch),
-    /// Of copies that may differ its own is chosen, and takes on this version.
+    /// Make this server's copy authoritative among copies that may differ, and give it this version.
     Settle(ServerId, Part, ChunkVersion),
-    /// Every block of its copies is to be read and checked.
+    /// Read and verify every block of these copies.
     Verify(ServerId, Vec<Part>),
-    /// Its copies, as of these versions, are to be set aside for so many seconds before they are deleted.
+    /// Quarantine these copies, at these versions, for this many seconds before deleting them.
     Quarantine(ServerId, Vec<(Part, ChunkVersion)>, u64),
 }
 
 impl Order {
-    /// To whom.
+    /// Returns the destination server.
     pub(crate) fn server(&self) -> ServerId {
         match self {
             Self::Delete(server, _)
@@ -121,26 +122,26 @@ impl Order {
 /// A copy to be fetched.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Fetch {
-    /// The copy or part that the server is to have.
+    /// The copy or shard to create on the server.
     pub(crate) part: Part,
     pub(crate) version: ChunkVersion,
-    /// Where it comes from.
+    /// The source of the data.
     pub(crate) source: Source,
-    /// The copy that it has is in doubt: the fetched one takes its place, though of the same version.
+    /// Whether the server's existing copy is in doubt and is replaced despite having the same version.
     pub(crate) replace: bool,
-    /// Nobody may write the chunk until the copy is there.
+    /// Whether writes to the chunk are blocked until the copy arrives.
     pub(crate) awaited: bool,
 }
 
-/// Where a copy or a part comes from.
+/// The source of a copy or shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Source {
-    /// The server at this address has it.
+    /// The server at this address has the same copy or shard.
     Same(String),
-    /// The server at this address has a whole copy of this version, of which the first bytes count.
+    /// The server at this address has a full copy at this version, of which the first `length_bytes` are valid.
     Copy { address: String, version: ChunkVersion, code: Code, length_bytes: u64 },
-    /// These servers have parts of this version, each with its index; and there may be a patch over them. The `others` get their parts
-    /// from the same pass.
+    /// These servers have shards at this version, each with its index, optionally overlaid by a patch. The `others`
+    /// receive their shards from the same pass.
     Parts {
         parts: Vec<(String, u8)>,
         version: ChunkVersion,
@@ -150,16 +151,16 @@ pub(crate) enum Source {
     },
 }
 
-/// What lies over the parts that a whole copy is made of.
+/// A patch overlaid on the shards from which a full copy is decoded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Patch {
     pub(crate) chunk: ChunkId,
     pub(crate) version: ChunkVersion,
-    /// Who has it; any of them will do.
+    /// Servers that hold the patch; any one suffices.
     pub(crate) addresses: Vec<String>,
-    /// What of it counts.
+    /// The valid ranges of the patch.
     pub(crate) patched: ByteRanges,
-    /// So many bytes of the parts count.
+    /// The number of valid bytes in the underlying shards.
     pub(crate) below_length: u32,
 }
 
@@ -177,7 +178,7 @@ impl Round<'_> {
     }
 }
 
-/// Why what a worker has proposed did not happen, for people.
+/// Returns a readable reason if a worker's proposal was refused.
 fn refusal(response: &Response) -> Option<String> {
     match response {
         Response::Refused(error) => Some(error.to_string()),

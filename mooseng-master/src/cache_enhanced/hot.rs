@@ -1,4 +1,4 @@
-//! Which rows the cache has, noted on the disk: the next process fetches them at its start, before anybody asks.
+//! Cache warm-up: saves the keys of cached rows to disk, so that the next process can prefetch them at startup.
 //! `docs/formats/master-data.md` describes the file.
 
 use std::io;
@@ -11,31 +11,32 @@ use mooseng_meta::{MetaStore, Row};
 use super::CachedStore;
 
 const MAGIC: &[u8; 8] = b"MNGHOTR1";
-/// Bytes of a file; further rows are not noted.
+/// The maximum file size in bytes. Further rows are not recorded.
 const FILE_MAX: usize = 8 << 20;
-/// Rows that are fetched between two looks whether to go on.
+/// The number of rows fetched between checks for cancellation.
 const AT_ONCE: usize = 64;
 
-/// The file of a store's rows.
+/// The warm-up file of a store.
 #[derive(Debug)]
 pub struct HotRows<S> {
-    /// Gone when a snapshot has taken its place: the new one is noted from the next start on.
+    /// Dropped when a snapshot replaces the store. The new store is recorded from the next start on.
     store: Weak<CachedStore<S>>,
     path: PathBuf,
 }
 
 impl<S: MetaStore> HotRows<S> {
-    /// Notes the rows of this store in this file.
+    /// Associates the store with a warm-up file.
     #[must_use]
     pub fn new(store: Weak<CachedStore<S>>, path: PathBuf) -> Self {
         Self { store, path }
     }
 
-    /// Fetches what an earlier process has noted, as long as `goes_on` says so. Returns how many rows came in.
+    /// Prefetches the rows recorded by an earlier process, while `goes_on` returns true. Returns the number of rows
+    /// fetched.
     ///
     /// # Errors
     ///
-    /// The file cannot be read. One that is damaged is as if there were none.
+    /// The file cannot be read. A damaged file is treated as absent.
     pub fn load(&self, goes_on: &mut dyn FnMut() -> bool) -> io::Result<usize> {
         let bytes = match FsDisk.read_whole(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
@@ -53,11 +54,11 @@ impl<S: MetaStore> HotRows<S> {
         Ok(fetched)
     }
 
-    /// Notes the rows that the cache has now.
+    /// Records the rows that are currently cached.
     ///
     /// # Errors
     ///
-    /// The file cannot be written; the old one stays.
+    /// The file cannot be written; the old file is kept.
     pub fn save(&self) -> io::Result<()> {
         match self.store.upgrade() {
             Some(store) => FsDisk.write_whole(&self.path, &encode(&store.keys())),
@@ -67,7 +68,7 @@ impl<S: MetaStore> HotRows<S> {
 }
 
 impl<S: MetaStore> CachedStore<S> {
-    /// The keys of its rows in the cache, in order, so that the next process reads the store in order.
+    /// Returns the keys of this store's cached rows, sorted so that the next process reads the store sequentially.
     fn keys(&self) -> Vec<Box<[u8]>> {
         let rows = self.cache.0.tables.iter().flat_map(|table| table.rows.iter());
         let own = rows.filter(|(key, _)| key.store == self.number);
@@ -76,7 +77,7 @@ impl<S: MetaStore> CachedStore<S> {
         keys
     }
 
-    /// Brings in rows that nobody has asked for; none of them while a batch is written.
+    /// Prefetches rows, unless a batch is being written.
     fn fetch(&self, keys: &[&[u8]]) -> usize {
         let Some(writes) = self.writes() else { return 0 };
         let new = keys.iter().filter(|key| !self.cache.table(key).rows.contains_key(&self.wanted(key)));
@@ -103,7 +104,7 @@ fn encode(keys: &[Box<[u8]>]) -> Vec<u8> {
     bytes
 }
 
-/// `None` if it is not as it was written.
+/// Decodes the keys, or returns `None` if the file is damaged.
 fn decode(bytes: &[u8]) -> Option<Vec<&[u8]>> {
     let (noted, crc) = bytes.split_last_chunk()?;
     let mut rest = noted.strip_prefix(MAGIC).filter(|_| crc32c::crc32c(noted) == u32::from_le_bytes(*crc))?;
@@ -162,7 +163,7 @@ mod tests {
         };
         let (_, cached, hot) = process();
         assert_eq!(hot.load(&mut || true).unwrap(), 0, "there is none yet");
-        // The last one is not there, which is worth knowing too.
+        // The last row is absent, which is also worth caching.
         (100..=200).for_each(|number| drop(cached.get(&[b'i', number])));
         hot.save().unwrap();
 

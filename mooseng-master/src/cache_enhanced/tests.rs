@@ -1,4 +1,4 @@
-//! The cache beside stores without one.
+//! Tests of cached stores against uncached ones.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +28,7 @@ fn scanned(store: &dyn MetaStore, prefix: &[u8], max: usize) -> Vec<(Vec<u8>, Ve
     rows
 }
 
-/// One of three directories, or an object.
+/// Returns the key of an entry in one of three directories, or of an inode.
 fn key(number: u8) -> Vec<u8> {
     match number % 4 {
         0 => vec![b'i', number],
@@ -84,7 +84,7 @@ fn a_row_is_fetched_once_and_an_absent_one_too() {
     assert_eq!((sums(&cache).0, sums(&cache).1), (1, 1));
 }
 
-/// A store with so many objects, and a directory with a name for each.
+/// Returns a store with this many inodes, and a directory with an entry for each.
 fn full(objects: u32) -> MemoryStore {
     let store = MemoryStore::new();
     let object = |number: u32| [b"i", &number.to_be_bytes()[..]].concat();
@@ -102,7 +102,7 @@ fn the_names_of_a_listed_directory_are_there_when_they_are_asked_for_one_by_one(
     let names = scanned(&cached, &directory_of(1), 80);
     names.iter().for_each(|(key, value)| assert_eq!(cached.get(key).unwrap(), *value));
     assert_eq!((sums(&cache).0, sums(&cache).1), (80, 0));
-    // Who looks through everything leaves nothing behind.
+    // A full table scan caches nothing.
     assert_eq!(scanned(&cached, b"i", usize::MAX).len(), 100);
     assert_eq!(cache.counts()[0].bytes, 0);
 }
@@ -117,7 +117,7 @@ fn what_was_listed_before_a_batch_is_not_kept_after_it() {
     let mut is_written = false;
     cached.scan(&directory_of(1), b"", &mut |_, _| {
         if !std::mem::replace(&mut is_written, true) {
-            // Another thread would do it just then. The store lets nobody write who is reading it.
+            // Simulate a concurrent write by another thread; the store blocks writes from a thread that is reading it.
             cache.0.writes.lock().unwrap().begun += 1;
             cache.0.writes.lock().unwrap().ended += 1;
         }

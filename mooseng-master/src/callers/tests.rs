@@ -1,4 +1,4 @@
-//! Which parts keep a level from rising, how it rises, and at which one a cluster begins.
+//! Tests of format levels: which nodes block an upgrade, how the level rises, and the initial level.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ fn says_hello(leader: &mut Leader, conn: u64, role: pb::Role, levels: (u16, u16)
     leader.core.welcome(framed(conn), &hello).unwrap();
 }
 
-/// The leader of a cluster from before the last level with a chunkserver and a session, which know these levels.
+/// Returns the leader of a cluster at an old level, with a chunkserver and a session that support the given levels.
 fn cluster(server: (u16, u16), client: (u16, u16)) -> Leader {
     let mut leader = Leader::founded_by(range(OLD));
     leader.core.groups.root_mut().upgrade(range(NEW));
@@ -50,7 +50,7 @@ fn a_cluster_is_founded_at_the_highest_level_that_its_founder_knows() {
     assert_eq!(Leader::founded_by(range(OLD)).core.state().level(), Level::FIRST);
 }
 
-/// Masters that know these levels and found a cluster together.
+/// Masters with given levels that bootstrap a cluster together.
 struct Founders {
     masters: Vec<MasterCore>,
     now: Now,
@@ -82,7 +82,7 @@ impl Founders {
         Self { masters: (1..).zip(levels).map(founder).collect(), now: NOW }
     }
 
-    /// All say Hello to all.
+    /// Exchanges Hello between all masters.
     fn greet(&mut self) {
         let says = |core: &MasterCore| {
             let GroupConfig { id, name, levels, .. } = core.groups.root().config();
@@ -107,7 +107,7 @@ impl Founders {
         }
     }
 
-    /// Does what the masters want done; `false` if that was nothing.
+    /// Performs the masters' effects. Returns `false` if there were none.
     fn perform(&mut self) -> bool {
         let mut sent = Vec::new();
         let mut idle = true;
@@ -134,7 +134,7 @@ impl Founders {
         !idle
     }
 
-    /// The level of each, if it is founded.
+    /// Returns the level of each master that has bootstrapped.
     fn levels(&self) -> Vec<Option<u16>> {
         let level = |core: &MasterCore| core.state().settings().map(|_| core.state().level().raw());
         self.masters.iter().map(level).collect()

@@ -1,5 +1,5 @@
-//! Keys that files of earlier releases may have, and that are settings of the whole cluster today. Whoever still has one is told the
-//! command that takes its place.
+//! Rejects configuration keys of earlier releases that are cluster-wide settings. The error names the command that
+//! replaces each key.
 
 use mooseng_env::config::{self, ConfigError};
 use mooseng_types::time;
@@ -12,7 +12,7 @@ struct Moved {
     balance_percent: Option<u64>,
 }
 
-/// Refuses the text of a file that has such a key. Whatever else is wrong with it is not judged here.
+/// Fails if the text contains such a key. Other errors in the file are ignored here.
 pub(super) fn refuse(text: &str) -> Result<(), ConfigError> {
     let found = config::parse::<Moved>(text).unwrap_or_default().found();
     if found.is_empty() {
@@ -28,7 +28,7 @@ pub(super) fn refuse(text: &str) -> Result<(), ConfigError> {
 }
 
 impl Moved {
-    /// The keys that are there, and the setting and the value that each has become.
+    /// Returns the keys that are present, each with its equivalent setting and value.
     fn found(&self) -> Vec<(&'static str, String)> {
         let time = |seconds: u64| time::seconds(u32::try_from(seconds).unwrap_or(u32::MAX));
         let balance = |percent| match percent {

@@ -1,4 +1,4 @@
-//! A master for the tests beside its parts.
+//! A master fixture for unit tests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +20,13 @@ use crate::group::testing::{NOW, config};
 use crate::raft::Recovered;
 use crate::{desk, group};
 
-/// What the desk of a test knows.
+/// Returns the service configuration for tests.
 pub(crate) fn desk_config() -> DeskConfig {
     let cluster = ClusterId::from_bytes([1; 16]);
     DeskConfig { cluster, copies: 2, session_timeout: Duration::from_secs(5), repair: Limits::default() }
 }
 
-/// One with an empty store.
+/// Returns a core with an empty store.
 pub(crate) fn core(group: GroupConfig, recovered: Recovered) -> MasterCore {
     let state = MetaState::open(Arc::new(MemoryStore::new()), CellId::ROOT).unwrap();
     let key = TokenKey::new(&[0; 32]);
@@ -35,17 +35,17 @@ pub(crate) fn core(group: GroupConfig, recovered: Recovered) -> MasterCore {
     MasterCore::new(&config, key, (state, recovered), Vec::new(), NOW.mono, &entropy)
 }
 
-/// A part with this role.
+/// Returns a principal with this role.
 pub(crate) fn principal(role: Role) -> Principal {
     Principal { role, name: role.name().into(), node: 0, client: None }
 }
 
-/// The connection with this number.
+/// Returns the connection with this number.
 pub(crate) fn framed(number: u64) -> ConnId {
     ConnId::Framed(usize::try_from(number).unwrap())
 }
 
-/// The number of a connection.
+/// Returns the number of a connection.
 pub(crate) fn number(conn: ConnId) -> u64 {
     match conn {
         ConnId::Framed(number) => number as u64,
@@ -53,11 +53,11 @@ pub(crate) fn number(conn: ConnId) -> u64 {
     }
 }
 
-/// The only master of a group, which serves, with disks that are done at once.
+/// The serving leader of a single-master group, with disk I/O that completes immediately.
 pub(crate) struct Leader {
     pub(crate) core: MasterCore,
     pub(crate) now: Now,
-    /// Frames that were no answers.
+    /// Frames that were not replies.
     pub(crate) pushed: Vec<(ConnId, frame::Frame)>,
     /// Connections that it has closed.
     pub(crate) cut: Vec<ConnId>,
@@ -68,24 +68,24 @@ impl Leader {
         Self::with(core(config(1), Recovered::default()))
     }
 
-    /// The same in a cluster that was founded by a master that knew these levels.
+    /// Creates a leader whose cluster was bootstrapped by a master with these levels.
     pub(crate) fn founded_by(levels: Levels) -> Self {
         Self::with(core(GroupConfig { levels, ..config(1) }, Recovered::default()))
     }
 
-    /// The same with a log that it has from before.
+    /// Creates a leader from a core, which may have a recovered log.
     pub(crate) fn with(core: MasterCore) -> Self {
         let mut leader = Self { core, now: NOW, pushed: Vec::new(), cut: Vec::new() };
         while leader.core.groups.root().must_serve_reads(leader.now.mono).is_err() {
             leader.pass(MasterCore::next_tick());
             assert!(leader.now.mono < Duration::from_secs(60), "it does not serve");
         }
-        // What its workers have to do first is done.
+        // Let the workers finish their initial work.
         leader.pass(Duration::from_millis(200));
         leader
     }
 
-    /// Lets time pass, in steps that a process would make. What was answered meanwhile.
+    /// Advances time tick by tick. Returns the replies sent meanwhile.
     pub(crate) fn pass(&mut self, time: Duration) -> Vec<(ConnId, frame::Frame)> {
         let until = self.now.mono + time;
         let mut answers = Vec::new();
@@ -128,7 +128,7 @@ impl Leader {
         }
     }
 
-    /// Asks over connection `conn` and waits for the answer.
+    /// Sends a request over connection `conn` and waits for the reply.
     pub(crate) fn ask<R: Rpc>(&mut self, conn: u64, request: &R) -> Result<R::Reply, CallError> {
         let mut answers = self.send(conn, 1, request);
         for _ in 0..200 {
@@ -140,7 +140,8 @@ impl Leader {
         Self::read::<R>(frame)
     }
 
-    /// Sends a request with this number over connection `conn`. What is answered at once, to it and to others.
+    /// Sends a request with this number over connection `conn`. Returns the immediate replies to it and to other
+    /// requests.
     pub(crate) fn send<R: Rpc>(
         &mut self,
         conn: u64,
@@ -150,7 +151,7 @@ impl Leader {
         self.send_with(conn, Header { kind: R::KIND, request: number, ..Header::default() }, request)
     }
 
-    /// The same with this header.
+    /// Sends a request with this header.
     pub(crate) fn send_with<R: Rpc>(
         &mut self,
         conn: u64,
@@ -160,7 +161,7 @@ impl Leader {
         self.send_as(&principal(R::SENDERS[0]), conn, header, request)
     }
 
-    /// The same of this sender; the others' requests come from a role that may send them.
+    /// Sends a request as this principal. The other methods use a role that may send the request.
     pub(crate) fn send_as<R: Rpc>(
         &mut self,
         from: &Principal,
@@ -172,7 +173,7 @@ impl Leader {
         self.perform()
     }
 
-    /// What an answer says.
+    /// Decodes a reply.
     pub(crate) fn read<R: Rpc>(frame: &frame::Frame) -> Result<R::Reply, CallError> {
         if frame.header.flags & FLAG_ERROR != 0 {
             return Err(CallError::from_reply(pb::ErrorReply::decode(frame.body.clone()).unwrap()));
@@ -180,13 +181,13 @@ impl Leader {
         Ok(R::Reply::decode(frame.body.clone()).unwrap())
     }
 
-    /// A new session, over connection `conn`.
+    /// Opens a session over the connection numbered `client`.
     pub(crate) fn open(&mut self, client: u8) -> u64 {
         let request = pb::OpenSessionRequest { client_id: vec![client; 16].into(), ..Default::default() };
         self.ask(client.into(), &request).unwrap().session
     }
 
-    /// A chunkserver, over connection `100 + number`.
+    /// Registers a chunkserver over connection `100 + number`.
     pub(crate) fn serve_chunks(&mut self, number: u8) -> u32 {
         let disk = pb::DiskStatus { total_bytes: 1 << 40, free_bytes: 1 << 40, ..Default::default() };
         let request = pb::RegisterServerRequest {

@@ -1,4 +1,4 @@
-//! Administration: what the cluster looks like from here, and changes of the masters' group.
+//! Administrative requests: cluster status and membership changes of the master group.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use crate::group::{Group, Groups};
 use crate::raft::MembershipChange;
 use crate::worker::WorkerStatus;
 
-/// More orphans than these are not counted: that would take too long between two heartbeats.
+/// The maximum number of orphans counted. Counting more would take too long between two heartbeats.
 const ORPHANS_COUNTED: usize = 10_000;
 
-/// The cluster as this master sees it. Answered by any master: a follower knows the masters and the servers that speak
-/// to it, the leader knows everything.
+/// Returns the cluster status as seen by this master. Any master replies: a follower knows the masters and the servers
+/// connected to it, and the leader knows everything.
 pub(super) fn cluster_status(desk: &Desk, groups: &Groups, now: Duration) -> Result<Answer, CallError> {
     let group = groups.root();
     let cell = desk.cells.get(&group.cell());
@@ -133,7 +133,7 @@ fn masters(group: &Group) -> Vec<pb::MasterStatus> {
     group.members().members.iter().map(status).collect()
 }
 
-/// Masters that ask to be let in, and this one if it is one of them.
+/// Returns the masters with a pending join request, including this one if applicable.
 fn joining(group: &Group, now: Duration) -> Vec<pb::MasterStatus> {
     let status = |id: MasterId, name: &str, address: &str| pb::MasterStatus {
         id: id.number(),
@@ -148,7 +148,8 @@ fn joining(group: &Group, now: Duration) -> Vec<pb::MasterStatus> {
     own.into_iter().chain(strangers.map(|knock| status(knock.id, &knock.name, &knock.address))).collect()
 }
 
-/// Lets a master that asks to be let in become a learner; it becomes a voter by itself, unless it is to stay one.
+/// Admits a master with a pending join request as a learner. It is promoted to voter automatically, unless it is to
+/// stay a learner.
 pub(super) fn add_master(
     group: &Group,
     now: Duration,
@@ -181,7 +182,7 @@ pub(super) fn add_master(
     change(it.dry_run, MembershipChange::Learner(knock.id), member, done)
 }
 
-/// Takes a master out of the group.
+/// Removes a master from the group.
 pub(super) fn remove_master(group: &Group, it: &pb::RemoveMasterRequest) -> Result<Answer, CallError> {
     group.must_lead()?;
     let member = find(group, &it.master)?;
@@ -219,7 +220,7 @@ fn change(
     }
 }
 
-/// Lets another master lead.
+/// Transfers leadership to another master.
 pub(super) fn transfer_leader(
     group: &mut Group,
     now: Duration,
@@ -244,7 +245,7 @@ pub(super) fn transfer_leader(
     answer(&pb::TransferLeaderReply { to: member.name })
 }
 
-/// Raises the cluster's level as far as everybody can go.
+/// Raises the cluster's format level to the highest that all nodes support.
 pub(super) fn upgrade(
     desk: &Desk,
     group: &Group,

@@ -1,4 +1,4 @@
-//! Who waits for what was proposed.
+//! Tracks the clients and workers that wait for pending proposals.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,16 +12,16 @@ use crate::conn::ConnId;
 use crate::group::{Ticket, Unready};
 use crate::worker::WorkerId;
 
-/// Somebody who waits.
+/// The originator of a pending proposal.
 #[derive(Debug)]
 pub(super) enum Asker {
-    /// For a reply over a connection.
+    /// A client that waits for a reply over a connection.
     Client {
         /// The connection.
         conn: ConnId,
-        /// Of the request.
+        /// The request header.
         header: Header,
-        /// What the reply needs.
+        /// The data needed to build the reply.
         context: Context,
     },
     /// A worker of the leader of a cell's group.
@@ -29,7 +29,7 @@ pub(super) enum Asker {
 }
 
 impl Asker {
-    /// How long it waits; zero if it does not say.
+    /// Returns how long the originator waits, or zero if unspecified.
     pub(super) fn deadline(&self) -> Duration {
         match self {
             Self::Client { header, .. } => Duration::from_millis(header.deadline_ms.into()),
@@ -38,7 +38,7 @@ impl Asker {
     }
 }
 
-/// All who wait, by their tickets. Bounded by what groups take in and by the parked requests.
+/// The pending proposals, by ticket. Bounded by the groups' admission limits and the parked requests.
 #[derive(Debug, Default)]
 pub(super) struct Askers {
     waiting: BTreeMap<Ticket, Asker>,
@@ -46,7 +46,7 @@ pub(super) struct Askers {
 }
 
 impl Askers {
-    /// Gives out a ticket.
+    /// Registers a waiter and returns its ticket.
     pub(super) fn enter(&mut self, asker: Asker) -> Ticket {
         self.last += 1;
         let ticket = Ticket(self.last);
@@ -54,7 +54,7 @@ impl Askers {
         ticket
     }
 
-    /// Takes a ticket back.
+    /// Removes and returns the waiter with this ticket.
     pub(super) fn leave(&mut self, ticket: Ticket) -> Option<Asker> {
         self.waiting.remove(&ticket)
     }

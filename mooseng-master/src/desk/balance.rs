@@ -1,4 +1,4 @@
-//! How full the chunkservers are, and what balancing does about it.
+//! Reports chunkserver utilization and the effect of balancing.
 
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
@@ -10,7 +10,7 @@ use super::requests::{Answer, answer};
 use crate::group::{Groups, Now};
 use crate::repair::{Fill, Fills};
 
-/// As it is, and as it will be with the threshold that is asked for.
+/// Returns the current utilization, and the projected one for the requested threshold.
 pub(super) fn status(
     desk: &Desk,
     groups: &Groups,

@@ -1,4 +1,4 @@
-//! Several changes as one request.
+//! Batch requests, which carry several changes.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const _: () = assert!(BATCH_MAX == mooseng_protocol::limits::BATCH_MAX, "clients
 impl TryFrom<pb::BatchRequest> for ChangeRequest {
     type Error = CallError;
 
-    /// What is said in each change of whose request it is does not count.
+    /// Ignores the request identity in the individual changes; that of the batch applies.
     fn try_from(it: pb::BatchRequest) -> Result<Self, CallError> {
         at_most(it.changes.len(), BATCH_MAX, "changes")?;
         let (mut commands, mut contexts) = (Vec::new(), Vec::new());
@@ -58,7 +58,7 @@ impl TryFrom<pb::BatchRequest> for ChangeRequest {
     }
 }
 
-/// The reply to a batch.
+/// Builds the reply to a batch.
 pub(super) fn reply(
     desk: &mut Desk,
     group: &Group,

@@ -1,4 +1,4 @@
-//! Requests that change something, as the commands for them.
+//! Converts mutating requests into commands.
 
 use std::time::Duration;
 
@@ -21,13 +21,13 @@ use super::{Desk, DeskConfig};
 use crate::conn::ConnId;
 use crate::multiregion::placement::{Ask, Choice, Place, choose};
 
-/// A request that changes something.
+/// A mutating request.
 #[derive(Debug)]
 pub(super) struct ChangeRequest {
-    /// Whose it is.
+    /// The session and sequence number of the request.
     pub(super) meta: Option<pb::RequestMeta>,
     pub(super) command: Command,
-    /// What its reply needs.
+    /// The data needed to build the reply.
     pub(super) context: Context,
 }
 
@@ -167,7 +167,7 @@ pub(super) fn grant_write(
         return Ok(ChangeRequest::new(it.meta, command, Context::Grant(session, inode, index)));
     }
     let found_one = found.iter().flatten().next();
-    // What is written into a chunk in parts gets a chunk of its own.
+    // A write to an erasure-coded chunk goes to a separate chunk.
     let is_new =
         is_new || found_one.is_some_and(|(.., row)| row.layout.code().is_some() && row.lease.is_none());
     let having = found_one.and_then(|(_, _, row)| row.layout.copies().ok());
@@ -175,12 +175,13 @@ pub(super) fn grant_write(
     if !desk.registry.knows(&having) {
         return Err(unknown_servers());
     }
-    // For the sake of a server that has lost its disk no copy is dropped. Of a copy that is being made the leader hears later.
+    // No copy is dropped in favor of a server that has lost its disk. A copy that is being created is reported to the
+    // leader later.
     let up = found_one.map_or_else(Vec::new, |(_, chunk, row)| {
         desk.registry.up_with(*chunk, !row.is_uncommitted(), &having, now)
     });
-    // Their heartbeats come soon; a chunk with too few copies or in the wrong place, or an error for want of room, would be for
-    // good.
+    // The missing heartbeats arrive soon, whereas too few copies, wrong placement or a no-space error would be
+    // permanent.
     if !is_as_asked && desk.is_young(now) && desk.registry.awaits(&failed) && is_new {
         let message = "some chunkservers have yet to speak to this master".into();
         return Err(CallError::Unavailable { message });
@@ -198,7 +199,7 @@ pub(super) fn grant_write(
         return Err(FsError::FileTooLarge.into());
     }
     let (nothing_written, renew) = (it.nothing_written, it.renew);
-    // Only the chunk's servers have what was written and not committed. The writer waits for them instead of starting a new chunk.
+    // Only the chunk's servers have the uncommitted data. The writer waits for them instead of starting a new chunk.
     let has_written = !nothing_written && found_one.is_some_and(|(.., row)| row.lease == Some(session));
     let candidates = if has_written { Vec::new() } else { candidates };
     let command =
@@ -275,7 +276,7 @@ impl TryFrom<pb::CloseSessionRequest> for ChangeRequest {
     }
 }
 
-/// Where a new chunk of a file would go, by its class.
+/// Returns the placement of a new chunk of a file, according to its class.
 pub(super) fn place(
     desk: &Desk,
     state: &MetaState,
@@ -292,7 +293,8 @@ pub(super) fn place(
     choose_for(desk, now, (&goal, strictness), writer, leave_out)
 }
 
-/// Where the parts of a new chunk of a file go that is written so many bytes at a time; `None` if it is to be written in copies first.
+/// Returns the shard placement of a new chunk that is written `piece_bytes` at a time, or `None` if it must be written
+/// as full copies first.
 fn parts(
     desk: &Desk,
     state: &MetaState,
@@ -304,7 +306,7 @@ fn parts(
     let goal = class.goal(ClassState::Create);
     let code = goal.code()?;
     let is_whole_rows = piece_bytes > 0 && u64::from(piece_bytes).is_multiple_of(code.row_bytes());
-    // Where other servers are to have the parity, the parts are placed when the chunk is cut.
+    // If parity belongs on different servers, the shards are placed when the chunk is encoded.
     let are_alike = goal.alike(1).1.len() == usize::from(code.parts());
     if !is_whole_rows || !are_alike {
         return None;
@@ -333,7 +335,7 @@ fn choose_for(
     })
 }
 
-/// Copies of a chunk of the default class.
+/// Returns the number of copies of a chunk in the default class.
 pub(super) fn copies(config: &DeskConfig, state: &MetaState) -> u8 {
     let default = state.class(ClassId::from_raw(0));
     let goal = default.map(|class| u8::try_from(class.keep.copies().len()).unwrap_or(u8::MAX));
@@ -348,7 +350,7 @@ pub(super) fn session(raw: u64) -> SessionId {
     SessionId::from_raw(raw)
 }
 
-/// The session that wants to change names by itself, if it does.
+/// Returns the session, if it requests a directory delegation.
 fn who_wants(meta: Option<pb::RequestMeta>, delegate_names: bool) -> Option<SessionId> {
     delegate_names.then(|| session_of(meta))
 }

@@ -1,4 +1,4 @@
-//! Storage classes: what there are, changes of them, and which objects have which.
+//! Storage class requests: list and change classes, and assign them to objects.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::requests::{Answer, Context, answer, at_most, decode, demand_level, re
 use crate::group::Group;
 use crate::multiregion::placement::{Fit, Placed};
 
-/// Answers a request about classes, or says what has to be agreed on for it. Only the leader knows which servers are up.
+/// Replies to a storage class request, or returns the command to propose. Only the leader knows which servers are up.
 pub(super) fn dispatch(
     desk: &Desk,
     group: &Group,
@@ -46,7 +46,7 @@ fn list(
     answer(&pb::ListClassesReply { classes: classes.iter().map(status).collect() })
 }
 
-/// Makes a class, or changes one.
+/// Creates or changes a class.
 fn put(desk: &Desk, group: &Group, now: Duration, it: &pb::PutClassRequest) -> Result<Answer, CallError> {
     let state = group.state();
     let class = StorageClass::try_from(&it.class.clone().unwrap_or_default())?;
@@ -86,7 +86,7 @@ fn put(desk: &Desk, group: &Group, now: Duration, it: &pb::PutClassRequest) -> R
     propose(group, command, Context::PutClass)
 }
 
-/// The class as it is now.
+/// Builds the reply with the current state of the class.
 pub(super) fn put_reply(
     desk: &Desk,
     group: &Group,
@@ -110,7 +110,7 @@ fn remove(group: &Group, it: &pb::RemoveClassRequest) -> Result<Answer, CallErro
     }
 }
 
-/// Gives objects a class.
+/// Assigns a class to objects.
 fn set(group: &Group, it: pb::SetClassRequest) -> Result<Answer, CallError> {
     at_most(it.inodes.len(), SET_CLASS_MAX, "inodes")?;
     let (id, _) = find(group.state(), &it.name)?;
@@ -126,7 +126,7 @@ fn set(group: &Group, it: pb::SetClassRequest) -> Result<Answer, CallError> {
     propose(group, ClassCommand::Set { id, inodes }, Context::SetClass)
 }
 
-/// Which class objects have; and of the first, where a new chunk of it would go and why.
+/// Returns the classes of objects and, for the first object, where a new chunk would be placed and why.
 fn explain(
     desk: &Desk,
     state: &MetaState,
@@ -174,7 +174,7 @@ fn chosen(desk: &Desk, placed: &Placed) -> pb::ChosenServer {
     chosen
 }
 
-/// The states that a class has a goal of its own for.
+/// Returns the states for which a class defines its own goal.
 fn states(class: &StorageClass) -> impl Iterator<Item = ClassState> {
     ClassState::ALL.into_iter().filter(|state| class.own_goal(*state).is_some())
 }

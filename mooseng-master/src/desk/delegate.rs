@@ -1,4 +1,4 @@
-//! What a session may do by itself with an object that it has made, and in a directory in which it has changed names.
+//! Grants delegations on objects that a session created, and on directories in which it changed entries.
 
 use std::time::Duration;
 
@@ -7,43 +7,43 @@ use mooseng_types::{Attr, FileKind, InodeId, Level, SessionId};
 
 use super::Desk;
 
-/// A session makes an object.
+/// The creation of an object by a session.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Made {
     pub(super) session: SessionId,
     pub(super) parent: InodeId,
-    /// It is a file that the session has open from then on; the number of that.
+    /// The open number, if the object is a file that the session keeps open.
     pub(super) open: Option<u64>,
-    /// The session wants to hold back the file's content.
+    /// Whether the session asks to buffer the file's content.
     pub(super) wants_content: bool,
-    /// It has made the object already, and counts on that.
+    /// Whether the session has already created the object locally and relies on that.
     pub(super) is_late: bool,
-    /// It wants to make names in the directory by itself, and in the object.
+    /// Whether the session asks for delegations on the parent directory and on the new object.
     pub(super) wants_names: bool,
 }
 
-/// A change of names.
+/// A change of directory entries.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Names {
-    /// One that is named twice is one.
+    /// The affected directories. Both may be the same.
     pub(super) directories: [InodeId; 2],
-    /// The session wants to make further changes there by itself.
+    /// The session that asks for delegations on these directories.
     pub(super) delegate_to: Option<SessionId>,
 }
 
-/// What the session has from here on.
+/// The rights granted to the session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Delegated {
     /// A read lease on the object.
     pub(super) leased: bool,
-    /// It may hold back the new file's content, or make names in the new directory.
+    /// The session may buffer the new file's content, or create entries in the new directory.
     pub(super) object: bool,
-    /// It may make names in the directory of the object.
+    /// The session may create entries in the parent directory.
     pub(super) names: bool,
 }
 
 impl Desk {
-    /// The object was made.
+    /// Grants a read lease and delegations to the creator of an object.
     pub(super) fn delegate_to_maker(
         &mut self,
         state: &MetaState,
@@ -71,7 +71,7 @@ impl Desk {
         Delegated { leased, object, names }
     }
 
-    /// Names were changed. Returns whether the session may change further ones by itself, in all these directories.
+    /// Handles a change of entries. Returns whether all these directories are delegated to the session.
     pub(super) fn delegate_names(&mut self, state: &MetaState, now: Duration, names: &Names) -> bool {
         names.delegate_to.filter(|_| state.level() >= Level::OWN_CHANGES).is_some_and(|session| {
             names.directories.iter().all(|directory| {

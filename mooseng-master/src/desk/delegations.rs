@@ -1,36 +1,36 @@
-//! Objects of which sessions may hold something back, until somebody else looks at them. Pure.
+//! The delegation table: objects whose changes a session may buffer until another client accesses them. Pure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mooseng_types::{InodeId, SessionId};
 
-/// Where there are as many as may be, those that are over are looked for so often.
+/// The interval at which a full table is swept for expired delegations.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
-/// Who may hold something back.
+/// A session's right to buffer changes of an object.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Delegation {
     pub(super) to: SessionId,
-    /// When it is over if it is not renewed; [`Duration::MAX`] until its holder has nothing of the object any more.
+    /// The expiry time unless renewed; [`Duration::MAX`] if it lasts until the holder has nothing left of the object.
     pub(super) until: Duration,
 }
 
-/// One for each object at most.
+/// The delegations, at most one per object.
 #[derive(Debug, Default)]
 pub(super) struct Delegations {
     by_object: BTreeMap<InodeId, Delegation>,
-    /// Before that it is not worth looking which of them are over.
+    /// The earliest time of the next sweep for expired delegations.
     sweep_at: Duration,
 }
 
 impl Delegations {
-    /// That of an object, if it counts.
+    /// Returns the unexpired delegation of an object.
     pub(super) fn of(&self, object: InodeId, now: Duration) -> Option<Delegation> {
         self.by_object.get(&object).copied().filter(|delegation| now < delegation.until)
     }
 
-    /// Notes one, unless there are so many.
+    /// Records a delegation, unless the table already has `most` entries.
     pub(super) fn put(&mut self, of: InodeId, delegation: Delegation, most: usize, now: Duration) -> bool {
         if self.by_object.len() >= most && now >= self.sweep_at {
             self.by_object.retain(|_, delegation| now < delegation.until);
@@ -43,20 +43,20 @@ impl Delegations {
         may
     }
 
-    /// The session says that it holds something back of these objects.
+    /// Records that the session reports buffered changes of these objects.
     pub(super) fn said(&mut self, session: SessionId, objects: impl Iterator<Item = InodeId>) {
         let delegation = Delegation { to: session, until: Duration::MAX };
         self.by_object.extend(objects.map(|object| (object, delegation)));
     }
 
-    /// The session holds nothing back of an object any more.
+    /// Removes the session's delegation of an object.
     pub(super) fn remove(&mut self, session: SessionId, object: InodeId) {
         if self.by_object.get(&object).is_some_and(|delegation| delegation.to == session) {
             self.by_object.remove(&object);
         }
     }
 
-    /// The session has none any more.
+    /// Removes all delegations of the session.
     pub(super) fn end(&mut self, session: SessionId) {
         self.by_object.retain(|_, delegation| delegation.to != session);
     }

@@ -1,4 +1,4 @@
-//! What the desk asks of the edge.
+//! The effects that the service asks the runtime to perform.
 
 use std::sync::Arc;
 
@@ -7,15 +7,15 @@ use mooseng_meta::MetaStore;
 use super::Scan;
 use crate::conn::ConnId;
 
-/// What the edge has to do, in order.
+/// An action for the runtime. Effects must be performed in order.
 #[derive(Debug)]
 pub enum Effect {
-    /// Bytes for a connection: a reply or a push.
+    /// Send a reply or a push over a connection.
     Frame(ConnId, Vec<u8>),
-    /// This connection is to be closed.
+    /// Close this connection.
     Cut(ConnId),
-    /// To every client connected: this master leads now.
+    /// Notify every connected client that this master has become the leader.
     Announce(Vec<u8>),
-    /// The rows of a view of this store, as it is now or later, are to be read for this; what is found comes back.
+    /// Run this scan on a current or later view of the store, and report the result.
     Scan(Arc<dyn MetaStore>, Scan),
 }

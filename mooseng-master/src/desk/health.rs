@@ -1,4 +1,4 @@
-//! How the chunks are: questions that are answered from what the leader keeps, never by a scan.
+//! Chunk health queries, served from the leader's in-memory state and never by a scan.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::group::{Group, Groups, Now, Unready};
 use crate::registry::Registry;
 use crate::repair::{Condition, CopyState, Subject, Tally, Uncommitted, assess, assess_parts};
 
-/// Chunks named in one reply.
+/// The maximum number of chunks in one reply.
 const LIST_MAX: u32 = 1000;
 
-/// The cells that this master leads, the root's among them.
+/// Returns the cells that this master leads, which include the root cell.
 pub(super) fn led<'a>(
     desk: &'a Desk,
     groups: &'a Groups,
@@ -28,7 +28,7 @@ pub(super) fn led<'a>(
     Ok(groups.iter().filter_map(cell))
 }
 
-/// Sums over all chunks.
+/// Returns health totals over all chunks.
 pub(super) fn chunk_health(desk: &Desk, groups: &Groups, now: Duration) -> Result<Answer, CallError> {
     let mut matrix: BTreeMap<(u8, u8), u64> = BTreeMap::new();
     let mut conditions = BTreeMap::from(Condition::ALL.map(|condition| (condition, 0)));
@@ -61,7 +61,7 @@ pub(super) fn chunk_health(desk: &Desk, groups: &Groups, now: Duration) -> Resul
     answer(&reply)
 }
 
-/// The chunks in a condition, or one of them, each with its copies.
+/// Lists the chunks in a condition, or a single chunk, each with its copies.
 pub(super) fn list_chunks(
     desk: &Desk,
     groups: &Groups,
@@ -73,7 +73,7 @@ pub(super) fn list_chunks(
     let condition = condition.ok_or_else(|| CallError::Rejected { message: "no such condition".into() })?;
     let (only, after) = (ChunkId::from_raw(it.only), ChunkId::from_raw(it.after));
     let (mut chunks, mut named) = (Vec::new(), 0);
-    // Cells come in the order of their chunks' ids.
+    // Cells are iterated in the order of their chunk ids.
     for (group, cell) in led(desk, groups, now.mono)? {
         let wanted: Vec<ChunkId> = match () {
             () if it.only != 0 => (only.cell() == group.cell()).then_some(only).into_iter().collect(),
@@ -94,7 +94,7 @@ pub(super) fn list_chunks(
         let message = format!("no file has {only}{why}");
         return Err(CallError::Rejected { message });
     }
-    // Some may be gone since they were listed. The caller goes on behind the last that it is told of.
+    // Some chunks may have been deleted since they were listed. The caller resumes after the last one returned.
     answer(&pb::ListChunksReply { end: it.only != 0 || named < limit || chunks.is_empty(), chunks })
 }
 
@@ -153,7 +153,7 @@ fn status(
     })
 }
 
-/// What there is to say of every chunk.
+/// Returns the status fields common to all chunks.
 fn described(chunk: ChunkId, row: &ChunkRow, tally: Option<Tally>) -> pb::ChunkStatus {
     pb::ChunkStatus {
         chunk: chunk.raw(),

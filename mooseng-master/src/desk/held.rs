@@ -1,4 +1,4 @@
-//! Answers to changes that wait until no other session goes by what the change has replaced ([`super::read_leases`]).
+//! Delays the reply to a change until no other session caches the state that it replaced ([`super::read_leases`]).
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use super::{CellDesk, Desk, changes};
 use crate::conn::ConnId;
 use crate::group::Groups;
 
-/// The answers that wait in a cell, in the order in which the changes were made.
+/// The delayed replies of a cell, in the order of the changes.
 #[derive(Debug, Default)]
 pub(super) struct HeldAnswers(Vec<Held>);
 
@@ -29,19 +29,20 @@ struct Held {
 }
 
 impl HeldAnswers {
-    /// A connection ended: nobody waits for the answers to its requests.
+    /// Drops the delayed replies for a closed connection.
     pub(super) fn forget(&mut self, conn: ConnId) {
         self.0.retain(|held| held.conn != conn);
     }
 
-    /// Where the answers were to go: this master leads no more.
+    /// Removes all replies and returns their destinations, when this master loses leadership.
     pub(super) fn take_all(&mut self) -> Vec<(ConnId, Header)> {
         std::mem::take(&mut self.0).into_iter().map(|held| (held.conn, held.to)).collect()
     }
 }
 
 impl CellDesk {
-    /// Who was silent for too long may have files open of which nobody has heard. Until it says which, no file is gone for good.
+    /// Marks unresponsive sessions as in doubt, since they may have unreported open files. No file is permanently
+    /// deleted until they report them.
     fn doubt_silent(&mut self) {
         for session in self.read_leases.take_silent() {
             self.sessions.doubt(session);
@@ -50,7 +51,8 @@ impl CellDesk {
 }
 
 impl Desk {
-    /// An entry was applied, for `by` if it was a session's request: others are told to forget what it has changed. Returns what its answer waits for.
+    /// Sends other sessions invalidations for an applied entry. `by` is the requesting session, if any. Returns what
+    /// the reply must wait for.
     pub(super) fn forget_changed(
         &mut self,
         cell: CellId,
@@ -75,7 +77,7 @@ impl Desk {
         waits
     }
 
-    /// Answers a change, at once or when nothing has to be waited for any more.
+    /// Replies to a change, immediately or once all waits are satisfied.
     pub(super) fn answer_change(
         &mut self,
         cell: CellId,
@@ -90,7 +92,7 @@ impl Desk {
         }
     }
 
-    /// Tells sessions what they have yet to hear.
+    /// Sends the invalidations that are due.
     pub(super) fn tell_to_forget(&mut self, cell: CellId, now: Duration) {
         let Some(cell) = self.cells.get_mut(&cell) else { return };
         let due = cell.read_leases.due(now, |session| cell.sessions.conn(session));
@@ -115,7 +117,7 @@ impl Desk {
         }
     }
 
-    /// Time has passed, or a session has said something.
+    /// Sends due invalidations and replies, after time has passed or a session has responded.
     pub(super) fn look_after_held(&mut self, cell: CellId, now: Duration) {
         self.tell_to_forget(cell, now);
         let Some(cell) = self.cells.get_mut(&cell) else { return };
@@ -125,7 +127,7 @@ impl Desk {
         }
     }
 
-    /// A session says that it has forgotten what it was told to.
+    /// Handles a session's acknowledgement of invalidations.
     pub(super) fn confirm_forgotten(
         &mut self,
         groups: &Groups,
@@ -156,7 +158,7 @@ mod tests {
     use super::*;
     use crate::core::testing::{Leader, number};
 
-    /// A new session over connection `client`, which takes read leases.
+    /// Opens a session that takes read leases, over connection `client`.
     fn reader(leader: &mut Leader, client: u8) -> u64 {
         let session = leader.open(client);
         let counts_for = [1, 2].map(|read_epoch| {

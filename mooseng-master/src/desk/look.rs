@@ -1,4 +1,4 @@
-//! A look at objects of a cell: what it gives read leases on, and whose content it has to wait for.
+//! Checks accesses to a cell's objects for delegation conflicts, and grants read leases.
 
 use std::time::Duration;
 
@@ -17,14 +17,14 @@ use super::{Desk, changes};
 use crate::conn::ConnId;
 use crate::group::Now;
 
-/// Requests that wait for content that is held back. One more is refused, and its sender asks again.
+/// The maximum number of requests that wait for write-back. Further ones are refused, and their senders retry.
 const REQUESTS_MAX: usize = 4096;
 
-/// A file without content that is older than this is no new one, and in a directory that has not changed for so long nobody makes names by himself. A
-/// client goes by either for a minute only; the rest is for clocks that differ.
+/// The age after which an empty file is not new, and an unchanged directory is not delegated. A client uses either
+/// delegation for only a minute; the rest is a margin for clock skew.
 const NEW_FOR: Duration = Duration::from_mins(10);
 
-/// Whether an earlier leader may have delegated the object, by what the masters know of it.
+/// Whether an earlier leader may have delegated the object, judging by its stored attributes.
 fn may_be_delegated(attr: &Attr, level: Level, now: Now) -> bool {
     let is_young = |since: TimeNs| {
         let age = now.wall.raw().saturating_sub(since.raw());
@@ -39,18 +39,18 @@ fn may_be_delegated(attr: &Attr, level: Level, now: Now) -> bool {
     }
 }
 
-/// Somebody looks at objects.
+/// An access to objects.
 pub(super) struct Look<'a> {
     leases: &'a mut ReadLeases,
     state: &'a MetaState,
-    /// Who, if it is a session that may have read leases.
+    /// The accessing session, if it may hold read leases.
     by: Option<SessionId>,
     now: Now,
     waits: Waits,
 }
 
 impl Look<'_> {
-    /// At the names in a directory. Returns whether the session has a read lease on it from here on.
+    /// Accesses the entries of a directory. Returns whether the session now has a read lease on it.
     pub(super) fn names(&mut self, directory: InodeId) -> bool {
         let (state, now) = (self.state, self.now);
         let is_new =
@@ -63,7 +63,7 @@ impl Look<'_> {
         leased
     }
 
-    /// At an object's attributes, or its content; as [`Look::names`].
+    /// Accesses an object's attributes or content; otherwise like [`Look::names`].
     pub(super) fn object(&mut self, attr: &Attr) -> bool {
         let leased = self.at((attr.inode, may_be_delegated(attr, self.state.level(), self.now)), attr.kind);
         if !leased && !self.must_wait() && attr.kind == FileKind::File {
@@ -80,13 +80,13 @@ impl Look<'_> {
         !self.must_wait() && self.by.is_some_and(|by| grant(self.leases, by, object.0, self.now.mono))
     }
 
-    /// Whether others hold something back: what the state says may not be told.
+    /// Whether other sessions may have buffered changes, so that the stored state must not be returned.
     pub(super) fn must_wait(&self) -> bool {
         !self.waits.is_empty()
     }
 
-    /// At an object's attributes and nothing else. With `delegate` the session wants to change those of a file by itself, or the names
-    /// of a directory.
+    /// Accesses only an object's attributes. With `delegate`, the session asks for a delegation of a file's attributes
+    /// or a directory's entries.
     pub(super) fn attributes(mut self, attr: Attr, delegate: bool) -> Result<Answer, CallError> {
         let leased = self.object(&attr);
         let (level, now) = (self.state.level(), self.now.mono);
@@ -103,18 +103,18 @@ impl Look<'_> {
         self.reply(&pb::AttrReply { delegated, ..attr_reply(attr, leased) })
     }
 
-    /// The request is answered when the masters have everything.
+    /// Defers the request until the buffered changes have reached the masters.
     pub(super) fn wait(self) -> Answer {
         Answer::Await(self.state.cell(), self.waits)
     }
 
-    /// What comes of it: the reply, or that content has to be waited for.
+    /// Returns the reply, or defers the request if it must wait for write-back.
     pub(super) fn reply(self, reply: &impl Message) -> Result<Answer, CallError> {
         if self.must_wait() { Ok(self.wait()) } else { answer(reply) }
     }
 }
 
-/// A request that is answered when the masters have what others hold back.
+/// A request that is deferred until other sessions' buffered changes have reached the masters.
 #[derive(Debug)]
 pub(crate) struct HeldRequest {
     pub(crate) from: Principal,
@@ -124,24 +124,24 @@ pub(crate) struct HeldRequest {
     waits: Waits,
 }
 
-/// Those of a cell, in the order in which they came.
+/// The deferred requests of a cell, in arrival order.
 #[derive(Debug, Default)]
 pub(super) struct HeldRequests(Vec<HeldRequest>);
 
 impl HeldRequests {
-    /// A connection ended: nobody waits for the answers to its requests.
+    /// Drops the deferred requests of a closed connection.
     pub(super) fn forget(&mut self, conn: ConnId) {
         self.0.retain(|held| held.conn != conn);
     }
 
-    /// All: this master leads no more.
+    /// Removes and returns all requests, when this master loses leadership.
     pub(super) fn take_all(&mut self) -> Vec<HeldRequest> {
         std::mem::take(&mut self.0)
     }
 }
 
 impl Desk {
-    /// A look at a state, for this session if it may be one of the caller's.
+    /// Starts an access to a state, on behalf of this session if the caller may use it.
     pub(super) fn look<'a>(
         &'a mut self,
         state: &'a MetaState,
@@ -161,7 +161,8 @@ impl Desk {
         }
     }
 
-    /// What a command has to wait for before it is proposed: others may hold back content of files, or names in directories, that it changes or takes away.
+    /// Returns what a command must wait for before it is proposed. Other sessions may have buffered file content or
+    /// directory entries that it changes or removes.
     pub(super) fn delegated_to_others(
         &mut self,
         state: &MetaState,
@@ -170,14 +171,16 @@ impl Desk {
         now: Now,
     ) -> Waits {
         let mut waits = Waits::default();
-        // The request of a session that has ended is refused. Its client may hold the file back under its next one, until it has this answer.
+        // A request of an ended session is refused. Its client may hold the file's delegation under its next session
+        // until it gets this reply.
         if state.level() < Level::DELEGATIONS
             || by.is_some_and(|by| state.session_has_ended(by) || state.session_lapsed_at(by).is_some())
         {
             return waits;
         }
         let leases = &mut self.cell(state.cell()).read_leases;
-        // What a client has changed by itself an earlier leader had left to it. Clients tell that before they come forward: they would wait for each other.
+        // A delegated operation was permitted by an earlier leader. Clients send such operations before they resume, so
+        // they would wait for each other.
         let awaits_strangers = leases.awaits_strangers(now.mono) && !command.is_own();
         let mut look = |inode| {
             let is_new =
@@ -186,7 +189,7 @@ impl Desk {
         };
         command.each_object(&mut look);
         command.each_name(&mut |directory, name| {
-            // What is in a file does not matter any more.
+            // The content of a file is irrelevant at this point.
             if let Ok(attr) = state.lookup(directory, name)
                 && attr.kind == FileKind::Directory
             {
@@ -196,7 +199,7 @@ impl Desk {
         waits
     }
 
-    /// Keeps a request until nobody holds anything back that it is about.
+    /// Defers a request until no session has buffered changes that affect it.
     pub(super) fn hold_request(
         &mut self,
         cell: CellId,
@@ -214,7 +217,7 @@ impl Desk {
         held.push(HeldRequest { from: from.clone(), conn, header, body, waits });
     }
 
-    /// Requests that need not wait any more.
+    /// Removes and returns the requests that no longer need to wait.
     pub(crate) fn take_ready(&mut self, now: Duration) -> Vec<HeldRequest> {
         let mut ready = Vec::new();
         for cell in self.cells.values_mut().filter(|cell| !cell.held_requests.0.is_empty()) {

@@ -1,4 +1,4 @@
-//! The namespace's requests.
+//! Handlers of namespace requests.
 
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ use crate::registry::Registry;
 use crate::sessions::Sessions;
 use crate::wire::read_cell;
 
-/// Bytes of one content that comes with a listing, so that all fit into a frame. A chunk with many parts and patches may take more.
+/// The maximum size of one file's content in a listing, so that all fit into a frame. A chunk with many shards and
+/// patches may exceed it.
 const CONTENT_BYTES_MAX: usize = 8 << 10;
 
 pub(super) fn dispatch(
@@ -160,7 +161,8 @@ fn lookup(
     answer(&pb::AttrReply { attr: Some(attr), leased, parent_leased, content, ..Default::default() })
 }
 
-/// What a reader would ask next of a file of one chunk. The session has just got a read lease on it, so it is the caller's own.
+/// Returns what a reader of a single-chunk file would request next. The session has just been granted a read lease on
+/// it, so the session belongs to the caller.
 fn content(
     desk: &Desk,
     state: &MetaState,
@@ -181,7 +183,7 @@ fn content(
     .ok()
 }
 
-/// The reply to a look at a file's content.
+/// Returns the reply to an access to a file's content.
 fn see_file(
     mut look: Look<'_>,
     state: &MetaState,
@@ -192,14 +194,14 @@ fn see_file(
     look.reply(reply)
 }
 
-/// The state that has an inode, if this master may answer for it now.
+/// Returns the state that holds an inode, if this master may serve reads of it now.
 fn state_of(groups: &Groups, raw: u64, now: Now) -> Result<&MetaState, CallError> {
     let group = groups.of_inode(inode(raw))?;
     group.must_serve_reads(now.mono)?;
     Ok(group.state())
 }
 
-/// The state that a change of this inode is for, if this master takes changes of it.
+/// Returns the state that holds an inode, if this master accepts changes to it.
 fn changing(groups: &Groups, raw: u64) -> Result<&MetaState, CallError> {
     let group = groups.of_inode(inode(raw))?;
     group.must_take_changes()?;
@@ -242,7 +244,7 @@ fn change(
             demand_level(groups.of_session(session)?.state(), Level::OWN_CHANGES, "reserved inode numbers")?;
             ChangeRequest::new(it.meta, ClusterCommand::ReserveInodes, Context::Reserved)
         }
-        // Servers are chosen as they are now.
+        // Placement uses the current state of the servers.
         pb::GrantWriteRequest::KIND => {
             let it: pb::GrantWriteRequest = decode(body)?;
             changes::grant_write(desk, changing(groups, it.inode)?, now, conn, &it)?
@@ -250,7 +252,7 @@ fn change(
         _ => return Err(unknown(kind)),
     };
     let request = request(meta.as_ref())?;
-    // A session's requests are for the files of its cell: those of others are not found there.
+    // A session's requests go to its cell, where files of other cells are not found.
     let group = groups.of_session(request.id.session)?;
     group.must_take_changes()?;
     desk.may_use(from, request.id.session)?;
@@ -260,7 +262,8 @@ fn change(
     Ok(Answer::Propose { cell, request: Some(request), command: Box::new(command), context })
 }
 
-/// A request too far ahead of what its session has acknowledged has to wait. The state would refuse it for good.
+/// Makes a request wait if it is too far ahead of its session's acknowledgements. The state would refuse it
+/// permanently.
 fn must_acknowledge(state: &MetaState, Request { id, acked_below }: Request) -> Result<(), CallError> {
     let acked = state.acked_below(id.session).unwrap_or(0).max(acked_below);
     if id.seq.saturating_sub(acked) < UNACKED_MAX {
@@ -270,9 +273,9 @@ fn must_acknowledge(state: &MetaState, Request { id, acked_below }: Request) -> 
     Err(CallError::Unavailable { message })
 }
 
-/// Opens a session. Where it says so, one of the same name that is not connected any more belonged to the same mount
-/// before it died: it ends soon, so that its leases are in nobody's way, unless it shows a sign of life first. Two mounts
-/// may have one name.
+/// Opens a session. With `replaces`, a disconnected session of the same name is assumed to belong to the mount's dead
+/// predecessor. That session expires soon, so that its leases block no one, unless it shows activity first: two mounts
+/// may share a name.
 fn open_session(
     desk: &mut Desk,
     groups: &Groups,
@@ -304,7 +307,7 @@ fn open_session(
     })
 }
 
-/// What a session is told when it is opened.
+/// Returns the reply for a newly opened session.
 pub(super) fn session_reply(
     config: &DeskConfig,
     state: &MetaState,
@@ -349,7 +352,7 @@ fn resume_session(
     }
     let epoch = epoch_at(group.state().level(), it.read_epoch);
     if !it.list_follows && cell.read_leases.is_new_epoch(id, epoch) {
-        // It has given up read leases under which files may be open.
+        // The session has given up read leases under which files may be open.
         cell.sessions.doubt(id);
     }
     let counts = cell.read_leases.resumed(id, epoch, now);
@@ -442,7 +445,8 @@ fn locate(
     let found = state.locate(target, ChunkIndex::from_raw(it.first_index), it.count.min(LOCATE_MAX))?;
     let covers_start = u64::from(it.first_index) * CHUNK_SIZE == 0;
     let inline = if covers_start { state.inline(target) } else { None };
-    // A chunk that was never committed reads as a hole, whatever its copies hold; or as what it lies over.
+    // A chunk that was never committed reads as a hole, whatever its copies hold, or as its underlying chunk if it is a
+    // patch.
     let committed = found.into_iter().filter_map(|(index, chunk, row)| match &row.below {
         _ if !row.is_uncommitted() => Some((index, chunk, row)),
         Some(below) => Some((index, below.chunk, state.chunk(below.chunk)?)),

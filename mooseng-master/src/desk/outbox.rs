@@ -1,4 +1,4 @@
-//! Frames on their way to connections.
+//! The queue of outgoing frames.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use prost::Message;
 use super::{Effect, Scan};
 use crate::conn::ConnId;
 
-/// What the edge is to do for the desk.
+/// The service's pending effects for the runtime.
 #[derive(Debug, Default)]
 pub(super) struct Outbox(Vec<Effect>);
 
@@ -26,7 +26,7 @@ impl Outbox {
         self.0.push(Effect::Frame(conn, push_frame(message)));
     }
 
-    /// To every client connected.
+    /// Pushes a message to every connected client.
     pub(super) fn announce<R: Rpc>(&mut self, message: &R) {
         self.0.push(Effect::Announce(push_frame(message)));
     }
@@ -46,11 +46,11 @@ impl Outbox {
 
 fn push_frame<R: Rpc>(message: &R) -> Vec<u8> {
     let header = Header { kind: R::KIND, flags: FLAG_PUSH, ..Header::default() };
-    // What is pushed names a few chunks or an address; one that did not fit would be as good as lost, which it may be.
+    // A push names only a few chunks or an address. One that did not fit would be lost, which pushes tolerate.
     frame::encode(header, &message.encode_to_vec(), 0).unwrap_or_default()
 }
 
-/// The frame that answers `to`. An answer that does not fit into a frame, because it has in it what others have stored,
+/// Returns the reply frame for `to`. A reply that exceeds the frame size, because of data that other clients stored,
 /// becomes an error.
 pub(crate) fn reply_frame(to: Header, answer: Result<&[u8], &CallError>) -> Vec<u8> {
     let header = |flags| Header { flags: FLAG_REPLY | flags, deadline_ms: 0, ..to };

@@ -1,5 +1,6 @@
-//! Requests that wait for a lease of another session. The leader asks its state before it proposes, has the lease recalled,
-//! and proposes the request when the lease is gone: the refusal is no entry of the log, and nobody polls for the lease.
+//! Parks requests that wait for another session's lease. The leader checks its state before proposing, recalls the
+//! lease, and proposes the request once the lease is gone. So no refusal enters the log, and no client polls for the
+//! lease.
 
 use std::time::Duration;
 
@@ -14,17 +15,17 @@ use crate::conn::ConnId;
 use crate::group::{Group, Proposal, Ticket};
 use crate::repair::Rests;
 
-/// A request waits no longer than this, and no longer than half of what its sender waits; then it is refused, and its sender
-/// asks again.
+/// The longest time a request is parked, further limited to half of its sender's deadline. It is then refused, and the
+/// sender retries.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How often it is looked whether leases are still in the way, and their recalls still wanted.
+/// The interval for rechecking whether leases still conflict and their recalls are still needed.
 const LOOK: Duration = Duration::from_millis(250);
-/// Requests that wait. One more is refused at once.
+/// The maximum number of parked requests. Further ones are refused immediately.
 const PARKED_MAX: usize = 1024;
 /// No session has this number.
 const NOBODY: SessionId = SessionId::from_raw(0);
 
-/// The requests that wait, those that came first in front.
+/// The parked requests, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Parked {
     requests: Vec<Waiting>,
@@ -39,8 +40,8 @@ struct Waiting {
 }
 
 impl Parked {
-    /// Keeps a request until the lease is gone; `false` if too many wait. Its sender waits for `deadline`, if that is not
-    /// zero.
+    /// Parks a request until the lease is gone; returns `false` if too many are parked. `deadline` is the sender's
+    /// timeout, or zero for none.
     pub(super) fn park(
         &mut self,
         proposal: Proposal,
@@ -56,7 +57,7 @@ impl Parked {
         room
     }
 
-    /// A connection ended: nobody waits for the answers to its requests.
+    /// Drops the parked requests of a closed connection.
     pub(super) fn forget(&mut self, askers: &mut Askers, conn: ConnId) {
         self.requests.retain(|it| {
             let gone = askers.is_at(it.proposal.ticket, conn);
@@ -67,14 +68,14 @@ impl Parked {
         });
     }
 
-    /// All tickets: this master leads no more.
+    /// Removes all requests and returns their tickets, when this master loses leadership.
     pub(super) fn take_all(&mut self) -> Vec<Ticket> {
         std::mem::take(&mut self.requests).into_iter().map(|it| it.proposal.ticket).collect()
     }
 }
 
-/// What keeps a command from being proposed: a lease, or that its chunk is held or in parts (then nobody has the lease). A request that
-/// was answered before has the same answer again.
+/// Returns what blocks a command from being proposed: a lease, or a held or erasure-coded chunk (which has no lease
+/// holder). A request that already has a stored reply is never blocked.
 pub(super) fn in_the_way(state: &MetaState, rests: &Rests, proposal: &Proposal) -> Option<LeaseInTheWay> {
     let id = proposal.request?.id;
     if !state.session_is_active(id.session) || state.stored_response(id).is_some() {
@@ -83,8 +84,9 @@ pub(super) fn in_the_way(state: &MetaState, rests: &Rests, proposal: &Proposal) 
     state.lease_in_the_way(&proposal.command).or_else(|| rest_in_the_way(state, rests, &proposal.command))
 }
 
-/// Whoever writes a chunk that is to rest may go on until it is asked for the lease; nobody else may begin. One whose patch is full is made
-/// whole first; so is one in parts, in a cluster that knows no patches.
+/// Blocks new writers of a chunk that is being quiesced; the current writer may continue until its lease is recalled. A
+/// chunk whose patch is full is first decoded into full copies, as is any erasure-coded chunk in a cluster without
+/// patch support.
 fn rest_in_the_way(state: &MetaState, rests: &Rests, command: &Command) -> Option<LeaseInTheWay> {
     let Command::Content(
         ContentCommand::GrantWrite { inode, index, .. } | ContentCommand::GrantParts { inode, index, .. },
@@ -102,7 +104,7 @@ fn rest_in_the_way(state: &MetaState, rests: &Rests, command: &Command) -> Optio
     is_held.then_some(LeaseInTheWay { inode, index, holder: NOBODY })
 }
 
-/// The chunk in parts that is to be made whole before anybody writes a file's chunk on.
+/// Returns the erasure-coded chunk that must be decoded into full copies before a file's chunk can be written again.
 fn to_make_whole(state: &MetaState, chunk: ChunkId, row: &ChunkRow) -> Option<ChunkId> {
     match &row.below {
         Some(below) => row.is_full().then_some(below.chunk),
@@ -111,8 +113,8 @@ fn to_make_whole(state: &MetaState, chunk: ChunkId, row: &ChunkRow) -> Option<Ch
 }
 
 impl Desk {
-    /// An entry was applied. Of the requests that wait for a lease of the same file, the first one that can be proposed is;
-    /// the others wait for what comes of it.
+    /// Handles an applied entry. Of the requests that wait for a lease on the same file, proposes the first unblocked
+    /// one; the others wait for its outcome.
     pub(super) fn leases_moved(&mut self, group: &mut Group, moved: MovesLeases, now: Duration) {
         if moved == MovesLeases::None {
             return;
@@ -143,7 +145,7 @@ impl Desk {
         }
     }
 
-    /// Time has passed: what has waited for too long is refused, and leases that are still in the way are still wanted.
+    /// Refuses requests that have waited too long, and renews the recalls of leases that still conflict.
     pub(super) fn look_after_parked(&mut self, group: &mut Group, now: Duration) {
         let parked = &mut self.cell(group.cell()).parked;
         if parked.requests.is_empty() {
@@ -160,7 +162,7 @@ impl Desk {
         if !look {
             return;
         }
-        // One that was proposed and refused, or could not be proposed, woke nobody.
+        // A proposal that was refused, or could not be made, has not woken the other waiters.
         self.leases_moved(group, MovesLeases::Any, now);
         let requests = &self.cell(group.cell()).parked.requests;
         let mut leases: Vec<_> = requests.iter().map(|it| it.lease).collect();
@@ -171,7 +173,7 @@ impl Desk {
         }
     }
 
-    /// Whether a request waits for a full patch to be merged into whole copies for which there is no space.
+    /// Whether a request waits for a full patch to be merged into full copies for which there is no space.
     pub(super) fn cannot_merge_patch(&self, state: &MetaState, lease: LeaseInTheWay, now: Duration) -> bool {
         let found = state.locate(lease.inode, lease.index, 1).unwrap_or_default();
         let found = found.first().filter(|_| lease.holder == NOBODY);
@@ -181,7 +183,7 @@ impl Desk {
         })
     }
 
-    /// Has a lease recalled that keeps a request from being proposed, or a chunk in parts made whole.
+    /// Recalls the lease that blocks a request, or has the erasure-coded chunk decoded into full copies.
     pub(super) fn recall_in_the_way(&mut self, state: &MetaState, lease: LeaseInTheWay, now: Duration) {
         if lease.holder != NOBODY {
             return self.recall(state, lease.inode, lease.index, now);
@@ -204,7 +206,7 @@ mod tests {
     use crate::core::testing::{Leader, number};
     use crate::desk::tests::leases::{grant, held, meta, release};
 
-    /// Who was asked to give a lease back since the last look.
+    /// Returns the connections that were sent a recall since the last call.
     fn recalled(leader: &mut Leader) -> Vec<u64> {
         let pushed = std::mem::take(&mut leader.pushed).into_iter();
         pushed
@@ -213,7 +215,7 @@ mod tests {
             .collect()
     }
 
-    /// The connections that were answered, and which of their requests.
+    /// Returns the connection and request number of each reply.
     fn answered(answers: &[(ConnId, Frame)]) -> Vec<(u64, u64)> {
         answers.iter().map(|(conn, frame)| (number(*conn), frame.header.request)).collect()
     }
@@ -340,7 +342,7 @@ mod tests {
         let answers = leader.send(3, 7, &grant(3, 1, inode));
         let [(ConnId::Framed(3), frame)] = &answers[..] else { panic!("{answers:?}") };
         assert!(Leader::read::<pb::GrantWriteRequest>(frame).is_err());
-        // All of them are one request, which is done once and answered as often as it was sent.
+        // All are retries of one request, which is executed once and gets one reply per attempt.
         let answers = leader.send(1, 9, &release(1, 3, inode));
         assert_eq!(answers.len(), 1 + PARKED_MAX);
     }

@@ -1,13 +1,14 @@
-//! What several clients use in turn is given to none of them alone for a while. Pure.
+//! Back-off for contended objects: an object that several clients use in turn is not granted exclusively for a while.
+//! Pure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mooseng_types::InodeId;
 
-/// No pause is longer.
+/// The maximum length of a pause.
 const LONGEST: Duration = Duration::from_secs(10);
-/// Objects that are remembered. One more, and there is a first pause for all.
+/// The maximum number of tracked objects. On overflow, all objects get an initial pause.
 const PAUSES_MAX: usize = 1 << 14;
 
 #[derive(Debug)]
@@ -16,7 +17,8 @@ struct Pause {
     length: Duration,
 }
 
-/// The pauses of objects. The first one of each has this length; it is twice as long each time that the next one comes soon.
+/// The pauses of objects. An object's first pause lasts `FIRST_MS`, and the length doubles whenever the next pause
+/// follows soon.
 #[derive(Debug, Default)]
 pub(super) struct Pauses<const FIRST_MS: u64> {
     by_object: BTreeMap<InodeId, Pause>,
@@ -26,17 +28,17 @@ pub(super) struct Pauses<const FIRST_MS: u64> {
 impl<const FIRST_MS: u64> Pauses<FIRST_MS> {
     const FIRST: Duration = Duration::from_millis(FIRST_MS);
 
-    /// Nobody knows who has asked for what until now.
+    /// Starts with a pause for all objects, because earlier accesses are unknown.
     pub(super) fn begin(now: Duration) -> Self {
         Self { by_object: BTreeMap::new(), all_until: now + Self::FIRST }
     }
 
-    /// Whether nobody may have the object alone.
+    /// Whether the object must not be granted exclusively.
     pub(super) fn has(&self, inode: InodeId, now: Duration) -> bool {
         now < self.all_until || self.by_object.get(&inode).is_some_and(|pause| now < pause.until)
     }
 
-    /// Somebody had it alone, and somebody else has asked for it.
+    /// Starts a pause because another client requested an exclusively held object.
     pub(super) fn add(&mut self, inode: InodeId, now: Duration) {
         let pause = self.pause(inode, now);
         let is_soon = now < pause.until + pause.length;
@@ -44,7 +46,7 @@ impl<const FIRST_MS: u64> Pauses<FIRST_MS> {
         pause.until = now + pause.length;
     }
 
-    /// Somebody has asked for it whom nobody tells when it changes.
+    /// Extends the pause because a client that gets no invalidations has accessed the object.
     pub(super) fn extend(&mut self, inode: InodeId, now: Duration) {
         let pause = self.pause(inode, now);
         pause.until = pause.until.max(now + Self::FIRST);

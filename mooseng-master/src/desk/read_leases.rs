@@ -1,14 +1,17 @@
-//! Read leases: a session that has one on an object answers questions about it by itself, until it is told to forget what it knows. Pure.
+//! The read lease table. A session with a read lease on an object serves it from its cache until it receives an
+//! invalidation. Pure.
 //!
-//! A change is answered when every other session that had a read lease on something that it has changed has confirmed that it believes nothing of
-//! it any more, or may not believe anything any more: read leases count for [`TERM`] after a client has sent the last resume that was answered, by
-//! its clock, and [`FENCE`] after that resume has come, by the leader's. So what a change has replaced is read by nobody once it is answered.
+//! The reply to a change is sent once every other session with a read lease on a changed object has acknowledged the
+//! invalidation, or its leases have expired. Read leases last [`TERM`] after the client sent its last successful
+//! resume, by its clock, and [`FENCE`] after that resume arrived, by the leader's. So no client reads the replaced
+//! state after the reply.
 //!
-//! A new file may be delegated to the session that has made it: it holds back the file's content until somebody else looks at the file. Then it is told to
-//! forget the file like anybody else, and confirms that when the masters have the content. The same goes for a directory in which a session makes names.
+//! A new file may be delegated to the session that created it, which buffers the content until another client accesses
+//! the file. The session then gets an ordinary invalidation, and acknowledges it once the masters have the content. The
+//! same applies to a directory in which a session creates entries.
 //!
-//! The next leader does not know the read leases that the last one gave. It waits until every session has said that it has none of those, or until
-//! they are over.
+//! A new leader does not know the read leases that its predecessor granted. It waits until every session has reported
+//! holding none of them, or until they expire.
 
 mod pushes;
 mod reader;
@@ -25,36 +28,38 @@ use super::delegations::{Delegation, Delegations};
 use super::pauses::Pauses;
 use crate::conn::ConnId;
 
-/// For how long a client may go by its read leases after it has sent a resume that was answered.
+/// How long a client may use its read leases after sending a resume that succeeded.
 pub(super) const TERM: Duration = Duration::from_secs(2);
-/// For how long the leader takes them for good after that resume has come. Clocks may differ by a fifth.
+/// How long the leader honors read leases after that resume arrived. This allows clock rates to differ by a fifth.
 const FENCE: Duration = Duration::from_millis(2500);
-/// Read leases of one session. One more, and it has to begin anew.
+/// The maximum number of read leases per session. A session that exceeds it must start a new epoch.
 const LEASES_MAX: usize = 1 << 18;
-/// Objects that are delegated, and as many files of which the attributes are. One more is not. Directories have half of the room: the files that are made in
-/// them need the rest.
+/// The maximum number of delegated objects, and separately of attribute delegations. Directories may use half; the
+/// files created in them need the rest.
 const DELEGATIONS_MAX: usize = 1 << 16;
-/// A directory of which a read lease was taken back is not leased for so long at first.
+/// The initial time for which a directory is not leased after a read lease on it was recalled.
 const LEASE_PAUSE_MS: u64 = 200;
-/// A directory is left to nobody for so long after somebody else has looked at it: he may look again soon.
+/// How long a directory is not delegated after another client accessed it, since that client may return soon.
 const LOOK_PAUSE_MS: u64 = 1500;
-/// A client makes names in a directory for at most a minute after the leader has last permitted it; clocks may differ.
+/// The duration of a directory delegation. A client uses it for at most a minute after the last grant; the rest is a
+/// margin for clock differences.
 const NAMES_FOR: Duration = Duration::from_secs(90);
-/// It changes attributes of a file for a second after it has asked for that, and tells of them much sooner than within this time.
+/// The duration of an attribute delegation. A client uses it for a second after requesting it, and writes the changes
+/// back well within this time.
 const ATTRIBUTES_FOR: Duration = Duration::from_secs(5);
 
-/// Under which epoch a session takes read leases that says this one, in a cluster of this level; 0: it takes none. A next leader of an earlier
-/// release would not wait for them to be over.
+/// Returns the lease epoch of a session that requests epoch `said` at this cluster level; 0 means no read leases. A
+/// later leader of an earlier release would not wait for them to expire.
 pub(super) fn epoch_at(level: Level, said: u64) -> u64 {
     if level >= Level::LEASES { said } else { 0 }
 }
 
-/// What has to happen before a change is answered.
+/// The conditions that must hold before the reply to a change is sent.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Waits {
-    /// These sessions have confirmed up to these numbers of these epochs.
+    /// The sessions that must acknowledge, each with its epoch and invalidation number.
     heard: Vec<(SessionId, u64, u64)>,
-    /// Nobody but this session may have read leases of an earlier leader.
+    /// If set, no session except this one may still hold read leases from an earlier leader.
     strangers: Option<SessionId>,
 }
 
@@ -71,36 +76,36 @@ impl Waits {
     }
 }
 
-/// The read leases that a leader has given for a cell.
+/// The read leases that a leader has granted for a cell.
 #[derive(Debug, Default)]
 pub(super) struct ReadLeases {
     readers: BTreeMap<SessionId, Reader>,
-    /// Who has read leases on an object, and of which epochs.
+    /// The holders of read leases on each object, with their epochs.
     holders: BTreeMap<InodeId, Vec<(SessionId, u64)>>,
-    /// Entries there that do not count any more, at most.
+    /// An upper bound on the stale entries in `holders`.
     spent: usize,
-    /// Who has yet to confirm that it has forgotten an object, and the last number under which it was told.
+    /// The unacknowledged invalidations by object and session, with the latest invalidation number.
     unconfirmed: BTreeMap<(InodeId, SessionId), u64>,
     pushes: Pushes,
-    /// New files whose content a session may hold back, and directories in which one may make names.
+    /// Delegations of the content of new files, and of the entries of directories.
     delegations: Delegations,
-    /// Files whose attributes one may change by itself.
+    /// Delegations of file attributes.
     attributes: Delegations,
-    /// Objects of which a read lease was taken back.
+    /// Objects on which a read lease was recalled.
     pauses: Pauses<LEASE_PAUSE_MS>,
-    /// Directories at which others have looked. The kernel of each may go by what it has seen there for a while.
+    /// Directories that other clients accessed. Their kernels may cache the results for a while.
     looks: Pauses<LOOK_PAUSE_MS>,
-    /// The same of files. There are many more of them, and none is to be in the way of directories.
+    /// Files that other clients accessed. They are far more numerous, and must not displace directories.
     file_looks: Pauses<LOOK_PAUSE_MS>,
-    /// Sessions that may have read leases of an earlier leader, and until when.
+    /// Sessions that may hold read leases from an earlier leader, and when those expire.
     strangers: BTreeSet<SessionId>,
     strangers_until: Duration,
-    /// Sessions of which something was wanted and nothing was heard in time.
+    /// Sessions that did not respond to an invalidation in time.
     silent: Vec<SessionId>,
 }
 
 impl ReadLeases {
-    /// This master begins to lead a cell with these sessions.
+    /// Resets the table when this master starts leading a cell with these sessions.
     pub(super) fn begin(&mut self, sessions: impl IntoIterator<Item = SessionId>, now: Duration) {
         *self = Self {
             strangers: sessions.into_iter().collect(),
@@ -111,25 +116,26 @@ impl ReadLeases {
         };
     }
 
-    /// A session was opened here, and has nothing of an earlier leader.
+    /// Registers a session opened by this leader, which holds nothing from an earlier one.
     pub(super) fn opened(&mut self, session: SessionId, epoch: u64, now: Duration) {
         if epoch > 0 {
             self.readers.insert(session, Reader::new(epoch, false, now));
         }
     }
 
-    /// A session is resumed, and has read leases of no other epoch than this one; 0: it takes none. Returns whether they count.
+    /// Handles the resume of a session whose read leases are all of this epoch; 0 means that it takes none. Returns
+    /// whether the leases are valid.
     pub(super) fn resumed(&mut self, session: SessionId, epoch: u64, now: Duration) -> bool {
         let reader = self.readers.get_mut(&session);
         let Some(reader) = reader.filter(|reader| reader.epoch >= epoch && epoch > 0) else {
             return self.begin_epoch(session, epoch, now);
         };
         if reader.epoch > epoch {
-            // It was long on its way.
+            // This is a delayed resume of an old epoch.
             return false;
         }
         if reader.leases > LEASES_MAX {
-            // The client has given them up when its next epoch begins, and may go by them until then.
+            // The client may use its leases until it starts the next epoch and gives them up.
             return false;
         }
         if !reader.is_over {
@@ -138,12 +144,13 @@ impl ReadLeases {
         !reader.is_over
     }
 
-    /// Whether a resume of this epoch would give up what the session has.
+    /// Whether a resume with this epoch would give up the session's leases.
     pub(super) fn is_new_epoch(&self, session: SessionId, epoch: u64) -> bool {
         self.readers.get(&session).is_some_and(|reader| reader.epoch < epoch || epoch == 0)
     }
 
-    /// The first resume of an epoch. What an unknown session has may be from an earlier leader, so it has to begin another one.
+    /// Handles the first resume of an epoch. An unknown session may hold leases from an earlier leader, so it must
+    /// start another epoch.
     fn begin_epoch(&mut self, session: SessionId, epoch: u64, now: Duration) -> bool {
         let old = self.readers.remove(&session);
         self.unconfirmed.retain(|(_, other), _| *other != session);
@@ -159,12 +166,12 @@ impl ReadLeases {
         old.is_some()
     }
 
-    /// A session that an earlier leader opened has come to light.
+    /// Registers a session that an earlier leader opened.
     pub(super) fn known(&mut self, session: SessionId) {
         self.strangers.insert(session);
     }
 
-    /// A session has ended.
+    /// Removes an ended session.
     pub(super) fn closed(&mut self, session: SessionId) {
         self.spent += self.readers.remove(&session).map_or(0, |reader| reader.leases);
         self.unconfirmed.retain(|(_, other), _| *other != session);
@@ -173,12 +180,14 @@ impl ReadLeases {
         self.sweep();
     }
 
-    /// The session is being told of an object as it is now. Returns whether it has a read lease on it from here on.
+    /// Grants a read lease on an object whose current state is being sent to the session. Returns whether it was
+    /// granted.
     pub(super) fn grant(&mut self, session: SessionId, inode: InodeId, now: Duration) -> bool {
         self.grant_unless(self.pauses.has(inode, now), session, inode, now)
     }
 
-    /// The same of a regular file, however often it changes: a kernel reads the pages of an open file without asking anybody.
+    /// Grants a read lease on a regular file, however often it changes, because a kernel reads cached pages of an open
+    /// file without any request.
     pub(super) fn grant_file(&mut self, session: SessionId, inode: InodeId, now: Duration) -> bool {
         self.grant_unless(false, session, inode, now)
     }
@@ -202,7 +211,8 @@ impl ReadLeases {
         true
     }
 
-    /// An entry has changed these objects and names, for `by` if it was a session's request. Its own read leases stay: the answer tells it.
+    /// Invalidates the objects and names that an entry changed. `by` is the requesting session, if any; it keeps its
+    /// read leases, because the reply updates it.
     pub(super) fn changed(
         &mut self,
         inodes: &[InodeId],
@@ -212,7 +222,7 @@ impl ReadLeases {
     ) -> Waits {
         let mut waits = Waits::default();
         if inodes.is_empty() {
-            // Nobody goes by anything that it has replaced.
+            // No cached state was replaced.
             return waits;
         }
         let mut told = BTreeSet::new();
@@ -222,7 +232,7 @@ impl ReadLeases {
             if self.holders.get(&inode).is_some_and(is_held) && told.insert(inode) {
                 self.tell_holders(inode, names, by, now);
             }
-            // Also whoever has lost its lease by an earlier change, and may not know it yet.
+            // Also wait for sessions that lost their lease to an earlier change and may not know it yet.
             for (session, epoch, number) in
                 self.unconfirmed(inode, now).filter(|(session, ..)| Some(*session) != by)
             {
@@ -233,7 +243,7 @@ impl ReadLeases {
         waits
     }
 
-    /// Tells all holders of an object but `by` which of its names have changed, or takes their read leases back.
+    /// Sends all holders of an object except `by` the names that changed, or recalls their read leases.
     fn tell_holders(
         &mut self,
         inode: InodeId,
@@ -272,7 +282,8 @@ impl ReadLeases {
         }
     }
 
-    /// The sessions that may still go by what they were told to forget of an object, each with its epoch and the number to be confirmed.
+    /// Returns the sessions with an unacknowledged invalidation of an object, each with its epoch and the number to
+    /// acknowledge.
     fn unconfirmed(&self, inode: InodeId, now: Duration) -> impl Iterator<Item = (SessionId, u64, u64)> {
         let all = (inode, SessionId::from_raw(0))..=(inode, SessionId::from_raw(u64::MAX));
         self.unconfirmed.range(all).filter_map(move |(&(_, session), &number)| {
@@ -281,24 +292,25 @@ impl ReadLeases {
         })
     }
 
-    /// Somebody is being told of a directory who has no read lease on it from here on.
+    /// Records that a directory is being returned to a client without a read lease.
     pub(super) fn looked(&mut self, directory: InodeId, now: Duration) {
         self.looks.extend(directory, now);
     }
 
-    /// The same of a file.
+    /// Records that a file is being returned to a client without a read lease.
     pub(super) fn looked_at_file(&mut self, file: InodeId, now: Duration) {
         self.file_looks.extend(file, now);
     }
 
-    /// The session has made this file, and has a read lease on it. Returns whether it may hold back its content: not if somebody else knows the file.
+    /// Delegates the content of a file to its creator, which holds a read lease on it. Returns `false` if another
+    /// client knows the file.
     pub(super) fn delegate(&mut self, session: SessionId, inode: InodeId, now: Duration) -> bool {
         let delegation = Delegation { to: session, until: Duration::MAX };
         self.is_alone(session, inode, now) && self.delegations.put(inode, delegation, DELEGATIONS_MAX, now)
     }
 
-    /// The session has made something in this directory, or the directory itself. Returns whether it may make names there by itself: not if somebody
-    /// else knows the directory, or has looked at it lately.
+    /// Delegates a directory to a session that created it or an entry in it. Returns `false` if another client knows
+    /// the directory or accessed it recently.
     pub(super) fn delegate_names(&mut self, session: SessionId, directory: InodeId, now: Duration) -> bool {
         let delegation = Delegation { to: session, until: now + NAMES_FOR };
         !self.has_strangers(session, now)
@@ -307,7 +319,8 @@ impl ReadLeases {
             && self.delegations.put(directory, delegation, DELEGATIONS_MAX / 2, now)
     }
 
-    /// The session wants to change attributes of this file by itself, on which it has a read lease. Returns whether it may: as with names.
+    /// Delegates a file's attributes to a session that holds a read lease on it, under the same conditions as for
+    /// directories. Returns whether it did.
     pub(super) fn delegate_attributes(&mut self, session: SessionId, file: InodeId, now: Duration) -> bool {
         let delegation = Delegation { to: session, until: now + ATTRIBUTES_FOR };
         !self.has_strangers(session, now)
@@ -317,7 +330,7 @@ impl ReadLeases {
             && self.attributes.put(file, delegation, DELEGATIONS_MAX, now)
     }
 
-    /// Whether nobody else may go by what he knows of an object.
+    /// Whether no other session may have the object cached.
     fn is_alone(&self, session: SessionId, inode: InodeId, now: Duration) -> bool {
         let counts = |(holder, epoch): &(SessionId, u64)| {
             self.readers.get(holder).is_some_and(|reader| reader.epoch == *epoch && reader.is_live(now))
@@ -330,24 +343,25 @@ impl ReadLeases {
             })
     }
 
-    /// A session may hold nothing back any more.
+    /// Ends all delegations of a session.
     fn end_delegations(&mut self, session: SessionId) {
         self.delegations.end(session);
         self.attributes.end(session);
     }
 
-    /// The session says under a new epoch that it holds something back of these objects.
+    /// Records the objects for which the session reports buffered changes under a new epoch.
     pub(super) fn holds_back(&mut self, session: SessionId, inodes: impl Iterator<Item = InodeId>) {
         self.delegations.said(session, inodes);
     }
 
-    /// The session holds nothing back of a file any more.
+    /// Ends the session's delegation of a file.
     pub(super) fn undelegate(&mut self, session: SessionId, inode: InodeId) {
         self.delegations.remove(session, inode);
     }
 
-    /// Somebody looks at a file, or wants to change it: `by` a session, if it is one. Whoever else may hold back its content is asked for it, and has to
-    /// be waited for. `is_new`: nothing was ever written into it, as far as the masters know, so an earlier leader may have delegated it.
+    /// Handles a read or change of a file; `by` is the session, if any. Recalls another session's delegation and adds
+    /// it to `waits`. `is_new` means that the masters know of no write to the file, so an earlier leader may have
+    /// delegated it.
     pub(super) fn look(
         &mut self,
         (inode, is_new): (InodeId, bool),
@@ -367,7 +381,7 @@ impl ReadLeases {
         }
         let Some(reader) = self.readers.get_mut(&holder) else { return };
         if !reader.is_live(now) {
-            // It has to begin anew, and has no delegations then.
+            // The holder must start a new epoch, which ends its delegations.
             reader.end();
             self.silent.push(holder);
             self.end_delegations(holder);
@@ -389,7 +403,7 @@ impl ReadLeases {
         waits.hear(holder, reader.epoch, number);
     }
 
-    /// A request is answered once more. The first answer may still have to wait, and nobody knows for whom.
+    /// Returns the waits for a repeated reply. The first reply may still be waiting, and for which sessions is unknown.
     pub(super) fn again(&self, by: Option<SessionId>, now: Duration) -> Waits {
         let mut waits = Waits::default();
         let waiting =
@@ -405,7 +419,7 @@ impl ReadLeases {
         waits.strangers = self.has_strangers(by, now).then_some(by);
     }
 
-    /// Whether some session may have something of an earlier leader.
+    /// Whether some session may hold leases from an earlier leader.
     pub(super) fn awaits_strangers(&self, now: Duration) -> bool {
         now < self.strangers_until && !self.strangers.is_empty()
     }
@@ -414,7 +428,7 @@ impl ReadLeases {
         now < self.strangers_until && self.strangers.iter().any(|session| *session != but)
     }
 
-    /// Whether a change may be answered.
+    /// Whether the reply to a change may be sent.
     pub(super) fn may_answer(&self, waits: &Waits, now: Duration) -> bool {
         let is_heard = |&(session, epoch, number): &(SessionId, u64, u64)| {
             let reader =
@@ -424,7 +438,7 @@ impl ReadLeases {
         waits.heard.iter().all(is_heard) && waits.strangers.is_none_or(|but| !self.has_strangers(but, now))
     }
 
-    /// What is to be told now; `conn` says where a session is.
+    /// Returns the invalidations to send now. `conn` maps a session to its connection.
     pub(super) fn due(
         &mut self,
         now: Duration,
@@ -443,17 +457,18 @@ impl ReadLeases {
         due
     }
 
-    /// Sessions whose read leases have ended without a word of theirs since the last call.
+    /// Returns the sessions whose read leases expired without a response since the last call.
     pub(super) fn take_silent(&mut self) -> Vec<SessionId> {
         std::mem::take(&mut self.silent)
     }
 
-    /// What some session has yet to confirm that it has forgotten. It may have that open, and says so with its answer.
+    /// Returns the objects with unacknowledged invalidations. A session may have them open, and reports that in its
+    /// acknowledgement.
     pub(super) fn awaited(&self) -> BTreeSet<InodeId> {
         self.readers.values().flat_map(|reader| reader.told.iter().map(|told| told.inode)).collect()
     }
 
-    /// The session believes nothing any more of what it was told to forget up to this number.
+    /// Records an acknowledgement of all invalidations up to this number.
     #[cfg(test)]
     pub(super) fn confirmed(&mut self, session: SessionId, epoch: u64, number: u64) {
         self.confirmed_retaining(session, (epoch, number), &[]);
@@ -480,7 +495,7 @@ impl ReadLeases {
         }
     }
 
-    /// Drops what does not count any more, once it is half of all.
+    /// Drops stale entries once they make up half of the table.
     fn sweep(&mut self) {
         if self.spent < 1024 || self.spent < self.holders.len() / 2 {
             return;

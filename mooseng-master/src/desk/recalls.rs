@@ -1,6 +1,6 @@
-//! What the leader wants back from sessions. However many requests wait for a lease, it is recalled once: the holder
-//! acknowledges the recall, and hears of it again only if it has been silent, or has not given the lease back for a while. A
-//! recall is over when the lease has moved, or when nobody asks for it any more.
+//! Recalls of write leases. A lease is recalled once, however many requests wait for it. The recall is resent only if
+//! the holder does not acknowledge it, or does not release the lease for a while. A recall ends when the lease has
+//! moved or no request wants it any more.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,18 +17,17 @@ use super::{Desk, changes};
 use crate::conn::ConnId;
 use crate::group::{Group, Groups};
 
-/// A recall that was not acknowledged is sent again after this time: the holder has no room, or speaks over another
-/// connection now.
+/// The resend interval of an unacknowledged recall. The holder's queue may be full, or it may have reconnected.
 const AGAIN: Duration = Duration::from_millis(250);
-/// One that was acknowledged is sent again after this time, if the lease is still held: giving back may have failed. One that
-/// nobody has asked for in this time is forgotten.
+/// The resend interval of an acknowledged recall while the lease is still held, since the release may have failed. A
+/// recall that no request has wanted for this long is dropped.
 const AGAIN_ACKNOWLEDGED: Duration = Duration::from_secs(2);
-/// Recalls that are out. Whoever waits for one more asks for it again.
+/// The maximum number of outstanding recalls. A request that needs another one asks again later.
 const RECALLS_MAX: usize = 4096;
-/// Leases that stand in one request's way and are recalled at once.
+/// The maximum number of conflicting leases recalled at once for one request.
 const AT_ONCE_MAX: u32 = 64;
 
-/// The recalls that are out in a cell.
+/// The outstanding recalls of a cell.
 #[derive(Debug, Default)]
 pub(super) struct Recalls {
     out: BTreeMap<Recalled, Out>,
@@ -39,9 +38,9 @@ pub(super) struct Recalls {
 struct Out {
     number: u64,
     holder: SessionId,
-    /// When somebody asked for it last.
+    /// When a request last wanted the lease.
     wanted: Duration,
-    /// Over which connection it was sent last, and when.
+    /// The connection and time of the last transmission.
     sent: Option<(ConnId, Duration)>,
     acknowledged: bool,
 }
@@ -55,17 +54,17 @@ impl Out {
 }
 
 impl Recalls {
-    /// This master leads, in this term: its numbers are above those of earlier leaders.
+    /// Starts leading in this term, with recall numbers above those of earlier leaders.
     pub(super) fn begin(&mut self, term: u64) {
         self.last = self.last.max(term << 32);
     }
 
-    /// This master leads no more.
+    /// Drops all recalls when this master loses leadership.
     pub(super) fn end(&mut self) {
         self.out.clear();
     }
 
-    /// Somebody waits for what `holder` has. Whether that was not known yet.
+    /// Records that a request waits for a lease of `holder`. Returns whether the recall is new.
     fn want(&mut self, what: Recalled, holder: SessionId, now: Duration) -> bool {
         if let Some(out) = self.out.get_mut(&what).filter(|out| out.holder == holder) {
             out.wanted = now;
@@ -80,7 +79,7 @@ impl Recalls {
         true
     }
 
-    /// What is to be sent now, in the order in which it was asked for; `conn` tells where a session is.
+    /// Returns the recalls to send now, in request order. `conn` maps a session to its connection.
     fn due(&mut self, now: Duration, conn: impl Fn(SessionId) -> Option<ConnId>) -> Vec<(ConnId, Recall)> {
         let mut due = Vec::new();
         for (what, out) in &mut self.out {
@@ -92,7 +91,8 @@ impl Recalls {
         due
     }
 
-    /// The holder has it in its queue, and says so over the connection by which it was told.
+    /// Records that the holder has queued the recall, if it acknowledges over the connection on which the recall was
+    /// sent.
     fn acknowledged(&mut self, holder: SessionId, number: u64, over: ConnId) {
         let mut out = self.out.values_mut();
         let out = out.find(|out| (out.number, out.holder) == (number, holder));
@@ -101,19 +101,20 @@ impl Recalls {
         }
     }
 
-    /// Leases have moved: what is not held any more is not recalled any more.
+    /// Ends the recalls of leases that are no longer held.
     fn moved(&mut self, moved: MovesLeases, is_held: impl Fn(Recalled, SessionId) -> bool) {
         let touches = |inode| moved == MovesLeases::Any || moved == MovesLeases::Of(inode);
         self.out.retain(|what, out| !touches(what.inode()) || is_held(*what, out.holder));
     }
 
-    /// Forgets what nobody has asked for in a while.
+    /// Drops the recalls that no request has wanted recently.
     fn forget_unwanted(&mut self, now: Duration) {
         self.out.retain(|_, out| now.saturating_sub(out.wanted) < AGAIN_ACKNOWLEDGED);
     }
 }
 
-/// Whether a lease is still as it was: a look at one row, where a truncation would look at all behind its end.
+/// Whether a lease is unchanged. This reads one row, whereas checking a truncation would read all rows past the new
+/// end.
 pub(super) fn is_held(state: &MetaState, lease: LeaseInTheWay) -> bool {
     let found = state.locate(lease.inode, lease.index, 1).unwrap_or_default();
     found.iter().any(|(_, _, row)| row.lease == Some(lease.holder))
@@ -134,7 +135,7 @@ impl Desk {
         }
     }
 
-    /// Asks for the leases on chunks that are to rest.
+    /// Recalls the leases on chunks that are being quiesced.
     pub(super) fn recall_for_rest(&mut self, state: &MetaState, now: Duration) {
         let cell = self.cell(state.cell());
         for chunk in cell.ledger.rests.held() {
@@ -160,13 +161,13 @@ impl Desk {
         }
     }
 
-    /// Time has passed.
+    /// Drops unwanted recalls and sends those that are due.
     pub(super) fn look_after_recalls(&mut self, cell: CellId, now: Duration) {
         self.cell(cell).recalls.forget_unwanted(now);
         self.send_recalls(cell, now);
     }
 
-    /// An entry was applied: recalls of what has moved are over.
+    /// Ends the recalls of leases that an applied entry has moved.
     pub(super) fn end_recalls(&mut self, group: &Group, moved: MovesLeases) {
         let state = group.state();
         self.cell(group.cell()).recalls.moved(moved, |what, holder| {
@@ -175,7 +176,7 @@ impl Desk {
         });
     }
 
-    /// A session says that it has a recall in its queue.
+    /// Handles a session's acknowledgement that it has queued a recall.
     pub(super) fn acknowledge_recall(
         &mut self,
         groups: &Groups,

@@ -1,7 +1,7 @@
-//! Which request is whose, and what completes it. Generated types go no further than the desk.
+//! Request routing and completion. Generated protocol types do not go beyond the service.
 //!
-//! [`dispatch`] answers at once what only reads, and turns what changes something into a [`Command`]; [`complete`] turns
-//! the state's [`Response`] into the reply once a majority has the command.
+//! [`dispatch`] replies to reads immediately and turns changes into a [`Command`]; [`complete`] turns the state's
+//! [`Response`] into the reply once the command is committed.
 
 use std::time::Duration;
 
@@ -31,73 +31,73 @@ use crate::multiregion::placement::Place;
 use crate::raft::MembershipChange;
 use crate::sessions::ClientId;
 
-/// What a request leads to.
+/// The outcome of dispatching a request.
 #[derive(Debug)]
 pub(super) enum Answer {
     /// The reply's body.
     Now(Vec<u8>),
-    /// Others hold back what is asked about in this cell: the request is to be dispatched again when the masters have it.
+    /// Other sessions have buffered changes of the requested objects in this cell. Dispatch the request again once the
+    /// masters have them.
     Await(CellId, Waits),
-    /// The reply comes by itself; something has happened to this cell's group.
+    /// The reply is sent later, and this cell's group needs processing.
     Later(CellId),
-    /// To be agreed on first.
+    /// A command must be committed first.
     Propose {
-        /// By the group of this cell.
+        /// The cell whose group commits the command.
         cell: CellId,
-        /// Whose request it is.
+        /// The identity of the request.
         request: Option<Request>,
-        /// What it is.
+        /// The command.
         command: Box<Command>,
-        /// What the reply needs.
+        /// The data needed to build the reply.
         context: Context,
     },
-    /// A change of the root's group, to be agreed on first; and what is then done, for people.
+    /// A membership change of the root group that must be committed first, with a human-readable description.
     MembershipChange(MembershipChange, Member, String),
 }
 
-/// What is needed to answer once the command is applied.
+/// The data needed to reply once the command is applied.
 #[derive(Debug)]
 pub(super) enum Context {
     /// An empty reply.
     Empty,
     /// The attributes.
     Attr,
-    /// The attributes of what has a further name in this directory.
+    /// The attributes of an object that got a new link in this directory.
     Linked(InodeId),
-    /// The attributes of what was made, and what its maker may do with it.
+    /// The attributes of a created object, and its creator's rights.
     Made(Made),
-    /// What the change of names has left these two directories as, or one that is named twice.
+    /// The post-operation attributes of the two directories, which may be the same.
     Names(Names),
-    /// The attributes; where a lease is in the way, its holder is asked to give it back.
+    /// The attributes. A conflicting lease is recalled.
     Recalling(InodeId, ChunkIndex),
-    /// The attributes of a file that was to have this size; in the way are leases behind the lower one of the old end and
-    /// the new.
+    /// The attributes of a file being resized to this size. Leases past the lower of the old and new sizes conflict.
     Resized(InodeId, u64),
     /// A write lease.
     Grant(SessionId, InodeId, ChunkIndex),
-    /// A session, and under which epoch it takes read leases.
+    /// A new session, with its read lease epoch.
     OpenedSession(ClientId, u64),
-    /// A session's end.
+    /// The end of a session.
     ClosedSession(SessionId),
     /// A chunkserver's number.
     Registered(pb::RegisterServerRequest),
-    /// The masters' group has changed.
+    /// The membership of the master group changed.
     Changed(String),
-    /// A storage class was made or changed.
+    /// A storage class was created or changed.
     PutClass,
-    /// Objects have another class.
+    /// Objects were assigned a class.
     SetClass,
-    /// A deleted object has a name again.
+    /// A deleted object was restored.
     Restored,
-    /// Deleted objects were let go.
+    /// Deleted objects were purged.
     Purged,
-    /// A setting has another value.
+    /// A setting was changed.
     Setting(&'static Setting),
-    /// Machines stand elsewhere.
+    /// The topology was changed.
     Topology,
-    /// The cluster's level has risen.
+    /// The cluster's format level was raised.
     Upgraded(pb::UpgradeReply),
-    /// What each change of a batch needs.
+    /// The context of each change in a batch.
     Batch(Vec<Context>),
     /// Reserved inode numbers.
     Reserved,
@@ -117,7 +117,7 @@ pub(super) fn rejected<T>(message: String) -> Result<T, CallError> {
     Err(CallError::Rejected { message })
 }
 
-/// Refuses what the cluster's level does not have yet, and says how it comes to it.
+/// Refuses a feature that needs a higher format level; the error explains how to upgrade.
 pub(super) fn demand_level(state: &MetaState, needed: Level, what: &str) -> Result<(), CallError> {
     let level = state.level();
     if level >= needed {
@@ -132,7 +132,7 @@ pub(super) fn answer(reply: &impl Message) -> Result<Answer, CallError> {
     Ok(Answer::Now(reply.encode_to_vec()))
 }
 
-/// Answers a request, or says what has to be agreed on for it.
+/// Replies to a request, or returns the command to propose for it.
 pub(super) fn dispatch(
     desk: &mut Desk,
     groups: &mut Groups,
@@ -202,7 +202,7 @@ pub(super) fn dispatch(
     }
 }
 
-/// Answers once the command has been applied, for this session if it was one's request, and has changed these objects.
+/// Builds the reply to an applied command, given the response, the requesting session, if any, and the changed inodes.
 pub(super) fn complete(
     desk: &mut Desk,
     group: &Group,
@@ -282,7 +282,7 @@ pub(super) fn complete(
     Ok(reply)
 }
 
-/// What a response means for the desk, beside the reply.
+/// Applies the side effects of a response to the service.
 pub(super) fn take_effect(
     desk: &mut Desk,
     group: &Group,
@@ -311,7 +311,7 @@ pub(super) fn take_effect(
     }
 }
 
-/// The refusals of a state that a waiting client sees.
+/// Converts a refusal by the state into the error that the client sees.
 fn unrefused(response: Response) -> Result<Response, CallError> {
     match response {
         Response::Refused(error) => Err(CallError::Refused(error)),
@@ -319,7 +319,7 @@ fn unrefused(response: Response) -> Result<Response, CallError> {
     }
 }
 
-/// What a reply of the wrong shape means: a bug, told as an I/O error instead of a wrong result.
+/// Reports a response of the wrong type, which is a bug, as an I/O error instead of a wrong result.
 pub(super) fn mismatched(response: &Response) -> CallError {
     tracing::error!(?response, "a command was answered in the wrong shape");
     CallError::Refused(FsError::Io)
@@ -329,7 +329,7 @@ pub(super) fn attr_reply(attr: mooseng_types::Attr, leased: bool) -> pb::AttrRep
     pb::AttrReply { attr: Some(attr.into()), leased, ..Default::default() }
 }
 
-/// Directories as they are now, and what else was changed with them.
+/// Returns the current attributes of directories, and the other inodes changed with them.
 fn directories(group: &Group, inodes: &[InodeId], changed: &[InodeId]) -> Option<pb::Directories> {
     let state = group.state();
     let attrs = inodes.iter().filter_map(|inode| state.getattr(*inode).ok()).map(Into::into).collect();
@@ -337,7 +337,7 @@ fn directories(group: &Group, inodes: &[InodeId], changed: &[InodeId]) -> Option
     Some(pb::Directories { index: state.applied_index(), attrs, others })
 }
 
-/// The request's identity, as the state wants it.
+/// Converts the request's identity to the form that the state uses.
 pub(super) fn request(meta: Option<&pb::RequestMeta>) -> Result<Request, BadMessage> {
     let (id, acked_below) = request_id(meta)?;
     Ok(Request { id, acked_below })
@@ -358,7 +358,8 @@ fn grant_reply(
     let below = row.as_ref().map(|row| below(desk, state, now, session, row)).transpose()?.flatten();
     let (registry, tokens) = (&desk.registry, &desk.tokens);
     let (token, servers, part_tokens) = match code {
-        // An answer that is given again, about a chunk that is gone: it lets nobody write, so that its sender asks anew.
+        // This is a repeated reply for a chunk that no longer exists. It has no write token, so the sender makes a new
+        // request.
         None if row.is_none() => (Bytes::new(), registry.in_order(&grant.servers), Vec::new()),
         None => (
             tokens.for_writing(now, session, &grant, Part::whole(grant.chunk)),
@@ -387,7 +388,7 @@ fn grant_reply(
     })
 }
 
-/// What a patch lies over, and where that is.
+/// Returns the location of the chunk underlying a patch.
 fn below(
     desk: &Desk,
     state: &MetaState,
@@ -406,7 +407,7 @@ fn addresses(known: Vec<(ServerId, String)>) -> Vec<pb::ServerAddress> {
     known.into_iter().map(address).collect()
 }
 
-/// Where a session finds a chunk of a file, the nearest copy first.
+/// Returns the location of a file's chunk for a session, the nearest copy first.
 pub(super) fn location(
     desk: &Desk,
     state: &MetaState,
@@ -417,7 +418,7 @@ pub(super) fn location(
     let (index, chunk, row) = found;
     let (servers, nearest) = match &row.layout {
         Layout::Striped(stripe) => (desk.registry.in_order(stripe.servers()), 0),
-        // Where copies may differ, or come to differ, all readers ask them in one order.
+        // If copies differ or may diverge, all readers must try them in the same order.
         Layout::Copies(copies) => match reader.filter(|_| row.is_quiet()) {
             Some(reader) => desk.registry.nearest_first(reader, *chunk, copies, now.mono),
             None => (desk.registry.addresses(*chunk, copies, now.mono), 0),
@@ -446,13 +447,14 @@ pub(super) fn location(
     })
 }
 
-/// Servers that have a chunk are not known here yet. To go on without them would be to take their copies for lost.
+/// Returns the error for a chunk whose servers are not yet known here. Proceeding without them would treat their copies
+/// as lost.
 pub(super) fn unknown_servers() -> CallError {
     let message = "this master has yet to hear of the chunkservers that have it".into();
     CallError::Unavailable { message }
 }
 
-/// Where all masters of the group are.
+/// Returns the addresses of all masters in the group.
 pub(super) fn master_addresses(group: &Group) -> Vec<String> {
     group.members().members.iter().map(|member| member.address.clone()).collect()
 }

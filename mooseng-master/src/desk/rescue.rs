@@ -1,4 +1,4 @@
-//! What is left of a chunk of which no copy is good: repair reads the intact blocks of damaged replicas, and an administrator may
+//! Salvages a chunk that has no good copy. Repair reads the intact blocks of damaged replicas, and an administrator may
 //! accept an older copy.
 
 use mooseng_protocol::pb;
@@ -30,7 +30,8 @@ pub(super) fn with_spare_sources(registry: &Registry, now: Now, mut order: pb::C
     order
 }
 
-/// Takes the copy that has most for the chunk's content, and makes the others like it. What that one lacks is lost.
+/// Accepts the most complete copy as the chunk's content and rebuilds the others from it. Data missing from that copy
+/// is lost.
 pub(super) fn accept(
     desk: &mut Desk,
     groups: &Groups,
@@ -65,7 +66,8 @@ pub(super) fn accept(
     answer(&pb::RescueChunkReply { server: server.raw(), version, in_doubt })
 }
 
-/// The copy that has most: one in doubt has all that a sync has covered, and readers are given the first of them. Of older ones, the newest.
+/// Chooses the most complete copy. A copy in doubt has all synced data, and the first such copy is the one that readers
+/// get. Otherwise the newest stale copy is chosen.
 fn choose(
     view: &ChunkView,
     force: bool,

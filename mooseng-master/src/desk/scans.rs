@@ -1,5 +1,5 @@
-//! What all rows are read for: fsck, the names of objects, and those that were deleted. The edge does that on a view of the store, on a thread of its own,
-//! while the loop goes on.
+//! Full metadata scans: fsck, path lookup by inode, and trash listing. The runtime scans a view of the store on a
+//! separate thread while the event loop continues.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,32 +17,32 @@ use super::outbox::Outbox;
 use crate::conn::ConnId;
 use crate::group::Group;
 
-/// Requests that may wait for a scan to begin.
+/// The maximum number of requests that wait for a scan to start.
 const WAITING_MAX: usize = 16;
-/// Violations that are told one by one; more are counted.
+/// The maximum number of violations reported individually. The rest are counted.
 const TOLD_MAX: usize = 1000;
-/// Objects whose names may be asked for at once.
+/// The maximum number of objects whose names one request may ask for.
 const NAMED_MAX: usize = 10_000;
-/// Deleted objects in one reply.
+/// The maximum number of deleted objects in one reply.
 const TRASHED_MAX: usize = 10_000;
-/// Bytes of paths in one reply; then come no more objects. Those of one object fit into what a frame has beside.
+/// Bytes of paths after which a reply takes no more objects. The paths of one object fit into the rest of the frame.
 const PATHS_BYTES: usize = 4 << 20;
 
-/// What rows are read for.
+/// The purpose of a scan.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Scan {
-    /// Whether the metadata agree with themselves.
+    /// Check the consistency of the metadata.
     Check,
-    /// By which names these objects are found.
+    /// Find the paths of these objects.
     Names(Vec<InodeId>),
-    /// Which deleted objects can be had back, from this one on.
+    /// List the restorable deleted objects, starting at this one.
     Trash(InodeId),
 }
 
-/// What a scan has come to.
+/// The result of a scan.
 #[derive(Debug)]
 pub enum Scanned {
-    /// Of a check.
+    /// The result of a check.
     Checked(Checked),
     /// Names of objects.
     Names(Vec<Names>),
@@ -63,7 +63,7 @@ impl Scan {
         }
     }
 
-    /// Reads the rows of this cell's store. Takes a while.
+    /// Scans the rows of this cell's store. This can be slow.
     pub fn read(&self, view: Arc<dyn StoreView>, cell: CellId) -> Result<Scanned, FormatError> {
         match self {
             Self::Check => check_view(view, cell).map(Scanned::Checked),
@@ -83,11 +83,11 @@ impl Scanned {
     }
 }
 
-/// Those who wait for a scan.
+/// The requests that wait for a scan.
 #[derive(Debug, Default)]
 pub(super) struct Scans {
     waiting: Vec<Waiting>,
-    /// Who gets the answer of the scan that is under way; nobody, if none is.
+    /// The recipients of the running scan's result; empty if none is running.
     under_way: Vec<(ConnId, Header)>,
 }
 
@@ -95,13 +95,13 @@ pub(super) struct Scans {
 struct Waiting {
     conn: ConnId,
     header: Header,
-    /// The last entry applied when it was asked for: the store must have it.
+    /// The last entry applied when the request arrived. The store must contain it.
     index: u64,
     scan: Scan,
 }
 
 impl Scans {
-    /// Has the metadata read as they are now, or later; answered when that is done.
+    /// Queues a scan of the current or a later state. The reply is sent when the scan finishes.
     pub(super) fn ask(
         &mut self,
         group: &mut Group,
@@ -121,7 +121,7 @@ impl Scans {
         Ok(())
     }
 
-    /// Begins what was asked for first, unless a scan is under way, or the store has yet to get what is to be read.
+    /// Starts the oldest requested scan, unless one is running or the store lacks entries that must be scanned.
     pub(super) fn begin(&mut self, group: &mut Group, now: Duration, out: &mut Outbox) {
         let Some(index) = self.waiting.iter().map(|it| it.index).max() else { return };
         if !self.under_way.is_empty() {
@@ -131,13 +131,13 @@ impl Scans {
             return group.flush(now);
         }
         let Some(scan) = self.waiting.first().map(|first| first.scan.clone()) else { return };
-        // Whoever wants the same gets the same.
+        // Identical requests share one scan.
         let served = self.waiting.extract_if(.., |it| it.scan == scan);
         self.under_way = served.map(|it| (it.conn, it.header)).collect();
         out.scan(Arc::clone(group.state().store()), scan);
     }
 
-    /// What a scan has found, or why it could not be made.
+    /// Replies with the result of a scan, or its failure.
     pub(super) fn done(&mut self, found: Result<Scanned, CallError>, out: &mut Outbox) {
         let reply = found.map(|found| found.reply());
         for (conn, header) in std::mem::take(&mut self.under_way) {
@@ -145,7 +145,7 @@ impl Scans {
         }
     }
 
-    /// This master leads no longer: the next leader is to be asked.
+    /// Refuses the waiting requests when this master loses leadership, so that they go to the next leader.
     pub(super) fn refuse_waiting(&mut self, error: &CallError, out: &mut Outbox) {
         for it in std::mem::take(&mut self.waiting) {
             out.reply(it.conn, it.header, Err(error));
@@ -212,7 +212,7 @@ mod tests {
     use crate::raft::Recovered;
     use crate::{desk, group};
 
-    /// Lets pass what needs no decision of the test: everything but flushes and checks.
+    /// Ends a turn and performs all effects except flushes and checks, which the test controls.
     fn end_turn(core: &mut MasterCore, now: Now) -> Vec<Effect> {
         core.tick(now);
         core.end_turn(now);
@@ -236,7 +236,7 @@ mod tests {
         core.flushed(now, CellId::ROOT);
     }
 
-    /// The only master of a group that serves.
+    /// Returns the serving leader of a single-master group.
     fn serving() -> (MasterCore, Now) {
         let mut core = core(config(1), Recovered::default());
         let mut now = NOW;

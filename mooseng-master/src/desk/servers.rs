@@ -1,4 +1,4 @@
-//! The chunkservers' requests.
+//! Handlers of chunkserver requests.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::conn::ConnId;
 use crate::group::{Group, Groups};
 use crate::registry::{Copy, Disk, Registry, Report, Scrubbed};
 
-/// Makes a server known, or finds it known already.
+/// Registers a server, or recognizes one that is already registered.
 pub(super) fn register(
     registry: &mut Registry,
     group: &Group,
@@ -30,7 +30,7 @@ pub(super) fn register(
     at_most(it.address.len(), TEXT_MAX, "address")?;
     at_most(it.disks.len(), DISKS_MAX, "disks")?;
     let place = place(&it)?;
-    // Below the level of classes a place cannot be kept.
+    // The location cannot be stored below the format level of storage classes.
     let place = (group.state().level() >= Level::CLASSES).then_some(place);
     let known = group.state().servers().into_iter().find(|row| row.uuid == uuid);
     if let Some(row) = known
@@ -47,7 +47,7 @@ pub(super) fn register(
     Ok(Answer::Propose { cell: group.cell(), request: None, command, context })
 }
 
-/// Where a server says that it stands.
+/// Returns the labels, region and rack that a server reports.
 fn place(it: &pb::RegisterServerRequest) -> Result<ServerPlace, CallError> {
     at_most(it.region.len(), TEXT_MAX, "region")?;
     at_most(it.rack.len(), TEXT_MAX, "rack")?;
@@ -56,7 +56,7 @@ fn place(it: &pb::RegisterServerRequest) -> Result<ServerPlace, CallError> {
     Ok(ServerPlace { labels, region: it.region.clone(), rack: it.rack.clone() })
 }
 
-/// The server has its number.
+/// Completes the registration of a server that has been assigned its number.
 pub(super) fn registered(
     registry: &mut Registry,
     group: &Group,
@@ -72,7 +72,7 @@ pub(super) fn registered(
     pb::RegisterServerReply { server: server.raw() }.encode_to_vec()
 }
 
-/// A server is alive.
+/// Handles a chunkserver's heartbeat.
 pub(super) fn heartbeat(
     registry: &mut Registry,
     groups: &Groups,
@@ -90,7 +90,7 @@ pub(super) fn heartbeat(
         });
     };
     server.scrubbed = scrubbed(&it.disks);
-    // Told now and then; what was told last stays.
+    // RPC metrics are sent only occasionally; the last report is kept.
     if let Some(door) = it.door {
         server.tell_door(door.into(), pb::ReadChunkRequest::KIND);
     }
@@ -111,18 +111,18 @@ pub(super) fn heartbeat(
     })
 }
 
-/// Of what a report tells.
+/// The scope of a chunk report.
 #[derive(Debug)]
 pub(super) struct Told {
-    /// Of all that the server has.
+    /// Whether it covers all copies on the server.
     pub(super) everything: bool,
-    /// Of these.
+    /// The chunks that it covers.
     pub(super) chunks: Vec<ChunkId>,
-    /// That copies of these could not be fetched.
+    /// The chunks whose copies could not be fetched.
     pub(super) failed: Vec<ChunkId>,
 }
 
-/// What a server has.
+/// Handles a server's report of its copies.
 pub(super) fn report(
     registry: &mut Registry,
     groups: &Groups,
@@ -170,7 +170,7 @@ pub(super) fn report(
     Ok(told)
 }
 
-/// By the disk that was left alone for longest, of those in use.
+/// Returns the scrub status of a server, determined by its least recently scrubbed disk in use.
 fn scrubbed(disks: &[pb::DiskStatus]) -> Scrubbed {
     let since = |disk: &pb::DiskStatus| match disk.last_complete_unix_s {
         0 => disk.scrub_started_unix_s,
@@ -186,7 +186,7 @@ fn scrubbed(disks: &[pb::DiskStatus]) -> Scrubbed {
 
 fn disks(disks: &[pb::DiskStatus]) -> Vec<Disk> {
     let disk = |disk: &pb::DiskStatus| {
-        // One that gets no new copies counts as full.
+        // A disk that accepts no new copies counts as full.
         let room = if disk.state() == pb::DiskState::ReadWrite { disk.free_bytes } else { 0 };
         Disk {
             total_bytes: disk.total_bytes.saturating_sub(disk.free_bytes - room),

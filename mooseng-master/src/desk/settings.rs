@@ -1,4 +1,4 @@
-//! What an administrator sets for the whole cluster while it runs.
+//! Requests for the cluster-wide settings that an administrator changes at run time.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::Desk;
 use super::requests::{Answer, Context, answer, decode, demand_level, rejected};
 use crate::group::Group;
 
-/// Answers a request about settings, or says what has to be agreed on for it.
+/// Replies to a settings request, or returns the command to propose.
 pub(super) fn dispatch(
     desk: &Desk,
     group: &Group,
@@ -47,13 +47,13 @@ fn change(desk: &Desk, group: &Group, it: pb::ChangeSettingRequest) -> Result<An
     if let Some(value) = &it.value {
         setting.set(&mut tuning, value).map_err(refused)?;
     }
-    // In the one form in which it is shown, and nothing where that is the default.
+    // Store the value in its canonical form, or nothing if it equals the default.
     let value = Some(setting.get(tuning)).filter(|value| *value != setting.get(defaults));
     let command = Box::new(Command::from(ClusterCommand::SetValue { name: it.name, value }));
     Ok(Answer::Propose { cell: group.cell(), request: None, command, context: Context::Setting(setting) })
 }
 
-/// A setting as it is now.
+/// Returns the current status of a setting.
 pub(super) fn status(desk: &Desk, state: &MetaState, setting: &Setting) -> pb::SettingStatus {
     let defaults: Tuning = desk.config.repair.tuning;
     pb::SettingStatus {

@@ -1,4 +1,5 @@
-//! Answers whether a storage class has space: for reservations, and to tell a full class from one whose chunkservers are down.
+//! Checks whether a storage class has space: for reservations, and to distinguish a full class from one whose
+//! chunkservers are down.
 
 use std::time::Duration;
 
@@ -75,7 +76,7 @@ impl Desk {
     ) -> bool {
         let Ok(class) = state.class_of(object) else { return false };
         let has_space = self.has_space(state, class, now);
-        // Clients of earlier releases know no reservations, and take every delegation for one.
+        // Clients of earlier releases do not support reservations, and treat every delegation as one.
         let all_know = state.level() >= Level::RECLAIM;
         self.cell(state.cell()).reservations.may_delegate(session, class, has_space, now)
             && (all_know || self.registry.has_ample_room(now))
@@ -106,7 +107,8 @@ impl Desk {
         }) > 0
     }
 
-    /// Whether the whole copies that replace an erasure-coded `chunk` and its patch have space, once servers that are away return.
+    /// Whether the full copies that replace an erasure-coded `chunk` and its patch have space, once absent servers
+    /// return.
     pub(super) fn fits_whole_copies(
         &self,
         state: &MetaState,

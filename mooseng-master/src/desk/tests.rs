@@ -1,4 +1,4 @@
-//! What the desk makes of what the group does.
+//! Tests of how the service handles group events.
 
 mod classes;
 pub(crate) mod leases;
@@ -51,7 +51,7 @@ fn a_change_of_names_is_answered_with_its_directories_as_it_has_left_them() {
         kind: 4,
         ..Default::default()
     };
-    // Their index, and for each directory its number, its links and its names.
+    // Extract the log index and each directory's inode number, link count and entry count.
     let read = |said: Option<pb::Directories>| -> (u64, Vec<(u64, u32, u64)>) {
         let pb::Directories { index, attrs, .. } = said.unwrap();
         (index, attrs.iter().map(|attr| (attr.inode, attr.nlink, attr.size)).collect())
@@ -91,7 +91,7 @@ fn a_chunk_is_not_taken_for_lost_because_its_servers_are_not_known_yet() {
     leader.ask(1, &commit).unwrap();
     let locate = pb::LocateRequest { session: 2, inode, first_index: 0, count: 1 };
     assert_eq!(leader.ask(2, &locate).unwrap().chunks[0].servers.len(), 1);
-    // As where this master leads another cell's group, and has nothing of the root's yet.
+    // Simulate a master that leads another cell's group but has no root state yet.
     leader.core.desk.registry = Registry::of(&[]);
     let waits = |answer: Result<(), CallError>| matches!(answer, Err(CallError::Unavailable { .. }));
     assert!(waits(leader.ask(2, &locate).map(drop)));
@@ -103,7 +103,7 @@ fn a_session_that_an_earlier_leader_opened_last_has_its_files_kept_by_the_next_o
     let command = ClusterCommand::OpenSession { client: [1; 16], name: "mount".to_owned() }.into();
     let entry = Entry { stamp: TimeNs::from_raw(0), request: None, command };
     let logged = LogEntry { term: 1, index: 1, kind: 0, data: entry.encode().into() };
-    // Not known to be committed: it is applied when this master leads already.
+    // The entry is not known to be committed, so it is applied after this master becomes leader.
     let hard_state = HardState { term: 1, vote: 0, commit: 0 };
     let recovered = Recovered { hard_state, purged: (0, 0), entries: vec![logged] };
     let mut leader = Leader::with(core(config(1), recovered));
@@ -153,7 +153,7 @@ fn a_part_that_does_not_know_the_level_of_an_installed_snapshot_is_cut_off() {
     assert_eq!(cut, [framed(5)]);
 }
 
-/// A batch of creations of files with these names, and then the removal of one.
+/// Returns a batch that creates files with these names and then removes one.
 fn batch(session: u64, seq: u64, create: &[&'static str], unlink: &'static str) -> pb::BatchRequest {
     let change = |change| pb::BatchChange { change: Some(change), ..Default::default() };
     let created = |name: &&'static str| {

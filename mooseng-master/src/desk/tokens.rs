@@ -1,4 +1,4 @@
-//! What lets a session at a chunk.
+//! Issues the tokens that authorize access to chunks.
 
 use bytes::Bytes;
 use mooseng_meta::Grant;
@@ -7,7 +7,7 @@ use mooseng_types::{ChunkId, ChunkVersion, Part, SessionId};
 
 use crate::group::Now;
 
-/// How long a chunk's token is good for, in seconds. Versions fence; this only bounds what a stolen token is worth.
+/// The lifetime of a chunk token, in seconds. Versions provide fencing; this only limits the value of a stolen token.
 const TOKEN_SECONDS: u64 = 24 * 3600;
 
 /// Signs tokens.
@@ -21,7 +21,7 @@ impl Tokens {
         Self { key }
     }
 
-    /// Lets a session read a chunk in at least `version`.
+    /// Returns a token for a session to read a chunk at `version` or later.
     pub(super) fn for_reading(
         &self,
         now: Now,
@@ -41,7 +41,7 @@ impl Tokens {
         })
     }
 
-    /// Lets a session write what it was granted: the whole chunk, or a part of it.
+    /// Returns a token for a session to write the granted full copy or shard.
     pub(super) fn for_writing(&self, now: Now, session: SessionId, grant: &Grant, part: Part) -> Bytes {
         self.sign(&Token {
             part,
@@ -49,14 +49,14 @@ impl Tokens {
             version: grant.version,
             read: true,
             write: true,
-            // Of a chunk without a commit copies may be made, also by who comes after the one who has made it.
+            // Copies of an uncommitted chunk may be created, even by a later writer than its creator.
             create: grant.base_version.raw() == 0,
             session,
             expiry_unix_s: expiry(now),
         })
     }
 
-    /// Lets a chunkserver create a part on another one.
+    /// Returns a token for a chunkserver to create a shard on another one.
     pub(super) fn for_delivering(&self, now: Now, part: Part, version: ChunkVersion) -> Bytes {
         self.sign(&Token {
             part,

@@ -1,4 +1,4 @@
-//! Where machines stand that do not say it themselves: what is known, and what an administrator says in its place.
+//! Topology requests: the administrator-supplied locations of machines that do not report their own.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::requests::{Answer, Context, answer, decode, demand_level, rejected};
 use crate::group::Group;
 use crate::registry::Registry;
 
-/// Answers a request about the topology, or says what has to be agreed on for it.
+/// Replies to a topology request, or returns the command to propose.
 pub(super) fn dispatch(
     desk: &Desk,
     group: &Group,
@@ -35,7 +35,7 @@ fn set(group: &Group, it: &pb::SetTopologyRequest) -> Result<Answer, CallError> 
     let topology = Topology::parse(&it.text);
     let topology = topology.or_else(|error| rejected(error.to_string()))?;
     if it.dry_run {
-        // As it would be.
+        // Preview the result in a temporary registry.
         let mut registry = Registry::default();
         registry.know_topology(topology.clone(), &group.state().servers());
         return answer(&reply(&registry, &topology));
@@ -44,7 +44,7 @@ fn set(group: &Group, it: &pb::SetTopologyRequest) -> Result<Answer, CallError> 
     Ok(Answer::Propose { cell: group.cell(), request: None, command, context: Context::Topology })
 }
 
-/// The topology, and where it puts the chunkservers.
+/// Returns the topology and the resulting locations of the chunkservers.
 pub(super) fn reply(registry: &Registry, topology: &Topology) -> pb::TopologyReply {
     let place = |(_, server): (_, &crate::registry::KnownServer)| pb::ServerSite {
         name: server.name.clone(),

@@ -1,4 +1,4 @@
-//! Deleted objects: some get a name again, some go for good. What there is [a scan](super::scans) tells.
+//! Restores and purges deleted objects. They are listed by [a scan](super::scans).
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId};
 use super::requests::{Answer, Context, answer, at_most};
 use crate::group::Group;
 
-/// Gives a deleted object a name again, or says which directory has taken the place of a deleted one.
+/// Restores a deleted object, or returns the directory that has replaced a deleted one.
 pub(super) fn restore(
     group: &Group,
     now: Duration,
@@ -28,7 +28,7 @@ pub(super) fn restore(
     Ok(propose(group, TrashCommand::Restore { inode, parent, name }, Context::Restored))
 }
 
-/// Lets go of deleted objects for good.
+/// Permanently removes deleted objects.
 pub(super) fn purge(group: &Group, it: pb::PurgeTrashRequest) -> Result<Answer, CallError> {
     at_most(it.inodes.len(), PURGE_MAX, "inodes")?;
     let inodes = it.inodes.into_iter().map(InodeId::from_raw).collect();

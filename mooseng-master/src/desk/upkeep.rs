@@ -1,4 +1,4 @@
-//! What operators say of chunkservers: that one is drained, in maintenance, or to be forgotten.
+//! Chunkserver administration: draining, maintenance mode and removal.
 
 use bytes::Bytes;
 use mooseng_meta::{ClusterCommand, Command, ServerMode};
@@ -13,10 +13,10 @@ use crate::group::{Groups, Now};
 use crate::multiregion::placement::Fit;
 use crate::registry::KnownServer;
 
-/// Longer than this nobody waits for a server that is in maintenance.
+/// The maximum duration of maintenance mode.
 const MAINTENANCE_MAX_S: u64 = 30 * 24 * 3600;
 
-/// Answers a request about a chunkserver, or says what has to be agreed on for it.
+/// Replies to a chunkserver administration request, or returns the command to propose.
 pub(super) fn dispatch(
     desk: &Desk,
     groups: &Groups,
@@ -67,13 +67,13 @@ fn set_mode(
     propose(groups, ClusterCommand::SetServerMode { server, mode })
 }
 
-/// Why the copies of a server have nowhere to go.
+/// Returns the reasons why a server's copies cannot be moved elsewhere.
 fn in_the_way(desk: &Desk, groups: &Groups, now: Now, server: ServerId) -> Vec<String> {
     let all = desk.registry.candidates(now.mono, &[]);
     let others = desk.registry.candidates(now.mono, &[server]);
     let mut found = Vec::new();
     let state = groups.root().state();
-    // Of the default class nobody counts the objects.
+    // The objects of the default class are not counted.
     let in_use = state.classes().into_iter().filter(|(id, _)| state.objects_of(*id) != Some(0));
     for (_, class) in in_use {
         let fit = |servers| Fit::of(class.goal(ClassState::Keep), class.strictness, servers);
@@ -82,7 +82,7 @@ fn in_the_way(desk: &Desk, groups: &Groups, now: Now, server: ServerId) -> Vec<S
         }
     }
     let Some(known) = desk.registry.get(server) else { return found };
-    // What else is on its disks stays there.
+    // Other data on its disks is not moved.
     let most = (known.copies.len() as u64).saturating_mul(CHUNK_SIZE);
     let used = known.total_bytes().saturating_sub(known.free_bytes()).min(most);
     let room = others.iter().map(|other| other.free_bytes).fold(0, u64::saturating_add);
@@ -114,7 +114,7 @@ fn forget(desk: &Desk, groups: &Groups, now: Now, it: &pb::ForgetServerRequest) 
     }
 }
 
-/// Whether no chunk counts a copy on this server; `None` if this master cannot tell.
+/// Whether no chunk counts a copy on this server; `None` if this master cannot determine that.
 pub(super) fn is_empty(desk: &Desk, groups: &Groups, server: ServerId) -> Option<bool> {
     for group in groups.iter() {
         desk.cells.get(&group.cell()).filter(|cell| cell.leads)?;

@@ -1,5 +1,5 @@
-//! Are all replicas alike? Each tells the others the rolling hash of its state as it goes; the leader compares, and
-//! whoever differs is taken out of service before it answers anything more.
+//! The divergence check. Each replica reports the rolling hash of its state, and the leader compares them. A diverged
+//! replica is taken out of service before it sends further replies.
 
 use mooseng_types::MasterId;
 
@@ -8,7 +8,7 @@ use super::{Differing, Effect, Group, PeerMessages};
 use crate::raft::Role;
 
 impl Group {
-    /// Another master says where its state stands.
+    /// Handles another master's state hash or divergence notice.
     pub(super) fn hear_digest(&mut self, said: &PeerMessages) {
         if let Some(differs) = &said.differs
             && differs.member == self.config.id

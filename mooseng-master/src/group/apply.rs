@@ -1,4 +1,4 @@
-//! A committed entry reaches the state.
+//! Applies committed entries to the state.
 
 use mooseng_meta::codec::legacy::LoggedEntry;
 use mooseng_meta::{ClusterCommand, Command, Entry, MetaState};
@@ -11,7 +11,7 @@ use crate::raft::LogEntry;
 /// The kind of an entry that carries a command; the others change the group.
 const COMMAND: u8 = 0;
 
-/// Whether an entry of another master can be applied: a committed one that cannot ends the process.
+/// Whether an entry from another master can be applied. A committed entry that cannot be applied aborts the process.
 pub(super) fn is_readable(logged: &LogEntry, levels: Levels) -> bool {
     match logged.kind {
         COMMAND if logged.data.is_empty() => true,
@@ -23,7 +23,7 @@ pub(super) fn is_readable(logged: &LogEntry, levels: Levels) -> bool {
     }
 }
 
-/// The level that an entry raises the cluster to, if it is one that does.
+/// Returns the format level to which an entry raises the cluster, if any.
 fn raises_to(logged: &LogEntry) -> Option<Level> {
     if logged.kind != COMMAND || logged.data.is_empty() {
         return None;
@@ -38,8 +38,8 @@ fn raised_by(entry: &Entry) -> Option<Level> {
     }
 }
 
-/// The level that a master has to know to go on with this store and this log: an entry that raises the level may wait in
-/// the log.
+/// Returns the format level needed to continue with this store and log, which may hold an unapplied entry that raises
+/// the level.
 #[must_use]
 pub fn level_needed(state: &MetaState, log: &[LogEntry]) -> Level {
     let waiting = log.iter().filter(|entry| entry.index > state.applied_index());
@@ -77,8 +77,8 @@ impl Group {
                 self.news.push(News::Applied { command: entry.command, response, session, ticket, touched });
             }
             Err(error) => {
-                // A majority agreed on bytes that this release cannot read. Leaving them out would make this replica
-                // differ from the others for ever.
+                // A majority committed an entry that this release cannot decode. Skipping it would make this replica
+                // diverge permanently.
                 tracing::error!(%error, index = logged.index, "a committed entry cannot be read; run the same release on all masters");
                 std::process::abort();
             }

@@ -1,8 +1,8 @@
-//! How the leader keeps the group as it is wanted, and what a change does to it.
+//! Membership changes: how the leader chooses them, and how they are applied.
 //!
-//! A leader lets in whom it has to: those of the first configuration while the group is being founded, later any new life of
-//! a member (one that has lost its disk), and whomever an administrator names. Each comes in as a learner, gets a
-//! snapshot, and becomes a voter when it has caught up.
+//! The leader admits the initially configured masters during bootstrap, any new incarnation of a member (one that lost
+//! its disk), and any master that an administrator names. Each joins as a learner, receives a snapshot, and becomes a
+//! voter once it has caught up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,14 +16,14 @@ use super::{Group, GroupConfig, Knock, Peer};
 use crate::raft::{LogEntry, MembershipChange, Node, NodeConfig, Recovered, Role};
 
 impl Group {
-    /// The leader brings the group closer to what it should be, by one change. Returns whether there is nothing to do.
+    /// Proposes one change toward the desired membership. Returns whether there is nothing to do.
     pub(crate) fn mend(&mut self, now: Duration) -> bool {
         if self.waiting.values().any(|(_, ticket)| ticket.is_none()) {
             return false;
         }
         let Some((change, member)) = self.next_change(now) else { return true };
         tracing::info!(?change, name = member.name, "changing the masters' group");
-        // One that is not taken now is found again.
+        // A change that is refused now is found again later.
         drop(self.propose_change(change, &member, None));
         false
     }
@@ -60,13 +60,13 @@ impl Group {
         None
     }
 
-    /// Whether all that the first configuration names are voters.
+    /// Whether all initially configured masters are voters.
     pub(crate) fn is_complete(&self) -> bool {
         let votes = |number: u64| self.members.by_number(number).is_some_and(|member| member.voter);
         self.config.peers.iter().all(|peer| votes(peer.id))
     }
 
-    /// A committed change of the group takes effect.
+    /// Applies a committed membership change.
     pub(super) fn apply_change(&mut self, logged: &LogEntry) {
         let Some((change, told)) = read_change(logged) else {
             tracing::error!(
@@ -101,33 +101,33 @@ impl Group {
         }
     }
 
-    /// Asks the voter that is best prepared to lead instead of this master, before this one stops. Returns whom; `None`
-    /// if this master does not lead, or nobody could.
+    /// Transfers leadership to the most up-to-date voter before this master stops. Returns the successor, or `None` if
+    /// this master does not lead or no voter qualifies.
     pub fn hand_over(&mut self, now: Duration) -> Option<MasterId> {
         let to = self.node.successor()?;
         self.hand_over_to(now, to);
         self.node.is_handing_over().then_some(to)
     }
 
-    /// Asks `to` to lead instead of this master.
+    /// Transfers leadership to `to`.
     pub(crate) fn hand_over_to(&mut self, now: Duration, to: MasterId) {
         self.node.hand_over(to);
         self.successor_until = now + self.config.election;
     }
 
-    /// Whether it is soon known who leads, so that asking again elsewhere is too early.
+    /// Whether a new leader is expected soon, so that redirecting requests would be premature.
     pub(super) fn awaits_successor(&self, now: Duration) -> bool {
         self.node.is_handing_over() || (self.node.leader().is_none() && now < self.successor_until)
     }
 }
 
-/// What goes with a change in the log.
+/// Returns the member details that are logged with a change.
 pub(super) fn note(member: &Member) -> MemberNote {
     let Member { id, name, address, voter: _, wants_vote } = member;
     MemberNote { id: id.raw(), name: name.clone(), address: address.clone(), wants_vote: *wants_vote }
 }
 
-/// The change in an entry, and what it says of the member.
+/// Decodes the membership change and the member details of an entry.
 pub(super) fn read_change(logged: &LogEntry) -> Option<(MembershipChange, MemberNote)> {
     let (change, context) = MembershipChange::of_entry(logged)?;
     Some((change, MemberNote::decode(context)?))
@@ -143,15 +143,15 @@ fn learner(knock: &Knock, wants_vote: bool) -> Member {
     }
 }
 
-/// The group as of what is applied. A master of a cluster that was made before the group was part of the state has the
-/// one of its configuration.
+/// Returns the applied membership. In a cluster created before membership was stored in the state, it comes from the
+/// configuration.
 pub(super) fn group_of(config: &GroupConfig, state: &MetaState, recovered: &Recovered) -> Membership {
-    // A master that asks to be let in may have heard of a term, but has no entries before it has a snapshot.
+    // A joining master may have seen a term, but has no entries until it receives a snapshot.
     let blank = state.applied_index() == 0 && recovered.purged.0 == 0 && recovered.entries.is_empty();
     if blank { state.membership().clone() } else { known_group(state, &config.peers) }
 }
 
-/// The group that the state knows, or that of the configuration where it is older than groups in the state.
+/// Returns the membership stored in the state, or the configured one if the state predates stored membership.
 pub(crate) fn known_group(state: &MetaState, peers: &[Peer]) -> Membership {
     let group = state.membership().clone();
     if !group.members.is_empty() {
@@ -167,7 +167,7 @@ pub(crate) fn known_group(state: &MetaState, peers: &[Peer]) -> Membership {
     Membership { epoch: 1, members: peers.iter().map(member).collect() }
 }
 
-/// The consensus core of a master whose group is `group` as of the entry `applied`.
+/// Creates the consensus core of a master whose membership is `group` as of the entry `applied`.
 pub(super) fn node(
     config: &GroupConfig,
     group: &Membership,

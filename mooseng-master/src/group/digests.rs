@@ -1,39 +1,39 @@
-//! Do all replicas have the same state? Each master notes the rolling hash of its state at certain indexes; the leader
-//! compares what the others have noted with its own, and says whose is wrong.
+//! Compares the state hashes of replicas. Each master records the rolling hash of its state at certain indexes; the
+//! leader compares the records and identifies a diverged replica.
 //!
-//! Pure: who sends what to whom, and what happens to a replica that is wrong, is decided elsewhere.
+//! Pure: messaging and the handling of a diverged replica are implemented elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use mooseng_types::MasterId;
 
-/// A note is made at every index that is a multiple of this: often enough to hear of trouble within a second or so of
-/// busy work, seldom enough that the notes below reach back past the slowest of the others.
+/// The hash is recorded at every index that is a multiple of this: often enough to detect divergence within about a
+/// second under load, and rarely enough that the retained hashes reach back past the slowest replica.
 pub(super) const NOTE_EVERY: u64 = 64;
-/// Notes that are remembered of each master, the highest ones.
+/// The number of most recent hashes kept for each master.
 const NOTES_MAX: usize = 64;
-/// Masters whose notes are remembered; groups are far smaller.
+/// The maximum number of masters whose hashes are kept. Groups are far smaller.
 const PEERS_MAX: usize = 64;
 
-/// A replica whose state is not that of the others.
+/// A replica whose state has diverged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Differs {
-    /// The index at which this is seen first; it happened after the noted one before.
+    /// The first index at which the hashes differ. The divergence happened after the previous recorded index.
     pub(super) at: u64,
-    /// Who differs; the leader itself if it is among those who do.
+    /// The diverged member. The leader is named first if it is among several.
     pub(super) member: MasterId,
-    /// Its hash.
+    /// The member's hash.
     pub(super) theirs: u64,
     /// The hash of the majority, or the leader's where there is none.
     pub(super) majority: u64,
 }
 
-/// Hashes by index, of one master.
+/// One master's hashes by index.
 #[derive(Clone, Debug, Default)]
 struct Notes(BTreeMap<u64, u64>);
 
 impl Notes {
-    /// Whether that says anything new. A hash of 0 says that the master does not know it.
+    /// Records a hash and returns whether it is new. A hash of 0 means unknown.
     fn add(&mut self, index: u64, digest: u64) -> bool {
         if digest == 0 || index == 0 || !index.is_multiple_of(NOTE_EVERY) {
             return false;
@@ -46,7 +46,7 @@ impl Notes {
     }
 }
 
-/// A verdict, and whom it is about.
+/// A cached verdict and the members that it covers.
 #[derive(Clone, Debug)]
 struct Judged {
     members: Vec<MasterId>,
@@ -54,46 +54,46 @@ struct Judged {
     verdict: Option<Differs>,
 }
 
-/// What this master has noted, and as leader what the others have.
+/// This master's hashes and, on the leader, those of the others.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Digests {
     own: Notes,
     others: BTreeMap<MasterId, Notes>,
-    /// The last verdict, until something is noted that it does not know. It is asked for with every message, and one
-    /// message in many says anything new.
+    /// The last verdict, cached until a new hash is recorded. Every message needs the verdict, but few carry a new
+    /// hash.
     judged: Option<Judged>,
     #[cfg(test)]
     looked: usize,
 }
 
 impl Digests {
-    /// Nothing noted yet.
+    /// Creates an empty record.
     #[must_use]
     pub(super) fn new() -> Self {
         Self::default()
     }
 
-    /// To be called after every applied entry: notes the state's hash if it is time for it. A `digest` of 0 is not known
-    /// and is not noted.
+    /// Records the state's hash if the index is due. Call after every applied entry. A `digest` of 0 is unknown and is
+    /// ignored.
     pub(super) fn note(&mut self, index: u64, digest: u64) {
         if self.own.add(index, digest) {
             self.judged = None;
         }
     }
 
-    /// Index and hash of this master's last note: what it tells the leader.
+    /// Returns the index and hash that this master recorded last, which it reports to the leader.
     #[must_use]
     pub(super) fn latest(&self) -> Option<(u64, u64)> {
         self.own.0.last_key_value().map(|(&index, &digest)| (index, digest))
     }
 
-    /// What this master has noted at `index`, if it still knows.
+    /// Returns this master's hash at `index`, if still retained.
     #[must_use]
     pub(super) fn noted(&self, index: u64) -> Option<u64> {
         self.own.0.get(&index).copied()
     }
 
-    /// Another master says that it has noted this; saying it again is fine.
+    /// Records a hash reported by another master. Duplicates are harmless.
     pub(super) fn told(&mut self, peer: MasterId, index: u64, digest: u64) {
         let room = self.others.len() < PEERS_MAX || self.others.contains_key(&peer);
         if room && self.others.entry(peer).or_default().add(index, digest) {
@@ -101,7 +101,7 @@ impl Digests {
         }
     }
 
-    /// Forgets what masters said that are not in the group any more.
+    /// Drops the hashes of masters that have left the group.
     pub(super) fn retain(&mut self, members: &[MasterId]) {
         let before = self.others.len();
         self.others.retain(|peer, _| members.contains(peer));
@@ -110,10 +110,10 @@ impl Digests {
         }
     }
 
-    /// Whose state is wrong, as far as can be told by now: for the lowest index where two notes differ, who is not with
-    /// the strict majority of those known (at least two that are alike). One against one waits until all `members` (voters
-    /// and learners) have been heard for that index; if that brings no majority, the leader's word counts and the peer is
-    /// named. `own` is the leader, which asks. The answer stays the same until it is acted on.
+    /// Returns a diverged replica, if one can be identified yet. At the lowest index where two hashes differ, it is a
+    /// member that disagrees with the strict majority (at least two) of the known hashes. A tie waits until all
+    /// `members` (voters and learners) have reported that index; if there is still no majority, the leader's hash
+    /// prevails and the peer is named. `own` is the calling leader. The result is stable until it is acted on.
     #[must_use]
     pub(super) fn verdict(&mut self, members: &[MasterId], own: MasterId) -> Option<Differs> {
         if let Some(judged) = &self.judged
@@ -131,7 +131,7 @@ impl Digests {
         verdict
     }
 
-    /// The verdict from all notes.
+    /// Computes the verdict from all recorded hashes.
     fn look(&self, members: &[MasterId], own: MasterId) -> Option<Differs> {
         let members: BTreeSet<MasterId> = members.iter().copied().chain([own]).collect();
         let notes: BTreeMap<MasterId, &Notes> =
@@ -148,7 +148,7 @@ impl Digests {
     }
 }
 
-/// The verdict on what has been heard for one index, of `members` masters.
+/// Returns the verdict on the hashes reported for one index, in a group of `members` masters.
 fn judge(at: u64, heard: &BTreeMap<MasterId, u64>, members: usize, own: MasterId) -> Option<Differs> {
     let mut counts: BTreeMap<u64, usize> = BTreeMap::new();
     for &digest in heard.values() {
@@ -181,7 +181,7 @@ mod tests {
         (1..=count).map(|number| MasterId::new(number, 0)).collect()
     }
 
-    /// Notes of members 1 (the leader), 2, and so on, at one index; 0: not heard.
+    /// Returns the hashes of members 1 (the leader), 2 and so on at one index; 0 means not reported.
     fn at(index: u64, digests: &[u64]) -> Digests {
         let mut all = Digests::new();
         all.note(index, digests[0]);
@@ -311,7 +311,7 @@ mod tests {
         assert_eq!((all.verdict(&members(2), second), all.looked).1, 7);
     }
 
-    /// Every note ever made, looked through from the start; the last word of each for an index counts.
+    /// The reference implementation: scans every hash ever recorded, using each member's last report for an index.
     fn naive(notes: &[(u64, u64, u64)], count: u64) -> Option<(u64, u64, u64, u64)> {
         let word = |member, index| {
             let by = notes.iter().rev().find(|&&(m, i, _)| (m, i) == (member, index));

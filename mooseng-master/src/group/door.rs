@@ -1,9 +1,9 @@
-//! How this master comes into the group, and learns that the group goes on without it.
+//! Group membership from this master's side: bootstrap, joining, and detecting its own removal.
 //!
-//! A master whose directory is new is in no group: it asks every master of its configuration to be let in, and votes for
-//! nobody. If all of them ask, nobody has a group yet, and the one with the lowest number founds it, but for one case: if
-//! any of them had a group whose log turned out to be damaged, an empty one must not take its place. How the leader lets
-//! masters in is in `change`.
+//! A master with a new directory is in no group: it sends join requests to every configured master and does not vote.
+//! If all of them send join requests, no group exists yet, and the one with the lowest number bootstraps it. The
+//! exception is when any of them had a group whose log was damaged: an empty group must not replace it. The leader's
+//! side of admission is in `change`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,77 +15,77 @@ use mooseng_types::{CellId, MasterId};
 use super::{Effect, Group, Join, PeerMessages, View, change};
 use crate::raft::{HardState, Persist, Recovered, Role};
 
-/// Time between two knocks of a master that asks to be let in.
+/// The interval between join requests.
 const KNOCK_EVERY: Duration = Duration::from_millis(100);
-/// Whoever has not knocked for so long does not ask any more.
+/// A join request expires after this time unless it is repeated.
 const KNOCK_FOR: Duration = Duration::from_secs(1);
-/// Masters that may ask at the same time, and members that are heard of.
+/// The maximum number of pending join requests, and of members learned from other masters.
 const MASTERS_MAX: usize = 32;
-/// Index and term of the entry that a founded group begins behind. Not 0, so that whoever comes later needs a snapshot,
-/// which tells it who founded the group.
+/// The index and term after which the log of a bootstrapped group starts. It is not 0, so that every later member needs
+/// a snapshot, which identifies the bootstrapping master.
 const FOUNDED: (u64, u64) = (1, 1);
 
-/// A master that asks to be let in.
+/// A pending join request.
 #[derive(Clone, Debug)]
 pub(crate) struct Knock {
     pub(crate) id: MasterId,
     pub(crate) name: String,
     pub(crate) address: String,
-    /// It was in a group that this master may know nothing of.
+    /// Whether the sender was in a group that may be unknown to this master.
     lost_group: bool,
     heard: Duration,
 }
 
-/// What a master has acknowledged to the leader, as the leader knows it.
+/// The leader's record of what a master has acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Acknowledged {
-    /// It has the log on disk up to this entry.
+    /// The last entry that the master has on disk.
     pub index: u64,
     /// The leader's term.
     pub term: u64,
 }
 
-/// What another master has said when this one called it.
+/// Another master's reply to this master's Hello.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Greeting {
     /// Its configured number.
     pub number: u64,
-    /// Where it was called.
+    /// The address that was dialed.
     pub address: String,
-    /// Which making of the root's group it is in.
+    /// The epoch of its root group.
     pub epoch: u64,
-    /// What this master has acknowledged to it, for each cell that it leads.
+    /// What this master has acknowledged to the other, for each cell that the other leads.
     pub acknowledged: BTreeMap<CellId, Acknowledged>,
-    /// The last entry of this master's log when it called, for each cell.
+    /// The last index of this master's log when it connected, for each cell.
     pub had: BTreeMap<CellId, u64>,
 }
 
-/// What this master knows of the group beside what the group has agreed on.
+/// The local, unreplicated membership state.
 #[derive(Debug, Default)]
 pub(crate) struct Door {
     knocked: Duration,
-    /// By configured number.
+    /// The join requests, by configured number.
     pub(super) knocks: BTreeMap<u64, Knock>,
-    /// Of a master without a group: the group that others have told it of.
+    /// While this master has no group: the members that other masters have reported.
     pub(super) heard_of: Vec<(MasterId, String)>,
     founding: bool,
-    /// It has been said that nobody who asks may found a group.
+    /// Whether it has been logged that no joining master may bootstrap a group.
     said_lost: bool,
-    /// Those who were taken out of the group while this master was in it, by number: they are to hear of it.
+    /// The masters removed while this one was a member, by number. They must be notified.
     pub(super) left: BTreeMap<u64, (MasterId, String)>,
-    /// A later making of the group that was spoken of last.
+    /// The later epoch that was last claimed without confirmation.
     doubted_epoch: u64,
-    /// The group goes on without this master, and never lets this life of it in again.
+    /// Whether the group has excluded this master. This incarnation is never admitted again.
     pub(crate) removed: bool,
 }
 
 impl Door {
-    /// Those who ask to be let in now.
+    /// Returns the unexpired join requests.
     pub(crate) fn asking(&self, now: Duration) -> impl Iterator<Item = &Knock> {
         self.knocks.values().filter(move |knock| now.saturating_sub(knock.heard) < KNOCK_FOR)
     }
 
-    /// Whether one more may ask, once those who do not ask any more are forgotten.
+    /// Drops expired join requests and returns whether another one fits.
     fn has_room(&mut self, now: Duration) -> bool {
         self.knocks.retain(|_, knock| now.saturating_sub(knock.heard) < KNOCK_FOR);
         self.knocks.len() < MASTERS_MAX
@@ -124,7 +124,7 @@ impl Group {
         }
     }
 
-    /// Whether all masters of the configuration ask to be let in, so that nobody can have a group.
+    /// Whether all configured masters are sending join requests, so that none can have a group.
     fn do_all_ask(&self, now: Duration) -> bool {
         let own = self.config.id.number();
         let mut others = self.config.peers.iter().filter(|peer| peer.id != own);
@@ -148,7 +148,7 @@ impl Group {
         }
     }
 
-    /// Founds a group of this master alone; the others are let in as anybody is.
+    /// Bootstraps a group of only this master. The others are admitted in the usual way.
     fn found(&mut self, now: Duration) {
         tracing::info!("founding the masters' group");
         self.door.founding = true;
@@ -167,7 +167,7 @@ impl Group {
         }
     }
 
-    /// The store has the new group: the log may begin.
+    /// Starts the log once the store holds the new group.
     pub(super) fn founded(&mut self, now: Duration) {
         if !std::mem::take(&mut self.door.founding) {
             return;
@@ -183,7 +183,7 @@ impl Group {
         self.relink();
     }
 
-    /// Another master asks to be let in, or tells of a group.
+    /// Handles another master's join request or membership view.
     pub(super) fn hear_of_group(&mut self, now: Duration, said: &mut PeerMessages) {
         if let Some(join) = said.join.take() {
             self.hear_knock(now, join);
@@ -191,7 +191,7 @@ impl Group {
         if let Some(view) = said.view.take() {
             self.hear_view(&view);
         }
-        // Only a master that has been left out speaks without being in the group; a new member may not be known here yet.
+        // A non-member that sends Raft messages has been removed, unless it is a new member not yet known here.
         let stranger = said.messages.first().map(|message| MasterId::from_raw(message.from));
         if let Some(from) = stranger.filter(|from| !self.is_outside() && self.members.get(*from).is_none()) {
             self.send_view(from);
@@ -222,7 +222,8 @@ impl Group {
     pub(super) fn send_view(&mut self, to: MasterId) {
         let (epoch, members) = (self.members.epoch, self.members.members.clone());
         let view = View { epoch, index: self.state.applied_index(), members };
-        // A forged message says that it is this master's own; and one may lead when it learns that it is removed.
+        // The recipient can be this master: a forged message may claim its id, and it may be leader when it learns of
+        // its removal.
         if to != self.config.id {
             self.effects.push(Effect::Send(to, PeerMessages { view: Some(view), ..self.nothing_said() }));
         }
@@ -251,8 +252,8 @@ impl Group {
         }
     }
 
-    /// Whether a chunkserver or a client that has seen this making of the group may go on here: one that has seen a later
-    /// one wants nothing of this one.
+    /// Whether this group's epoch is earlier than one that a chunkserver or client has seen. Such a node must not use
+    /// this group.
     pub(crate) fn is_of_an_earlier_epoch(&mut self, epoch: u64) -> bool {
         let later = !self.is_outside() && epoch > self.members.epoch;
         if later {
@@ -261,13 +262,14 @@ impl Group {
         later
     }
 
-    /// What a master has acknowledged to this one, if this one leads.
+    /// Returns what a master has acknowledged, if this master leads.
     pub(crate) fn acknowledged_by(&self, id: MasterId) -> Option<Acknowledged> {
         let (index, term) = (self.node.matched(id), self.node.term());
         (self.node.role() == Role::Leader).then_some(Acknowledged { index, term })
     }
 
-    /// Somebody speaks of a later making of the group. Anybody could; a master of it says so itself when it is greeted.
+    /// Logs an unconfirmed claim of a later epoch. Any peer could make one; a master of that epoch confirms it in its
+    /// Hello reply.
     fn doubt_epoch(&mut self, epoch: u64) {
         if std::mem::replace(&mut self.door.doubted_epoch, epoch) != epoch {
             tracing::warn!(
@@ -278,8 +280,8 @@ impl Group {
         }
     }
 
-    /// Whether messages are of the same making of the group. Those of an earlier one are told of this one; those of a later
-    /// one count for nothing here.
+    /// Whether the messages are of this epoch. A sender of an earlier epoch is sent the current view; messages of a
+    /// later epoch are ignored.
     pub(super) fn is_of_this_epoch(&mut self, said: &PeerMessages) -> bool {
         let (own, theirs) = (self.members.epoch, said.epoch);
         if own == 0 || theirs == 0 || own == theirs {
@@ -293,8 +295,8 @@ impl Group {
         false
     }
 
-    /// Another master that this one has called has answered. What it says counts if it is where the group or the
-    /// configuration knows a master to be: anybody may call here and claim anything.
+    /// Handles another master's reply to this master's Hello. It is trusted only if it comes from a master's address in
+    /// the membership or configuration, since an incoming connection could claim anything.
     pub fn greeted(&mut self, said: &Greeting) {
         let at = |number: u64, address: &str| (number, address) == (said.number, said.address.as_str());
         let known = self.members.members.iter().any(|member| at(member.id.number(), &member.address))
@@ -302,7 +304,7 @@ impl Group {
         if self.is_outside() || !known {
             return;
         }
-        // The other groups' epochs rise with the root's.
+        // The epochs of the other groups rise with the root's.
         if self.cell() == CellId::ROOT && said.epoch > self.members.epoch {
             return self.leave_for_good(said.epoch);
         }
@@ -313,8 +315,8 @@ impl Group {
         }
     }
 
-    /// The leader has heard from this master that it has more of the log than it has. To go on would be to vote, and to
-    /// count for a majority, without what was promised.
+    /// Leaves service because the log is shorter than what this master acknowledged to the leader. Continuing would let
+    /// it vote and count toward a majority without the acknowledged entries.
     fn lose_log(&mut self, acknowledged: u64, had: u64) {
         if !std::mem::replace(&mut self.door.removed, true) {
             let why = format!(
@@ -336,8 +338,8 @@ impl Group {
         }
     }
 
-    /// The connections that this master needs: to whomever its configuration names, to the members, and to those it has
-    /// to answer. The group's addresses count more than the configuration's.
+    /// Returns the masters to connect to: the configured ones, the members, and those owed a reply. Addresses in the
+    /// membership take precedence over configured ones.
     pub fn links(&self) -> BTreeMap<MasterId, String> {
         let configured = self.config.peers.iter().map(|peer| (peer.id, peer.id, peer.address.clone()));
         let of = |id: MasterId, address: &String| (id.number(), id.raw(), address.clone());

@@ -1,4 +1,4 @@
-//! What a group asks of the edge.
+//! The effects that a group asks the runtime to perform.
 
 use std::sync::Arc;
 
@@ -10,31 +10,31 @@ use super::Group;
 use super::PeerMessages;
 use crate::raft::{Message, Persist};
 
-/// What the edge has to do, in order.
+/// An action for the runtime. Effects must be performed in order.
 #[derive(Debug)]
 pub enum Effect {
-    /// To the log; [`Group::persisted`] follows.
+    /// Write to the log, then call [`Group::persisted`].
     Persist(Persist),
-    /// The log is not needed up to here.
+    /// Purge the log up to an entry.
     Purge {
-        /// The last entry to go.
+        /// The last entry to purge.
         index: u64,
         /// Its term.
         term: u64,
     },
-    /// To another master; may be lost.
+    /// Send messages to another master. They may be lost.
     Send(MasterId, PeerMessages),
-    /// To another master, with the rows of this one's store: they must be of the entry that the message names.
-    /// [`Group::snapshot_sent`] follows.
+    /// Send a snapshot to another master, then call [`Group::snapshot_sent`]. The store's rows must be as of the entry
+    /// that the message names.
     SendSnapshot(MasterId, Message),
     /// [`Group::links`] has changed.
     Relink,
-    /// This master's state is not what the others have: it must not serve any more, nor be started again as it is.
+    /// This master's state has diverged. It must stop serving and must not be restarted as it is.
     OutOfService(String),
-    /// This master's log lacks what it had acknowledged: it must begin anew, as one that has lost its disk.
+    /// This master's log lacks acknowledged entries. It must rejoin as if it had lost its disk.
     LostLog(String),
-    /// The group goes on without this master: it must not be started again as it is.
+    /// The group has excluded this master. It must not be restarted as it is.
     LeftBehind(String),
-    /// To this store; [`Group::flushed`] follows.
+    /// Write a batch to this store, then call [`Group::flushed`].
     Flush(Arc<dyn MetaStore>, Arc<Batch>),
 }

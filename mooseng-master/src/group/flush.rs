@@ -1,31 +1,31 @@
-//! Changed rows go to the store, and what the log holds of them goes when the store has them.
+//! Flushes dirty rows to the store, and purges the log entries that the store then covers.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Effect, Group, News, Now};
 
-/// Rows changed and not yet in the store, in bytes, from which on they are written there.
+/// The bytes of dirty rows that trigger a flush.
 const FLUSH_BYTES: usize = 8 << 20;
-/// Changed rows wait no longer than this, so that a restart has little to replay.
+/// The maximum age of dirty rows, so that a restart has little to replay.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(10);
-/// Changed rows in memory beyond which no more changes are taken: the store cannot keep up.
+/// The bytes of dirty rows above which changes are refused, because the store cannot keep up.
 pub(super) const UNFLUSHED_MAX: usize = 128 << 20;
 
-/// How far store and log are.
+/// The flush and purge progress.
 #[derive(Debug)]
 pub(super) struct Flushing {
     last: Duration,
-    /// The entry that the rows on their way to the store are as of.
+    /// The applied index of the flush in progress.
     under_way: Option<u64>,
-    /// The entry that the store is as of.
+    /// The applied index of the store.
     pub(super) durable: u64,
-    /// The last entry that is no longer in the log.
+    /// The last entry purged from the log.
     pub(super) purged: u64,
-    /// The last change of the group. The store must have it soon: a majority that has forgotten that it counts would need
-    /// one of the group before.
+    /// The index of the last membership change. It must be flushed soon: a majority that forgot that it was committed
+    /// would need a member of the previous group.
     pub(super) group_changed: u64,
-    /// Up to here the log is to be purged, whoever lags behind.
+    /// The log must be purged up to this index, even if members lag behind.
     let_go: u64,
 }
 
@@ -34,19 +34,19 @@ impl Flushing {
         Self { last: now, under_way: None, durable, purged, group_changed: 0, let_go: 0 }
     }
 
-    /// Whether rows are on their way to the store.
+    /// Whether a flush is in progress.
     pub(super) fn is_under_way(&self) -> bool {
         self.under_way.is_some()
     }
 }
 
 impl Group {
-    /// The entry that the store is as of.
+    /// Returns the applied index of the store.
     pub(crate) fn durable_index(&self) -> u64 {
         self.flushing.durable
     }
 
-    /// Whether rows are on their way to the store.
+    /// Whether a flush is in progress.
     #[must_use]
     pub fn is_flushing(&self) -> bool {
         self.flushing.is_under_way()
@@ -62,7 +62,7 @@ impl Group {
         }
     }
 
-    /// Hands all changed rows to the store, unless it is still busy with the ones before.
+    /// Passes all dirty rows to the store, unless it is still writing the previous ones.
     pub fn flush(&mut self, now: Duration) {
         if self.flushing.under_way.is_none()
             && let Some(batch) = self.state.freeze()
@@ -74,7 +74,7 @@ impl Group {
         }
     }
 
-    /// The rows last handed out are durable in the store.
+    /// Reports that the last flushed rows are durable.
     pub fn flushed(&mut self, now: Now) {
         self.state.flushed();
         self.flushing.durable = self.flushing.under_way.take().unwrap_or(self.flushing.durable);
@@ -85,7 +85,7 @@ impl Group {
         self.news.push(News::Flushed);
     }
 
-    /// Too much of the log is kept: entries up to `index` must go, whoever lags behind. Such a master gets a snapshot.
+    /// Purges the entries up to `index` because the log is too large. A master that still needs them gets a snapshot.
     pub(crate) fn let_go(&mut self, now: Duration, index: u64) {
         self.flushing.let_go = index.max(self.flushing.let_go);
         if self.flushing.durable < index {

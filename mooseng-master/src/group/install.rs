@@ -1,4 +1,4 @@
-//! A snapshot from another master takes the place of this one's state.
+//! Installs a snapshot from another master in place of the local state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,18 +13,18 @@ use crate::raft::Message;
 /// A snapshot that another master has sent.
 #[derive(Debug)]
 pub(super) enum Received {
-    /// Until the store that it replaces is at rest.
+    /// The snapshot waits until the store that it replaces is idle.
     Waiting(Message, Arc<dyn MetaStore>),
-    /// Offered to the consensus core.
+    /// The snapshot has been offered to the consensus core.
     Ready(MetaState),
 }
 
 impl Group {
-    /// All rows of a snapshot are there, in a store of their own. It takes the place of this master's state if it is
-    /// ahead of it.
+    /// Handles a snapshot whose rows have all been received into a separate store. It replaces the local state if it is
+    /// newer.
     pub fn snapshot_received(&mut self, now: Duration, message: Message, store: Arc<dyn MetaStore>) {
         if self.node.has_accepted_snapshot() {
-            // These rows must not be taken for those of the one that is about to be installed.
+            // These rows must not be mistaken for those of the snapshot about to be installed.
             tracing::warn!("dropped a snapshot that came together with another");
             return;
         }
@@ -39,7 +39,7 @@ impl Group {
                 self.received = Some(Received::Ready(state));
                 self.node.snapshot_received(now, message);
                 if !self.node.has_accepted_snapshot() {
-                    // It brings nothing new.
+                    // The snapshot contains nothing new.
                     self.received = None;
                 }
             }
@@ -48,7 +48,7 @@ impl Group {
         }
     }
 
-    /// The rows of a snapshot that was to be sent have arrived there, or will not.
+    /// Reports whether the rows of an outgoing snapshot reached the peer.
     pub fn snapshot_sent(&mut self, peer: MasterId, arrived: bool) {
         self.node.snapshot_sent(peer, arrived);
     }
@@ -61,7 +61,7 @@ impl Group {
         }
     }
 
-    /// The consensus core has accepted the snapshot at `index`.
+    /// Installs the snapshot at `index`, which the consensus core has accepted.
     pub(super) fn install(&mut self, index: u64) {
         let Some(Received::Ready(state)) = self.received.take() else {
             tracing::error!(index, "a snapshot was accepted whose rows are not there");
@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn a_snapshot_that_is_accepted_is_installed_with_its_own_rows() {
         let mut group = group(config(1), Recovered::default());
-        // A former leader's comes in the same turn, and is of no use.
+        // A former leader's snapshot arrives in the same turn and must be ignored.
         for (index, term) in [(41, 3), (57, 2)] {
             let (message, store) = snapshot(index, term);
             group.snapshot_received(NOW.mono, message, store);

@@ -1,13 +1,13 @@
-//! A group that stays without a leader says so, and why that may be: until then its clients only wait.
+//! Logs a warning, with the likely cause, when a group stays without a leader. Clients only see their requests wait.
 
 use std::time::Duration;
 
 use super::Group;
 
-/// Longer than elections take, even when two masters stand at the same time once or twice.
+/// The delay before the warning. It exceeds the duration of an election, even with one or two split votes.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Since when no leader is known, and whether that was said.
+/// Since when no leader is known, and whether that was logged.
 #[derive(Debug, Default)]
 pub(super) struct Leaderless {
     since: Option<Duration>,
@@ -15,7 +15,7 @@ pub(super) struct Leaderless {
 }
 
 impl Leaderless {
-    /// Takes note of whether there is a leader; what is to be said now.
+    /// Records whether there is a leader. Returns the event to log, if any.
     fn look(&mut self, now: Duration, has_leader: bool) -> Option<News> {
         if has_leader {
             let ended = std::mem::take(self);

@@ -1,33 +1,33 @@
-//! What one master says to another about a group.
+//! The messages that masters exchange about a group.
 
 use mooseng_meta::Member;
 use mooseng_types::{CellId, MasterId};
 
 use crate::raft::Message;
 
-/// All that goes to another master at once.
+/// A batch of messages to another master.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerMessages {
-    /// Which group it is about.
+    /// The cell of the group.
     pub cell: CellId,
-    /// Of the consensus core, in order.
+    /// The Raft messages, in order.
     pub messages: Vec<Message>,
     /// From the leader: every voter has the log on disk up to here.
     pub all_have: u64,
-    /// Where the sender last noted the rolling hash of its state, and the hash.
+    /// The index and value of the sender's last recorded state hash.
     pub digest: Option<(u64, u64)>,
-    /// From the leader to a replica whose state is not the others'.
+    /// A notice from the leader to a diverged replica.
     pub differs: Option<Differing>,
-    /// From a master that is in no group.
+    /// A join request from a master that is in no group.
     pub join: Option<Join>,
-    /// To a master that asks to be let in, or that is not in the group any more.
+    /// The membership, for a master that is joining or was removed.
     pub view: Option<View>,
-    /// Of the sender's group; 0 of one that is in none.
+    /// The epoch of the sender's group, or 0 if it is in none.
     pub epoch: u64,
 }
 
 impl PeerMessages {
-    /// About this cell's group, nothing yet.
+    /// Returns an empty batch for this cell's group.
     #[must_use]
     pub fn of(cell: CellId) -> Self {
         Self {
@@ -43,39 +43,39 @@ impl PeerMessages {
     }
 }
 
-/// A master asks to be let in.
+/// A join request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Join {
-    /// Its number and life.
+    /// The sender's number and incarnation.
     pub id: MasterId,
     /// Its name.
     pub name: String,
-    /// Where its peers reach it.
+    /// The address at which peers reach the sender.
     pub address: String,
-    /// It was in a group that the receiver may know nothing of.
+    /// Whether the sender was in a group that may be unknown to the receiver.
     pub lost_group: bool,
 }
 
-/// The group, as the sender knows it.
+/// The sender's view of the membership.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct View {
-    /// Which making of the group.
+    /// The epoch of the group.
     pub epoch: u64,
-    /// The entry of the log that it is as of.
+    /// The log index at which the view was taken.
     pub index: u64,
     /// Its members.
     pub members: Vec<Member>,
 }
 
-/// A replica's state is not the others'.
+/// A notice that a replica's state has diverged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Differing {
-    /// Where that is seen.
+    /// The index at which the hashes differ.
     pub index: u64,
     /// The replica's hash there.
     pub theirs: u64,
     /// The others' hash.
     pub majority: u64,
-    /// The replica: a later life under the same address is not meant.
+    /// The replica's id, so that a later incarnation at the same address is not affected.
     pub member: MasterId,
 }

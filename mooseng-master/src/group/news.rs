@@ -1,4 +1,4 @@
-//! What a group tells the desk.
+//! The events that a group reports to the service.
 
 use mooseng_meta::{Command, Response, Touched};
 use mooseng_types::SessionId;
@@ -7,7 +7,7 @@ use mooseng_types::SessionId;
 use super::Group;
 use super::{Ticket, Unready};
 
-/// Something has happened to the state, or to what was proposed. In the order in which it happened.
+/// An event of the state or of a proposal. Events are reported in order.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "nearly all news are of the large kind, and none is kept")]
 pub(crate) enum News {
@@ -15,25 +15,25 @@ pub(crate) enum News {
     Applied {
         /// The command.
         command: Command,
-        /// What the state says to it.
+        /// The state's response.
         response: Response,
-        /// Whose request it was.
+        /// The requesting session.
         session: Option<SessionId>,
-        /// What it was proposed with, if this master has proposed it.
+        /// The ticket, if this master proposed the command.
         ticket: Option<Ticket>,
-        /// What it has changed.
+        /// The objects that the command changed.
         touched: Touched,
     },
-    /// A change of the masters' group that this master has proposed was applied.
+    /// A membership change proposed by this master was applied.
     Changed(Ticket),
-    /// What was proposed with this ticket was not, or may not have been.
+    /// The proposal with this ticket was not applied, or its outcome is unknown.
     Refused(Ticket, Unready),
-    /// A snapshot has taken the place of the state.
+    /// A snapshot has replaced the state.
     Installed,
-    /// The store has what was handed to it.
+    /// A flush has completed.
     Flushed,
-    /// This master leads from now on.
+    /// This master has become the leader.
     Leads,
-    /// It led until now.
+    /// This master has lost leadership.
     LeadsNoMore,
 }

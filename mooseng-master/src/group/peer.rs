@@ -1,8 +1,8 @@
-//! A master as its configuration names it.
+//! The configuration entry of a master.
 
 use serde::Deserialize;
 
-/// A master as the others know it.
+/// A master's number, name and address.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Peer {
@@ -10,6 +10,6 @@ pub struct Peer {
     pub id: u64,
     /// Its name.
     pub name: String,
-    /// Where it listens.
+    /// Its listen address.
     pub address: String,
 }

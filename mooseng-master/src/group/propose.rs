@@ -1,4 +1,4 @@
-//! Commands on their way into the log.
+//! Queues commands and proposes them to the log.
 
 use mooseng_meta::{Command, Entry, Member, Request};
 
@@ -6,11 +6,11 @@ use super::flush::UNFLUSHED_MAX;
 use super::{Group, News, Now, Unready};
 use crate::raft::{MembershipChange, ProposeError, Role};
 
-/// Bytes of one command in the log. Each request's parts are bounded far below; this makes sure that whatever is proposed
-/// can be sent to the other masters, too.
+/// The maximum size of a command in the log. Request fields have far lower limits; this ensures that every proposal can
+/// be sent to the other masters.
 pub(crate) const ENTRY_MAX: usize = 256 << 10;
 
-/// Names what was proposed to whoever proposed it.
+/// Identifies a proposal to its originator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct Ticket(pub(crate) u64);
 
@@ -23,12 +23,12 @@ pub(crate) struct Proposal {
 }
 
 impl Group {
-    /// Takes a command. News of it follow under its ticket.
+    /// Queues a command. Its outcome is reported under its ticket.
     pub(crate) fn gather(&mut self, proposal: Proposal) {
         self.gathered.push(proposal);
     }
 
-    /// Proposes a change of the group. News of it follow under `ticket`, unless it is refused at once.
+    /// Proposes a membership change. Unless it is refused immediately, its outcome is reported under `ticket`.
     pub(crate) fn propose_change(
         &mut self,
         change: MembershipChange,
@@ -40,7 +40,7 @@ impl Group {
         Ok(())
     }
 
-    /// Proposes what has gathered, once the log is free.
+    /// Proposes the queued commands once the log is idle.
     pub(super) fn propose_gathered(&mut self, now: Now) {
         let busy = self.node.role() == Role::Leader && self.node.is_persisting();
         if self.gathered.is_empty() || busy || self.awaits_successor(now.mono) {

@@ -1,4 +1,4 @@
-//! Groups for the tests beside their parts.
+//! Group fixtures for unit tests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::raft::{Message, Recovered, SnapshotOf};
 
 pub(crate) const NOW: Now = Now { mono: Duration::ZERO, wall: TimeNs::from_raw(0) };
 
-/// Master 1 of so many.
+/// Returns the configuration of master 1 in a group of this size.
 pub(crate) fn config(masters: u64) -> GroupConfig {
     let peer = |id| Peer { id, name: format!("m{id}"), address: format!("m{id}:1") };
     GroupConfig {
@@ -29,7 +29,7 @@ pub(crate) fn config(masters: u64) -> GroupConfig {
     }
 }
 
-/// Master `number` as a voter of its first life.
+/// Returns master `number` as a voter in its first incarnation.
 pub(crate) fn voter(number: u16) -> Member {
     Member {
         id: MasterId::new(number, 0),
@@ -40,13 +40,13 @@ pub(crate) fn voter(number: u16) -> Member {
     }
 }
 
-/// One with an empty store.
+/// Returns a group with an empty store.
 pub(crate) fn group(config: GroupConfig, recovered: Recovered) -> Group {
     let state = MetaState::open(Arc::new(MemoryStore::new()), CellId::ROOT).unwrap();
     Group::new(config, state, recovered, NOW.mono, Arc::new(SystemEntropy))
 }
 
-/// Lets everything happen that needs no disk; the news.
+/// Runs all work that needs no disk and returns the events.
 pub(crate) fn advance(group: &mut Group, now: Now) -> Vec<News> {
     let mut news = Vec::new();
     while group.advance(now) {
@@ -59,7 +59,7 @@ fn members() -> Membership {
     Membership { epoch: 1, members: (1..=2).map(voter).collect() }
 }
 
-/// What a master of `term` sends: its message, and a store as of `index`.
+/// Returns a snapshot from a master of `term`: its message, and a store as of `index`.
 pub(crate) fn snapshot(index: u64, term: u64) -> (Message, Arc<dyn MetaStore>) {
     let store: Arc<dyn MetaStore> = Arc::new(MemoryStore::new());
     let mut state = MetaState::open(Arc::clone(&store), CellId::ROOT).unwrap();

@@ -1,12 +1,13 @@
-//! Which servers get the copies of a chunk: a pure function over what is known of the servers, which explains itself.
+//! Chooses the servers for the copies of a chunk. This is a pure function of the known server state, and it explains
+//! its choice.
 //!
-//! Strategies are composed in this order, each in a file of its own. **Labels**: as many copies as can be get a server that is
-//! right for them (`labels`). **Domains**: of all choices that do this, one whose copies share as few regions, racks and hosts as
-//! can be (`domains`). **Capacity**: of those one by chance, so that servers fill evenly (`capacity`). **Network**: slow
-//! servers get less, one copy goes near the writer, and the chain of servers begins there (`network`).
+//! Strategies apply in this order, each in its own file. **Labels**: as many copies as possible get a matching server
+//! (`labels`). **Domains**: among those choices, copies share as few regions, racks and hosts as possible (`domains`).
+//! **Capacity**: one of those is picked at random, so that servers fill evenly (`capacity`). **Network**: slow servers
+//! get fewer copies, and one copy goes near the writer and starts the write chain (`network`).
 //!
-//! Each copy goes to another server, one with room for a whole chunk if there are enough of them, so that a chunk seldom
-//! finds its disk full while it grows. (The chunkserver decides which of its disks takes the copy.)
+//! Each copy goes to a different server, with space for a full chunk if there are enough such servers, so that a
+//! growing chunk rarely fills its disk. (The chunkserver chooses the disk.)
 
 mod capacity;
 mod choice;
@@ -36,7 +37,7 @@ use labels::{Pairs, Problem, Use};
 /// A server as placement sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Candidate<'a> {
-    /// Which.
+    /// The server's id.
     pub server: ServerId,
     /// Its labels.
     pub labels: &'a Labels,
@@ -46,19 +47,19 @@ pub struct Candidate<'a> {
     pub rack: &'a str,
     /// The machine it runs on.
     pub host: &'a str,
-    /// Bytes that it can still take, its reserve not counted.
+    /// Its free bytes, excluding its reserve.
     pub free_bytes: u64,
-    /// Bytes of its disks.
+    /// The total size of its disks, in bytes.
     pub total_bytes: u64,
-    /// Copies given to it since it last told its free space.
+    /// The copies assigned to it since it last reported its free space.
     pub recently_given: u64,
-    /// How long it takes to answer; `None` if that has not been measured.
+    /// Its response time, or `None` if not measured.
     pub latency: Option<Duration>,
-    /// It has more to do than it should.
+    /// Whether it is overloaded.
     pub is_overloaded: bool,
 }
 
-/// Where a machine stands.
+/// The location of a machine in the topology.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Place<'a> {
     /// Its region.
@@ -70,32 +71,32 @@ pub struct Place<'a> {
 }
 
 impl<'a> Candidate<'a> {
-    /// Where it stands.
+    /// Returns the server's location.
     #[must_use]
     pub const fn place(&self) -> Place<'a> {
         Place { region: self.region, rack: self.rack, host: self.host }
     }
 }
 
-/// What is asked.
+/// A placement request.
 #[derive(Clone, Copy, Debug)]
 pub struct Ask<'a> {
-    /// What is wanted.
+    /// The goal to meet.
     pub goal: &'a Goal,
-    /// What holds where the goal says nothing of it.
+    /// The strictness to use if the goal specifies none.
     pub strictness: Strictness,
-    /// Servers that could take a copy. One that is among `taken` too takes no other.
+    /// Servers that could take a copy. One that is also in `taken` takes no second copy.
     pub candidates: &'a [Candidate<'a>],
-    /// Servers that have a copy, which count for the goal where they are right.
+    /// Servers that already have a copy. They count toward the goal if they match.
     pub taken: &'a [Candidate<'a>],
-    /// Who is going to write.
+    /// The location of the writer.
     pub writer: Option<Place<'a>>,
     /// Makes the choice repeatable.
     pub seed: u64,
 }
 
-/// Chooses servers for the copies that are missing. Fewer come back where there are fewer: a chunk with one copy is better
-/// than an error.
+/// Chooses servers for the missing copies. Returns fewer if too few servers are available, since a chunk with one copy
+/// is better than an error.
 #[must_use]
 pub fn choose(ask: &Ask<'_>) -> Choice {
     let is_taken =
@@ -116,7 +117,7 @@ pub fn choose(ask: &Ask<'_>) -> Choice {
     };
     let rightly = pairs.len();
     if strictness != Strictness::Strict && !must_wait {
-        // Rather any server than none; one that shares what copies are to be kept apart by only where there is no other.
+        // Any server is better than none. One that violates the goal's separation rule is the last resort.
         for distinguish in [ask.goal.distinguish(), None] {
             substitute(ask, (&servers, &topology), distinguish, &mut pairs, &mut dice);
         }
@@ -124,7 +125,7 @@ pub fn choose(ask: &Ask<'_>) -> Choice {
     choice::explain(ask, &right, choice::Outcome { pairs, rightly, must_wait }, &mut dice)
 }
 
-/// Gives copies that have no server any that can be had.
+/// Assigns any available server to the copies that have none.
 fn substitute(
     ask: &Ask<'_>,
     (servers, topology): (&[Candidate<'_>], &Topology),
@@ -144,7 +145,7 @@ fn substitute(
     pairs.extend(draw(&rest, &[], dice).into_iter().map(|(copy, server)| (missing[copy], server)));
 }
 
-/// Copies without a server.
+/// Returns the copies without a server.
 fn without(copies: usize, pairs: &[(usize, usize)]) -> Vec<usize> {
     (0..copies).filter(|copy| pairs.iter().all(|(placed, _)| placed != copy)).collect()
 }
@@ -167,7 +168,7 @@ fn problem<'a>(
     Problem { servers, topology, uses, copies, distinguish: ask.goal.distinguish() }
 }
 
-/// Servers of which one takes a copy of a new chunk rather than others.
+/// Returns the servers near the writer, one of which should get a copy of a new chunk.
 fn near_writer(ask: &Ask<'_>, problem: &Problem<'_>) -> Vec<usize> {
     let Some(writer) = ask.writer.filter(|_| ask.taken.is_empty()) else { return Vec::new() };
     let is_ready = |(at, _): &(usize, Candidate<'_>)| problem.uses[*at] == Use::Ready;
@@ -175,9 +176,9 @@ fn near_writer(ask: &Ask<'_>, problem: &Problem<'_>) -> Vec<usize> {
     network::near(&writer, &ready)
 }
 
-/// One of the best plans, by chance; if one of them has a copy on a server that is `near`, it is such a plan.
+/// Picks a random optimal plan, preferring one with a copy on a server in `near`.
 fn draw(problem: &Problem<'_>, near: &[usize], dice: &mut Dice) -> Pairs {
-    // Servers in the order of chance, so that of plans that are equally good each may be found.
+    // A random server order lets each of several equally good plans be found.
     let order = capacity::order(&tickets(problem, |_| true), dice);
     let best = problem.solve(&[], &order);
     let is_taken = |pair: &(usize, usize)| problem.uses[pair.1] == Use::Taken;
@@ -197,7 +198,7 @@ fn draw(problem: &Problem<'_>, near: &[usize], dice: &mut Dice) -> Pairs {
     if wished.len() == open.len() && problem.solve(&all, &[]).is_as_good_as(&best) {
         return all;
     }
-    // Some of what was drawn does not go together: what does is kept, the rest follows the order.
+    // Some drawn servers conflict. Keep the compatible ones and fill the rest from the order.
     dice.shuffle(&mut wished);
     for pair in wished {
         fixed.push(pair);
@@ -208,7 +209,7 @@ fn draw(problem: &Problem<'_>, near: &[usize], dice: &mut Dice) -> Pairs {
     problem.solve(&fixed, &order).pairs
 }
 
-/// Servers drawn for copies of which the same is asked, one lot after the other; none of those that are `fixed`.
+/// Draws servers for each lot of copies with the same label expression in turn, excluding those in `fixed`.
 fn wishes(
     problem: &Problem<'_>,
     fixed: &[(usize, usize)],
@@ -223,7 +224,7 @@ fn wishes(
             None => lots.push(vec![*copy]),
         }
     }
-    // The rarer first: what is right for few copies is left to them.
+    // Lots with the fewest matching servers draw first, so that other copies do not take those servers.
     let rarity = |lot: &Vec<usize>| {
         (0..problem.servers.len()).filter(|server| problem.is_right(lot[0], *server)).count()
     };

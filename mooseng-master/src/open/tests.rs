@@ -30,7 +30,7 @@ fn legacy_master(number: u16) -> (tempfile::TempDir, Config) {
     (dir, Config::load(&path).unwrap())
 }
 
-/// The rows after the log is applied up to `last`.
+/// Returns the rows after applying the log up to `last`.
 fn replay(config: &Config, last: u64) -> Rows {
     let (mut state, log) = open(config, &SystemEntropy).unwrap().root;
     let applied = state.applied_index();

@@ -1,27 +1,27 @@
-//! Which messages of a peer reach the consensus core.
+//! Validates peer messages before they reach the consensus core.
 //!
-//! The core trusts its peers: a message that no correct peer sends may make it index past a list or overflow a counter,
-//! which ends the process. What makes no sense in itself is refused here, and so is what contradicts *this* log, such as
-//! a commit index beyond its end. That a stranger may say; or this log was lost in part, which is found out elsewhere, by
-//! asking the leader (`group/door.rs`), because nobody may end a master by a message.
+//! The core trusts its peers: an invalid message can make it index out of bounds or overflow a counter, which aborts
+//! the process. This module rejects malformed messages, and those that contradict the local log, such as a commit index
+//! beyond its end. The latter may be forged, or the log may be partly lost. That loss is detected by asking the leader
+//! (`group/door.rs`), because no message may be able to stop a master.
 
 use std::collections::BTreeSet;
 
 use mooseng_protocol::convert::BadMessage;
 use raft::eraftpb::{self, EntryType, MessageType};
 
-/// Terms and indexes are counted up one by one, so none comes near this; beyond it, sums of them could overflow.
+/// The maximum term or index. Both increase by one, so neither comes near it; above it, sums could overflow.
 const COUNTER_MAX: u64 = 1 << 62;
 
-/// So many elections nobody has missed. (A group that is made anew goes on 2^32 terms later, which only a master without
-/// a log hears of.) A stranger that could name any term would use them up.
+/// The largest accepted jump in terms; no master misses this many elections. (A force-recovered group continues 2^32
+/// terms later, which only a master without a log sees.) Without a limit, a forged message could exhaust the terms.
 const TERM_LEAP_MAX: u64 = 1 << 31;
 
-/// Says what is wrong with a message to `own`. Whoever sends it need not be a member as far as this log knows: it may
-/// lack the entry that made the sender one, and the core counts members' answers only.
+/// Validates a message addressed to `own`. The sender need not be a known member: the local log may lack the entry that
+/// added it, and the core counts only members' replies.
 pub(super) fn check(message: &eraftpb::Message, own: u64) -> Result<(), BadMessage> {
     check_counters(message, own)?;
-    // Everything that our peers send here. A snapshot comes with its rows, on a way of its own.
+    // These are all the types that peers send here. A snapshot arrives separately, with its rows.
     match message.msg_type {
         MessageType::MsgAppend => check_append(message),
         MessageType::MsgAppendResponse
@@ -42,22 +42,22 @@ pub(super) fn check(message: &eraftpb::Message, own: u64) -> Result<(), BadMessa
     }
 }
 
-/// Says how a message contradicts a log that ends at `last`, of a master in `term`.
+/// Validates a message against a log that ends at `last`, on a master in `term`.
 pub(super) fn check_against(message: &eraftpb::Message, term: u64, last: u64) -> Result<(), BadMessage> {
     let bad = |field| Err(BadMessage { field });
     if last > 0 && message.term > term.saturating_add(TERM_LEAP_MAX) {
         return bad("term");
     }
     match message.msg_type {
-        // A leader names no more than what the receiver has acknowledged to it in this term.
+        // A leader's commit index never exceeds what the receiver has acknowledged in this term.
         MessageType::MsgHeartbeat if message.term >= term && message.commit > last => bad("commit"),
-        // Nobody acknowledges what the leader does not have.
+        // A follower cannot acknowledge entries that the leader does not have.
         MessageType::MsgAppendResponse if message.term == term && message.index > last => bad("index"),
         _ => Ok(()),
     }
 }
 
-/// Says what is wrong with the message of a snapshot.
+/// Validates the message of a snapshot.
 pub(super) fn check_snapshot(message: &eraftpb::Message, own: u64) -> Result<(), BadMessage> {
     let bad = |field| Err(BadMessage { field });
     check_counters(message, own)?;
@@ -93,21 +93,21 @@ fn check_counters(message: &eraftpb::Message, own: u64) -> Result<(), BadMessage
         message.reject_hint,
         message.request_snapshot,
     ];
-    // Nobody here asks for a snapshot by a message: the leader sees who needs one.
+    // Masters never request a snapshot; the leader detects which one needs it.
     if message.request_snapshot != 0 {
         return bad("request_snapshot");
     }
     if message.term == 0 || counters.iter().any(|counter| *counter > COUNTER_MAX) {
         return bad("counter");
     }
-    // Nobody sets one, and refusing a vote for it in term 0 would end the process.
+    // Masters never set a priority, and refusing a vote because of it in term 0 would abort the process.
     if message.priority < 0 {
         return bad("priority");
     }
     Ok(())
 }
 
-/// Entries follow each other and the place that they are to be appended at; terms never fall.
+/// Checks that the entries are contiguous from the append position, and that terms never decrease.
 fn check_append(message: &eraftpb::Message) -> Result<(), BadMessage> {
     if (message.index == 0) != (message.log_term == 0) {
         return Err(BadMessage { field: "log_term" });
@@ -115,7 +115,7 @@ fn check_append(message: &eraftpb::Message) -> Result<(), BadMessage> {
     let (mut index, mut term) = (message.index, message.log_term);
     for entry in message.entries.iter() {
         index += 1;
-        // Members change one at a time, so nobody proposes an entry of the other kind.
+        // Members change one at a time, so no master proposes the other kind of membership entry.
         let known = entry.entry_type != EntryType::EntryConfChangeV2;
         if !known || entry.index != index || entry.term < term.max(1) || entry.term > message.term {
             return Err(BadMessage { field: "entries" });

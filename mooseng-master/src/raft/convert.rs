@@ -1,5 +1,5 @@
-//! The library's messages to and from our own, field by field, so that its parser never sees foreign bytes
-//! (RUSTSEC-2024-0437 is about that parser).
+//! Converts between the library's messages and ours field by field, so that its parser never sees untrusted bytes (see
+//! RUSTSEC-2024-0437).
 
 #![expect(
     clippy::field_reassign_with_default,
@@ -89,7 +89,7 @@ pub(super) fn to_log(entry: &Entry) -> LogEntry {
     }
 }
 
-/// `None` if the kind is of a later release.
+/// Converts an entry, or returns `None` if its kind is from a later release.
 pub(super) fn from_log(entry: LogEntry) -> Option<Entry> {
     let mut out = Entry::default();
     out.entry_type = EntryType::from_i32(entry.kind.into())?;

@@ -1,13 +1,13 @@
-//! The log on disk, one for all groups of a process: segments of chained records, one writer thread, one `fdatasync` for
-//! all that has gathered while the one before was under way.
+//! The on-disk Raft log, shared by all groups of a process: segments of chained records, one writer thread, and one
+//! `fdatasync` for everything queued during the previous one.
 //!
-//! - [`record`]: the bytes of a record and of a segment's header, and nothing else.
-//! - [`recover`]: reads the segments back: cuts a torn tail, refuses damage in the middle.
-//! - [`segments`]: appends batches to the current segment and turns to the next.
-//! - [`spares`]: what is purged, or prepared, to be the next segment.
-//! - [`writer`]: the thread.
+//! - [`record`]: the encoding of records and segment headers.
+//! - [`recover`]: replays the segments; truncates a torn tail and refuses damage in the middle.
+//! - [`segments`]: appends batches to the current segment and rolls over to the next.
+//! - [`spares`]: recycled or preallocated files for the next segment.
+//! - [`writer`]: the writer thread.
 //!
-//! `docs/formats/raft-log.md` draws the layout.
+//! `docs/formats/raft-log.md` describes the layout.
 
 mod record;
 mod recover;

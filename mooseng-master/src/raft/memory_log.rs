@@ -1,5 +1,6 @@
-//! The log as the core reads it: in memory, from the last purge on. Its size is bounded: what the store has and every
-//! member has on disk goes, and of a member that lags far behind the store only; that one gets a snapshot.
+//! The in-memory log that the core reads, from the last purge on. Its size is bounded: entries are purged once they are
+//! in the store and on every member's disk. If a member lags far behind, being in the store suffices, and that member
+//! gets a snapshot.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -7,7 +8,7 @@ use std::collections::VecDeque;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 
-/// For a member that is being sent a snapshot, so many times the usual is kept.
+/// The factor by which more log is kept for a member that is being sent a snapshot.
 const KEEP_BEHIND_SNAPSHOT: usize = 8;
 
 /// The last entry in a snapshot that could be sent now.
@@ -20,7 +21,7 @@ pub(super) struct SnapshotPoint {
 pub(super) struct MemoryLog {
     pub(super) hard_state: HardState,
     pub(super) conf_state: ConfState,
-    /// Index and term of the last entry that is gone.
+    /// The index and term of the last purged entry.
     purged: (u64, u64),
     entries: VecDeque<Entry>,
     bytes: usize,
@@ -28,9 +29,9 @@ pub(super) struct MemoryLog {
     pub(super) keep_bytes: usize,
     /// `None` while no snapshot can be taken.
     pub(super) snapshot_point: Option<SnapshotPoint>,
-    /// One was asked for in vain.
+    /// Whether a snapshot was requested while none was available.
     pub(super) snapshot_wanted: Cell<bool>,
-    /// The last entry that changed the group: a snapshot before it would not know its receiver.
+    /// The index of the last membership change. An earlier snapshot would not include its receiver.
     pub(super) conf_index: u64,
 }
 
@@ -72,8 +73,8 @@ impl MemoryLog {
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// Forgets entries up to `durable`: those that all members have, and of the others as many as are too many.
-    /// `on_its_way`: the last entry of a snapshot that is being sent.
+    /// Purges entries up to `durable`: those that all members have, and others while the log is too large. `on_its_way`
+    /// is the last entry of a snapshot that is being sent.
     pub(super) fn purge(&mut self, durable: u64, all_have: u64, on_its_way: Option<u64>) {
         loop {
             let many = self.bytes > self.keep_bytes;
@@ -88,7 +89,7 @@ impl MemoryLog {
         }
     }
 
-    /// A snapshot has taken the place of everything up to `purged`, and of whatever came after.
+    /// Discards the entire log and restarts it after the snapshot at `purged`.
     pub(super) fn restart_behind(&mut self, purged: (u64, u64), conf_state: ConfState) {
         self.entries.clear();
         self.bytes = 0;

@@ -1,59 +1,59 @@
-//! A message of the consensus core to that of another master, in our own form: neither the library's nor the schema's.
+//! Raft messages between masters, in a form independent of both the library and the schema.
 
 use bytes::Bytes;
 
 use super::LogEntry;
 
-/// A message. What it means is the library's; [`super::Node::step`] refuses what no correct peer sends.
+/// A Raft message with the library's semantics. [`super::Node::step`] rejects invalid ones.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Message {
     /// The library's kind of message.
     pub kind: u32,
-    /// Number and life of the master it is for.
+    /// The recipient's number and incarnation.
     pub to: u64,
-    /// Number and life of its sender.
+    /// The sender's number and incarnation.
     pub from: u64,
     /// The sender's term.
     pub term: u64,
     /// The term of the entry at `index`.
     pub log_term: u64,
-    /// An entry of the log.
+    /// A log index.
     pub index: u64,
-    /// Entries behind that one.
+    /// The entries following `index`.
     pub entries: Vec<LogEntry>,
-    /// What is committed.
+    /// The commit index.
     pub commit: u64,
     /// The term of that entry.
     pub commit_term: u64,
-    /// An answer says no.
+    /// Whether a reply is a rejection.
     pub reject: bool,
-    /// Where the logs may part.
+    /// A hint at where the logs may diverge.
     pub reject_hint: u64,
-    /// What comes back with the answer.
+    /// Opaque data that the reply echoes.
     pub context: Bytes,
-    /// The sender's priority; nobody here sets one.
+    /// The sender's priority. Masters never set it.
     pub priority: i64,
-    /// Nobody here asks for a snapshot by a message.
+    /// A snapshot request. Masters never set it.
     pub request_snapshot: u64,
-    /// The snapshot that it tells of.
+    /// The metadata of the accompanying snapshot.
     pub snapshot: Option<SnapshotOf>,
 }
 
-/// What a snapshot is of.
+/// The metadata of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SnapshotOf {
     /// The last entry in it.
     pub index: u64,
     /// The term of that entry.
     pub term: u64,
-    /// The voters as of then: number and life.
+    /// The voters at that entry, as number and incarnation.
     pub voters: Vec<u64>,
-    /// The learners as of then.
+    /// The learners at that entry.
     pub learners: Vec<u64>,
 }
 
 impl Message {
-    /// The entry that the snapshot it tells of is of; 0 if it tells of none.
+    /// Returns the index of the accompanying snapshot, or 0 if there is none.
     #[must_use]
     pub fn snapshot_index(&self) -> u64 {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.index)

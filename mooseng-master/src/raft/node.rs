@@ -1,11 +1,11 @@
-//! The consensus core: a value that is told the time, and performs no I/O.
+//! The consensus core. It is given the time and performs no I/O.
 //!
 //! ```text
 //! tick, step, propose, persisted, applied  ->  Node  ->  Output { persist, messages, committed }
 //! ```
 //!
-//! What has a theory of its own is in `node/`: [`lease`] (when a leader may answer reads, and when a voter may help to
-//! replace one), [`group`] (membership, and handing leadership over) and [`thrift`] (who gets a new entry first).
+//! The larger topics are in `node/`: [`lease`] (when a leader may serve reads, and when a voter may help replace it),
+//! [`group`] (membership and leadership transfer) and [`thrift`] (quorum-first replication).
 
 mod group;
 mod lease;
@@ -34,19 +34,19 @@ use super::{HardState, LogEntry, Message, Recovered};
 use lease::Lease;
 use thrift::Thrift;
 
-/// How long one tick of the core's clock is.
+/// The duration of one tick of the core's clock.
 const TICK: Duration = Duration::from_millis(10);
 /// Entries proposed and not yet committed, in bytes; beyond it proposals are refused.
 const UNCOMMITTED_MAX: u64 = 64 << 20;
 /// Bytes of entries in one message to a peer.
 pub(crate) const MESSAGE_MAX: u64 = 1 << 20;
 
-/// Who takes part, and how patient they are.
+/// The membership and timeouts of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// This master.
     pub id: MasterId,
-    /// All voters as of the last entry applied. None of a master that is in no group yet.
+    /// The voters as of the last entry applied. Empty if this master is in no group yet.
     pub voters: Vec<MasterId>,
     /// All learners as of then.
     pub learners: Vec<MasterId>,
@@ -54,13 +54,13 @@ pub struct NodeConfig {
     pub heartbeat: Duration,
     /// The shortest time without a leader after which a voter stands for election; the longest is twice that.
     pub election: Duration,
-    /// What the state machine has applied durably.
+    /// The last index that the state machine has applied durably.
     pub applied: u64,
     /// Bytes of commands kept for members that lag behind; one that lags further gets a snapshot.
     pub keep_bytes: usize,
 }
 
-/// What a master is at the moment.
+/// The current role of a master.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
     /// Follows a leader, or waits for one.
@@ -83,36 +83,36 @@ impl Role {
     }
 }
 
-/// What must be made durable before [`Node::persisted`] is called with its number.
+/// Data that must be durable before [`Node::persisted`] is called with its number.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Persist {
     /// Rises with every output that needs persisting.
     pub number: u64,
-    /// A snapshot has taken the place of all that the log held: it begins anew behind this index and term.
+    /// If set, a snapshot has replaced the entire log, which restarts after this index and term.
     pub snapshot: Option<(u64, u64)>,
-    /// To be appended, replacing what is there from the first one's index on.
+    /// The entries to append, replacing existing ones from the first one's index on.
     pub entries: Vec<LogEntry>,
-    /// The voter's new state.
+    /// The new hard state.
     pub hard_state: HardState,
 }
 
-/// What the core wants done. Order matters only within `persist` and `committed`.
+/// The work that the core requests. Order matters only within `persist` and `committed`.
 #[derive(Debug, Default)]
 pub struct Output {
-    /// To the log; [`Node::persisted`] follows.
+    /// Data to write to the log before calling [`Node::persisted`].
     pub persist: Option<Persist>,
-    /// To peers, at once.
+    /// Messages to send to peers immediately.
     pub messages: Vec<Message>,
-    /// To peers that are too far behind for the log, with the rows of the state machine as of the snapshot's index;
-    /// [`Node::snapshot_sent`] follows.
+    /// Snapshots for peers too far behind for the log. Send each with the state machine's rows as of its index, then
+    /// call [`Node::snapshot_sent`].
     pub snapshots: Vec<Message>,
-    /// The snapshot at this index takes the place of the state machine, before anything committed is applied.
+    /// The index of a snapshot to install before applying any committed entry.
     pub install: Option<u64>,
-    /// To the state machine, in order; [`Node::applied`] follows.
+    /// Entries to apply in order before calling [`Node::applied`].
     pub committed: Vec<LogEntry>,
 }
 
-/// A proposal that was not accepted, and surely is not in the log.
+/// The refusal of a proposal, which is certainly not in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ProposeError {
     /// Only the leader proposes.
@@ -133,23 +133,23 @@ pub struct Node {
     silent_until: Duration,
     lease: Lease,
     thrift: Thrift,
-    /// When each of the other members was last heard.
+    /// When a message from each other member last arrived.
     heard: BTreeMap<u64, Duration>,
     /// The term in which this leader has asked another master to take over.
     handed_over: Option<u64>,
     election_timeout_ticks: usize,
-    /// Number of the last output handed out for persisting, and of the last output at all.
+    /// The numbers of the last output that needed persisting, and of the last output of any kind.
     submitted: u64,
     last_number: u64,
     persisted: u64,
-    /// The first output that is not durable yet, and since when it is known to wait.
+    /// The first output that is not yet durable, and when it was first seen waiting.
     stalled: Option<(u64, Duration)>,
     /// The term of the last output handed out for persisting, with that output's number.
     term_submitted: (u64, u64),
     /// The output that carried a snapshot, and that snapshot's index: applied as soon as it is durable.
     installing: Option<(u64, u64)>,
     told_all_have: u64,
-    /// Of whom, in which term, a message was refused last: that is said once.
+    /// The sender and term of the last rejected message, so that it is logged once.
     refused: (u64, u64),
     /// Messages that wait for the output with this number to be durable.
     after_persist: VecDeque<(u64, Vec<eraftpb::Message>)>,
@@ -162,7 +162,7 @@ impl std::fmt::Debug for Node {
 }
 
 impl Node {
-    /// A node that goes on where `recovered` left off. `now` is the time on the clock that all later calls use.
+    /// Creates a node from the `recovered` log. `now` must come from the clock that all later calls use.
     ///
     /// # Panics
     /// If the log does not reach back to what is applied, or holds entries of a kind that this release does not know:
@@ -199,10 +199,11 @@ impl Node {
             Ok(raw) => raw,
             Err(error) => panic!("the consensus core refuses its configuration: {error}"),
         };
-        // A voter that has forgotten whom it heard from must let every lease run out that it has helped to renew.
+        // A restarted voter does not remember the last leader contact, so it must let every lease that it helped renew
+        // expire.
         let silence = if restarted && !alone { config.election * 2 } else { Duration::ZERO };
         if alone {
-            // It needs nobody's vote, so it need not wait for anybody either.
+            // The only voter needs no other votes, so it campaigns immediately.
             drop(raw.campaign());
         }
         Self {
@@ -229,8 +230,8 @@ impl Node {
         }
     }
 
-    /// Lets time pass. To be called at least once every 10 ms; late calls are made up for, up to one heartbeat, so that
-    /// a process that was stopped does not stand for election at once.
+    /// Advances timers. Must be called at least every 10 ms. Missed ticks are made up for at most one heartbeat, so
+    /// that a paused process does not start an election at once.
     pub fn tick(&mut self, now: Duration) {
         let passed = now.saturating_sub(self.last_tick);
         let ticks =
@@ -252,15 +253,15 @@ impl Node {
         self.beat(now);
     }
 
-    /// A peer's message. Messages that make no sense, and requests for a vote in the silent time after a restart, are
-    /// dropped: the peer repeats what matters.
+    /// Handles a peer's message. Invalid messages, and vote requests in the silent period after a restart, are dropped;
+    /// the peer resends what matters.
     pub fn step(&mut self, now: Duration, message: Message) {
         let Ok(message) = to_library(message) else {
             tracing::warn!("dropped a malformed message of a peer");
             return;
         };
         if message.to != self.raw.raft.id {
-            // For an earlier life of this master, as long as the group has that one.
+            // The message is for an earlier incarnation of this master that is still a member.
             return;
         }
         let checked = admit::check(&message, self.raw.raft.id)
@@ -275,7 +276,7 @@ impl Node {
             {
                 return;
             }
-            // Only whoever leads may ask to be replaced.
+            // Only the leader may request a leadership transfer.
             MessageType::MsgTimeoutNow
                 if message.from != self.raw.raft.leader_id
                     || message.term != self.term()
@@ -283,7 +284,7 @@ impl Node {
             {
                 return;
             }
-            // It asks for votes when all it has is durable, so an answer before that is to nothing it has asked.
+            // A node requests votes only once its log is durable, so an earlier response is unsolicited.
             MessageType::MsgRequestVoteResponse if !self.is_log_durable() => return,
             _ => {}
         }
@@ -302,8 +303,8 @@ impl Node {
         now >= self.silent_until && self.can_stand()
     }
 
-    /// With a snapshot that is not durable yet no master can be elected; with entries that are not, the only voter
-    /// cannot, which is elected as soon as it stands.
+    /// Whether this master could be elected. It cannot be with a snapshot that is not yet durable. The only voter,
+    /// which wins as soon as it stands, also needs all its entries to be durable.
     fn can_stand(&self) -> bool {
         let alone = self.raw.store().conf_state.voters == [self.raw.raft.id];
         let snapshot = self.has_accepted_snapshot() || self.installing.is_some();
@@ -346,7 +347,7 @@ impl Node {
         }
     }
 
-    /// What is to be done now; `None` if nothing.
+    /// Returns the pending work, or `None` if there is none.
     pub fn output(&mut self) -> Option<Output> {
         if !self.raw.has_ready() {
             return None;
@@ -381,16 +382,16 @@ impl Node {
             let entries = entries.iter().map(to_log).collect();
             output.persist = Some(Persist { number, snapshot, entries, hard_state });
         }
-        // The only voter leads at once. Learners must not hear of it before its term is durable: after a crash it would
-        // lead in the same term again, with other entries.
+        // The only voter leads at once. Learners must not learn of that before its term is durable: after a crash it
+        // would lead the same term again, with different entries.
         if self.role() == Role::Leader && self.term_submitted.1 > self.persisted {
             after.extend(messages);
         } else {
             let messages = self.first_to_those_needed(messages);
             output.messages.extend(messages.into_iter().map(from_library));
         }
-        // That it has heard a leader whose term it has on disk, a follower may say while the disk is busy: a heartbeat
-        // must not wait behind a slow disk.
+        // A follower may answer a heartbeat while its disk is busy, provided the leader's term is durable. Heartbeats
+        // must not wait for a slow disk.
         if self.term_submitted.1 <= self.persisted {
             let beats = after.extract_if(.., |m| m.msg_type == MessageType::MsgHeartbeatResponse);
             output.messages.extend(beats.map(from_library));
@@ -405,15 +406,15 @@ impl Node {
         Some(output)
     }
 
-    /// All that was handed out up to `number` is durable; returns the messages that waited for that.
+    /// Reports that all outputs up to `number` are durable. Returns the messages that waited for that.
     pub fn persisted(&mut self, number: u64) -> Vec<Message> {
         self.persisted = self.persisted.max(number);
-        // What came after the last thing to persist had nothing to persist itself.
+        // Outputs after the last persisted one had nothing to persist.
         let durable = if self.is_persisting() { number } else { self.last_number };
         self.release(durable)
     }
 
-    /// What waited for this to be durable goes on.
+    /// Releases the work that waited for this output to be durable.
     fn release(&mut self, number: u64) -> Vec<Message> {
         self.raw.on_persist_ready(number);
         if let Some((_, index)) = self.installing.take_if(|(waits_for, _)| *waits_for <= number) {
@@ -427,18 +428,18 @@ impl Node {
         out
     }
 
-    /// Whether something handed out is not durable yet.
+    /// Whether an output is still being persisted.
     #[must_use]
     pub fn is_persisting(&self) -> bool {
         self.persisted < self.submitted
     }
 
-    /// The state machine has applied everything up to `index`.
+    /// Reports that the state machine has applied everything up to `index`.
     pub fn applied(&mut self, index: u64) {
         self.raw.advance_apply_to(index);
     }
 
-    /// What this master is.
+    /// Returns this master's role.
     #[must_use]
     pub fn role(&self) -> Role {
         match self.raw.raft.state {
@@ -448,7 +449,7 @@ impl Node {
         }
     }
 
-    /// Who leads, as far as this master knows.
+    /// Returns the leader, if known.
     #[must_use]
     pub fn leader(&self) -> Option<MasterId> {
         Some(self.raw.raft.leader_id).filter(|id| *id != 0).map(MasterId::from_raw)
@@ -466,7 +467,7 @@ impl Node {
         self.raw.raft.raft_log.committed
     }
 
-    /// The last entry of the log, on disk or on its way there.
+    /// Returns the last index of the log, including entries still being written.
     #[must_use]
     pub fn last_index(&self) -> u64 {
         self.raw.raft.raft_log.last_index()
@@ -498,7 +499,7 @@ fn ticks(duration: Duration) -> usize {
 fn library_config(config: &NodeConfig) -> Config {
     Config {
         election_tick: ticks(config.election),
-        // The heartbeats are sent by `Node::beat`, and the library's own are as rare as they may be.
+        // `Node::beat` sends the heartbeats, so the library's own are made as rare as possible.
         heartbeat_tick: ticks(config.election).saturating_sub(1).max(1),
         applied: config.applied,
         max_size_per_msg: MESSAGE_MAX,
@@ -506,8 +507,8 @@ fn library_config(config: &NodeConfig) -> Config {
         check_quorum: true,
         pre_vote: true,
         max_uncommitted_size: UNCOMMITTED_MAX,
-        // Followers learn of a commit with the next entries or heartbeat: a message of its own would be answered, and
-        // nobody waits for a follower to apply.
+        // Followers learn of a commit with the next entries or heartbeat. A separate message would cause a reply, and
+        // nothing waits for a follower to apply.
         skip_bcast_commit: true,
         ..Config::new(config.id.raw())
     }

@@ -1,4 +1,4 @@
-//! What is in the directory before and after, and after a crash in between.
+//! Tests of the directory before and after recovery, and after a crash during it.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ fn command(index: u64, stamp: i64, command: Command) -> LogEntry {
     LogEntry { term: 3, index, kind: COMMAND, data: data.into() }
 }
 
-/// A voter of three: founded at entry 1, entries 2 to 5 in the log, of which it knows 3 to be committed.
+/// Creates one of three voters, bootstrapped at entry 1, with entries 2 to 5 in the log and commit index 3.
 fn make(config: &Config) -> MasterId {
     let Opened { id, root: (mut state, _), mut segments, .. } =
         open_undamaged(config, &SystemEntropy).unwrap();
@@ -77,7 +77,7 @@ fn make(config: &Config) -> MasterId {
     id
 }
 
-/// The directory is that of a group of one master in epoch 2, which has all that the log had.
+/// Checks that the directory holds a single-master group in epoch 2 with all entries of the log.
 fn check_recovered(config: &Config, id: MasterId) {
     let Opened { id: now, root: (state, recovered), .. } = open_undamaged(config, &SystemEntropy).unwrap();
     assert_eq!(now, id);

@@ -1,4 +1,4 @@
-//! One chunkserver as this master sees it now.
+//! The registry's record of one chunkserver.
 
 mod damaged;
 
@@ -14,10 +14,10 @@ use super::{Copy, Disk, Scrubbed};
 use crate::conn::ConnId;
 use crate::multiregion::placement::{Candidate, Place};
 
-/// A server with so many requests that are not answered yet has too much to do: as many as fill the queue of a disk.
+/// The number of requests in flight at which a server is overloaded: enough to fill a disk's queue.
 const UNDER_WAY_MAX: u64 = 1024;
 
-/// A server that has not spoken for this long is down.
+/// A server that has been silent for this long is down.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// A chunkserver's present state.
@@ -25,37 +25,37 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(3);
 pub struct KnownServer {
     /// Its name.
     pub name: String,
-    /// Where it serves chunks.
+    /// The address at which it serves chunks.
     pub address: String,
-    /// The machine's address, if the server's is a number.
+    /// The machine's IP address, if the server's address is numeric.
     pub(super) ip: Option<IpAddr>,
-    /// Where it stands, as it says or the topology.
+    /// Its location, as reported by the server or given by the topology.
     pub place: ServerPlace,
-    /// What it is there for.
+    /// Its administrative mode.
     pub mode: ServerMode,
-    /// It has said where it stands since the state can keep that.
+    /// Whether it has reported its location since the format level allows storing it.
     pub has_placed: bool,
     /// The connection it keeps to this master.
     pub conn: Option<ConnId>,
-    /// When it last spoke.
+    /// The time of its last message.
     pub heard: Option<Duration>,
     /// Its disks.
     pub disks: Vec<Disk>,
     /// When its copies were last checked.
     pub scrubbed: Scrubbed,
-    /// What has passed its door, as it told last.
+    /// Its last reported RPC metrics.
     pub door: Option<Snapshot>,
-    /// How long it took to answer, on average between the last two times that it told.
+    /// Its mean response time between its last two metrics reports.
     pub(super) latency: Option<Duration>,
-    /// Its full report is in.
+    /// Whether its full report has arrived.
     pub reported: bool,
-    /// What it has, once it has reported.
+    /// Its copies and shards, once it has reported.
     pub copies: BTreeMap<Part, Copy>,
     /// The damaged replicas of which it can still read the intact blocks.
     pub(super) damaged: damaged::DamagedReplicas,
-    /// Deletions ordered and not yet confirmed.
+    /// Deletions that were sent and are not yet confirmed.
     pub deleting: BTreeSet<Part>,
-    /// Deletions ordered and confirmed.
+    /// Deletions that were sent and confirmed.
     pub confirmed: BTreeSet<Part>,
     pub(super) recently_given: u64,
     pub(super) report_parts: BTreeMap<Part, Copy>,
@@ -68,7 +68,7 @@ impl KnownServer {
         self.conn.is_some() && self.heard.is_some_and(|heard| now.saturating_sub(heard) < SILENCE_MAX)
     }
 
-    /// Sums of what somebody else tells may be anything.
+    /// Sums a value over the working disks. It saturates, because reported values may be arbitrary.
     fn sum(&self, of: impl Fn(&Disk) -> u64) -> u64 {
         self.disks.iter().filter(|disk| !disk.failed).map(of).fold(0, u64::saturating_add)
     }
@@ -77,7 +77,7 @@ impl KnownServer {
         self.copies.get(&Part::whole(chunk)).is_some_and(|copy| copy.in_doubt)
     }
 
-    /// It has this copy no more.
+    /// Records that the server no longer has this replica.
     pub(super) fn lost(&mut self, part: Part) {
         self.copies.remove(&part);
         self.report_parts.remove(&part);
@@ -86,13 +86,13 @@ impl KnownServer {
         }
     }
 
-    /// Bytes of its working disks.
+    /// Returns the total size of its working disks.
     #[must_use]
     pub fn total_bytes(&self) -> u64 {
         self.sum(|disk| disk.total_bytes)
     }
 
-    /// Bytes it can still take.
+    /// Returns its free bytes.
     #[must_use]
     pub fn free_bytes(&self) -> u64 {
         self.sum(|disk| disk.free_bytes)
@@ -117,30 +117,30 @@ impl KnownServer {
         })
     }
 
-    /// Whether some disk of its has room for a whole chunk.
+    /// Whether one of its disks has space for a full chunk.
     #[must_use]
     pub fn has_room_for_a_chunk(&self) -> bool {
         self.disks.iter().any(|disk| !disk.failed && disk.free_bytes >= CHUNK_SIZE)
     }
 
-    /// It tells what has passed its door; of that, requests of this kind say how soon it answers.
+    /// Records reported RPC metrics. Requests of `kind` determine the latency.
     pub fn tell_door(&mut self, door: Snapshot, kind: u16) {
         self.latency = door.mean_since(self.door.as_ref(), kind).or(self.latency);
         self.door = Some(door);
     }
 
-    /// The machine it runs on, as far as its address says.
+    /// Returns the host in the server's address.
     #[must_use]
     pub fn host(&self) -> &str {
         self.address.rsplit_once(':').map_or(self.address.as_str(), |(host, _)| host)
     }
 
-    /// Where it stands, as copies are kept apart by it and readers are near to it.
+    /// Returns its location, for failure domains and reader proximity.
     pub(super) fn stands(&self) -> Place<'_> {
         Place { region: &self.place.region, rack: &self.place.rack, host: self.host() }
     }
 
-    /// As placement sees it.
+    /// Returns the server as a placement candidate.
     #[must_use]
     pub fn candidate(&self, server: ServerId) -> Candidate<'_> {
         let under_way =

@@ -1,8 +1,8 @@
-//! What is wrong with a chunk, and the next step towards its goal: a function of its row and of what is told of its copies.
+//! Determines a chunk's condition and the next step toward its goal, from its row and the reports of its copies.
 //!
-//! **The rule of deletion**: a copy is struck off or put into quarantine only while as many copies as are wanted stand, each
-//! *verified* in the time of this leader. A copy that has nothing to lose (lost, or older than what is committed) is struck off
-//! while a good one stands; what is on its server goes by the rule all the same.
+//! **The rule of deletion**: a copy is removed from the row or quarantined only while the wanted number of copies
+//! exist, each *verified* under this leader. A lost or stale copy is removed from the row as long as a good one exists,
+//! but its data on the server is still subject to the rule.
 
 use mooseng_types::{ChunkVersion, ServerId};
 
@@ -10,7 +10,7 @@ use mooseng_meta::Layout;
 
 use super::{ChunkView, CopyState, Job, Making, Settling, Standing};
 
-/// What people call the state of a chunk.
+/// The user-visible condition of a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Condition {
     /// No copy can be read.
@@ -19,16 +19,16 @@ pub(crate) enum Condition {
     Endangered,
     /// Fewer copies can be read than are wanted.
     UnderGoal,
-    /// More copies are there than are wanted, or one where none should be.
+    /// There are more copies than wanted, or one where none should be.
     OverGoal,
-    /// A copy may lack what was written before its server stopped, or parts do not go together.
+    /// A copy may lack data written before its server stopped, or the shards are inconsistent.
     InDoubt,
-    /// A copy is to be on another server.
+    /// A copy belongs on another server.
     Misplaced,
 }
 
 impl Condition {
-    /// All of them.
+    /// All conditions.
     pub(crate) const ALL: [Self; 6] =
         [Self::Missing, Self::Endangered, Self::UnderGoal, Self::OverGoal, Self::InDoubt, Self::Misplaced];
 }
@@ -38,87 +38,87 @@ impl Condition {
 pub(crate) struct Tally {
     /// Copies that its class wants.
     pub(crate) wanted: u8,
-    /// Copies that are whole, as new as they must be, and on servers that are there.
+    /// Copies that are intact, current and on servers that are up.
     pub(crate) live: u8,
-    /// What people call that, a bit for each [`Condition`].
+    /// A bit for each [`Condition`] that applies.
     conditions: u8,
 }
 
-/// What is done next about a chunk.
+/// The next repair step for a chunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Step {
-    /// The row is to count this copy, which is whole and verified.
+    /// Add this intact, verified copy to the row.
     Add {
         /// Its server.
         server: ServerId,
         /// Its version.
         version: ChunkVersion,
     },
-    /// Another server is to fetch a copy, from one of these.
+    /// Have another server fetch a copy from one of these sources.
     Fetch {
         /// Servers with good copies.
         sources: Vec<(ServerId, ChunkVersion)>,
     },
-    /// This server is to fetch its copy anew, which is in doubt or on a disk that is drained.
+    /// Have this server fetch its copy again, because it is in doubt or on a draining disk.
     Refetch {
         /// The server.
         server: ServerId,
         /// Servers with good copies.
         sources: Vec<(ServerId, ChunkVersion)>,
     },
-    /// These are to be verified.
+    /// Verify these replicas.
     Verify {
-        /// Copies and parts: the server, and the index of the part; 0 is a whole copy.
+        /// The server and shard index of each replica; index 0 is a full copy.
         copies: Vec<(ServerId, u8)>,
     },
-    /// Servers are to make parts of a chunk, or whole copies of its parts.
+    /// Have servers create shards of a chunk, or decode its shards into full copies.
     Make(Making),
-    /// The row is to count these in place of what it counts.
+    /// Replace the row's layout with this one.
     Reshape {
-        /// The version with which all of them were made.
+        /// The version of all replicas in the new layout.
         version: ChunkVersion,
-        /// Who has what.
+        /// The new layout.
         layout: Layout,
     },
-    /// The row is to count another server's part.
+    /// Point the row at another server's shard.
     MovePart {
-        /// Which part.
+        /// The shard index.
         index: u8,
         /// Its server.
         server: ServerId,
         /// Its version.
         version: ChunkVersion,
     },
-    /// Copies may differ: a version is to be given out to nobody.
+    /// Reserve a version that no writer gets, because the copies may differ.
     BeginSettle {
-        /// The last version that was given out.
+        /// The last granted version.
         granted: ChunkVersion,
     },
-    /// This server's copy is what the chunk holds, and is to take on the version that was given out for it.
+    /// Make this server's copy authoritative by having it adopt the reserved version.
     Settle {
         /// The server.
         server: ServerId,
         /// The version.
         version: ChunkVersion,
     },
-    /// All copies that are there are like the chosen one.
+    /// Finish reconciliation: all present copies match the chosen one.
     EndSettle {
         /// Their version.
         version: ChunkVersion,
     },
-    /// The row is not to count this server any more.
+    /// Remove this server from the row.
     Strike {
         /// The server.
         server: ServerId,
     },
-    /// These copies are to go into quarantine.
+    /// Quarantine these copies.
     Condemn {
         /// Their servers, indexes and versions.
         copies: Vec<(ServerId, u8, ChunkVersion)>,
     },
 }
 
-/// What comes first.
+/// The priority of a repair step.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Urgency {
     /// One copy is left, or none that the row counts.
@@ -129,12 +129,12 @@ pub(crate) enum Urgency {
     Doubt,
     /// A copy is in the wrong place.
     Misplaced,
-    /// There is too much.
+    /// There are surplus copies.
     TooMany,
 }
 
 impl Urgency {
-    /// All of them, the most urgent first.
+    /// All priorities, the most urgent first.
     pub(crate) const ALL: [Self; 5] =
         [Self::LastCopy, Self::TooFew, Self::Doubt, Self::Misplaced, Self::TooMany];
 }
@@ -156,13 +156,13 @@ impl Tally {
         Self { wanted: narrow(view.wanted), live: narrow(live), conditions }
     }
 
-    /// Of a chunk in parts.
+    /// Creates the tally of an erasure-coded chunk.
     pub(crate) fn with(wanted: usize, live: usize, conditions: impl Iterator<Item = Condition>) -> Self {
         let conditions = conditions.fold(0, |all, condition| all | 1 << condition as u8);
         Self { wanted: narrow(wanted), live: narrow(live), conditions }
     }
 
-    /// What people call it.
+    /// Returns the conditions that apply.
     pub(crate) fn conditions(self) -> impl Iterator<Item = Condition> {
         Condition::ALL.into_iter().filter(move |&condition| self.conditions & (1 << condition as u8) != 0)
     }
@@ -172,8 +172,8 @@ fn narrow(count: usize) -> u8 {
     u8::try_from(count).unwrap_or(u8::MAX)
 }
 
-/// How a chunk is, and the next step. `None` of a chunk of which nothing is committed: it has nothing to lose. A chunk that may be
-/// written takes no step: its writer says what became of its copies.
+/// Returns a chunk's tally and next step, or `None` if nothing is committed, since it then has nothing to lose. A
+/// leased chunk gets no step, because its writer reports what happened to its copies.
 pub(crate) fn assess(view: &ChunkView) -> Option<(Tally, Option<(Urgency, Step)>)> {
     if view.committed.raw() == 0 {
         return None;
@@ -202,11 +202,12 @@ pub(crate) fn assess(view: &ChunkView) -> Option<(Tally, Option<(Urgency, Step)>
     Some((tally, step.map(|step| (urgency(&step), step))))
 }
 
-/// Copies may differ in what was not committed, or in what a writer that died has left. Readers take the first good one of the
-/// row: that one is chosen, the others follow it, and nobody sees them differ meanwhile.
+/// Reconciles copies that may differ in uncommitted data, or in data that a dead writer left. Readers use the first
+/// good copy in the row, so that one is chosen and the others are rebuilt from it; no reader sees a difference
+/// meanwhile.
 fn settle(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<Step> {
     let &(first, _) = sources.first().filter(|_| view.granted.raw() < u32::MAX)?;
-    // One that is only away for a moment may be the one that readers have seen.
+    // A briefly absent copy may be the one that readers have seen.
     if view.counted.iter().any(|(_, state)| state.may_come()) {
         return None;
     }
@@ -219,14 +220,14 @@ fn settle(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<St
     let behind = view.counted.iter().find(|(server, _)| settled.iter().all(|(other, _)| other != server));
     Some(match behind {
         None => Step::EndSettle { version: view.granted },
-        // Whatever it comes back with is old by then: a writer must not be left with that copy alone.
+        // That copy will be stale when it returns, and a writer must not be left with only it.
         Some((server, CopyState::Lost | CopyState::Away(_))) => Step::Strike { server: *server },
         Some((server, _)) => Step::Refetch { server: *server, sources: settled },
     })
 }
 
-/// This copy becomes what the chunk holds. What it lacks will be nowhere: so it must be whole. Only one copy takes on a version, or two that
-/// differ would both pass for the chosen one.
+/// Makes this copy authoritative. It must be verified, because any data it lacks is lost. Only one copy adopts a
+/// version; otherwise two differing copies could both pass for the chosen one.
 fn settle_on(view: &ChunkView, server: ServerId, is_verified: bool) -> Step {
     let is_free =
         |it: &Settling| it.version == view.granted && it.chosen.is_none_or(|chosen| chosen == server);
@@ -237,17 +238,16 @@ fn settle_on(view: &ChunkView, server: ServerId, is_verified: bool) -> Step {
     }
 }
 
-/// The row counts no good copy that can be read. One that a server has beside those is taken in, unless a counted one may have what was
-/// written and not committed.
+/// Adopts an unlisted copy when the row has no good readable one, unless a listed copy may hold uncommitted data.
 fn adopt(view: &ChunkView) -> Option<Step> {
     let has_more = |state: &CopyState| matches!(state, CopyState::InDoubt { .. }) && !view.is_quiet();
     let is_hope = view.counted.iter().any(|(_, state)| state.may_come() || has_more(state));
     if is_hope { None } else { take_in(view, |_| true) }
 }
 
-/// No copy is good. The first one in doubt becomes what the chunk holds: each has all that a sync has covered, and nobody holds the lease,
-/// so nobody waits for the rest. An administrator may have chosen an older one. It takes on a version that nobody may write under.
-/// Then it is good, and [`settle`] has the others follow.
+/// Makes the first copy in doubt authoritative when none is good. Each has all synced data, and with no lease holder no
+/// client waits for the rest. An administrator may have chosen an older copy instead. The copy adopts a version under
+/// which no client may write. It is then good, and [`settle`] rebuilds the others.
 fn rescue(view: &ChunkView) -> Option<Step> {
     if view.granted.raw() == u32::MAX {
         return None;
@@ -260,8 +260,8 @@ fn rescue(view: &ChunkView) -> Option<Step> {
     Some(settle_on(view, server, is_verified))
 }
 
-/// No copy is good, and the damaged ones may have every block between them. The new copy goes to a server of the row if possible.
-/// On any other server it is adopted afterwards, which takes the committed version.
+/// Rebuilds a copy when none is good but the damaged ones may hold every block between them. The new copy goes to a
+/// server in the row if possible. On any other server it is adopted afterwards, which requires the committed version.
 fn salvage(view: &ChunkView) -> Option<Step> {
     let &(_, version) = view.salvage.sources.first()?;
     let sources = view.salvage.sources.clone();
@@ -272,7 +272,8 @@ fn salvage(view: &ChunkView) -> Option<Step> {
     }
 }
 
-/// The copy in doubt that readers are given. None while a server is only away: it may have been shut down in order, and have more.
+/// Returns the copy in doubt that readers get. Returns none while a server is only away, since it may have shut down
+/// cleanly and have more data.
 fn first_in_doubt(view: &ChunkView) -> Option<&(ServerId, CopyState)> {
     if view.counted.iter().any(|(_, state)| state.may_come()) {
         return None;
@@ -280,7 +281,7 @@ fn first_in_doubt(view: &ChunkView) -> Option<&(ServerId, CopyState)> {
     view.counted.iter().find(|(_, state)| matches!(state, CopyState::InDoubt { .. }))
 }
 
-/// A good copy beside those of the row that has what is committed, to be counted; first it is verified.
+/// Adds a good unlisted copy of the committed version to the row, verifying it first.
 fn take_in(view: &ChunkView, is_welcome: impl Fn(ServerId) -> bool) -> Option<Step> {
     let welcome = view.beside.iter().filter(|(server, _)| is_welcome(*server));
     let good = welcome.filter_map(|&(server, state)| match state {
@@ -293,14 +294,14 @@ fn take_in(view: &ChunkView, is_welcome: impl Fn(ServerId) -> bool) -> Option<St
     Some(if verified { Step::Add { server, version } } else { Step::Verify { copies: vec![(server, 0)] } })
 }
 
-/// There is a good copy that the row counts.
+/// Returns the next step for a chunk whose row has a good copy.
 fn improve(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<Step> {
     let (wanted, live) = (view.wanted, sources.len());
     let find = |test: fn(&CopyState) -> bool| {
         view.counted.iter().find(|(_, state)| test(state)).map(|(server, _)| *server)
     };
 
-    // What is lost there says nothing any more, and its server may be the one to get the copy again.
+    // A lost or stale copy is useless, and removing it lets its server receive the copy again.
     if let Some(server) = find(|state| matches!(state, CopyState::Lost | CopyState::Stale { .. })) {
         return Some(Step::Strike { server });
     }
@@ -321,14 +322,14 @@ fn improve(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<S
         return Some(Step::Refetch { server, sources });
     }
 
-    // Enough are there. From here on it is about taking away.
+    // There are enough copies, so the remaining steps remove surplus ones.
     if let Some(server) = find(|state| matches!(state, CopyState::Away(Standing::Gone))) {
         return (view.counted.len() > wanted).then_some(Step::Strike { server });
     }
     let good: Vec<ServerId> = sources.iter().map(|(server, _)| *server).collect();
     let staying = good.iter().filter(|server| !view.moves.leaving.contains(server)).count();
     if staying < wanted && staying < live {
-        // One that leaves goes when another has come.
+        // A leaving copy is removed only after its replacement exists.
         return take_in(view, |server| view.moves.welcome.contains(&server)).or_else(|| fetch(view, sources));
     }
     let surplus = if live > wanted { view.moves.first_to_go(&good) } else { None };
@@ -351,7 +352,7 @@ fn improve(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<S
     Some(Step::Condemn { copies })
 }
 
-/// A further copy, of what is committed.
+/// Returns the step that fetches another copy of the committed version.
 fn fetch(view: &ChunkView, mut sources: Vec<(ServerId, ChunkVersion)>) -> Option<Step> {
     sources.retain(|(_, version)| *version == view.committed);
     (view.is_quiet() && !sources.is_empty()).then_some(Step::Fetch { sources })
@@ -379,8 +380,9 @@ impl Step {
         )
     }
 
-    /// The same step, without what `jobs` leave for later because a server has no time. A step that makes parts stays whole, and what is left of
-    /// it waits for the job's end: asked earlier, other servers would make the same parts once more.
+    /// Returns this step without the work that `jobs` deferred because a server is busy. A step that creates shards is
+    /// kept intact, and its remainder waits for the job to end; otherwise other servers would create the same shards
+    /// again.
     pub(crate) fn given(mut self, jobs: &[Job]) -> Self {
         match &mut self {
             Self::Verify { copies } => {
@@ -393,7 +395,7 @@ impl Step {
         self
     }
 
-    /// Whether an order for `self` is still one for what is to be done now.
+    /// Whether the commands for `self` still cover the current step.
     pub(crate) fn covers(&self, now: &Self) -> bool {
         match (self, now) {
             (Self::Verify { copies }, Self::Verify { copies: left }) => {

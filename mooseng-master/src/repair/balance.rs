@@ -1,9 +1,9 @@
-//! Which copies go from fuller servers to emptier ones, and where to. It changes nothing itself: a copy that is to go is in the wrong place, and
-//! moves as any other does.
+//! Chooses which copies move from fuller servers to emptier ones. It changes nothing itself: a chosen copy counts as
+//! misplaced and moves like any other.
 //!
-//! A copy goes only if the server that it leaves is fuller by a stated number of percentage points, and is not the emptier of the two
-//! afterwards. So the sum of squares of what is used, each by the size of its server, falls with every move: it comes to an end, and
-//! nothing goes to and fro.
+//! A copy moves only if its source is fuller by a given number of percentage points, and does not end up emptier than
+//! the target. Every move thus reduces the sum of squared usage divided by server size, so balancing terminates and
+//! never oscillates.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,45 +14,45 @@ use mooseng_types::{CHUNK_SIZE, ServerId};
 use super::{Standing, Standings};
 use crate::registry::Registry;
 
-/// Steps of a forecast, at most.
+/// The maximum number of steps in a forecast.
 const FORECAST_STEPS: u64 = 10_000;
 
 /// How full a server is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Fill {
-    /// Bytes used, without what is in quarantine: that goes by itself.
+    /// The bytes used, excluding the quarantine, which expires by itself.
     pub(crate) used_bytes: u64,
     /// Its size.
     pub(crate) total_bytes: u64,
 }
 
-/// How full all servers are that take part.
+/// The utilization of all participating servers.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Fills(BTreeMap<ServerId, Fill>);
 
 /// A copy that goes to an emptier server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Transfer {
-    /// Where it is.
+    /// The source server.
     pub(crate) from: ServerId,
-    /// Where it will be.
+    /// The target server.
     pub(crate) to: ServerId,
     /// Its length.
     pub(crate) bytes: u64,
-    /// Given up then.
+    /// The time at which the transfer is abandoned.
     pub(crate) until: Duration,
 }
 
 impl Transfer {
-    /// Of a chunk with copies on the servers `counted` that wants so many, the copy need not go there: it has gone, or the server that it was to
-    /// go to has got one to make up for another that was lost.
+    /// Whether the transfer is no longer needed, for a chunk with copies on `counted` and a goal of `wanted`. Either
+    /// the copy has moved, or the target has received one to replace a lost copy.
     pub(crate) fn is_over(&self, counted: &[ServerId], wanted: usize) -> bool {
         !counted.contains(&self.from) || (counted.contains(&self.to) && counted.len() <= wanted)
     }
 }
 
 impl Fill {
-    /// In hundredths of a percent.
+    /// Returns the utilization in hundredths of a percent.
     fn share(self) -> u64 {
         let share = u128::from(self.used_bytes) * 10_000 / u128::from(self.total_bytes.max(1));
         u64::try_from(share).unwrap_or(u64::MAX)
@@ -60,12 +60,12 @@ impl Fill {
 }
 
 impl Fills {
-    /// These servers; one without a size takes no part.
+    /// Collects these servers, ignoring those of size zero.
     pub(crate) fn new(servers: impl Iterator<Item = (ServerId, Fill)>) -> Self {
         Self(servers.filter(|(_, fill)| fill.total_bytes > 0).collect())
     }
 
-    /// The servers that are there and take new copies.
+    /// Collects the servers that are up and accept new copies.
     pub(crate) fn of(registry: &Registry, standings: &Standings) -> Self {
         let takes_part = registry.iter().filter(|(server, known)| {
             known.mode == ServerMode::Normal && standings.of(*server) == Standing::Serving
@@ -76,15 +76,15 @@ impl Fills {
         }))
     }
 
-    /// These, in order.
+    /// Iterates over the servers in order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (ServerId, Fill)> {
         self.0.iter().map(|(server, fill)| (*server, *fill))
     }
 
-    /// How full they will be, if any copy may go to any server.
+    /// Returns the utilization after balancing, assuming that any copy may move to any server.
     pub(crate) fn balanced(&self, percent: u64) -> Self {
         let mut after = self.clone();
-        // In pieces that are small enough for the smallest server, and few enough to count.
+        // Move in pieces that are small enough for the smallest server, and few enough to simulate.
         let used = self.0.values().map(|fill| fill.used_bytes).fold(0, u64::saturating_add);
         let piece = CHUNK_SIZE.max(used / FORECAST_STEPS);
         for _ in 0..FORECAST_STEPS {
@@ -96,7 +96,7 @@ impl Fills {
         after
     }
 
-    /// A copy goes from one to another, or is on its way.
+    /// Accounts for a completed or pending transfer.
     pub(crate) fn transfer(&mut self, from: ServerId, to: ServerId, bytes: u64) {
         if let Some(fill) = self.0.get_mut(&from) {
             fill.used_bytes = fill.used_bytes.saturating_sub(bytes);
@@ -106,7 +106,7 @@ impl Fills {
         }
     }
 
-    /// Servers that are too full for some other one, the fullest first.
+    /// Returns the servers that are too full relative to some other one, the fullest first.
     pub(crate) fn overfull(&self, percent: u64) -> Vec<ServerId> {
         let Some(least) = self.0.values().map(|fill| fill.share()).min() else { return Vec::new() };
         let mut overfull: Vec<_> = self.0.iter().map(|(server, fill)| (fill.share(), *server)).collect();
@@ -115,7 +115,7 @@ impl Fills {
         overfull.into_iter().map(|(_, server)| server).collect()
     }
 
-    /// The emptiest server that `suits` and to which it is worth while to bring a copy of so many bytes.
+    /// Returns the emptiest server that `suits` accepts and to which moving a copy of this size is worthwhile.
     pub(crate) fn target(
         &self,
         from: ServerId,
@@ -125,7 +125,7 @@ impl Fills {
     ) -> Option<ServerId> {
         let source = *self.0.get(&from)?;
         let is_worth_while = |target: Fill| {
-            // Compared as products: a share that is rounded could make a copy come back.
+            // Compare products, because a rounded share could make a copy move back.
             let left = u128::from(source.used_bytes.saturating_sub(bytes)) * u128::from(target.total_bytes);
             let grown = u128::from(target.used_bytes.saturating_add(bytes)) * u128::from(source.total_bytes);
             source.share() > target.share() + percent * 100 && left >= grown
@@ -142,7 +142,7 @@ mod tests {
 
     use super::*;
 
-    /// What falls with every move, as a fraction of one denominator.
+    /// Returns the measure that every move reduces.
     fn imbalance(fills: &Fills) -> f64 {
         fills.0.values().map(|fill| (fill.used_bytes as f64).powi(2) / fill.total_bytes as f64).sum()
     }

@@ -1,7 +1,7 @@
-//! What is known of all chunks of a cell: how many copies each has, which are in trouble, which must be looked at again.
+//! The ledger of a cell's chunks: how many copies each has, which need repair, and which must be reassessed.
 //!
-//! It is the leader's own and begins empty. A row that changes and a server that tells something *mark* chunks; what concerns
-//! many of them is a *sweep*, done a part at a time.
+//! It is local to the leader and starts empty. A row change or a server report *marks* chunks. An event that affects
+//! many chunks starts a *sweep*, which runs incrementally.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -10,29 +10,29 @@ use mooseng_types::{ChunkId, ChunkVersion, Code, Part, ServerId};
 
 use super::{Condition, Rests, Standings, Tally, Transfer, Urgency};
 
-/// A chunk whose row changes all the time is looked at after this time, whatever later marks say.
+/// The longest delay before a constantly changing chunk is assessed, regardless of later marks.
 const PUT_OFF_MAX: Duration = Duration::from_secs(5);
 
-/// For so long after somebody has asked to write a chunk it is not cut into parts.
+/// How long a chunk is not erasure-coded after a write request.
 const WHOLE_FOR: Duration = Duration::from_secs(30);
 
-/// Chunks to be looked at, in order.
+/// A range of chunks to assess, in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Sweep {
     /// All rows from this one on.
     Rows(ChunkId),
-    /// All that a server has or should have, behind this.
+    /// All replicas that a server has or should have, after this one.
     Server(ServerId, Option<Part>),
     /// All rows from this one on, because time has passed: nothing is known to be wrong with any of them.
     Ageing(ChunkId),
 }
 
-/// A chunk that is to be looked at.
+/// A pending assessment of a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Mark {
-    /// What servers tell of it is as new as its row from this time on.
+    /// The time from which server reports are as current as the row.
     pub(crate) ripe: Duration,
-    /// When it is looked at all the same.
+    /// The time at which the chunk is assessed regardless.
     latest: Duration,
 }
 
@@ -45,9 +45,9 @@ impl Mark {
 /// The ledger.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    /// How the servers stand, as of the last look.
+    /// The standing of each server at the last check.
     pub(crate) standings: Standings,
-    /// The chunks that somebody writes and that need rest.
+    /// The actively written chunks that must be quiesced.
     pub(crate) rests: Rests,
     /// Copies that go to emptier servers.
     pub(crate) transfers: BTreeMap<ChunkId, Transfer>,
@@ -55,7 +55,7 @@ pub(crate) struct Ledger {
     /// Chunks by copies wanted and live.
     matrix: BTreeMap<(u8, u8), u64>,
     listed: BTreeMap<Condition, BTreeSet<ChunkId>>,
-    /// Chunks of which no row tells and that are not about to be deleted, on some server.
+    /// Chunks on some server that have no row and are not about to be deleted.
     unknown: BTreeSet<ChunkId>,
     todo: BTreeMap<Urgency, BTreeSet<ChunkId>>,
     urgent: BTreeMap<ChunkId, Urgency>,
@@ -63,43 +63,43 @@ pub(crate) struct Ledger {
     due: BTreeMap<ChunkId, Mark>,
     by_time: BTreeSet<(Duration, ChunkId)>,
     sweeps: VecDeque<Sweep>,
-    /// All rows have been looked at in this leader's time.
+    /// Whether all rows have been assessed under this leader.
     complete: bool,
-    /// Versions that were given out to nobody in this leader's time.
+    /// The versions that this leader has reserved for repair.
     settling: BTreeMap<ChunkId, Settling>,
-    /// Chunks in parts that somebody wants to write, until then.
+    /// Erasure-coded chunks that a client wants to write, with the expiry of that request.
     wanted_whole: BTreeMap<ChunkId, Duration>,
-    /// What an administrator has chosen for chunks without a good copy.
+    /// The copies that an administrator has chosen for chunks without a good one.
     accepted: BTreeMap<ChunkId, ServerId>,
 }
 
-/// A version that was given out to nobody: to settle what copies may differ in, or to give a chunk another layout. All that is made under it must
-/// go together, whatever becomes of the file and its class meanwhile: so this is how it was then.
+/// A version reserved for repair, to reconcile differing copies or to change a chunk's layout. All replicas created
+/// under it must be consistent even if the file or its class changes, so the parameters are fixed at reservation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Settling {
     pub(crate) version: ChunkVersion,
-    /// So many bytes the chunk had.
+    /// The length of the chunk at that time.
     pub(crate) length_bytes: u64,
     /// The code that was wanted, if any.
     pub(crate) code: Option<Code>,
-    /// Whose copy was told to take the version on. It may have done so though nobody has heard of it.
+    /// The server that was commanded to adopt the version. It may have done so without reporting it yet.
     pub(crate) chosen: Option<ServerId>,
 }
 
 impl Ledger {
-    /// Begins anew: another master led until now.
+    /// Resets the ledger when this master becomes leader.
     pub(crate) fn begin(&mut self) {
         *self = Self::default();
         self.sweep_rows();
     }
 
-    /// Some chunk needs help before copies move for any other reason, or may need it.
+    /// Whether some chunk needs, or may need, repair before copies move for any other reason.
     pub(crate) fn is_in_danger(&self) -> bool {
         let urgent = [Condition::Missing, Condition::Endangered, Condition::UnderGoal, Condition::InDoubt];
         !self.is_complete() || urgent.into_iter().any(|condition| self.count(condition) > 0)
     }
 
-    /// A chunk is to be looked at, not before `at`. Of two marks the later one counts, but none puts it off for ever.
+    /// Schedules an assessment of a chunk, not before `at`. The later of two marks applies, but the delay is bounded.
     pub(crate) fn mark(&mut self, chunk: ChunkId, at: Duration) {
         let mark = self.due.entry(chunk).or_insert(Mark { ripe: at, latest: at + PUT_OFF_MAX });
         self.by_time.remove(&(mark.due(), chunk));
@@ -107,41 +107,41 @@ impl Ledger {
         self.by_time.insert((mark.due(), chunk));
     }
 
-    /// All rows are to be looked at: what is wanted may have changed.
+    /// Schedules a sweep of all rows, because goals may have changed.
     pub(crate) fn sweep_rows(&mut self) {
         self.sweeps.retain(|sweep| !matches!(sweep, Sweep::Rows(_)));
         self.sweeps.push_back(Sweep::Rows(ChunkId::from_raw(0)));
     }
 
-    /// All rows are to be looked at because time has passed; unless they are already.
+    /// Schedules a periodic sweep of all rows, unless one is pending.
     pub(crate) fn sweep_aged(&mut self) {
         if !self.sweeps.iter().any(|sweep| matches!(sweep, Sweep::Ageing(_))) {
             self.sweeps.push_back(Sweep::Ageing(ChunkId::from_raw(0)));
         }
     }
 
-    /// All that a server has or should have is to be looked at.
+    /// Schedules a sweep of all replicas that a server has or should have.
     pub(crate) fn sweep_server(&mut self, server: ServerId) {
         self.sweeps.retain(|sweep| !matches!(sweep, Sweep::Server(other, _) if *other == server));
         self.sweeps.push_back(Sweep::Server(server, None));
     }
 
-    /// Whether a chunk will be looked at because something has happened to it.
+    /// Whether a chunk is marked for assessment.
     pub(crate) fn is_marked(&self, chunk: ChunkId) -> bool {
         self.due.contains_key(&chunk)
     }
 
-    /// Whether the row of a chunk has changed so lately that servers have yet to tell of its copies.
+    /// Whether a chunk's row changed so recently that servers have yet to report its copies.
     pub(crate) fn awaits_report(&self, chunk: ChunkId, now: Duration) -> bool {
         self.due.get(&chunk).is_some_and(|mark| mark.ripe > now)
     }
 
-    /// The sweep that is on, taken out; the caller puts back what is left of it.
+    /// Removes and returns the current sweep. The caller puts back the remainder.
     pub(crate) fn take_sweep(&mut self) -> Option<Sweep> {
         self.sweeps.pop_front()
     }
 
-    /// What is left of a sweep is done later, after the others; `None` if nothing is.
+    /// Queues the remainder of a sweep behind the others. `left` is `None` if the sweep is finished.
     pub(crate) fn swept(&mut self, sweep: Sweep, left: Option<Sweep>) {
         match left {
             Some(left) => self.sweeps.push_back(left),
@@ -149,7 +149,7 @@ impl Ledger {
         }
     }
 
-    /// Up to `limit` marked chunks that are due.
+    /// Removes and returns up to `limit` marked chunks that are due.
     pub(crate) fn take_due(&mut self, now: Duration, limit: usize) -> Vec<(ChunkId, Mark)> {
         let mut taken = Vec::new();
         while taken.len() < limit
@@ -162,36 +162,37 @@ impl Ledger {
         taken
     }
 
-    /// A version of a chunk was given out to nobody.
+    /// Records a version reserved for the repair of a chunk.
     pub(crate) fn settle(&mut self, chunk: ChunkId, settling: Settling) {
         self.settling.insert(chunk, settling);
     }
 
-    /// A server is told to take on the version that its chunk is settled by.
+    /// Records the server that was commanded to adopt the chunk's reserved version.
     pub(crate) fn choose(&mut self, chunk: ChunkId, server: ServerId) {
         if let Some(settling) = self.settling.get_mut(&chunk) {
             settling.chosen = Some(server);
         }
     }
 
-    /// The version by which a chunk is being settled, or gets another layout.
+    /// Returns the version reserved for reconciling a chunk or changing its layout.
     pub(crate) fn settling(&self, chunk: ChunkId) -> Option<Settling> {
         self.settling.get(&chunk).copied()
     }
 
-    /// Somebody waits to write a chunk that is in parts: it is to be whole, and to stay so for a while.
+    /// Records that a client waits to write an erasure-coded chunk, which must be decoded into full copies and stay so
+    /// for a while.
     pub(crate) fn want_whole(&mut self, chunk: ChunkId, now: Duration) {
         if self.wanted_whole.insert(chunk, now + WHOLE_FOR).is_none() {
             self.mark(chunk, now);
         }
     }
 
-    /// Whether somebody has wanted that lately.
+    /// Whether a client recently needed the chunk as full copies.
     pub(crate) fn is_wanted_whole(&self, chunk: ChunkId) -> bool {
         self.wanted_whole.contains_key(&chunk)
     }
 
-    /// Forgets the writers of a while ago.
+    /// Drops expired write requests.
     pub(crate) fn forget_writers(&mut self, now: Duration) {
         let over: Vec<ChunkId> =
             self.wanted_whole.iter().filter(|(_, until)| **until <= now).map(|(chunk, _)| *chunk).collect();
@@ -201,22 +202,23 @@ impl Ledger {
         }
     }
 
-    /// A chunk has nothing to settle any more.
+    /// Ends the reconciliation of a chunk.
     pub(crate) fn settled(&mut self, chunk: ChunkId) {
         self.settling.remove(&chunk);
     }
 
-    /// A chunk without a good copy is to be what this server has of it.
+    /// Makes this server's copy authoritative for a chunk without a good copy.
     pub(crate) fn accept(&mut self, chunk: ChunkId, server: ServerId) {
         self.accepted.insert(chunk, server);
     }
 
-    /// Whose copy was chosen.
+    /// Returns the server whose copy was accepted.
     pub(crate) fn accepted(&self, chunk: ChunkId) -> Option<ServerId> {
         self.accepted.get(&chunk).copied()
     }
 
-    /// How a chunk is, and how urgent what is to be done about it; `None`: it does not count, or nothing is to be done.
+    /// Records a chunk's tally, or `None` if it is not counted, and the urgency of its next step, or `None` if there is
+    /// none.
     pub(crate) fn note(&mut self, chunk: ChunkId, tally: Option<Tally>, urgency: Option<Urgency>) {
         if tally.is_none_or(|tally| tally.live > 0) {
             self.accepted.remove(&chunk);
@@ -249,7 +251,7 @@ impl Ledger {
         self.unknown.remove(&chunk);
     }
 
-    /// Servers have this chunk, and no row tells of it.
+    /// Records a chunk that servers have but that has no row.
     pub(crate) fn note_unknown(&mut self, chunk: ChunkId, urgency: Option<Urgency>) {
         self.note(chunk, None, urgency);
         self.unknown.insert(chunk);
@@ -271,14 +273,14 @@ impl Ledger {
         }
     }
 
-    /// Chunks about which something is to be done, in one urgency, behind `after`.
+    /// Returns the chunks after `after` that need work of this urgency.
     pub(crate) fn todo(&self, urgency: Urgency, after: Option<ChunkId>) -> impl Iterator<Item = ChunkId> {
         use std::ops::Bound::{Excluded, Unbounded};
         let from = after.map_or(Unbounded, Excluded);
         self.todo.get(&urgency).into_iter().flat_map(move |list| list.range((from, Unbounded)).copied())
     }
 
-    /// How many chunks wait for something to be done.
+    /// Returns the number of chunks that need work.
     pub(crate) fn todo_len(&self) -> usize {
         self.urgent.len()
     }
@@ -288,7 +290,7 @@ impl Ledger {
         self.matrix.iter().map(|(cell, count)| (*cell, *count))
     }
 
-    /// The chunks in a condition, behind `after`.
+    /// Returns the chunks after `after` that are in a condition.
     pub(crate) fn listed(
         &self,
         condition: Condition,
@@ -304,22 +306,22 @@ impl Ledger {
         self.listed.get(&condition).map_or(0, BTreeSet::len) as u64
     }
 
-    /// How many chunks servers have of which no row tells.
+    /// Returns the number of chunks that servers have but that have no row.
     pub(crate) fn unknown(&self) -> u64 {
         self.unknown.len() as u64
     }
 
-    /// Whether every row has been looked at in this leader's time, and all that concerns many of them since.
+    /// Whether every row has been assessed under this leader, and only periodic sweeps are pending.
     pub(crate) fn is_complete(&self) -> bool {
         self.complete && self.sweeps.iter().all(|sweep| matches!(sweep, Sweep::Ageing(_)))
     }
 
-    /// How many marked chunks have yet to be looked at.
+    /// Returns the number of marked chunks.
     pub(crate) fn marked_len(&self) -> usize {
         self.due.len()
     }
 
-    /// Whether there is something to look at.
+    /// Whether an assessment is due.
     pub(crate) fn is_due(&self, now: Duration) -> bool {
         let is_marked = self.by_time.first().is_some_and(|(at, _)| *at <= now);
         is_marked || !self.sweeps.is_empty() || self.rests.is_holding()

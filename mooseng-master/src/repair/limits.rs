@@ -1,4 +1,4 @@
-//! How patient and how eager repair is.
+//! The delays and concurrency limits of repair.
 
 use std::time::Duration;
 
@@ -7,22 +7,22 @@ use mooseng_types::Tuning;
 /// The cluster's limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// What an administrator can change; where he has not, this holds.
+    /// The defaults of the settings that an administrator can change.
     pub tuning: Tuning,
-    /// Of a server that has been silent for this long, copies of chunks that would have one left without it, or none, are lost; if
-    /// not sooner, by the setting for all chunks.
+    /// The silence after which a server's copies count as lost for chunks with at most one other copy. The general
+    /// delay applies if it is shorter.
     pub patience_in_danger: Duration,
-    /// Rows and reports come on different ways: a chunk whose row has changed is looked at after this time.
+    /// The delay before a chunk is assessed after its row changes, because rows and reports arrive separately.
     pub report_lag: Duration,
-    /// A job that has come to nothing within this time is given again.
+    /// A job without a result after this time is reissued.
     pub job_timeout: Duration,
     /// Copies that one server may fetch, or be the source of, at a time.
     pub fetches: usize,
-    /// Bytes that one server may fetch, or be the source of, at a time; one copy may always be.
+    /// Bytes that one server may fetch, or be the source of, at a time. One copy is always allowed.
     pub fetch_bytes: u64,
     /// Copies that one server may verify at a time.
     pub verifications: usize,
-    /// Copies that one server may be told to put into quarantine at a time.
+    /// Copies that one server may be commanded to quarantine at a time.
     pub removals: usize,
     /// How long a copy of a chunk that the masters do not know can be restored from quarantine, in seconds.
     pub quarantine_unknown_s: u64,

@@ -1,4 +1,4 @@
-//! Which copies are in the wrong place, and where they would be in the right one.
+//! Finds misplaced copies and the servers to which they should move.
 
 use std::collections::BTreeSet;
 
@@ -12,23 +12,24 @@ use crate::registry::{KnownServer, Registry};
 /// Copies that are not where they should be.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Moves {
-    /// Servers of good copies that the row counts and that are to be elsewhere.
+    /// Servers of good listed copies that must move elsewhere.
     pub(crate) leaving: Vec<ServerId>,
-    /// Servers of good copies that the row counts and that stay there, on another disk.
+    /// Servers of good listed copies that move to another disk of the same server.
     pub(crate) inside: Vec<ServerId>,
-    /// Servers of good copies beside those of the row that may take their place.
+    /// Servers of good unlisted copies that may replace the leaving ones.
     pub(crate) welcome: Vec<ServerId>,
-    /// Servers of good copies that do least for the goal: where there are too many, these go first.
+    /// Servers of the good copies that contribute least to the goal. Surplus is removed from these first.
     pub(crate) spare: Vec<ServerId>,
-    /// Nobody is leaving but copies that the goal wants on other servers: they move only to such.
+    /// Whether copies leave only because the goal wants other servers. They then move only to matching ones.
     pub(crate) only_right: bool,
-    /// The copy that leaves goes to this server and to no other.
+    /// The only server to which the leaving copy may move.
     pub(crate) to: Option<ServerId>,
 }
 
 impl Moves {
-    /// Of a chunk with good copies on the servers `counted`, and beside those on `beside`; of those `drained`, the copy lies on a disk that
-    /// is drained. Whether a server is up does not count: what is up changes from moment to moment, and a move waits for its target.
+    /// Returns the moves of a chunk with good listed copies on `counted` and unlisted ones on `beside`; those on
+    /// `drained` are on draining disks. Liveness is ignored, because it changes constantly and a move waits for its
+    /// target.
     pub(crate) fn of(
         goal: &Goal,
         counted: &[ServerId],
@@ -39,7 +40,7 @@ impl Moves {
         let mode = |server: &ServerId| registry.get(*server).map(|known| known.mode);
         let is_drained =
             |server: &ServerId| mode(server) == Some(ServerMode::Draining) || drained.contains(server);
-        // The shortest way is to another disk of the same server.
+        // The cheapest move is to another disk of the same server.
         let stays = |server: &ServerId| {
             mode(server) != Some(ServerMode::Draining)
                 && registry.get(*server).is_some_and(KnownServer::has_room_for_a_chunk)
@@ -75,7 +76,7 @@ impl Moves {
         Self { leaving, only_right, ..moves }
     }
 
-    /// Where nothing else is to move, a copy may go to an emptier server.
+    /// Adds a balancing transfer if nothing else must move.
     pub(crate) fn or_transfer(
         self,
         transfer: Option<&Transfer>,
@@ -93,14 +94,15 @@ impl Moves {
         Self { leaving: vec![transfer.from], welcome, to: Some(transfer.to), only_right: false, ..self }
     }
 
-    /// Of `good` copies one too many: the one to go.
+    /// Returns which of the `good` copies to remove when there is one too many.
     pub(crate) fn first_to_go(&self, good: &[ServerId]) -> Option<ServerId> {
         let listed = self.leaving.iter().chain(&self.spare).find(|server| good.contains(server));
         listed.or(good.last()).copied()
     }
 }
 
-/// Whether a chunk with copies on `counted` is as well off, by its goal and by what may fail at once, when one goes `from` a server `to` another.
+/// Whether moving a copy `from` one server `to` another keeps the goal and the failure domain spread of a chunk on
+/// `counted` at least as good.
 pub(crate) fn is_no_worse(
     goal: &Goal,
     counted: &[ServerId],
@@ -121,8 +123,8 @@ pub(crate) fn is_no_worse(
     is_spread && kept(goal, &after, registry).len() >= kept(goal, counted, registry).len()
 }
 
-/// The same of a chunk in parts, when the one with this index goes to another server: not more are lost with a region, a rack or a host than
-/// before, or no more than can be.
+/// Whether moving the shard with this index keeps the placement at least as good: losing a region, rack or host loses
+/// no more shards than before, or no more than the code tolerates.
 pub(crate) fn is_part_no_worse(
     goal: &Goal,
     code: Code,
@@ -157,7 +159,7 @@ pub(crate) fn is_part_no_worse(
     is_spread && right(&after) >= right(counted)
 }
 
-/// As placement sees them, were they up, empty and idle.
+/// Returns the servers as placement candidates that are up, empty and idle.
 fn candidates<'a>(servers: &[ServerId], registry: &'a Registry) -> Vec<Candidate<'a>> {
     let candidate = |server: &ServerId| {
         let candidate = registry.get(*server)?.candidate(*server);
@@ -166,7 +168,7 @@ fn candidates<'a>(servers: &[ServerId], registry: &'a Registry) -> Vec<Candidate
     servers.iter().filter_map(candidate).collect()
 }
 
-/// Those of the servers that count for the goal.
+/// Returns the servers that count toward the goal.
 fn kept(goal: &Goal, servers: &[ServerId], registry: &Registry) -> Vec<ServerId> {
     let taken = candidates(servers, registry);
     let ask =
@@ -174,7 +176,7 @@ fn kept(goal: &Goal, servers: &[ServerId], registry: &Registry) -> Vec<ServerId>
     choose(&ask).kept.iter().map(|kept| kept.server).collect()
 }
 
-/// How many more copies find a right server among `others`.
+/// Returns how many more copies find a matching server among `others`.
 fn placed(goal: &Goal, taken: &[ServerId], others: &[ServerId], registry: &Registry) -> usize {
     let (taken, others) = (candidates(taken, registry), candidates(others, registry));
     let ask = Ask {
@@ -203,7 +205,7 @@ mod tests {
         raw.iter().copied().map(server).collect()
     }
 
-    /// Servers numbered from 1 on: their label and mode.
+    /// Returns a registry of servers numbered from 1, each with a label and a mode.
     fn registry(list: &[(&str, ServerMode)]) -> Registry {
         let row = |(at, (label, mode)): (u32, &(&str, ServerMode))| ServerRow {
             server: server(at),

@@ -1,11 +1,13 @@
-//! Chunks in parts, and those that are to be: what is wrong with one, and the next step towards what is wanted.
+//! Assesses chunks that are or should be erasure-coded, and determines the next step toward their goal.
 //!
-//! A part is written once and never changes (RFC 0014). A part that is lost is made again under the version that all of them have. A chunk
-//! gets another layout under a new version, which is given out to nobody: all of it is made of what is committed, and then one entry of the
-//! log puts it in the place of what there was. Until then that is in use, and a writer who comes meanwhile makes the new version void.
+//! A shard is written once and never changes (see `docs/design/erasure-coding.md`). A lost shard is rebuilt under the
+//! common version of its stripe. A layout change uses a reserved version that no writer gets: all new replicas are
+//! built from the committed data, and one log entry then replaces the old layout. Until then the old layout is in use,
+//! and a new writer voids the reserved version.
 //!
-//! Servers check each part against its checksums. Whether parts go together is seen here, by what stands for each: those that are made do
-//! before they take the place of anything, and those that are in use do after each pass over them. One that does not fit goes into quarantine.
+//! Servers verify each shard against its checksums. This module checks the shards against each other by their sketches:
+//! new shards before they replace anything, and shards in use after each scrub pass. An inconsistent shard is
+//! quarantined.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,76 +18,78 @@ use mooseng_types::{ChunkVersion, Code, Goal, ServerId};
 use super::view::Salvage;
 use super::{Condition, CopyState, Settling, Standing, Step, Tally, Urgency};
 
-/// All that a decision about a chunk with parts is made of.
+/// All inputs of a decision about a chunk with shards.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct PartsView {
-    /// The code that is wanted now; `None`: whole copies are.
+    /// The currently wanted code, or `None` for full copies.
     pub(crate) wanted: Option<Code>,
-    /// Whole copies that are wanted where any are.
+    /// The number of full copies wanted when the chunk is not erasure-coded.
     pub(crate) copies_wanted: usize,
-    /// The code of its parts; `None`: the row counts whole copies.
+    /// The current code, or `None` if the row lists full copies.
     pub(crate) code: Option<Code>,
-    /// The last version whose bytes are the file's.
+    /// The last committed version.
     pub(crate) committed: ChunkVersion,
-    /// The last version that was given out.
+    /// The last granted version.
     pub(crate) granted: ChunkVersion,
-    /// Somebody may write it.
+    /// Whether a session holds the write lease.
     pub(crate) leased: bool,
-    /// A writer has died: what it wrote may be on one copy and not on another.
+    /// Whether a writer has died, so that its data may be on some copies only.
     pub(crate) differs: bool,
-    /// Somebody may write the patch over it, or has left that uneven: until it is at rest the parts stay.
+    /// Whether the chunk's patch is leased or its copies may differ. The shards stay until the patch is quiescent.
     pub(crate) is_patched_now: bool,
-    /// The version that this leader has given out to nobody, and what was wanted then.
+    /// The version that this leader has reserved, and the goal at that time.
     pub(crate) settling: Option<Settling>,
-    /// What the row counts, in its order: copies, or parts from 1 on.
+    /// The replicas listed in the row, in its order: copies, or shards from index 1.
     pub(crate) counted: Vec<(ServerId, CopyState)>,
-    /// What servers have beside that, each with its index.
+    /// The unlisted replicas that servers have, each with its index.
     pub(crate) beside: Vec<(ServerId, u8, CopyState)>,
-    /// Servers that are to have nothing any more.
+    /// Servers whose replicas must move away.
     pub(crate) leaving: Vec<ServerId>,
-    /// Parts that go to another disk of their server.
+    /// Shards that move to another disk of their server.
     pub(crate) inside: Vec<u8>,
-    /// Where nothing else is to move, the part of this server goes to that one, which is emptier.
+    /// A balancing transfer of one server's shard to an emptier server, if nothing else must move.
     pub(crate) transfer: Option<(ServerId, ServerId)>,
-    /// What stands for each part that was read and matched: on which server, which index, which version.
+    /// The sketch of each verified shard, by server, index and version.
     pub(crate) sketches: BTreeMap<(ServerId, u8, ChunkVersion), Sketch>,
-    /// Servers that may have a part.
+    /// The number of servers that can hold a shard.
     pub(crate) places: usize,
-    /// What its damaged shards offer.
+    /// The salvage options from its damaged shards.
     pub(crate) salvage: Salvage,
 }
 
-/// What pieces of a chunk are made of.
+/// The source from which replicas are built.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Origin {
-    /// Any of these whole copies.
+    /// Any of these full copies.
     Copies(Vec<ServerId>),
-    /// As many of these parts as there are data parts. Damaged shards, which the order lists as well, make up for any shortfall.
+    /// As many of these shards as there are data shards. Damaged shards, which the command also lists, make up for any
+    /// shortfall.
     Parts(Vec<(ServerId, u8)>),
 }
 
-/// Pieces that are to be made on other servers.
+/// Replicas to be built on other servers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Making {
-    /// Which parts; a whole copy is 0, and may be there several times.
+    /// The shard indexes. A full copy is 0 and may occur several times.
     pub(crate) indexes: Vec<u8>,
     /// The version that they get.
     pub(crate) version: ChunkVersion,
-    /// The code of the parts, of those that are made or of those that they are made of.
+    /// The code of the shards being built, or of the source shards.
     pub(crate) code: Code,
-    /// What they are made of.
+    /// The source replicas.
     pub(crate) origin: Origin,
-    /// The version of that.
+    /// The version of the source replicas.
     pub(crate) made_of: ChunkVersion,
-    /// The server that gets it; `None`: any that has none.
+    /// The target server, or `None` for any server without a replica.
     pub(crate) to: Option<ServerId>,
-    /// In place of what that server has.
+    /// Whether the result replaces that server's existing replica.
     pub(crate) replaces: bool,
 }
 
 impl PartsView {
-    /// The version under which the chunk is made anew. Parts are never written. Of copies that were alike and at rest when the version was given
-    /// out, it is the next one after what is committed. Parts of two codes do not go together, so each code has a version of its own.
+    /// Returns the version under which the new layout is built. Shards are never written. For copies that were
+    /// identical and quiescent at reservation, it directly follows the committed version. Shards of different codes do
+    /// not combine, so each code has its own version.
     fn making(&self) -> Option<ChunkVersion> {
         let settling = self.settling?;
         let goes_on = match self.code {
@@ -93,37 +97,37 @@ impl PartsView {
             None => self.committed.next() == self.granted && settling.code == self.wanted,
         };
         let is_untouched = !self.leased && !self.differs && goes_on;
-        // A copy that took the version on is not what the parts are made of.
+        // A copy that has adopted the version is not a valid source for the shards.
         let is_free = settling.version == self.granted && settling.chosen.is_none();
         let is_new = self.committed < self.granted && is_free;
         (is_untouched && is_new).then_some(settling.version)
     }
 
-    /// The indexes of what the row counts: parts from 1 on, or whole copies.
+    /// Returns the indexes of the listed replicas: shards from 1, or 0 for full copies.
     fn indexes(&self) -> impl Iterator<Item = u8> {
         let is_coded = self.code.is_some();
         (1..=u8::MAX).map(move |index| if is_coded { index } else { 0 })
     }
 
-    /// The good ones that the row counts, each with its index.
+    /// Returns the good listed replicas, each with its index.
     fn good(&self) -> impl Iterator<Item = (ServerId, u8)> {
         let good = |(_, (_, state)): &(u8, &(ServerId, CopyState))| matches!(state, CopyState::Good { .. });
         self.indexes().zip(&self.counted).filter(good).map(|(index, (server, _))| (*server, index))
     }
 
-    /// Whether the row counts a good part with this index that stays where it is. Another one of it is left over.
+    /// Whether the row lists a good shard with this index that is not moving. Any duplicate of it is surplus.
     pub(crate) fn is_in_place(&self, index: u8) -> bool {
         self.code.is_some()
             && self.good().any(|(server, other)| other == index && !self.leaving.contains(&server))
     }
 
-    /// As [`Self::beside`] of the committed version, on servers that have no other part in use.
+    /// Like [`Self::beside`] for the committed version, limited to servers with no other shard in use.
     fn spare(&self, index: u8) -> impl Iterator<Item = (ServerId, bool)> {
         self.beside(index, self.committed)
             .filter(|(server, _)| self.good().all(|(other, _)| other != *server))
     }
 
-    /// The parts that are of no use, or on servers that stand so badly.
+    /// Returns the shards that are unusable, or whose server's standing is `patience` or worse.
     fn lost(&self, patience: Standing) -> Vec<u8> {
         let is_lost = |state: &CopyState| match state {
             CopyState::Good { .. } => false,
@@ -137,7 +141,8 @@ impl PartsView {
             .collect()
     }
 
-    /// Whether the parts go together that these servers have, each its own in the order of the indexes; `None` if not all of them are known.
+    /// Checks the shards on these servers, given in index order, for consistency. Returns `None` if a sketch is
+    /// missing.
     fn agreement(&self, code: Code, servers: &[ServerId], version: ChunkVersion) -> Option<Agreement> {
         let sketch =
             |(index, server): (u8, &ServerId)| self.sketches.get(&(*server, index, version)).copied();
@@ -145,8 +150,8 @@ impl PartsView {
         compare(code.data().into(), code.parity().into(), &sketches?).ok()
     }
 
-    /// Which server is to be counted for which part, of those that were made under a new version: each server for one, and as many parts as
-    /// can be. A server that had another part to make before may have several.
+    /// Matches the shards built under a new version to distinct servers, covering as many shards as possible. A server
+    /// may have several if it was assigned another shard earlier.
     pub(crate) fn spread(&self, version: ChunkVersion) -> BTreeMap<u8, (ServerId, bool)> {
         let parts: BTreeSet<u8> =
             self.beside.iter().map(|(_, index, _)| *index).filter(|index| *index > 0).collect();
@@ -157,7 +162,7 @@ impl PartsView {
         of_server.into_iter().map(|(server, (index, verified))| (index, (server, verified))).collect()
     }
 
-    /// Finds a server for a part; one that is taken if what it is taken for finds another (an augmenting path).
+    /// Finds a server for a shard, reassigning an already matched shard if necessary (an augmenting path).
     fn find_server(
         &self,
         index: u8,
@@ -180,7 +185,7 @@ impl PartsView {
         })
     }
 
-    /// A good piece beside those of the row, and whether it was verified. Of several a verified one.
+    /// Returns the servers with a good unlisted replica of this index and version, and whether each is verified.
     fn beside(&self, index: u8, version: ChunkVersion) -> impl Iterator<Item = (ServerId, bool)> {
         self.beside.iter().filter_map(move |&(server, other, state)| match state {
             CopyState::Good { version: has, verified } if other == index && has == version => {
@@ -191,8 +196,8 @@ impl PartsView {
     }
 }
 
-/// These parts, those together of whose servers the same is asked, with what that is. A chunk may have parts of another code than its class
-/// asks for by now: nothing is asked of their servers.
+/// Groups these shards by their placement requirement. Shards of a code that the class no longer asks for have no
+/// requirement.
 pub(crate) fn asked_alike(goal: &Goal, indexes: Vec<u8>) -> Vec<(Goal, Vec<u8>)> {
     let (mut groups, mut left) = (Vec::new(), indexes);
     while let Some(first) = left.first().copied() {
@@ -205,7 +210,7 @@ pub(crate) fn asked_alike(goal: &Goal, indexes: Vec<u8>) -> Vec<(Goal, Vec<u8>)>
     groups
 }
 
-/// How a chunk in parts is, and the next step.
+/// Returns the tally and next step of an erasure-coded chunk.
 pub(crate) fn assess_parts(view: &PartsView, code: Code) -> (Tally, Option<(Urgency, Step)>) {
     let good: Vec<(ServerId, u8)> = view.good().collect();
     let (live, needed, all) = (good.len(), usize::from(code.data()), usize::from(code.parts()));
@@ -231,7 +236,7 @@ pub(crate) fn assess_parts(view: &PartsView, code: Code) -> (Tally, Option<(Urge
     let lost = view.lost(patience);
     let step = match () {
         () if let Agreement::AllBut(part) = agreement => expose(view, part),
-        // Somebody may wait to write it, and there may be no server for what is lost.
+        // A client may be waiting to write the chunk, and there may be no server for the lost shards.
         () if !is_wanted && live >= needed => join(view, code, good),
         () if !lost.is_empty() => replace(view, code, &lost, soon, good),
         () if live < needed => None,
@@ -248,13 +253,13 @@ pub(crate) fn assess_parts(view: &PartsView, code: Code) -> (Tally, Option<(Urge
     (tally, step.map(|step| (urgency, step)))
 }
 
-/// The next step of a chunk in whole copies, for which `next` is to be done as long as nothing is said of parts.
+/// Returns the next step of a chunk in full copies. `next` is the step that applies if shards are disregarded.
 pub(crate) fn towards_parts(view: &PartsView, next: Option<(Urgency, Step)>) -> Option<(Urgency, Step)> {
     if view.leased {
         return next;
     }
     let is_whole = view.good().count() == view.counted.len() && view.counted.len() >= view.copies_wanted;
-    // Copies that have taken on the new version are being settled.
+    // Copies that have adopted the new version are being reconciled.
     let is_untouched = view.counted.iter().all(|(_, state)| state.version() == Some(view.committed));
     let is_at_rest = match view.making() {
         Some(_) => is_untouched,
@@ -271,7 +276,7 @@ pub(crate) fn towards_parts(view: &PartsView, next: Option<(Urgency, Step)>) -> 
     }
 }
 
-/// A part of those in use that does not fit the others goes into quarantine, and is made again of them.
+/// Quarantines a listed shard that is inconsistent with the others, so that it is rebuilt from them.
 fn expose(view: &PartsView, part: usize) -> Option<Step> {
     let unverified = unverified(view);
     if !unverified.is_empty() {
@@ -281,14 +286,14 @@ fn expose(view: &PartsView, part: usize) -> Option<Step> {
     Some(Step::Condemn { copies: vec![(*server, index, view.committed)] })
 }
 
-/// What the row counts and was not verified in the time of this leader.
+/// Returns the listed replicas that have not been verified under this leader.
 fn unverified(view: &PartsView) -> Vec<(ServerId, u8)> {
     let unverified = view.indexes().zip(&view.counted).filter(|(_, (_, state))| !state.is_verified());
     unverified.map(|(index, (server, _))| (*server, index)).collect()
 }
 
-/// Parts that are lost come from elsewhere. Those that will be lost `soon` are made in the same pass: servers that die together are not given up
-/// at the same moment.
+/// Replaces lost shards. Those that will be lost `soon` are rebuilt in the same pass, because servers that die together
+/// are not declared lost at the same moment.
 fn replace(
     view: &PartsView,
     code: Code,
@@ -299,7 +304,7 @@ fn replace(
     let is_enough = good.len() >= usize::from(code.data());
     let found = lost.iter().find_map(|index| {
         let spare = view.spare(*index).max_by_key(|(_, verified)| *verified);
-        // Two parts on one server are better than too few.
+        // Two shards on one server are better than too few.
         let any = || view.beside(*index, view.committed).next().filter(|_| !is_enough);
         let (server, verified) = spare.or_else(any)?;
         Some(take(*index, server, verified, view.committed))
@@ -312,7 +317,7 @@ fn replace(
     })
 }
 
-/// The row is to count this one; first it is verified.
+/// Adds this shard to the row, verifying it first.
 fn take(index: u8, server: ServerId, verified: bool, version: ChunkVersion) -> Step {
     if verified {
         Step::MovePart { index, server, version }
@@ -321,7 +326,7 @@ fn take(index: u8, server: ServerId, verified: bool, version: ChunkVersion) -> S
     }
 }
 
-/// Parts on servers and disks that are drained go elsewhere, and then one that has an emptier server to go to.
+/// Moves shards off draining servers and disks, then performs a balancing transfer.
 fn move_away(view: &PartsView, code: Code, good: &[(ServerId, u8)]) -> Option<Step> {
     let make = |index, to, replaces| {
         let making = make(vec![index], view.committed, view, code, Origin::Parts(good.to_vec()));
@@ -344,7 +349,7 @@ fn move_away(view: &PartsView, code: Code, good: &[(ServerId, u8)]) -> Option<St
     }
 }
 
-/// Whole copies are made of the parts, and then take their place.
+/// Decodes the shards into full copies, which then replace them.
 fn join(view: &PartsView, code: Code, good: Vec<(ServerId, u8)>) -> Option<Step> {
     let Some(version) = view.making() else { return begin(view) };
     let (made, unverified): (Vec<_>, Vec<_>) = view.beside(0, version).partition(|(_, verified)| *verified);
@@ -359,22 +364,22 @@ fn join(view: &PartsView, code: Code, good: Vec<(ServerId, u8)>) -> Option<Step>
     })
 }
 
-/// Parts are made of a whole copy, and then take the place of all of them.
+/// Encodes a full copy into shards, which then replace all copies.
 fn cut(view: &PartsView, code: Code) -> Option<Step> {
     let Some(version) = view.making() else { return begin(view) };
     let made = view.spread(version);
     let missing: Vec<u8> = (1..=code.parts()).filter(|index| !made.contains_key(index)).collect();
     let unverified = made.iter().filter(|(_, (_, verified))| !verified);
     let unverified: Vec<(ServerId, u8)> = unverified.map(|(index, (server, _))| (*server, *index)).collect();
-    // A server that has started anew does not know whether they were verified.
+    // A restarted server does not know whether its shards were verified.
     if !unverified.is_empty() {
         return Some(Step::Verify { copies: unverified });
     }
     if missing.is_empty() {
         let servers: Vec<ServerId> = made.values().map(|(server, _)| *server).collect();
         if view.agreement(code, &servers, version).is_some_and(|agreement| agreement != Agreement::All) {
-            // Several may be wrong in the same way, and the one that fits none of them right. The copies are still there.
-            // The version is given up: an order to remove its parts could arrive when they are in use.
+            // Several shards may be wrong in the same way, and the outlier right. The copies still exist, so abandon
+            // the version: a command to remove its shards could arrive when they are in use.
             return begin(view);
         }
         let stripe = Stripe::new(code.data(), code.parity(), servers)?;
@@ -392,7 +397,7 @@ fn make(indexes: Vec<u8>, version: ChunkVersion, view: &PartsView, code: Code, o
     Making { indexes, version, code, origin, made_of: view.committed, to: None, replaces: false }
 }
 
-/// What is there beside what the row counts goes by the rule of deletion: all of that is verified.
+/// Quarantines unlisted replicas under the rule of deletion: all listed ones must be verified first.
 fn clear(view: &PartsView) -> Option<Step> {
     if view.beside.is_empty() {
         return None;

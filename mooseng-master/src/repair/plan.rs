@@ -1,4 +1,4 @@
-//! Which steps are taken now: the most urgent first, within the limits of each server, and nobody for ever left out.
+//! Schedules repair steps: the most urgent first, within each server's limits, and without starvation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,49 +9,50 @@ use mooseng_meta::Layout;
 
 use super::{Ledger, Limits, Making, Origin, Step, Urgency};
 
-/// Chunks of one urgency looked at in one round.
+/// The maximum number of chunks of one urgency examined per round.
 const LOOKED_AT_MAX: usize = 256;
-/// Changes of rows asked for in one round.
+/// The maximum number of row changes requested per round.
 const CHANGES_MAX: usize = 256;
-/// A chunk whose job has failed rests for so long.
+/// The retry delay after a chunk's job has failed.
 const REST: Duration = Duration::from_secs(5);
 
-/// What is to be done about a chunk now.
+/// An action to perform on a chunk now.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Job {
-    /// The row is to count this server's copy.
+    /// Add this server's copy to the row.
     Add { server: ServerId, version: ChunkVersion },
-    /// A version is to be given out to nobody, by which copies that may differ are settled.
+    /// Reserve a version for reconciling copies that may differ.
     BeginSettle { granted: ChunkVersion },
-    /// A server's copy is chosen, and takes on this version.
+    /// Have the chosen server's copy adopt this version.
     Settle { server: ServerId, version: ChunkVersion },
-    /// All copies are like the chosen one.
+    /// Finish reconciliation: all copies match the chosen one.
     EndSettle { version: ChunkVersion },
-    /// The row is not to count this server's copy any more.
+    /// Remove this server's copy from the row.
     Strike { server: ServerId },
-    /// A server is to fetch a copy of this version; with `replace` in place of one of the same version that is in doubt.
+    /// Have a server fetch a copy of this version. With `replace`, it replaces a copy in doubt of the same version.
     Fetch { server: ServerId, source: ServerId, version: ChunkVersion, replace: bool },
-    /// A server is to make a part of the chunk, or a whole copy of its parts; and in the same pass the parts of `others`.
+    /// Have a server build a shard, or a full copy from shards, and in the same pass the shards of `others`.
     Make { server: ServerId, index: u8, making: Making, others: Vec<(u8, ServerId)> },
-    /// The row is to count these in place of what it counts.
+    /// Replace the row's layout with this one.
     Reshape { version: ChunkVersion, layout: Layout },
-    /// The row is to count this server's part.
+    /// Point the row at this server's shard.
     MovePart { index: u8, server: ServerId, version: ChunkVersion },
-    /// A server is to verify its copy, or a part.
+    /// Have a server verify its copy or shard.
     Verify { server: ServerId, index: u8 },
-    /// A server is to put its copy, or a part, into quarantine.
+    /// Have a server quarantine its copy or shard.
     Condemn { server: ServerId, index: u8, version: ChunkVersion },
 }
 
-/// What the planner asks about the cluster.
+/// The planner's queries about the cluster.
 pub(crate) trait Room {
-    /// The next step of a chunk as it is now, and about how many bytes a copy of it has; `None` if there is none any more.
+    /// Returns the current next step of a chunk and the approximate size of a copy, or `None` if no step is left.
     fn step(&mut self, chunk: ChunkId) -> Option<(Step, u64)>;
 
-    /// A server for a new copy of `chunk`: one that has none, with room, and of which `usable` says that it has time.
+    /// Returns a server for a new copy of `chunk`: one without a copy, with free space, and accepted by `usable`.
     fn target(&mut self, chunk: ChunkId, usable: &dyn Fn(ServerId) -> bool) -> Option<ServerId>;
 
-    /// A server for each of these parts of `chunk`, or for so many whole copies: others than have such already. Fewer where there are fewer.
+    /// Returns a server for each of these shards or full copies of `chunk`, excluding servers that already have one.
+    /// Returns fewer if too few are available.
     fn places(
         &mut self,
         chunk: ChunkId,
@@ -63,7 +64,7 @@ pub(crate) trait Room {
     fn has_in_doubt(&self, server: ServerId, chunk: ChunkId) -> bool;
 }
 
-/// What a server has been given to do.
+/// The work assigned to a server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Load {
     fetches: usize,
@@ -72,10 +73,10 @@ struct Load {
     removals: usize,
 }
 
-/// What is done for a step, and what it takes of servers.
+/// The jobs for a step, and the load they put on servers.
 type Assigned = (Vec<Job>, Vec<(ServerId, Part)>);
 
-/// A server's part in a job.
+/// A server's role in a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Part {
     Fetch(u64),
@@ -90,25 +91,25 @@ struct UnderWay {
     until: Duration,
 }
 
-/// What a round comes to.
+/// The result of a planning round.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Plan {
-    /// What is to be done now.
+    /// The jobs to start now.
     pub(crate) jobs: Vec<(ChunkId, Job)>,
-    /// Chunks to be looked at again: what was to be done about them is not any more. A server that tells of all its copies does not
-    /// name those that it has no more.
+    /// Chunks to reassess because their step no longer applies. A full report does not name the copies that a server no
+    /// longer has.
     pub(crate) stale: Vec<ChunkId>,
 }
 
-/// The jobs that are under way, and how the planner goes through those that wait.
+/// The running jobs, and the planner's position among the waiting chunks.
 #[derive(Debug, Default)]
 pub(crate) struct Jobs {
     under_way: BTreeMap<ChunkId, UnderWay>,
     by_time: BTreeSet<(Duration, ChunkId)>,
     loads: BTreeMap<ServerId, Load>,
-    /// Up to here each urgency was looked at in this turn.
+    /// The last chunk examined for each urgency in this turn.
     looked_to: BTreeMap<Urgency, ChunkId>,
-    /// Chunks whose parts were not made when they should be. Each server makes its own from here on, so that one cannot hold up the others.
+    /// Chunks whose shard job timed out. Each server then builds its own shard, so that one cannot delay the others.
     apart: BTreeSet<ChunkId>,
 }
 
@@ -139,7 +140,7 @@ impl Load {
 }
 
 impl Jobs {
-    /// A chunk was looked at again, and this is its next step: a job that does not serve it any more is over.
+    /// Takes a reassessed chunk's next step, and ends a job that no longer serves it.
     pub(crate) fn follow(&mut self, chunk: ChunkId, step: Option<&Step>) {
         if step.is_none() {
             self.apart.remove(&chunk);
@@ -150,14 +151,14 @@ impl Jobs {
         }
     }
 
-    /// A fetch has failed: the chunk rests for a while, and what it took of servers is free.
+    /// Handles a failed fetch: delays the chunk's retry and releases its load on the servers.
     pub(crate) fn failed(&mut self, chunk: ChunkId, now: Duration) {
         if let Some(UnderWay { step, .. }) = self.end(chunk) {
             self.begin(chunk, step, Vec::new(), now + REST);
         }
     }
 
-    /// A server has begun anew or does not stand where it stood: what it was told to do is void.
+    /// Ends the jobs of a server that has restarted or changed its standing.
     pub(crate) fn forget_server(&mut self, server: ServerId) {
         let concerns = |job: &UnderWay| job.parts.iter().any(|(other, _)| *other == server);
         let over: Vec<ChunkId> =
@@ -165,7 +166,7 @@ impl Jobs {
         over.into_iter().for_each(|chunk| drop(self.end(chunk)));
     }
 
-    /// Jobs that have come to nothing are over.
+    /// Ends the jobs that have timed out.
     fn expire(&mut self, now: Duration) {
         while let Some(&(until, chunk)) = self.by_time.first()
             && until <= now
@@ -199,8 +200,8 @@ impl Jobs {
         self.loads.get(&server).copied().unwrap_or_default().has_room(part, limits)
     }
 
-    /// The steps that can be taken now, and chunks of which the ledger says that something is to be done and nothing is. Chunks that nobody
-    /// may write until they are helped come first, and whatever else servers have to do keeps them from nothing: they are few.
+    /// Returns the jobs that can start now, and the chunks that the ledger wrongly lists as needing work. Quiesced
+    /// chunks block their writers, so they come first and ignore the servers' limits; there are few of them.
     pub(crate) fn plan(
         &mut self,
         now: Duration,
@@ -245,7 +246,7 @@ impl Jobs {
         plan
     }
 
-    /// Takes a step if those who could do so have time; whether it is taken.
+    /// Starts a step if its servers have capacity. Returns whether it did.
     fn take(
         &mut self,
         now: Duration,
@@ -261,7 +262,8 @@ impl Jobs {
         true
     }
 
-    /// Who makes what. One server makes all lost parts, so that the others are read once (RFC 0024).
+    /// Assigns the replicas to build to servers. One server rebuilds all lost shards, so that the others are read once
+    /// (see `docs/design/repair.md`).
     fn assign_making(
         &self,
         chunk: ChunkId,
@@ -271,7 +273,7 @@ impl Jobs {
         room: &mut dyn Room,
     ) -> Option<Assigned> {
         let (part, is_repair) = match making.origin {
-            // Each has its share of the chunk.
+            // Each server fetches only its share of the chunk.
             Origin::Copies(_) => (Part::Fetch(bytes / u64::from(making.code.data())), false),
             Origin::Parts(_) => (Part::Fetch(bytes), !making.indexes.contains(&0)),
         };
@@ -291,7 +293,7 @@ impl Jobs {
         Some((jobs, places.iter().map(|(_, server)| (*server, part)).collect()))
     }
 
-    /// Who does what for a step; `None` if those who could have no time.
+    /// Assigns a step to servers. Returns `None` if all eligible servers are busy.
     fn assign(
         &self,
         chunk: ChunkId,

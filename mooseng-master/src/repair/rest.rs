@@ -1,9 +1,9 @@
-//! Rest for chunks that somebody writes without a pause. Copies of a chunk are made, moved and settled while nobody may write
-//! it; a writer that never pauses would keep its chunk short of copies, and a server that is drained waiting, for ever.
+//! Quiesces continuously written chunks. Copies are created, moved and reconciled only while no client may write the
+//! chunk. A writer that never pauses would otherwise keep its chunk under goal, and block a drain, forever.
 //!
-//! A chunk that has needed rest for a while is *held*: its lease is recalled, and nobody gets it until what was to be done is
-//! done, or for a bounded time. Writers wait meanwhile. What was not done in that time is tried again after a longer and longer
-//! pause, so that a chunk that cannot be helped stalls nobody for long.
+//! A chunk that has needed quiescing for a while is *held*: its lease is recalled and is not granted again until the
+//! work is done or a time limit passes. Writers wait meanwhile. Unfinished work is retried with exponential back-off,
+//! so that an unrepairable chunk does not stall writers for long.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,18 +14,18 @@ use super::Urgency;
 
 /// How long a chunk that lacks copies, or has doubtful ones, waits for a pause of its writer.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The same for one that has enough, of which some are in the wrong place or too many.
+/// The same wait for a chunk with enough copies, some of them misplaced or surplus.
 const PATIENCE_ENOUGH: Duration = Duration::from_secs(30);
-/// Writers wait for this long at most.
+/// The maximum time that writers wait.
 const HELD_MAX: Duration = Duration::from_secs(10);
-/// The pause after the first attempt that came to nothing; each further one is twice as long.
+/// The pause after the first failed attempt. Each further pause is twice as long.
 const PAUSE: Duration = Duration::from_secs(30);
-/// The longest pause is that, times two to this power.
+/// The maximum number of times that the pause doubles.
 const DOUBLINGS_MAX: u32 = 5;
 /// Chunks held at once.
 const HELD_AT_ONCE: usize = 4;
 
-/// The chunks that need rest.
+/// The chunks that need to be quiesced.
 #[derive(Debug, Default)]
 pub(crate) struct Rests(BTreeMap<ChunkId, Need>);
 
@@ -33,14 +33,14 @@ pub(crate) struct Rests(BTreeMap<ChunkId, Need>);
 struct Need {
     /// When it is to be held.
     due: Duration,
-    /// It is held, until then at most.
+    /// If the chunk is held, the time limit.
     held: Option<Duration>,
-    /// Attempts that came to nothing.
+    /// The number of failed attempts.
     failed: u32,
 }
 
 impl Rests {
-    /// A chunk is written, and this is to be done as soon as nobody writes it.
+    /// Records that a chunk being written needs work of this urgency once writing stops.
     pub(crate) fn need(&mut self, chunk: ChunkId, urgency: Urgency, now: Duration) {
         let patience = match urgency {
             Urgency::LastCopy | Urgency::TooFew | Urgency::Doubt => PATIENCE,
@@ -49,12 +49,12 @@ impl Rests {
         self.0.entry(chunk).or_insert(Need { due: now + patience, held: None, failed: 0 });
     }
 
-    /// There is nothing to be done about a chunk, or nobody writes it any more.
+    /// Removes a chunk that needs no work or is no longer written.
     pub(crate) fn end(&mut self, chunk: ChunkId) {
         self.0.remove(&chunk);
     }
 
-    /// Whether a chunk is held: nobody may write it who does not do so already.
+    /// Whether a chunk is held, so that no new writer may start.
     pub(crate) fn is_held(&self, chunk: ChunkId) -> bool {
         self.0.get(&chunk).is_some_and(|need| need.held.is_some())
     }
@@ -69,8 +69,7 @@ impl Rests {
         self.0.iter().filter(|(_, need)| need.held.is_some()).map(|(chunk, _)| *chunk)
     }
 
-    /// Time has passed: lets go those that were held for long enough, and holds those that are due, the ones that have waited
-    /// for longest first.
+    /// Releases the chunks whose hold has expired, and holds those that are due, longest waiting first.
     pub(crate) fn turn(&mut self, now: Duration) {
         for need in self.0.values_mut() {
             if need.held.take_if(|until| *until <= now).is_some() {

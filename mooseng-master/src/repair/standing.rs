@@ -1,4 +1,4 @@
-//! Whether a chunkserver is there, and how long it has not been.
+//! Classifies chunkservers by how long they have been absent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,32 +7,33 @@ use mooseng_types::ServerId;
 
 use super::Limits;
 
-/// A chunkserver, for repair.
+/// A chunkserver's availability, as seen by repair.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Standing {
-    /// It is there, and what it has told of its copies is complete.
+    /// It is up and has reported all its copies.
     Serving,
-    /// It is not, but may come back at any moment.
+    /// It is absent but may return at any moment.
     Away,
-    /// It has been away for longer than a chunk in danger waits.
+    /// It has been absent for longer than an endangered chunk waits.
     Missed,
-    /// It has been away for so long that its copies are made anew.
+    /// It has been absent for so long that its copies are re-replicated.
     Gone,
 }
 
 /// What this leader has last seen of a server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Seen {
-    /// It is there and has told of all its copies.
+    /// Whether it is up and has reported all its copies.
     pub(crate) serving: bool,
-    /// When it last spoke to this master.
+    /// When it last contacted this master.
     pub(crate) heard: Option<Duration>,
-    /// It is in maintenance: nobody wonders that it is away.
+    /// Whether it is in maintenance, so that its absence is expected.
     pub(crate) excused: bool,
 }
 
 impl Standing {
-    /// Silence counts from the beginning of this leader's time at the earliest: before, the server spoke to another.
+    /// Returns a server's standing. Silence counts at the earliest from when this master became leader, since the
+    /// server was in contact with another before.
     pub(crate) fn of(seen: Seen, now: Duration, led_since: Duration, limits: &Limits) -> Self {
         let silent = now.saturating_sub(seen.heard.map_or(led_since, |heard| heard.max(led_since)));
         match silent {
@@ -45,12 +46,12 @@ impl Standing {
     }
 }
 
-/// How all servers stand.
+/// The standings of all servers.
 #[derive(Debug, Default)]
 pub(crate) struct Standings(BTreeMap<ServerId, Standing>);
 
 impl Standings {
-    /// How a server stands. One that nobody has ever seen is away.
+    /// Returns a server's standing. A server that was never seen is away.
     pub(crate) fn of(&self, server: ServerId) -> Standing {
         self.0.get(&server).copied().unwrap_or(Standing::Away)
     }
@@ -60,7 +61,7 @@ impl Standings {
         self.0.values().filter(|standing| **standing != Standing::Serving).count()
     }
 
-    /// Takes in how all of them stand now; returns those for which that is news.
+    /// Updates all standings and returns the servers whose standing changed.
     pub(crate) fn follow(&mut self, now: impl Iterator<Item = (ServerId, Standing)>) -> Vec<ServerId> {
         let before = std::mem::replace(&mut self.0, now.collect());
         let is_news = |(server, standing): &(&ServerId, &Standing)| before.get(server) != Some(standing);

@@ -1,4 +1,4 @@
-//! What is known of one chunk: its row, and what servers tell.
+//! Combines a chunk's row with the servers' reports.
 
 use mooseng_meta::{ChunkRow, MetaState, ServerMode};
 use mooseng_types::{ChunkId, ChunkVersion, Code, Goal, Part, ServerId, TimeNs};
@@ -8,35 +8,35 @@ use super::view::Salvage;
 use super::{ChunkView, CopyState, Ledger, PartsView, Standing, Transfer};
 use crate::registry::{Copy, KnownServer, Registry};
 
-/// A chunk, as it is now.
+/// The current state of a chunk.
 #[derive(Debug)]
 pub(crate) enum Subject {
-    /// A row tells of its copies.
+    /// The row lists full copies.
     Known {
         /// The row.
         row: ChunkRow,
-        /// Beside what servers tell.
+        /// The row combined with the reports.
         view: Box<ChunkView>,
-        /// The same where parts are wanted, or there are some.
+        /// The shard view, if shards are wanted or exist.
         parts: Option<Box<PartsView>>,
     },
-    /// A row tells of its parts.
+    /// The row lists shards.
     InParts {
         /// The row.
         row: ChunkRow,
-        /// Their code.
+        /// The erasure code.
         code: Code,
-        /// Beside what servers tell.
+        /// The row combined with the reports.
         view: Box<PartsView>,
     },
-    /// No row does, and servers have these copies and parts: on which server, which index, which version.
+    /// There is no row, but servers have these replicas, each given by server, index and version.
     Unknown(Vec<(ServerId, u8, ChunkVersion)>),
-    /// There is nothing to be done about it.
+    /// The chunk needs no attention.
     Nothing,
 }
 
 impl Subject {
-    /// What is known of a chunk.
+    /// Returns the current state of a chunk.
     pub(crate) fn of(
         state: &MetaState,
         registry: &Registry,
@@ -47,8 +47,8 @@ impl Subject {
         let standings = &ledger.standings;
         let pieces = registry.pieces(chunk);
         let Some(row) = state.chunk(chunk) else {
-            // What is dead is deleted elsewhere. What this state has never given out was made after it: the masters may have
-            // gone back in time, and the file that it belongs to may be somewhere still.
+            // Dead chunks are deleted elsewhere. A chunk id that this state never allocated is newer than the state:
+            // the masters may have been rolled back, and its file may still exist somewhere.
             if state.is_dead(chunk) || !state.has_given_out(chunk) {
                 return Self::Nothing;
             }
@@ -66,7 +66,7 @@ impl Subject {
             let mut view = parts_view(registry, ledger, (chunk, &row), &goal, &pieces);
             if let Some(patch) = &patch {
                 view.is_patched_now = !patch.is_quiet();
-                // Once nobody changes the file, both are made one.
+                // Once the file is no longer changing, the chunk and its patch are merged.
                 view.wanted.take_if(|_| state.is_at_rest(row.inode, now));
             }
             view
@@ -74,7 +74,7 @@ impl Subject {
         let is_serving = |server| standings.of(server) == Standing::Serving;
         let damaged: Vec<_> = registry.damaged(chunk).filter(|(server, ..)| is_serving(*server)).collect();
         let Ok(servers) = row.layout.copies() else {
-            // Of one that is being written only its writer knows what there is.
+            // Only the writer knows the state of an uncommitted chunk.
             let Some(code) = code.filter(|_| !row.is_uncommitted()) else { return Self::Nothing };
             let mut view = Box::new(parts());
             let counted = (1..).zip(&view.counted);
@@ -106,14 +106,16 @@ impl Subject {
     }
 }
 
-/// The server of the row that rebuilds a copy from damaged ones. One that reports a damaged copy is preferred: its release can.
+/// Returns the server in the row that rebuilds a copy from damaged ones. One that reports a damaged copy is preferred,
+/// because its release supports that.
 fn salvage_target(registry: &Registry, view: &ChunkView) -> Option<ServerId> {
     let lost = view.counted.iter().filter(|(_, state)| *state == CopyState::Lost).map(|(server, _)| *server);
     lost.filter(|server| registry.get(*server).is_some_and(KnownServer::has_room_for_a_chunk))
         .min_by_key(|server| view.salvage.sources.iter().all(|(source, _)| source != server))
 }
 
-/// What is to go to an emptier server; unless that server, or the disk where it has come to lie, is to be emptied too by now.
+/// Returns the chunk's balancing transfer, unless the target server, or the disk that received the copy, is now being
+/// drained too.
 fn transfer<'a>(
     registry: &Registry,
     ledger: &'a Ledger,
@@ -126,7 +128,7 @@ fn transfer<'a>(
     (is_normal && !pieces.iter().any(is_leaving)).then_some(transfer)
 }
 
-/// A chunk's row beside all pieces that servers tell of.
+/// Combines a chunk's row with all reported replicas.
 fn parts_view(
     registry: &Registry,
     ledger: &Ledger,
@@ -155,7 +157,7 @@ fn parts_view(
         mode(server) == Some(ServerMode::Normal) && standing(*server) == Standing::Serving
     };
     let places = registry.iter().filter(takes).count();
-    // A part whose disk is drained goes to another one of its server, or else to another server.
+    // A shard on a draining disk moves to another disk of its server, or else to another server.
     let is_on_drained_disk = |(server, part): &(ServerId, Part)| {
         pieces.iter().any(|(other, index, copy)| (*other, *index) == (*server, part.index()) && copy.leaving)
     };
@@ -168,7 +170,7 @@ fn parts_view(
     let drained = counted.iter().map(|(server, _)| *server);
     let drained = drained.filter(|server| mode(server) == Some(ServerMode::Draining));
     let servers: Vec<ServerId> = counted.iter().map(|(server, _)| *server).collect();
-    // A spare part that would have to leave as well takes nobody's place.
+    // A spare shard that would also have to move replaces no other.
     let unwelcome = beside.iter().filter(|(server, _, copy)| {
         let is_drained = copy.leaving || mode(server) == Some(ServerMode::Draining);
         is_drained && !stays(server) && !servers.contains(server)
@@ -177,7 +179,7 @@ fn parts_view(
     let transfer = transfer(registry, ledger, chunk, pieces)
         .filter(|transfer| row.layout.code().is_some() && !transfer.is_over(&servers, servers.len()));
     PartsView {
-        // A patch goes into what is below it.
+        // A patch is merged into its underlying chunk instead of being encoded.
         wanted: goal.code().filter(|_| row.below.is_none() && !ledger.is_wanted_whole(chunk)),
         copies_wanted: goal.while_written().copies().len().min(places.max(1)),
         code: row.layout.code(),

@@ -1,4 +1,5 @@
-//! One chunk on some servers, and a master that does what is planned, against promises that hold whatever happens.
+//! Model tests: a master executes the repair plan for one chunk on several servers, and invariants are checked
+//! throughout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,11 +22,11 @@ fn server(raw: u32) -> ServerId {
     ServerId::from_raw(raw)
 }
 
-/// A copy, as it is on its disk, and what is known of it.
+/// A copy's actual state on disk, and its reported state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct OnDisk {
     copy: Copy,
-    /// Its bytes are not those that were written.
+    /// Whether its data is corrupt.
     rotten: bool,
 }
 
@@ -71,7 +72,7 @@ impl Cluster {
         view
     }
 
-    /// Servers that are there and get copies, or have good ones.
+    /// Counts the servers that are up and accept copies, or have good ones.
     fn takers(&self) -> usize {
         let takes = |(id, (standing, _)): &(&ServerId, &(Standing, Option<OnDisk>))| {
             let has_one = self.row.contains(id) && self.good(**id);
@@ -87,12 +88,12 @@ impl Cluster {
         })
     }
 
-    /// Whether the bytes can still be had, now or when servers come back.
+    /// Whether the data is still recoverable, now or when servers return.
     fn has_bytes(&self) -> bool {
         self.servers.keys().any(|id| self.good(*id))
     }
 
-    /// Copies that the row counts, that are where they can be read, and of which it is known that they are whole.
+    /// Counts the listed copies that are readable and verified.
     fn verified(&self) -> usize {
         let verified = |id: &&ServerId| {
             let (standing, has) = self.servers[*id];
@@ -137,7 +138,7 @@ impl Cluster {
                 let from = self.servers[&source].1.expect("a source has a copy");
                 let to = &mut self.servers.get_mut(&server).unwrap().1;
                 if from.rotten {
-                    // Found on the way: nothing comes of it, and the source sets its copy aside.
+                    // The fetch detects the corruption: it fails, and the source quarantines its copy.
                     self.servers.get_mut(&source).unwrap().1 = None;
                 } else if to.is_none_or(|has| has.copy.version < version || replace) {
                     let copy =
@@ -167,7 +168,7 @@ impl Cluster {
     }
 }
 
-/// The planner's questions, answered by the model.
+/// Implements the planner's queries on the model.
 struct Answers<'a>(&'a Cluster);
 
 impl Room for Answers<'_> {
@@ -200,7 +201,7 @@ impl Room for Answers<'_> {
 fn on_disk() -> impl Strategy<Value = Option<OnDisk>> {
     let copy = (1..5u32, any::<bool>(), prop::bool::weighted(0.2), prop::bool::weighted(0.2));
     let copy = copy.prop_map(|(raw, verified, in_doubt, rotten)| OnDisk {
-        // What was verified is whole.
+        // A verified copy is intact.
         copy: Copy {
             version: version(raw),
             in_doubt,
@@ -254,7 +255,7 @@ fn cluster() -> impl Strategy<Value = Cluster> {
     )
 }
 
-/// Plans and does what is planned until nothing is; how many rounds it took.
+/// Plans and executes until no work is left. Returns the number of rounds.
 fn heal(cluster: &mut Cluster) -> usize {
     let (mut jobs, limits) = (Jobs::default(), Limits::default());
     for round in 0.. {
@@ -292,7 +293,7 @@ proptest! {
         for has in cluster.servers.values_mut().filter_map(|(_, has)| has.as_mut()) {
             has.copy.version = has.copy.version.min(committed);
         }
-        // Servers that may come back are waited for.
+        // Repair waits for servers that may return, so mark them as gone.
         cluster.servers.values_mut().filter(|(standing, _)| *standing != Standing::Serving).for_each(|(standing, _)| *standing = Standing::Gone);
         let counted_good = cluster.row.iter().any(|id| cluster.good(*id) && cluster.servers[id].0 == Standing::Serving);
         heal(&mut cluster);
@@ -300,7 +301,7 @@ proptest! {
             let live = cluster.row.iter().filter(|id| cluster.good(**id) && cluster.servers[*id].0 == Standing::Serving).count();
             let rotten = cluster.servers.values().filter(|(_, has)| has.is_some_and(|has| has.rotten)).count();
             prop_assert!(live + rotten >= cluster.wanted.min(cluster.takers()), "{:?}", cluster);
-            // Nothing stays on a server that is drained if all of it can be elsewhere.
+            // No copy stays on a draining server if all can be placed elsewhere.
             let free = cluster.servers.iter().filter(|(id, (standing, has))| {
                 *standing == Standing::Serving && !cluster.draining.contains(id) && has.is_none_or(|has| !has.rotten)
             });
@@ -354,7 +355,7 @@ fn where_all_copies_are_in_doubt_the_first_is_settled_on_when_no_better_one_can_
             Copy { version: version(raw), in_doubt: true, verified: false, leaving: false, sketch: None };
         (Standing::Serving, Some(OnDisk { copy, rotten: false }))
     };
-    // All lost power amid a write that nobody has committed.
+    // All servers lost power during an uncommitted write.
     let cluster = Cluster {
         wanted: 2,
         row: vec![server(2), server(1)],
@@ -376,7 +377,7 @@ fn where_all_copies_are_in_doubt_the_first_is_settled_on_when_no_better_one_can_
     heal(&mut settled);
     let good = settled.row.iter().filter(|id| settled.good(**id)).count();
     assert_eq!((settled.committed, settled.differs, good), (3, false, 2), "{settled:?}");
-    // One that was shut down in order may have more, until it has been away for so long that nobody counts on it.
+    // A server that shut down cleanly may have more data, so repair waits until it is declared gone.
     for (standing, may_come) in [(Standing::Away, true), (Standing::Missed, true), (Standing::Gone, false)] {
         let mut waiting = cluster.clone();
         waiting.servers.insert(server(1), (standing, None));
@@ -428,7 +429,7 @@ fn a_copy_that_may_have_taken_on_a_version_is_the_only_one_that_gets_it() {
         };
         let chosen = |cluster: &Cluster| assess(&cluster.view()).unwrap().1.map(|(_, step)| step);
         assert_eq!(chosen(&cluster), Some(Step::Settle { server: server(1), version: version(2) }));
-        // Nobody has heard of it since, and nobody counts on it any more. It may come back with what it has taken on.
+        // The server has been silent since and is declared gone. It may still return with the adopted version.
         cluster.servers.insert(server(1), (Standing::Gone, None));
         assert_eq!(chosen(&cluster), Some(Step::BeginSettle { granted: version(2) }));
     }

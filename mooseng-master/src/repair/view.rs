@@ -1,4 +1,4 @@
-//! A chunk's row beside what its servers tell of their copies.
+//! A chunk's row combined with its servers' reports of their copies.
 
 mod salvage;
 
@@ -13,55 +13,55 @@ use crate::registry::Copy;
 /// A copy, as far as this leader knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CopyState {
-    /// Its server has it whole, and as new as what is committed.
+    /// The copy is intact and at least as new as the committed version.
     Good {
         /// Its version.
         version: ChunkVersion,
-        /// Every block of it was read and matched, in the time of this leader.
+        /// Whether every block has been verified under this leader.
         verified: bool,
     },
-    /// It is as new, but its server stopped while it was written.
+    /// The copy is current, but its server stopped during a write.
     InDoubt {
         /// Its version.
         version: ChunkVersion,
-        /// Every block of it was read and matched, in the time of this leader.
+        /// Whether every block has been verified under this leader.
         verified: bool,
     },
-    /// It lacks what is committed.
+    /// The copy is older than the committed version.
     Stale {
         /// Its version.
         version: ChunkVersion,
     },
-    /// Its server is there and has none.
+    /// The server is up and has no copy.
     Lost,
-    /// Its server is not there; it stands like this.
+    /// The server is absent, with this standing.
     Away(Standing),
 }
 
-/// All that a decision about a chunk is made of.
+/// All inputs of a decision about a chunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ChunkView {
     /// Copies that its class wants.
     pub(crate) wanted: usize,
-    /// The last version whose bytes are the file's.
+    /// The last committed version.
     pub(crate) committed: ChunkVersion,
-    /// The last version that was given out.
+    /// The last granted version.
     pub(crate) granted: ChunkVersion,
-    /// Somebody may write it.
+    /// Whether a session holds the write lease.
     pub(crate) leased: bool,
-    /// A writer has died: what it wrote may be on one copy and not on another.
+    /// Whether a writer has died, so that its data may be on some copies only.
     pub(crate) differs: bool,
-    /// The version that this leader has given out to settle what copies may differ in.
+    /// The version that this leader has reserved for reconciling the copies.
     pub(crate) settling: Option<Settling>,
-    /// No copy is good, and an administrator wants the chunk to be what this server has.
+    /// The server whose copy an administrator has accepted because none is good.
     pub(crate) accepted: Option<ServerId>,
-    /// The copies that the row counts, in its order.
+    /// The copies listed in the row, in its order.
     pub(crate) counted: Vec<(ServerId, CopyState)>,
-    /// Copies that servers have beside those.
+    /// The unlisted copies that servers have.
     pub(crate) beside: Vec<(ServerId, CopyState)>,
     /// The copies that are in the wrong place.
     pub(crate) moves: Moves,
-    /// What its damaged copies offer.
+    /// The salvage options from its damaged copies.
     pub(crate) salvage: Salvage,
 }
 
@@ -76,17 +76,17 @@ impl CopyState {
         }
     }
 
-    /// Whether every block of it was read and matched, in the time of this leader.
+    /// Whether every block has been verified under this leader.
     pub(crate) fn is_verified(self) -> bool {
         matches!(self, Self::Good { verified: true, .. } | Self::InDoubt { verified: true, .. })
     }
 
-    /// Whether its server is only away, and has what it had.
+    /// Whether its server is only temporarily absent and may return with the copy.
     pub(crate) fn may_come(self) -> bool {
         matches!(self, Self::Away(away) if away < Standing::Gone)
     }
 
-    /// A copy, its server there.
+    /// Returns the state of a copy from the report of a server that is up.
     pub(super) fn told(told: Option<Copy>, committed: ChunkVersion) -> Self {
         match told {
             None => Self::Lost,
@@ -98,8 +98,7 @@ impl CopyState {
 }
 
 impl ChunkView {
-    /// A chunk's row, with its `servers`, beside what is told of it: `told` of each server that tells something, and how each
-    /// one stands.
+    /// Combines a chunk's row and its `servers` with the reported copies in `told` and each server's standing.
     pub(crate) fn new(
         row: &ChunkRow,
         servers: &[ServerId],
@@ -135,8 +134,8 @@ impl ChunkView {
         }
     }
 
-    /// Looks for copies in the wrong place; of a chunk with too few, none is. Those of one that somebody writes are seen, and stay
-    /// until it is at rest.
+    /// Finds misplaced copies, unless the chunk has too few. Those of a chunk being written are found, but stay until
+    /// it is quiescent.
     pub(crate) fn look_for_moves(&mut self, of: impl FnOnce(&[ServerId], &[ServerId]) -> Moves) {
         let good = |copies: &[(ServerId, CopyState)]| -> Vec<ServerId> {
             let good = copies.iter().filter(|(_, state)| matches!(state, CopyState::Good { .. }));
@@ -148,13 +147,13 @@ impl ChunkView {
         }
     }
 
-    /// As it would be if its writer committed what it has written, and gave the lease back.
+    /// Returns the view as if the writer had committed and released the lease.
     pub(crate) fn at_rest(&self) -> Self {
         Self { leased: false, differs: false, granted: self.committed, ..self.clone() }
     }
 
-    /// As it is if its servers have what was committed a moment ago: they tell of it with their next heartbeat, and until then a copy
-    /// seems lost or old.
+    /// Returns the view as if the servers had reported the latest commit. They do so with their next heartbeat; until
+    /// then a copy appears lost or stale.
     pub(crate) fn once_told(&self) -> Self {
         let told = |&(server, state): &(ServerId, CopyState)| match state {
             CopyState::Lost | CopyState::Stale { .. } => {
@@ -165,7 +164,8 @@ impl ChunkView {
         Self { counted: self.counted.iter().map(told).collect(), ..self.clone() }
     }
 
-    /// All good copies are alike and stay so: nothing was written since what is committed, and nobody can write any more.
+    /// Whether all good copies are identical and stay so: nothing was written since the commit, and no client can
+    /// write.
     pub(crate) fn is_quiet(&self) -> bool {
         !self.leased && !self.differs && self.committed == self.granted
     }

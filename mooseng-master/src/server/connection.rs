@@ -1,4 +1,4 @@
-//! One accepted connection: who speaks on it, the frames that come, and when it is over.
+//! An accepted connection: its principal, incoming frames and shutdown.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use mooseng_protocol::transport::Socket;
 use super::stream::{Rest, Stream};
 use super::visitors::Visitors;
 
-/// Bytes that may wait for a peer that does not read; then it is cut off.
+/// The maximum output queued for a peer that does not read, after which it is disconnected.
 const OUTPUT_MAX: usize = 64 << 20;
 
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub(super) struct Connection {
     stream: Stream,
     peer: SocketAddr,
     opening: Opening,
-    /// Who speaks, once it has proved that.
+    /// The peer's identity, once authenticated.
     principal: Option<Arc<Principal>>,
     visitors: Visitors,
     ending: bool,
@@ -32,7 +32,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Takes over an accepted socket, of which the poll speaks as `token` from now on.
+    /// Wraps an accepted socket and registers it with the poll as `token`.
     pub(super) fn new(
         socket: Socket,
         peer: SocketAddr,
@@ -61,17 +61,17 @@ impl Connection {
         self.peer
     }
 
-    /// Who speaks; `None` before that is proved.
+    /// Returns the peer's identity, or `None` before authentication.
     pub(super) fn principal(&self) -> Option<&Arc<Principal>> {
         self.principal.as_ref()
     }
 
-    /// Its requests that are not answered yet.
+    /// Returns its requests in flight.
     pub(super) fn visitors(&mut self) -> &mut Visitors {
         &mut self.visitors
     }
 
-    /// Whether it is cut off for what the peer has done.
+    /// Whether the connection was cut because the peer misbehaved.
     pub(super) fn has_failed(&self) -> bool {
         self.broken
     }
@@ -80,12 +80,12 @@ impl Connection {
         self.principal.as_ref().is_some_and(|principal| principal.role == Role::Master)
     }
 
-    /// A frame has come of one that is not known yet.
+    /// Handles a handshake frame from an unauthenticated peer.
     pub(super) fn hear(&mut self, keys: &Keyring, frame: &Frame) -> Result<Heard, CallError> {
         self.opening.hear(keys, frame.header.kind, &frame.body)
     }
 
-    /// Whether it has taken too long to prove who it is.
+    /// Whether the handshake has timed out.
     pub(super) fn is_overdue(&self, now: Duration) -> bool {
         self.principal.is_none() && self.opening.is_overdue(now)
     }
@@ -95,7 +95,8 @@ impl Connection {
         self.principal = Some(Arc::new(principal));
     }
 
-    /// Whether this is the connection on which a client's session listens. Its others wait for answers only.
+    /// Whether a client's session receives pushes on this connection. The client's other connections only receive
+    /// replies.
     pub(super) fn takes_pushes(&self) -> bool {
         self.principal.as_ref().is_some_and(|it| it.role == Role::Client && it.node != 0)
     }
@@ -105,8 +106,8 @@ impl Connection {
         self.stream.fill(scratch, limit)
     }
 
-    /// The next whole frame. One with a payload, or bytes that are none, end the connection: nobody sends a master
-    /// those.
+    /// Returns the next complete frame. Invalid bytes or a frame with a payload close the connection, since no node
+    /// sends those to a master.
     pub(super) fn next_frame(&mut self) -> Option<Frame> {
         if self.broken || self.ending {
             return None;
@@ -126,9 +127,9 @@ impl Connection {
         }
     }
 
-    /// The peer does what it must not.
+    /// Cuts the connection because the peer misbehaved.
     pub(super) fn fail(&mut self, why: &str) {
-        // Of strangers only their number is told.
+        // Unauthenticated peers are only counted, not logged individually.
         if let Some(principal) = &self.principal {
             tracing::warn!(peer = %self.peer, name = principal.name, why, "a connection is cut");
         }
@@ -146,7 +147,7 @@ impl Connection {
         self.ending = true;
     }
 
-    /// Takes in what the poll says of it.
+    /// Handles a poll event.
     pub(super) fn event(&mut self, event: &Event) {
         self.stream.event(event);
     }
@@ -155,7 +156,7 @@ impl Connection {
         self.broken || self.ending || self.stream.wants_flush()
     }
 
-    /// Writes what the socket takes; `false` if the connection is done with.
+    /// Writes what the socket accepts. Returns `false` if the connection is finished.
     pub(super) fn flush(&mut self, registry: &Registry) -> bool {
         if self.broken || self.stream.flush(registry).is_err() {
             return false;

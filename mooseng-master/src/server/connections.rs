@@ -1,4 +1,4 @@
-//! The connections that are open, and which of them have yet to prove whose they are.
+//! The table of open connections, including those not yet authenticated.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
@@ -11,34 +11,34 @@ use mooseng_protocol::transport::Socket;
 
 use super::connection::Connection;
 
-/// Connections that may be open at once; further ones are closed at once.
+/// The maximum number of open connections. Further ones are closed immediately.
 const CONNECTIONS_MAX: usize = 4096;
-/// The latest connections among which some may have yet to prove whose they are. All clients of a cluster come at once when
-/// another master leads.
+/// The number of most recent connections that may still be unauthenticated. All clients of a cluster connect at once
+/// after a leader change.
 const STRANGERS_MAX: usize = 1024;
 
-/// All connections of one master, by the numbers under which the poll knows them.
+/// All connections of one master, by poll token.
 pub(super) struct Connections {
     open: HashMap<Token, Connection>,
-    /// The latest ones by age, from the first that may have yet to prove whose it is.
+    /// The most recent connections, oldest first, starting at the first that may be unauthenticated.
     strangers: VecDeque<Token>,
     next: usize,
-    /// Those that were asked for since the last flush: no other has something to flush.
+    /// The connections accessed since the last flush. No other has output to flush.
     touched: Vec<Token>,
 }
 
 impl Connections {
-    /// None is open. The first one's number is `first`.
+    /// Creates an empty table whose first token is `first`.
     pub(super) fn new(first: usize) -> Self {
         Self { open: HashMap::new(), strangers: VecDeque::new(), next: first, touched: Vec::new() }
     }
 
-    /// Whether there is room for no more.
+    /// Whether the connection limit is reached.
     pub(super) fn are_full(&self) -> bool {
         self.open.len() >= CONNECTIONS_MAX
     }
 
-    /// Takes one in. Returns the one that loses its place for it: the oldest, if it has proved nothing.
+    /// Adds a connection. Returns the one that it displaces: the oldest, if still unauthenticated.
     pub(super) fn add(
         &mut self,
         (socket, peer): (Socket, SocketAddr),
@@ -53,7 +53,7 @@ impl Connections {
         Ok(oldest.filter(|token| self.is_stranger(*token)))
     }
 
-    /// Those that have had their time to prove whose they are.
+    /// Returns the connections whose handshake has timed out.
     pub(super) fn take_overdue(&mut self, now: Duration) -> Vec<Token> {
         let open = &self.open;
         let is_done = |token: &mut Token| {
@@ -67,7 +67,7 @@ impl Connections {
         self.open.get(&token).is_some_and(|it| it.principal().is_none())
     }
 
-    /// The one with this number, if it is open.
+    /// Returns the open connection with this token.
     pub(super) fn get(&mut self, token: Token) -> Option<&mut Connection> {
         let connection = self.open.get_mut(&token)?;
         if self.touched.last() != Some(&token) {
@@ -76,7 +76,7 @@ impl Connections {
         Some(connection)
     }
 
-    /// Takes one out, to be closed.
+    /// Removes a connection so that it can be closed.
     pub(super) fn remove(&mut self, token: Token, registry: &Registry) -> Option<Connection> {
         let connection = self.open.remove(&token)?;
         connection.deregister(registry);
@@ -91,7 +91,7 @@ impl Connections {
         }
     }
 
-    /// Writes what the sockets take. Returns those that are done with.
+    /// Writes what the sockets accept. Returns the finished connections.
     pub(super) fn flush(&mut self, registry: &Registry) -> Vec<Token> {
         let mut done = Vec::new();
         self.touched.sort_unstable();

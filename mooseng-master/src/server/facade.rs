@@ -1,4 +1,4 @@
-//! Requests of the gRPC facade that the core has, and who waits for their answers.
+//! Tracks the gRPC facade's requests in flight and their reply channels.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -10,22 +10,22 @@ use mooseng_protocol::principal::{Principal, Role};
 use super::inbox::{FacadeReply, answer_facade};
 use super::visitors::outcome;
 
-/// The facade as the loop sees it.
+/// The event loop's state for the facade.
 pub(super) struct Facade {
-    /// Who it speaks for.
+    /// The identity used for facade requests.
     pub(super) principal: Principal,
     waiting: HashMap<u64, (Entered, FacadeReply)>,
     next: u64,
 }
 
 impl Facade {
-    /// Nobody waits.
+    /// Creates a facade with no pending requests.
     pub(super) fn new() -> Self {
         let principal = Principal { role: Role::Client, name: "gRPC".into(), node: 0, client: None };
         Self { principal, waiting: HashMap::new(), next: 0 }
     }
 
-    /// A request comes in at the door; its header has the number under which it is answered.
+    /// Registers a request and records it in the RPC metrics. Returns a header with its request number.
     pub(super) fn enter(&mut self, door: &Door, kind: u16, reply: FacadeReply, now: Duration) -> Header {
         let request = self.next;
         self.next += 1;
@@ -33,7 +33,7 @@ impl Facade {
         Header { kind, request, ..Header::default() }
     }
 
-    /// Answers the request with this number by this frame.
+    /// Replies to the request with this number, using this frame.
     pub(super) fn answer(&mut self, door: &Door, number: u64, frame: &[u8], now: Duration) {
         if let Some((entered, reply)) = self.waiting.remove(&number) {
             let header = frame::header_of(frame).unwrap_or_default();

@@ -13,7 +13,7 @@ use super::inbox::Inbox;
 /// A batch of rows, and the store it is for.
 pub(super) type Flush = (CellId, Arc<dyn MetaStore>, Arc<Batch>);
 
-/// Starts it, with room for one batch of each group. It ends when the way to it is dropped, once its work is done.
+/// Starts the thread, with a queue of one batch per group. It exits when the sender is dropped and its work is done.
 pub(super) fn start(threads: &Threads, inbox: &Arc<Inbox>, groups: usize) -> io::Result<SyncSender<Flush>> {
     let (flusher, batches) = sync_channel::<Flush>(groups);
     let done = Arc::clone(inbox);

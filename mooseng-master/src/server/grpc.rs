@@ -23,7 +23,8 @@ struct Facade {
 }
 
 impl Facade {
-    /// Sends a request through the loop. Cancellation safe: a call given up is still done, as on any lost connection.
+    /// Sends a request through the loop. Cancellation safe: an abandoned call is still executed, as on any lost
+    /// connection.
     async fn forward<R: Rpc>(&self, request: Request<R>) -> Result<Response<R::Reply>, Status> {
         let (reply, answer) = oneshot::channel();
         let body: Bytes = request.into_inner().encode_to_vec().into();
@@ -103,8 +104,8 @@ forward!(pb::admin_server::Admin {
     set_topology(SetTopologyRequest) -> TopologyReply;
 });
 
-/// Serves gRPC on an address that is bound already, until `stop` fires. Runs a runtime of its own on the calling
-/// thread: what is slow here slows nothing else.
+/// Serves gRPC on a bound listener until `stop` fires. It uses its own async runtime on the calling thread, so that
+/// slow calls affect nothing else.
 pub(crate) fn serve(
     listener: std::net::TcpListener,
     inbox: Arc<Inbox>,
@@ -126,7 +127,7 @@ pub(crate) fn serve(
             .add_service(health_service)
             .add_service(reflection)
             .serve_with_incoming_shutdown(incoming, async move {
-                // A sender that is gone means stop as well.
+                // A dropped sender also means stop.
                 drop(stop.await);
             })
             .await?;

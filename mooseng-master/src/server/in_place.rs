@@ -1,8 +1,8 @@
-//! The loop writes the log itself while it has nothing else to do.
+//! Lets the event loop write the log directly while it is otherwise idle.
 //!
-//! The way to the log's thread and back costs two switches, on each master that a change waits for. A disk that is quick takes hardly
-//! longer than these. If it takes long after all, another thread goes on with the loop's work: others hear from this master, and are answered,
-//! as if the log's thread had been asked.
+//! The round trip to the log writer costs two context switches on each master that a change waits for, and a fast disk
+//! takes hardly longer. If a write is slow after all, a standby thread takes over the loop, so that heartbeats and
+//! replies continue as if the log writer had been used.
 
 use std::io;
 use std::time::Duration;
@@ -16,12 +16,12 @@ use crate::core::MasterCore;
 use crate::raft::Persist;
 use crate::raft::log::Work;
 
-/// How long the loop may be away.
+/// How long the loop may block before the standby thread takes over.
 const PATIENCE: Duration = Duration::from_millis(5);
-/// For so long after several have asked at the same time the log's thread writes.
+/// How long the log writer is used after several requests arrived at once.
 const BUSY: Duration = Duration::from_millis(20);
 
-/// Whether so little is asked of this master that nobody waits while it writes.
+/// Tracks whether the load is so light that no request waits during a direct write.
 #[derive(Debug, Default)]
 pub(super) struct Quiet {
     /// Requests in this turn.
@@ -34,12 +34,12 @@ impl Quiet {
         self.asked = 0;
     }
 
-    /// From here on the log's thread writes.
+    /// Disables direct writes permanently.
     pub(super) fn end(&mut self) {
         self.busy_until = Duration::MAX;
     }
 
-    /// Somebody asks who is no master.
+    /// Records a request from a node that is not a master.
     pub(super) fn asked(&mut self, now: Duration) {
         self.asked += 1;
         if self.asked > 1 {
@@ -48,7 +48,7 @@ impl Quiet {
     }
 }
 
-/// Starts the thread that goes on with a loop that is away.
+/// Starts the standby thread that takes over a blocked loop.
 pub(super) fn stand_in(threads: &Threads) -> io::Result<StandIn<Box<Server>>> {
     let mut events = Events::with_capacity(EVENTS_MAX);
     StandIn::start(threads, "master-stand-in", PATIENCE, move |server: &mut Box<Server>| {
@@ -67,7 +67,7 @@ impl Server {
             && self.log.log().in_place().is_some()
     }
 
-    /// One turn, and what it has left to write.
+    /// Runs one turn, then writes the batches it left.
     pub(super) fn turn_and_write(
         mut self: Box<Self>,
         events: &mut Events,

@@ -1,5 +1,5 @@
-//! How other threads reach the loop: what is durable as of now, requests of the gRPC facade, snapshots that have come
-//! or gone, what a scan has found, the order to stop.
+//! The event loop's inbox for other threads: durability notifications, gRPC facade requests, snapshot events, scan
+//! results and the stop request.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,12 +21,12 @@ use crate::raft::log::Written;
 /// Facade requests that may wait for the loop.
 const REQUESTS_MAX: usize = 1024;
 
-/// Where a facade request's answer goes: the reply's body.
+/// The channel for the reply body of a facade request.
 pub type FacadeReply = tokio::sync::oneshot::Sender<Result<Bytes, CallError>>;
 
 type FacadeRequest = (u16, Bytes, FacadeReply);
 
-/// What the loop finds when it is woken.
+/// The messages that wait for the event loop.
 #[derive(Debug)]
 pub struct Inbox {
     waker: Waker,
@@ -39,17 +39,17 @@ pub struct Inbox {
     scanned: Mutex<Option<ScanOutcome>>,
 }
 
-/// What a scan has found, or why it could not be made.
+/// The result of a scan, or its failure.
 type ScanOutcome = Result<Scanned, CallError>;
 
-/// What the snapshots' threads have to say. Bounded by what is under way: one frame a connection, one sender a peer.
+/// Events from the snapshot threads. Bounded by the work in flight: one frame per connection and one sender per peer.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotNews {
-    /// Frames that are taken, or not.
+    /// The results of received frames.
     pub(super) answers: Vec<(Token, Header, Result<(), CallError>)>,
-    /// To whom one was sent, and whether it arrived.
+    /// The recipient of each sent snapshot, and whether it arrived.
     pub(super) sent: Vec<(CellId, MasterId, bool)>,
-    /// The last one of each cell that came.
+    /// The last snapshot received for each cell.
     pub(super) arrived: BTreeMap<CellId, Arrived>,
 }
 
@@ -94,7 +94,7 @@ impl Inbox {
         self.wake();
     }
 
-    /// Hands a request to the loop; refused as unavailable where too many wait.
+    /// Queues a request for the loop. Fails as unavailable if too many are waiting.
     pub fn request(&self, kind: u16, body: Bytes, reply: FacadeReply) -> Result<(), CallError> {
         let busy = |_| CallError::Unavailable { message: "too many gRPC requests wait".into() };
         self.requests.try_send((kind, body, reply)).map_err(busy)?;
@@ -138,12 +138,12 @@ impl Inbox {
         self.stop.load(Ordering::Acquire)
     }
 
-    /// What has become durable in the log since the last call.
+    /// Returns the log's progress since the last call.
     pub(super) fn take_written(&self) -> Written {
         std::mem::take(&mut self.written.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The cells whose stores have what was handed to them since the last call.
+    /// Returns the cells whose flush has completed since the last call.
     pub(super) fn take_flushed(&self) -> Vec<CellId> {
         std::mem::take(&mut self.flushed.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -153,7 +153,7 @@ impl Inbox {
     }
 }
 
-/// Turns the frame that would have gone over a connection into the facade's answer.
+/// Converts a reply frame into the facade's reply.
 pub(super) fn answer_facade(reply: FacadeReply, bytes: &[u8]) {
     let broken = || CallError::Rejected { message: "the reply cannot be read".into() };
     let answer = match frame::decode(&mut BytesMut::from(bytes)) {

@@ -1,4 +1,4 @@
-//! The socket that others connect to.
+//! The listening socket.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ pub(super) struct Listener {
 }
 
 impl Listener {
-    /// Listens; the poll speaks of it as `token`.
+    /// Binds the socket and registers it with the poll as `token`.
     pub(super) fn bind(address: SocketAddr, registry: &Registry, token: Token) -> io::Result<Self> {
         let mut socket = TcpListener::bind(address)?;
         registry.register(&mut socket, token, Interest::READABLE)?;
@@ -25,7 +25,8 @@ impl Listener {
         self.socket.local_addr()
     }
 
-    /// The next one who has connected; its socket does not block. Not to be able to accept ends no service; it is said once.
+    /// Accepts the next connection as a non-blocking socket. An accept error does not stop the service, and is logged
+    /// once.
     pub(super) fn next(&mut self) -> Option<(Socket, SocketAddr)> {
         loop {
             match self.socket.accept() {
@@ -37,7 +38,7 @@ impl Listener {
                     self.failed = false;
                     return None;
                 }
-                // One that has gone again.
+                // The peer has already disconnected.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     if !std::mem::replace(&mut self.failed, true) {
@@ -49,7 +50,8 @@ impl Listener {
         }
     }
 
-    /// Whether somebody may wait of whom the poll has spoken already: too many files were open, most likely.
+    /// Whether an accept failed, most likely from too many open files. Connections that the poll has already reported
+    /// may then still be waiting.
     pub(super) fn has_failed(&self) -> bool {
         self.failed
     }

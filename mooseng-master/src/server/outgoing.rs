@@ -1,5 +1,5 @@
-//! Which snapshot goes to which master next: one at a time to each, because the receiver takes one at a time. With many
-//! groups in one process, a master that comes in needs one of each.
+//! Queues outgoing snapshots, one at a time per master, because the receiver accepts one at a time. A joining master
+//! needs one for each group of the process.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,27 +10,27 @@ use crate::raft::Message;
 /// A snapshot of a cell that a master needs.
 pub(super) type Wanted = (CellId, Message);
 
-/// The snapshots that are wanted. A group wants one for each master at most, so this is bounded by the groups.
+/// The requested snapshots. A group requests at most one per master, so the number of groups bounds the queues.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
-    /// Behind the one that is on its way, by the master that it is for.
+    /// The snapshots queued behind the one in flight, by recipient.
     waiting: BTreeMap<MasterId, VecDeque<Wanted>>,
 }
 
 impl Outgoing {
-    /// A group wants a snapshot sent. Returns it if it is to go now: [`Outgoing::next`] follows when it has gone.
+    /// Queues a snapshot. Returns it if it is to be sent now; call [`Outgoing::next`] when that is finished.
     pub(super) fn want(&mut self, to: MasterId, cell: CellId, message: Message) -> Option<Wanted> {
         let Some(waiting) = self.waiting.get_mut(&to) else {
             self.waiting.insert(to, VecDeque::new());
             return Some((cell, message));
         };
-        // What the group wanted before, perhaps as an earlier leader, it does not want any more.
+        // This supersedes the group's earlier request, which may be from an earlier term.
         waiting.retain(|(other, _)| *other != cell);
         waiting.push_back((cell, message));
         None
     }
 
-    /// The one on its way to this master has arrived, or will not. Returns the one that is to go now.
+    /// Finishes the snapshot in flight to this master, successful or not. Returns the next one to send.
     pub(super) fn next(&mut self, to: MasterId) -> Option<Wanted> {
         let next = self.waiting.get_mut(&to)?.pop_front();
         if next.is_none() {

@@ -1,7 +1,7 @@
 //! The connections to the other masters: each master dials every other it knows of and sends its messages there.
 //!
-//! A message for a peer that cannot be reached is dropped, and so is one behind too many unsent bytes: Raft repeats what
-//! matters, and a late heartbeat is worth nothing.
+//! A message is dropped if the peer is unreachable or too many bytes are queued. Raft resends what matters, and a late
+//! heartbeat is useless.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,30 +30,30 @@ use crate::wire;
 const FIRST_TOKEN: usize = 1 << 48;
 /// Bytes that may wait for a peer.
 const OUTPUT_MAX: usize = 32 << 20;
-/// Time between two tries to connect.
+/// The interval between connection attempts.
 const RETRY: Duration = Duration::from_millis(100);
-/// A try that takes longer is given up. The kernel would repeat its call ever more rarely, and find a peer that is back
-/// only long after.
+/// The timeout of a connection attempt. The kernel would retry with growing delays, and reach a returned peer only much
+/// later.
 const DIAL_MAX: Duration = Duration::from_secs(1);
-/// What is not acknowledged by the peer's kernel for so long ends the connection, for the same reason.
+/// The connection is closed if the peer's kernel leaves data unacknowledged for this long, for the same reason.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(2);
 
-/// How a master calls another, in the life `id`.
+/// Returns the handshake identity with which incarnation `id` connects to other masters.
 pub(super) fn caller(config: &Config, id: MasterId, keys: &Keyring) -> Caller {
     let hello = pb::Hello::new(pb::Role::Master, &config.name, Some(config.cluster), config.levels);
     Caller::new(pb::Hello { node_id: id.raw(), ..hello }, keys.of(Role::Master).clone(), nonce)
 }
 
-/// How far a link has come.
+/// The handshake stage of a link.
 #[derive(Debug)]
 enum Stage {
-    /// The network has yet to connect it, or there is none.
+    /// The socket is still connecting, or there is none.
     Dialled,
-    /// The Hello is on its way.
+    /// The Hello has been sent.
     Asking(Asking),
-    /// The Proof is on its way.
+    /// The Proof has been sent.
     Proving(Proving),
-    /// Both have proved that they are masters of this cluster.
+    /// Both sides are authenticated as masters of this cluster.
     Welcome,
 }
 
@@ -70,22 +70,22 @@ struct Link {
     complained: bool,
     /// The last entry of this master's log when it sent its proof.
     had: BTreeMap<CellId, u64>,
-    /// What the peer has said to that.
+    /// The peer's reply to the proof.
     greeting: Option<Greeting>,
 }
 
 #[derive(Debug)]
 pub(super) struct Peers {
-    /// By configured number: a new life of a master has the address of the old one.
+    /// The links by configured number, since a new incarnation of a master has the address of the old one.
     links: BTreeMap<u64, Link>,
     caller: Caller,
     next_token: usize,
 }
 
-/// What is true of this master when it greets a peer.
+/// This master's state at the time of a handshake.
 #[derive(Clone, Debug)]
 pub(super) struct Own {
-    /// Which making of the root's group.
+    /// The epoch of the root group.
     pub(super) epoch: u64,
     /// The last entry of each group's log.
     pub(super) last: BTreeMap<CellId, u64>,
@@ -96,7 +96,7 @@ impl Peers {
         Self { links: BTreeMap::new(), caller, next_token: FIRST_TOKEN }
     }
 
-    /// These masters are to be reached from now on, and no others.
+    /// Keeps links to exactly these masters.
     pub(super) fn relink(&mut self, wanted: &BTreeMap<MasterId, String>, registry: &Registry) {
         self.links.retain(|number, link| {
             let stays = wanted.iter().any(|(id, address)| id.number() == *number && *address == link.address);
@@ -156,7 +156,7 @@ impl Peers {
         lost
     }
 
-    /// What peers have answered to this master's greeting since the last call.
+    /// Returns the peers' handshake replies since the last call.
     pub(super) fn take_greetings(&mut self) -> Vec<Greeting> {
         self.links.values_mut().filter_map(|link| link.greeting.take()).collect()
     }
@@ -169,14 +169,14 @@ impl Peers {
             return;
         }
         let header = Header { kind: pb::RaftFrame::KIND, flags: FLAG_ONE_WAY, ..Header::default() };
-        // What is proposed is bounded so that it fits; what does not is dropped as on any bad day.
+        // Proposals are bounded so that they fit. A message that does not is dropped like any lost one.
         match frame::encode(header, &said.encode_to_vec(), 0) {
             Ok(bytes) => stream.send(&bytes),
             Err(error) => tracing::error!(%error, peer = %to, "a message for another master does not fit"),
         }
     }
 
-    /// Sends what is queued, as far as the sockets take it.
+    /// Sends as much queued output as the sockets accept.
     pub(super) fn flush(&mut self, registry: &Registry) {
         for link in self.links.values_mut() {
             link.flush(registry);
@@ -230,12 +230,12 @@ impl Link {
         matches!(self.stage, Stage::Welcome)
     }
 
-    /// Begins the handshake, if the network has connected it.
+    /// Starts the handshake if the socket is connected.
     fn begin(&mut self, caller: &Caller, own: &dyn Fn() -> Own) {
         let Some(socket) = self.stream.as_ref().map(Stream::socket) else { return };
         match socket.is_connected() {
             Ok(true) => {
-                // A missed option costs latency only.
+                // Failing to set the option only costs latency.
                 drop(socket.set_nodelay());
                 let hello = pb::Hello { epoch: own().epoch, ..caller.hello.clone() };
                 let asking = caller.saying(hello).begin();
@@ -269,10 +269,10 @@ impl Link {
         }
     }
 
-    /// A peer sends nothing here but its part of the handshake.
+    /// Reads from the peer, which sends only handshake replies on this connection.
     fn readable(&mut self, own: &dyn Fn() -> Own) {
         let Some(stream) = &mut self.stream else { return };
-        // One that has more to say than its share of a turn is at something else.
+        // A peer that sends more than one turn's read limit is not following the handshake.
         if stream.fill(&mut [0; 4096], READ_MAX) != Rest::Nothing {
             self.lost = true;
         }
@@ -325,7 +325,7 @@ impl Link {
     }
 }
 
-/// The reply to a step of the handshake.
+/// Decodes the reply to a handshake step.
 fn read_reply<R: Rpc>(frame: &Frame) -> Result<R::Reply, CallError> {
     let bad = |_| CallError::Rejected { message: format!("malformed answer to {}", R::NAME) };
     if frame.header.flags & FLAG_ERROR != 0 {
@@ -334,7 +334,7 @@ fn read_reply<R: Rpc>(frame: &Frame) -> Result<R::Reply, CallError> {
     R::Reply::decode(frame.body.clone()).map_err(bad)
 }
 
-/// What the leader of each cell's group says that this master has acknowledged to it.
+/// Returns what this master has acknowledged, according to the leader of each cell's group.
 fn acknowledged(reply: &pb::HelloReply) -> BTreeMap<CellId, Acknowledged> {
     let said = reply.acknowledged.iter().chain(&reply.acknowledged_cells);
     let of = |it: &pb::Acknowledged| {
@@ -357,7 +357,7 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_secs(5);
 
-    /// A listener whose queue is full: the kernel ignores further calls.
+    /// Returns a listener whose backlog is full, so that the kernel ignores further connection attempts.
     fn busy_listener() -> (net::TcpListener, Vec<net::TcpStream>) {
         let fd = socket(AddressFamily::INET, SocketType::STREAM, None).unwrap();
         bind(&fd, &net::SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();

@@ -11,7 +11,7 @@ use mooseng_types::CellId;
 use super::Inbox;
 use crate::desk::Scan;
 
-/// Reads the rows of `store`, which is this cell's, as they stand; what is found goes to the inbox.
+/// Scans the current rows of this cell's `store` and sends the result to the inbox.
 pub(super) fn start(
     threads: &Threads,
     inbox: &Arc<Inbox>,
@@ -36,7 +36,7 @@ pub(super) fn start(
     }
 }
 
-/// Ends early when the master is told to stop. What is then found is worth nothing.
+/// A view whose scans end early when the master is stopping. The result is then invalid.
 struct UntilStopped {
     view: Box<dyn StoreView>,
     inbox: Arc<Inbox>,

@@ -1,4 +1,4 @@
-//! Snapshots on their way, out and in: threads of their own, so that no heartbeat ever waits behind one.
+//! Sends and receives snapshots on separate threads, so that no heartbeat waits behind one.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,15 +27,16 @@ use crate::snapshot::{Receiving, SnapshotError, SnapshotFrame};
 use crate::store::{IncomingStore, StorePlace};
 use crate::wire;
 
-/// Frames that wait for the receiving thread. Each is answered before the next one comes, so one a sender is enough.
+/// The queue length of the receiving thread. Each frame is answered before the next is sent, so one slot per sender is
+/// enough.
 const QUEUE_MAX: usize = 16;
 /// Snapshots that are received at the same time. Each master sends one at a time.
 const RECEIVING_MAX: usize = 8;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Bytes of rows sent in a second at most: a snapshot is not to be in the way of the writes that go on meanwhile.
+/// The send rate limit in bytes per second, so that a snapshot does not slow concurrent writes.
 const BYTES_PER_SECOND: f64 = 128e6;
 
-/// A snapshot whose rows are all there, in a store of its own.
+/// A completely received snapshot, in its own store.
 pub(crate) struct Arrived {
     pub(crate) cell: CellId,
     pub(crate) message: Message,
@@ -55,7 +56,7 @@ enum News {
     Closed(Token),
 }
 
-/// The way to the threads.
+/// A handle to the snapshot threads.
 pub(super) struct Snapshots {
     threads: Arc<Threads>,
     inbox: Arc<Inbox>,
@@ -86,31 +87,31 @@ impl Snapshots {
         [pb::SnapshotBegin::KIND, pb::SnapshotRows::KIND, pb::SnapshotEnd::KIND].contains(&kind)
     }
 
-    /// Hands a frame to the receiving thread, which answers it by way of the inbox.
+    /// Passes a frame to the receiving thread, which replies through the inbox.
     pub(super) fn take(&self, token: Token, header: Header, body: Bytes) -> Result<(), CallError> {
         let busy = |_| CallError::Unavailable { message: "too many snapshots at once".into() };
         self.pieces.try_send(News::Frame(token, header, body)).map_err(busy)
     }
 
-    /// The connection has ended, and with it what it was about to bring.
+    /// Abandons the incomplete snapshot of a closed connection.
     pub(super) fn closed(&self, token: Token) {
-        // With a full queue, what the connection has begun gives way to what is begun later.
+        // If the queue is full, the incomplete snapshot is evicted later by newer ones.
         drop(self.pieces.try_send(News::Closed(token)));
     }
 
-    /// A group wants a snapshot sent to another master.
+    /// Queues a group's snapshot for another master.
     pub(super) fn want(&mut self, core: &mut MasterCore, to: MasterId, cell: CellId, message: Message) {
         let first = self.outgoing.want(to, cell, message);
         self.send_first(core, to, first);
     }
 
-    /// The one on its way to this master has arrived, or will not: the next one follows.
+    /// Sends the next snapshot to this master after the previous one has finished or failed.
     pub(super) fn gone(&mut self, core: &mut MasterCore, to: MasterId) {
         let next = self.outgoing.next(to);
         self.send_first(core, to, next);
     }
 
-    /// Sends this one, or where it cannot be sent, the first one behind it that can.
+    /// Sends this snapshot or, if that is impossible, the first queued one that can be sent.
     fn send_first(&mut self, core: &mut MasterCore, to: MasterId, mut next: Option<Wanted>) {
         while let Some((cell, message)) = next {
             if self.try_send(core, to, cell, message) {
@@ -121,13 +122,13 @@ impl Snapshots {
         }
     }
 
-    /// Returns whether it is on its way.
+    /// Starts sending a snapshot and returns whether it did.
     fn try_send(&self, core: &MasterCore, to: MasterId, cell: CellId, message: Message) -> bool {
         let Some(group) = core.groups().get(cell) else { return false };
-        // While it waited, another master may have come to lead, and nobody would take it from this one.
+        // Leadership may have changed while the snapshot was queued, and the peer would then reject it.
         let leads = group.leads() && group.node().term() == message.term;
         let view = group.state().store().view();
-        // The store may have gone on since the core chose the entry.
+        // The store may have advanced since the core chose the entry.
         if !leads || applied_index_of(&*view) != message.snapshot_index() {
             return false;
         }
@@ -135,8 +136,8 @@ impl Snapshots {
         self.send(cell, to, address, view, message)
     }
 
-    /// Sends all rows of `view`, a cell's, to the master at `address`. Returns whether a thread has begun to: it says by the
-    /// inbox when they have arrived, or that they will not.
+    /// Sends all rows of a cell's `view` to the master at `address`. Returns whether the sender thread started; it
+    /// reports success or failure through the inbox.
     fn send(
         &self,
         cell: CellId,
@@ -175,14 +176,14 @@ fn pace(clock: &dyn Clock, bytes: usize) {
     clock.sleep(Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND));
 }
 
-/// Where received rows go.
+/// The destination of received rows.
 pub(super) struct Incoming {
     pub(super) place: StorePlace,
     pub(super) cache: RowCache,
     pub(super) levels: Levels,
 }
 
-/// What one connection is about to bring.
+/// A snapshot being received over one connection.
 struct UnderWay {
     token: Token,
     cell: CellId,
@@ -204,7 +205,7 @@ impl Incoming {
         }
     }
 
-    /// Takes a frame in. The one that has brought something last is the last of those under way.
+    /// Handles a frame. `under_way` is ordered by last activity, most recent last.
     fn frame(
         &self,
         under_way: &mut Vec<UnderWay>,
@@ -247,16 +248,16 @@ impl Incoming {
     }
 }
 
-/// What this connection is about to bring.
+/// Removes and returns the snapshot being received over this connection.
 fn take(under_way: &mut Vec<UnderWay>, token: Token) -> Option<UnderWay> {
     let at = under_way.iter().position(|it| it.token == token)?;
     Some(under_way.remove(at))
 }
 
-/// The store in `dir` takes the place of the one in use, which is closed and goes.
+/// Replaces the current store, which is closed and removed, with the one in `dir`.
 pub(super) fn put_in_place(place: &StorePlace, dir: &Path) -> io::Result<()> {
     let replaced = place.switch(dir)?;
-    // What cannot be removed now is at the next start.
+    // If the removal fails, the next start repeats it.
     if replaced != dir
         && let Err(error) = std::fs::remove_dir_all(&replaced)
     {

@@ -1,5 +1,5 @@
-//! The bytes of one connection of the loop, whoever has opened it: it reads and writes what can be had without waiting, and
-//! keeps the rest until the poll says that there is more, or room.
+//! A buffered non-blocking stream for accepted and dialed connections. It reads and writes what it can without
+//! blocking, and resumes when the poll reports readiness.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsFd as _, AsRawFd as _, RawFd};
@@ -14,18 +14,18 @@ use mooseng_protocol::transport::Socket;
 /// Bytes taken from one connection in one turn, so that none starves the others.
 pub(super) const READ_MAX: usize = 1 << 20;
 
-/// Bytes that a connection keeps room for when it has sent all: most answers are short, and a large listing must not keep its room
-/// for ever.
+/// The output buffer size that a connection keeps when it is drained. Most replies are short, and a large listing must
+/// not pin its buffer forever.
 const ROOM_KEPT: usize = 16 << 10;
 
-/// What a connection has left to read when its share of a turn is taken.
+/// The state of a connection's input after its read limit for the turn.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Rest {
-    /// Nothing; the poll says when more has come.
+    /// No data is left; the poll reports new data.
     Nothing,
-    /// Something, perhaps. The poll has said so once and does not say it again.
+    /// Data may be left. The poll has reported it once and does not do so again.
     More,
-    /// Nothing will come any more.
+    /// The connection has ended.
     End,
 }
 
@@ -35,21 +35,21 @@ pub(super) struct Stream {
     token: Token,
     input: BytesMut,
     output: BytesMut,
-    /// As far as is known, there is a connection and room for more.
+    /// Whether the socket is presumed connected and writable.
     may_write: bool,
-    /// The poll has been asked to say when it may write.
+    /// Whether write readiness is registered with the poll.
     waits_to_write: bool,
-    /// The poll has said that the peer sends no more than what is here.
+    /// Whether the poll has reported that the peer closed its sending side.
     read_closed: bool,
 }
 
 impl Stream {
-    /// Takes over a connected socket that does not block; the poll speaks of it as `token` from now on.
+    /// Wraps a connected non-blocking socket and registers it with the poll as `token`.
     pub(super) fn connected(socket: Socket, registry: &Registry, token: Token) -> io::Result<Self> {
         Self::new(socket, registry, token, true)
     }
 
-    /// Takes over a dialled socket, of which the poll says first that it is connected or has failed.
+    /// Wraps a dialed socket. Its first poll event reports success or failure of the connection.
     pub(super) fn dialled(socket: Socket, registry: &Registry, token: Token) -> io::Result<Self> {
         Self::new(socket, registry, token, false)
     }
@@ -61,9 +61,9 @@ impl Stream {
         Ok(Self { socket, token, input, output, may_write, waits_to_write, read_closed: false })
     }
 
-    /// The poll speaks of it no more.
+    /// Deregisters the socket from the poll.
     pub(super) fn deregister(&self, registry: &Registry) {
-        // The socket is closed next, which takes it off the list in any case.
+        // The socket is closed next, which deregisters it in any case.
         drop(registry.deregister(&mut SourceFd(&fd(&self.socket))));
     }
 
@@ -71,13 +71,13 @@ impl Stream {
         &self.socket
     }
 
-    /// Takes in what the poll says of it.
+    /// Handles a poll event.
     pub(super) fn event(&mut self, event: &Event) {
         self.may_write |= event.is_writable();
         self.read_closed |= event.is_read_closed();
     }
 
-    /// Reads what there is, `limit` bytes or a little more, by way of `scratch`.
+    /// Reads the available data through `scratch`, up to `limit` bytes or slightly more.
     pub(super) fn fill(&mut self, scratch: &mut [u8], limit: usize) -> Rest {
         let mut taken = 0;
         while taken < limit {
@@ -86,8 +86,8 @@ impl Stream {
                 Ok(count) => {
                     self.input.extend_from_slice(&scratch[..count]);
                     taken += count;
-                    // A short read has emptied the socket; asking again would only cost a system call. But of an end that
-                    // the poll has told of already it does not speak again.
+                    // A short read has drained the socket, so another read would only cost a system call. But the poll
+                    // does not repeat a close that it has already reported.
                     if count < scratch.len() && !self.read_closed {
                         return Rest::Nothing;
                     }
@@ -100,7 +100,7 @@ impl Stream {
         Rest::More
     }
 
-    /// The next whole frame of what was read.
+    /// Returns the next complete frame from the input.
     pub(super) fn next_frame(&mut self, body_max: usize) -> Result<Option<Frame>, FrameError> {
         frame::decode_up_to(&mut self.input, body_max)
     }
@@ -120,8 +120,8 @@ impl Stream {
         self.may_write && !self.output.is_empty()
     }
 
-    /// Writes what the socket takes; where something is left, the poll says when there is room for it. After an error the
-    /// connection is of no more use.
+    /// Writes what the socket accepts, and waits for write readiness if output is left. After an error the connection
+    /// is unusable.
     pub(super) fn flush(&mut self, registry: &Registry) -> io::Result<()> {
         let was_short = self.output.len() <= ROOM_KEPT;
         while self.wants_flush() {
@@ -164,7 +164,7 @@ mod tests {
 
     const LIMIT: Duration = Duration::from_secs(5);
 
-    /// A stream of the poll's, and its peer.
+    /// Returns a registered stream and its peer.
     fn pair(poll: &Poll) -> (Stream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -174,7 +174,7 @@ mod tests {
         (Stream::connected(socket, poll.registry(), Token(0)).unwrap(), peer)
     }
 
-    /// Lets the stream hear what the poll says next. Returns whether it may read.
+    /// Passes the next poll events to the stream. Returns whether it is readable.
     fn hear(poll: &mut Poll, stream: &mut Stream) -> bool {
         let mut events = Events::with_capacity(8);
         poll.poll(&mut events, Some(LIMIT)).unwrap();

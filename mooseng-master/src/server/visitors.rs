@@ -1,5 +1,5 @@
-//! The requests of one connection that are not answered yet, on their way through the master's door. They are found again
-//! by what frames say, so nothing between the arrival and the reply knows of it.
+//! Tracks a connection's requests in flight for the RPC metrics. Replies are matched by their frame headers, so the
+//! request handlers are not involved.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -9,18 +9,18 @@ use mooseng_protocol::frame::{self, FLAG_ERROR, FLAG_REPLY, HEADER_SIZE, Header}
 use mooseng_protocol::pb;
 use prost::Message as _;
 
-/// Requests of one connection whose time is taken at once; more than any part of a cluster sends before it waits.
+/// The maximum number of requests timed at once per connection; more than any node sends before waiting.
 const WAITING_MAX: usize = 8192;
 
-/// Requests that wait for their answers, by their numbers.
+/// The requests in flight, by request number.
 #[derive(Debug, Default)]
 pub(super) struct Visitors(HashMap<u64, Entered>);
 
 impl Visitors {
-    /// A request has come that is to be answered.
+    /// Records the arrival of a request that expects a reply.
     pub(super) fn enter(&mut self, door: &Door, header: Header, now: Duration) {
         let entered = door.enter(header.kind, now);
-        // Two of one number cannot be told apart, and what comes beyond the limit is not waited for.
+        // Two requests with one number are indistinguishable, and those beyond the limit are not tracked.
         let unseen =
             if self.0.len() < WAITING_MAX { self.0.insert(header.request, entered) } else { Some(entered) };
         if let Some(unseen) = unseen {
@@ -28,7 +28,7 @@ impl Visitors {
         }
     }
 
-    /// A frame goes out. If it answers a request, that leaves.
+    /// Records an outgoing frame. If it is a reply, its request is finished.
     pub(super) fn answered(&mut self, door: &Door, frame: &[u8], now: Duration) {
         let Some(header) = frame::header_of(frame).filter(|header| header.flags & FLAG_REPLY != 0) else {
             return;
@@ -38,7 +38,7 @@ impl Visitors {
         }
     }
 
-    /// The connection has ended: nobody takes the answers any more.
+    /// Counts the pending requests as lost when the connection closes.
     pub(super) fn lost(&mut self, door: &Door, now: Duration) {
         for (_, entered) in self.0.drain() {
             door.leave(entered, Outcome::Lost, now);
@@ -46,7 +46,7 @@ impl Visitors {
     }
 }
 
-/// What became of a request that is answered with this frame.
+/// Returns the outcome of the request that this frame answers.
 pub(super) fn outcome(header: Header, frame: &[u8]) -> Outcome {
     if header.flags & FLAG_ERROR == 0 {
         return Outcome::Done;
@@ -78,7 +78,7 @@ mod tests {
         visitors.enter(&door, CREATE, at(0));
         visitors.enter(&door, second, at(0));
         visitors.enter(&door, Header { request: 3, ..CREATE }, at(0));
-        // A push has no request's number, and an answer is counted once.
+        // A push is not a reply to any request, and a reply is counted once.
         let push = frame::encode(Header { flags: FLAG_PUSH, ..CREATE }, b"", 0).unwrap();
         visitors.answered(&door, &push, at(1));
         for time in [20, 30] {

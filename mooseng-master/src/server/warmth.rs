@@ -1,5 +1,5 @@
-//! The thread that fetches the rows which an earlier process had in its cache, and notes now and then which are there: after a kill, too, a
-//! master answers from memory soon.
+//! The cache warm-up thread. It prefetches the rows that an earlier process had cached, and periodically saves the
+//! cached keys, so that a master warms up quickly even after a kill.
 
 use std::io;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use mooseng_env::Threads;
 use crate::cache_enhanced::HotRows;
 use crate::store::FjallStore;
 
-/// Time between two notes.
+/// The interval between saves.
 const NOTE_EVERY: Duration = Duration::from_secs(600);
 
-/// The rows of all stores.
+/// The warm-up files of all stores.
 pub(super) type Hot = Arc<Vec<HotRows<FjallStore>>>;
 
-/// Starts it. It ends when the way to it is dropped.
+/// Starts the thread. It exits when the returned sender is dropped.
 pub(super) fn start(threads: &Threads, hot: &Hot) -> io::Result<SyncSender<()>> {
     let (way, told) = sync_channel::<()>(0);
     let hot = Arc::clone(hot);
@@ -45,7 +45,7 @@ fn load(hot: &Hot, told: &Receiver<()>) {
     }
 }
 
-/// Notes which rows are in the cache.
+/// Saves the keys of the cached rows.
 pub(super) fn save(hot: &Hot) {
     for hot in hot.iter() {
         if let Err(error) = hot.save() {

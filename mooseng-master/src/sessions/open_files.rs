@@ -1,18 +1,18 @@
-//! What one session has open. Its opens and releases are numbered in the order in which the client has made them, and may
-//! arrive in another, twice, or by way of a list: an inode's latest counts.
+//! Tracks the open files of one session. The client numbers its opens and releases in order. They may arrive reordered,
+//! duplicated or through a list; the highest number for an inode wins.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use mooseng_types::InodeId;
 
-/// Releases remembered, so that an open that was sent before one and comes after it opens nothing. Of more the oldest is
-/// forgotten: then such a file counts as open until the session's next list.
+/// Number of releases remembered, so that an earlier open that arrives late has no effect. Beyond this limit the oldest
+/// is dropped, and such a file counts as open until the session's next list.
 const RELEASED_MAX: usize = 4096;
 
 /// The open files of a session.
 #[derive(Debug, Default)]
 pub(crate) struct OpenFiles {
-    /// With the number of the last open known, or that of the list that told of it.
+    /// Each open inode with the number of its last known open, or of the list that reported it.
     open: BTreeMap<InodeId, u64>,
     released: BTreeMap<InodeId, u64>,
     releases: BTreeSet<(u64, InodeId)>,
@@ -44,7 +44,7 @@ impl OpenFiles {
         }
     }
 
-    /// All that is open as of the open or release with the number `as_of`. What has a higher number stays as it is.
+    /// Replaces the open set with the list taken at operation number `as_of`. Entries with a higher number are kept.
     pub(crate) fn list(&mut self, as_of: u64, listed: impl IntoIterator<Item = InodeId>) {
         self.open.retain(|_, number| *number > as_of);
         self.released.retain(|_, number| *number > as_of);
@@ -80,7 +80,7 @@ mod tests {
         InodeId::from_raw(raw)
     }
 
-    /// What reaches the master.
+    /// A message that reaches the master.
     #[derive(Clone, Debug)]
     enum Event {
         Open(u64, u64),
@@ -88,7 +88,7 @@ mod tests {
         List(u64, BTreeSet<u64>),
     }
 
-    /// What a client has open after its first `count` opens and releases.
+    /// Returns the files a client has open after its first `count` opens and releases.
     fn truth(history: &[(u64, bool)], count: usize) -> BTreeSet<u64> {
         let mut open = BTreeSet::new();
         for (inode, opens) in &history[..count] {
@@ -109,7 +109,7 @@ mod tests {
         }
     }
 
-    /// A client's opens and releases, what comes of them in some order, and some of it twice.
+    /// Generates a client's opens and releases and their messages, reordered and partly duplicated.
     fn stories() -> impl Strategy<Value = (Vec<(u64, bool)>, Vec<Event>)> {
         let history = vec((0..INODES, any::<bool>()), 1..14);
         history.prop_flat_map(|history| {
@@ -141,7 +141,7 @@ mod tests {
             let lists = events.iter().any(|event| matches!(event, Event::List(..)));
             for event in &events {
                 apply(&mut files, event);
-                // From the moment that the last word on a file is here and says that it is open, nothing closes it.
+                // Once a file's last operation has arrived and is an open, no other message closes the file.
                 if let Event::Open(of, number) = event {
                     let last = history.iter().rposition(|(inode, _)| inode == of).unwrap() as u64 + 1;
                     prop_assert!(last != *number || files.is_open(inode(*of)));
@@ -149,7 +149,7 @@ mod tests {
             }
             for raw in 0..INODES {
                 let (is, should) = (files.is_open(inode(raw)), end.contains(&raw));
-                // An open that comes after a list which knows of its release may count until the next list.
+                // An open that arrives after a list covering its release may count until the next list.
                 prop_assert!(is == should || (is && lists), "{raw}: {is}");
             }
             apply(&mut files, &Event::List(history.len() as u64, end.clone()));

@@ -1,4 +1,4 @@
-//! The receiving side: checks what comes, passes it on to the store that is being made, and says when it counts.
+//! Snapshot receiver: validates incoming rows, writes them to a new store and verifies the result.
 
 use bytes::Bytes;
 use mooseng_meta::{Landmark, Membership, landmark};
@@ -8,7 +8,7 @@ use super::rows_hash::RowsHash;
 use super::{Ending, Flaw, KEY_MAX, SnapshotError, SnapshotSink, VALUE_MAX};
 use crate::raft::Message;
 
-/// A snapshot that is coming in. It is of no more use after an error: drop it, and its sink leaves nothing.
+/// A snapshot being received. It is unusable after an error; dropping it discards the sink's contents.
 pub struct Receiving<S> {
     message: Message,
     index: u64,
@@ -24,18 +24,18 @@ pub struct Receiving<S> {
     membership: Option<Membership>,
 }
 
-/// A snapshot that has come in whole.
+/// A completely received snapshot.
 #[derive(Debug)]
 pub struct Received<T> {
-    /// What the consensus core is to be told.
+    /// The message to pass to the consensus core.
     pub message: Message,
-    /// The rows; durable, where they are on a disk.
+    /// The rows; durable if disk-backed.
     pub store: T,
-    /// The group of masters as of the snapshot.
+    /// The master group as of the snapshot.
     pub membership: Membership,
-    /// How many rows there are.
+    /// Row count.
     pub rows: u64,
-    /// Bytes of their keys and values.
+    /// Total bytes of keys and values.
     pub bytes: u64,
 }
 
@@ -51,7 +51,7 @@ impl<S> std::fmt::Debug for Receiving<S> {
 }
 
 impl<S: SnapshotSink> Receiving<S> {
-    /// Begins to receive into `sink`, which is empty, for a master that knows these levels.
+    /// Starts receiving into the empty `sink`, for a master that supports `levels`.
     pub fn begin(message: Message, sink: S, levels: Levels) -> Result<Self, SnapshotError> {
         let refused = SnapshotError::Refused { row: 0, flaw: Flaw::NoSnapshot };
         let (index, term) = match &message.snapshot {
@@ -74,13 +74,13 @@ impl<S: SnapshotSink> Receiving<S> {
         })
     }
 
-    /// The message that it began with: who sends, and what the snapshot is of.
+    /// Returns the initial message, which identifies the sender and the snapshot.
     #[must_use]
     pub fn message(&self) -> &Message {
         &self.message
     }
 
-    /// Takes rows in. When this returns the frame may be answered, and the sender sends the next.
+    /// Accepts rows. On return the frame may be acknowledged, and the sender then sends the next.
     pub fn rows(&mut self, rows: Vec<(Bytes, Bytes)>) -> Result<(), SnapshotError> {
         if rows.is_empty() {
             return Err(self.refused(Flaw::NoRows));
@@ -95,8 +95,7 @@ impl<S: SnapshotSink> Receiving<S> {
         self.sink.write(rows).map_err(|error| SnapshotError::Sink(Box::new(error)))
     }
 
-    /// There are no more rows: checks all that only the whole can show, and makes the store. What this returns counts;
-    /// nothing did before.
+    /// Runs the checks that need all rows and completes the store. The snapshot is valid only once this succeeds.
     pub fn end(mut self, end: Ending) -> Result<Received<S::Store>, SnapshotError> {
         let membership = self.whole(end).map_err(|flaw| self.refused(flaw))?;
         let Self { message, index, term, sink, rows, bytes, .. } = self;
@@ -112,7 +111,7 @@ impl<S: SnapshotSink> Receiving<S> {
         if key.len() > KEY_MAX || value.len() > VALUE_MAX {
             return Err(Flaw::TooLong { key: key.len(), value: value.len() });
         }
-        // No key is empty, so the first is above this too.
+        // No key is empty, so the first key also passes this check.
         if *key <= self.last {
             return Err(Flaw::Order);
         }

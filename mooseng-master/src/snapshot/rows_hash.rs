@@ -1,4 +1,4 @@
-//! The hash over all rows of a snapshot, in their order.
+//! Hashes all rows of a snapshot in order.
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::Xxh3;
 pub(super) struct RowsHash(Xxh3);
 
 impl RowsHash {
-    /// Takes in the next row. Its parts are far below 4 GiB.
+    /// Adds the next row. Keys and values are far below 4 GiB.
     pub(super) fn row(&mut self, key: &[u8], value: &[u8]) {
         for part in [key, value] {
             let length = u32::try_from(part.len()).unwrap_or(u32::MAX);
@@ -47,7 +47,7 @@ mod tests {
         }
     }
 
-    /// Masters of different releases send to each other.
+    /// The hash must be stable because masters of different releases exchange snapshots.
     #[test]
     fn the_hash_is_that_of_its_first_day() {
         assert_eq!(hash(&[(b"ab", b"cd"), (b"b", b"")]), 8_962_815_519_887_355_666);

@@ -1,4 +1,4 @@
-//! The leader's side: rows of a view of the store, frame by frame.
+//! Snapshot sender: splits a view of the leader's store into frames.
 
 use bytes::Bytes;
 use mooseng_meta::{BASE, Landmark, StoreView, landmark};
@@ -8,42 +8,41 @@ use super::rows_hash::RowsHash;
 use super::{Flaw, KEY_MAX, SnapshotError, VALUE_MAX};
 use crate::raft::Message;
 
-/// Bytes of rows from which on a frame is full.
+/// Row bytes at which a frame is full.
 const FRAME_BYTES: usize = 256 << 10;
-/// What a row takes in a frame besides its key and value, in bytes, about.
+/// Approximate per-row overhead in a frame, in bytes.
 const ROW_OVERHEAD: usize = 16;
 
-/// What has been sent.
+/// Transfer totals.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Sent {
-    /// Rows.
+    /// Row count.
     pub rows: u64,
-    /// Bytes of their keys and values.
+    /// Total bytes of keys and values.
     pub bytes: u64,
 }
 
-/// What goes into one frame of a snapshot.
+/// The content of one snapshot frame.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SnapshotFrame {
-    /// The first: whose rows they are, and what the receiver's consensus core is told when it has everything.
+    /// The first frame: the cell, and the message for the receiver's consensus core once the transfer completes.
     Begin(CellId, Message),
-    /// Those between: rows, in the order of their keys.
+    /// A middle frame: rows in key order.
     Rows(Vec<(Bytes, Bytes)>),
-    /// The last.
+    /// The last frame.
     End(Ending),
 }
 
-/// What the receiver must have got.
+/// The totals that the receiver verifies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ending {
-    /// How many rows there were.
+    /// Row count.
     pub rows: u64,
-    /// The hash over all of them, in order.
+    /// Hash of all rows, in order.
     pub hash: u64,
 }
 
-/// Hands out the frames of a snapshot of `view` one after the other, so that the receiver may take `message` in when it has
-/// them all.
+/// Passes each frame of a snapshot of `view` to `take`. The receiver processes `message` once it has all frames.
 pub fn frames(
     cell: CellId,
     view: &dyn StoreView,
@@ -66,11 +65,11 @@ pub fn frames(
     Ok(sent)
 }
 
-/// What the receiver would refuse at the end is better found before the first row.
+/// Detects, before the first row is sent, defects that the receiver would reject only at the end.
 fn check(view: &dyn StoreView, message: &Message) -> Result<(), Flaw> {
     let said = message.snapshot.as_ref().map(|snapshot| snapshot.index).ok_or(Flaw::NoSnapshot)?;
     let (mut found, mut group) = (None, false);
-    // Those rows have the letter m, and are few.
+    // The few rows that describe the store have the key prefix `m`.
     let mut outcome: Result<(), Flaw> = Ok(());
     view.scan(&BASE[..1], &mut |key, value| {
         match landmark(key, value) {
@@ -90,7 +89,7 @@ fn check(view: &dyn StoreView, message: &Message) -> Result<(), Flaw> {
     }
 }
 
-/// Collects rows to frames.
+/// Batches rows into frames.
 struct Outgoing<'a> {
     take: &'a mut dyn FnMut(SnapshotFrame) -> Result<(), SnapshotError>,
     rows: Vec<(Bytes, Bytes)>,

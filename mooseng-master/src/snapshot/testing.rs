@@ -1,4 +1,4 @@
-//! Stores for the tests of snapshots.
+//! Store fixtures for snapshot tests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub(crate) fn group() -> Membership {
     Membership { epoch: 4, members: vec![member] }
 }
 
-/// A store as of entry 70, with these rows besides.
+/// Returns a store at entry 70 with these additional rows.
 pub(crate) fn store(rows: &Rows) -> Arc<MemoryStore> {
     let store = Arc::new(MemoryStore::new());
     let mut state = MetaState::open(Arc::<MemoryStore>::clone(&store), CellId::ROOT).unwrap();

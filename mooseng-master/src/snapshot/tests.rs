@@ -1,4 +1,4 @@
-//! Whole snapshots come across as they are; of a damaged one nothing does.
+//! Tests that intact snapshots transfer unchanged and damaged ones are rejected entirely.
 
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ fn flaw(frames: Vec<SnapshotFrame>) -> Flaw {
     }
 }
 
-/// All rows of the frames in others of `size`, changed by `change`, between the same begin and end.
+/// Applies `change` to the rows and regroups them into frames of `size`, keeping the begin and end frames.
 fn changed(
     frames: &[SnapshotFrame],
     size: usize,
@@ -66,7 +66,7 @@ fn changed(
     [first].into_iter().chain(middle).chain([last]).collect()
 }
 
-/// Rows besides those that say what the store is.
+/// Generates rows other than those that describe the store.
 fn some_rows() -> impl Strategy<Value = Rows> {
     // Opening a store decodes the table of lapsed sessions.
     let key = vec(b'n'..=b'z', 1..6).prop_filter("table q", |key| key[0] != b'q');
@@ -182,7 +182,7 @@ fn what_no_sender_sends_is_refused_and_named() {
     assert_eq!(flaw(other), Flaw::Index { found: 70, said: 71 });
 }
 
-/// Count and hash may be right, and the rows still no store.
+/// Rows with a correct count and hash may still not form a valid store.
 #[test]
 fn rows_that_are_not_a_store_are_refused() {
     let frames = sent(&*store(&Rows::new()).view());

@@ -13,10 +13,10 @@ use fjall::config::PartitioningPolicy;
 use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use mooseng_env::{Clock as _, Disk as _, FsDisk, SystemClock};
 
-/// The engine's own memory for blocks; rows are cached above it.
+/// Size of the engine's block cache; rows are cached in a higher layer.
 const BLOCK_CACHE_BYTES: u64 = 8 << 20;
-/// Bytes of a table. It is synced when it is whole, and whoever syncs the log on the same disk meanwhile waits for all of
-/// it: with the engine's usual 64 MiB, creates stood still for up to 130 ms (`bench --suite million`).
+/// Target table size. A table is synced when complete, and a concurrent log sync on the same disk waits for all of it:
+/// with the engine's default of 64 MiB, creates stalled for up to 130 ms (`bench --suite million`).
 pub(super) const TABLE_BYTES: usize = 8 << 20;
 /// Ingestion waits for compaction while level 0 has this many runs.
 pub(super) const L0_RUNS_MAX: usize = 64;
@@ -33,8 +33,8 @@ fn strategy() -> Arc<Leveled> {
     Arc::new(Leveled::default().with_table_target_size(TABLE_BYTES as u64))
 }
 
-/// Filters and indexes are read in pages. A whole filter of a large table has megabytes, and a block that is not in the
-/// engine's memory is read and hashed whole: two such tables throw each other out of it at every create.
+/// Partitions filters and indexes. A large table's filter takes megabytes, and an uncached block is read and hashed in
+/// full, so two such tables would evict each other on every create.
 fn options() -> KeyspaceCreateOptions {
     KeyspaceCreateOptions::default()
         .compaction_strategy(strategy())
@@ -83,8 +83,8 @@ impl Engine {
     }
 }
 
-/// A process that was killed may have left names that the disk does not have yet. The engine deletes what they have
-/// superseded, and the Raft log is purged behind what it reads: with the power, both would go.
+/// Syncs directory entries that a killed process may have left unsynced. The engine deletes the files they supersede,
+/// and the Raft log is purged up to what the engine reads, so a power cut would otherwise lose both.
 fn sync_names(dir: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;

@@ -1,7 +1,7 @@
-//! A store while its rows arrive as a snapshot: sorted tables of some MiB, written as they come.
+//! Builds a store from an incoming snapshot, writing sorted tables of a few MiB as rows arrive.
 //!
-//! The master that receives goes on with what it has, so here a disk that is full or broken is an error and not the
-//! end of the process. Whatever is not finished is removed.
+//! The receiving master keeps running on its current store, so a full or failed disk here returns an error instead of
+//! stopping the process. An unfinished store is removed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,20 +13,20 @@ use mooseng_meta::base_row;
 use super::FjallStore;
 use super::engine::TABLE_BYTES;
 
-/// What a collected row takes besides its key and value, in bytes, about.
+/// Approximate overhead per buffered row, in bytes.
 const ROW_OVERHEAD: usize = 64;
 
-/// Why a store cannot be received.
+/// An error while receiving a store.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum IncomingError {
-    /// The directory is there already; a received store gets a new one.
+    /// The directory already exists; a received store needs a new one.
     #[error("{} is there already", .0.display())]
     Exists(PathBuf),
-    /// A row is not above the one before it.
+    /// A key is not greater than the previous key.
     #[error("row {0} does not come after the one before it")]
     Order(String),
-    /// It failed before, and is gone.
+    /// The store was removed after an earlier failure.
     #[error("the store being received was given up")]
     Abandoned,
     /// The disk of the receiving master is full or broken.
@@ -34,10 +34,10 @@ pub enum IncomingError {
     Store(#[from] fjall::Error),
 }
 
-/// A store that rows are coming into. Dropping it removes it.
+/// A store being received. Dropping it removes it.
 pub struct IncomingStore {
     dir: PathBuf,
-    /// `None` once it is finished or given up.
+    /// `None` once finished or abandoned.
     store: Option<FjallStore>,
     rows: Vec<(Bytes, Bytes)>,
     row_bytes: usize,
@@ -51,7 +51,7 @@ impl std::fmt::Debug for IncomingStore {
 }
 
 impl IncomingStore {
-    /// An empty store in `dir`, which must not exist yet.
+    /// Creates an empty store in `dir`, which must not exist.
     pub fn begin(dir: &Path) -> Result<Self, IncomingError> {
         if dir.symlink_metadata().is_ok() {
             return Err(IncomingError::Exists(dir.to_owned()));
@@ -68,8 +68,8 @@ impl IncomingStore {
         Ok(incoming)
     }
 
-    /// Takes rows. Their keys rise strictly from the first row to the last of all calls, are at least one byte and at
-    /// most 64 KiB long. After an error nothing is left of the store.
+    /// Appends rows. Keys must be strictly increasing across all calls, and 1 byte to 64 KiB long. An error removes the
+    /// store.
     pub fn write(&mut self, rows: Vec<(Bytes, Bytes)>) -> Result<(), IncomingError> {
         let written = self.try_write(rows);
         if written.is_err() {
@@ -96,7 +96,7 @@ impl IncomingStore {
         Ok(())
     }
 
-    /// Makes a table of what has been collected.
+    /// Writes the buffered rows as a table.
     fn write_table(&mut self) -> Result<(), IncomingError> {
         let store = self.store.as_ref().ok_or(IncomingError::Abandoned)?;
         store.engine().ingest(self.rows.iter().map(|(key, value)| (&key[..], Some(&value[..]))))?;
@@ -105,9 +105,8 @@ impl IncomingStore {
         Ok(())
     }
 
-    /// All rows are there: writes the last ones, and that the store began with the entry `base` (index and term). On
-    /// return everything in the directory is durable; that the directory is in its parent,
-    /// [`StorePlace::switch`](super::StorePlace::switch) sees to.
+    /// Writes the remaining rows and the base entry `base` (index and term). On return the directory's contents are
+    /// durable; [`StorePlace::switch`](super::StorePlace::switch) syncs its entry in the parent.
     pub fn finish(mut self, base: (u64, u64)) -> Result<FjallStore, IncomingError> {
         self.write_table()?;
         let store = self.store.take().ok_or(IncomingError::Abandoned)?;
@@ -119,7 +118,7 @@ impl IncomingStore {
         Ok(store)
     }
 
-    /// Removes what has been received, as dropping it does.
+    /// Removes the received rows; equivalent to dropping the store.
     pub fn abandon(self) {
         drop(self);
     }
@@ -127,7 +126,7 @@ impl IncomingStore {
     fn give_up(&mut self) {
         self.rows = Vec::new();
         if let Some(store) = self.store.take() {
-            // The engine's threads end with it, so nothing is written behind the removal.
+            // Dropping the store ends the engine's threads, so none writes after the removal.
             drop(store);
             self.remove();
         }
@@ -147,8 +146,8 @@ fn write_base(store: &FjallStore, (index, term): (u64, u64)) -> Result<(), fjall
     let (key, value) = base_row(index, term);
     let engine = store.engine();
     engine.ingest([(&key[..], Some(&value[..]))])?;
-    // Tables are synced as they are finished, and with them the engine's list of them. Its journal holds none of the
-    // rows, but says that there is a keyspace.
+    // Each table is synced on completion, with the engine's table list. The journal holds no rows, but records that the
+    // keyspace exists.
     engine.database.persist(PersistMode::SyncAll)
 }
 
@@ -182,7 +181,7 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let dir = data.path().join("store-1");
         let mut incoming = IncomingStore::begin(&dir).unwrap();
-        // Some tables' worth, with another store's base among them.
+        // The rows fill several tables and include another store's base row.
         let mut rows: Vec<_> = (0..300).map(|number| row(number, 100_000)).collect();
         rows.push((Bytes::from_static(&BASE), base_row(1, 1).1));
         for part in rows.chunks(7) {
@@ -237,7 +236,7 @@ mod tests {
         let error = incoming.write(vec![row(2, TABLE_BYTES)]).unwrap_err();
         assert!(matches!(error, IncomingError::Store(_)), "{error}");
         assert!(!dir.exists());
-        // And where no directory can be made at all.
+        // It also fails if the directory cannot be created.
         fs::write(data.path().join("file"), b"").unwrap();
         assert!(IncomingStore::begin(&data.path().join("file/store-1")).is_err());
     }

@@ -1,4 +1,4 @@
-//! Where stores lie in a master's data directory: the one in use, and one that a snapshot is being received into.
+//! Store directories in a master's data directory: the current store, and one that is receiving a snapshot.
 //!
 //! ```text
 //! DATA/store           the first one
@@ -6,8 +6,8 @@
 //! DATA/store.current   the name of the one in use, in one line; not there: "store"
 //! ```
 //!
-//! A received store becomes the one in use by the replacement of one file, so a crash leaves the old one or the new one
-//! in use, never a part of one.
+//! Replacing a single file makes a received store current, so a crash leaves either the old or the new store in use,
+//! never a partial one.
 
 use std::fs;
 use std::io;
@@ -18,9 +18,9 @@ use mooseng_types::CellId;
 
 /// The first store's directory.
 const FIRST: &str = "store";
-/// What the directories of the others begin with; a number follows.
+/// Directory name prefix of later stores; a number follows.
 const LATER: &str = "store-";
-/// The file that names the one in use.
+/// The file that names the current store.
 const CURRENT: &str = "store.current";
 
 /// The stores of one data directory.
@@ -29,14 +29,14 @@ pub struct StorePlace {
     data: PathBuf,
 }
 
-/// The number of a directory that a store may have; 0 for the first. `None` for every other name.
+/// Returns the number of a store directory name, 0 for the first, or `None` for any other name.
 fn number(name: &str) -> Option<u64> {
     if name == FIRST {
         return Some(0);
     }
     let digits = name.strip_prefix(LATER)?;
     let number = digits.parse().ok().filter(|&number| number > 0)?;
-    // One number, one name.
+    // Only the canonical spelling of a number is accepted.
     (format!("{LATER}{number}") == name).then_some(number)
 }
 
@@ -50,7 +50,7 @@ impl StorePlace {
         Self { data: data.into() }
     }
 
-    /// The stores of a cell: those of other cells than the root's lie in a directory of their own.
+    /// Returns the stores of a cell. Each non-root cell has its own subdirectory.
     #[must_use]
     pub fn of(&self, cell: CellId) -> Self {
         if cell == CellId::ROOT {
@@ -59,14 +59,15 @@ impl StorePlace {
         Self::new(self.data.join(format!("cell-{:04x}", cell.raw())))
     }
 
-    /// The directory that they lie in.
+    /// Returns the directory that contains the stores.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.data
     }
 
-    /// The directory of the store in use. Only the first one may be missing, before a master's first start; if another
-    /// is, this fails: an empty store in its place would have forgotten what the master has promised.
+    /// Returns the directory of the current store. Only the first store may be missing, before a master's first start.
+    /// Any other missing store is an error, because an empty replacement would lose state that the master has
+    /// acknowledged.
     pub fn current(&self) -> io::Result<PathBuf> {
         let pointer = self.data.join(CURRENT);
         let text = match FsDisk.read_whole(&pointer) {
@@ -92,14 +93,14 @@ impl StorePlace {
         Ok(dir)
     }
 
-    /// A directory that does not exist yet, for a store to be received into.
+    /// Returns an unused directory path for a store to be received.
     pub fn fresh(&self) -> io::Result<PathBuf> {
         let highest = self.stores()?.into_iter().map(|(number, _)| number).max().unwrap_or(0);
         Ok(self.data.join(format!("{LATER}{}", highest + 1)))
     }
 
-    /// Makes this store, complete and durable, the one in use from the next [`StorePlace::current`] on, across a power
-    /// cut too. Returns the one that was in use before, which nothing leads to any more.
+    /// Durably makes this complete, synced store the one that [`StorePlace::current`] returns. Returns the previous
+    /// store, which is then unreferenced.
     pub fn switch(&self, dir: &Path) -> io::Result<PathBuf> {
         let name = dir.file_name().and_then(|name| name.to_str()).filter(|name| number(name).is_some());
         let Some(name) = name.filter(|_| dir.parent() == Some(&self.data) && dir.is_dir()) else {
@@ -107,19 +108,19 @@ impl StorePlace {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
         };
         let replaced = self.current()?;
-        // The directory itself, before anything leads to it.
+        // The directory entry must be durable before the pointer file refers to it.
         FsDisk.sync_dir(&self.data)?;
         FsDisk.write_whole(&self.data.join(CURRENT), format!("{name}\n").as_bytes())?;
         Ok(replaced)
     }
 
-    /// Removes every store but the one in use: what was replaced, and what was not received to its end. To be called
-    /// once the store in use is known to match the log, and before a store is received.
+    /// Removes replaced and partially received stores. Call it once the current store is known to match the log, and
+    /// before receiving a store.
     pub fn tidy(&self) -> io::Result<()> {
         let current = self.current()?;
         let mut removed = false;
         for (_, dir) in self.stores()? {
-            // A link was made by a person, who also knows what it is good for.
+            // Symbolic links were created by an administrator and are kept.
             if dir != current && !dir.is_symlink() {
                 tracing::info!(dir = %dir.display(), "a store that is not in use is removed");
                 fs::remove_dir_all(&dir)?;
@@ -129,7 +130,7 @@ impl StorePlace {
         if removed { FsDisk.sync_dir(&self.data) } else { Ok(()) }
     }
 
-    /// The directories that may be stores, by number.
+    /// Lists the store directories with their numbers.
     fn stores(&self) -> io::Result<Vec<(u64, PathBuf)>> {
         let paths = FsDisk.list(&self.data)?.into_iter();
         let numbered = |path: PathBuf| {
@@ -150,7 +151,7 @@ mod tests {
         (data, place)
     }
 
-    /// Makes a store with a file in it.
+    /// Creates a store directory that contains one file.
     fn make(dir: &Path) {
         fs::create_dir(dir).unwrap();
         fs::write(dir.join("rows"), b"rows").unwrap();

@@ -1,4 +1,4 @@
-//! The store keeps the contract of `MetaStore`, and its views are stable.
+//! Tests that the store meets the `MetaStore` contract and that its views are stable.
 
 mod failures;
 
@@ -46,7 +46,7 @@ proptest! {
     }
 }
 
-/// The batch of a round: every row gets the round's value, but for some that go and some that come.
+/// Returns the batch of a round: it sets each row to the round's value, deleting some rows and adding others.
 fn round(number: u32) -> Batch {
     let value =
         |key: u32| (!(key + number).is_multiple_of(5)).then(|| Bytes::from(number.to_be_bytes().repeat(64)));
@@ -77,7 +77,7 @@ fn a_view_shows_the_batches_before_it_and_none_after_however_many_come() {
     store.write(&round(1));
     store.write(&round(2));
     let early = store.view();
-    // Enough tables for the engine to merge them meanwhile.
+    // These writes add enough tables to trigger compaction.
     (3..40).for_each(|number| store.write(&round(number)));
     let late = store.view();
     (40..60).for_each(|number| store.write(&round(number)));
@@ -107,7 +107,7 @@ fn a_view_stands_still_while_its_rows_are_read_and_others_are_written() {
     });
     assert!(number > 20, "{number}");
     assert!(seen == of_round(5));
-    // A second reading is another scan of the same view.
+    // The same view can be scanned again.
     assert!(all(&*view, |_| {}) == of_round(5));
     drop((store, view));
     assert!(all(&*FjallStore::open(dir.path()).unwrap().view(), |_| {}) == of_round(number));

@@ -1,4 +1,4 @@
-//! Snapshots over a connection: frame by frame, each answered when its bytes are taken.
+//! Transfers snapshots over a connection. Each frame is acknowledged once it is consumed.
 
 use std::time::Duration;
 
@@ -15,13 +15,13 @@ use super::{message_to_wire, read_cell, read_message};
 use crate::raft::Message;
 use crate::snapshot::{Ending, Sent, SnapshotError, SnapshotFrame, frames};
 
-/// How long the receiver may take for one frame: it may have to sync a table of some MiB to a slow disk. A master that is
-/// told to stop waits for no longer than this either.
+/// Reply timeout per frame; the receiver may have to sync a table of a few MiB to a slow disk. It also bounds the wait
+/// of a master that is stopping.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 
-/// Sends all rows of `view`, so that the receiver may take `message` in when it has them. Blocks until the receiver has
-/// made them durable: for a thread of its own. `pace` is told the bytes of each frame of rows that has been taken; it may
-/// wait, so that sending leaves room for other work, and says whether to go on.
+/// Sends all rows of `view`; the receiver processes `message` once it has them. Blocks until the receiver has made them
+/// durable, so it needs its own thread. `pace` receives the size of each acknowledged row frame, may sleep to throttle
+/// the transfer, and returns whether to continue.
 pub(crate) fn send(
     stream: &mut FrameStream,
     cell: CellId,
@@ -57,13 +57,13 @@ pub(crate) fn send(
     })
 }
 
-/// What a frame of this kind says.
+/// Decodes a snapshot frame of this kind.
 pub fn read(kind: u16, body: Bytes) -> Result<SnapshotFrame, CallError> {
     let bad = |error: &dyn std::fmt::Display| CallError::Rejected { message: error.to_string() };
     match kind {
         pb::SnapshotBegin::KIND => {
             let begin = pb::SnapshotBegin::decode(body).map_err(|error| bad(&error))?;
-            // Without a message it is a snapshot of nothing, which the receiver refuses.
+            // A missing message becomes an empty one, which the receiver rejects.
             let message = begin.message.map(read_message).transpose().map_err(|error| bad(&error))?;
             let cell = read_cell(begin.cell).map_err(|error| bad(&error))?;
             Ok(SnapshotFrame::Begin(cell, message.unwrap_or_default()))
@@ -98,7 +98,7 @@ mod tests {
 
     const SOON: Duration = Duration::from_secs(5);
 
-    /// Answers every frame of a snapshot that comes over `stream`, until one is refused or it is whole.
+    /// Replies to snapshot frames on `stream` until one is rejected or the snapshot is complete.
     fn serve(stream: FrameStream, sink: IncomingStore) -> Result<Received<FjallStore>, SnapshotError> {
         let (mut reader, mut writer) = stream.split();
         let mut sink = Some(sink);
@@ -150,7 +150,7 @@ mod tests {
         assert!(all_rows(&*received.store.view()) == wanted);
     }
 
-    /// Sends to a receiver that takes two frames and goes away.
+    /// Sends to a receiver that disconnects after two frames.
     fn send_in_vain(pace: &dyn Fn(usize) -> bool) -> Result<Sent, SnapshotError> {
         let rows: Rows = (0..100u8).map(|number| (vec![b'x', number], vec![number; 20_000].into())).collect();
         let from = store(&rows);

@@ -1,5 +1,5 @@
-//! Has copies go from fuller servers to emptier ones, a few at a time, while nothing else is to be done about any chunk. What it chooses
-//! [heal](super::heal) moves, by the same rules as all copies in the wrong place.
+//! Rebalances copies from fuller to emptier servers, a few at a time, while no chunk needs repair. [heal](super::heal)
+//! moves the selected copies by the same rules as any misplaced copy.
 
 use std::time::Duration;
 
@@ -8,29 +8,29 @@ use mooseng_types::{ChunkId, Part, ServerId, Tuning};
 use super::{Round, Worker};
 use crate::repair::{Fills, Subject, Transfer, assess, assess_parts, is_no_worse, is_part_no_worse};
 
-/// How often it looks.
+/// Interval between rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long it rests when there was nothing to do: who is how full changes slowly.
+/// Pause after an idle round; disk usage changes slowly.
 const REST: Duration = Duration::from_secs(30);
-/// Copies on their way at a time.
+/// Maximum number of concurrent transfers.
 const TRANSFERS_MAX: usize = 16;
-/// Copies looked at in one round.
+/// Copies examined per round.
 const LOOKED_AT_MAX: usize = 256;
-/// A copy that has not come to its place in this time stays where it is.
+/// A transfer that takes longer is abandoned and the copy stays in place.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// Which copies are on their way the ledger says.
+/// The rebalancing worker. The ledger tracks transfers in progress.
 #[derive(Debug, Default)]
 pub(super) struct Balance {
     next: Duration,
-    /// What held when it last looked: another setting is obeyed at once.
+    /// The settings of the last round, kept so that a change takes effect immediately.
     tuning: Tuning,
-    /// The server whose copies it goes through, and the last that it has looked at.
+    /// The server being scanned and the last copy examined.
     at: Option<(ServerId, Option<Part>)>,
 }
 
 impl Balance {
-    /// Goes on behind the last copy that it has looked at, from the fullest server to the last that is too full. Whether there is more.
+    /// Resumes the scan of overfull servers, fullest first, after the last copy examined. Returns whether more remain.
     fn choose(&mut self, round: &mut Round<'_>, fills: &mut Fills) -> bool {
         let percent = self.tuning.balance_percent;
         let overfull = fills.overfull(percent);
@@ -76,7 +76,7 @@ impl Worker for Balance {
         }
         self.tuning = tuning;
         self.next = round.now + INTERVAL;
-        // What is on its way when balancing is switched off arrives.
+        // Transfers in progress complete even if balancing is disabled.
         end_transfers(round);
         if !tuning.balance || round.ledger.is_in_danger() {
             return;
@@ -91,7 +91,8 @@ impl Worker for Balance {
     }
 }
 
-/// A copy has arrived when its row does not count the old one any more. A chunk that somebody writes stays where it is.
+/// Ends finished transfers. A transfer is complete when the chunk row no longer lists the old copy. A chunk being
+/// written is not moved.
 fn end_transfers(round: &mut Round<'_>) {
     let state = round.group.state();
     let is_over = |(chunk, transfer): (&ChunkId, &Transfer)| {
@@ -112,7 +113,8 @@ fn end_transfers(round: &mut Round<'_>) {
     }
 }
 
-/// Where the copy or part that `from` has of a chunk would better be, and how long it is. Of a chunk that is at rest and has all that it wants.
+/// Returns a better server for the copy or shard on `from`, and its length. Only quiescent chunks that meet their goal
+/// qualify.
 fn target(
     round: &Round<'_>,
     fills: &Fills,

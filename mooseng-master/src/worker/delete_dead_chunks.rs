@@ -1,4 +1,4 @@
-//! Orders the deletion of chunks that no file has any more, and forgets those that all servers have deleted.
+//! Deletes unreferenced chunks from the chunkservers, and drops their records once all servers have confirmed.
 
 use std::time::Duration;
 
@@ -7,10 +7,11 @@ use mooseng_types::{ChunkId, Part, ServerId};
 
 use super::{Order, REPEAT_ORDERS, Round, Worker};
 
-/// Chunks looked at in one round.
+/// Chunks examined per round.
 const DEAD_MAX: usize = 1024;
 
-/// Where the next round begins. A server that is down keeps its chunks on the list until it is back or removed.
+/// The deletion worker and its scan position. The chunks of a server that is down stay listed until it returns or is
+/// removed.
 #[derive(Debug, Default)]
 pub(super) struct DeleteDeadChunks {
     from: u64,

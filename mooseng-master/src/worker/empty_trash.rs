@@ -1,4 +1,4 @@
-//! Lets go of deleted objects whose time in the trash is up; and, where chunkservers are nearly full, of others too.
+//! Purges expired objects from the trash, and unexpired ones when the chunkservers are nearly full.
 
 use std::time::Duration;
 
@@ -8,17 +8,17 @@ use mooseng_types::{InodeId, TimeNs};
 use super::{Round, Worker};
 use crate::registry::Disk;
 
-/// From this fill of all chunkservers together on, those that would go next go now.
+/// Total chunkserver usage at which the objects next to expire are purged early.
 const FULL_PERCENT: u128 = 95;
-/// So much of all space is made free at a time.
+/// Percentage of total space freed per step.
 const STEP_PERCENT: u64 = 1;
-/// Until the space of what went is free and told.
+/// Pause that allows the purged space to be freed and reported.
 const STEP_PAUSE: Duration = Duration::from_secs(30);
 
-/// What is next to go the state says.
+/// The trash worker. It reads the expiry order from the state.
 #[derive(Debug, Default)]
 pub(super) struct EmptyTrash {
-    /// When it may look again whether space is short.
+    /// Earliest time of the next free-space check.
     next_step: Duration,
 }
 
@@ -39,7 +39,7 @@ fn cluster_fill(round: &Round<'_>) -> Option<(u64, u64)> {
 }
 
 impl EmptyTrash {
-    /// Those that are to make room, the next to go first.
+    /// Returns the objects to purge to free space, in expiry order.
     fn make_room(&mut self, round: &Round<'_>) -> Vec<InodeId> {
         let Some((used, total)) = cluster_fill(round) else { return Vec::new() };
         if round.now < self.next_step || u128::from(used) * 100 < u128::from(total) * FULL_PERCENT {

@@ -1,11 +1,11 @@
-//! Ends the maintenance of chunkservers whose time is up.
+//! Ends expired chunkserver maintenance periods.
 
 use mooseng_meta::{ClusterCommand, ServerMode};
 use mooseng_types::CellId;
 
 use super::{Round, Worker};
 
-/// What stands in the root's cell counts for all.
+/// The maintenance worker. Server modes in the root cell apply to all cells.
 #[derive(Debug)]
 pub(super) struct EndMaintenance;
 

@@ -1,11 +1,11 @@
-//! Founds the state of a new cluster, once all founding masters vote, at the highest level that all of them know.
+//! Bootstraps a new cluster once all initial masters are voters, at the highest format level that all of them support.
 
 use mooseng_meta::ClusterCommand;
 use mooseng_types::ClusterId;
 
 use super::{Round, Worker};
 
-/// The first entry of a new cluster.
+/// Proposes the first entry of a new cluster.
 #[derive(Debug)]
 pub(super) struct FoundState {
     pub(super) cluster: ClusterId,

@@ -1,5 +1,5 @@
-//! Brings every chunk to its goal and keeps it there. What is to be done the [repair](crate::repair) core says; here rows and
-//! reports are put before it, and what it plans becomes commands and orders.
+//! Repairs chunks until they meet their goal. The [repair](crate::repair) core makes the decisions; this worker
+//! supplies it with rows and reports, and turns its plan into log proposals and chunkserver commands.
 
 mod surveyor;
 
@@ -17,21 +17,21 @@ use crate::repair::{
     Sweep, Tally, Uncommitted, Urgency, assess, assess_parts, towards_parts,
 };
 
-/// Chunks looked at in one round, marked ones and swept ones each.
+/// Chunks examined per round; the limit applies separately to marked and swept chunks.
 const LOOKED_AT_MAX: usize = 512;
-/// Files that nobody changes are looked for so many times within the shortest delay after which one is archived.
+/// Number of scans for idle files within the shortest archive delay.
 const LOOKS_PER_DELAY: u32 = 16;
-/// But not more often than this, and at least so often.
+/// Minimum and maximum interval between those scans.
 const AGEING_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
 
-/// What this leader remembers of its orders. Another leader finds what is to be done from rows and reports.
+/// This leader's record of the commands it issued. A new leader derives its work from rows and reports.
 #[derive(Debug, Default)]
 pub(super) struct Heal {
     jobs: Jobs,
     led_since: Option<Duration>,
-    /// As of the last look: where copies belong.
+    /// The placement state seen by the last round.
     places: Option<u64>,
-    /// When files that have become old are looked for next, if the delay before they are cut into parts is still this.
+    /// Time of the next scan for aged files, valid while the encoding delay equals `parts_delay`.
     ageing_due: Duration,
     parts_delay: Duration,
 }
@@ -56,7 +56,8 @@ impl Heal {
         }
     }
 
-    /// Content becomes archived by being left alone, and goes to the trash with its file: no entry of its chunk and no report tells of it.
+    /// Schedules scans for time-based goal changes. No chunk entry or report signals that idle content is due for
+    /// archiving or that its file is in the trash.
     fn follow_time(&mut self, round: &mut Round<'_>) {
         let parts_delay = round.limits.tuning.parts_delay;
         if round.now < self.ageing_due && parts_delay == self.parts_delay {
@@ -77,12 +78,12 @@ impl Heal {
         if shortest.is_some() {
             round.ledger.sweep_aged();
         }
-        // A class that gets such a goal is noticed soon.
+        // The short default pause ensures that a class that gains such a goal is noticed soon.
         let pause = shortest.map_or(least, |delay| (delay / LOOKS_PER_DELAY).clamp(least, most));
         self.ageing_due = round.now + pause;
     }
 
-    /// Looks at chunks that are marked, and at the next of a sweep.
+    /// Examines the marked chunks and the next chunks of a sweep.
     fn look_around(&mut self, round: &mut Round<'_>) {
         for (chunk, mark) in round.ledger.take_due(round.now, LOOKED_AT_MAX) {
             self.look_at_marked(round, chunk, mark);
@@ -108,11 +109,11 @@ impl Heal {
                 next.map(|(last, _)| Sweep::Ageing(ChunkId::from_raw(last.raw() + 1)))
             }
             Sweep::Server(server, after) => {
-                // What a server should have and has not told of, the table says.
+                // The server-to-chunk index supplies the copies that a server should have but has not reported.
                 let mut parts = round.registry.parts_of(server, after, LOOKED_AT_MAX);
                 match round.state().held_by(server, after, LOOKED_AT_MAX) {
                     Some(held) => parts.extend(held),
-                    // Without the table only the rows say what it should have.
+                    // Without the index, only the chunk rows show what the server should have.
                     None if after.is_none() => round.ledger.sweep_rows(),
                     None => {}
                 }
@@ -129,8 +130,8 @@ impl Heal {
         round.ledger.swept(sweep, left);
     }
 
-    /// A chunk whose row has just changed again is looked at only for what it needs while it is written: of a copy of which its
-    /// server has yet to tell anew it would seem that it is old.
+    /// Examines a marked chunk. If its row has just changed again, only its needs during the write are considered,
+    /// because a copy that its server has not yet reported again would look stale.
     fn look_at_marked(&mut self, round: &mut Round<'_>, chunk: ChunkId, mark: Mark) {
         let is_leased = || round.state().chunk(chunk).is_some_and(|row| row.lease.is_some());
         if mark.ripe > round.now && !is_leased() {
@@ -140,7 +141,7 @@ impl Heal {
         }
     }
 
-    /// Sees to it that chunks which are written without a pause have one when they need it.
+    /// Quiesces continuously written chunks that need repair.
     fn look_after_rests(&mut self, round: &mut Round<'_>) {
         round.ledger.rests.turn(round.now);
         for chunk in round.ledger.rests.held().collect::<Vec<_>>() {
@@ -148,11 +149,12 @@ impl Heal {
                 continue;
             }
             let Subject::Known { view, .. } = subject(round, chunk) else {
-                // Nobody writes what is in parts.
+                // Erasure-coded chunks are not written.
                 round.ledger.rests.end(chunk);
                 continue;
             };
-            // Its servers have yet to tell what its writer has left, or that is what is wrong with it: the mark of the row decides.
+            // A copy may look stale only because its server has not yet reported the last write. In that case the row's
+            // mark triggers the check.
             let seems_old = view
                 .counted
                 .iter()
@@ -195,7 +197,8 @@ impl Heal {
                     round.ledger.settled(chunk);
                 }
                 let (mut tally, next) = next_step(round, chunk, &view, parts.as_deref());
-                // What is counted is what people see; help is ordered for what may be lost.
+                // The tally is shown to users and allows for pending reports; repair assumes that unreported copies may
+                // be lost.
                 let awaits_report = round.ledger.awaits_report(chunk, round.now);
                 if view.accepted.is_none() && awaits_report {
                     tally = next_step(round, chunk, &view.once_told(), parts.as_deref()).0;
@@ -204,7 +207,7 @@ impl Heal {
                     if view.leased { next_step(round, chunk, &view.at_rest(), None).1 } else { next.clone() };
                 match wanted.filter(|(_, step)| is_possible(round, chunk, step)) {
                     Some((urgency, _)) if view.leased => round.ledger.rests.need(chunk, urgency, round.now),
-                    // Nobody gets it before that is done.
+                    // No client is granted the lease until the step is done.
                     Some(_) => {}
                     None => round.ledger.rests.end(chunk),
                 }
@@ -214,7 +217,8 @@ impl Heal {
                 }
                 next.map(|(_, step)| step)
             }
-            // It has just got them, and servers have yet to tell. Who waits for it is not kept waiting.
+            // The chunk was just encoded and its servers have not reported yet. A waiting writer is not delayed for
+            // those reports.
             Subject::InParts { .. }
                 if round.ledger.awaits_report(chunk, round.now) && !round.ledger.is_wanted_whole(chunk) =>
             {
@@ -305,7 +309,7 @@ impl Heal {
     }
 }
 
-/// Orders of one kind to one server are one.
+/// Batches commands of the same kind for each server.
 #[derive(Default)]
 struct Orders {
     verify: BTreeMap<ServerId, Vec<Part>>,
@@ -349,7 +353,8 @@ fn subject(round: &Round<'_>, chunk: ChunkId) -> Subject {
     Subject::of(round.state(), round.registry, round.ledger, round.wall, chunk)
 }
 
-/// What a piece of a chunk is made of: of a part that is to move, that part; otherwise by the code. `None` if none of the servers is known.
+/// Returns the source for a copy or shard: the shard itself if it is being moved, otherwise the inputs of the erasure
+/// code. Returns `None` if none of the servers is known.
 fn source(
     round: &Round<'_>,
     chunk: ChunkId,
@@ -361,7 +366,7 @@ fn source(
     let Making { code, made_of: version, origin, .. } = making;
     Some(match origin {
         Origin::Copies(servers) => {
-            // Each part from another copy: none has all of it to do.
+            // Each shard is built from a different copy to spread the load.
             let place = usize::from(index) % servers.len().max(1);
             let length_bytes = round.ledger.settling(chunk)?.length_bytes;
             Source::Copy { address: address(*servers.get(place)?)?, version, code, length_bytes }
@@ -385,7 +390,7 @@ fn source(
     })
 }
 
-/// What lies over a chunk in parts.
+/// Returns the patch over an erasure-coded chunk.
 fn patch(round: &Round<'_>, chunk: ChunkId) -> Option<Patch> {
     let parts = round.state().chunk(chunk)?;
     let (patch, row) = round.state().patch_over(chunk, &parts)?;
@@ -399,7 +404,7 @@ fn patch(round: &Round<'_>, chunk: ChunkId) -> Option<Patch> {
     })
 }
 
-/// How a chunk is, and the next step about it.
+/// Returns a chunk's health and its next repair step.
 fn next_step(
     round: &Round<'_>,
     chunk: ChunkId,
@@ -407,7 +412,7 @@ fn next_step(
     parts: Option<&PartsView>,
 ) -> (Option<Tally>, Option<(Urgency, Step)>) {
     let (tally, next) = assess(view).unzip();
-    // One that seems lost may be the only one that is left.
+    // A copy that appears lost may be the only one left.
     let is_early = |copy: &(ServerId, CopyState)| {
         let seems_lost = matches!(copy.1, CopyState::Lost | CopyState::Stale { .. });
         seems_lost && (round.ledger.awaits_report(chunk, round.now) || !has_told(round, copy))
@@ -416,7 +421,7 @@ fn next_step(
         Step::Strike { server } => !view.counted.iter().any(|copy| copy.0 == *server && is_early(copy)),
         _ => true,
     };
-    // Masters of an earlier release could not read the entries.
+    // Masters of an earlier release cannot decode these entries.
     let is_known = |step: &Step| {
         let settles = matches!(step, Step::BeginSettle { .. } | Step::EndSettle { .. });
         !settles || round.state().level() >= Level::CLASSES
@@ -434,14 +439,15 @@ fn next_step(
     )
 }
 
-/// Whether a copy that seems lost or old is so by a late word of its server: one that is silent may have what was written since.
+/// Whether a copy's lost or stale state is backed by a recent report. A silent server may hold data written since its
+/// last one.
 fn has_told(round: &Round<'_>, (server, state): &(ServerId, CopyState)) -> bool {
     let heard = || round.registry.get(*server).and_then(|server| server.heard);
     let is_late = |heard: Duration| round.now.saturating_sub(heard) < round.limits.report_lag / 2;
     !matches!(state, CopyState::Lost | CopyState::Stale { .. }) || heard().is_some_and(is_late)
 }
 
-/// Whether somebody can do it.
+/// Whether a server is available for the step.
 fn is_possible(round: &Round<'_>, chunk: ChunkId, step: &Step) -> bool {
     !matches!(step, Step::Fetch { .. }) || Surveyor(round).target(chunk, &|_| true).is_some()
 }

@@ -1,10 +1,10 @@
-//! After an upgrade: enters the chunks that were there before it into the table from servers to chunks, a few at a time.
+//! Adds chunks that predate an upgrade to the server-to-chunk index, a few at a time.
 
 use mooseng_meta::{ClusterCommand, INDEX_MAX};
 
 use super::{Round, Worker};
 
-/// Where it goes on is in the state.
+/// The indexing worker. Its position is stored in the state.
 #[derive(Debug)]
 pub(super) struct IndexChunks;
 

@@ -1,4 +1,4 @@
-//! Reaps unlinked files that nobody has open.
+//! Reaps unlinked files that no client has open.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use super::{Round, Worker};
 
 /// Unlinked files reaped by one command.
 const REAP_MAX: usize = 512;
-/// Unlinked files looked at in one round: more may be held open.
+/// Unlinked files examined per round; more than this may be held open.
 const ORPHANS_MAX: usize = 4096;
 /// The most unlinked files of an earlier leader that are tracked one by one.
 const INHERITED_MAX: usize = 1 << 16;

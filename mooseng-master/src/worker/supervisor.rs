@@ -1,4 +1,4 @@
-//! Runs all workers, each at its own pace, and knows what each is doing.
+//! Schedules the workers and tracks their status.
 
 use std::time::Duration;
 
@@ -18,25 +18,25 @@ use super::{Jobs, Order, Round, Surroundings, Worker, refusal};
 use crate::group::{Group, Now, Unready};
 use crate::repair::Limits;
 
-/// How often the workers look around.
+/// Interval between worker rounds.
 const INTERVAL: Duration = Duration::from_millis(50);
-/// How often they do where they have found nothing to do and nothing has changed since. What else they go by are reports of
-/// chunkservers and the time, and both can wait for so long.
+/// Interval when the last round was idle and no entry has been applied since. The workers' other inputs, chunkserver
+/// reports and time, tolerate this delay.
 const INTERVAL_AT_REST: Duration = Duration::from_millis(500);
 
-/// What a worker does, for people.
+/// A worker's status, for display.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct WorkerStatus {
     pub(crate) name: &'static str,
-    /// Commands that it has proposed and that are not applied yet.
+    /// Proposals not yet applied.
     pub(crate) under_way: u64,
-    /// Commands of its own that were applied since this process began.
+    /// Proposals applied since this process started.
     pub(crate) applied: u64,
-    /// Orders that it has given.
+    /// Commands sent to chunkservers.
     pub(crate) ordered: u64,
-    /// Commands that were refused, or that got lost with a leader.
+    /// Proposals that were refused or lost in a leader change.
     pub(crate) refused: u64,
-    /// Why the last one was.
+    /// The reason for the last refusal.
     pub(crate) trouble: String,
 }
 
@@ -46,7 +46,7 @@ struct Hired {
     status: WorkerStatus,
 }
 
-/// Which of the workers.
+/// Identifies a worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct WorkerId(usize);
 
@@ -56,13 +56,13 @@ pub(crate) struct Supervisor {
     workers: Vec<Hired>,
     limits: Limits,
     last: Duration,
-    /// The last entry applied when they found nothing to do.
+    /// The applied index at the last idle round.
     at_rest: Option<u64>,
     #[cfg(test)]
     pub(crate) turns: usize,
 }
 
-/// What a round of all workers has led to.
+/// The output of one round of all workers.
 #[derive(Debug, Default)]
 pub(crate) struct Work {
     pub(crate) commands: Vec<(WorkerId, Command)>,
@@ -70,7 +70,7 @@ pub(crate) struct Work {
 }
 
 impl Supervisor {
-    /// Nobody has worked yet.
+    /// Creates a supervisor with idle workers.
     pub(crate) fn new(cluster: ClusterId, copies: u8, session_timeout: Duration, limits: Limits) -> Self {
         let workers: Vec<Box<dyn Worker + Send>> = vec![
             Box::new(FoundState { cluster, copies }),
@@ -97,13 +97,13 @@ impl Supervisor {
         }
     }
 
-    /// This master has begun to lead.
+    /// Resets the workers when this master becomes leader.
     pub(crate) fn begin(&mut self) {
         (self.last, self.at_rest) = (Duration::ZERO, None);
         self.workers.iter_mut().for_each(|hired| hired.worker.begin());
     }
 
-    /// Time has passed: those work that wait for nothing. The state must be this leader's to read.
+    /// Runs the workers that have no pending proposals. This leader must be allowed to read the state.
     pub(crate) fn turn(
         &mut self,
         Now { mono: now, wall }: Now,
@@ -122,7 +122,7 @@ impl Supervisor {
         {
             self.turns += 1;
         }
-        // The group comes first: with a master less than there should be, nothing else is as urgent.
+        // Restoring a missing master takes priority over all other work.
         if !group.node().may_serve_reads(now) || !group.mend(now) {
             return work;
         }
@@ -148,7 +148,7 @@ impl Supervisor {
         work
     }
 
-    /// A worker's command was applied.
+    /// Records that a worker's proposal was applied.
     pub(crate) fn applied(&mut self, id: WorkerId, response: &Response) {
         let Some(hired) = self.workers.get_mut(id.0) else { return };
         match refusal(response) {
@@ -160,19 +160,19 @@ impl Supervisor {
         }
     }
 
-    /// A worker's command was not proposed, or got lost: what it is for is found again.
+    /// Records that a worker's command was not proposed or was lost. The worker finds the work again.
     pub(crate) fn refused(&mut self, id: WorkerId, why: &Unready) {
         if let Some(hired) = self.workers.get_mut(id.0) {
             hired.refused(why.to_string());
         }
     }
 
-    /// A chunkserver could not carry out an order about this chunk.
+    /// Reports that a chunkserver failed to execute a command for this chunk.
     pub(crate) fn failed(&mut self, now: Duration, chunk: ChunkId) {
         self.workers.iter_mut().for_each(|hired| hired.worker.failed(now, chunk));
     }
 
-    /// What each worker does.
+    /// Returns the status of each worker.
     pub(crate) fn status(&self) -> impl Iterator<Item = &WorkerStatus> {
         self.workers.iter().map(|hired| &hired.status)
     }

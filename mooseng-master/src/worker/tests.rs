@@ -1,4 +1,4 @@
-//! What the leader does by itself, with chunkservers that tell of their copies.
+//! Tests of the leader's background work, with simulated chunkserver reports.
 
 use std::time::Duration;
 
@@ -25,12 +25,12 @@ mod trash;
 
 const SERVERS: [u8; 2] = [1, 2];
 
-/// A leader with two chunkservers, and a file of one committed chunk on both, whose lease is given back.
+/// Returns a leader with two chunkservers and a file with one committed chunk on both, its lease released.
 fn with_a_chunk() -> (Leader, u64, pb::GrantWriteReply) {
     with_a_chunk_of(Leader::new())
 }
 
-/// The same of this leader.
+/// Like `with_a_chunk`, for the given leader.
 fn with_a_chunk_of(mut leader: Leader) -> (Leader, u64, pb::GrantWriteReply) {
     assert_eq!(SERVERS.map(|number| leader.serve_chunks(number)), [1, 2]);
     let session = leader.open(1);
@@ -178,7 +178,7 @@ fn an_administrator_has_an_older_copy_count_where_no_other_is_left() {
 fn copies_and_parts_of_a_dead_chunk_are_ordered_gone_and_it_is_forgotten_once_both_are() {
     let (mut leader, ..) = with_a_chunk();
     let chunk = ChunkId::from_raw(99);
-    // Server 1 has part 3, server 2 a whole copy: as docs/formats/metadata-rows.md draws it.
+    // Server 1 has shard 3 and server 2 a full copy, encoded as in docs/formats/metadata-rows.md.
     let key = [&b"g"[..], &chunk.raw().to_be_bytes()].concat();
     let rows = [(key, Some(Bytes::from_static(&[2, 2, 1, 3, 2, 0])))].into();
     leader.core.state().store().write(&Batch { applied_index: 0, rows });
@@ -207,7 +207,7 @@ fn after_an_upgrade_the_leader_completes_the_table_from_servers_to_chunks_by_its
     let old = Levels::new(Level::FIRST, Level::FIRST).unwrap();
     let (mut leader, _, grant) = with_a_chunk_of(Leader::founded_by(old));
     leader.core.groups.root_mut().upgrade(SUPPORTED);
-    // One more chunk than a round enters lies in the store from before.
+    // The store already holds one more chunk than a round indexes.
     let row = |chunk: u64| {
         let value = Bytes::from_static(&[1, 77, 0, 1, 1, 0, 1, 2, 10, 0]);
         ([&b"c"[..], &chunk.to_be_bytes()].concat(), Some(value))
@@ -233,7 +233,8 @@ fn after_an_upgrade_the_leader_completes_the_table_from_servers_to_chunks_by_its
 #[test]
 fn a_chunk_in_parts_is_found_with_its_parts_and_who_wants_to_write_it_gets_a_patch() {
     let (mut leader, inode, _) = with_a_chunk();
-    // Chunk 99 is the second of the file, two data parts and one of parity: as docs/formats/metadata-rows.md draws it.
+    // Chunk 99 is the file's second, with two data shards and one parity shard, encoded as in
+    // docs/formats/metadata-rows.md.
     let file = [&b"f"[..], &inode.to_be_bytes(), &1u32.to_be_bytes()].concat();
     let chunk = [&b"c"[..], &99u64.to_be_bytes()].concat();
     let row = [2, u8::try_from(inode).unwrap(), 1, 1, 1, 0, 1, 2, 1, 3, 1, 2, 1, 10, 0];
@@ -309,7 +310,7 @@ fn workers_that_have_found_nothing_to_do_look_around_rarely_until_something_chan
     assert_eq!(turns(&mut leader, Duration::from_millis(60)), 1, "a session has come");
 }
 
-/// Frames of one kind that were pushed, with the number of the server that got each.
+/// Returns the pushed frames of one kind, each with the number of its server.
 fn pushed<R: Rpc>(leader: &mut Leader) -> Vec<(u64, R)> {
     let (of_kind, others): (Vec<_>, Vec<_>) =
         std::mem::take(&mut leader.pushed).into_iter().partition(|(_, frame)| frame.header.kind == R::KIND);
@@ -317,7 +318,7 @@ fn pushed<R: Rpc>(leader: &mut Leader) -> Vec<(u64, R)> {
     of_kind.into_iter().map(|(conn, frame)| (number(conn) - 100, R::decode(frame.body).unwrap())).collect()
 }
 
-/// A server has fetched or verified its copy.
+/// Reports that a server has fetched or verified its copy.
 fn verified(leader: &mut Leader, server: u8, chunk: u64) {
     let chunks = vec![pb::CopyStatus { chunk, version: 1, verified: true, ..Default::default() }];
     let report = pb::ChunkReportRequest { server: server.into(), chunks, ..Default::default() };
@@ -347,7 +348,7 @@ fn a_lost_copy_is_made_again_on_another_server_and_the_one_that_comes_back_goes_
         row.layout.copies().unwrap().iter().map(|server| server.raw()).collect()
     };
 
-    // Server 2 falls silent. Nothing is done while it may only be away for a moment.
+    // Server 2 goes silent. Repair waits, because the outage may be brief.
     pass_with(&mut leader, &[1, 3], Duration::from_secs(7));
     assert_eq!(health(&mut leader), (vec![(2, 1, 1)], vec![0, 1, 0, 0, 0, 0]));
     assert_eq!(pushed::<pb::CopyChunk>(&mut leader), []);
@@ -356,14 +357,15 @@ fn a_lost_copy_is_made_again_on_another_server_and_the_one_that_comes_back_goes_
     let [(3, order)] = &given[..] else { panic!("{given:?}") };
     assert!(order.source == "s1:1" && order.chunk == chunk && !order.replace, "{order:?}");
 
-    // A copy counts when it is verified, and the silent server's is struck off when it has been given up.
+    // A new copy counts once verified. The silent server's copy is removed from the row once the server is considered
+    // lost.
     verified(&mut leader, 3, chunk);
     pass_with(&mut leader, &[1, 3], Duration::from_secs(1));
     assert!(servers(&leader).contains(&3));
     pass_with(&mut leader, &[1, 3], Duration::from_secs(30));
     assert_eq!((servers(&leader), health(&mut leader)), (vec![1, 3], (vec![(2, 2, 1)], vec![0; 6])));
 
-    // It comes back: its copy goes only when both others are verified.
+    // Server 2 returns. Its copy is removed only after both others are verified.
     report(&mut leader, 2, chunk, false);
     pass_with(&mut leader, &[1, 2, 3], Duration::from_secs(1));
     assert_eq!(pushed::<pb::QuarantineChunks>(&mut leader), []);
@@ -457,7 +459,7 @@ fn a_copy_of_which_its_server_had_no_time_to_tell_is_not_struck_off_because_anot
         row.layout.copies().unwrap().len()
     };
     report(&mut leader, 1, grant.chunk, false);
-    // Made before the chunk was written.
+    // This report was built before the chunk was written.
     let nothing = pb::ChunkReportRequest { server: 2, full: true, last: true, ..Default::default() };
     leader.ask(102, &nothing).unwrap();
     pass(&mut leader, Duration::from_secs(2));
@@ -466,14 +468,14 @@ fn a_copy_of_which_its_server_had_no_time_to_tell_is_not_struck_off_because_anot
     assert_eq!(counted(&leader), 1, "by now it would have told");
 }
 
-/// Server `server` tells that its copy has this version.
+/// Reports that the copy on `server` has this version.
 fn tell(leader: &mut Leader, server: u8, chunk: u64, version: u32, verified: bool) {
     let chunks = vec![pb::CopyStatus { chunk, version, verified, ..Default::default() }];
     let report = pb::ChunkReportRequest { server: server.into(), chunks, ..Default::default() };
     leader.ask(100 + u64::from(server), &report).unwrap();
 }
 
-/// A chunk whose writer has died, and the server whose copy readers take first.
+/// Returns a chunk whose writer has died, and the server that readers try first.
 fn with_a_dead_writer() -> (Leader, u64, pb::GrantWriteReply, u8) {
     let (mut leader, inode, grant) = with_a_chunk();
     for server in SERVERS {
@@ -517,7 +519,7 @@ fn copies_that_a_dead_writer_left_are_made_like_the_first_good_one_once_that_is_
     assert_eq!(health(&mut leader), (vec![(2, 2, 1)], vec![0; 6]));
 }
 
-/// The version would be the writer's, whose copies may differ as well.
+/// The version would belong to the writer, whose copies may also differ.
 #[test]
 fn a_version_that_a_writer_has_taken_meanwhile_settles_nothing() {
     let (mut leader, inode, grant, first) = with_a_dead_writer();
@@ -526,7 +528,7 @@ fn a_version_that_a_writer_has_taken_meanwhile_settles_nothing() {
     let session = leader.open(2);
     tell(&mut leader, first, chunk, 1, true);
 
-    // The leader plans to give out version 3, while a grant that has it is on its way into the log.
+    // The leader plans to issue version 3 while a grant of the same version is being proposed.
     let meta = Some(pb::RequestMeta { session, seq: 1, acked_below: 1 });
     let request = pb::GrantWriteRequest { meta, inode, ..Default::default() };
     let header = Header { kind: pb::GrantWriteRequest::KIND, request: 1, ..Header::default() };
@@ -562,7 +564,7 @@ fn a_version_that_a_writer_has_taken_meanwhile_settles_nothing() {
 #[test]
 fn a_copy_that_a_server_has_no_more_when_it_tells_of_all_is_not_waited_for() {
     let (mut leader, ..) = with_a_chunk();
-    // With the number of no file, as a lost entry would leave it.
+    // The chunk id belongs to no file, as after a lost log entry.
     let unknown = pb::CopyStatus { chunk: 0, version: 1, ..Default::default() };
     let full =
         |chunks| pb::ChunkReportRequest { server: 1, full: true, last: true, chunks, ..Default::default() };
@@ -575,7 +577,7 @@ fn a_copy_that_a_server_has_no_more_when_it_tells_of_all_is_not_waited_for() {
     assert_eq!((ask(&mut leader).unknown, pushed::<pb::QuarantineChunks>(&mut leader).len()), (0, 0));
 }
 
-/// Three servers, and one chunk that the first two have.
+/// Returns three servers and a chunk stored on the first two.
 fn with_three_servers() -> (Leader, u64) {
     let (mut leader, _, grant) = with_a_chunk();
     assert_eq!(leader.serve_chunks(3), 3);
@@ -594,7 +596,7 @@ fn set_mode(leader: &mut Leader, server: u32, mode: pb::ServerMode, maintenance_
     leader.ask(1, &request).unwrap();
 }
 
-/// Mode of server 2, and whether no chunk counts a copy of its.
+/// Returns the mode of server 2, and whether no chunk lists a copy on it.
 fn second(leader: &mut Leader) -> (pb::ServerMode, Option<bool>) {
     let status = leader.ask(1, &pb::ClusterStatusRequest {}).unwrap();
     let second = status.servers.iter().find(|it| it.id == 2).unwrap();
@@ -614,7 +616,7 @@ fn a_server_that_is_drained_keeps_its_copy_until_another_has_it_verified_and_get
     pass_with(&mut leader, &[1, 2, 3], Duration::from_secs(2));
     assert_eq!(second(&mut leader).1, Some(false), "the other copy is not there yet");
 
-    // Copies that stay are verified before one goes.
+    // The remaining copies are verified before one is removed.
     verified(&mut leader, 3, chunk);
     pass_with(&mut leader, &[1, 2, 3], Duration::from_secs(5));
     assert_eq!(second(&mut leader).1, Some(false));
@@ -626,7 +628,7 @@ fn a_server_that_is_drained_keeps_its_copy_until_another_has_it_verified_and_get
     let gone = pushed::<pb::QuarantineChunks>(&mut leader);
     assert_eq!(gone.iter().map(|(server, _)| *server).collect::<Vec<_>>(), [2]);
 
-    // It can be forgotten when it is down.
+    // The server can be removed from the cluster once it is down.
     let forget = pb::ForgetServerRequest { server: 2 };
     let refused = leader.ask(1, &forget).unwrap_err().to_string();
     assert!(refused.contains("is up: stop it first"), "{refused}");

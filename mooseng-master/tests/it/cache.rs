@@ -1,4 +1,4 @@
-//! A namespace that is larger than the master's cache of it.
+//! Tests a namespace that is larger than the master's cache.
 
 use mooseng_protocol::pb;
 
@@ -6,7 +6,7 @@ use crate::failover::{mkdir, open_session};
 use crate::recover::status;
 use crate::world::{Client, World};
 
-/// Their attributes alone need more than the whole cache has.
+/// The attributes of this many directories exceed the whole cache.
 const DIRECTORIES: u64 = 7000;
 const CACHE_BYTES: u64 = 1 << 20;
 const ROOT: u64 = 1;
@@ -36,7 +36,7 @@ fn a_store_that_is_larger_than_the_cache_answers_as_ever_and_a_restart_begins_wi
     };
     let made: Vec<u64> = (1..=DIRECTORIES).map(&mut make).collect();
     let is_right = |client: &mut Client, number: u64| look_up(client, number) == made[number as usize - 1];
-    // Only a restart has all rows in the store.
+    // Only a restart ensures that all rows are in the store.
     world.stop(1);
     world.start(1);
     let mut client = world.client();

@@ -1,4 +1,4 @@
-//! Groups of several cells in the same masters: each has its files and its ids, all share the log.
+//! Tests several cells hosted by the same masters. Each cell has its own files and ids; all share the log.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use crate::world::{Client, World};
 
 const CELLS: u16 = 3;
 
-/// A session in a cell, whose leader is asked over a connection of its own.
+/// A session in a cell, with its own connection to the cell's leader.
 struct User {
     client: Client,
     cell: CellId,
@@ -83,7 +83,7 @@ fn a_master_that_was_away_gets_a_snapshot_of_each_cell_that_it_lacks_too_much_of
         user.create("before");
     }
     world.stop(3);
-    // The log keeps a few KiB of each group.
+    // The log retains only a few KiB per group.
     for number in 0..400 {
         users[1].create(&format!("while it was away {number}"));
     }

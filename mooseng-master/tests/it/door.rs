@@ -1,4 +1,4 @@
-//! What passes a master's door, as its status tells of it.
+//! Tests the RPC metrics in a master's status.
 
 use std::time::{Duration, Instant};
 
@@ -26,13 +26,13 @@ fn passed<R: Rpc>(client: &mut Client) -> Requests {
     door.of(R::KIND).cloned().unwrap_or_default()
 }
 
-/// A connection of this client.
+/// Connects as the client with this id.
 fn connect(world: &World, id: u8) -> FrameStream {
     let hello = pb::Hello { client_id: vec![id; 16].into(), ..hello(Role::Client) };
     FrameStream::connect(&world.address(1), &saying(hello), SOON).unwrap().0
 }
 
-/// Of a kind: come, refused, failed, lost, not answered yet.
+/// Returns the counts of one request kind: received, refused, failed, lost, in flight.
 fn counts(row: &Requests) -> [u64; 5] {
     [row.requests, row.refused, row.failed, row.lost, row.under_way()]
 }
@@ -43,13 +43,13 @@ fn each_request_is_counted_once_with_how_it_ended_and_strangers_are_too() {
     let mut client = world.client();
     let session = open_session(&mut client, 1);
     for seq in [1, 1, 2] {
-        // The same request again has the same answer; another one of the name is refused.
+        // A repeated request gets the same reply; a new request for the same name is refused.
         drop(client.call(&mkdir(session, seq, "a")));
     }
     let row = passed::<pb::CreateRequest>(&mut client);
     assert_eq!(counts(&row), [3, 1, 0, 0, 0]);
     assert!(row.total_us >= row.max_us && row.max_us >= row.percentile_us(99) && row.percentile_us(50) > 0);
-    // The status that tells is not answered yet itself.
+    // The status request that returns the metrics is itself still in flight.
     let row = passed::<pb::ClusterStatusRequest>(&mut client);
     assert_eq!(counts(&row), [2, 0, 0, 0, 1]);
 
@@ -63,7 +63,7 @@ fn each_request_is_counted_once_with_how_it_ended_and_strangers_are_too() {
     let door = door(client.call(&pb::ClusterStatusRequest {}).unwrap());
     assert_eq!(counts(door.of(0).unwrap()), [1, 1, 0, 0, 0], "a kind that nobody knows");
     assert_eq!((door.strangers, door.of(pb::Proof::KIND).unwrap().refused), (1, 1));
-    // The kind that nobody knows is one that no role may send.
+    // No role may send an unknown request kind.
     assert_eq!(door.forbidden, 1);
 }
 
@@ -88,7 +88,7 @@ fn a_request_that_waits_is_timed_to_its_answer_and_is_lost_with_its_connection()
         |session, seq| pb::GrantWriteRequest { meta: meta(session, seq), inode, ..Default::default() };
     client.call(&lease(holder, 2)).unwrap();
 
-    // It waits for the lease of the other session.
+    // This request waits for the other session's lease.
     let mut waiting = connect(&world, 2);
     let number = waiting.send(&lease(other, 1), &[], SOON).unwrap();
     client.wait_for("it waits", |status| {
@@ -111,7 +111,7 @@ fn a_request_that_waits_is_timed_to_its_answer_and_is_lost_with_its_connection()
     let release = pb::ReleaseLeaseRequest { meta: meta(holder, 3), inode, indexes: vec![0] };
     client.call(&release).unwrap();
     match waiting.receive_reply::<pb::GrantWriteRequest>(number, SOON) {
-        // Where the machine was slow, it has waited for too long.
+        // On a slow machine the wait may have timed out.
         Ok(_) | Err(CallError::Refused(FsError::LeaseHeld)) => {}
         Err(error) => panic!("{error}"),
     }

@@ -1,4 +1,5 @@
-//! The gRPC facade of a real master process: the same answers as over frames, health, and a clean end.
+//! Tests the gRPC facade of a real master process: replies equal to those over frames, health checks and clean
+//! shutdown.
 
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
@@ -61,13 +62,13 @@ impl Master {
 
 impl Drop for Master {
     fn drop(&mut self) {
-        // It has ended already if this fails.
+        // This fails only if the process has already exited.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-/// Asks again while the lone master is still being elected and founded.
+/// Retries while the single master is being elected and bootstrapped.
 async fn settled<T, F: Future<Output = Result<T, Status>>>(mut call: impl FnMut() -> F) -> Result<T, Status> {
     let (start, clock) = (Instant::now(), SystemClock::default());
     loop {
@@ -118,7 +119,7 @@ async fn works(master: &Master) {
     let passed = |kind| door.of(kind).map(|row| (row.requests, row.refused, row.under_way()));
     assert_eq!(passed(pb::CreateRequest::KIND), Some((3, 1, 0)));
     assert_eq!(passed(pb::LookupRequest::KIND), Some((2, 1, 0)));
-    // Nobody has proved anything here: it is a client's door.
+    // The facade is unauthenticated, so callers have only the client role.
     let remove = pb::RemoveMasterRequest { master: "1".into(), dry_run: false };
     let refused = AdminClient::new(channel).remove_master(remove).await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied);

@@ -1,4 +1,4 @@
-//! What a client sees when masters go away.
+//! Tests master failover from a client's perspective.
 
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
@@ -79,7 +79,7 @@ fn a_request_sent_again_to_the_next_leader_is_done_once() {
     assert_eq!(second.attr, stored, "the answer is the stored one, not EEXIST");
     assert_ne!(client.leader(), leader);
     assert_eq!(names(&mut client).len(), 51);
-    // The old leader comes back and catches up; then another one goes, so that it is needed for a majority.
+    // The old leader returns and catches up. Another master then stops, so the majority depends on the old leader.
     world.start(leader);
     let next = client.leader();
     world.stop(next);
@@ -155,7 +155,7 @@ fn a_mount_that_is_back_ends_the_session_it_left_behind() {
     };
     let first = client.call(&open(1, true)).unwrap().session;
     client.call(&mkdir(first, 1, "a")).unwrap();
-    // The connection of the first session goes as with the process.
+    // The first session's connection closes, as if its process had died.
     client = world.client();
     client.become_client(2);
     let stranger = client.call(&open(2, false)).unwrap().session;
@@ -164,7 +164,7 @@ fn a_mount_that_is_back_ends_the_session_it_left_behind() {
     client = world.client();
     client.become_client(3);
     client.call(&open(3, true)).unwrap();
-    // A live mount of the same name would have time to say so.
+    // A live mount with the same name would have time to respond.
     client.wait_for("they end", |status| status.sessions == 1);
     for (session, seq) in [(first, 3), (stranger, 1)] {
         let error = client.call(&mkdir(session, seq, "c")).unwrap_err();
@@ -214,7 +214,8 @@ fn open_unlinked_files_and_write_leases_outlive_the_leader() {
     let heartbeat =
         pb::HeartbeatRequest { server: server_id, disks: server.disks, address: server.address, door: None };
     client.call(&heartbeat).unwrap();
-    // With every session heard, what nobody has open is reaped: a round of it passes before this is answered.
+    // Once every session has reported, unopened orphans are reaped. One reaping round passes before this request is
+    // answered.
     client.call(&mkdir(writer, 5, "later")).unwrap();
     client.wait_for("the leader looks after what is unlinked", |status| status.orphans == 1);
     client.call(&pb::GetAttrRequest { inode: unlinked, ..Default::default() }).unwrap();
@@ -235,7 +236,8 @@ fn a_request_above_a_turns_share_is_read_to_its_end_though_nothing_follows_it() 
         FrameStream::connect(&world.address(1), &caller(Role::Client), Duration::from_secs(5)).unwrap().0;
     let endless = "x".repeat(6 << 20);
     for seq in 1..=20 {
-        // How much of it there is at a time is the kernel's affair: one of a few is more than a turn reads.
+        // The kernel decides how much data is available at once. Over several attempts, one exceeds what the master
+        // reads per turn.
         let refused = stream.call(&mkdir(session, seq, &endless), &[], Duration::from_secs(5)).unwrap_err();
         assert!(matches!(refused, CallError::Refused(FsError::NameTooLong)), "{refused}");
     }

@@ -1,4 +1,4 @@
-//! The group grows, shrinks, and takes back a master that has lost its disk, while it serves.
+//! Tests online membership changes: adding and removing masters, and readmitting one that lost its disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,7 +44,7 @@ fn a_single_master_grows_to_three_and_back_and_serves_all_the_while() {
         client.call(&mkdir(session, id, &format!("with {id}"))).unwrap();
     }
     client.wait_for("all have everything", |status| all_up_to_date(status, &VOTERS));
-    // The one that founded the group is not needed any more.
+    // The master that bootstrapped the group is no longer needed.
     world.stop(1);
     client.call(&mkdir(session, 4, "without 1")).unwrap();
     client.wait_for("the one that was stopped is missed", |status| role(status, 1) == Some("unreachable"));
@@ -73,7 +73,8 @@ fn a_master_that_lost_its_disk_comes_back_by_itself() {
     world.wipe(lost);
     client.call(&mkdir(session, 2, "b")).unwrap();
     world.start(lost);
-    // By its own word: until it is replaced, the others take its former life for it.
+    // The test checks the master's own status, because the others mistake its previous incarnation for it until that is
+    // replaced.
     client.wait_for("it is a voter again", |status| {
         own_role(&world, lost) == "follower" && all_up_to_date(status, &VOTERS)
     });
@@ -81,14 +82,14 @@ fn a_master_that_lost_its_disk_comes_back_by_itself() {
     let stores =
         stores.filter(|it| it.path().is_dir() && it.file_name().to_string_lossy().starts_with("store"));
     assert_eq!(stores.count(), 1, "the store that the snapshot has replaced is gone");
-    // Now it counts: with it, another may go.
+    // It is now a voter, so another master may stop.
     let leader = client.leader();
     world.stop(leader);
     client.call(&mkdir(session, 3, "c")).unwrap();
     assert_eq!(names(&mut client), ["a", "b", "c"]);
 }
 
-/// Three masters, each of which has 20 names.
+/// Returns three masters that each have 20 names.
 fn world_with_names() -> (World, Client) {
     let world = World::new(3);
     let mut client = world.client();
@@ -110,7 +111,7 @@ fn damage_log(world: &World, id: u64) {
 #[test]
 fn an_empty_group_never_takes_the_place_of_one_whose_logs_are_all_damaged() {
     let (mut world, _) = world_with_names();
-    // The second time there is nothing left to set aside, but what was.
+    // On the second pass only the state that was already moved aside remains.
     for _ in 0..2 {
         for id in 1..=3 {
             world.stop(id);
@@ -122,7 +123,7 @@ fn an_empty_group_never_takes_the_place_of_one_whose_logs_are_all_damaged() {
             world.start(id);
         }
         assert!((0..10_000).any(|_| own_status(&world, 1).joining.len() == 3), "all ask to be let in");
-        // Each question is a turn in which it could be founded.
+        // Each request runs a turn in which the group could be bootstrapped.
         for _ in 0..20 {
             let status = own_status(&world, 1);
             assert!(status.masters.is_empty(), "{status:?}");
@@ -161,7 +162,7 @@ fn a_learner_has_everything_and_never_votes() {
     let transfer = pb::TransferLeaderRequest { master: id.to_string(), dry_run: false };
     let refused = client.call(&transfer).unwrap_err().to_string();
     assert!(refused.contains("learner"), "{refused}");
-    // Its loss stops nobody.
+    // The loss of the learner does not interrupt service.
     world.stop(id);
     client.call(&mkdir(session, 2, "b")).unwrap();
 }
@@ -181,7 +182,7 @@ fn leadership_goes_where_it_is_sent_and_a_stopping_leader_sends_it_on() {
     let begun = std::time::Instant::now();
     world.stop(to);
     client.call(&mkdir(session, 2, "b")).unwrap();
-    // An election after a time-out takes longer than the hand-over, which needs none.
+    // A leadership transfer needs no election timeout, so it is faster than an election.
     assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
     assert_eq!(names(&mut client), ["a", "b"]);
 }
@@ -195,7 +196,7 @@ fn a_replica_whose_state_differs_is_taken_out_of_service_and_stays_out() {
     let odd = client.leader() % 3 + 1;
     world.stop(odd);
     {
-        // A bit of the root directory's row rots: its owner.
+        // The test flips a bit in the owner field of the root directory's row.
         let root = [b"i".as_slice(), &1u64.to_be_bytes()].concat();
         let store =
             FjallStore::open(&mooseng_master::store::StorePlace::new(world.data(odd)).current().unwrap());
@@ -212,10 +213,10 @@ fn a_replica_whose_state_differs_is_taken_out_of_service_and_stays_out() {
     assert!(why.contains(&format!("master {odd} differs")), "{why}");
     let again = world.try_start(odd).unwrap_err().to_string();
     assert!(again.contains("differs") && again.contains("move"), "{again}");
-    // The others are alike, and go on.
+    // The other masters agree and keep serving.
     client.call(&mkdir(session, 201, "after")).unwrap();
     assert_eq!(names(&mut client).len(), 201);
-    // What was said of it is not said of the one that comes in its place.
+    // The divergence verdict does not apply to the replacement.
     world.wipe(odd);
     world.start(odd);
     client.wait_for("it is a voter again", |status| {

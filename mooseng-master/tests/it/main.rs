@@ -1,4 +1,4 @@
-//! Masters as they are used: real sockets, real files.
+//! Integration tests of masters with real sockets and files.
 #![expect(clippy::unwrap_used, reason = "a test's panic is its verdict")]
 
 mod cache;

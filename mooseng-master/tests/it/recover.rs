@@ -1,4 +1,4 @@
-//! A majority is lost for good, and the group is made anew from the master that is left.
+//! Tests forced recovery of the group from the surviving master after a permanent loss of the majority.
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,13 +19,13 @@ pub(crate) fn status(world: &World, id: u64) -> pb::ClusterStatusReply {
     stream.call(&pb::ClusterStatusRequest {}, &[], SECOND).unwrap()
 }
 
-/// What a master says of itself.
+/// Returns the role that a master reports for itself.
 pub(crate) fn own_role(world: &World, id: u64) -> String {
     let status = status(world, id);
     status.masters.iter().find(|it| it.id == id).map_or_else(|| "none".into(), |it| it.role.clone())
 }
 
-/// Three masters, each of which has `names`, all stopped; the third made anew and started.
+/// Fills three masters with `names` and stops them, then force-recovers and starts the third.
 fn world_with_a_group_made_anew() -> World {
     let mut world = World::new(3);
     let mut client = world.client();
@@ -33,7 +33,7 @@ fn world_with_a_group_made_anew() -> World {
     for seq in 1..=20 {
         client.call(&mkdir(session, seq, &format!("d{seq:02}"))).unwrap();
     }
-    // It has everything, and the others go on a little without it.
+    // The third master catches up, and the others then continue briefly without it.
     client.wait_for("all have everything", |status| {
         let commit = status.masters.iter().map(|master| master.commit_index).max().unwrap();
         status.masters.len() == 3 && status.masters.iter().all(|master| master.applied_index >= commit)
@@ -70,7 +70,7 @@ fn all_that_the_last_master_had_is_there_and_the_group_grows_again() {
             status.masters.iter().any(|it| it.id == id && it.role == "follower")
         });
     }
-    // The new ones have it all: the one that was recovered may go.
+    // The new masters have all the data, so the recovered one may stop.
     world.stop(3);
     client.call(&mkdir(session, 2, "with the others")).unwrap();
     assert_eq!(names(&mut client).len(), 22);
@@ -91,15 +91,15 @@ fn masters_left_behind_hear_of_the_new_group_and_stop() {
             SystemClock::default().sleep(Duration::from_millis(5));
         }
     }
-    // Neither the one that was recovered nor what it has changed.
+    // The recovered master and its data are unchanged.
     let now = status(&world, 3);
     assert_eq!((now.epoch, now.masters.len()), (2, 1));
     assert_eq!(own_role(&world, 3), "leader");
     assert_eq!(names(&mut client).len(), 20);
 }
 
-/// What nobody can prevent, and what the rule in the documentation is for: two of three that do not reach the third are
-/// a majority of the group they know.
+/// Two of three masters that cannot reach the third form a majority of their old group. This cannot be prevented, and
+/// is the reason for the documented rule.
 #[test]
 fn masters_left_behind_that_reach_nobody_serve_the_old_group_until_they_hear() {
     let mut world = world_with_a_group_made_anew();
@@ -186,7 +186,7 @@ fn what_a_stranger_says_puts_no_master_out_of_service() {
         let (mut stranger, _) =
             FrameStream::connect(&world.address(id), &claim(Role::Master), SECOND).unwrap();
         for from in 1..=4 {
-            // A heartbeat of a leader that has committed what nobody has.
+            // This heartbeat claims a commit index that no master has.
             let beat = pb::RaftMessage {
                 kind: 8,
                 to: id,

@@ -1,4 +1,4 @@
-//! Those who do not belong to the cluster, and those who do and ask for more than is theirs.
+//! Tests unauthenticated peers, and authenticated peers that exceed their role.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -17,10 +17,10 @@ use crate::failover::{mkdir, names, open_session};
 use crate::world::{World, caller, hello, saying};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// What a busy machine may take beyond a limit.
+/// Allowance beyond a time limit for a busy machine.
 const SLACK: Duration = Duration::from_secs(4);
 
-/// Sends bytes to a master that it does not expect; what comes back until it closes, and when that was.
+/// Sends unexpected bytes to a master. Returns the bytes received until it closes the connection, and the elapsed time.
 fn send(world: &World, bytes: &[u8]) -> (Vec<u8>, Duration) {
     let mut socket = TcpStream::connect(world.address(1)).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
@@ -89,7 +89,7 @@ fn the_key_of_a_chunkserver_does_not_make_a_master() {
         let error = FrameStream::connect(&world.address(1), &pretender, SECOND).unwrap_err();
         assert!(error.to_string().contains("not proved"), "{error}");
     }
-    // Under its own role it is let in, and says nothing in the name of a master.
+    // A chunkserver is admitted under its own role, but cannot send master messages.
     let chunkserver = caller(Role::Chunkserver);
     let mut stream = FrameStream::connect(&world.address(1), &chunkserver, SECOND).unwrap().0;
     let forbidden = |error: CallError| matches!(error, CallError::Forbidden { role: Role::Chunkserver, .. });
@@ -113,7 +113,7 @@ fn a_client_cannot_remove_a_master_nor_speak_as_a_chunkserver() {
     ));
     let register = pb::RegisterServerRequest { uuid: vec![1; 16].into(), ..Default::default() };
     assert!(matches!(stream.call(&register, &[], SECOND), Err(CallError::Forbidden { .. })));
-    // The connection goes on.
+    // The connection remains usable.
     let status = stream.call(&pb::ClusterStatusRequest {}, &[], SECOND).unwrap();
     assert_eq!(status.door.unwrap().forbidden, 3);
 }
@@ -150,7 +150,7 @@ fn a_session_is_of_no_use_to_another_client_that_knows_its_number() {
     let open = pb::OpenSessionRequest { client_id: vec![1; 16].into(), ..Default::default() };
     let error = stream.call(&open, &[], SECOND).unwrap_err();
     assert!(error.to_string().contains("the id of its hello"), "{error}");
-    // Its owner goes on, over another connection too, and after the master was started again.
+    // The owner can still use the session, also over another connection and after a master restart.
     client = world.client();
     client.call(&mkdir(session, 2, "mine too")).unwrap();
     let mut world = world;

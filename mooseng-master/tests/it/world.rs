@@ -1,4 +1,4 @@
-//! A few masters on the loopback interface, and a client that sends every request until somebody answers.
+//! Test cluster: masters on the loopback interface, and a client that retries each request until it gets a reply.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -43,7 +43,7 @@ impl World {
     }
 
     pub(crate) fn with_cells(count: u64, cells: u16) -> Self {
-        // Reserved one after the other and released together, so that no two are the same.
+        // The ports are all reserved before any is released, so they are distinct.
         let held: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         let peer = |(id, listener): (u64, &TcpListener)| Peer {
             id,
@@ -57,7 +57,7 @@ impl World {
         world
     }
 
-    /// Starts one more master, which asks to be let in.
+    /// Starts another master, which sends a join request.
     pub(crate) fn start_another(&mut self) -> u64 {
         let id = self.peers.last().unwrap().id + 1;
         let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
@@ -70,7 +70,7 @@ impl World {
         self.dir.path().join(format!("master-{id}"))
     }
 
-    /// A stopped master loses its disk.
+    /// Erases the disk of a stopped master.
     pub(crate) fn wipe(&self, id: u64) {
         std::fs::remove_dir_all(self.data(id)).unwrap();
     }
@@ -123,13 +123,13 @@ impl World {
         running.thread.join().unwrap().unwrap();
     }
 
-    /// Waits until a master finds that its log lacks what it had acknowledged.
+    /// Waits until a master detects that its log lacks acknowledged entries.
     pub(crate) fn loses_its_log(&mut self, id: u64) {
         let running = self.running.remove(&id).unwrap();
         assert_eq!(running.thread.join().unwrap().unwrap(), Ended::LostLog);
     }
 
-    /// Waits until a master ends by itself; returns why.
+    /// Waits for a master to exit on its own, and returns the reason.
     pub(crate) fn end_of(&mut self, id: u64) -> std::io::Error {
         self.running.remove(&id).unwrap().thread.join().unwrap().unwrap_err()
     }
@@ -138,7 +138,7 @@ impl World {
         self.peers.iter().find(|peer| peer.id == id).unwrap().address.clone()
     }
 
-    /// Waits for something that the masters do by themselves.
+    /// Waits until a condition holds.
     pub(crate) fn until(&self, what: &str, is_so: impl Fn() -> bool) {
         let start = Instant::now();
         while !is_so() {
@@ -147,7 +147,7 @@ impl World {
         }
     }
 
-    /// A client that asks this master only.
+    /// Returns a client that contacts only this master.
     pub(crate) fn client_of(&self, id: u64) -> Client {
         Client { addresses: vec![self.address(id)], id: 1, links: BTreeMap::new() }
     }
@@ -168,13 +168,13 @@ impl Drop for World {
     }
 }
 
-/// Of a test that speaks in this role.
+/// Returns a test hello message for this role.
 pub(crate) fn hello(role: Role) -> pb::Hello {
     let hello = pb::Hello::new(role.into(), "test", Some(CLUSTER), SUPPORTED);
     pb::Hello { client_id: vec![1; 16].into(), ..hello }
 }
 
-/// One that says this, and has the key of its role.
+/// Returns a caller that sends `hello` and has its role's key.
 pub(crate) fn saying(hello: pb::Hello) -> Caller {
     let role = Role::said(hello.role()).unwrap();
     Caller::new(hello, Keyring::derive(&CLUSTER_KEY).of(role).clone(), mooseng_env::nonce)
@@ -184,15 +184,15 @@ pub(crate) fn caller(role: Role) -> Caller {
     saying(hello(role))
 }
 
-/// Sends each request in a role that may.
+/// A client that sends each request in a permitted role.
 pub(crate) struct Client {
     addresses: Vec<String>,
-    /// The id of its sessions, repeated.
+    /// The byte that is repeated to form its client id.
     id: u8,
     links: BTreeMap<Role, Link>,
 }
 
-/// The connection of one role, to the master that answered last.
+/// One role's connection to the master that replied last.
 #[derive(Default)]
 struct Link {
     next: usize,
@@ -200,14 +200,14 @@ struct Link {
 }
 
 impl Client {
-    /// Is another client from now on.
+    /// Switches to another client id.
     pub(crate) fn become_client(&mut self, id: u8) {
         if std::mem::replace(&mut self.id, id) != id {
             self.links.remove(&Role::Client);
         }
     }
 
-    /// Sends `request` until it is answered, by whichever master.
+    /// Retries `request` until any master replies.
     pub(crate) fn call<R: Rpc>(&mut self, request: &R) -> Result<R::Reply, CallError> {
         let start = Instant::now();
         loop {
@@ -221,7 +221,7 @@ impl Client {
                 link.stream = None;
                 link.next += 1;
             }
-            // Between two tries there is nothing to wait for but time.
+            // There is no event to wait for between attempts.
             SystemClock::default().sleep(Duration::from_millis(5));
         }
     }
@@ -237,7 +237,7 @@ impl Client {
         link.stream.as_mut().unwrap().call(request, &[], second)
     }
 
-    /// Asks the leader until `enough`.
+    /// Polls the leader's status until `enough` returns true.
     pub(crate) fn wait_for(&mut self, what: &str, enough: impl Fn(&pb::ClusterStatusReply) -> bool) {
         let start = Instant::now();
         loop {
@@ -251,7 +251,7 @@ impl Client {
         }
     }
 
-    /// The number of the master that leads now.
+    /// Returns the number of the current leader.
     pub(crate) fn leader(&mut self) -> u64 {
         self.call(&pb::StatFsRequest {}).unwrap();
         let status = self.call(&pb::ClusterStatusRequest {}).unwrap();

@@ -1,4 +1,4 @@
-//! Who waits for what others hold back.
+//! Tests of which requests wait for other sessions' write-back.
 
 use mooseng_protocol::frame::Frame;
 use mooseng_protocol::pb;
@@ -12,7 +12,7 @@ use crate::desk::tests::leases::meta;
 
 const EPOCH: u64 = 2;
 
-/// A new session over connection `client`, which takes read leases.
+/// Opens a session that takes read leases, over connection `client`.
 fn reader(leader: &mut Leader, client: u8) -> u64 {
     let session = leader.open(client);
     (1..=EPOCH).for_each(|read_epoch| resume(leader, client, session, read_epoch, vec![]));
@@ -24,7 +24,7 @@ fn resume(leader: &mut Leader, client: u8, session: u64, read_epoch: u64, delega
     leader.ask(client.into(), &resume).unwrap();
 }
 
-/// A file that the first of two sessions has made and holds back.
+/// Returns a file that is created by and delegated to the first of two sessions.
 fn delegated() -> (Leader, u64) {
     let mut leader = Leader::new();
     assert_eq!([1, 2].map(|client| reader(&mut leader, client)), [1, 2]);
@@ -58,7 +58,7 @@ fn confirm(number: u64) -> pb::AcknowledgeForgetRequest {
     pb::AcknowledgeForgetRequest { session: 1, number, read_epoch: EPOCH, ..Default::default() }
 }
 
-/// Who was told to forget something since the last look.
+/// Returns the connections that were sent invalidations since the last call.
 fn told(leader: &mut Leader) -> Vec<u64> {
     let pushed = std::mem::take(&mut leader.pushed).into_iter();
     pushed.filter(|(_, it)| it.header.kind == pb::Forget::KIND).map(|(conn, _)| number(conn)).collect()
@@ -174,7 +174,7 @@ fn whoever_looks_at_a_directory_sees_what_its_client_has_changed_there() {
     let mut leader = Leader::new();
     leader.serve_chunks(1);
     assert_eq!([1, 2].map(|client| reader(&mut leader, client)), [1, 2]);
-    // What an earlier leader has told others counts for nothing by then.
+    // Wait until anything cached from an earlier leader has expired.
     leader.pass(Duration::from_millis(1600));
     let make = |seq, parent: u64, name: &'static str| pb::CreateRequest {
         meta: meta(1, seq),
@@ -237,7 +237,7 @@ fn what_a_client_has_changed_by_itself_is_answered_before_others_have_forgotten_
 fn what_a_client_has_changed_under_an_earlier_leader_waits_for_no_other_client() {
     let mut leader = Leader::new();
     let session = leader.open(1);
-    // Nobody knows what this one has of an earlier leader.
+    // This session may hold unknown leases from an earlier leader.
     leader.open(2);
     let now = leader.now.mono;
     leader.core.desk.cell(CellId::ROOT).read_leases.begin([1, 2].map(SessionId::from_raw), now);
@@ -256,7 +256,7 @@ fn what_a_client_has_changed_under_an_earlier_leader_waits_for_no_other_client()
 fn attributes_of_a_file_are_left_to_who_knows_it_alone_and_whoever_looks_at_it_waits() {
     let mut leader = Leader::new();
     assert_eq!([1, 2].map(|client| reader(&mut leader, client)), [1, 2]);
-    // Nobody goes by what an earlier leader has told.
+    // Wait until anything cached from an earlier leader has expired.
     leader.pass(Duration::from_millis(1600));
     let create = |seq, name: &'static str| pb::CreateRequest {
         meta: meta(1, seq),
@@ -272,7 +272,7 @@ fn attributes_of_a_file_are_left_to_who_knows_it_alone_and_whoever_looks_at_it_w
     leader.pushed.clear();
     let left = [own, shared].map(|inode| leader.ask(1, &look(inode, 1, true)).unwrap().delegated);
     assert_eq!(left, [true, false]);
-    // It has had the file open meanwhile.
+    // The session had the file open meanwhile.
     leader.ask(1, &pb::ReleaseRequest { session: 1, inodes: vec![own], number: 9 }).unwrap();
 
     assert_eq!(leader.send(2, 1, &look(own, 2, false)), []);

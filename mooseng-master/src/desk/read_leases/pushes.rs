@@ -1,19 +1,20 @@
-//! Whether a change of names is pushed to the holders of the directory's read lease, or ends that lease. Pure.
+//! Decides whether changed names are pushed to the holders of a directory's read lease, or the lease is recalled. Pure.
 //!
-//! After a push they keep all other names, but the next change has to wait for them again. So a busy directory is recalled.
+//! After a push, holders keep all other names cached, but the next change must wait for them again. A busy directory is
+//! therefore recalled.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mooseng_types::{FileName, InodeId};
 
-/// Names of one directory that are pushed within [`WINDOW`].
+/// The maximum number of names of one directory that are pushed within [`WINDOW`].
 const NAMES_MAX: usize = 16;
 const WINDOW: Duration = Duration::from_secs(1);
-/// With more holders, each change would wait for too many.
+/// The maximum number of holders for a push. With more, each change would wait for too many sessions.
 const HOLDERS_MAX: usize = 8;
 
-/// The names that have changed in the present window, counted by directory.
+/// The number of names changed in the current window, by directory.
 #[derive(Debug, Default)]
 pub(super) struct Pushes {
     counts: BTreeMap<InodeId, usize>,
@@ -21,7 +22,7 @@ pub(super) struct Pushes {
 }
 
 impl Pushes {
-    /// Those of the `changed` names that are pushed to so many holders of an object; none if it is recalled.
+    /// Returns the `changed` names to push to this many holders of an object, or none if its lease is recalled.
     pub(super) fn names(
         &mut self,
         inode: InodeId,

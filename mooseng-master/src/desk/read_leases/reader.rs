@@ -1,4 +1,4 @@
-//! One session that takes read leases, and what it has been told to forget. Pure.
+//! The read lease state and pending invalidations of one session. Pure.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -9,46 +9,47 @@ use mooseng_types::{FileName, InodeId, SessionId};
 use super::FENCE;
 use crate::conn::ConnId;
 
-/// What was not confirmed is told again after this time.
+/// The interval for resending unacknowledged invalidations.
 const AGAIN: Duration = Duration::from_millis(250);
-/// Names in one message. With more, the client forgets their directories as a whole.
+/// The maximum number of names in one message. With more, the client invalidates their entire directories.
 const NAMES_MAX: usize = 1024;
 
 /// A session that takes read leases.
 #[derive(Debug)]
 pub(super) struct Reader {
-    /// The client counts how often it has given up all that it had.
+    /// The lease epoch, which the client increments whenever it gives up all its leases.
     pub(super) epoch: u64,
-    /// Read leases of this epoch are over.
+    /// Whether the read leases of this epoch have ended.
     pub(super) is_over: bool,
     pub(super) until: Duration,
     pub(super) leases: usize,
-    /// What it has not confirmed, in the order of the numbers.
+    /// The unacknowledged invalidations, in order of their numbers.
     pub(super) told: VecDeque<Told>,
-    /// The number of the last one.
+    /// The number of the last invalidation.
     pub(super) last: u64,
-    /// Over which connection the last one was sent, when, and up to which number.
+    /// The connection, time and highest number of the last message sent.
     sent: Option<(ConnId, Duration, u64)>,
 }
 
-/// One thing to forget.
+/// One invalidation.
 #[derive(Debug)]
 pub(super) struct Told {
     pub(super) number: u64,
     pub(super) inode: InodeId,
-    /// Only these names of a directory, and its attributes; without any, everything.
+    /// Limits the invalidation to these names and the directory's attributes. If empty, the entire object is
+    /// invalidated.
     names: Vec<FileName>,
 }
 
-/// What a session is to forget.
+/// An invalidation message for a session.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(in crate::desk) struct Forget {
     pub(in crate::desk) session: SessionId,
     pub(in crate::desk) epoch: u64,
-    /// Of the last object.
+    /// The number of the last invalidation.
     pub(in crate::desk) number: u64,
     pub(in crate::desk) inodes: Vec<InodeId>,
-    /// Directories among them on which the lease goes on, with the names that have changed.
+    /// The directories among `inodes` whose lease continues, with their changed names.
     pub(in crate::desk) changed: BTreeMap<InodeId, Vec<FileName>>,
 }
 
@@ -62,20 +63,21 @@ impl Reader {
         !self.is_over && now < self.until
     }
 
-    /// Has it forget these names of a directory, or without any the whole object. Returns the number of that.
+    /// Queues an invalidation of these names of a directory, or of the entire object if there are none. Returns its
+    /// number.
     pub(super) fn tell(&mut self, inode: InodeId, names: Vec<FileName>) -> u64 {
         self.last += 1;
         self.told.push_back(Told { number: self.last, inode, names });
         self.last
     }
 
-    /// Nothing that it has counts any more.
+    /// Ends all leases of the session.
     pub(super) fn end(&mut self) {
         self.is_over = true;
         self.told.clear();
     }
 
-    /// What is to be sent over its connection now.
+    /// Returns the messages to send over the session's connection now.
     pub(super) fn due(&mut self, session: SessionId, conn: ConnId, now: Duration) -> Vec<Forget> {
         let from = match self.sent {
             Some((over, at, up_to)) if over == conn && now.saturating_sub(at) < AGAIN => up_to,
@@ -96,7 +98,7 @@ impl Reader {
     }
 }
 
-/// The directories of which nothing but some names is to be forgotten.
+/// Returns the directories in which only some names are invalidated.
 fn changed_names(told: &[&Told]) -> BTreeMap<InodeId, Vec<FileName>> {
     let mut changed = BTreeMap::<InodeId, Vec<FileName>>::new();
     if told.iter().map(|told| told.names.len()).sum::<usize>() <= NAMES_MAX {

@@ -1,4 +1,4 @@
-//! Who is told what, and what an answer waits for.
+//! Tests of which sessions get invalidations, and what a reply waits for.
 
 use super::*;
 
@@ -8,7 +8,7 @@ const C: SessionId = SessionId::from_raw(3);
 const FILE: InodeId = InodeId::from_raw(7);
 const MS: Duration = Duration::from_millis(1);
 
-/// Three sessions that take read leases, of epoch 2.
+/// Returns a table with three sessions that take read leases in epoch 2.
 fn leases() -> ReadLeases {
     let mut leases = ReadLeases::default();
     for session in [A, B, C] {

@@ -1,4 +1,4 @@
-//! How often a lease is recalled, and what an acknowledgement counts for.
+//! Tests of recall retransmission and acknowledgement.
 
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::principal::Role;
@@ -9,7 +9,7 @@ use super::*;
 use crate::core::testing::{Leader, framed, number, principal};
 use crate::desk::tests::leases::{grant, held, release};
 
-/// What was recalled since the last look, and over which connection.
+/// Returns the recalls sent since the last call, with their connections.
 fn recalled(leader: &mut Leader) -> Vec<(u64, Recall)> {
     let pushed = std::mem::take(&mut leader.pushed).into_iter();
     let recalls = pushed.filter(|(_, frame)| frame.header.kind == pb::Recall::KIND);
@@ -17,7 +17,7 @@ fn recalled(leader: &mut Leader) -> Vec<(u64, Recall)> {
     recalls.map(|(conn, frame)| (number(conn), recall(frame.body))).collect()
 }
 
-/// The lease of [`held`] is wanted by the second session; the recall.
+/// Has the second session request the lease of [`held`], and returns the recall.
 fn wanted() -> (Leader, u64, Recall) {
     let (mut leader, inode, _) = held();
     assert_eq!(leader.send(2, 7, &grant(2, 1, inode)), []);
@@ -40,7 +40,7 @@ fn a_recall_that_was_acknowledged_is_sent_again_only_if_the_lease_is_still_held_
     let again = loop {
         leader.pass(AGAIN);
         passed += AGAIN;
-        // Its sender asks again when it was refused.
+        // The sender retries after a refusal.
         leader.send(2, 7, &grant(2, 1, inode));
         let recalls = recalled(&mut leader);
         if !recalls.is_empty() {
@@ -123,7 +123,7 @@ fn numbers_rise_from_one_leader_to_the_next() {
     assert!(all.len() == 9 && all.is_sorted_by(|a, b| a < b), "{all:?}");
 }
 
-/// Somebody waits for the leases of so many files; how many of them nobody had waited for.
+/// Requests recalls for this many files and returns how many of them were new.
 fn ask_for(recalls: &mut Recalls, files: u64, now: Duration) -> usize {
     let what = |file| Recalled::Chunk { inode: InodeId::from_raw(file), index: ChunkIndex::from_raw(0) };
     (1..=files).filter(|file| recalls.want(what(*file), SessionId::from_raw(1), now)).count()

@@ -15,7 +15,7 @@ use crate::group::{Proposal, Ticket};
 /// The connection of an administrator.
 const ADMIN: u64 = 9;
 
-/// A chunkserver with these labels in this rack.
+/// Registers a chunkserver with these labels in this rack.
 fn serve(leader: &mut Leader, number: u8, labels: &[&str], rack: &str) -> u32 {
     let disk = pb::DiskStatus { total_bytes: 1 << 40, free_bytes: 1 << 40, ..Default::default() };
     let request = pb::RegisterServerRequest {
@@ -47,7 +47,7 @@ fn set(leader: &mut Leader, name: &str, inodes: &[u64]) -> Result<u32, String> {
     leader.ask(ADMIN, &request).map(|reply| reply.changed).map_err(|error| error.to_string())
 }
 
-/// Two servers on SSDs in different racks, and two others.
+/// Returns a leader with two SSD servers in different racks, and two other servers.
 fn leader() -> Leader {
     let mut leader = Leader::new();
     serve(&mut leader, 1, &["ssd", "A"], "r1");
@@ -57,7 +57,7 @@ fn leader() -> Leader {
     leader
 }
 
-/// The servers that a new chunk of a new file in the root gets.
+/// Returns the servers chosen for a new chunk of a new file in the root directory.
 fn granted(leader: &mut Leader, session: u64, seq: u64, name: &'static str) -> Result<Vec<u32>, CallError> {
     let meta = leases::meta(session, seq);
     let it = pb::CreateRequest { meta, parent: 1, name: name.into(), kind: 8, ..Default::default() };

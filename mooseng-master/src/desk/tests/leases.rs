@@ -1,11 +1,11 @@
-//! A lease that others want, for the tests of those who wait for it and of its recall.
+//! A contended lease fixture for tests of parked requests and recalls.
 
 use mooseng_protocol::pb;
 
 use crate::core::testing::Leader;
 
-/// A leader with a chunkserver and three sessions, each over the connection of its number; the first one has the lease
-/// of the file's only chunk. The file, and the chunk.
+/// Returns a leader, a file and the grant for its only chunk. The leader has a chunkserver and three sessions, each on
+/// the connection of its number; the first session holds the lease.
 pub(crate) fn held() -> (Leader, u64, pb::GrantWriteReply) {
     let mut leader = Leader::new();
     leader.serve_chunks(1);

@@ -1,4 +1,4 @@
-//! The largest that each field of each request may be, and the first that it may not: nothing ends a master.
+//! Boundary tests: each request field at its limit and just above it. No request may crash a master.
 
 use std::fmt::Debug;
 
@@ -18,14 +18,14 @@ use crate::core::testing::Leader;
 use crate::desk::reply_frame;
 use crate::group::{ENTRY_MAX, Proposal, Ticket};
 
-/// How a request comes out.
+/// The outcome of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Comes {
     Done,
     Refused(FsError),
-    /// Malformed: never to be sent again.
+    /// The request is malformed and must not be retried.
     Rejected,
-    /// To be sent again later.
+    /// The request should be retried later.
     Later,
 }
 
@@ -40,7 +40,7 @@ impl Table {
         let mut leader = Leader::new();
         leader.serve_chunks(1);
         leader.serve_chunks(2);
-        // The first one may speak over the connection of these tests, which is older than its own.
+        // Let the first server use the connection of these tests, which is older than its own.
         leader.core.closed(leader.now, crate::core::testing::framed(101));
         let session = leader.open(1);
         Self { leader, session, seq: 0 }
@@ -62,8 +62,8 @@ impl Table {
         assert_eq!(found, expected, "{what} of {}", R::NAME);
     }
 
-    /// A request that is made with some number of bytes or items: the largest that is taken and what becomes of one more,
-    /// and of all that a frame can carry.
+    /// Checks a request built with a given number of bytes or items: the largest accepted size, one more, and the most
+    /// that a frame can carry.
     fn border<R: Rpc + Debug>(
         &mut self,
         what: &str,
@@ -82,7 +82,7 @@ const GONE: Comes = Comes::Refused(FsError::NotFound);
 const LONG: Comes = Comes::Refused(FsError::NameTooLong);
 const BAD: Comes = Comes::Refused(FsError::Invalid);
 
-/// All that fits into a frame beside the rest of a request.
+/// The largest field that fits into a frame with the rest of a request.
 const HUGE: usize = BODY_MAX - 1024;
 
 fn bytes(length: usize) -> Bytes {
@@ -305,7 +305,7 @@ fn texts_of_any_length_end_no_master() {
     t.border("uuid", 16, (Comes::Done, Comes::Rejected), |_, length| register(0, 0, length));
     t.border("client_id", 16, (Comes::Done, Comes::Rejected), |_, length| pb::OpenSessionRequest {
         client_id: bytes(length),
-        // Of any length: it is cut.
+        // The name may have any length, because it is truncated.
         name: text(HUGE),
         replaces: true,
         cell: 0,

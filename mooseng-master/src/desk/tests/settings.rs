@@ -13,7 +13,7 @@ fn set(leader: &mut Leader, name: &str, value: Option<&str>) -> Result<String, S
     leader.ask(ADMIN, &request).map(|setting| setting.value).map_err(|error| error.to_string())
 }
 
-/// Those that differ from the default, each with its value.
+/// Returns the settings that differ from their defaults, with their values.
 fn changed(leader: &mut Leader) -> Vec<(String, String)> {
     let listed = leader.ask(ADMIN, &pb::ListSettingsRequest::default()).unwrap().settings;
     assert!(listed.iter().all(|it| !it.unit.is_empty() && !it.meaning.is_empty()));

@@ -1,4 +1,4 @@
-//! Knocks, and who may tell of a later group.
+//! Tests of join requests, and of which peers may report a later epoch.
 
 use super::super::GroupConfig;
 use super::super::testing::{NOW, config, group, voter};

@@ -1,11 +1,11 @@
-//! Servers by chance, so that they fill evenly: each gets copies in proportion to what it weighs, as far as failure domains
-//! permit, and no two new chunks flock to the emptiest one.
+//! Weighted random selection, so that servers fill evenly. Each gets copies in proportion to its weight, as far as
+//! failure domains permit, and new chunks do not all go to the emptiest one.
 //!
-//! `copies` are first shared out over the regions, in proportion to what their servers weigh and with no more to one than the
-//! others leave to it; then over the racks of each, the hosts, the servers. So each server has a share of at most one copy. The
-//! shares are laid on a line, one beside the other in an order that keeps each domain together and is otherwise by chance, and a
-//! copy goes where every whole number falls, from a random start: systematic sampling with unequal probabilities (Madow 1949). Of
-//! any number of copies each server gets exactly its share on average, which drawing one after the other would not give.
+//! `copies` are first divided among regions in proportion to their servers' weights, capped to keep them spread; then
+//! among racks, hosts and servers. Each server thus has a share of at most one copy. The shares are laid end to end in
+//! a random order that keeps each domain contiguous, and a copy goes to each integer position after a random start:
+//! systematic sampling with unequal probabilities (Madow 1949). For any number of copies, each server gets exactly its
+//! share on average, which sequential drawing would not achieve.
 
 use mooseng_types::CHUNK_SIZE;
 
@@ -13,7 +13,7 @@ use super::dice::Dice;
 use super::domains::DomainIds;
 use super::{Candidate, network};
 
-/// Below the regions, racks and hosts there are the servers.
+/// The level of servers, below regions, racks and hosts.
 const SERVERS: usize = 3;
 
 /// A server that can be drawn.
@@ -24,19 +24,20 @@ pub(super) struct Ticket {
     pub(super) weight: f64,
 }
 
-/// Free MiB, halved for every four copies given since the server spoke last, and less for a slow one; at least 1.
+/// Returns a server's weight: its free MiB, halved for every four copies assigned since its last report, and reduced if
+/// it is slow; at least 1.
 pub(super) fn weight(candidate: &Candidate<'_>) -> f64 {
     let halvings = u32::try_from(candidate.recently_given / 4).unwrap_or(u32::MAX).min(20);
     let room = ((candidate.free_bytes >> 20) >> halvings).clamp(1, 1 << 40);
     (room as f64 * network::speed(candidate.latency)).max(1.0)
 }
 
-/// Whether a whole chunk finds room, so that it does not find its disk full while it grows.
+/// Whether the server has space for a full chunk, so that the disk does not fill while the chunk grows.
 pub(super) fn has_room_for_a_chunk(candidate: &Candidate<'_>) -> bool {
     candidate.free_bytes >= CHUNK_SIZE
 }
 
-/// Draws servers for so many copies, all different. Fewer if there are fewer.
+/// Draws distinct servers for this many copies, or fewer if there are too few.
 pub(super) fn draw(tickets: &[Ticket], copies: usize, dice: &mut Dice) -> Vec<usize> {
     let copies = copies.min(tickets.len());
     let mut shares = Vec::with_capacity(tickets.len());
@@ -53,7 +54,7 @@ pub(super) fn draw(tickets: &[Ticket], copies: usize, dice: &mut Dice) -> Vec<us
     chosen
 }
 
-/// All of them, the heavier the likelier in front (Efraimidis, Spirakis 2006).
+/// Returns all servers in weighted random order (Efraimidis, Spirakis 2006).
 pub(super) fn order(tickets: &[Ticket], dice: &mut Dice) -> Vec<usize> {
     let key = |ticket: &Ticket, unit: f64| -(1.0 - unit).ln() / ticket.weight;
     let mut keyed: Vec<(f64, usize)> =
@@ -62,7 +63,7 @@ pub(super) fn order(tickets: &[Ticket], dice: &mut Dice) -> Vec<usize> {
     keyed.into_iter().map(|(_, server)| server).collect()
 }
 
-/// Shares out copies among servers of one domain, by the domains of the level below it.
+/// Divides copies among the servers of one domain, by its subdomains.
 fn share_out(
     mut tickets: Vec<Ticket>,
     copies: f64,
@@ -86,8 +87,8 @@ fn share_out(
     }
 }
 
-/// Shares in proportion to the weights. None is above its size, nor above what it would have if all shares were alike, rounded
-/// up, unless the sizes of others leave it more.
+/// Returns shares proportional to the weights. No share exceeds its size, nor the equal share rounded up unless the
+/// other sizes force that.
 fn fill(weights: &[f64], sizes: &[f64], copies: f64) -> Vec<f64> {
     let mut most = (copies / weights.len().max(1) as f64).ceil().max(1.0);
     while most < copies && sizes.iter().map(|size| size.min(most)).sum::<f64>() < copies {

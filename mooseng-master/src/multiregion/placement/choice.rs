@@ -1,4 +1,4 @@
-//! What was chosen, and why.
+//! The result of placement, with its explanation.
 
 use std::fmt;
 
@@ -10,48 +10,48 @@ use super::labels::{Pairs, Problem, Use};
 use super::network::Distance;
 use super::{Ask, Candidate};
 
-/// What was chosen, and why.
+/// The chosen servers, and the reasons for any shortfall.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Choice {
-    /// The new copies, in the order in which they are to be written: the one nearest to the writer first.
+    /// The new copies in write order, nearest to the writer first.
     pub placed: Vec<Placed>,
-    /// Copies that were there and count for the goal.
+    /// Existing copies that count toward the goal.
     pub kept: Vec<Placed>,
-    /// Copies that nothing was found for.
+    /// Copies for which no server was found.
     pub missing: Vec<Missing>,
-    /// Domains with more copies than would have to be.
+    /// Domains with more copies than necessary.
     pub crowded: Vec<Crowded>,
-    /// The right servers for some copy have much to do, and it has to wait for them.
+    /// Whether a copy must wait because its matching servers are overloaded.
     pub must_wait: bool,
 }
 
-/// A copy that has its server.
+/// A copy with an assigned server.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Placed {
-    /// Where it goes.
+    /// The chosen server.
     pub server: ServerId,
-    /// Which copy of the goal it is.
+    /// The index of the copy in the goal.
     pub copy: usize,
-    /// What was asked of it.
+    /// The label expression of the copy.
     pub asked: LabelExpression,
-    /// The server is what was asked for; otherwise no such was to be had.
+    /// Whether the server matches the expression. If not, no matching server was available.
     pub is_right: bool,
-    /// How far it is from the writer, if that is known.
+    /// The distance from the writer, if known.
     pub distance: Option<Distance>,
 }
 
 /// A copy that has no server.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Missing {
-    /// Which copy of the goal it is.
+    /// The index of the copy in the goal.
     pub copy: usize,
-    /// What was asked of it.
+    /// The label expression of the copy.
     pub asked: LabelExpression,
-    /// Servers with such labels.
+    /// The number of servers with matching labels.
     pub matching: usize,
-    /// Those of them that have no room.
+    /// The number of matching servers that are full.
     pub full: usize,
-    /// Those of them that have room and too much to do.
+    /// The number of matching servers that have space but are overloaded.
     pub overloaded: usize,
     /// What no two copies may share.
     pub distinguish: Option<Distinguish>,
@@ -82,18 +82,18 @@ impl fmt::Display for Missing {
 }
 
 impl Choice {
-    /// The servers of the new copies, in the order in which they are to be written.
+    /// Returns the servers of the new copies, in write order.
     #[must_use]
     pub fn servers(&self) -> Vec<ServerId> {
         self.placed.iter().map(|placed| placed.server).collect()
     }
 }
 
-/// Which copies have which servers.
+/// The assignment of copies to servers.
 pub(super) struct Outcome {
-    /// Those for which the servers are right, then the others.
+    /// The pairs with matching servers, followed by the substitutes.
     pub(super) pairs: Pairs,
-    /// How many of them are right.
+    /// The number of pairs with matching servers.
     pub(super) rightly: usize,
     pub(super) must_wait: bool,
 }

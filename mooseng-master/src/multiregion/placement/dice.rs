@@ -1,6 +1,6 @@
-//! Repeatable chance: SplitMix64 (Steele, Lea, Flood 2014).
+//! A deterministic RNG: SplitMix64 (Steele, Lea, Flood 2014).
 
-/// Random numbers out of a seed.
+/// A seeded random number generator.
 #[derive(Clone, Debug)]
 pub(super) struct Dice(u64);
 
@@ -17,12 +17,12 @@ impl Dice {
         z ^ (z >> 31)
     }
 
-    /// From 0 up to, not including, 1: 53 bits of it.
+    /// Returns a number from 0 up to but excluding 1, with 53 random bits.
     pub(super) fn unit(&mut self) -> f64 {
         (self.next() >> 11) as f64 / (1u64 << 53) as f64
     }
 
-    /// Puts the items into an order that is as likely as any other (Fisher, Yates).
+    /// Shuffles the items uniformly (Fisher, Yates).
     pub(super) fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             let other = self.next() % (last as u64 + 1);

@@ -1,5 +1,5 @@
-//! Failure domains: regions hold racks, racks hold hosts, hosts hold servers. What two copies share costs, so that they share
-//! as little as the servers permit: first of all no region, then no rack, then no host.
+//! Failure domains: regions contain racks, racks contain hosts, and hosts contain servers. Each domain that two copies
+//! share has a cost, so that placement avoids shared regions first, then racks, then hosts.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,19 +9,19 @@ use super::Candidate;
 /// A level of the topology.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Level {
-    /// Places far from each other.
+    /// Geographically distant sites.
     Region,
     /// Servers behind one switch or power line.
     Rack,
-    /// Servers on one machine: of one address.
+    /// Servers on one machine, identified by its address.
     Host,
 }
 
 impl Level {
-    /// From above.
+    /// All levels, from the top down.
     pub const ALL: [Self; 3] = [Self::Region, Self::Rack, Self::Host];
 
-    /// What it is called.
+    /// Returns the name of the level.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -31,8 +31,8 @@ impl Level {
         }
     }
 
-    /// What a pair of copies costs that shares a domain of this level. No number of pairs of the levels below is as dear: there
-    /// are fewer than a thousand.
+    /// Returns the cost of a pair of copies that shares a domain of this level. It exceeds that of all pairs at lower
+    /// levels, because there are fewer than a thousand pairs.
     pub(super) const fn price(self) -> i64 {
         match self {
             Self::Region => 1_000_000,
@@ -41,7 +41,7 @@ impl Level {
         }
     }
 
-    /// What the candidate's domain of this level is called; empty if nobody has named it.
+    /// Returns the name of the candidate's domain at this level; empty if unnamed.
     #[must_use]
     pub const fn of<'a>(self, candidate: &Candidate<'a>) -> &'a str {
         match self {
@@ -58,14 +58,15 @@ impl fmt::Display for Level {
     }
 }
 
-/// Numbers of a server's domains, from above. A rack is one of its region, a host one of its rack, whatever they are called.
+/// The ids of a server's domains, from the top down. Rack names are scoped to their region, and host names to their
+/// rack.
 pub(super) type DomainIds = [usize; 3];
 
 /// The domains of servers, numbered.
 pub(super) struct Topology {
-    /// By server.
+    /// The domain ids of each server.
     pub(super) ids: Vec<DomainIds>,
-    /// How many there are, by level.
+    /// The number of domains at each level.
     pub(super) counts: [usize; 3],
 }
 
@@ -86,20 +87,20 @@ impl Topology {
     }
 }
 
-/// More copies in one domain than would have to be.
+/// A domain with more copies than necessary.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Crowded {
-    /// Of which level.
+    /// The level of the domain.
     pub level: Level,
-    /// What the domain is called.
+    /// The name of the domain.
     pub domain: String,
-    /// Copies in it.
+    /// The number of copies in the domain.
     pub copies: usize,
-    /// Of how many.
+    /// The total number of copies.
     pub of: usize,
-    /// Domains of the level that have a server which is up.
+    /// The number of domains at this level with a server that is up.
     pub known: usize,
-    /// Those of them with a server that is right for a copy and has room, or has one.
+    /// How many of those have a matching server with space, or already hold a copy.
     pub usable: usize,
 }
 
@@ -120,8 +121,8 @@ impl fmt::Display for Crowded {
     }
 }
 
-/// The domains that have more of the copies than would have to be, if those were spread evenly over all domains of the level;
-/// and any that has all of several. A level without names is none.
+/// Returns the domains with more copies than an even spread over their level would give, and any that holds all of
+/// several copies. Unnamed domains are ignored.
 pub(super) fn crowded(
     servers: &[Candidate<'_>],
     topology: &Topology,

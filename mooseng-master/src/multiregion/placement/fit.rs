@@ -1,29 +1,29 @@
-//! Whether the servers that are up can do what a goal asks: for those who are about to ask for it.
+//! Checks in advance whether the servers that are up can meet a goal.
 
 use mooseng_types::{Goal, LabelExpression, Strictness};
 
 use super::{Ask, Candidate, choose};
 
-/// What the servers make of a goal.
+/// How well the servers meet a goal.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fit {
-    /// Copies that it asks for.
+    /// The number of copies that the goal requires.
     pub copies: usize,
-    /// Copies that find a right server.
+    /// The number of copies with a matching server.
     pub placed: usize,
-    /// More copies, that find another one, as strictly as labels are taken.
+    /// The number of further copies on substitute servers, as the strictness allows.
     pub substituted: usize,
-    /// Servers that are right for some copy.
+    /// The number of servers that match some copy.
     pub matching: usize,
-    /// Copies without a right server, and domains with more of the others than would have to be; for people.
+    /// Human-readable warnings about copies without a matching server, and about crowded domains.
     pub warnings: Vec<String>,
-    /// So many of them are enough to read a chunk.
+    /// The number of copies or shards needed to read a chunk.
     needed: usize,
     is_loose: bool,
 }
 
 impl Fit {
-    /// The goal on these servers, as if none of them had much to do.
+    /// Evaluates the goal on these servers, ignoring their load.
     #[must_use]
     pub fn of(goal: &Goal, strictness: Strictness, candidates: &[Candidate<'_>]) -> Self {
         let strictness = goal.strictness().unwrap_or(strictness);
@@ -53,14 +53,14 @@ impl Fit {
         }
     }
 
-    /// Whether the goal can be met. Where labels are taken loosely, by any servers.
+    /// Whether the goal can be met. With loose strictness, any servers count.
     #[must_use]
     pub fn is_met(&self) -> bool {
         let counting = if self.is_loose { self.placed + self.substituted } else { self.placed };
         counting == self.copies
     }
 
-    /// How many servers may be lost at once without the loss of a chunk.
+    /// Returns how many servers can be lost at once without losing a chunk.
     #[must_use]
     pub fn losses_survived(&self) -> usize {
         (self.placed + self.substituted).saturating_sub(self.needed)

@@ -1,8 +1,8 @@
-//! Flow of the greatest value and, of those, the least cost: unit by unit along the cheapest way that is left (Ford and Fulkerson
-//! 1962; the ways by Bellman and Ford, as costs may be negative).
+//! Minimum-cost maximum flow, augmented one unit at a time along the cheapest residual path (Ford and Fulkerson 1962;
+//! paths by Bellman–Ford, since costs may be negative).
 //!
-//! Every arc takes one unit. One that should take more is given several times, each time dearer, where what it takes
-//! costs more the more it is.
+//! Every arc has capacity one. A larger capacity with increasing marginal cost is modeled as parallel arcs of rising
+//! cost.
 
 use std::collections::VecDeque;
 
@@ -12,9 +12,9 @@ struct Arc {
     cost: i64,
 }
 
-/// A network. Its nodes are numbered by whoever builds it.
+/// A flow network. The caller numbers the nodes.
 pub(super) struct Flow {
-    /// Each beside its opposite: 2n and 2n + 1.
+    /// The arcs, each paired with its reverse: 2n and 2n + 1.
     arcs: Vec<Arc>,
     leaving: Vec<Vec<usize>>,
 }
@@ -24,7 +24,7 @@ impl Flow {
         Self { arcs: Vec::new(), leaving: vec![Vec::new(); nodes] }
     }
 
-    /// Among ways of the same cost the one whose arcs came first is taken.
+    /// Adds an arc. Among paths of equal cost, the one whose arcs were added first is taken.
     pub(super) fn arc(&mut self, from: usize, to: usize, cost: i64) {
         self.leaving[from].push(self.arcs.len());
         self.arcs.push(Arc { to, is_free: true, cost });
@@ -32,7 +32,7 @@ impl Flow {
         self.arcs.push(Arc { to: from, is_free: false, cost: -cost });
     }
 
-    /// Sends what can be sent; the cost of all of it.
+    /// Computes the maximum flow and returns its cost.
     pub(super) fn fill(&mut self, source: usize, sink: usize) -> i64 {
         let mut total = 0;
         while let Some((cost, by)) = self.cheapest(source, sink) {
@@ -48,13 +48,13 @@ impl Flow {
         total
     }
 
-    /// Where a unit goes from here, along an arc that was given.
+    /// Returns the node to which a unit flows from this one, along a forward arc.
     pub(super) fn leads_to(&self, from: usize) -> Option<usize> {
         let used = |arc: &&usize| arc.is_multiple_of(2) && !self.arcs[**arc].is_free;
         self.leaving[from].iter().find(used).map(|arc| self.arcs[*arc].to)
     }
 
-    /// The cost of the cheapest way, and for each node the arc by which it is reached.
+    /// Returns the cost of the cheapest path, and the arc by which each node is reached.
     fn cheapest(&self, source: usize, sink: usize) -> Option<(i64, Vec<usize>)> {
         let mut costs = vec![i64::MAX; self.leaving.len()];
         let mut by = vec![usize::MAX; self.leaving.len()];
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn the_greatest_flow_comes_first_and_the_least_cost_second() {
-        // 0 to 5; two ways, of which the cheapest single one stands in the way of both together.
+        // There are two paths from 0 to 5, and the cheapest single path blocks using both.
         let mut flow = Flow::new(6);
         for (from, to, cost) in [(0, 1, 0), (0, 2, 0), (1, 3, 1), (1, 4, 9), (2, 3, 2), (3, 5, 0), (4, 5, 0)]
         {

@@ -1,8 +1,8 @@
-//! Which server each copy goes to, so that what is asked of the labels is fulfilled for as many copies as can be, and their
-//! failure domains are kept apart as far as that leaves room. One flow finds both: a copy flows to a server that is right for
-//! it, from there through its host, rack and region, and pays for whatever another copy has been through already.
+//! Assigns copies to servers, satisfying as many label expressions as possible and then separating failure domains as
+//! far as possible. One flow solves both: a copy flows to a matching server, then through its host, rack and region,
+//! and pays for each domain that another copy has already used.
 //!
-//! Where copies are distinguished by labels, these stand in place of the topology.
+//! If copies are distinguished by labels, the labels replace the topology.
 
 use std::collections::BTreeSet;
 
@@ -12,23 +12,24 @@ use super::Candidate;
 use super::domains::{Level, Topology};
 use super::flow::Flow;
 
-/// What a server costs in which a chunk may find no room to grow, or that has much to do: more than any sharing.
+/// The cost of a server that is overloaded or may lack space for a growing chunk. It exceeds the cost of any shared
+/// domain.
 const RELUCTANT: i64 = 1_000_000_000;
-/// What it saves to take a copy that is there already.
+/// The saving for using an existing copy.
 const TAKEN: i64 = 1_000_000_000_000;
 
 /// How a server can be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Use {
-    /// It has a copy already, which counts where it is right.
+    /// The server already has a copy, which counts if the server matches.
     Taken,
-    /// It has a copy that counts already.
+    /// The server has a copy that is already counted.
     Counted,
-    /// It can take one.
+    /// The server can take a copy.
     Ready,
-    /// It can take one, if no other can.
+    /// The server can take a copy if no other can.
     Reluctant,
-    /// Not at all.
+    /// The server cannot be used.
     Not,
 }
 
@@ -36,15 +37,15 @@ pub(super) enum Use {
 pub(super) struct Problem<'a> {
     pub(super) servers: &'a [Candidate<'a>],
     pub(super) topology: &'a Topology,
-    /// By server.
+    /// The usability of each server.
     pub(super) uses: Vec<Use>,
-    /// What is asked of each copy.
+    /// The label expression of each copy.
     pub(super) copies: Vec<&'a LabelExpression>,
     pub(super) distinguish: Option<&'a Distinguish>,
 }
 
-/// Where the nodes of the flow are: servers from the first on, then domains or labels, the sink, and a gate for each of what
-/// copies that are there share.
+/// The node numbering of the flow: servers, then domains or labels, the sink, and a gate for each domain or label that
+/// existing copies share.
 #[derive(Clone, Copy)]
 struct Nodes {
     first_server: usize,
@@ -52,7 +53,7 @@ struct Nodes {
     sink: usize,
 }
 
-/// What no two copies may share.
+/// A domain or label that no two copies may share.
 #[derive(PartialEq)]
 enum Shared<'a> {
     Domain(usize),
@@ -60,11 +61,11 @@ enum Shared<'a> {
 }
 
 enum Apart<'a> {
-    /// It may share anything.
+    /// The server may share anything.
     Any,
-    /// Copies are distinguished by what it has not got.
+    /// The server has none of the labels that distinguish copies.
     Never,
-    /// It may not share this.
+    /// The server must not share this domain or label.
     By(Shared<'a>),
 }
 
@@ -77,10 +78,10 @@ impl<'a> Apart<'a> {
     }
 }
 
-/// Copies and their servers, by number.
+/// Pairs of copy and server indexes.
 pub(super) type Pairs = Vec<(usize, usize)>;
 
-/// A best way to do it.
+/// An optimal assignment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Plan {
     pub(super) pairs: Pairs,
@@ -88,7 +89,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Whether it does as much, for as little.
+    /// Whether this plan places as many copies at the same cost.
     pub(super) fn is_as_good_as(&self, other: &Self) -> bool {
         self.pairs.len() == other.pairs.len() && self.cost == other.cost
     }
@@ -100,8 +101,8 @@ impl Problem<'_> {
             && self.copies[copy].matches(self.servers[server].labels)
     }
 
-    /// The best that can be done with these pairs, which are right. Of servers that do equally well the one is taken that is
-    /// earlier in `order`.
+    /// Returns the best plan that includes the `fixed` pairs, which must match. Ties go to the server that is earlier
+    /// in `order`.
     pub(super) fn solve(&self, fixed: &[(usize, usize)], order: &[usize]) -> Plan {
         let (copies, servers) = (self.copies.len(), self.servers.len());
         let (source, first_server) = (copies, copies + 1);
@@ -141,9 +142,9 @@ impl Problem<'_> {
         matches!(self.uses[server], Use::Taken | Use::Counted)
     }
 
-    /// Copies that are there count, but only one of those that share what is to be kept apart.
+    /// Counts existing copies, but only one among those that share a distinguishing domain or label.
     fn through_gates(&self, flow: &mut Flow, Nodes { first_server, sink, .. }: Nodes) {
-        // What a copy that counts has is gone: its gate leads nowhere.
+        // A counted copy has used up its domain or label, so its gate has no arc to the sink.
         let counted = (0..self.servers.len()).filter(|server| self.uses[*server] == Use::Counted);
         let mut apart: Vec<Shared<'_>> = counted.filter_map(|server| self.kept_apart(server).by()).collect();
         for server in (0..self.servers.len()).filter(|server| self.uses[*server] == Use::Taken) {
@@ -162,7 +163,7 @@ impl Problem<'_> {
         }
     }
 
-    /// Which of the things that no two copies may share the server has.
+    /// Returns the server's distinguishing domain or label.
     fn kept_apart(&self, server: usize) -> Apart<'_> {
         let domain = |level: usize| Apart::By(Shared::Domain(self.topology.ids[server][level]));
         match self.distinguish {
@@ -177,7 +178,7 @@ impl Problem<'_> {
         }
     }
 
-    /// A label out of the list takes one copy. What has none of them stands for nothing and takes none.
+    /// Allows one copy for each listed label. A server with none of them takes no copy.
     fn through_labels(&self, flow: &mut Flow, listed: &Distinguish, nodes: Nodes) {
         let Nodes { first_server, domains: groups, sink } = nodes;
         let mut labels = Vec::new();

@@ -1,16 +1,17 @@
-//! The network: slow servers get less, one copy of a new chunk goes near its writer, and the write chain begins there.
+//! Network-aware placement: slow servers get fewer copies, and one copy of a new chunk goes near its writer, where the
+//! write chain starts.
 
 use std::time::Duration;
 
 use super::{Candidate, Place};
 
-/// A server that answers this late gets half of what it would get if it answered at once.
+/// The latency that halves a server's weight.
 const SLOW: Duration = Duration::from_millis(20);
-/// By so many hundredths of its size a server may be fuller than all are together and still get what is written beside it. Less
-/// than what makes copies go to emptier servers.
+/// How many percentage points above the overall utilization a server may be and still be preferred for nearby writers.
+/// This is below the threshold that moves copies to emptier servers.
 const FULLER_PERCENT: u128 = 2;
 
-/// By how much a server weighs less for being slow: 1 for one that answers at once or has not been measured.
+/// Returns the weight factor for a latency: 1 for zero or unmeasured latency, less for a slow server.
 pub(super) fn speed(latency: Option<Duration>) -> f64 {
     latency.map_or(1.0, |latency| SLOW.as_secs_f64() / (SLOW + latency).as_secs_f64())
 }
@@ -29,7 +30,7 @@ pub enum Distance {
 }
 
 impl Distance {
-    /// How far the server is from there. What has no name is no place.
+    /// Returns the distance between a client and a server. Empty names never match.
     #[must_use]
     pub fn between(client: &Place<'_>, server: &Place<'_>) -> Self {
         let same = |one: &str, other: &str| !one.is_empty() && one == other;
@@ -42,11 +43,11 @@ impl Distance {
     }
 }
 
-/// Which of the servers that are ready, each at its place in the list, are nearest to the writer's rack and take a copy rather than
-/// others. None if all are as near, and none that is fuller than all are together by more than a few hundredths of its size: a rack
-/// in which much is written does not fill before the others, and what is written there need not be moved away.
+/// Returns the indexes of the ready servers nearest to the writer's rack, which are preferred for a copy. Returns none
+/// if all are equally near. Excludes servers more than a few percentage points above the overall utilization, so that a
+/// write-heavy rack does not fill first and need rebalancing.
 pub(super) fn near(writer: &Place<'_>, ready: &[(usize, Candidate<'_>)]) -> Vec<usize> {
-    // On the writer's own machine is no nearer than beside it: one disk would get all.
+    // The writer's own host counts as no nearer than its rack; otherwise one disk would get everything.
     let rack = Place { host: "", ..*writer };
     if rack.region.is_empty() && rack.rack.is_empty() {
         return Vec::new();
@@ -57,7 +58,7 @@ pub(super) fn near(writer: &Place<'_>, ready: &[(usize, Candidate<'_>)]) -> Vec<
     if ready.iter().all(|(_, candidate)| is_near(candidate)) {
         return Vec::new();
     }
-    // In MiB: what servers tell may be anything, and the products have room.
+    // Use MiB, so that the products cannot overflow whatever the servers report.
     let size = |candidate: &Candidate<'_>| u128::from(candidate.total_bytes >> 20);
     let used =
         |candidate: &Candidate<'_>| size(candidate).saturating_sub(u128::from(candidate.free_bytes >> 20));

@@ -1,4 +1,4 @@
-//! Choices: against all there are, on small topologies; and over many, how evenly servers fill.
+//! Placement tests: comparison with exhaustive search on small topologies, and evenness over many placements.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::*;
 const CHUNK: u64 = mooseng_types::CHUNK_SIZE;
 const GIB: u64 = 1 << 30;
 
-/// A server of a small world.
+/// A server of a small test cluster.
 #[derive(Clone, Debug)]
 struct Server {
     labels: Labels,
@@ -79,11 +79,11 @@ fn ids(choice: &Choice) -> Vec<u32> {
     ids
 }
 
-/// How good an assignment is; the less, the better: copies without a server, copies that are not there yet, reluctant servers, then
-/// pairs that share a region, a rack, a host.
+/// The cost of an assignment, lower being better: unplaced copies, new copies, reluctant servers, then pairs that share
+/// a region, a rack, a host.
 type Badness = [usize; 6];
 
-/// What `assigned` (copy to server) is worth, `None` if it may not be.
+/// Returns the cost of `assigned` (copy to server), or `None` if it is invalid.
 fn badness(servers: &[Server], goal: &Goal, assigned: &[Option<usize>]) -> Option<Badness> {
     let used: Vec<usize> = assigned.iter().flatten().copied().collect();
     let is_new = |server: &&usize| !servers[**server].is_taken;
@@ -130,7 +130,7 @@ fn badness(servers: &[Server], goal: &Goal, assigned: &[Option<usize>]) -> Optio
             .filter(|(one, other)| one != other)
             .collect()
     };
-    // A copy that is there and has none of the labels stands in nobody's way.
+    // An existing copy with none of the labels conflicts with no other.
     let standing: Vec<usize> = taken.iter().filter(|server| labels(server)).copied().collect();
     if !used.iter().all(alone)
         || pairs(&used, &used).iter().any(|(one, other)| clash(*one, *other))
@@ -149,7 +149,7 @@ fn badness(servers: &[Server], goal: &Goal, assigned: &[Option<usize>]) -> Optio
     Some([assigned.len() - used.len(), new.len(), reluctant, sharing(1), sharing(2), sharing(3)])
 }
 
-/// The best of all assignments.
+/// Returns the lowest cost of all assignments.
 fn best(servers: &[Server], goal: &Goal, assigned: &mut Vec<Option<usize>>) -> Option<Badness> {
     if assigned.len() == goal.copies().len() {
         return badness(servers, goal, assigned);
@@ -215,7 +215,7 @@ proptest! {
         prop_assert_eq!(choice.missing.len(), assigned.iter().filter(|server| server.is_none()).count());
     }
 
-    /// Copies go to any server rather than nowhere, and what is there is not given a second time.
+    /// Copies go to any server rather than none, and existing copies are not placed again.
     #[test]
     fn what_is_missing_is_added_and_nothing_else(mut servers in servers(), text in goals(), seed: u64) {
         servers.iter_mut().for_each(|server| server.is_overloaded = false);
@@ -238,12 +238,12 @@ proptest! {
     }
 }
 
-/// How many of many copies each server gets, in parts of what it should get.
+/// Checks each server's share of many copies against the expected share.
 fn check_balance(servers: &[Server], goal: &str, wanted: &[f64]) {
     check_balance_of(&[None], servers, goal, wanted);
 }
 
-/// The same where these write in turn.
+/// Checks the shares when these writers take turns.
 fn check_balance_of(writers: &[Option<Place<'_>>], servers: &[Server], goal: &str, wanted: &[f64]) {
     const PLACEMENTS: u64 = 100_000;
     let mut given = vec![0.0; servers.len()];
@@ -340,7 +340,7 @@ fn labels_are_taken_as_strictly_as_is_said() {
     let other = Server::new("B", place("2"), GIB);
     let full = Server { free_bytes: 0, ..right.clone() };
     let busy = Server { is_overloaded: true, ..right.clone() };
-    // Which server takes the copy, and whether it has to wait.
+    // Each case gives the server that takes the copy, and whether the copy must wait.
     for (first, goal, chosen, must_wait) in [
         (&right, "A:std", vec![0], false),
         (&busy, "A:std", vec![], true),

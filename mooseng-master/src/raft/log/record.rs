@@ -1,4 +1,4 @@
-//! The bytes of a record.
+//! The encoding of log records and segment headers.
 //!
 //! ```text
 //! segment header, 64 bytes                     record, 24 bytes and the content, padded with zeros to 8
@@ -14,9 +14,9 @@
 //! restart: as a mark, and nothing of what came before counts, on neither side of that index: a snapshot has its place
 //! ```
 //!
-//! All little-endian. The chain makes a record worthless outside its place, the segment number in the CRC makes the
-//! leftovers of a recycled segment worthless, and the batch number tells a torn tail (nothing of a later batch follows)
-//! from damage (something does, so what is broken had been synced). A batch counts when its last record is there.
+//! All fields are little-endian. The chain invalidates a misplaced record, and the segment number in the CRC
+//! invalidates the leftovers of a recycled segment. The batch number distinguishes a torn tail (no later batch follows)
+//! from damage (one does, so the broken record had been synced). A batch is valid once its last record is present.
 
 use bytes::Bytes;
 use mooseng_types::{CellId, ClusterId, MasterId};
@@ -29,17 +29,18 @@ pub(super) const HEADER_SIZE: usize = 64;
 pub(super) const RECORD_HEAD: usize = 24;
 /// Bytes of a mark's record.
 pub const MARK_SIZE: usize = RECORD_HEAD + 16;
-/// The longest content: a command is far below it.
+/// The maximum content length. Commands are far smaller.
 pub(super) const CONTENT_MAX: usize = 16 << 20;
-/// Batches are counted one by one from 1, so none comes near this; beyond it, the number of the next could overflow.
+/// The maximum batch number. Batches are counted from 1, so none comes near it; above it, the next number could
+/// overflow.
 pub(super) const BATCH_MAX: u64 = 1 << 62;
 const MAGIC: [u8; 8] = *b"MNGRLOG1";
 
-/// Bytes that are not what the log writes.
+/// A violation of the log format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LogFormatError {
-    /// Not a segment of any release.
+    /// The file is not a segment of any release.
     #[error("not a MooseNG log segment")]
     NotASegment,
     /// A later release wrote it.
@@ -48,15 +49,15 @@ pub enum LogFormatError {
     /// The header's checksum does not match.
     #[error("the segment's header is damaged")]
     DamagedHeader,
-    /// Of another cluster.
+    /// The segment belongs to another cluster.
     #[error("the segment belongs to cluster {0}")]
     OtherCluster(ClusterId),
-    /// Of another master.
+    /// The segment belongs to another master.
     #[error("the segment belongs to master {0}")]
     OtherMaster(MasterId),
 }
 
-/// Who a log belongs to.
+/// The cluster and master that own a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Owner {
     pub(super) cluster: ClusterId,
@@ -78,7 +79,7 @@ pub(super) enum Content {
         index: u64,
         term: u64,
     },
-    /// The log begins anew behind this index (of this term).
+    /// The log restarts after this index (of this term).
     Restart {
         index: u64,
         term: u64,
@@ -134,17 +135,17 @@ fn checksum(segment: u64, head: &[u8], content: &[u8]) -> u32 {
     crc32c::crc32c_append(crc, content)
 }
 
-/// Whose a record is, and where it stands.
+/// The cell and position of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Place {
     pub(super) cell: CellId,
     pub(super) segment: u64,
     pub(super) batch: u64,
-    /// Nothing of the batch follows.
+    /// Whether this is the last record of the batch.
     pub(super) last: bool,
 }
 
-/// Appends the record of `content` to `out` and moves `chain` on.
+/// Appends the record of `content` to `out` and advances `chain`.
 pub(super) fn encode(out: &mut Vec<u8>, content: &Content, place: Place, chain: &mut u32) {
     let start = out.len();
     out.resize(start + RECORD_HEAD, 0);
@@ -181,7 +182,7 @@ pub(super) fn encode(out: &mut Vec<u8>, content: &Content, place: Place, chain: 
     out.resize(out.len().next_multiple_of(8), 0);
 }
 
-/// A record as it stands in a segment, whether or not it belongs there.
+/// A decoded record whose position in the chain has not been checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Found {
     pub(super) cell: CellId,
@@ -190,12 +191,12 @@ pub(super) struct Found {
     pub(super) last: bool,
     pub(super) chain: u32,
     pub(super) crc: u32,
-    /// Bytes it takes with its padding.
+    /// The size in bytes, including padding.
     pub(super) size: usize,
 }
 
-/// Length of the content and number of the batch, if the front of `bytes` looks like a record. Where a segment was in use
-/// before, anything may stand at any place, and a checksum over what some bytes there mean as a length may be long.
+/// Returns the content length and batch number if `bytes` starts with a plausible record. A recycled segment may hold
+/// arbitrary bytes, and a checksum over a bogus length can be slow.
 fn head_of(bytes: &[u8]) -> Option<(usize, u64)> {
     let head = bytes.get(..RECORD_HEAD)?;
     let (length, batch) = (usize::try_from(word(head, 0)).ok()?, long(head, 8));
@@ -205,12 +206,13 @@ fn head_of(bytes: &[u8]) -> Option<(usize, u64)> {
     is_one.then_some((length, batch))
 }
 
-/// The batch of what looks like a record at the front of `bytes`.
+/// Returns the batch number of a plausible record at the start of `bytes`.
 pub(super) fn batch_of(bytes: &[u8]) -> Option<u64> {
     head_of(bytes).map(|(_, batch)| batch)
 }
 
-/// The record at the front of `bytes` if it is whole and of this segment; its place in the chain is the caller's to check.
+/// Decodes the record at the start of `bytes` if it is intact and belongs to this segment. The caller must check the
+/// chain.
 pub(super) fn decode(bytes: &[u8], segment: u64) -> Option<Found> {
     let (length, batch) = head_of(bytes)?;
     let head = bytes.get(..RECORD_HEAD)?;

@@ -1,8 +1,8 @@
-//! Reads a log back.
+//! Replays a log from disk.
 //!
-//! A tail that the last, unfinished batch left torn is cut: nobody was told that it was durable. A broken record with
-//! anything of a later batch behind it was durable once, so the disk has lost what it had promised: the log is refused,
-//! and the master has to be made anew from its peers. Nothing is ever repaired by guessing.
+//! A tail torn by the last, unfinished batch is truncated, since it was never reported durable. A broken record
+//! followed by a later batch was once durable, so the disk has lost synced data: the log is refused, and the master
+//! must be rebuilt from its peers. Nothing is ever repaired by guessing.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,38 +21,38 @@ pub enum LogOpenError {
     /// The disk failed.
     #[error("read the log segment {}", path.display())]
     Io {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// How.
+        /// The I/O error.
         source: io::Error,
     },
-    /// A segment is not one, or not ours.
+    /// A file is not a valid segment of this master's log.
     #[error("{}", path.display())]
     Format {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong.
+        /// The format error.
         source: LogFormatError,
     },
-    /// What was durable is broken.
+    /// Synced data is damaged.
     #[error(
         "{} is damaged at byte {offset}, with synced records after it: do not start this master again with it; docs/operations.md says how to go on without it",
         path.display()
     )]
     Damaged {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Where.
+        /// The byte offset of the damage.
         offset: usize,
     },
-    /// A segment between the others is not there.
+    /// A segment in the middle of the log is missing.
     #[error(
         "log segment {0} is missing: do not start this master again with it; docs/operations.md says how to go on without it"
     )]
     Missing(u64),
 }
 
-/// Where appending goes on.
+/// The append position.
 #[derive(Debug)]
 pub(super) struct Tail {
     pub(super) segment: u64,
@@ -64,7 +64,7 @@ pub(super) struct Tail {
 /// The highest index of each group, as of some place in the log.
 pub(super) type Highest = BTreeMap<CellId, u64>;
 
-/// What one pass over the segments has found.
+/// The result of replaying the segments.
 #[derive(Debug, Default)]
 pub(super) struct Replay {
     pub(super) recovered: BTreeMap<CellId, Recovered>,
@@ -75,7 +75,7 @@ pub(super) struct Replay {
     pub(super) highest: Highest,
 }
 
-/// The path of segment `number`.
+/// Returns the path of segment `number`.
 pub(super) fn path_of(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:016x}.log"))
 }
@@ -106,7 +106,7 @@ pub(super) fn replay(disk: &dyn Disk, dir: &Path, owner: Owner) -> Result<Replay
         let last = position + 1 == numbers.len();
         match header(&bytes, owner) {
             Ok(header) => replay.segment(&path, header, &bytes)?,
-            // The newest segment may have been cut off while it was being made, before anything was written to it.
+            // A crash may have interrupted the creation of the newest segment before anything was written to it.
             Err(LogFormatError::NotASegment)
                 if last && bytes.iter().take(HEADER_SIZE).all(|byte| *byte == 0) => {}
             Err(source) => return Err(LogOpenError::Format { path, source }),
@@ -124,7 +124,7 @@ impl Replay {
     fn segment(&mut self, path: &Path, header: SegmentHeader, bytes: &[u8]) -> Result<(), LogOpenError> {
         let damaged = |offset| LogOpenError::Damaged { path: path.to_owned(), offset };
         let mut tail = match &self.tail {
-            // The end of the segment before is not what was there when this one was begun.
+            // The previous segment no longer ends as it did when this one was started.
             Some(before) if before.chain != header.chain => return Err(damaged(0)),
             Some(before) => Tail { segment: header.number, offset: HEADER_SIZE, ..*before },
             None => Tail { segment: header.number, offset: HEADER_SIZE, chain: header.chain, batch: 0 },
@@ -132,7 +132,7 @@ impl Replay {
         let mut batch = Vec::new();
         let mut at = tail.offset;
         let mut chain = tail.chain;
-        // Padding may be missing at the end of a file that was cut off, so an offset may lie behind the end.
+        // A truncated file may lack the final padding, so an offset may lie past the end.
         let from = |at: usize| bytes.get(at..).unwrap_or_default();
         while let Some(found) = record::decode(from(at), header.number) {
             if found.chain != chain || found.batch <= tail.batch {
@@ -184,10 +184,11 @@ impl Replay {
     }
 }
 
-/// Where in `rest` a record of a batch after `torn` stands: it was written only when `torn` was durable.
+/// Returns the offset in `rest` of a record from a batch after `torn`. Such a record was written only after `torn` was
+/// durable.
 fn later_batch(rest: &[u8], segment: u64, torn: u64) -> Option<usize> {
     let written = rest.len() - rest.iter().rev().take_while(|byte| **byte == 0).count();
-    // Every batch takes room, so there are only so many.
+    // Every batch takes space, which bounds the batch number.
     let most = torn + (written / record::MARK_SIZE) as u64 + 1;
     (0..written).step_by(8).find(|&at| {
         let bytes = &rest[at..];

@@ -1,4 +1,4 @@
-//! Appends batches of all groups to the newest segment and turns to the next one when it is full.
+//! Appends the batches of all groups to the newest segment, and rolls over when it is full.
 //!
 //! Segments are filled with zeros before they are used, and purged ones are used again ([`Spares`]): an `fdatasync` then
 //! writes data only, no file-system metadata, which halves its cost.
@@ -17,17 +17,17 @@ use super::recover::{self, Highest, LogOpenError, Tail, path_of};
 use super::spares::{Spares, remove_if_there, write_zeros};
 use crate::raft::{HardState, Persist, Recovered};
 
-/// How a log is laid out, and whose it is.
+/// The layout and owner of a log.
 #[derive(Clone, Debug)]
 pub struct LogOptions {
-    /// The folder; it exists.
+    /// The directory, which must exist.
     pub dir: PathBuf,
-    /// Bytes of a segment. A batch that does not fit into what is left begins the next one; a batch larger than a
-    /// segment makes a larger one.
+    /// The segment size in bytes. A batch that does not fit into the remainder starts the next segment, which is
+    /// enlarged if the batch exceeds this size.
     pub segment_bytes: u64,
-    /// Whose cluster.
+    /// The cluster that owns the log.
     pub cluster: ClusterId,
-    /// Whose log.
+    /// The master that owns the log.
     pub master: MasterId,
 }
 
@@ -39,8 +39,8 @@ pub struct Segments {
     current: Arc<dyn DiskFile>,
     capacity: u64,
     tail: Tail,
-    /// Number of each full segment and the highest indexes written until its end, oldest first: it is free when all of them
-    /// are purged.
+    /// The number of each full segment and the highest indexes written up to its end, oldest first. A segment is free
+    /// once all of them are purged.
     full: VecDeque<(u64, Highest)>,
     spares: Spares,
     groups: BTreeMap<CellId, Kept>,
@@ -49,7 +49,7 @@ pub struct Segments {
     buffer: Vec<u8>,
 }
 
-/// What the log knows of a group.
+/// The log's state for one group.
 #[derive(Clone, Copy, Debug, Default)]
 struct Kept {
     hard_state: HardState,
@@ -59,19 +59,19 @@ struct Kept {
     highest: u64,
 }
 
-/// Who needs the oldest segment: a group, and the highest of its entries in there.
+/// A group that pins the oldest segment, and its highest index in that segment.
 pub type Holder = (CellId, u64);
 
 impl Segments {
-    /// Opens the log, making an empty one where there is none, and tells what it holds.
+    /// Opens the log, creating it if needed, and returns its recovered content.
     pub fn open(
         disk: Arc<dyn Disk>,
         options: LogOptions,
     ) -> Result<(Self, BTreeMap<CellId, Recovered>), LogOpenError> {
         let owner = Owner { cluster: options.cluster, master: options.master };
         let io = |source| LogOpenError::Io { path: options.dir.clone(), source };
-        // A process that was killed may have left names that the disk does not have yet. What is appended to such a
-        // segment would go with its name when the power goes.
+        // A killed process may have left unsynced directory entries. A power cut would lose such a segment with
+        // everything appended to it.
         disk.sync_dir(&options.dir).map_err(io)?;
         let replay = recover::replay(&*disk, &options.dir, owner)?;
         let mut full: VecDeque<_> = replay.segments.into();
@@ -109,7 +109,7 @@ impl Segments {
         let mut by_cell: BTreeMap<CellId, Vec<&Persist>> = BTreeMap::new();
         for (cell, batch) in batches {
             let of_cell = by_cell.entry(*cell).or_default();
-            // What a snapshot has taken the place of need not be written.
+            // Batches that a snapshot supersedes need not be written.
             if batch.snapshot.is_some() {
                 of_cell.clear();
             }
@@ -134,15 +134,15 @@ impl Segments {
             contents.push((cell, Content::State(group.hard_state)));
         }
         self.write(contents)?;
-        // No entry of such a group before its restart counts any more.
+        // A restarted group's earlier entries no longer pin segments.
         for (_, highest) in &mut self.full {
             highest.retain(|cell, _| !restarted.contains(cell));
         }
         if restarted.is_empty() { Ok(()) } else { self.free_full() }
     }
 
-    /// Brings the log and a store that begins behind the entry `base` (index and term) together: a crash may have come
-    /// after the store took the place of the one before, and before the log did.
+    /// Reconciles the log with a store that starts after the entry `base` (index and term). A crash may have occurred
+    /// after the store was replaced and before the log was restarted.
     pub fn begin_behind(
         &mut self,
         cell: CellId,
@@ -161,7 +161,7 @@ impl Segments {
         Ok(())
     }
 
-    /// A group's log begins anew behind `index`, without an entry; the voter's state stays, with a term not below `term`.
+    /// Restarts a group's log, empty, after `index`. The hard state is kept, with a term of at least `term`.
     fn restart_behind(&mut self, cell: CellId, index: u64, term: u64) -> io::Result<()> {
         let before = self.groups.get(&cell).copied().unwrap_or_default().hard_state;
         let hard_state = HardState { term: before.term.max(term), commit: index, ..before };
@@ -171,7 +171,8 @@ impl Segments {
         self.append(&[(cell, Persist { number: 0, snapshot, entries: Vec::new(), hard_state })])
     }
 
-    /// Notes that a group does not need entries up to `index` (of `term`), durably where that frees a segment.
+    /// Records that a group no longer needs entries up to `index` (of `term`). This is made durable if it frees a
+    /// segment.
     pub fn purge(&mut self, cell: CellId, index: u64, term: u64) -> io::Result<()> {
         let group = self.groups.entry(cell).or_default();
         if index <= group.purged.0 {
@@ -181,7 +182,8 @@ impl Segments {
         self.free_full()
     }
 
-    /// Who needs the oldest segment, if more than `full_max` full ones are kept: nobody may hold the disk hostage.
+    /// Returns the groups that pin the oldest segment if more than `full_max` full ones are kept, so that no group can
+    /// fill the disk.
     #[must_use]
     pub fn holders(&self, full_max: usize) -> Vec<Holder> {
         let oldest = self.full.front().filter(|_| self.full.len() > full_max);
@@ -194,18 +196,18 @@ impl Segments {
         self.groups.get(&cell).map_or(0, |group| group.purged.0)
     }
 
-    /// Whether no group needs anything up to there.
+    /// Whether all groups have purged up to these indexes.
     fn is_free(&self, highest: &Highest) -> bool {
         highest.iter().all(|(cell, index)| *index <= self.purged_of(*cell))
     }
 
-    /// Frees the segments that nobody needs, oldest first.
+    /// Frees the unneeded segments, oldest first.
     fn free_full(&mut self) -> io::Result<()> {
         if self.full.front().is_none_or(|(_, highest)| !self.is_free(highest)) {
             return Ok(());
         }
-        // The marks must be durable before the entries they stand for are gone: those of all groups, whichever has let go
-        // of the segment last.
+        // The purge marks must be durable before their entries are removed. That includes all groups, whichever
+        // released the segment last.
         let marks = self.groups.iter().map(|(cell, group)| {
             let (index, term) = group.purged;
             (*cell, Content::Mark { index, term })
@@ -225,8 +227,8 @@ impl Segments {
         self.spares.is_prepared()
     }
 
-    /// Does a little of what makes turning to the next segment quick. To be called after every batch, when nobody waits.
-    /// After an error the log must not be used again, as after one of [`Segments::append`].
+    /// Does one step of preparing the next segment. Call after every batch, when no caller is waiting. After an error
+    /// the log must not be used again, as with [`Segments::append`].
     pub fn prepare(&mut self) -> io::Result<()> {
         self.spares.prepare()
     }
@@ -240,7 +242,7 @@ impl Segments {
         }
         let mut chain = self.encode(&contents, batch);
         if self.tail.offset + self.buffer.len() > usize::try_from(self.capacity).unwrap_or(usize::MAX) {
-            // The records that open a new segment make it stand for itself: those before may be purged.
+            // The opening records make a new segment self-contained, so that earlier ones can be purged.
             let opening = self.groups.iter().flat_map(|(cell, group)| {
                 let (index, term) = group.purged;
                 [Content::Mark { index, term }, Content::State(group.hard_state)].map(|it| (*cell, it))
@@ -265,7 +267,7 @@ impl Segments {
         Ok(())
     }
 
-    /// Fills the buffer with the records of `contents` as they stand behind the tail; returns the chain after them.
+    /// Encodes `contents` into the buffer as records following the tail. Returns the resulting chain value.
     fn encode(&mut self, contents: &[(CellId, Content)], batch: u64) -> u32 {
         self.buffer.clear();
         let mut chain = self.tail.chain;
@@ -278,7 +280,7 @@ impl Segments {
     }
 }
 
-/// Makes a segment of zeros with its header, durably: a purged one used again, or a new one.
+/// Durably creates a zero-filled segment with its header, from a spare or a new file.
 fn make(
     disk: &dyn Disk,
     options: &LogOptions,
@@ -308,7 +310,7 @@ fn make(
     Ok(file)
 }
 
-/// Overwrites what a torn batch left behind `offset`, so that it can never be taken for a part of the log.
+/// Zeroes what a torn batch left after `offset`, so that it is never mistaken for log content.
 fn cut(file: &dyn DiskFile, offset: usize) -> io::Result<()> {
     write_zeros(file, offset as u64, file.len()?)?;
     file.sync_data()

@@ -1,8 +1,8 @@
-//! Files ready to become segments: purged ones, and a new one that is filled with zeros ahead of time.
+//! Spare files for future segments: purged segments, and a new file that is zero-filled in advance.
 //!
-//! Zeros must be on the disk before the first batch, or every `fdatasync` would write the file system's metadata too.
-//! Filling a whole segment takes as long as dozens of batches, and masters turn to a new segment at about the same time;
-//! so it is done beforehand, a little after each batch.
+//! The zeros must be on disk before the first batch, or every `fdatasync` would also write file system metadata.
+//! Filling a segment takes as long as dozens of batches, and all masters roll over at about the same time, so it is
+//! done in advance, in small steps after each batch.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,13 +11,13 @@ use std::sync::Arc;
 use mooseng_env::disk::OpenMode;
 use mooseng_env::{Disk, DiskFile};
 
-/// Files kept for use.
+/// The maximum number of spares kept.
 const READY_MAX: usize = 2;
-/// Bytes of one step of filling: about what a batch costs.
+/// The bytes filled per step, which costs about as much as a batch.
 const STEP: u64 = 256 << 10;
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-/// The files of one log.
+/// The spare files of one log.
 #[derive(Debug)]
 pub(super) struct Spares {
     disk: Arc<dyn Disk>,
@@ -25,12 +25,12 @@ pub(super) struct Spares {
     segment_bytes: u64,
     ready: Vec<PathBuf>,
     filling: Option<Arc<dyn DiskFile>>,
-    /// There was no room for one; the next segment has to be made when it is needed.
+    /// Whether the disk had no space for a spare. The next segment is then created on demand.
     gave_up: bool,
 }
 
 impl Spares {
-    /// Those that an earlier run has left; what is beyond the limit, or was not filled to its end, is removed.
+    /// Adopts the spares of an earlier run, removing surplus and partly filled ones.
     pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, segment_bytes: u64) -> io::Result<Self> {
         let files = disk.list(dir)?.into_iter();
         let mut ready: Vec<PathBuf> =
@@ -47,13 +47,13 @@ impl Spares {
         self.dir.join("spare.tmp")
     }
 
-    /// One to be used now. Its bytes are what they are.
+    /// Takes a spare for immediate use. Its content is arbitrary.
     pub(super) fn take(&mut self) -> Option<PathBuf> {
         self.gave_up = false;
         self.ready.pop()
     }
 
-    /// The segment `number` at `path` is not needed any more.
+    /// Recycles or removes the unneeded segment `number` at `path`.
     pub(super) fn put(&mut self, number: u64, path: &Path) -> io::Result<()> {
         if self.ready.len() >= READY_MAX {
             return self.disk.remove(path);
@@ -68,8 +68,8 @@ impl Spares {
         !self.ready.is_empty() || self.gave_up
     }
 
-    /// Fills a little of a new file if none is ready. That there is no room for it is no error: there may be enough for
-    /// the log itself.
+    /// Fills part of a new file if no spare is ready. A full disk is not an error here, since the log itself may still
+    /// have enough space.
     pub(super) fn prepare(&mut self) -> io::Result<()> {
         if self.is_prepared() {
             return Ok(());

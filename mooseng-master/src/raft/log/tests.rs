@@ -1,4 +1,4 @@
-//! The log on a disk that loses what it may lose.
+//! Tests of the log on a simulated disk that loses unsynced data.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ fn disk() -> MemoryDisk {
 
 const ROOT: CellId = CellId::ROOT;
 
-/// The log, and what it holds of the first group.
+/// Opens the log and returns it with the first group's recovered content.
 fn open_with(disk: &MemoryDisk, options: LogOptions) -> Result<(Segments, Recovered), LogOpenError> {
     let (segments, mut recovered) = Segments::open(Arc::new(disk.clone()), options)?;
     Ok((segments, recovered.remove(&ROOT).unwrap_or_default()))
@@ -159,7 +159,7 @@ fn damage_to_what_was_durable_is_refused() {
     let path = Path::new("/log/0000000000000001.log");
     let whole = disk.read_whole(path).unwrap();
     let file = disk.open(path, OpenMode::Write).unwrap();
-    // A byte of an early record's data.
+    // Corrupt a byte of an early record's data.
     file.write_all_at(&[whole[300] ^ 1], 300).unwrap();
     assert!(matches!(open(&disk), Err(LogOpenError::Damaged { .. })));
     file.write_all_at(&[whole[300]], 300).unwrap();
@@ -173,8 +173,8 @@ fn a_file_cut_off_within_the_padding_of_its_last_record_reads_back() {
     log.append(&[batch(1, vec![entry(1, 1, 6)])]).unwrap();
     let path = Path::new("/log/0000000000000001.log");
     let file = disk.open(path, OpenMode::Write).unwrap();
-    // Header; the entry's record, of 47 bytes and one of padding; the state's, of 48. Without the state the batch is not
-    // whole, so the entry is made its last record by hand.
+    // The layout is the header, the entry's record (47 bytes and one of padding), and the state's (48). Without the
+    // state the batch is incomplete, so the entry is rewritten as its last record.
     let mut record = Vec::new();
     let place = Place { cell: ROOT, segment: 1, batch: 1, last: true };
     record::encode(&mut record, &Content::Entry(entry(1, 1, 6)), place, &mut 0);
@@ -220,7 +220,7 @@ fn the_next_segment_is_filled_in_small_steps_while_the_first_is_written() {
     let (mut log, _) = open();
     log.prepare().unwrap();
     assert_eq!(spares(), [0; 0], "not at once");
-    // What is begun and not finished is begun anew.
+    // A partly filled spare is started again.
     drop(log);
     let (mut log, _) = open();
     for _ in 0..4 {
@@ -245,8 +245,8 @@ fn a_disk_without_room_for_the_next_segment_is_no_error_before_it_is_needed() {
     assert_eq!(open(&disk).unwrap().1.entries.len(), 1);
 }
 
-/// What a recycled segment is full of is given by whoever wrote before: as a length, each of its words here means a record
-/// of a megabyte, whose checksum must not be computed at every place.
+/// A recycled segment holds arbitrary earlier data. Here every word reads as the length of a one-megabyte record, whose
+/// checksum must not be computed at every offset.
 #[test]
 fn leftovers_that_look_like_many_long_records_are_no_work() {
     let disk = MemoryDisk::new(1 << 26);
@@ -256,7 +256,7 @@ fn leftovers_that_look_like_many_long_records_are_no_work() {
     log.append(&[batch(1, vec![entry(1, 1, 100)])]).unwrap();
     let path = Path::new("/log/0000000000000001.log");
     let file = disk.open(path, OpenMode::Write).unwrap();
-    // Behind the header, the entry's record of 144 bytes, and the state's of 48.
+    // Write after the header, the entry's record of 144 bytes, and the state's of 48.
     file.write_all_at(&(1u32 << 20).to_le_bytes().repeat((4 << 20) - 64), 256).unwrap();
     let (_, recovered) = open_with(&disk, long).unwrap();
     assert_eq!(recovered.entries, [entry(1, 1, 100)]);
@@ -283,15 +283,15 @@ fn a_group_that_needs_the_oldest_segment_is_named_when_too_much_is_kept_and_the_
     assert_eq!((recovered[&idle].purged, recovered[&ROOT].purged), ((1, 5), (100, 5)));
 }
 
-/// What happens to one of the groups.
+/// An operation on one of the groups.
 #[derive(Clone, Debug)]
 enum Step {
     Append(usize, usize),
-    /// From so many entries back on, in a later term.
+    /// Replaces this many trailing entries, in a later term.
     Replace(u64),
-    /// All but so many.
+    /// Purges all but this many entries.
     Purge(u64),
-    /// A snapshot so many entries ahead.
+    /// Installs a snapshot this many entries ahead.
     Restart(u64),
     Reopen,
 }
@@ -306,11 +306,11 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What one group's log holds.
+/// The expected content of one group's log.
 #[derive(Clone, Debug, Default)]
 struct Model {
     purged: u64,
-    /// Purged, though the log may have forgotten that: nothing up to here is written again.
+    /// The highest purged index, even if the log lost the purge. No entry up to it is written again.
     floor: u64,
     entries: Vec<LogEntry>,
     term: u64,
@@ -323,7 +323,7 @@ impl Model {
 }
 
 proptest! {
-    /// Groups share the log, and each has its own.
+    /// Groups that share the log stay independent.
     #[test]
     fn each_group_reads_back_what_it_has_written_whatever_the_others_do(
         steps in prop::collection::vec((0u16..4, step()), 1..120),
@@ -350,7 +350,7 @@ proptest! {
                     let index = model.last().saturating_sub(keep);
                     log.purge(cell, index, 1).unwrap();
                     model.floor = index.max(model.floor);
-                    // A purge may be forgotten with the power; the log then begins a little earlier.
+                    // A power cut may lose a purge; the log then starts a little earlier.
                     continue;
                 }
                 Step::Restart(ahead) => {
@@ -404,8 +404,8 @@ proptest! {
         }
     }
 
-    /// Batches are appended, the last one only in the page cache when the power goes: whatever sectors of it survive,
-    /// all that was synced is there, and the torn batch is there whole or not at all.
+    /// The power fails while the last batch is only in the page cache. Whichever of its sectors survive, all synced
+    /// data is recovered, and the torn batch is recovered entirely or not at all.
     #[test]
     fn a_power_cut_takes_nothing_that_was_synced(
         sizes in prop::collection::vec((1usize..4, 0usize..900), 1..40),

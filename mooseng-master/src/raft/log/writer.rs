@@ -1,7 +1,7 @@
-//! The log's writer thread: takes all work that has gathered, makes it durable with one sync, tells how far it came.
+//! The log's writer thread: takes all queued work, makes it durable with one sync, and reports progress.
 //!
-//! Who has a single batch may also write it itself, while the thread has nothing to do and the disk is quick: that saves the way to the
-//! thread and back.
+//! A caller with a single batch may write it directly while the thread is idle and the disk is fast, which saves the
+//! round trip to the thread.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,33 +16,33 @@ use mooseng_types::CellId;
 use super::segments::{Holder, Segments};
 use crate::raft::Persist;
 
-/// Work that may wait: the core hands out one piece for each turn of its loop, and a turn takes a round trip.
+/// The queue length. The core submits one item per turn of its loop, and a turn takes a round trip.
 const QUEUE_MAX: usize = 4096;
-/// A disk is quick that has taken no longer for any of the last few batches.
+/// A disk is fast if none of the last few batches took longer than this.
 const QUICK: Duration = Duration::from_millis(1);
 const QUICK_BATCHES: u32 = 8;
 
-/// What the writer does for a group, in order.
+/// A work item for a group. Items are processed in order.
 pub enum Work {
-    /// Make this durable.
+    /// Make this batch durable.
     Append(Persist),
-    /// Put the store of a snapshot in its place, then make this durable, with which the log begins anew behind it.
+    /// Switch to a snapshot's store, then persist this batch, which restarts the log after the snapshot.
     Install(Box<dyn FnOnce() -> io::Result<()> + Send>, Persist),
     /// Entries up to here are not needed any more.
     Purge {
-        /// The last entry to go.
+        /// The last entry to purge.
         index: u64,
         /// Its term.
         term: u64,
     },
 }
 
-/// How far the writer has come.
+/// A progress report of the writer.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Written {
     /// The number of the last durable batch of each group that had some.
     pub batches: BTreeMap<CellId, u64>,
-    /// Groups that must let go of the log up to an entry, because too much of it is kept.
+    /// Groups that must release the log up to an entry, because the log is too large.
     pub holders: Vec<Holder>,
 }
 
@@ -56,29 +56,29 @@ impl std::fmt::Debug for Work {
     }
 }
 
-/// The way to the writer. Dropping it ends the thread once all work is done.
+/// A handle to the writer. Dropping it stops the thread once all work is done.
 #[derive(Debug)]
 pub struct LogWriter {
     queue: SyncSender<(CellId, Work)>,
     log: Arc<Log>,
 }
 
-/// The log, for whoever writes it at the moment.
+/// The log, shared by the writer thread and direct writers.
 #[derive(Debug)]
 pub struct Log {
     segments: Mutex<Segments>,
-    /// More full segments are kept only as long as it takes the groups to let go of the oldest.
+    /// The limit on full segments, exceeded only until the groups release the oldest.
     full_max: usize,
     clock: Arc<dyn Clock>,
-    /// Work that was handed to the thread and is not done.
+    /// The number of unfinished items submitted to the thread.
     waiting: AtomicUsize,
-    /// Batches since the last one for which the disk was not quick.
+    /// The number of batches since the last slow one.
     quick: AtomicU32,
 }
 
 impl LogWriter {
-    /// Starts the thread. `done` is told there what is durable. A failing disk ends the process. More full segments than the number beside
-    /// them are kept only as long as it takes the groups to let go of the oldest.
+    /// Starts the thread, which calls `done` to report what is durable. A disk error aborts the process. More than
+    /// `full_max` full segments are kept only until the groups release the oldest.
     pub fn start(
         threads: &Threads,
         (segments, full_max): (Segments, usize),
@@ -93,13 +93,13 @@ impl LogWriter {
         Ok(Self { queue, log })
     }
 
-    /// The log, to write something without the thread.
+    /// Returns the log, for writes that bypass the thread.
     #[must_use]
     pub fn log(&self) -> Arc<Log> {
         Arc::clone(&self.log)
     }
 
-    /// Hands over work for a group; waits while too much is waiting.
+    /// Submits work for a group. Blocks while the queue is full.
     pub fn submit(&self, cell: CellId, work: Work) {
         self.log.waiting.fetch_add(1, Ordering::AcqRel);
         // The thread ends only with the process or when this handle is gone.
@@ -107,7 +107,7 @@ impl LogWriter {
     }
 }
 
-/// What a failed sync left on the disk is not known, and asking again would only hide that.
+/// Aborts on an error. The disk's content is unknown after a failed sync, and a retry would only hide that.
 fn or_stop<T>(done: io::Result<T>) -> T {
     done.unwrap_or_else(|error| {
         tracing::error!(%error, "the log cannot be written; stopping, so that no promise is broken");
@@ -115,7 +115,7 @@ fn or_stop<T>(done: io::Result<T>) -> T {
     })
 }
 
-/// The log in the hands of one who has a single batch.
+/// Exclusive access to the log for writing a single batch directly.
 #[derive(Debug)]
 pub struct InPlace<'a> {
     log: &'a Log,
@@ -123,7 +123,7 @@ pub struct InPlace<'a> {
 }
 
 impl InPlace<'_> {
-    /// Makes a batch of a group durable. A failing disk ends the process.
+    /// Makes a group's batch durable. A disk error aborts the process.
     #[must_use]
     pub fn append(mut self, cell: CellId, batch: Persist) -> Written {
         let batches = BTreeMap::from([(cell, batch.number)]);
@@ -133,13 +133,14 @@ impl InPlace<'_> {
 }
 
 impl Log {
-    /// The log itself, if its thread has nothing to do and the disk is quick. Only whoever hands work to the thread may ask.
+    /// Returns direct access to the log if the thread is idle and the disk is fast. Only the thread that submits work
+    /// may call this.
     #[must_use]
     pub fn in_place(&self) -> Option<InPlace<'_>> {
         let may =
             self.waiting.load(Ordering::Acquire) == 0 && self.quick.load(Ordering::Relaxed) >= QUICK_BATCHES;
         let segments = may.then(|| self.segments.try_lock().ok()).flatten()?;
-        // Else the thread has something to prepare after each batch.
+        // Otherwise the writer thread must prepare a spare after each batch.
         segments.is_prepared().then_some(InPlace { log: self, segments })
     }
 

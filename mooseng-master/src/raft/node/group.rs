@@ -1,4 +1,4 @@
-//! The group: who is in it, who joins and leaves, and how leadership is handed over.
+//! Raft membership changes and leadership transfer.
 //!
 //! Members change one at a time, each change an entry of the log that counts when it is applied (Ongaro §4.1): any
 //! majority of the old voters and any of the new ones then share a master. A new master is a learner first, and becomes
@@ -14,35 +14,35 @@ use raft::eraftpb::{self, ConfChangeType};
 use super::{Node, Role};
 use crate::raft::LogEntry;
 
-/// A leader whose disk has been busy with one batch for so many election time-outs gives up.
+/// A leader whose disk has been busy with one batch for this many election timeouts gives up leadership.
 const STALL_ELECTIONS: u32 = 2;
 /// Entries that a member may lack and still count as caught up.
 const NEARLY: u64 = 64;
 
-/// One change of the group.
+/// A single membership change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MembershipChange {
-    /// Becomes a voter.
+    /// The master becomes a voter.
     Voter(MasterId),
-    /// Becomes a learner: has everything, decides nothing.
+    /// The master becomes a learner, which replicates the log but does not vote.
     Learner(MasterId),
-    /// Leaves.
+    /// The master leaves the group.
     Remove(MasterId),
 }
 
-/// Why a change of the group was not proposed.
+/// Why a membership change was not proposed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChangeError {
     /// Only the leader proposes.
     #[error("not the leader")]
     NotLeader,
-    /// One at a time.
+    /// Another change is in progress.
     #[error("another change of the group is under way")]
     Busy,
 }
 
 impl MembershipChange {
-    /// Whom it is about.
+    /// Returns the affected master.
     #[must_use]
     pub fn node(self) -> MasterId {
         match self {
@@ -65,7 +65,7 @@ impl MembershipChange {
         change
     }
 
-    /// The change that an entry carries, and what was sent along with it. `None` if it is none.
+    /// Decodes the change in an entry and its context. Returns `None` if the entry holds none.
     #[must_use]
     pub fn of_entry(entry: &LogEntry) -> Option<(Self, Bytes)> {
         let change = ChangeEntry::decode(entry.data.clone())?;
@@ -87,7 +87,7 @@ impl Node {
         if self.role() != Role::Leader || self.is_handing_over() {
             return Err(ChangeError::NotLeader);
         }
-        // The library would put an empty entry in the place of a second change.
+        // The library would replace a second change with an empty entry.
         if self.raw.raft.has_pending_conf() {
             return Err(ChangeError::Busy);
         }
@@ -99,7 +99,7 @@ impl Node {
         }
     }
 
-    /// The committed change in the entry at `index` takes effect. Returns whether it did: one that would leave no voter does not.
+    /// Applies the committed change at `index`. Returns whether it took effect; one that would leave no voter does not.
     pub fn apply_change(&mut self, index: u64, change: MembershipChange) -> bool {
         match self.raw.apply_conf_change(&change.to_library()) {
             Ok(state) => {
@@ -117,8 +117,8 @@ impl Node {
         }
     }
 
-    /// Whoever is not in the group any more neither leads nor stands for election: another leader may have proposed to
-    /// remove this one. The library would look for its progress, which it does not have.
+    /// Steps down if this master has been removed, which another leader may have proposed. A non-member must not lead
+    /// or campaign, because the library would look up its missing progress.
     fn step_aside_if_removed(&mut self) {
         if !self.is_member() && self.role() != Role::Follower {
             let term = self.term();
@@ -138,20 +138,20 @@ impl Node {
         self.raw.raft.prs().get(self.raw.raft.id).is_some()
     }
 
-    /// How far `peer` has the log on disk, as the leader knows it; 0 elsewhere.
+    /// Returns the last index that `peer` has on disk, as known to the leader; 0 on other masters.
     #[must_use]
     pub fn matched(&self, peer: MasterId) -> u64 {
         self.raw.raft.prs().get(peer.raw()).map_or(0, |progress| progress.matched)
     }
 
-    /// Whether `peer` was heard within the last election time-out: whoever follows this master answers its heartbeats. (The
-    /// library's own notion forgets all peers once in that time, until the next heartbeat is answered.)
+    /// Whether a message from `peer` arrived within the last election timeout; every follower answers heartbeats. (The
+    /// library's own flag is reset for all peers once per timeout, until the next heartbeat reply.)
     #[must_use]
     pub fn is_active(&self, peer: MasterId) -> bool {
         self.heard.get(&peer.raw()).is_some_and(|heard| self.last_tick < *heard + self.election)
     }
 
-    /// A peer has said something.
+    /// Records that a message from a peer arrived.
     pub(super) fn note_heard(&mut self, now: Duration, peer: u64) {
         if let Some(heard) = self.heard.get_mut(&peer) {
             *heard = now;
@@ -164,8 +164,8 @@ impl Node {
         }
     }
 
-    /// Whether `peer` has nearly all that the leader has, and answers: what the log begins behind it has by a snapshot.
-    /// Always false elsewhere.
+    /// Whether `peer` is active and has nearly all of the leader's log, including the snapshot that precedes it. Always
+    /// false on other masters.
     #[must_use]
     pub fn has_caught_up(&self, peer: MasterId) -> bool {
         let has = self.matched(peer);
@@ -175,15 +175,15 @@ impl Node {
             && has + NEARLY >= self.raw.raft.raft_log.last_index()
     }
 
-    /// The voter that is best prepared to lead instead of this master: one that answers and has the whole log.
+    /// Returns the best successor: an active voter with the most complete log.
     #[must_use]
     pub fn successor(&self) -> Option<MasterId> {
         let ready = |id: &MasterId| id.raw() != self.raw.raft.id && self.is_active(*id);
         self.voters().into_iter().filter(ready).max_by_key(|id| (self.matched(*id), u64::MAX - id.raw()))
     }
 
-    /// Asks `peer` to take over. Nothing is proposed meanwhile; within an election time-out either another leads, or
-    /// this master stands for election anew.
+    /// Asks `peer` to take over. Nothing is proposed meanwhile; within an election timeout either another master leads,
+    /// or this one stands for election again.
     pub fn hand_over(&mut self, peer: MasterId) {
         if self.role() == Role::Leader && self.voters().contains(&peer) && !self.is_handing_over() {
             self.handed_over = Some(self.term());
@@ -197,8 +197,8 @@ impl Node {
         self.role() == Role::Leader && self.handed_over == Some(self.term())
     }
 
-    /// The order to take over may still be on its way, and whoever gets it is elected without regard to leases; so in
-    /// this term there is no lease any more, and a new term makes that order void.
+    /// Steps down after a failed transfer. The transfer message may still be in flight, and its recipient is elected
+    /// regardless of leases. So this term has no lease any more, and a new term voids the message.
     pub(super) fn end_failed_handover(&mut self) {
         if self.is_handing_over() && self.raw.raft.lead_transferee.is_none() {
             tracing::warn!("nobody took over in time; a new election");
@@ -207,7 +207,7 @@ impl Node {
         }
     }
 
-    /// A leader whose disk does not answer hands over to one that has all it has proposed.
+    /// Transfers leadership to a peer with all proposed entries if the leader's disk has stalled.
     pub(super) fn give_up_stalled_disk(&mut self, now: Duration) {
         if !self.is_persisting() {
             self.stalled = None;
@@ -241,7 +241,7 @@ mod tests {
     use super::*;
     use crate::raft::Message;
 
-    /// Master 2 of three, in whose log is the order of another leader to remove it, not known to be committed.
+    /// Returns master 2 of three, whose log holds another leader's entry to remove it, not known to be committed.
     fn about_to_be_removed() -> Node {
         let mut node = node(3);
         let data = ChangeEntry { kind: 1, node: 2, ..Default::default() }.encode().into();
@@ -308,7 +308,7 @@ mod tests {
         let mut node = about_to_be_removed();
         stand(&mut node);
         assert_eq!((node.role(), node.term()), (Role::Candidate, 2));
-        // A vote may say what is committed.
+        // A vote message may carry the commit index.
         node.raw.raft.raft_log.commit_to(1);
         assert_eq!(let_happen(&mut node), [MembershipChange::Remove(MasterId::from_raw(2))]);
         node.step(NOW, from(3, MessageType::MsgRequestVoteResponse, 2));

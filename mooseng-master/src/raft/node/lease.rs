@@ -1,14 +1,14 @@
-//! Leader leases, and what they ask of voters.
+//! Leader leases, and the rules they impose on voters.
 //!
 //! With each heartbeat the leader asks its peers for a confirmation (the read-index protocol, Ongaro §6.4) that carries
 //! the time at which it asked. Once a majority has answered, no other leader can be elected before that time plus the
 //! lease's length, because
-//! - a voter gives no vote for so long after it has heard from a leader: for the shortest election time-out (§6.4.1),
-//!   or for the length of a lease if its connection to the leader broke, which alone says nothing about the leader;
+//! - a voter grants no vote for a while after contact with a leader: for the shortest election timeout (§6.4.1), or for
+//!   the length of a lease if its connection to the leader broke, which alone proves nothing about the leader;
 //! - a restarted voter is silent for the longest election time-out;
 //! - a leader that asks another to take over, whose election no voter refuses, gives up its lease for good in that term.
 //!
-//! The leader takes its lease for over a tenth before it is, for clocks that run at different speeds.
+//! The leader treats its lease as expired a tenth early, to allow for clock drift.
 
 use std::time::Duration;
 
@@ -17,23 +17,23 @@ use raft::{CAMPAIGN_TRANSFER, eraftpb};
 
 use super::{Node, Role};
 
-/// After a leader was lost, those who might follow it stand for election one after the other.
+/// The delay between the campaigns of successive voters after the leader is lost.
 const STAGGER: Duration = Duration::from_millis(20);
-/// A round of that which has elected nobody is repeated after this time.
+/// The interval for repeating a round of campaigns that elected no leader.
 const ROUND: Duration = Duration::from_millis(80);
 
-/// What a master knows about the present leader's right to answer reads, its own or another's.
+/// A master's knowledge of the current leader's lease, whether its own or another's.
 #[derive(Debug)]
 pub(super) struct Lease {
     length: Duration,
-    /// As leader: good until then, in this term.
+    /// As leader: the expiry time of the lease, and its term.
     until: Duration,
     term: u64,
-    /// The term in which it was last asked for.
+    /// The term in which the lease was last requested.
     asked_in: u64,
-    /// The last beat, counted from the beginning of the clock.
+    /// The number of the last heartbeat interval, counted from the clock's origin.
     beat: u128,
-    /// As voter: when the leader was last heard.
+    /// As voter: the time of the last contact with the leader.
     heard: Option<Duration>,
     lost: Option<Lost>,
 }
@@ -66,15 +66,15 @@ impl Lease {
         self.lost = None;
     }
 
-    /// As voter: whether a leader may count on its lease because this master has heard it.
+    /// As voter: whether a leader may still rely on this master for its lease.
     fn is_promised(&self, now: Duration) -> bool {
         self.heard.is_some_and(|heard| now < heard + self.length)
     }
 }
 
 impl Node {
-    /// Whether this master leads, has applied everything of former leaders, and may be sure until some time after `now`
-    /// that nobody else leads: what it has applied is then the truth.
+    /// Whether this master leads, has applied all entries of former leaders, and holds a lease that is valid at `now`.
+    /// Its applied state is then current.
     #[must_use]
     pub fn may_serve_reads(&self, now: Duration) -> bool {
         self.role() == Role::Leader
@@ -84,8 +84,8 @@ impl Node {
             && self.raw.raft.apply_to_current_term()
     }
 
-    /// Whether a request for a vote comes while a leader may count on its lease. The library forgets that leader with each new term of which it hears, by
-    /// whatever message.
+    /// Whether a vote request arrives while a leader may rely on its lease. The library discards that leader whenever
+    /// any message carries a new term.
     pub(super) fn breaks_lease(&self, now: Duration, request: &eraftpb::Message) -> bool {
         request.context[..] != *CAMPAIGN_TRANSFER && self.lease.is_promised(now)
     }
@@ -105,7 +105,7 @@ impl Node {
     pub(super) fn replace_lost_leader(&mut self, now: Duration) {
         let Some(mut lost) = self.lease.lost else { return };
         let replaced = self.raw.raft.leader_id != 0 && self.raw.raft.leader_id != lost.leader;
-        // After that time the usual way has taken over.
+        // By then the regular election timeout has taken over.
         let late = now.saturating_sub(lost.at) > self.election * 4;
         if replaced || late || self.role() == Role::Leader || !self.raw.raft.promotable() {
             self.lease.lost = None;
@@ -116,7 +116,7 @@ impl Node {
         }
         let stand_at = match lost.stand_at {
             None => {
-                // Its lease is over. Forgetting it makes this voter listen to others who want to replace it.
+                // The lease has expired. Clearing the leader lets this voter respond to other candidates.
                 if self.term() == lost.term && self.role() == Role::Follower {
                     self.raw.raft.become_follower(lost.term, 0);
                 }
@@ -132,7 +132,7 @@ impl Node {
         self.lease.lost = Some(lost);
     }
 
-    /// How long this voter lets others go first.
+    /// Returns how long this voter waits for others to campaign first.
     fn place_after(&self, lost: u64) -> Duration {
         let own = self.raw.raft.id;
         let voters = &self.raw.store().conf_state.voters;
@@ -140,10 +140,10 @@ impl Node {
         STAGGER * u32::try_from(before).unwrap_or(0)
     }
 
-    /// Sends a heartbeat if it is time for one, and asks for the lease with it. A new leader asks as soon as it has committed
-    /// an entry of its own, before which nobody would answer: until the answers are there its clients stand still.
+    /// Sends a heartbeat if one is due, and requests the lease with it. A new leader requests it as soon as it has
+    /// committed an entry of its own, before which no peer would reply. Its clients stall until the replies arrive.
     ///
-    /// All groups of a process have their heartbeats at the same times, so that those for one master go together.
+    /// All groups of a process send heartbeats at the same times, so that those for one master are batched.
     pub(super) fn beat(&mut self, now: Duration) {
         if self.role() != Role::Leader {
             return;
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
     use crate::raft::Message;
 
-    /// The heartbeats among what a node has to send to master 3.
+    /// Counts the heartbeats that a node has to send to master 3.
     fn beats(node: &mut Node) -> usize {
         let mut beats = 0;
         while let Some(output) = node.output() {
@@ -209,7 +209,7 @@ mod tests {
             let beat_at = |ms: u64| {
                 let now = Duration::from_millis(ms);
                 node.tick(now);
-                // The followers are there, or the leader would step down.
+                // A follower must respond, or the leader would step down.
                 node.step(now, from(3, MessageType::MsgHeartbeatResponse, 1));
                 (beats(node) > 0).then_some(ms)
             };
@@ -225,7 +225,7 @@ mod tests {
         assert_eq!(pass(&mut node, 5 * ms + 10..8 * ms), [6 * ms, 7 * ms]);
     }
 
-    /// The votes that a node gives.
+    /// Returns the terms of the votes that a node grants.
     fn votes(node: &mut Node) -> Vec<u64> {
         let mut votes = Vec::new();
         while let Some(output) = node.output() {
@@ -243,7 +243,7 @@ mod tests {
         let now = Duration::from_secs(1);
         node.step(now, from(1, MessageType::MsgHeartbeat, 1));
         assert_eq!((votes(&mut node), node.leader()), (vec![], Some(MasterId::from_raw(1))));
-        // An answer to something that it has asked before it heard the leader again.
+        // This is the reply to a pre-vote sent before contact with the leader resumed.
         node.step(now, Message { reject: true, ..from(3, MessageType::MsgRequestPreVoteResponse, 2) });
         assert_eq!((votes(&mut node), node.term(), node.leader()), (vec![], 2, None));
         let length = node.lease.length;

@@ -1,5 +1,5 @@
-//! Snapshots: the library says when one is needed and what it is of; the rows travel apart from its messages, and it hears
-//! of a snapshot when all of them are there.
+//! Snapshot handling. The library decides when a snapshot is needed and at which index. The rows are transferred
+//! separately, and the library is notified once all have arrived.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use crate::raft::memory_log::SnapshotPoint;
 use crate::raft::{Message, admit};
 
 impl Node {
-    /// All rows of the snapshot that `message` speaks of are there. [`Output::install`](super::Output::install) follows if it is of use.
+    /// Reports that all rows of the snapshot in `message` have arrived. [`Output::install`](super::Output::install)
+    /// follows if the snapshot is accepted.
     pub fn snapshot_received(&mut self, now: Duration, message: Message) {
         let message = to_library(message).and_then(|message| {
             admit::check_snapshot(&message, self.raw.raft.id)?;
@@ -25,19 +26,20 @@ impl Node {
         }
     }
 
-    /// Whether a snapshot has been accepted that no [`Output::install`](super::Output::install) has told of yet.
+    /// Whether an accepted snapshot has yet to be reported in [`Output::install`](super::Output::install).
     #[must_use]
     pub fn has_accepted_snapshot(&self) -> bool {
         self.raw.raft.raft_log.unstable.snapshot.is_some()
     }
 
-    /// The rows that went with a snapshot have arrived at `peer`, or will not.
+    /// Reports whether the rows of a snapshot reached `peer`.
     pub fn snapshot_sent(&mut self, peer: MasterId, arrived: bool) {
         let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.raw.report_snapshot(peer.raw(), status);
     }
 
-    /// From which entry on a snapshot could be sent now: what the store has made durable. `None` while it is changing.
+    /// Sets the index at which a snapshot can be sent, which is the store's durable index; `None` while the store is
+    /// changing.
     pub fn set_snapshot_point(&mut self, index: Option<u64>) {
         let point = index.and_then(|index| Some(SnapshotPoint { index, term: self.term_of(index)? }));
         self.raw.mut_store().snapshot_point = point;
@@ -49,7 +51,7 @@ impl Node {
         self.raw.store().snapshot_wanted.take()
     }
 
-    /// Index and term of the snapshot in `ready`, which takes the place of the log.
+    /// Replaces the log with the snapshot in `ready`, and returns its index and term.
     pub(super) fn take_snapshot(&mut self, ready: &raft::Ready) -> Option<(u64, u64)> {
         if ready.snapshot().is_empty() {
             return None;

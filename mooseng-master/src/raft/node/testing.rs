@@ -1,4 +1,4 @@
-//! Nodes for the tests beside the node's parts.
+//! Node fixtures for unit tests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::raft::{Message, Recovered};
 
 pub(super) const NOW: Duration = Duration::ZERO;
 
-/// Lets everything become durable and take effect; returns the changes of the group that did.
+/// Persists and applies all pending output. Returns the applied membership changes.
 pub(super) fn let_happen(node: &mut Node) -> Vec<MembershipChange> {
     let mut changes = Vec::new();
     while let Some(output) = node.output() {
@@ -34,7 +34,7 @@ pub(super) fn from(from: u64, kind: MessageType, term: u64) -> Message {
     Message { kind: kind as u32, to: 2, from, term, ..Default::default() }
 }
 
-/// Master 2 of so many.
+/// Returns master 2 of a group with this many voters.
 pub(super) fn node(voters: u64) -> Node {
     let config = NodeConfig {
         id: MasterId::from_raw(2),

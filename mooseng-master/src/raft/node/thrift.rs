@@ -1,12 +1,12 @@
-//! Who gets a new entry first.
+//! Quorum-first replication: decides which voters get a new entry first.
 //!
-//! A majority decides, so the leader sends an entry at once only to as many voters as it needs; the others get theirs a
-//! moment later, together with those that follow, with one message and one sync for all. With three masters this
-//! saves most of the work of one of them, and of the leader's with it.
+//! The leader sends an entry immediately only to as many voters as a majority needs. The others get it a moment later,
+//! batched with the following entries into one message and one sync. With three masters this saves most of one
+//! follower's work, and the leader's work for it.
 //!
-//! Who goes first is decided by a race: once a second everybody gets an entry at the same time, and whoever confirms it first goes first
-//! from then on. While a majority with these is slow, because one of them is dead or the leader's own disk is busy, everybody gets everything at once. So it
-//! delays changes by [`HOLD`], once a second at most.
+//! A race picks the preferred voters: once a second all get an entry at the same time, and the first to acknowledge are
+//! preferred from then on. While that majority is slow, because a member is dead or the leader's disk is busy, all get
+//! every entry immediately. So changes are delayed by [`HOLD`] at most once a second.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,34 +17,35 @@ use super::{Node, Role};
 use crate::raft::Message;
 use crate::raft::convert::from_library;
 
-/// How long entries wait for others at most. It is also what a change waits longer when a master that went first has died.
+/// The maximum time for which entries are deferred. It is also the extra latency of a change when a preferred master
+/// has died.
 const HOLD: Duration = Duration::from_millis(5);
-/// Messages that wait at most.
+/// The maximum number of deferred messages.
 const HELD_MAX: usize = 64;
-/// Time between two races, and how long nothing is held back after a majority was slow.
+/// The interval between races, and how long nothing is deferred after a majority was slow.
 const RACE: Duration = Duration::from_secs(1);
 
-/// What a leader holds back.
+/// A leader's quorum-first replication state.
 #[derive(Debug, Default)]
 pub(super) struct Thrift {
-    /// The term that the rest is of.
+    /// The term to which this state applies.
     term: u64,
-    /// Who gets entries at once. While these are too few for a majority, everybody does.
+    /// The voters that get entries immediately. While they are too few for a majority, all do.
     first: BTreeSet<u64>,
-    /// Whoever confirms this entry or a later one takes part in the race.
+    /// Acknowledgements of this entry or a later one count for the race.
     race_from: u64,
-    /// When to begin the next one.
+    /// The time of the next race.
     next_race: Option<Duration>,
-    /// A majority was slow; until the next race nobody goes first.
+    /// Whether a majority was slow. No voter is then preferred until the next race.
     slow: bool,
-    /// For the others, in order.
+    /// The deferred messages, in order.
     held: Vec<eraftpb::Message>,
-    /// When the oldest of them was first seen here.
+    /// When the oldest deferred message was first seen.
     since: Option<Duration>,
 }
 
 impl Node {
-    /// Holds back what is for masters that no majority needs, and returns the rest.
+    /// Defers the messages for masters that the majority does not need, and returns the rest.
     pub(super) fn first_to_those_needed(
         &mut self,
         mut messages: Vec<eraftpb::Message>,
@@ -67,14 +68,14 @@ impl Node {
         self.raw.store().conf_state.voters.len() / 2
     }
 
-    /// When [`Node::take_held`] has something to send, at the latest.
+    /// Returns the time by which [`Node::take_held`] has messages to send.
     #[must_use]
     pub fn held_until(&self) -> Option<Duration> {
         let Thrift { held, since, .. } = &self.thrift;
         (!held.is_empty()).then(|| since.map_or(Duration::ZERO, |since| since + HOLD))
     }
 
-    /// What was held back and has waited long enough.
+    /// Returns the deferred messages once they are due.
     pub fn take_held(&mut self, now: Duration) -> Vec<Message> {
         if self.thrift.slow && self.thrift.next_race.is_none_or(|next| now >= next) {
             self.race(now);
@@ -96,13 +97,13 @@ impl Node {
         std::mem::take(&mut self.thrift.held).into_iter().map(from_library).collect()
     }
 
-    /// One who went first may be gone: nobody waits any longer.
+    /// Stops deferring messages, because a preferred voter may be gone.
     pub(super) fn stop_holding(&mut self) {
         self.thrift.first.clear();
         self.thrift.since = Some(Duration::ZERO);
     }
 
-    /// The next entry goes to everybody at once.
+    /// Starts a race: the next entry goes to all members at once.
     fn race(&mut self, now: Duration) {
         self.thrift.next_race = Some(now + RACE);
         self.thrift.slow = false;
@@ -110,7 +111,7 @@ impl Node {
         self.thrift.race_from = self.last_index() + 1;
     }
 
-    /// A peer has confirmed that it has the log up to `index`.
+    /// Records that a peer has acknowledged the log up to `index`.
     pub(super) fn note_confirmed(&mut self, peer: u64, index: u64) {
         let is_voter = self.raw.store().conf_state.voters.contains(&peer);
         if is_voter
@@ -130,7 +131,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Master 2 of so many, which leads.
+    /// Returns master 2 as the leader of this many voters.
     fn leader(voters: u64) -> Node {
         let mut node = node(voters);
         stand(&mut node);
@@ -142,11 +143,11 @@ mod tests {
         node
     }
 
-    /// A leader to whom all have confirmed its first entry, in this order.
+    /// Returns a leader whose first entry all peers have acknowledged, in this order.
     fn confirmed<const N: usize>(voters: u64, order: [u64; N]) -> Node {
         let mut node = leader(voters);
         order.iter().for_each(|peer| confirm(&mut node, *peer, NOW));
-        // It has told the others that the entry is committed.
+        // Discard the deferred commit notifications.
         drop([NOW, HOLD].map(|now| node.take_held(now)));
         node
     }
@@ -157,7 +158,7 @@ mod tests {
         let_happen(node);
     }
 
-    /// Proposes a command; returns who is sent it at once.
+    /// Proposes a command and returns the peers to which it is sent immediately.
     fn propose(node: &mut Node) -> BTreeSet<u64> {
         node.propose(b"x".to_vec()).unwrap();
         let mut told = BTreeSet::new();

@@ -8,7 +8,7 @@ use mooseng_types::{ChunkId, ChunkVersion, Part, ServerId};
 use super::KnownServer;
 use crate::registry::{Registry, Report};
 
-/// A chunkserver reports no more bad blocks for one replica.
+/// The maximum number of bad blocks that a chunkserver reports for one replica.
 const BAD_BLOCKS_MAX: usize = 16;
 
 /// The version of a damaged replica, and blocks that are known to be bad.
@@ -19,12 +19,12 @@ type Damage = (ChunkVersion, Vec<u32>);
 #[derive(Debug, Default)]
 pub(in crate::registry) struct DamagedReplicas {
     replicas: BTreeMap<Part, Damage>,
-    /// Those of a full report that is not complete yet.
+    /// The entries of a full report that is not yet complete.
     staged: BTreeMap<Part, Damage>,
 }
 
 impl KnownServer {
-    /// Takes in the damaged replicas that came with `report`.
+    /// Records the damaged replicas that came with `report`.
     pub fn report_damaged(&mut self, report: &Report, damaged: Vec<(Part, Damage)>) {
         let DamagedReplicas { replicas, staged } = &mut self.damaged;
         for part in &report.lost {

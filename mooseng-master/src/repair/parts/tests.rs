@@ -1,4 +1,4 @@
-//! One chunk that becomes parts and whole again, on servers that are lost meanwhile, against promises that hold whatever happens.
+//! Model tests: one chunk is encoded and decoded while servers are lost, and invariants are checked throughout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +19,7 @@ fn server(raw: u32) -> ServerId {
     ServerId::from_raw(raw)
 }
 
-/// What a server has: by index, the version and whether it was verified.
+/// A server's replicas by index, each with its version and whether it was verified.
 type Pieces = BTreeMap<u8, (ChunkVersion, bool)>;
 
 #[derive(Clone, Debug)]
@@ -30,19 +30,19 @@ struct Cluster {
     granted: u32,
     settling: Option<Settling>,
     servers: BTreeMap<ServerId, Pieces>,
-    /// By which code the parts of a version were made.
+    /// The code of the shards of each version.
     codes: BTreeMap<ChunkVersion, Code>,
     draining: Vec<ServerId>,
-    /// Parts on a disk that is drained.
+    /// Shards on a draining disk.
     inside: Vec<u8>,
-    /// A part goes from one server to an emptier one.
+    /// A balancing transfer of a shard.
     transfer: Option<(ServerId, ServerId)>,
-    /// Parts that match their checksums and are those of something else.
+    /// Shards that match their checksums but hold the wrong data.
     wrong: BTreeSet<(ServerId, u8)>,
 }
 
 impl Cluster {
-    /// Two whole copies on the first two of so many servers.
+    /// Creates this many servers, with full copies on the first two.
     fn new(servers: u32, wanted: Option<Code>) -> Self {
         let whole = |raw| if raw <= 2 { Pieces::from([(0, (version(1), true))]) } else { Pieces::new() };
         Self {
@@ -60,7 +60,7 @@ impl Cluster {
         }
     }
 
-    /// All content is zeros, and so is what stands for a part; but for those that are wrong.
+    /// Returns the sketches. All content is zeros, so they are zero except for the wrong shards.
     fn sketches(&self) -> BTreeMap<(ServerId, u8, ChunkVersion), Sketch> {
         let parts = self.servers.iter().flat_map(|(id, pieces)| pieces.iter().map(|piece| (*id, piece)));
         let parts = parts.filter(|(_, (index, (_, verified)))| **index > 0 && *verified);
@@ -106,7 +106,7 @@ impl Cluster {
         }
     }
 
-    /// Copies take on a version that was begun for parts which nobody wants any more, as `assess` has them do.
+    /// Has the copies adopt a version that was reserved for shards no longer wanted, as `assess` would.
     fn settle_copies(&mut self) {
         let is_left = self.granted > self.committed && self.view().making().is_none();
         let Ok(copies) = self.layout.copies() else { return };
@@ -127,7 +127,7 @@ impl Cluster {
         }
     }
 
-    /// Whether what the row counts is enough to read the chunk.
+    /// Whether the listed replicas suffice to read the chunk.
     fn is_readable(&self) -> bool {
         let good = self.view().good().count();
         good >= self.layout.code().map_or(1, |code| code.data().into())
@@ -225,7 +225,7 @@ impl Room for &Cluster {
     }
 }
 
-/// Does what is planned, for so many rounds at most; whether nothing is left to do.
+/// Executes the plan for at most this many rounds. Returns whether no work is left.
 fn heal(cluster: &mut Cluster, rounds: u64) -> bool {
     let (mut jobs, limits) = (Jobs::default(), Limits::default());
     for round in 0..rounds {
@@ -244,7 +244,7 @@ fn heal(cluster: &mut Cluster, rounds: u64) -> bool {
     false
 }
 
-/// What servers have beside what the row counts.
+/// Returns the number of unlisted replicas.
 fn leftovers(cluster: &Cluster) -> usize {
     cluster.view().beside.len()
 }
@@ -349,7 +349,7 @@ fn a_part_that_does_not_fit_the_others_is_made_again_and_until_then_no_other_ste
     for index in 1..=6 {
         let (odd, _) = cluster.layout.parts(CHUNK).find(|(_, part)| part.index() == index).unwrap();
         cluster.wrong.insert((odd, index));
-        // Somebody waits for whole copies, which would be made of it.
+        // A client waits for full copies, which would be decoded from the wrong shard.
         cluster.wanted = None;
         let condemned = Step::Condemn { copies: vec![(odd, index, version(cluster.committed))] };
         assert_eq!(cluster.next(), Some((Urgency::Doubt, condemned)));
@@ -383,7 +383,7 @@ fn servers_that_were_given_several_parts_to_make_do_not_keep_a_chunk_from_being_
     while cluster.sketches().len() < 6 {
         assert!(!heal(&mut cluster, 1));
     }
-    // Server 3 has all of them, two others have what it has too, and the rest has none.
+    // Server 3 has all shards, two other servers have duplicates, and the rest have none.
     let made = version(cluster.granted);
     for (id, pieces) in &mut cluster.servers {
         let parts = match id.raw() {
@@ -459,7 +459,7 @@ fn parts_leave_a_server_that_is_drained() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
-    /// After each loss the chunk has time to heal, so any number of servers may go, one after the other.
+    /// The chunk has time to heal after each loss, so any number of servers may be lost in sequence.
     #[test]
     fn whatever_is_wanted_comes_about_though_servers_are_lost_meanwhile(
         steps in prop::collection::vec((0..3usize, 1..20u32, 0..30u64, any::<bool>()), 1..8),
@@ -472,7 +472,7 @@ proptest! {
             let (before, id) = (cluster.clone(), server(lost));
             cluster.servers.remove(&id);
             if cluster.layout.code().is_none() && (cluster.view().good().count() < 2 || cluster.granted > cluster.committed) {
-                // How whole copies are repaired is another's business.
+                // The repair of full copies is outside this test.
                 cluster = before;
             }
             if leader_changes && cluster.layout.code().is_some() {

@@ -11,14 +11,14 @@ use mooseng_types::{ChunkVersion, ServerId};
 /// A damaged replica on a server that is up: the server, the index, the version and the known bad blocks.
 pub(crate) type Damaged<'a> = (ServerId, u8, ChunkVersion, &'a [u32]);
 
-/// What the damaged replicas of a chunk offer.
+/// The salvage options from a chunk's damaged replicas.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Salvage {
     /// Damaged replicas of one version that may complete the chunk. Empty if they cannot.
     pub(crate) sources: Vec<(ServerId, ChunkVersion)>,
     /// A block of the copies, or a row of the shards, that is known to be beyond repair.
     pub(crate) lost_block: Option<u32>,
-    /// A server in the chunk's row that has lost its copy and has room for a new one.
+    /// A server in the chunk's row that has lost its copy and has space for a new one.
     pub(crate) target: Option<ServerId>,
 }
 

@@ -1,4 +1,5 @@
-//! What the planner asks of rows and registry: the next step of a chunk, and which servers have room for it.
+//! Answers the repair planner's queries from the rows and the registry: a chunk's next step, and the servers with free
+//! space for it.
 
 use std::collections::BTreeSet;
 
@@ -9,11 +10,11 @@ use super::{next_step, subject};
 use crate::multiregion::placement::{Ask, Candidate, Choice, choose};
 use crate::repair::{CopyState, Room, Standing, Step, Subject, asked_alike, assess_parts};
 
-/// Answers the planner from rows and registry.
+/// The planner's view of the rows and the registry.
 pub(super) struct Surveyor<'a, 'b>(pub(super) &'a Round<'b>);
 
 impl<'a> Surveyor<'a, '_> {
-    /// Servers that could take something, but for those that have it.
+    /// Returns the eligible target servers, excluding those in `has_one`.
     fn candidates(&self, has_one: &[ServerId], usable: &dyn Fn(ServerId) -> bool) -> Vec<Candidate<'a>> {
         let mut candidates = self.0.registry.candidates(self.0.now, has_one);
         candidates.retain(|candidate| {
@@ -69,7 +70,7 @@ impl Room for Surveyor<'_, '_> {
         if let Some(to) = view.moves.to {
             return candidates.iter().any(|candidate| candidate.server == to).then_some(to);
         }
-        // What is moved for the sake of labels moves to where they are right, or not at all.
+        // A copy moved to satisfy labels moves only to a server with matching labels.
         let only_right = !view.moves.leaving.is_empty() && view.moves.only_right;
         choice.placed.iter().find(|placed| placed.is_right || !only_right).map(|placed| placed.server)
     }
@@ -87,12 +88,13 @@ impl Room for Surveyor<'_, '_> {
         let Some((goal, strictness)) = self.0.state().goal_for(&row, self.0.wall) else { return Vec::new() };
         let is_part = |index: u8| index > 0;
         let makes_parts = indexes.iter().copied().any(is_part);
-        // A server has one part, and may have a whole copy beside that.
+        // A server holds at most one shard, and may also hold a full copy.
         let counted =
             view.counted.iter().map(|(server, state)| (*server, u8::from(view.code.is_some()), *state));
-        // What an attempt has left that came to nothing has another version, and is replaced.
+        // Leftovers of a failed attempt have a different version and are replaced.
         let made = if view.code.is_some() && makes_parts { view.committed } else { view.granted };
-        // A part that is left over goes only when all is well, so it must not keep its server from taking another.
+        // A surplus shard is removed only once the chunk is healthy, so it must not prevent its server from taking
+        // another.
         let beside = view.beside.iter().copied().filter(|(_, index, _)| !view.is_in_place(*index));
         let there = counted.chain(beside).filter(|(_, index, state)| {
             matches!(state, CopyState::Good { version, .. } if *version == made)
@@ -106,7 +108,7 @@ impl Room for Surveyor<'_, '_> {
         };
         let has_one: Vec<ServerId> = there.iter().map(|(server, _)| *server).collect();
         let candidates = self.candidates(&has_one, usable);
-        // What is to go elsewhere is in nobody's place, nor is a part that is there a second time.
+        // Shards that are leaving and duplicate shards do not occupy a placement slot.
         let mut seen = BTreeSet::new();
         let stays = |(server, index): &&(ServerId, u8)| {
             !view.leaving.contains(server) && (!is_part(*index) || seen.insert(*index))
@@ -122,7 +124,7 @@ impl Room for Surveyor<'_, '_> {
             );
             return indexes.iter().copied().zip(choice.placed.iter().map(|placed| placed.server)).collect();
         }
-        // Of those for which the same is asked one choice is made.
+        // Shards with the same placement requirements are placed in one selection.
         let mut places: Vec<(u8, ServerId)> = Vec::new();
         for (goal, now) in asked_alike(&goal, indexes.to_vec()) {
             let taken = self.known(staying.iter().copied().chain(places.iter().map(|(_, server)| *server)));

@@ -1,4 +1,4 @@
-//! Content that nobody changes gets the copies of its archive goal, and those of before when it is changed again.
+//! Tests that idle content gets its archive goal, and returns to its previous goal when modified.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ fn a_file_that_was_left_alone_for_the_delay_is_archived_and_comes_back_when_it_c
     assert_eq!(health(&mut leader).0, [(3, 2, 1)]);
     assert!(matches!(&pushed::<pb::CopyChunk>(&mut leader)[..], [(3, _)]));
 
-    // It is changed: what it has is enough again.
+    // After a change, the existing copies meet the goal again.
     let session = leader.open(1);
     let change = pb::SetAttrRequest {
         meta: Some(pb::RequestMeta { session, seq: 9, acked_below: 9 }),

@@ -1,10 +1,10 @@
-//! Copies that go from fuller servers to emptier ones.
+//! Tests of rebalancing from fuller to emptier servers.
 
 use std::collections::BTreeMap;
 
 use super::*;
 
-/// Servers from 1 on have used so many percent.
+/// Advances time while the servers, numbered from 1, report these usage percentages.
 fn pass_with_used<const SERVERS: usize>(leader: &mut Leader, used: [u64; SERVERS], time: Duration) {
     let until = leader.now.mono + time;
     while leader.now.mono < until {
@@ -105,7 +105,7 @@ fn an_administrator_is_told_what_goes_and_what_would_go_with_another_threshold()
     assert_eq!(gib(&ask(50)), [(20, 20), (60, 60), (20, 20)]);
 }
 
-/// What servers have of a chunk, with its version, by server and index. They do at once what they are told.
+/// The versions of a chunk's copies and shards, by server and index. These servers execute commands immediately.
 struct Pieces(BTreeMap<(u64, u32), u32>);
 
 impl Pieces {
@@ -135,7 +135,7 @@ impl Pieces {
         leader.ask(100 + server, &report).unwrap();
     }
 
-    /// Passes time in steps; which servers have got something meanwhile.
+    /// Advances time in steps and returns the servers that received data.
     fn obey(&mut self, leader: &mut Leader, chunk: u64, used: [u64; 4], rounds: u32) -> Vec<u64> {
         let mut got = Vec::new();
         for _ in 0..rounds {
@@ -160,7 +160,7 @@ impl Pieces {
     }
 }
 
-/// A chunk in three parts, and four servers.
+/// Returns four servers and a chunk with three shards.
 fn with_parts() -> (Leader, u64, Pieces) {
     let (mut leader, inode, grant) = with_a_chunk();
     let chunk = grant.chunk;
@@ -169,7 +169,7 @@ fn with_parts() -> (Leader, u64, Pieces) {
     leader.ask(9, &pb::PutClassRequest { class: Some(class), ..Default::default() }).unwrap();
     let class = pb::SetClassRequest { name: "coded".into(), inodes: vec![inode], dry_run: false };
     assert_eq!(leader.ask(9, &class).unwrap().changed, 1);
-    // So long that parts take less room.
+    // The chunk is long enough for erasure coding to save space.
     let meta = |seq| Some(pb::RequestMeta { session: 1, seq, acked_below: seq });
     let grant = leader.ask(1, &pb::GrantWriteRequest { meta: meta(4), inode, ..Default::default() }).unwrap();
     let written =

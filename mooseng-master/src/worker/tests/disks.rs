@@ -1,14 +1,14 @@
-//! Copies on a disk that is drained.
+//! Tests of copies on a draining disk.
 
 use super::*;
 
-/// Server 2 tells of its copy, and whether that lies on the disk that is drained.
+/// Reports the copy of server 2, and whether it is on the draining disk.
 fn second_tells(leader: &mut Leader, chunk: u64, verified: bool, leaving: bool) {
     let chunks = vec![pb::CopyStatus { chunk, version: 1, verified, leaving, ..Default::default() }];
     leader.ask(102, &pb::ChunkReportRequest { server: 2, chunks, ..Default::default() }).unwrap();
 }
 
-/// Server 2 has a drained disk, and another one with so much room.
+/// Advances time while server 2 reports a draining disk and another with `free_bytes` free.
 fn pass_with_room(leader: &mut Leader, free_bytes: u64, time: Duration) {
     let until = leader.now.mono + time;
     let open = pb::DiskStatus { total_bytes: 1 << 40, free_bytes, ..Default::default() };

@@ -1,8 +1,9 @@
-//! Chunks that somebody writes without a pause.
+//! Tests of repair for continuously written chunks.
 
 use super::*;
 
-/// A chunk of which server 2 was lost while session 1 writes it; server 3 could have a copy. Returns the next number of session 1's.
+/// Sets up a chunk that lost server 2 while session 1 writes it; server 3 can take a copy. Returns the next sequence
+/// number of session 1.
 fn with_a_restless_writer() -> (Leader, u64, u64) {
     let (mut leader, inode, grant) = with_a_chunk();
     assert_eq!(leader.serve_chunks(3), 3);
@@ -27,7 +28,7 @@ fn ask_to_write(session: u64, seq: u64, inode: u64, failed_servers: Vec<u32>) ->
     pb::GrantWriteRequest { meta: meta(session, seq), inode, failed_servers, ..Default::default() }
 }
 
-/// Session 1 writes and syncs for a while, once in a second.
+/// Makes session 1 write and sync once per second.
 fn write_on(leader: &mut Leader, what: (u64, u64, u32), seq: &mut u64, seconds: u64) -> usize {
     for _ in 0..seconds {
         commit(leader, what, seq, false);
@@ -36,7 +37,7 @@ fn write_on(leader: &mut Leader, what: (u64, u64, u32), seq: &mut u64, seconds: 
     recalls(leader)
 }
 
-/// How often a lease was recalled since the last look.
+/// Returns the number of lease recalls since the last call.
 fn recalls(leader: &mut Leader) -> usize {
     let before = leader.pushed.len();
     leader.pushed.retain(|(_, frame)| frame.header.kind != pb::Recall::KIND);
@@ -65,7 +66,7 @@ fn a_chunk_that_is_written_without_a_pause_gets_one_and_with_it_the_copy_that_it
     assert_eq!(health(&mut leader), (vec![(2, 1, 1)], vec![0, 1, 0, 0, 0, 0]), "it is known all the same");
     assert!(write_on(&mut leader, (inode, chunk, 3), &mut seq, 4) > 0, "the lease is recalled");
 
-    // It gives the lease back, and nobody has it before the copy is there.
+    // After the writer releases the lease, no client gets it until the new copy exists.
     leader.open(2);
     commit(&mut leader, (inode, chunk, 3), &mut seq, true);
     assert_eq!(leader.send(1, 71, &ask_to_write(1, seq, inode, Vec::new())), []);

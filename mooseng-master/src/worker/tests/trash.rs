@@ -1,4 +1,4 @@
-//! Deleted objects are let go when their time is up, and before that where chunkservers are nearly full.
+//! Tests that deleted objects are purged on expiry, or earlier when the chunkservers are nearly full.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ fn with_a_trash() -> (Leader, [InodeId; 2]) {
     (leader, files)
 }
 
-/// Its chunkserver has used so many percent of its disk.
+/// Advances time while the chunkserver reports this disk usage.
 fn pass_with_used(leader: &mut Leader, percent: u64, time: Duration) {
     pass_with_disks(leader, &[disk(percent)], time);
 }
