@@ -1,9 +1,9 @@
-//! How fast a chain of chunkservers takes and gives data on this machine: servers and client in one process, on the
+//! Measures the write and read throughput of a chunkserver chain, with servers and client in one process on the
 //! loopback interface. `cargo run --release -p mooseng-chunkserver --example throughput -- DIRECTORY [MiB] [SERVERS]`
 //!
-//! Writes stream with 8 requests of 1 MiB in flight and end with a sync; reads keep 4 of 1 MiB in flight, first from the
-//! disk (the pages are dropped before), then from memory. Each line gives MB/s and the processor seconds of the whole
-//! process, client included.
+//! Writes keep 8 requests of 1 MiB in flight and end with a sync. Reads keep 4 of 1 MiB in flight, first from disk
+//! (after dropping the page cache), then from memory. Each line reports MB/s and the CPU seconds of the whole process,
+//! client included.
 
 use std::collections::VecDeque;
 use std::io::{IoSlice, Write as _};
@@ -45,7 +45,7 @@ fn main() -> anyhow::Result<()> {
     for round in 0..2u64 {
         let base = 1000 * round;
         measure("write", total, || write_all(&mut client, base, total, &chain))?;
-        // Long enough for the server to call the copies at rest, then out of the page cache.
+        // Evict the copies from the page cache so that the first read is cold.
         for server in 1..=count {
             drop_pages(&Path::new(&directory).join(format!("server-{server}")))?;
         }
@@ -151,7 +151,7 @@ fn write_all(
     Ok(())
 }
 
-/// Takes one answer, whichever comes.
+/// Receives the next reply, in any order.
 fn receive_written(client: &mut FrameStream, in_flight: &mut VecDeque<u64>) -> anyhow::Result<()> {
     let header = client.reader().receive()?.header;
     anyhow::ensure!(header.flags == FLAG_REPLY, "a write was refused");
@@ -187,7 +187,7 @@ fn read_all(client: &mut FrameStream, base: u64, total: u64) -> anyhow::Result<(
     Ok(())
 }
 
-/// Takes one reply, whichever comes, and verifies it.
+/// Receives the next reply, in any order, and verifies it.
 fn receive(
     client: &mut FrameStream,
     in_flight: &mut VecDeque<(u64, u64)>,

@@ -1,5 +1,5 @@
-//! What an administrator asks of a chunkserver: decoded, one call of the store, encoded. Whoever has sockets and threads does
-//! the work of [`Admin::perform`] where it may wait for a disk.
+//! Handles admin requests to a chunkserver: decode, one store call, encode. The runtime calls [`Admin::perform`] on a
+//! thread that may block on disk I/O.
 
 use bytes::Bytes;
 use mooseng_protocol::convert;
@@ -12,34 +12,34 @@ use crate::engine::Now;
 use crate::keeper::Keepers;
 use crate::store::{Kept, Store};
 
-/// Copies of one list, at most.
+/// Maximum number of copies in one listing.
 const LIST_MAX: usize = 1000;
 
-/// What is asked.
+/// An admin request.
 #[derive(Debug)]
 pub(crate) enum Admin {
-    /// What is in quarantine.
+    /// Lists the quarantined copies.
     List { after: Option<Place>, limit: usize },
-    /// This copy is to come back from there.
+    /// Restores a copy from quarantine.
     Restore { part: Part, version: ChunkVersion },
-    /// The passes over this disk, or over all, are to begin anew, to stop or to go on.
+    /// Restarts, pauses or resumes scrubbing of one disk or all disks.
     Scrub { action: pb::ScrubAction, disk: Option<String> },
 }
 
-/// Where in a list a copy stands: by these, in this order.
+/// The sort key of a copy in a listing.
 type Place = (Part, ChunkVersion, u64, String);
 
-/// What is answered.
+/// The reply to an admin request.
 #[derive(Debug)]
 pub(crate) enum AdminReply {
-    /// To a list.
+    /// A quarantine listing.
     List(pb::ListQuarantineReply),
-    /// It is done.
+    /// The request succeeded.
     Done,
 }
 
 impl Admin {
-    /// Decodes the body of a frame; `None` if it is nothing that an administrator asks.
+    /// Decodes a frame body. Returns `None` if it is not an admin request.
     pub(crate) fn decode(kind: u16, body: &Bytes) -> Option<Result<Self, CallError>> {
         match kind {
             pb::ListQuarantineRequest::KIND => Some(decode(body).and_then(Self::list)),
@@ -72,7 +72,7 @@ impl Admin {
         Ok(Self::Scrub { action, disk: Some(request.disk).filter(|disk| !disk.is_empty()) })
     }
 
-    /// The disk that the work is for, by its place in the store; `None` if it is for none.
+    /// Returns the store index of the disk that the request accesses, if any.
     pub(crate) fn disk(&self, store: &Store) -> Result<Option<usize>, CallError> {
         match self {
             Self::List { .. } | Self::Scrub { .. } => Ok(None),
@@ -80,7 +80,7 @@ impl Admin {
         }
     }
 
-    /// Does it.
+    /// Executes the request.
     pub(crate) fn perform(
         &self,
         store: &Store,
@@ -102,7 +102,7 @@ impl Admin {
     }
 }
 
-/// Changes what becomes of the passes over a disk, or over all.
+/// Applies a scrub action to one disk or all disks.
 fn direct(
     store: &Store,
     keepers: &Keepers,

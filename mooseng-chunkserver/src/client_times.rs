@@ -1,4 +1,5 @@
-//! How long clients wait for their requests, as sums that only grow: whoever compares two moments knows what held between them.
+//! Tracks client request latency in monotonic counters. The difference between two samples gives the latency over that
+//! interval.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -7,10 +8,10 @@ use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc::Rpc as _;
 
-/// Fewer requests than these say nothing of how long such requests take.
+/// Minimum number of requests for a meaningful average.
 const REQUESTS_MIN: u64 = 4;
 
-/// Requests of clients that were answered.
+/// Counters of completed client requests.
 #[derive(Debug, Default)]
 pub(crate) struct ClientTimes {
     reads: Sum,
@@ -23,7 +24,7 @@ struct Sum {
     total_us: AtomicU64,
 }
 
-/// The sums at one moment: requests, and microseconds.
+/// A sample of the counters: requests and microseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Times {
     pub(crate) reads: (u64, u64),
@@ -31,7 +32,8 @@ pub(crate) struct Times {
 }
 
 impl ClientTimes {
-    /// A request of this kind was answered after this time. Other chunkservers write for clients, and read for themselves.
+    /// Records the latency of a request. Writes from other chunkservers count, because they are forwarded for clients;
+    /// their reads do not.
     pub(crate) fn note(&self, kind: u16, sender: Role, took: Duration) {
         match kind {
             pb::WriteChunkRequest::KIND => self.writes.add(took),
@@ -40,7 +42,7 @@ impl ClientTimes {
         }
     }
 
-    /// The sums now.
+    /// Samples the counters.
     pub(crate) fn sums(&self) -> Times {
         Times { reads: self.reads.get(), writes: self.writes.get() }
     }
@@ -58,7 +60,7 @@ impl Sum {
 }
 
 impl Times {
-    /// How long reads and writes took since then, on average; `None` where there were too few.
+    /// Returns the mean read and write latency since `earlier`; `None` where there were too few requests.
     pub(crate) fn since(self, earlier: Self) -> [Option<Duration>; 2] {
         let mean = |(requests, total_us): (u64, u64), (requests_then, total_us_then): (u64, u64)| {
             let requests = requests.saturating_sub(requests_then);

@@ -1,9 +1,9 @@
-//! What a request comes to that is done in two places, here and behind this server, and who is named when it fails.
+//! Combines the local and downstream results of a chained request, and attributes failures to a server.
 
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_types::{ChunkCause, ServerId};
 
-/// A request that is done here and, if it was forwarded, behind this server as well.
+/// Tracks a request that runs locally and, if forwarded, downstream.
 #[derive(Debug)]
 pub struct Completion {
     here: Option<Result<(), CallError>>,
@@ -11,25 +11,25 @@ pub struct Completion {
 }
 
 impl Completion {
-    /// Nothing is done yet.
+    /// Creates the state of a pending request.
     #[must_use]
     pub fn new(forwarded: bool) -> Self {
         Self { here: None, behind: if forwarded { None } else { Some(Ok(())) } }
     }
 
-    /// This server is done; the outcome, if that was the last part.
+    /// Records the local result. Returns the outcome if the request is complete.
     pub fn here(&mut self, result: Result<(), CallError>) -> Option<Result<(), CallError>> {
         self.here.get_or_insert(result);
         self.outcome()
     }
 
-    /// The servers behind this one are done; the outcome, if that was the last part.
+    /// Records the downstream result. Returns the outcome if the request is complete.
     pub fn behind(&mut self, result: Result<(), CallError>) -> Option<Result<(), CallError>> {
         self.behind.get_or_insert(result);
         self.outcome()
     }
 
-    /// The fault of this server first: with a new lease the client meets the other one again.
+    /// The local error takes precedence; the client encounters the downstream one again under a new lease.
     fn outcome(&mut self) -> Option<Result<(), CallError>> {
         if self.here.is_none() || self.behind.is_none() {
             return None;
@@ -38,14 +38,14 @@ impl Completion {
     }
 }
 
-/// A fault of this server.
+/// Builds an error attributed to this server.
 #[must_use]
 pub fn fault(cause: ChunkCause, message: impl Into<String>) -> CallError {
     CallError::Chunk { server: None, cause, message: message.into() }
 }
 
-/// What the one before this server is told of a failure behind it: which server, and why. A server that is named already
-/// stays named, and a request that no server would do is nobody's fault.
+/// Attributes a downstream failure to `server` for the upstream reply. An error that already names a server is
+/// unchanged, and a rejected request is attributed to no server.
 #[must_use]
 pub fn blame(server: ServerId, error: CallError) -> CallError {
     let (cause, message) = match error {
@@ -53,7 +53,7 @@ pub fn blame(server: ServerId, error: CallError) -> CallError {
         CallError::Chunk { server: None, cause, message } => (cause, message),
         CallError::Transport(error) => (cause_of(&error), with_source(&error)),
         CallError::Unavailable { message } => (ChunkCause::Busy, message),
-        // No chunkserver answers so.
+        // Chunkservers never reply with these errors.
         other => (ChunkCause::Unreachable, other.to_string()),
     };
     CallError::Chunk { server: Some(server), cause, message }
@@ -66,7 +66,7 @@ fn cause_of(error: &TransportError) -> ChunkCause {
     }
 }
 
-/// An error and what it came from, in one line.
+/// Formats an error and its sources on one line.
 pub(crate) fn with_source(error: &dyn std::error::Error) -> String {
     match error.source() {
         Some(source) => format!("{error}: {}", with_source(source)),

@@ -1,5 +1,5 @@
-//! The configuration file. Everything in it is checked before anything is touched; every complaint is one line that says
-//! what to do.
+//! Parses the configuration file. It is fully validated before any side effect, and each error is one line that states
+//! the remedy.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -15,41 +15,41 @@ use mooseng_types::{ClusterId, Labels, Levels};
 pub struct Config {
     /// The name in logs and reports.
     pub name: String,
-    /// The directory of this server's identity.
+    /// The directory that holds this server's identity.
     pub data: PathBuf,
-    /// The directories of chunks, each on a disk of its own.
+    /// The chunk directories, one per disk.
     pub disks: Vec<PathBuf>,
-    /// Where to serve; port 0 takes any free one.
+    /// The listen address; port 0 picks a free port.
     pub listen: String,
-    /// What others are told to connect to; empty for the address it listens on.
+    /// The address that peers connect to; empty for the listen address.
     pub advertise: String,
     /// The masters.
     pub masters: Vec<String>,
-    /// Of which cluster this server is a part, 32 hexadecimal digits; empty for the one it was a part of before.
+    /// The cluster id, 32 hexadecimal digits; empty for the cluster this server last belonged to.
     pub cluster_id: String,
     /// The file with the cluster's secret, 64 hexadecimal digits.
     pub key_file: PathBuf,
     /// Threads for each disk.
     pub io_threads_per_disk: usize,
-    /// A disk with less free than this takes no new data.
+    /// A disk with less free space than this accepts no new data.
     pub reserve_bytes: u64,
-    /// The time of a pass in which all copies of a disk are read and checked, in days; 0 for no passes.
+    /// Days per scrub pass, which reads and verifies all copies on a disk; 0 disables scrubbing.
     pub scrub_days: u32,
-    /// Copies fetched at once from other servers, for each disk; and so many of them are transferred at once.
+    /// Maximum concurrent fetches from other servers per disk; also the limit on concurrent transfers.
     pub fetches: usize,
-    /// Bytes per second that are fetched, in all; 0 for any number.
+    /// Total fetch bandwidth in bytes per second; 0 for unlimited.
     pub fetch_bytes_per_s: u64,
-    /// Log lines in JSON.
+    /// Whether to log in JSON.
     pub json_logs: bool,
-    /// Time between two reports to each master.
+    /// Interval between heartbeats to each master.
     pub heartbeat_ms: u64,
-    /// What storage classes call this server by: capital letters, or words.
+    /// Labels that storage classes match: capital letters or words.
     pub labels: Vec<String>,
-    /// The region that it stands in; empty for none.
+    /// The server's region; empty for none.
     pub region: String,
-    /// The rack that it stands in, within its region; empty for none.
+    /// The server's rack within its region; empty for none.
     pub rack: String,
-    /// The highest level that this server takes part in; unset for the highest that it knows.
+    /// The highest format level to support; unset for the highest this release knows.
     pub level_max: Option<u16>,
 }
 
@@ -92,7 +92,7 @@ impl Config {
         config::load(path, Self::parse)
     }
 
-    /// Checks what can be checked without touching anything.
+    /// Performs the checks that need no I/O.
     pub fn check(&self) -> Result<(), ConfigError> {
         let bad = |key, problem: String| Err(ConfigError::value(key, problem));
         if self.name.is_empty() || self.name.len() > 255 {
@@ -147,22 +147,22 @@ impl Config {
         self.levels().map(|_| ())
     }
 
-    /// The levels that it takes part in.
+    /// Returns the supported format levels.
     pub(crate) fn levels(&self) -> Result<Levels, ConfigError> {
         config::levels(self.level_max)
     }
 
-    /// The time of a pass; `None` if there are to be none.
+    /// Returns the duration of a scrub pass, or `None` if scrubbing is disabled.
     pub(crate) fn scrub_period(&self) -> Option<Duration> {
         (self.scrub_days > 0).then(|| Duration::from_secs(u64::from(self.scrub_days) * 86_400))
     }
 
-    /// Where others reach a server that listens at `own`.
+    /// Returns the address to advertise for a server that listens on `own`.
     pub(crate) fn advertised(&self, own: SocketAddr) -> String {
         if self.advertise.is_empty() { own.to_string() } else { self.advertise.clone() }
     }
 
-    /// The cluster's secret.
+    /// Reads the cluster secret.
     pub(crate) fn read_key(&self) -> Result<Secret, ConfigError> {
         Secret::load(&self.key_file, secret::REMEDY)
     }

@@ -1,6 +1,5 @@
-//! One connection: its reader takes requests and payloads off the socket, forwards down the chain, and hands the work to
-//! the right disk's threads. It never waits for a disk itself, only for room in a queue. What a request means is in
-//! `request.rs`.
+//! Serves one connection. Its reader receives requests and payloads, forwards them down the chain and queues the work
+//! on the disk's threads. The reader blocks on a full queue, never on disk I/O. Request semantics are in `request.rs`.
 
 use std::io::IoSlice;
 use std::sync::atomic::AtomicU64;
@@ -32,13 +31,13 @@ use crate::store::{Chunk, ReadAnswer, ReadBytes, Store};
 use crate::write_chain::WriteChain;
 use mooseng_env::BufferPool;
 
-/// What every connection works with.
+/// State shared by all connections.
 #[derive(Debug)]
 pub(crate) struct Service {
     pub(crate) store: Arc<Store>,
     /// The directories of the disks.
     pub(crate) holdings: Holdings,
-    /// What the masters are to hear of.
+    /// Events to report to the masters.
     pub(crate) events: Arc<CopyEvents>,
     pub(crate) keepers: Arc<Keepers>,
     /// In the order of the store's disks.
@@ -48,29 +47,29 @@ pub(crate) struct Service {
     pub(crate) keys: Keyring,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) greeting: pb::HelloReply,
-    /// Where requests are counted.
+    /// RPC metrics.
     pub(crate) door: Arc<Door>,
-    /// How long clients wait.
+    /// Client request latency.
     pub(crate) clients: Arc<ClientTimes>,
-    /// By how many percentage points one disk may be fuller than another, as the leader says; 0: by any.
+    /// Allowed difference in disk usage, in percentage points, as set by the leader; 0 for unlimited.
     pub(crate) balance_percent: AtomicU64,
 }
 
 impl Service {
-    /// The threads of a chunk's disk.
+    /// Returns the thread pool of a chunk's disk.
     pub(crate) fn pool(&self, chunk: &Chunk) -> Option<&IoPool> {
         self.pools.get(self.store.disk_index(chunk))
     }
 
-    /// What the clocks say.
+    /// Reads the monotonic and wall clocks.
     pub(crate) fn now(&self) -> Now {
         let unix_s = u64::try_from(self.clock.wall().raw() / 1_000_000_000).unwrap_or(0);
         Now { mono: self.clock.monotonic(), unix_s }
     }
 }
 
-/// Serves one connection until it ends or its socket is shut down; then waits for what is at work. `known` is called once
-/// the caller has proved who it is.
+/// Serves a connection until it ends or its socket is shut down, then waits for requests in flight. Calls `known` once
+/// the peer has authenticated.
 pub(crate) fn serve(service: &Arc<Service>, socket: Arc<Socket>, known: impl FnOnce(Role, &Arc<Outbox>)) {
     let mut stream = match FrameStream::new(socket) {
         Ok(stream) => stream,
@@ -129,7 +128,7 @@ impl Connection {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => self.outbox.refuse(request, &error),
                 Err(error) => {
-                    // Half a payload came. The answer will hardly arrive; it ends the request here.
+                    // The payload was cut short. The reply is unlikely to arrive, but it completes the request locally.
                     self.outbox.refuse(request, &stopping());
                     return Err(error);
                 }
@@ -137,7 +136,7 @@ impl Connection {
         }
     }
 
-    /// The outer result is the connection's, the inner one the request's.
+    /// Handles one request. The outer error fails the connection, the inner one only the request.
     fn handle(
         &mut self,
         asked: Asked,
@@ -182,7 +181,7 @@ impl Connection {
         let (service, here) = (Arc::clone(&self.service), Arc::clone(&completion));
         let (id, bytes) = (change.chunk.id(), payload.clone());
         let job = move || here.done_here(perform(&service, &change, bytes.as_deref()));
-        // Queued first: while the next server receives, this one writes.
+        // Queue the local write first so that it overlaps with forwarding.
         if pool.submit(Some(id), job).is_err() {
             return Ok(Err(stopping()));
         }
@@ -216,7 +215,7 @@ impl Connection {
         self.do_on(disk, job)
     }
 
-    /// Has the threads of a disk do something for an administrator; what concerns no disk is done here and now.
+    /// Runs an admin job on a disk's threads, or inline if it accesses no disk.
     fn do_on(&self, disk: Option<usize>, job: impl FnOnce() + Send + 'static) -> Result<(), CallError> {
         match disk {
             None => job(),
@@ -285,7 +284,7 @@ fn reply_to_read(
     Ok(())
 }
 
-/// The answer to a change, when it is done here and behind this server.
+/// Sends the reply to a modification once it has completed locally and downstream.
 struct Answering {
     outbox: Arc<Outbox>,
     request: Asked,

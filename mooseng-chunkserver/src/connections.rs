@@ -1,7 +1,7 @@
 //! The table of open connections. Each has two threads and a descriptor, so their number is limited.
 //!
-//! Clients pool connections, and reconnect if the server has closed one. An idle connection of a client therefore expires, and makes
-//! way early when the table is full. Connections of other chunkservers are few, and stay.
+//! Clients pool connections and reconnect if the server has closed one. An idle client connection therefore expires,
+//! and is evicted early when the table is full. Connections from other chunkservers are few and never expire.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::{Shutdown, TcpListener};
@@ -20,14 +20,14 @@ use crate::completion::fault;
 use crate::connection::{Service, serve};
 use crate::outbox::Outbox;
 
-/// Connections on which nobody has proved a role yet; one more costs the oldest its place. An honest caller is done within
-/// milliseconds, so strangers would have to open this many in that time to be in its way.
+/// Maximum number of unauthenticated connections; one more evicts the oldest. A legitimate peer authenticates within
+/// milliseconds, so an attacker would have to open this many in that time to displace it.
 const STRANGERS_MAX: usize = 256;
-/// A connection too many has this long to say what it is, so that it can be told.
+/// How long to wait for the hello of an excess connection in order to reply with an error.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(200);
 /// A client's connection is closed after this long without a request. Clients close theirs sooner; earlier releases never do.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same while the table is full. A new connection needs this time to send its first request.
+/// The idle timeout while the table is full. A new connection needs this time to send its first request.
 const IDLE_TIMEOUT_WHEN_FULL: Duration = Duration::from_millis(100);
 /// A full table closes up to this fraction of its connections at once, so that one scan admits many new ones.
 const EVICTED_AT_ONCE: usize = 16;
@@ -42,13 +42,13 @@ pub(crate) struct Connections {
     threads: Threads,
 }
 
-/// The connections that are open.
+/// The open connections.
 #[derive(Debug, Default)]
 struct Open {
     sockets: HashMap<u64, Arc<Socket>>,
-    /// Those on which nobody has proved yet who it is, from the oldest.
+    /// Unauthenticated connections, oldest first.
     strangers: VecDeque<u64>,
-    /// Those of clients.
+    /// Client connections.
     clients: HashMap<u64, Arc<Outbox>>,
 }
 
@@ -135,10 +135,10 @@ impl Connections {
         open.strangers.retain(|stranger| *stranger != id);
     }
 
-    /// Takes no more connections and no more requests, and waits until those at work are done.
+    /// Stops accepting connections and requests, and waits for requests in flight.
     pub(crate) fn stop(&self, listener: &TcpListener) {
         self.stopping.store(true, Ordering::Release);
-        // Wakes the accepting thread: on Linux a listener that is shut down refuses to wait.
+        // On Linux, shutting down the listener wakes the thread blocked in accept.
         if let Err(error) = rustix::net::shutdown(listener, rustix::net::Shutdown::Both) {
             tracing::warn!(%error, "the listener does not close");
         }
@@ -154,14 +154,14 @@ impl Connections {
     }
 }
 
-/// Answers the hello of a connection too many, so that the other side knows why.
+/// Replies to the hello of an excess connection with an error, so that the peer knows the reason.
 fn refuse(door: &Door, socket: Arc<Socket>, max: usize) {
     let Ok(mut stream) = FrameStream::new(socket) else { return };
     door.refused().stranger(&stream.reader().peer(), &"too many connections are open");
     let Ok(frame) = stream.reader().receive_within(REFUSAL_TIMEOUT) else { return };
     let message = format!("the server has {max} connections, its limit");
     let header = Header { flags: FLAG_REPLY | FLAG_ERROR, ..frame.header };
-    // The other side may have gone; nothing is lost by it.
+    // The peer may have disconnected, which is harmless.
     drop(stream.writer().send(header, &fault(ChunkCause::Busy, message).to_reply(), &[]));
 }
 

@@ -1,7 +1,8 @@
-//! What happened to copies since a leader was last told: coalesced by copy, so that it can never grow beyond what there is.
+//! Queues copy events until they are reported to a leader. Events are coalesced per copy, so a queue never outgrows the
+//! number of copies.
 //!
-//! Every master that says it leads has an ear of its own. One that leads no more may not know it yet, and each cell has a leader: what
-//! one of them was told the others have still to hear.
+//! Every master that claims to lead has its own subscription. A deposed leader may not know it yet, and each cell has a
+//! leader, so an event reported to one must still reach the others.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -9,56 +10,56 @@ use std::time::Duration;
 
 use mooseng_types::{ChunkVersion, Part};
 
-/// Events kept; beyond, a full report is due instead. A full report of so many copies is not much longer.
+/// Maximum number of queued events; beyond it a full report is sent instead, which is not much longer.
 const EVENTS_MAX: usize = 100_000;
 
-/// What happened to a copy.
+/// A change in the state of a copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CopyEvent {
-    /// It is here.
+    /// The copy is present.
     Here {
-        /// With this version.
+        /// Its version.
         version: ChunkVersion,
-        /// It was being written when the server died, and nobody has made it good since.
+        /// It was being written when the server crashed and has not been repaired since.
         in_doubt: bool,
-        /// Every block of it was read and matched since the masters were last told of it.
+        /// All its blocks were verified since it was last reported.
         verified: bool,
     },
-    /// It is gone: deleted on order, or broken.
+    /// The copy is gone: deleted by command, or broken.
     Lost,
 }
 
 impl CopyEvent {
-    /// Whether it tells that this version was verified.
+    /// Whether the event reports this version as verified.
     pub(crate) fn verifies(&self, wanted: ChunkVersion) -> bool {
         matches!(self, Self::Here { version, verified: true, .. } if *version == wanted)
     }
 }
 
-/// A copy that was to be fetched and was not.
+/// A failed fetch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct FailedFetch {
-    /// The address of the server that was asked.
+    /// The address of the source server.
     pub(crate) source: String,
     pub(crate) reason: FetchReason,
 }
 
-/// Why, by what the leader would do differently.
+/// Why a fetch failed, classified by how the leader reacts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FetchReason {
-    /// The source does not answer.
+    /// The source does not respond.
     Unreachable,
-    /// Its copy is damaged.
+    /// The source's copy is damaged.
     Damaged,
-    /// Its copy is older than was wanted.
+    /// The source's copy is older than requested.
     Older,
-    /// There is no room here.
+    /// This server has no free space.
     NoSpace,
     /// Anything else.
     Other,
 }
 
-/// Where events are noted.
+/// Distributes events to all subscriptions.
 #[derive(Debug)]
 pub(crate) struct CopyEvents {
     state: Mutex<State>,
@@ -68,12 +69,13 @@ pub(crate) struct CopyEvents {
 #[derive(Debug, Default)]
 struct State {
     inboxes: BTreeMap<u64, Inbox>,
-    /// The number of the next ear.
+    /// The number of the next subscription.
     next: u64,
     stopping: bool,
 }
 
-/// Events that a master is to be told. It goes with the talk with that master; a talk begins with everything there is.
+/// One master's event subscription. It lasts as long as the heartbeat state for that master, which starts with a full
+/// report.
 #[derive(Debug)]
 pub(crate) struct Ear {
     events: Arc<CopyEvents>,
@@ -85,23 +87,23 @@ struct Inbox {
     by_part: BTreeMap<Part, CopyEvent>,
     failed: BTreeMap<Part, FailedFetch>,
     overflowed: bool,
-    /// Something of it is to be told before the next heartbeat.
+    /// Whether an event must be reported before the next heartbeat.
     urgent: bool,
 }
 
-/// What there is to tell.
+/// The pending report.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ToTell {
     /// These events.
     Some(Vec<(Part, CopyEvent)>),
-    /// Too many to name: everything.
+    /// The queue overflowed, so a full report is due.
     Everything,
 }
 
 impl Default for CopyEvents {
     fn default() -> Self {
         let state = State::default();
-        // What the tests of a store look into.
+        // Store tests inspect this subscription.
         #[cfg(test)]
         let state = State { inboxes: [(tests::EAR, Inbox::default())].into(), ..state };
         Self { state: Mutex::new(state), wake: Condvar::new() }
@@ -109,17 +111,17 @@ impl Default for CopyEvents {
 }
 
 impl CopyEvents {
-    /// Notes an event.
+    /// Records an event.
     pub(crate) fn note(&self, part: Part, event: CopyEvent) {
         self.for_all(|inbox| inbox.note(part, event));
     }
 
-    /// Notes an event that may wait for the next heartbeat: a writer has taken a copy along, as writers do all the time.
+    /// Records an event that may wait for the next heartbeat, such as a routine version change by a writer.
     pub(crate) fn note_in_passing(&self, part: Part, event: CopyEvent) {
         self.lock().inboxes.values_mut().for_each(|inbox| inbox.put(part, event));
     }
 
-    /// Notes that a copy is here, which is nothing new: that it was verified, and is not told yet, stays true.
+    /// Reports a known copy again, preserving an unreported `verified` flag.
     pub(crate) fn remind(&self, part: Part, version: ChunkVersion, in_doubt: bool) {
         self.for_all(|inbox| {
             let verified = inbox.by_part.get(&part).is_some_and(|pending| pending.verifies(version));
@@ -127,17 +129,17 @@ impl CopyEvents {
         });
     }
 
-    /// Notes that a copy was not fetched.
+    /// Records a failed fetch.
     pub(crate) fn not_fetched(&self, part: Part, failed: &FailedFetch) {
         self.for_all(|inbox| inbox.put_failed(part, failed.clone()));
     }
 
-    /// Forgets that an earlier try to fetch a copy has failed: it is here.
+    /// Drops the record of an earlier failed fetch, because the copy has arrived.
     pub(crate) fn fetched(&self, part: Part) {
         self.for_all(|inbox| drop(inbox.failed.remove(&part)));
     }
 
-    /// A master is to hear what happens from now on.
+    /// Subscribes a master to future events.
     pub(crate) fn listen(self: &Arc<Self>) -> Ear {
         let mut state = self.lock();
         let number = state.next;
@@ -146,18 +148,18 @@ impl CopyEvents {
         Ear { events: Arc::clone(self), number }
     }
 
-    /// Waits until the end is near, or `timeout` is over.
+    /// Waits for shutdown, at most for `timeout`.
     pub(crate) fn wait_for_stop(&self, timeout: Duration) {
         drop(self.wake.wait_timeout_while(self.lock(), timeout, |state| !state.stopping));
     }
 
-    /// Wakes everyone who waits, from now on at once.
+    /// Signals shutdown: wakes all waiters and makes later waits return immediately.
     pub(crate) fn stop(&self) {
         self.lock().stopping = true;
         self.wake.notify_all();
     }
 
-    /// Whether the end is near.
+    /// Whether the server is shutting down.
     pub(crate) fn stopping(&self) -> bool {
         self.lock().stopping
     }
@@ -177,32 +179,32 @@ impl Ear {
         self.events.lock().inboxes.get_mut(&self.number).map(look).unwrap_or_default()
     }
 
-    /// Takes up to `max` events; the taker puts them back if they could not be told.
+    /// Takes up to `max` events. The caller requeues them if the report fails.
     pub(crate) fn take(&self, max: usize) -> ToTell {
         self.inbox(|inbox| inbox.take(max))
     }
 
-    /// Puts back what could not be told. A newer event of the same copy wins.
+    /// Requeues unreported events. A newer event for the same copy wins.
     pub(crate) fn put_back(&self, events: ToTell) {
         self.inbox(|inbox| inbox.put_back(events));
     }
 
-    /// Takes everything: a full report, made after this, will tell it.
+    /// Takes all events; a full report built afterwards covers them.
     pub(crate) fn take_all(&self) -> BTreeMap<Part, CopyEvent> {
         self.inbox(Inbox::take_all)
     }
 
-    /// Takes up to `max` copies that were not fetched; the taker puts them back as with events.
+    /// Takes up to `max` failed fetches. The caller requeues them if the report fails.
     pub(crate) fn take_failed(&self, max: usize) -> Vec<(Part, FailedFetch)> {
         self.inbox(|inbox| inbox.take_failed(max))
     }
 
-    /// Puts back what could not be told. What has happened since wins.
+    /// Requeues unreported failures. Newer records win.
     pub(crate) fn put_back_failed(&self, failed: Vec<(Part, FailedFetch)>) {
         self.inbox(|inbox| inbox.put_back_failed(failed));
     }
 
-    /// Waits until something is to be told, the end is near, or `timeout` is over.
+    /// Waits for an urgent event or shutdown, at most for `timeout`.
     pub(crate) fn wait(&self, timeout: Duration) {
         let idle = |state: &mut State| {
             !state.stopping && !state.inboxes.get(&self.number).is_some_and(|inbox| inbox.urgent)
@@ -272,7 +274,7 @@ impl Inbox {
         }
     }
 
-    /// Of too many, the leader finds the others out by itself, later.
+    /// Failures beyond the limit are dropped; the leader detects them later by itself.
     fn put_failed(&mut self, part: Part, failed: FailedFetch) {
         self.urgent = true;
         if self.failed.len() < EVENTS_MAX || self.failed.contains_key(&part) {
@@ -294,10 +296,10 @@ mod tests {
 
     use super::*;
 
-    /// The ear that the tests of a store have.
+    /// The subscription used by store tests.
     pub(crate) const EAR: u64 = u64::MAX;
 
-    /// As an ear that has listened from the beginning.
+    /// Accessors for a subscription that exists from the start.
     impl CopyEvents {
         fn in_tests<T>(&self, look: impl FnOnce(&mut Inbox) -> T) -> T {
             look(self.lock().inboxes.get_mut(&EAR).unwrap())

@@ -1,22 +1,23 @@
-//! The other lost parts of a chunk, which a repair makes in the same pass as its own and sends to their servers (RFC 0024). Pure.
+//! Delivers the other lost shards of a chunk, which a repair rebuilds in the same pass as its own
+//! (`docs/design/repair.md`). Does no I/O.
 
 use bytes::Bytes;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{checksum, convert, pb};
 use mooseng_types::Part;
 
-/// A piece on its way to another server.
+/// A piece to send to another server.
 #[derive(Debug)]
 pub struct Delivery {
-    /// Of that server.
+    /// The target's address.
     pub address: String,
-    /// What it is asked.
+    /// The request to send.
     pub request: pb::DeliverPartRequest,
     /// The request's payload.
     pub bytes: Bytes,
 }
 
-/// Who gets parts, and the pieces that are not sent yet: one for each at most.
+/// The delivery targets and their unsent pieces, at most one per target.
 #[derive(Debug)]
 pub struct Deliveries {
     targets: Vec<(Part, pb::PartTarget)>,
@@ -24,7 +25,7 @@ pub struct Deliveries {
 }
 
 impl Deliveries {
-    /// Those of an order; `None` if it names a part twice, or one that its code does not have.
+    /// Reads the targets from a command. Returns `None` if it names a shard twice, or one outside its code.
     pub(crate) fn of(order: &pb::CopyChunk) -> Option<Self> {
         let indexes = 1..=order.data_parts.saturating_add(order.parity_parts);
         let mut targets: Vec<(Part, pb::PartTarget)> = Vec::new();
@@ -39,12 +40,12 @@ impl Deliveries {
         Some(Self { targets, unsent: Vec::new() })
     }
 
-    /// The parts that are wanted.
+    /// Returns the indexes of the shards to deliver.
     pub(crate) fn indexes(&self) -> impl Iterator<Item = u8> {
         self.targets.iter().map(|(part, _)| part.index())
     }
 
-    /// Takes what these parts have from `offset` on, in the order of [`Self::indexes`].
+    /// Queues each shard's piece at `offset`, in the order of [`Self::indexes`].
     pub(crate) fn add(&mut self, offset: u64, pieces: Vec<Vec<u8>>, last: bool) {
         for ((part, target), bytes) in self.targets.iter().zip(pieces) {
             let request = pb::DeliverPartRequest {
@@ -59,17 +60,18 @@ impl Deliveries {
         }
     }
 
-    /// Whether all is sent that is made.
+    /// Whether all queued pieces have been sent.
     pub(crate) fn is_empty(&self) -> bool {
         self.unsent.is_empty()
     }
 
-    /// A piece to send.
+    /// Takes the next piece to send.
     pub fn pop(&mut self) -> Option<Delivery> {
         self.unsent.pop()
     }
 
-    /// A server has not taken a piece, and gets no more. The leader orders its part again; the others go on.
+    /// Drops a target that failed to accept a piece. The leader schedules its shard again; the other deliveries
+    /// continue.
     pub fn failed(&mut self, delivery: &Delivery, error: &CallError) {
         let pb::DeliverPartRequest { chunk, part, .. } = delivery.request;
         tracing::warn!(chunk, part, to = delivery.address, %error, "part not delivered");

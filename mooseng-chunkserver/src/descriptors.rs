@@ -5,7 +5,7 @@ const CONNECTIONS_MAX: u64 = 4096;
 /// The data file, the same file opened for direct I/O, and the sidecar of a dirty copy.
 const PER_COPY: u64 = 3;
 
-/// How many of each may be open.
+/// The maximum numbers of connections and open copies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Descriptors {
     pub(crate) connections: usize,

@@ -1,5 +1,5 @@
-//! What an administrator asks and says of single disks: which there are, that one gets no new copies, is drained, taken away or taken
-//! into use again. What a disk is like the masters hear in the same words.
+//! Handles admin requests for individual disks: list, set read-only, drain, remove and enable. The masters receive the
+//! same disk status messages.
 
 use std::sync::Arc;
 
@@ -13,21 +13,21 @@ use crate::holdings::Holdings;
 use crate::keeper::{Keeper, Keepers};
 use crate::store::{ChunkDisk, DiskState, Store};
 
-/// What is asked.
+/// A disk admin request.
 #[derive(Debug)]
 pub(crate) enum DiskAdmin {
-    /// How the disks are.
+    /// Lists the disks and their status.
     List,
-    /// What the disk in this directory is there for.
+    /// Sets the state of the disk at this directory.
     Set { root: String, state: DiskState, force: bool },
 }
 
-/// What is answered.
+/// The reply to a disk admin request.
 #[derive(Debug)]
 pub(crate) enum DiskReply {
-    /// To a list.
+    /// The disk listing.
     List(pb::ListDisksReply),
-    /// It is done.
+    /// The request succeeded.
     Done,
 }
 
@@ -52,7 +52,7 @@ impl DiskAdmin {
         Ok(Self::Set { root: request.disk, state, force: request.force })
     }
 
-    /// The disk whose threads are to do it, by its place in the store; `None` if it waits for none.
+    /// Returns the store index of the disk whose threads run the request, or `None` if it does no disk I/O.
     pub(crate) fn disk(&self, store: &Store) -> Result<Option<usize>, CallError> {
         match self {
             Self::List => Ok(None),
@@ -60,7 +60,7 @@ impl DiskAdmin {
         }
     }
 
-    /// Does it.
+    /// Executes the request.
     pub(crate) fn perform(
         &self,
         store: &Store,
@@ -97,13 +97,13 @@ fn remove(store: &Store, holdings: &Holdings, disk: &Arc<ChunkDisk>, force: bool
         let root = disk.root().display();
         CallError::Rejected { message: format!("{root} is not removed: {error}") }
     })?;
-    // Before the lock is gone, as long as the disk can say who it is.
+    // Record the state before releasing the lock, while the disk's id is still readable.
     note(holdings, disk, DiskState::Removed)?;
     holdings.let_go(disk.root());
     Ok(())
 }
 
-/// Whatever disk is there now is taken into use.
+/// Brings the disk currently mounted at this directory into service.
 fn add(
     store: &Store,
     keeper: Option<&Keeper>,
@@ -146,7 +146,7 @@ fn rejected<T>(message: String) -> Result<T, CallError> {
     Err(CallError::Rejected { message })
 }
 
-/// How the disks are, in the order of the configuration.
+/// Returns the status of each disk, in configuration order.
 pub(crate) fn disk_status(store: &Store, keepers: &Keepers) -> Vec<pb::DiskStatus> {
     let status = |(number, disk): (usize, &Arc<ChunkDisk>)| {
         let state = match disk.state() {
@@ -157,7 +157,7 @@ pub(crate) fn disk_status(store: &Store, keepers: &Keepers) -> Vec<pb::DiskStatu
         };
         let path = disk.root().display().to_string();
         if state == pb::DiskState::Removed {
-            // Nothing is wrong with it, and nothing known of it.
+            // A removed disk has not failed, and has no statistics.
             return pb::DiskStatus { path, state: state.into(), ..Default::default() };
         }
         let (total_bytes, _) = disk.space();

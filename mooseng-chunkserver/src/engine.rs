@@ -1,5 +1,5 @@
-//! A chunkserver without sockets and threads: one thing at a time, for whoever brings disks, clocks and a network of his
-//! own. The simulator drives it; what requests, orders and the masters' answers mean is the same as behind connections.
+//! A single-threaded chunkserver without sockets, driven by the simulator. The caller supplies disks, clocks and
+//! network. Requests, commands and master replies are handled as in the real server.
 
 use std::io;
 use std::path::PathBuf;
@@ -25,22 +25,22 @@ use crate::store::{DiskState, ReadBytes, Store};
 use crate::talk::{Place, Teller};
 use mooseng_env::BufferPool;
 
-/// The time of a pass over the copies of a disk: a server's default.
+/// The duration of a scrub pass; the server's default.
 const SCRUB_PERIOD: Duration = Duration::from_secs(7 * 86_400);
-/// Pieces of copies that are checked in one round of housekeeping: others come in between.
+/// Pieces verified per housekeeping round, so that other work can interleave.
 const PIECES_PER_ROUND: usize = 256;
 
-/// Ranges of chunks that have changed before a disk's copies are listed anew. A server that has much to do waits for more.
+/// Changed chunk ranges that trigger a rewrite of a disk's catalogue. A busy server waits for more.
 const RANGES_CHANGED_MIN: usize = 1;
 
-/// What a read found.
+/// The result of a read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BytesRead {
     /// The copy's version.
     pub version: u32,
     /// The copy's length in bytes.
     pub copy_length: u64,
-    /// Where in the chunk the bytes begin.
+    /// The offset of the bytes in the chunk.
     pub offset: u64,
     /// The checksums of their sections.
     pub checksums: Vec<u32>,
@@ -48,16 +48,16 @@ pub struct BytesRead {
     pub bytes: Vec<u8>,
 }
 
-/// What the clocks say.
+/// A reading of both clocks.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// The monotonic one.
+    /// The monotonic clock.
     pub mono: Duration,
     /// The wall clock, in seconds since the epoch.
     pub unix_s: u64,
 }
 
-/// A chunkserver's decisions and its disks.
+/// A chunkserver's logic and disks.
 #[derive(Debug)]
 pub struct ChunkEngine {
     teller: Teller,
@@ -65,7 +65,7 @@ pub struct ChunkEngine {
 }
 
 impl ChunkEngine {
-    /// Opens the store on `disks`, marking new ones, recovering what a crash left; an error is the disk's.
+    /// Opens the store on `disks`, marking new disks and running crash recovery. Fails on a disk error.
     pub fn open(
         disks: Vec<(Arc<dyn Disk>, PathBuf)>,
         cluster: ClusterId,
@@ -95,7 +95,7 @@ impl ChunkEngine {
         Ok(Self { teller, buffers: BufferPool::new(PAYLOAD_MAX) })
     }
 
-    /// Does this server's part of a request; the bytes of a read.
+    /// Executes the local side of a request. Returns the data for a read.
     pub fn serve(
         &self,
         now: Now,
@@ -132,7 +132,7 @@ impl ChunkEngine {
         })
     }
 
-    /// Does what a master has pushed; a copy to be fetched is the caller's to drive.
+    /// Executes a command pushed by a master. Returns a fetch for the caller to drive, if one is needed.
     pub fn obey(&self, now: Now, kind: u16, body: &Bytes) -> Option<Fetch> {
         let Teller { store, events, .. } = &self.teller;
         match Order::decode(kind, body)? {
@@ -164,13 +164,13 @@ impl ChunkEngine {
         }
     }
 
-    /// The copies that it has: of what, in which version, and whether in doubt.
+    /// Lists the copies: id, version, and whether in doubt.
     #[must_use]
     pub fn copies(&self) -> Vec<(Part, ChunkVersion, bool)> {
         self.teller.store.list().into_iter().map(|copy| (copy.part, copy.version, copy.in_doubt)).collect()
     }
 
-    /// Has the copies of a disk go to others, or no longer. Disks count from 0.
+    /// Starts or stops draining a disk. Disks are numbered from 0.
     pub fn drain_disk(&self, number: usize, drains: bool) {
         let store = &self.teller.store;
         if let Some(disk) = store.disks().get(number) {
@@ -178,19 +178,19 @@ impl ChunkEngine {
         }
     }
 
-    /// How many copies a disk has.
+    /// Returns the number of copies on a disk.
     #[must_use]
     pub fn copies_on_disk(&self, number: usize) -> u64 {
         self.teller.store.disks().get(number).map_or(0, |disk| disk.copies())
     }
 
-    /// What the masters are told about.
+    /// Returns the source of reports to the masters.
     #[must_use]
     pub fn teller(&self) -> &Teller {
         &self.teller
     }
 
-    /// Does what an administrator asks; the reply's body.
+    /// Executes an admin request and returns the reply body.
     pub fn administer(&self, now: Now, kind: u16, body: &Bytes) -> Result<Bytes, CallError> {
         let Some(admin) = Admin::decode(kind, body) else {
             return Err(CallError::Rejected { message: format!("a chunkserver does not do {kind:#x}") });
@@ -201,12 +201,13 @@ impl ChunkEngine {
         })
     }
 
-    /// Stops in order: makes every copy clean, and leaves what the next start wants to know. Nothing is to be done after this.
+    /// Shuts down cleanly: marks every copy clean and saves the state for the next start. The engine must not be used
+    /// afterwards.
     pub fn close(&self, now: Now) {
         self.teller.store.close(now.mono);
     }
 
-    /// Looks after the disks, checks copies, and makes those clean that have not been written for `idle`.
+    /// Probes the disks, scrubs copies, and marks copies clean that have not been written for `idle`.
     pub fn keep_house(&self, now: Now, idle: Duration) {
         let store = &self.teller.store;
         for disk in store.disks().iter().filter(|disk| !disk.failed()) {

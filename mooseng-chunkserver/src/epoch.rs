@@ -1,5 +1,5 @@
-//! Which making of the masters' group this server obeys. Kept over restarts: masters that a group has been made anew
-//! without may elect each other again, and would have chunks deleted that the present group needs.
+//! Tracks the epoch of the master group that this server obeys. The epoch persists across restarts: masters excluded by
+//! a forced recovery may elect a leader again, and would delete chunks that the current group needs.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use mooseng_protocol::status::CallError;
 
 use crate::start::StartError;
 
-/// The highest epoch ever heard of, in `masters-epoch` of the server's directory: decimal digits and a line feed.
+/// The highest epoch seen, stored in `masters-epoch` in the server's directory as decimal digits and a line feed.
 #[derive(Debug)]
 pub(crate) struct Epoch {
     disk: Arc<dyn Disk>,
@@ -21,12 +21,12 @@ pub(crate) struct Epoch {
 #[derive(Debug)]
 struct Heard {
     highest: u64,
-    /// What the file says; less while it cannot be written.
+    /// The epoch in the file; lags while the file cannot be written.
     noted: u64,
 }
 
 impl Epoch {
-    /// What an earlier process has noted in `data`; 0 if there was none.
+    /// Loads the epoch from `data`; 0 if none was stored.
     pub(crate) fn load(disk: Arc<dyn Disk>, data: &Path) -> Result<Self, StartError> {
         let path = data.join("masters-epoch");
         let damaged = || {
@@ -54,9 +54,9 @@ impl Epoch {
         self.lock().highest
     }
 
-    /// Whoever says an epoch below one that was heard before is of a group that was made anew without it, and must not
-    /// order anything. 0 is said by a master that is in no group yet. A disk without room for the note keeps nobody from
-    /// being obeyed, who may have chunks deleted; it is tried again at every heartbeat.
+    /// Records a master's epoch. A lower epoch than the highest seen is rejected, because that master was excluded by a
+    /// forced recovery. 0 means that the master is in no group yet. A failure to store the epoch does not reject the
+    /// master, whose deletions may free space on a full disk; the write is retried at every heartbeat.
     pub(crate) fn hear(&self, epoch: u64) -> Result<(), CallError> {
         let mut heard = self.lock();
         if epoch != 0 && epoch < heard.highest {

@@ -1,4 +1,4 @@
-//! Parts of erasure coded chunks as bytes: what is made of a whole copy, and what is made of parts. Pure; reads and writes are elsewhere.
+//! Encodes shards from a full copy, and rebuilds shards or chunk data from shards. Does no I/O.
 
 use std::collections::BTreeMap;
 
@@ -7,23 +7,24 @@ use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, Code};
 
 const BLOCK: usize = BLOCK_SIZE as usize;
 
-/// A coder for this code. Every [`Code`] is one that the coder knows.
+/// Returns the coder for a code. Every [`Code`] is supported.
 fn coder(code: Code) -> Option<&'static ErasureCoder> {
     ErasureCoder::shared(code.data().into(), code.parity().into()).ok()
 }
 
-/// The block of a parity part that belongs to a row: `row` has the data blocks one after the other, with zeros where the chunk has ended.
+/// Computes a parity shard's block for one row. `row` holds the data blocks in order, zero-padded past the end of the
+/// chunk.
 pub(crate) fn parity_block(code: Code, index: u8, row: &[u8], block: &mut [u8]) -> Option<()> {
     let data: Vec<(usize, &[u8])> =
         row.chunks(BLOCK).map(|data| &data[..block.len().min(data.len())]).enumerate().collect();
     coder(code)?.rebuild(&data, &mut [(usize::from(index) - 1, block)]).ok()
 }
 
-/// The same range of as many parts as a chunk has data parts, from which any other part or the chunk's own bytes are made.
+/// The same range from as many shards as the code has data shards, enough to rebuild any other shard or the chunk data.
 #[derive(Debug)]
 pub(crate) struct Gathered {
     code: Code,
-    /// Each with its index, from 1 on.
+    /// The pieces with their 1-based shard indexes.
     pieces: Vec<(u8, Vec<u8>)>,
 }
 
@@ -36,22 +37,23 @@ impl Gathered {
         self.code
     }
 
-    /// How many are there.
+    /// Returns the number of pieces gathered.
     pub(crate) fn len(&self) -> usize {
         self.pieces.len()
     }
 
-    /// Takes in what a part has in the range. Behind its end there are zeros.
+    /// Adds a shard's bytes for the range. Bytes past its end count as zeros.
     pub(crate) fn add(&mut self, index: u8, piece: &[u8]) {
         self.pieces.push((index, piece.to_vec()));
     }
 
-    /// Whether there are enough.
+    /// Whether enough pieces have been gathered.
     pub(crate) fn is_complete(&self) -> bool {
         self.pieces.len() >= usize::from(self.code.data())
     }
 
-    /// What the parts with these indexes have in the range, in their order; `None` if the pieces do not go together. Begins anew.
+    /// Returns the range of each wanted shard, in order, or `None` if the pieces are inconsistent. Resets the
+    /// collection.
     pub(crate) fn make_parts(&mut self, wanted: &[u8]) -> Option<Vec<Vec<u8>>> {
         let mut pieces = std::mem::take(&mut self.pieces);
         let length = pieces.iter().map(|(_, piece)| piece.len()).max()?;
@@ -60,7 +62,7 @@ impl Gathered {
         let mut lost: Vec<(u8, Vec<u8>)> =
             wanted.iter().filter(is_lost).map(|index| (*index, vec![0; length])).collect();
         if !lost.is_empty() && length > 0 {
-            // The coder refuses what becomes of index 0.
+            // Index 0 wraps to a value that the coder rejects.
             let place = |index: u8| usize::from(index.wrapping_sub(1));
             let there: Vec<_> =
                 pieces.iter().map(|(index, piece)| (place(*index), piece.as_slice())).collect();
@@ -72,21 +74,21 @@ impl Gathered {
         wanted.iter().map(|index| all.remove(index)).collect()
     }
 
-    /// What the chunk has in these rows; otherwise as [`Self::make_parts`].
+    /// Like [`Self::make_parts`], but returns the chunk data of these rows.
     pub(crate) fn make_whole(&mut self) -> Option<Vec<u8>> {
         let data = self.make_parts(&Vec::from_iter(1..=self.code.data()))?;
         Some(join(&data, data.first()?.len()))
     }
 }
 
-/// The blocks of data parts in the order in which the chunk has them.
+/// Interleaves the blocks of the data shards into chunk order.
 fn join(parts: &[Vec<u8>], length: usize) -> Vec<u8> {
     let mut whole = Vec::with_capacity(parts.len() * length.next_multiple_of(BLOCK));
     for from in (0..length).step_by(BLOCK) {
         for part in parts {
             let block = &part[from..length.min(from + BLOCK)];
             whole.extend_from_slice(block);
-            // Only of the last row, whose blocks may end early.
+            // This pads only the last row, whose blocks may be short.
             whole.resize(whole.len().next_multiple_of(BLOCK), 0);
         }
     }
@@ -97,12 +99,12 @@ fn join(parts: &[Vec<u8>], length: usize) -> Vec<u8> {
     whole
 }
 
-/// How many rows are asked for at once, of which so many bytes are made.
+/// Returns the number of rows to request at once to produce `bytes` bytes.
 pub(crate) fn rows_at_once(code: Code, bytes: u64) -> u64 {
     (bytes / code.row_bytes()).max(1)
 }
 
-/// What of `made` lies within a chunk that begins `offset` bytes before it: the last row may go beyond.
+/// Trims `made`, which starts at `offset`, to the chunk size; the last row may extend past it.
 pub(crate) fn inside(offset: u64, made: &[u8]) -> &[u8] {
     let room = usize::try_from(CHUNK_SIZE.saturating_sub(offset)).unwrap_or(usize::MAX);
     &made[..made.len().min(room)]
@@ -114,7 +116,7 @@ mod tests {
 
     use super::*;
 
-    /// The parts of some bytes, block by block as the format says it.
+    /// Encodes bytes into shards block by block, as the format specifies.
     fn parts(code: Code, bytes: &[u8]) -> Vec<Vec<u8>> {
         let mut parts = vec![Vec::new(); code.parts().into()];
         for row in bytes.chunks(code.row_bytes() as usize) {

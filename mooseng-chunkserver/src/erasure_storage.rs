@@ -1,4 +1,5 @@
-//! Parts that a server reads out of a whole copy, as if it had them: so a chunk is cut into parts by whoever fetches them.
+//! Serves shard reads from a full copy by encoding on the fly. A chunk is erasure-coded by having servers fetch its
+//! shards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,17 +11,17 @@ use crate::erasure::parity_block;
 use crate::store::{Chunk, READ_MAX, ReadAnswer, ReadBytes, ReadRequest, StoreError};
 use mooseng_env::BufferPool;
 
-/// A part that is to be read of a whole copy.
+/// A shard to compute from a full copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PartOfCopy {
     pub(crate) part: Part,
     pub(crate) code: Code,
-    /// So many bytes of the copy count; behind them there are zeros, whatever it has.
+    /// The length of the copy to encode; bytes beyond it count as zeros, whatever the copy holds.
     pub(crate) length: u64,
 }
 
 impl PartOfCopy {
-    /// Reads a range of the part, widened to its blocks.
+    /// Reads a range of the shard, widened to block boundaries.
     pub(crate) fn read(
         self,
         copy: &Arc<Chunk>,
@@ -32,7 +33,7 @@ impl PartOfCopy {
         let from = request.offset.min(all) / BLOCK_SIZE * BLOCK_SIZE;
         let to = (request.offset + request.length).next_multiple_of(BLOCK_SIZE).min(all);
         let mut made = vec![0; usize::try_from(to.saturating_sub(from)).unwrap_or(0)];
-        // Though there is nothing to read, the copy must be there.
+        // The copy must exist even if the range is empty.
         let nothing = ReadRequest { offset: 0, length: 0, ..*request };
         let version = copy.read(now, &nothing, buffers)?.version;
         let reader = Reader { copy, now, request, buffers, length: self.length };
@@ -70,7 +71,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// What `read` makes of a range, with zeros where the copy has nothing. Bytes in the page cache are not copied for it.
+    /// Applies `read` to a range, zero-filled where the copy has no data. Bytes in the page cache are not copied.
     fn with<T>(&self, offset: u64, length: u64, mut read: impl FnMut(&[u8]) -> T) -> Result<T, StoreError> {
         let request = ReadRequest { offset, length, ..*self.request };
         if offset + length <= self.length
@@ -83,7 +84,7 @@ impl Reader<'_> {
         Ok(read(&bytes))
     }
 
-    /// Fills `bytes` with what the copy has from `offset` on. What it has not stays as it is.
+    /// Fills `bytes` from the copy at `offset`. Bytes past the end of the copy are left unchanged.
     fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), StoreError> {
         let end = (offset + bytes.len() as u64).min(self.length);
         let mut at = offset;

@@ -1,11 +1,11 @@
-//! A copy or part that the leader wants fetched, from its order to its place on a disk or to the reason why not, which the leader hears.
-//! Where the bytes come from is the caller's: a connection, or the simulator's network.
+//! Fetches a copy or shard on the leader's command, and either stores it or reports the failure. The caller provides
+//! the transport: a connection or the simulated network.
 //!
-//! What no server has is made: a part by a server that has a whole copy, which sends it as if it had it; anything of parts here, a few
-//! rows at a time, from one server after the other. What was written over the parts since is laid over that.
+//! Data that no server stores is computed. A server with a full copy encodes a shard as it sends it. Shards are decoded
+//! locally, a few rows at a time, reading one server after another. The chunk's patch is then applied on top.
 //!
-//! A range that one source has damaged comes from the order's spare sources. If too few can supply all of it, it is fetched one
-//! block at a time.
+//! A range that is damaged on one source is read from the command's spare sources. If too few can supply all of it, it
+//! is fetched one block at a time.
 
 use std::sync::Arc;
 
@@ -20,44 +20,44 @@ use crate::erasure::{Gathered, inside, rows_at_once};
 use crate::patch::Patch;
 use crate::store::{Chunk, Incoming, Leaving, Store, StoreError};
 
-/// Bytes asked for at once.
+/// Bytes per read request.
 const READ_LENGTH: u32 = 256 << 10;
-/// How long a copy can be restored that another one on another disk has taken the place of, in seconds: as long as one that is too much.
+/// Seconds that a copy stays in quarantine after moving to another disk; the same as for a surplus copy.
 const KEEP_S: u64 = 24 * 3600;
 
 /// Why a copy was not fetched.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FetchError {
-    /// The store's part.
+    /// The local store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The source did not give it.
+    /// The source failed the read.
     #[error("from {address}")]
     Source {
-        /// Which server that was.
+        /// The source's address.
         address: String,
-        /// What it said, if anything.
+        /// The source's error, or the transport error.
         source: CallError,
     },
-    /// What would be put together fits no version.
+    /// The source has another version, so the result would mix versions.
     #[error("the source has version {found}, wanted was {wanted}")]
     Version {
-        /// The version of the copy there.
+        /// The version at the source.
         found: u32,
-        /// That of the order.
+        /// The version in the command.
         wanted: u32,
     },
-    /// The copy there ends before its end.
+    /// The source sent less data than its copy's length.
     #[error("the source sent less than it has")]
     Short,
-    /// An order that cannot be carried out.
+    /// The command is invalid.
     #[error("the order names a code or parts that do not go together")]
     Code,
 }
 
 impl FetchError {
-    /// What the leader is told.
+    /// Returns the reason to report to the leader.
     fn reason(&self) -> FetchReason {
         match self {
             Self::Store(StoreError::NoSpace { .. }) => FetchReason::NoSpace,
@@ -79,39 +79,39 @@ impl FetchError {
     }
 }
 
-/// A copy that is being fetched. Dropped before it is whole, it leaves nothing behind; files are removed by whoever drops it.
+/// A fetch in progress. Dropping it before completion removes its files, on the dropping thread.
 #[derive(Debug)]
 pub struct Fetch {
     store: Arc<Store>,
     events: Arc<CopyEvents>,
     chunk: Arc<Chunk>,
-    /// The copy on a drained disk whose place it takes.
+    /// The copy on a draining disk that this one replaces.
     instead_of: Option<Leaving>,
     order: pb::CopyChunk,
     incoming: Option<Incoming>,
-    /// What is made of parts, of which each has a turn.
+    /// Pieces gathered from shards, which are read in turn.
     gathered: Option<Gathered>,
-    /// What lies over the parts.
+    /// The patch to apply over the shards.
     patch: Option<Patch>,
     deliveries: Deliveries,
-    /// Bytes of the longest part that was asked.
+    /// The length of the longest shard read.
     part_length: u64,
-    /// What is at hand is the last that is made of parts.
+    /// Whether the current range is the last one decoded from shards.
     is_last: bool,
     /// Bytes fetched so far.
     length: u64,
-    /// The piece at hand did not match its checksums: the source is to look whether it is damaged there.
+    /// The current piece failed its checksums, so the retry asks the source to verify it.
     suspicious: bool,
     /// A source has reported damage, so the spare sources are in use.
     found_damage: bool,
-    /// Sources that have failed to supply the range at hand.
+    /// Sources that have failed to supply the current range.
     failures: usize,
     /// Below this length, each request is for one block.
     by_block_until: u64,
 }
 
 impl Fetch {
-    /// Begins what an order says, which is about `part`; `None` if the copy is here already, which the leader will hear again.
+    /// Starts fetching `part`. Returns `None`, and reports the copy again, if it is already present.
     pub(crate) fn begin(
         store: &Arc<Store>,
         events: &Arc<CopyEvents>,
@@ -124,7 +124,7 @@ impl Fetch {
         Ok(Some(fetch))
     }
 
-    /// Chooses the place, without touching a disk; [`Self::open`] comes next. Otherwise as [`Self::begin`].
+    /// Like [`Self::begin`], but only chooses the disk and does no I/O. Call [`Self::open`] next.
     pub(crate) fn prepare(
         store: &Arc<Store>,
         events: &Arc<CopyEvents>,
@@ -182,41 +182,41 @@ impl Fetch {
         }))
     }
 
-    /// Makes the files.
+    /// Creates the files.
     pub(crate) fn open(&mut self) -> Result<(), FetchError> {
         let incoming = Incoming::begin(Arc::clone(&self.chunk));
         self.incoming = Some(incoming.map_err(|error| self.tell(error.into()))?);
         Ok(())
     }
 
-    /// Of what.
+    /// Returns the id of the copy or shard.
     pub(crate) fn part(&self) -> Part {
         self.chunk.id()
     }
 
-    /// Whether nobody may write the chunk until the copy is there.
+    /// Whether writes to the chunk are blocked until the copy arrives.
     pub(crate) fn is_awaited(&self) -> bool {
         self.order.awaited
     }
 
-    /// The place of its disk among the store's.
+    /// Returns the store index of the target disk.
     pub(crate) fn disk(&self) -> usize {
         self.store.disk_index(&self.chunk)
     }
 
-    /// Whom to ask.
+    /// Returns the address to read from next.
     #[must_use]
     pub fn source(&self) -> &str {
         let patch = self.patch.as_ref().and_then(Patch::source);
         patch.unwrap_or_else(|| self.part_source().map_or(&self.order.source, |part| &part.address))
     }
 
-    /// The part whose turn it is, where several are needed.
+    /// Returns the shard to read next, when decoding.
     fn part_source(&self) -> Option<&pb::PartSource> {
         self.order.parts.get(self.gathered.as_ref()?.len())
     }
 
-    /// The range of each part that is needed next, where several are.
+    /// Returns the next range to read from each shard, when decoding.
     fn range_of_parts(&self) -> Option<(u64, u64)> {
         let code = self.gathered.as_ref()?.code();
         let is_whole = self.part().is_whole();
@@ -237,7 +237,7 @@ impl Fetch {
         if self.order.data_parts == 0 { self.order.version } else { self.order.made_of }
     }
 
-    /// What to ask next.
+    /// Builds the next read request.
     #[must_use]
     pub fn request(&self) -> pb::ReadChunkRequest {
         if let Some(of_patch) = self.patch.as_ref().and_then(Patch::request) {
@@ -253,7 +253,7 @@ impl Fetch {
             length: u32::try_from(length).unwrap_or(u32::MAX),
             verify: self.suspicious,
             intact: false,
-            // What is made of a copy in doubt would pass for a good one.
+            // Data derived from a copy in doubt would be taken for good.
             whole: true,
             part: self.part_source().map_or(self.order.part, |part| part.index),
             data_parts: if is_made_there { self.order.data_parts } else { 0 },
@@ -268,13 +268,14 @@ impl Fetch {
         self.length
     }
 
-    /// What is made for other servers. The caller sends all of it after each [`Self::take`], also after the last.
+    /// Returns the pieces rebuilt for other servers. The caller sends all of them after each [`Self::take`], including
+    /// the last.
     pub fn deliveries(&mut self) -> &mut Deliveries {
         &mut self.deliveries
     }
 
-    /// Takes an answer; `true` when the copy is whole and has its place. After an error there is nothing more to do; the leader
-    /// hears of it.
+    /// Processes a reply. Returns `true` once the copy is complete and published. An error ends the fetch and is
+    /// reported to the leader.
     pub fn take(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> Result<bool, FetchError> {
         let taken = self.take_piece(reply, piece).map_err(|error| self.tell(error))?;
         if taken {
@@ -289,7 +290,7 @@ impl Fetch {
         }
         let (wanted, version) = (self.source_version(), self.order.version);
         if reply.version != wanted {
-            // It is being written under a newer lease.
+            // The copy is being written under a newer lease.
             return Err(FetchError::Version { found: reply.version, wanted });
         }
         if self.gathered.is_some() {
@@ -300,7 +301,8 @@ impl Fetch {
             return Err(FetchError::Short);
         }
         match incoming.append(piece, &reply.checksums) {
-            // The source sends what is in its file. Damaged there, or on the way? Asked anew, it reads the piece itself.
+            // The source sends its file unverified, so the damage may be on its disk or in transit. On the retry it
+            // verifies the piece itself.
             Err(StoreError::DamagedOnTheWay { .. }) if !self.suspicious => {
                 self.suspicious = true;
                 return Ok(false);
@@ -326,7 +328,7 @@ impl Fetch {
         Ok(())
     }
 
-    /// Takes what one of several parts has in a range, and with the last of them makes what is wanted.
+    /// Adds one shard's piece of a range, and decodes the range once enough are present.
     fn gather(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> Result<bool, FetchError> {
         let asked = self.part_source().map(|part| part.index);
         let source = asked.and_then(|index| convert::part(self.order.chunk, index).ok());
@@ -373,7 +375,7 @@ impl Fetch {
         self.append_made(made)
     }
 
-    /// Takes what the patch has in the span at hand.
+    /// Processes patch data for the current span.
     fn take_of_patch(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> Result<bool, FetchError> {
         let Some(patch) = &mut self.patch else { return Ok(true) };
         let (wanted, part) = (patch.version(), patch.part());
@@ -393,7 +395,7 @@ impl Fetch {
         self.append_patched()
     }
 
-    /// Appends the span at hand, once the patch is in it.
+    /// Appends the current span once the patch is fully applied.
     fn append_patched(&mut self) -> Result<bool, FetchError> {
         match self.patch.as_mut().filter(|patch| patch.source().is_none()).map(Patch::finish) {
             Some(span) => self.append_made(&span),
@@ -401,7 +403,7 @@ impl Fetch {
         }
     }
 
-    /// Appends what was made here; `true` if that was the last of it.
+    /// Appends locally decoded data. Returns `true` if the copy is complete.
     fn append_made(&mut self, made: &[u8]) -> Result<bool, FetchError> {
         let part = self.part();
         let Some(incoming) = self.incoming.as_mut() else { return Ok(true) };
@@ -413,14 +415,15 @@ impl Fetch {
         Ok(self.is_last)
     }
 
-    /// The source has failed a request. Returns whether the fetch goes on, with another source or a shorter range; otherwise
-    /// [`Self::source_failed`] comes next. Only damage starts that: for any other failure the leader picks a new source.
+    /// Handles a failed request. Returns whether the fetch continues, with another source or a shorter range; if not,
+    /// call [`Self::source_failed`]. Only damage starts a fallback: for any other failure the leader picks a new
+    /// source.
     pub fn fall_back(&mut self, error: &CallError) -> bool {
         self.found_damage |= matches!(error, CallError::Chunk { cause: ChunkCause::Damaged, .. });
         if !self.found_damage || self.patch.as_ref().is_some_and(|patch| patch.source().is_some()) {
             return false;
         }
-        // The source goes to the end of the line, so that later ranges start with one that works.
+        // Move the source to the back so that later ranges start with one that works.
         let order = &mut self.order;
         let spares = match &self.gathered {
             Some(gathered) => {
@@ -446,7 +449,7 @@ impl Fetch {
         true
     }
 
-    /// The source did not answer, or with an error: there is nothing more to do, and the leader hears of it.
+    /// Ends the fetch after a timeout or an error from the source, and reports it to the leader.
     pub fn source_failed(&self, error: CallError) -> FetchError {
         self.tell(FetchError::Source { address: self.source().to_owned(), source: error })
     }
@@ -456,7 +459,7 @@ impl Fetch {
     }
 }
 
-/// Tells the leader that a fetch came to nothing.
+/// Reports a failed fetch to the leader.
 fn tell(events: &CopyEvents, part: Part, source: &str, error: FetchError) -> FetchError {
     events.not_fetched(part, &FailedFetch { source: source.to_owned(), reason: error.reason() });
     error

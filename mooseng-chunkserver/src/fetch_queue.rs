@@ -1,22 +1,22 @@
-//! Which copy is fetched next: a value without threads and connections. Each disk has a lane of its own, with so many fetches under
-//! way at most: one that hangs holds up its own and nobody else's.
+//! Schedules fetches, without threads or I/O. Each disk has its own lane with a concurrency limit, so a hung disk
+//! blocks only its own fetches.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mooseng_types::Part;
 
-/// Fetches that wait for one disk.
+/// Maximum number of queued fetches per disk.
 const WAITING_MAX: usize = 1024;
-/// Fetches for which writers wait that are under way for one disk beside the others.
+/// Extra concurrent fetches per disk for copies that writers are waiting for.
 const AWAITED_MAX: usize = 4;
 
-/// Orders that wait for their turn.
+/// The queue of fetch commands.
 #[derive(Debug)]
 pub(crate) struct FetchQueue<O> {
     lanes: Vec<Lane>,
-    /// The orders that wait, each in a lane.
+    /// The queued commands, each also listed in a lane.
     waiting: BTreeMap<Part, O>,
-    /// Which disk is asked first.
+    /// The disk to consider first.
     turn: usize,
     under_way: BTreeSet<Part>,
 }
@@ -29,13 +29,13 @@ struct Lane {
     under_way: usize,
 }
 
-/// Too many copies wait to be fetched to a disk.
+/// A disk's fetch queue is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("too many copies wait to be fetched to a disk")]
 pub(crate) struct TooMany;
 
 impl<O> FetchQueue<O> {
-    /// For so many disks.
+    /// Creates a queue with one lane per disk.
     pub(crate) fn new(disks: usize) -> Self {
         let lane = || Lane { awaited: VecDeque::new(), waiting: VecDeque::new(), under_way: 0 };
         let lanes = std::iter::repeat_with(lane).take(disks).collect();
@@ -43,8 +43,8 @@ impl<O> FetchQueue<O> {
         Self { lanes, waiting, turn: 0, under_way }
     }
 
-    /// An order for a copy on this disk. It takes the place of one that waits for the same copy; one that is under way goes on, and
-    /// the new order is void: the leader gives it again if need be. One that is `awaited` goes before all that are not.
+    /// Queues a command for a disk, replacing a queued one for the same copy. If that copy is already being fetched,
+    /// the command is ignored; the leader resends it if needed. `awaited` commands go before all others.
     pub(crate) fn push(&mut self, disk: usize, part: Part, order: O, awaited: bool) -> Result<(), TooMany> {
         if self.under_way.contains(&part) {
             return Ok(());
@@ -67,8 +67,8 @@ impl<O> FetchQueue<O> {
         Ok(())
     }
 
-    /// The next order, and its lane, in which it is under way from now on; `None` while each disk for which one waits has `limit` under
-    /// way or more. Those that are awaited may be more.
+    /// Starts the next command and returns it with its lane. Returns `None` while every disk with queued commands has
+    /// at least `limit` running. Awaited commands may exceed the limit.
     pub(crate) fn start(&mut self, limit: usize) -> Option<(usize, Part, O)> {
         let disks = self.lanes.len();
         for step in 0..disks {
@@ -87,20 +87,20 @@ impl<O> FetchQueue<O> {
         None
     }
 
-    /// What was started in one lane turns out to be for another disk.
+    /// Moves a running fetch to another disk's lane.
     pub(crate) fn moved(&mut self, from: usize, to: usize) {
         self.count(from, |under_way| under_way.saturating_sub(1));
         self.count(to, |under_way| under_way + 1);
     }
 
-    /// What was started has come to its end, whichever.
+    /// Records the end of a fetch, successful or not.
     pub(crate) fn finished(&mut self, disk: usize, part: Part) {
         if self.under_way.remove(&part) {
             self.count(disk, |under_way| under_way.saturating_sub(1));
         }
     }
 
-    /// Forgets what waits.
+    /// Drops all queued commands.
     pub(crate) fn clear(&mut self) {
         self.waiting.clear();
         for lane in &mut self.lanes {
@@ -137,7 +137,7 @@ mod tests {
         let mut of_other = 0;
         for _ in 0..8 {
             while let Some((disk, part, ())) = queue.start(2) {
-                // Those of disk 0 never end.
+                // Fetches on disk 0 never finish.
                 if disk == 1 {
                     of_other += 1;
                     queue.finished(1, part);

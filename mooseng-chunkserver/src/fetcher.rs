@@ -1,5 +1,5 @@
-//! How copies are fetched: network threads ask the sources, the disks' threads do what may wait for a disk, in the background. A
-//! fetch goes to and fro between them, a piece at a time, so no network thread ever waits for a disk.
+//! Runs fetches. Network threads read from the sources, and disk threads do the disk I/O as background work. A fetch
+//! alternates between them piece by piece, so network threads never block on a disk.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -29,11 +29,11 @@ pub(crate) struct Fetcher {
     service: Arc<Service>,
     caller: Caller,
     state: Mutex<State>,
-    /// Something is to be asked for, or the end is near.
+    /// Signalled when a transfer is ready or the server is stopping.
     work: Condvar,
-    /// Fetches at once for each disk.
+    /// Maximum concurrent fetches per disk.
     limit: usize,
-    /// Bytes per second that this server's configuration allows; 0 for any number.
+    /// The locally configured limit in bytes per second; 0 for unlimited.
     own_limit: u64,
     pace: Mutex<Pace>,
 }
@@ -41,31 +41,32 @@ pub(crate) struct Fetcher {
 #[derive(Debug)]
 struct State {
     queue: FetchQueue<pb::CopyChunk>,
-    /// Those whose source is to be asked for the next piece.
+    /// Transfers ready to request their next piece.
     ready: VecDeque<Transfer>,
     stopping: bool,
 }
 
-/// A fetch under way.
+/// A fetch in progress.
 #[derive(Debug)]
 struct Transfer {
     fetch: Fetch,
-    /// In whose lane it is counted.
+    /// The lane in which it is counted.
     disk: usize,
-    /// To sources and targets, by their addresses, once they were asked.
+    /// Connections to sources and targets by address, opened on first use.
     streams: BTreeMap<String, FrameStream>,
-    /// The copy here has its place; only deliveries are left.
+    /// The local copy is published; only deliveries remain.
     is_whole: bool,
 }
 
-/// What a source has answered.
+/// A reply from a source.
 struct Piece {
     reply: pb::ReadChunkReply,
     bytes: Buffer,
 }
 
 impl Fetcher {
-    /// Up to `limit` fetches at once for each disk, one where clients are at work, with so many bytes per second in all; 0 for any number.
+    /// Creates a fetcher that runs up to `limit` fetches per disk, or one while clients are active, at `bytes_per_s` in
+    /// total (0 for unlimited).
     pub(crate) fn new(service: Arc<Service>, caller: Caller, limit: usize, bytes_per_s: u64) -> Arc<Self> {
         let queue = FetchQueue::new(service.pools.len());
         let state = State { queue, ready: VecDeque::new(), stopping: false };
@@ -80,14 +81,14 @@ impl Fetcher {
         })
     }
 
-    /// The leader allows this. Of its limit and this server's own the lower one counts.
+    /// Applies the leader's limit, or the local one if that is lower.
     pub(crate) fn allow(&self, told: Allowed) {
         let limits = [self.own_limit, told.bytes_per_s].into_iter().filter(|limit| *limit > 0);
         let allowed = Allowed { bytes_per_s: limits.min().unwrap_or(0), ..told };
         self.lock_pace().allow(allowed);
     }
 
-    /// Takes an order. Never waits. One that finds no room is dropped: the leader gives it again.
+    /// Queues a command without blocking. If the queue is full it is dropped, and the leader resends it.
     pub(crate) fn order(self: &Arc<Self>, part: Part, order: pb::CopyChunk) {
         let disk = self.service.store.disk_for_whole(part).unwrap_or_default();
         let awaited = order.awaited;
@@ -97,7 +98,7 @@ impl Fetcher {
         self.start_some();
     }
 
-    /// Asks sources until [`Self::stop`]: what a network thread does.
+    /// Runs a network thread until [`Self::stop`].
     pub(crate) fn work(self: &Arc<Self>) {
         loop {
             let idle = |state: &mut State| state.ready.is_empty() && !state.stopping;
@@ -112,7 +113,7 @@ impl Fetcher {
         }
     }
 
-    /// Ends the network threads, after the piece at hand.
+    /// Stops the network threads after their current piece.
     pub(crate) fn stop(&self) {
         let mut state = self.lock();
         state.stopping = true;
@@ -121,13 +122,13 @@ impl Fetcher {
         self.work.notify_all();
     }
 
-    /// Lets go of what was under way, once the threads of the disks have ended.
+    /// Drops unfinished transfers. Call after the disk threads have stopped.
     pub(crate) fn clear(&self) {
         let ready = std::mem::take(&mut self.lock().ready);
         drop(ready);
     }
 
-    /// Begins what has its turn.
+    /// Starts queued fetches up to the limit.
     fn start_some(self: &Arc<Self>) {
         let limit = {
             let (pace, clients) = (self.lock_pace(), self.service.clients.sums());
@@ -161,7 +162,7 @@ impl Fetcher {
         });
     }
 
-    /// Sends what is made for others, asks for the next piece and hands it to the disk.
+    /// Sends pending deliveries, reads the next piece and passes it to the disk.
     fn ask(self: &Arc<Self>, mut transfer: Transfer) {
         deliver(&mut transfer, &self.caller);
         if transfer.is_whole {
@@ -190,13 +191,13 @@ impl Fetcher {
                     return self.go_on(transfer);
                 }
                 let error = transfer.fetch.source_failed(error);
-                // Its files are removed there.
+                // The disk's threads remove the files.
                 self.on_disk(transfer, move |this, transfer| this.end(transfer, Err(error)));
             }
         }
     }
 
-    /// Nobody rests while writers wait for the copy.
+    /// Sleeps as the throttle requires, unless writers are waiting for the copy.
     fn rest_after(&self, bytes: u64, awaited: bool) {
         let now = self.service.clock.monotonic();
         let clients = self.service.clients.sums();
@@ -206,7 +207,7 @@ impl Fetcher {
         }
     }
 
-    /// Has the threads of its disk do something with a transfer.
+    /// Runs a step of a transfer on its disk's threads.
     fn on_disk(
         self: &Arc<Self>,
         transfer: Transfer,
@@ -214,13 +215,13 @@ impl Fetcher {
     ) {
         let Some(pool) = self.service.pools.get(transfer.disk) else { return };
         let this = Arc::clone(self);
-        // Let in by its lane. A pool that has stopped drops it, which ends the fetch.
+        // The lane has already admitted the job. A stopped pool drops it, which ends the fetch.
         if let Err(error) = pool.continue_background(move || act(&this, transfer)) {
             tracing::debug!(%error, "a fetch ends with the server");
         }
     }
 
-    /// The source is to be asked for the next piece.
+    /// Queues the transfer to request its next piece.
     fn go_on(&self, transfer: Transfer) {
         self.lock().ready.push_back(transfer);
         self.work.notify_one();

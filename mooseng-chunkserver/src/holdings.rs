@@ -1,7 +1,7 @@
-//! The directories that this server holds for itself, and what an administrator has said of each disk, kept over starts.
+//! Locks the server's directories and persists the administrative state of each disk.
 //!
-//! It is kept in the server's own directory, by the number that each disk has: a removed disk cannot say that it is one, and an empty
-//! mount point must not be taken for a new disk.
+//! The states are stored in the server's own directory, keyed by disk id: a removed disk cannot record its own removal,
+//! and an empty mount point must not be mistaken for a new disk.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ const WORDS: [(DiskState, &str); 4] = [
     (DiskState::Removed, "removed"),
 ];
 
-/// What was said of a disk.
+/// The recorded state of a disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Said {
     disk: ClusterId,
@@ -43,15 +43,15 @@ pub(crate) struct Holdings {
 
 #[derive(Debug)]
 struct Held {
-    /// With the lock of the server's own directory; `None` once the server has stopped.
+    /// Holds the lock on the server's own directory; `None` once the server has stopped.
     identity: Option<Identity>,
-    /// Of disks that are in full use nothing is noted.
+    /// Read-write disks have no record.
     said: Vec<Said>,
     locks: Vec<(PathBuf, DirLock)>,
 }
 
 impl Holdings {
-    /// Takes the directories of all disks but those that were removed. `data` is the server's own directory.
+    /// Locks the directories of all disks except removed ones. `data` is the server's own directory.
     pub(crate) fn take(
         identity: Identity,
         disk: Arc<dyn Disk>,
@@ -65,7 +65,7 @@ impl Holdings {
         for root in roots {
             let number = disk_number(&*disk, root);
             let removed = |it: &&Said| it.state == DiskState::Removed && it.root == *root;
-            // Another disk with a number of its own is no empty mount point.
+            // A disk with a different id is a replacement, not an empty mount point.
             if said.iter().filter(removed).any(|it| number.is_none_or(|number| number == it.disk)) {
                 states.push(DiskState::Removed);
                 continue;
@@ -78,9 +78,9 @@ impl Holdings {
         Ok((Self { disk, path, held }, states))
     }
 
-    /// Takes the directory of a disk that was removed, or has failed, and may be another one now.
+    /// Locks the directory of a removed or failed disk, which may have been replaced.
     pub(crate) fn claim(&self, entropy: &dyn Entropy, root: &Path) -> Result<(), StartError> {
-        // A directory that is not there is made only at a start.
+        // A missing directory is created only at startup.
         self.disk.list(root).map_err(|error| {
             StartError::named(format!("{}: {error}: mount the disk there first", root.display()))
         })?;
@@ -92,19 +92,19 @@ impl Holdings {
         Ok(())
     }
 
-    /// Lets go of a disk's directory, so that it can be unmounted.
+    /// Unlocks a disk's directory so that it can be unmounted.
     pub(crate) fn let_go(&self, root: &Path) {
         self.lock().locks.retain(|(other, _)| other != root);
     }
 
-    /// Lets go of all directories: the server has stopped.
+    /// Unlocks all directories after the server has stopped.
     pub(crate) fn let_go_of_all(&self) {
         let mut held = self.lock();
         held.locks.clear();
         held.identity = None;
     }
 
-    /// Notes, durably, what was said of the disk in `root`.
+    /// Durably records the state of the disk at `root`.
     pub(crate) fn note(&self, root: &Path, state: DiskState) -> io::Result<()> {
         if root.to_str().is_none_or(|root| root.contains('\n')) {
             return Err(io::Error::other("the directory's name is not one line of UTF-8"));
@@ -115,7 +115,7 @@ impl Holdings {
         let mut said = held.said.clone();
         said.retain(|it| it.root != root && Some(it.disk) != number);
         if state != DiskState::ReadWrite {
-            // A disk that has failed may not tell its number any more; none has this one.
+            // A failed disk's id may be unreadable; no disk has the zero id.
             let disk = number.unwrap_or(ClusterId::from_bytes([0; 16]));
             said.push(Said { disk, state, root: root.to_owned() });
         }

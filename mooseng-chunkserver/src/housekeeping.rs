@@ -1,5 +1,6 @@
-//! What is done by itself, every second: whether the disks are there and how much room they have, what goes from quarantine, copies
-//! to check and to make clean, copies that should be on an emptier disk, idle connections, memory to give back. Whatever may wait for a disk is done by that disk's threads.
+//! Runs periodic tasks every second: probing disks and their free space, purging the quarantine, scrubbing, marking
+//! idle copies clean, balancing disks, closing idle connections and releasing memory. Anything that may block on a disk
+//! runs on that disk's threads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,27 +13,27 @@ use crate::store::Balance;
 
 /// Time between two rounds.
 const ROUND: Duration = Duration::from_secs(1);
-/// Rounds between two looks whether the copies of a disk are to be listed anew.
+/// Rounds between checks whether a disk's catalogue needs rewriting.
 const ROUNDS_PER_LIST: u64 = 600;
-/// Ranges of chunks that have changed by then.
+/// Changed chunk ranges that trigger the rewrite.
 const RANGES_CHANGED_MIN: usize = 8;
-/// A copy that was not written for this long is made clean.
+/// A copy is marked clean after this long without a write.
 const IDLE: Duration = Duration::from_secs(10);
 /// The same while more copies are open than the descriptor limit allows: only a clean copy can be closed.
 const IDLE_UNDER_PRESSURE: Duration = Duration::from_millis(100);
 
-/// What goes on at a disk; one that hangs is not asked again.
+/// Tasks in progress on a disk, so that a hung disk gets no duplicates.
 #[derive(Debug, Default)]
 struct Going {
     looking: Arc<AtomicBool>,
     tidying: Arc<AtomicBool>,
 }
 
-/// Keeps house until the end is near.
+/// Runs housekeeping until shutdown.
 pub(crate) fn keep_house(service: &Arc<Service>, connections: &Connections, events: &CopyEvents) {
     let going: Vec<Going> = service.pools.iter().map(|_| Going::default()).collect();
     let mut balance = Balance::default();
-    // After an end that was not in order there may be no list: soon, but not while everything begins.
+    // After an unclean shutdown the catalogue may be missing. Write it soon, but not during startup.
     for round in (ROUNDS_PER_LIST - 30).. {
         if events.stopping() {
             return;
@@ -57,7 +58,7 @@ pub(crate) fn keep_house(service: &Arc<Service>, connections: &Connections, even
     }
 }
 
-/// Looks whether a disk is there, and what is to go from it.
+/// Probes a disk and purges its expired files.
 fn look_after(service: &Arc<Service>, number: usize, going: &Going) {
     let (Some(disk), Some(pool)) = (service.store.disks().get(number), service.pools.get(number)) else {
         return;
@@ -88,7 +89,7 @@ fn look_after(service: &Arc<Service>, number: usize, going: &Going) {
     }
 }
 
-/// Has the copies of a disk listed for the next start, if much has changed since they were.
+/// Queues a rewrite of a disk's catalogue if enough has changed.
 fn list_anew(service: &Arc<Service>, number: usize) {
     let (Some(disk), Some(pool)) = (service.store.disks().get(number), service.pools.get(number)) else {
         return;
@@ -100,7 +101,7 @@ fn list_anew(service: &Arc<Service>, number: usize) {
     }
 }
 
-/// Has what is to be checked on a disk read by its threads, if they are not at it.
+/// Starts verification and scrubbing on a disk's threads unless already running.
 pub(crate) fn keep_on(service: &Arc<Service>, number: usize) {
     let (Some(keeper), Some(pool)) = (service.keepers.get(number), service.pools.get(number)) else { return };
     if !keeper.begin() {
@@ -112,7 +113,7 @@ pub(crate) fn keep_on(service: &Arc<Service>, number: usize) {
     }
 }
 
-/// Checks a piece, and queues the next one behind whatever waits.
+/// Verifies one piece and queues the next behind other waiting work.
 fn check_piece(service: &Arc<Service>, number: usize) {
     let (Some(keeper), Some(pool)) = (service.keepers.get(number), service.pools.get(number)) else { return };
     let more = keeper.step(&service.store, &service.events, service.now());

@@ -1,5 +1,5 @@
-//! Who this server is, and whose its disks are: written once, checked at every start, so that two servers or two
-//! clusters never share a disk.
+//! Stores the identity of the server and the ownership of its disks. Both are written once and checked at every start,
+//! so that two servers or clusters never share a disk.
 
 mod legacy;
 
@@ -12,14 +12,14 @@ use mooseng_types::ClusterId;
 
 use crate::start::StartError;
 
-/// A random number of 16 bytes that a server keeps for good; printed like a cluster's id.
+/// A server's permanent random 16-byte id, printed like a cluster id.
 pub(crate) type ServerUuid = ClusterId;
 
-/// The file in a directory of chunks that says whose it is, and which disk: a disk without it, or with another one, is
-/// not the one that was claimed.
+/// The file in a chunk directory that identifies the disk and its owner. If it is missing or different, the disk is not
+/// the one that was claimed.
 pub(crate) const IDENTITY_FILE: &str = "identity";
 
-/// Who this server is.
+/// The identity of this server.
 #[derive(Debug)]
 pub(crate) struct Identity {
     /// The server.
@@ -30,7 +30,7 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// Reads the identity in `data`, or makes it there. `configured` is the cluster of the configuration, if it names one.
+    /// Reads or creates the identity in `data`. `configured` is the cluster id from the configuration, if any.
     pub(crate) fn load(
         disk: &dyn Disk,
         entropy: &dyn Entropy,
@@ -69,7 +69,7 @@ impl Identity {
         Ok(Self { uuid, cluster, _lock: lock })
     }
 
-    /// Takes a directory of chunks: a new one is marked as this server's, another server's is refused.
+    /// Locks a chunk directory. A new one is marked as this server's; another server's is refused.
     pub(crate) fn claim_disk(
         &self,
         disk: &dyn Disk,
@@ -82,15 +82,15 @@ impl Identity {
     }
 }
 
-/// The number of the disk that is marked so; `None` if it is not marked, or nobody can tell.
+/// Returns the disk's id, or `None` if the disk is unmarked or unreadable.
 pub(crate) fn disk_number(disk: &dyn Disk, root: &Path) -> Option<ClusterId> {
     let mark = disk.read_whole(&root.join(IDENTITY_FILE)).ok()?;
     let line = std::str::from_utf8(&mark).ok()?.lines().find_map(|line| line.strip_prefix("disk "))?;
     ClusterId::parse(line)
 }
 
-/// Marks a new directory of chunks with its cluster, its server and a number of its own; one that is marked already must
-/// belong to both.
+/// Marks a new chunk directory with its cluster, its server and a new disk id. An existing mark must match the cluster
+/// and the server.
 pub(crate) fn mark_disk(
     disk: &dyn Disk,
     entropy: &dyn Entropy,
@@ -110,7 +110,7 @@ pub(crate) fn mark_disk(
     let shown = root.display();
     match disk.read_whole(&path) {
         Ok(found) if found.starts_with(mine.as_bytes()) => Ok(()),
-        // Release 113c388 gave a disk no number. Adding it ends the conversion.
+        // Release 113c388 wrote no disk id. Adding one completes the conversion.
         Ok(found) if found == owner.as_bytes() => {
             tracing::info!(disk = %shown, "converting the disk from the format of release 113c388");
             legacy::convert_sidecars(disk, root).map_err(StartError::io(&format!("convert {shown}")))?;

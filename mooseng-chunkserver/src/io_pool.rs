@@ -1,10 +1,10 @@
-//! The threads of one disk. Each disk has its own, so that one that hangs holds up nothing of the others.
+//! The I/O thread pool of one disk. Each disk has its own, so a hung disk does not block the others.
 //!
-//! Ordered work of one copy is done one piece at a time, in the order in which it came: a chain's copies stay alike
-//! only if every server applies the writes in the same order. Everything else is done as threads are free.
+//! Ordered jobs for one copy run one at a time in arrival order, because the copies in a chain stay identical only if
+//! every server applies writes in the same order. Other jobs run on any free thread.
 //!
-//! Background work comes after that of clients ([`Turns`]), and never has more than half of the threads: a piece of it that takes
-//! long, a sync for example, leaves the others to clients.
+//! Background jobs have lower priority than client jobs ([`Turns`]) and use at most half of the threads, so a slow one,
+//! such as a sync, leaves threads for clients.
 
 mod turns;
 
@@ -18,14 +18,14 @@ use mooseng_types::Part;
 use mooseng_env::BufferPool;
 use turns::{Class, Turns};
 
-/// Work that may wait for one disk. With more, whoever brings it waits: that slows down one connection.
+/// Maximum number of queued jobs per disk. Beyond it the submitter blocks, which slows down one connection.
 const QUEUE_MAX: usize = 1024;
-/// Background work that may wait for one disk; more is refused.
+/// Maximum number of queued background jobs per disk; more are refused.
 const BACKGROUND_MAX: usize = 1024;
-/// Payloads on their way to one disk, in bytes.
+/// Budget for write payloads queued for one disk, in bytes.
 const WRITE_BUDGET_BYTES: usize = 96 << 20;
-/// Bytes read from one disk and not yet sent. Not the same budget: a thread that waits for a buffer to read into must
-/// not depend on work that waits for that thread.
+/// Budget for bytes read from one disk and not yet sent. It is separate so that a thread waiting for a read buffer
+/// never depends on jobs queued behind it.
 const READ_BUDGET_BYTES: usize = 256 << 20;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -40,9 +40,9 @@ pub(crate) struct NotQueued;
 pub(crate) struct IoPool {
     shared: Arc<Shared>,
     threads: Threads,
-    /// For payloads on their way to the disk.
+    /// Buffers for write payloads.
     pub(crate) write_buffers: Arc<BufferPool>,
-    /// For bytes on their way from the disk.
+    /// Buffers for read data.
     pub(crate) read_buffers: Arc<BufferPool>,
 }
 
@@ -56,12 +56,12 @@ struct Shared {
 #[derive(Default)]
 struct Queue {
     ready: VecDeque<Ready>,
-    /// Ordered work by copy; one that is here is either in `ready` or being worked on, never both.
+    /// Ordered jobs by copy. A copy listed here is either in `ready` or running, never both.
     ordered: HashMap<Part, VecDeque<Job>>,
     waiting: usize,
     background: VecDeque<Job>,
     background_at_work: usize,
-    /// How many pieces of background work may be at work at once.
+    /// Maximum number of concurrent background jobs.
     background_threads: usize,
     turns: Turns,
     stopping: bool,
@@ -95,7 +95,7 @@ impl IoPool {
         Ok(pool)
     }
 
-    /// Queues work; waits while the queue is full. Work of a copy is done in order.
+    /// Queues a job, blocking while the queue is full. Jobs for one copy run in order.
     pub(crate) fn submit(
         &self,
         part: Option<Part>,
@@ -106,7 +106,7 @@ impl IoPool {
         self.shared.add(queue.unwrap_or_else(PoisonError::into_inner), part, Box::new(job))
     }
 
-    /// Queues work if there is room for it now.
+    /// Queues a job unless the queue is full.
     pub(crate) fn try_submit(
         &self,
         part: Option<Part>,
@@ -119,7 +119,7 @@ impl IoPool {
         self.shared.add(queue, part, Box::new(job))
     }
 
-    /// Queues background work if there is room for it now.
+    /// Queues a background job unless the queue is full.
     pub(crate) fn submit_background(&self, job: impl FnOnce() + Send + 'static) -> Result<(), NotQueued> {
         let queue = self.shared.lock();
         if queue.background.len() >= BACKGROUND_MAX {
@@ -128,13 +128,13 @@ impl IoPool {
         self.shared.add_background(queue, Box::new(job))
     }
 
-    /// Queues the next piece of background work that was let in before. Whoever lets it in sees to it that there is little of it,
-    /// so it is refused only by a pool that has stopped.
+    /// Queues the next step of an already admitted background task. The caller bounds the number of such tasks, so only
+    /// a stopped pool refuses it.
     pub(crate) fn continue_background(&self, job: impl FnOnce() + Send + 'static) -> Result<(), NotQueued> {
         self.shared.add_background(self.shared.lock(), Box::new(job))
     }
 
-    /// Does what is queued, takes nothing more, and ends the threads.
+    /// Refuses new jobs, finishes the queued ones and joins the threads.
     pub(crate) fn stop(&self) {
         self.shared.lock().stopping = true;
         self.shared.work.notify_all();
@@ -171,7 +171,7 @@ impl Shared {
 
     fn add_background(&self, mut queue: MutexGuard<'_, Queue>, job: Job) -> Result<(), NotQueued> {
         if queue.stopping {
-            // What goes with the job may take its time.
+            // Dropping the job may be slow, so release the lock first.
             drop(queue);
             return Err(NotQueued);
         }
@@ -194,7 +194,7 @@ impl Shared {
             };
         }
         drop(queue);
-        // The others may wait for the work that this one has just done away with.
+        // Other threads may be waiting for the queue that this one has just emptied.
         self.work.notify_all();
     }
 
@@ -243,7 +243,7 @@ impl Queue {
         !self.background.is_empty() && self.background_at_work < self.background_threads
     }
 
-    /// Whether the threads end: nothing is left, and nothing more comes.
+    /// Whether the threads should exit: the pool is stopping and its queues are empty.
     fn is_over(&self) -> bool {
         self.stopping && self.waiting == 0 && self.background.is_empty()
     }
@@ -321,7 +321,7 @@ mod tests {
         assert_eq!(pool.submit_background(|| ()), Err(NotQueued));
         let (again, more) = (Arc::clone(&pool), started.clone());
         pool.continue_background(move || {
-            // A piece that goes on while the pool is stopping does not.
+            // A continuation is refused while the pool is stopping.
             assert_eq!(again.continue_background(|| ()), Err(NotQueued));
             more.send(()).unwrap();
         })

@@ -1,5 +1,5 @@
-//! What is read of a disk to check it, a piece at a time: first the copies that the leader wants verified, then the pass over all.
-//! Whoever has threads calls [`Keeper::step`] where it may wait for the disk, as long as there is more to do.
+//! Verifies a disk's copies piece by piece: first those that the leader asked for, then the scrub pass. The runtime
+//! calls [`Keeper::step`] on a thread that may block on the disk, until no work remains.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,19 +14,19 @@ use crate::scrub::{Next, Progress, Scrub};
 use crate::scrub_file;
 use crate::store::{Checked, ChunkDisk, Store, StoreError, Verification};
 
-/// Copies of a disk that wait to be verified; the leader orders again what finds no room.
+/// Maximum number of queued verifications per disk; the leader resends those that are dropped.
 const ORDERS_MAX: usize = 10_000;
-/// Copies of a pass that are looked up at once.
+/// Copies listed at once during a scrub pass.
 const LISTED: usize = 1024;
-/// The file on a disk that says how far the pass over it is.
+/// The file on each disk that holds the scrub checkpoint.
 const NOTE: &str = "scrub";
 
-/// The keepers of all disks, in the order of the store's.
+/// The scrubbers of all disks, in store order.
 #[derive(Debug, Default)]
 pub(crate) struct Keepers(Vec<Keeper>);
 
 impl Keepers {
-    /// Keepers that make a pass in `period`, if there is one, and go on where an earlier process has stopped.
+    /// Creates scrubbers that complete a pass per `period`, if set, resuming from their checkpoints.
     pub(crate) fn new(store: &Store, period: Option<Duration>) -> Self {
         let keeper =
             |(number, disk): (usize, &Arc<ChunkDisk>)| Keeper::new(number, Scrub::new(period, noted(disk)));
@@ -42,7 +42,7 @@ impl Keepers {
     }
 }
 
-/// How far an earlier process was.
+/// Reads the scrub checkpoint.
 fn noted(disk: &ChunkDisk) -> Progress {
     let noted = if disk.failed() { None } else { disk.read_note(NOTE) };
     let progress = noted.map_or(Some(Progress::default()), |bytes| scrub_file::decode(&bytes));
@@ -52,25 +52,25 @@ fn noted(disk: &ChunkDisk) -> Progress {
     progress.unwrap_or_default()
 }
 
-/// What is read of one disk.
+/// The scrubber of one disk.
 #[derive(Debug)]
 pub(crate) struct Keeper {
     disk: usize,
     state: Mutex<State>,
-    /// Somebody calls [`Keeper::step`] until there is nothing more to do.
+    /// Whether a thread is calling [`Keeper::step`] until no work remains.
     at_work: AtomicBool,
 }
 
 #[derive(Debug)]
 struct State {
-    /// What the leader wants verified.
+    /// Copies that the leader asked to verify.
     orders: BTreeSet<Part>,
     ordered: Option<Verification>,
     scrub: Scrub,
     scrubbed: Option<Verification>,
 }
 
-/// What a step does, without the lock.
+/// The work of one step, done without the lock.
 enum Work {
     Ordered(Verification),
     Scrubbed(Verification),
@@ -78,7 +78,7 @@ enum Work {
     Nothing,
 }
 
-/// Too many copies wait to be verified.
+/// The verification queue is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("too many copies wait to be verified")]
 pub(crate) struct TooMany;
@@ -89,7 +89,7 @@ impl Keeper {
         Self { disk, state: Mutex::new(state), at_work: AtomicBool::new(false) }
     }
 
-    /// Wants a copy of this disk verified.
+    /// Queues a copy on this disk for verification.
     pub(crate) fn order(&self, part: Part) -> Result<(), TooMany> {
         let mut state = self.lock();
         if state.ordered.as_ref().is_some_and(|at_work| at_work.part() == part) {
@@ -102,44 +102,44 @@ impl Keeper {
         Ok(())
     }
 
-    /// Another disk may be in the place of the one that was here: goes on where its own pass has stopped.
+    /// Reloads the checkpoint, because the disk may have been replaced.
     pub(crate) fn begin_anew(&self, disk: &ChunkDisk) {
         let progress = noted(disk);
         let mut state = self.lock();
         state.scrub = state.scrub.of_another(progress);
     }
 
-    /// How far the pass is.
+    /// Returns the progress of the scrub pass.
     pub(crate) fn progress(&self) -> Progress {
         self.lock().scrub.progress()
     }
 
-    /// The time of a pass in seconds; 0: there are none.
+    /// Returns the scrub period in seconds; 0 if scrubbing is disabled.
     pub(crate) fn period_s(&self) -> u64 {
         self.lock().scrub.period().map_or(0, |period| period.as_secs())
     }
 
-    /// Whether there are no passes over the disk at all.
+    /// Whether scrubbing is disabled.
     pub(crate) fn is_off(&self) -> bool {
         self.lock().scrub.is_off()
     }
 
-    /// Changes what becomes of the passes.
+    /// Applies a change to the scrub schedule.
     pub(crate) fn direct(&self, change: impl FnOnce(&mut Scrub)) {
         change(&mut self.lock().scrub);
     }
 
-    /// Whether the caller is the one to call [`Self::step`] from now on, until [`Self::rest`].
+    /// Claims the right to call [`Self::step`] until [`Self::rest`]. Returns `false` if it is already taken.
     pub(crate) fn begin(&self) -> bool {
         !self.at_work.swap(true, Ordering::AcqRel)
     }
 
-    /// Ends what [`Self::begin`] has begun.
+    /// Releases the claim made by [`Self::begin`].
     pub(crate) fn rest(&self) {
         self.at_work.store(false, Ordering::Release);
     }
 
-    /// Does one piece of what is to be done; whether there may be more to do at once.
+    /// Does one piece of work. Returns whether more may be ready.
     pub(crate) fn step(&self, store: &Store, events: &CopyEvents, now: Now) -> bool {
         if store.disks().get(self.disk).is_none_or(|disk| disk.failed()) {
             return false;
@@ -198,7 +198,7 @@ impl Keeper {
             Ok(checked) => verification.tell(checked),
             Err(error) => {
                 tracing::warn!(%error, "copy not verified");
-                // Of those that were lost before, the leader may not know.
+                // The leader may not know about a copy that was lost earlier.
                 if matches!(error, StoreError::NotFound { .. } | StoreError::Broken { .. }) {
                     events.note(verification.part(), CopyEvent::Lost);
                 }
@@ -214,7 +214,7 @@ impl Keeper {
                 return;
             }
             Ok(checked) => {
-                // The leader compares parts by what stands for them.
+                // The leader compares shards by their sketches.
                 if !part.is_whole() {
                     verification.tell(checked);
                 }
@@ -228,7 +228,7 @@ impl Keeper {
         self.lock().scrub.read(now, part, damaged);
     }
 
-    /// Notes on the disk how far the pass is, if that is due.
+    /// Writes the scrub checkpoint if one is due.
     pub(crate) fn save(&self, store: &Store, now: Duration, stopping: bool) {
         let Some(disk) = store.disks().get(self.disk).filter(|disk| !disk.failed()) else { return };
         let due = self.lock().scrub.save_due(now, stopping);

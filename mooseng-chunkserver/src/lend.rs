@@ -1,5 +1,5 @@
-//! A copy is lent to a reader on the same machine: it gets the copy's file, to be read only, and the checksums, and reads without this
-//! server. Bytes that are written meanwhile do not match for it, and it asks the server again.
+//! Serves short-circuit reads. A reader on the same machine receives a read-only descriptor and the checksums of a
+//! copy, and reads it directly. Data written later fails those checksums, and the reader asks the server again.
 
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::completion::fault;
 use crate::request::{Tokens, decode};
 use crate::store::{Chunk, Store, StoreError};
 
-/// A copy that is to be lent.
+/// A request for a short-circuit descriptor.
 #[derive(Debug)]
 pub(crate) struct Lend {
     pub(crate) chunk: Arc<Chunk>,
@@ -26,7 +26,7 @@ pub(crate) struct Lend {
 }
 
 impl Lend {
-    /// What a request asks for, with its token checked; `None`: it is another request.
+    /// Decodes the request and checks its token. Returns `None` for other request kinds.
     pub(crate) fn admit(
         kind: u16,
         body: &Bytes,
@@ -54,7 +54,7 @@ impl Lend {
         Ok(Self { chunk, oldest, whole: it.whole, mailbox: it.mailbox })
     }
 
-    /// Sends the file, and says what belongs to it.
+    /// Sends the descriptor and returns the copy's version, length and checksums.
     pub(crate) fn perform(&self, now: Duration) -> Result<pb::LendCopyReply, CallError> {
         let lent = self.chunk.lend(now, self.oldest, self.whole)?;
         if let Err(error) = handover::send(lent.file.as_fd(), &self.mailbox) {

@@ -1,12 +1,13 @@
 //! The MooseNG chunkserver: chunk store, write chain, zero-copy reads.
 //!
-//! In reading order: what decides, without sockets, threads and clocks: [`Request`] (`request.rs`, what a request means),
-//! [`Completion`] and [`blame`] (`completion.rs`, what a request comes to that passes several servers), `store.rs` (what is
-//! on the disks), [`Talk`] (`talk.rs`, what the masters hear), `order.rs` (what they order), `fetch.rs` (a copy that is
-//! fetched), `erasure.rs`, `erasure_storage.rs` and `patch.rs` (parts, what they are made of, and what was written over them), `pace.rs` (how fast), `placement.rs` (to which disk), `keeper.rs` (what is read to be checked), `admin.rs` (what an
-//! administrator asks) and `disk_admin.rs` (what he says of disks). [`ChunkEngine`] is all of it in one hand, for the simulator. Then what carries it out: [`Config`], [`run`] (`start.rs`, the program),
-//! [`ChunkServer`] (`server.rs`, how it is put together), `connection.rs`, `outbox.rs`, `write_chain.rs` (servers behind
-//! this one), `master_link.rs`, `orders.rs`, `fetcher.rs` and `housekeeping.rs`.
+//! In reading order, first the logic, which uses no sockets, threads or clocks: [`Request`] (`request.rs`, request
+//! semantics), [`Completion`] and [`blame`] (`completion.rs`, results of chained requests), `store.rs` (on-disk state),
+//! [`Talk`] (`talk.rs`, reports to the masters), `order.rs` (their commands), `fetch.rs` (fetching a copy),
+//! `erasure.rs`, `erasure_storage.rs` and `patch.rs` (shards and patches), `pace.rs` (repair throttle), `placement.rs`
+//! (disk choice), `keeper.rs` (scrubber), `admin.rs` and `disk_admin.rs` (admin requests). [`ChunkEngine`] combines
+//! these for the simulator. Then the runtime: [`Config`], [`run`] (`start.rs`, the program), [`ChunkServer`]
+//! (`server.rs`, assembly), `connection.rs`, `outbox.rs`, `write_chain.rs` (downstream servers), `master_link.rs`,
+//! `orders.rs`, `fetcher.rs` and `housekeeping.rs`.
 
 mod admin;
 mod client_times;
@@ -59,7 +60,7 @@ pub use request::{Request, Tokens};
 pub use server::ChunkServer;
 pub use start::{StartError, run};
 pub use store::StoreError;
-/// Open to the fuzz target of this decoder, and to nobody else.
+/// Public only for this decoder's fuzz target.
 #[doc(hidden)]
 pub use store::sidecar;
 pub use talk::{Say, Talk, Teller};

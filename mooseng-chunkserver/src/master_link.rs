@@ -1,5 +1,5 @@
-//! The links to the masters: connections, threads and waiting. What is said on them is in `talk.rs`. Only the leader
-//! orders. Which masters there are the leader says; the configuration only says where to look first.
+//! Maintains the connections to the masters; the messages are built in `talk.rs`. Only the leader sends commands. The
+//! leader also supplies the list of masters, which the configuration only seeds.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,24 +16,24 @@ use crate::epoch::Epoch;
 use crate::orders::Orders;
 use crate::talk::{Say, Talk, Teller};
 
-/// Masters of a cluster, at most.
+/// Maximum number of masters in a cluster.
 const MASTERS_MAX: usize = 16;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const BACK_OFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(3));
-/// A master of another cluster will not change its mind soon.
+/// The retry delay for a master of another cluster, which will keep refusing.
 const FOREIGN_BACK_OFF: Duration = Duration::from_secs(15);
 
-/// What every link works with.
+/// State shared by all links.
 #[derive(Debug)]
 pub(crate) struct LinkContext {
     pub(crate) teller: Teller,
     pub(crate) orders: Orders,
     pub(crate) caller: Caller,
     pub(crate) heartbeat: Duration,
-    /// Those of the configuration.
+    /// The masters in the configuration.
     pub(crate) configured: BTreeSet<String>,
-    /// Those that the leader has told of last.
+    /// The masters last reported by the leader.
     pub(crate) told: Mutex<BTreeSet<String>>,
     pub(crate) epoch: Epoch,
 }
@@ -45,7 +45,7 @@ impl LinkContext {
     }
 }
 
-/// Keeps a link to every master until the end is near.
+/// Maintains a link to every master until shutdown.
 pub(crate) fn keep_links(context: &Arc<LinkContext>) {
     let threads = Threads::default();
     let mut running = BTreeSet::new();
@@ -68,7 +68,7 @@ pub(crate) fn keep_links(context: &Arc<LinkContext>) {
     threads.join();
 }
 
-/// Keeps the link to `master` until the end is near, or the master is none any more.
+/// Maintains the link to `master` until shutdown or until it leaves the group.
 fn run(context: &Arc<LinkContext>, master: &str) {
     let mut back_off = BACK_OFF.0;
     let mut said = false;
@@ -111,7 +111,7 @@ fn connect(context: &Arc<LinkContext>, master: &str) -> Result<Arc<Mux>, CallErr
     Ok(mux)
 }
 
-/// Says what is to be said until the connection ends.
+/// Sends registration, heartbeats and reports until the connection ends.
 fn talk(context: &LinkContext, mux: &Mux) -> Result<(), CallError> {
     let (mut talk, teller) = (Talk::default(), &context.teller);
     while !teller.events.stopping() {

@@ -1,7 +1,7 @@
-//! Reads a file's bytes where they lie in the page cache, without a copy (`mmap(2)`).
+//! Reads file data directly from the page cache, without copying (`mmap(2)`).
 //!
-//! A mapped page that the file cannot give, because somebody has cut the file or its disk fails, raises `SIGBUS`. The handler here puts
-//! zeros in place of the mapping and notes the fault. The reader runs to its end, and its result is dropped.
+//! Accessing a mapped page raises `SIGBUS` if the file was truncated or its disk fails. The handler replaces the
+//! mapping with zeros and records the fault. The reader runs to completion, and its result is discarded.
 #![expect(unsafe_code, reason = "a mapping, the slice over it, and the handler of its faults")]
 
 use std::ffi::{c_int, c_void};
@@ -12,13 +12,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, compiler_fence};
 
 use mooseng_env::DiskFile;
 
-/// Whether [`on_bus_error`] is in place. Without it nothing is mapped.
+/// Whether [`on_bus_error`] is installed. Without it nothing is mapped.
 static IS_GUARDED: LazyLock<bool> = LazyLock::new(install_handler);
 
 thread_local! {
     /// The mapping that this thread reads. These need neither set-up nor a destructor, so a signal handler may use them.
     static START: AtomicUsize = const { AtomicUsize::new(0) };
-    /// 0 while there is none.
+    /// 0 if there is no mapping.
     static LENGTH: AtomicUsize = const { AtomicUsize::new(0) };
     static HAS_FAULTED: AtomicBool = const { AtomicBool::new(false) };
 }
@@ -29,7 +29,7 @@ struct Mapping {
     length: usize,
 }
 
-/// As [`read_mapped`], for bytes that are in the page cache: from the disk, `pread(2)` is faster.
+/// Like [`read_mapped`], but only for data in the page cache; `pread(2)` is faster from disk.
 pub(crate) fn read_cached<T>(
     file: &dyn DiskFile,
     offset: u64,
@@ -40,10 +40,10 @@ pub(crate) fn read_cached<T>(
     read_mapped(cached, offset, length, read)
 }
 
-/// What `read` makes of `length` bytes of `file` from `offset` on, a multiple of the page size. `read` keeps the bytes on this thread, and the
-/// caller keeps this process from writing them meanwhile.
+/// Applies `read` to `length` bytes of `file` at `offset`, which must be page-aligned. `read` must access the bytes
+/// only on this thread, and the caller must keep this process from writing them meanwhile.
 ///
-/// `None` if they cannot be mapped, or the file did not give all of them: `pread(2)` then says why.
+/// Returns `None` if the range cannot be mapped or fully read; `pread(2)` then reports the error.
 fn read_mapped<T>(
     file: BorrowedFd<'_>,
     offset: u64,
@@ -56,7 +56,7 @@ fn read_mapped<T>(
     let result =
         std::hint::black_box(read(unsafe { std::slice::from_raw_parts(mapping.start.cast(), length) }));
     compiler_fence(SeqCst);
-    // Behind the end of a file, the rest of its last page reads as zeros without a fault.
+    // Past the end of a file, the rest of its last page reads as zeros without a fault.
     let size = u64::try_from(rustix::fs::fstat(file).ok()?.st_size).ok()?;
     (size >= offset + length as u64 && !HAS_FAULTED.with(|it| it.load(SeqCst))).then_some(result)
 }
@@ -67,7 +67,7 @@ impl Mapping {
             return None;
         }
         let (flags, offset) = (libc::MAP_SHARED | libc::MAP_POPULATE, offset.try_into().ok()?);
-        // SAFETY: a new mapping at an address of the kernel's choice touches nothing that there is.
+        // SAFETY: a new mapping at an address chosen by the kernel affects no existing memory.
         let start = unsafe {
             libc::mmap(std::ptr::null_mut(), length, libc::PROT_READ, flags, file.as_raw_fd(), offset)
         };
@@ -98,7 +98,7 @@ fn install_handler() -> bool {
     unsafe { libc::sigaction(libc::SIGBUS, &raw const action, std::ptr::null_mut()) == 0 }
 }
 
-/// A fault in this thread's mapping is noted. Any other ends the process, as it would without a handler.
+/// Records a fault in this thread's mapping. Any other fault terminates the process, as it would without a handler.
 extern "C" fn on_bus_error(signal: c_int, info: &libc::siginfo_t, _context: *mut c_void) {
     let (start, length) = (START.with(|it| it.load(SeqCst)), LENGTH.with(|it| it.load(SeqCst)));
     // SAFETY: the kernel fills in the address for `SIGBUS` (`sigaction(2)`).
@@ -148,7 +148,7 @@ mod tests {
         let cut_meanwhile = |mapped: &[u8]| {
             file.set_len(100).unwrap();
             let copy = std::hint::black_box(mapped.to_vec());
-            // So that only the fault tells.
+            // Restore the length so that only the fault reveals the truncation.
             file.set_len(MIB as u64).unwrap();
             copy
         };

@@ -1,5 +1,4 @@
-//! What an order of the leader means to the store: copies deleted, put into quarantine, verified, settled on. How one is fetched is in
-//! `fetch.rs`.
+//! Applies the leader's commands to the store: delete, quarantine, verify and reconcile. Fetching is in `fetch.rs`.
 
 use std::time::Duration;
 
@@ -15,26 +14,26 @@ use crate::copy_events::{CopyEvent, CopyEvents};
 use crate::keeper::Keepers;
 use crate::store::Store;
 
-/// An order, decoded.
+/// A decoded command.
 #[derive(Debug)]
 pub(crate) enum Order {
     Delete(Vec<Part>),
-    /// With the seconds that they are kept.
+    /// The copies and their retention time in seconds.
     Quarantine(Vec<Condemned>, u64),
     Verify(Vec<Part>),
     Settle(Settled),
     Copy(Part, Box<pb::CopyChunk>),
 }
 
-/// A copy that the leader has decided about.
+/// A copy that the leader wants quarantined.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Condemned {
     pub(crate) part: Part,
-    /// One that is newer is another one.
+    /// A newer version is not affected.
     pub(crate) version: ChunkVersion,
 }
 
-/// A copy that the leader has chosen, and the version that it is to take on.
+/// A copy chosen by the leader, and the version it must adopt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Settled {
     pub(crate) part: Part,
@@ -42,7 +41,7 @@ pub(crate) struct Settled {
 }
 
 impl Order {
-    /// Decodes a push of a master; `None` if it is no order.
+    /// Decodes a push from a master. Returns `None` if it is not a command.
     pub(crate) fn decode(kind: u16, body: &Bytes) -> Option<Self> {
         let decoded = match kind {
             pb::DeleteChunks::KIND => Self::decode_delete(body),
@@ -94,7 +93,7 @@ fn malformed(error: prost::DecodeError) -> CallError {
     CallError::Rejected { message: error.to_string() }
 }
 
-/// Deletes a copy. The leader hears of it, and of one that was not here at all.
+/// Deletes a copy and reports it lost, even if it was not present.
 pub(crate) fn delete(store: &Store, events: &CopyEvents, id: Part) {
     let Some(chunk) = store.find(id) else { return events.note(id, CopyEvent::Lost) };
     match chunk.delete() {
@@ -104,8 +103,8 @@ pub(crate) fn delete(store: &Store, events: &CopyEvents, id: Part) {
     store.forget_if_gone(&chunk);
 }
 
-/// Puts a copy into quarantine until this second of the wall clock. The leader hears of it, of one that was not here at all, and
-/// of one that is newer than it knew.
+/// Quarantines a copy until `until_unix_s`. The result is reported to the leader, also if the copy is missing or newer
+/// than the leader knew.
 pub(crate) fn quarantine(store: &Store, events: &CopyEvents, copy: Condemned, until_unix_s: u64) {
     let Some(chunk) = store.find(copy.part) else { return events.note(copy.part, CopyEvent::Lost) };
     if let Err(error) = chunk.quarantine(copy.version, until_unix_s) {
@@ -114,7 +113,7 @@ pub(crate) fn quarantine(store: &Store, events: &CopyEvents, copy: Condemned, un
     store.forget_if_gone(&chunk);
 }
 
-/// Has a copy take on a version. The leader hears of it, and of one that is not here at all.
+/// Makes a copy adopt a version. The result is reported to the leader, also if the copy is missing.
 pub(crate) fn settle(store: &Store, events: &CopyEvents, copy: Settled, now: Duration) {
     let Some(chunk) = store.find(copy.part) else { return events.note(copy.part, CopyEvent::Lost) };
     if let Err(error) = chunk.settle_on(now, copy.version) {
@@ -122,7 +121,8 @@ pub(crate) fn settle(store: &Store, events: &CopyEvents, copy: Settled, now: Dur
     }
 }
 
-/// Has a copy read and checked by the keeper of its disk, whose number is returned. The leader hears at once of one that is not here.
+/// Queues a copy for verification by its disk's scrubber and returns the disk index. A missing copy is reported
+/// immediately.
 pub(crate) fn verify(store: &Store, events: &CopyEvents, keepers: &Keepers, part: Part) -> Option<usize> {
     let Some(chunk) = store.find(part) else {
         events.note(part, CopyEvent::Lost);

@@ -1,5 +1,5 @@
-//! Where orders of the leader go: to the threads of the disks that they are about. Orders that find no room are dropped: they are
-//! done only when a report says so, and until then the leader gives them again.
+//! Dispatches the leader's commands to the disk threads. Commands are dropped when a queue is full; the leader resends
+//! each until a report confirms it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use crate::order::{self, Order};
 use crate::pace::Allowed;
 use crate::store::Store;
 
-/// Copies removed by one piece of work of a disk: enough to be quick, few enough to let others in between.
+/// Copies removed per disk job: enough to be fast, few enough to let other jobs interleave.
 const REMOVE_BATCH: usize = 64;
 
-/// Where orders are handed in.
+/// The command dispatcher.
 #[derive(Debug)]
 pub(crate) struct Orders {
     service: Arc<Service>,
@@ -29,19 +29,19 @@ pub(crate) struct Orders {
 }
 
 impl Orders {
-    /// Orders for this server.
+    /// Creates the dispatcher.
     pub(crate) fn new(service: Arc<Service>, fetcher: Arc<Fetcher>) -> Self {
         Self { service, fetcher }
     }
 
-    /// What holds for the whole cluster, as the leader says with each heartbeat.
+    /// Applies the cluster-wide settings from a heartbeat reply.
     pub(crate) fn hear(&self, reply: &pb::HeartbeatReply) {
         self.service.balance_percent.store(reply.balance_percent, Ordering::Relaxed);
         self.fetcher
             .allow(Allowed { bytes_per_s: reply.fetch_bytes_per_s, gives_way: reply.fetch_gives_way });
     }
 
-    /// Takes a push of a master. Never waits.
+    /// Dispatches a push from a master without blocking.
     pub(crate) fn take(&self, kind: u16, body: &Bytes) {
         match Order::decode(kind, body) {
             Some(Order::Delete(parts)) => self.by_disk(&parts, |part| *part, order::delete),
@@ -73,7 +73,7 @@ impl Orders {
         }
     }
 
-    /// Has something done about each copy by the threads of its disk. The leader hears of those that are not here.
+    /// Runs `act` for each copy on its disk's threads. Missing copies are reported lost.
     fn by_disk<T: Copy + Send + 'static>(
         &self,
         all: &[T],

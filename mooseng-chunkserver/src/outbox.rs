@@ -1,12 +1,11 @@
-//! What goes out on a connection. A reply from memory is sent by the thread that has it, as far as the socket has room for
-//! it; everything else is left to the connection's own sending thread. So a receiver that takes nothing holds up no
-//! thread that has others to serve. Requests begin here too, so here is the server's door: it counts each when it comes in
-//! and when its reply has gone.
+//! Sends the replies of a connection. An in-memory reply is sent by the thread that produced it, as far as the socket
+//! buffer allows; the connection's sender thread does the rest. A stalled receiver therefore blocks no shared thread.
+//! RPC metrics are recorded here too, when a request arrives and when its reply has been sent.
 //!
-//! A reply of `sendfile(2)` leaves the socket referring to the file's own pages: a later write would change what is still
-//! on its way. So the permit of such a read is kept until the receiver has taken the bytes: it sends its next request, or
-//! its machine has acknowledged them and had a moment ([`TAKEN_AFTER`]) to copy them. What a receiver on the same machine
-//! has not read by then may still change; its checksums tell it, and it asks again to have the read verified here.
+//! After `sendfile(2)` the socket still references the file's pages, so a later write would change data in flight. The
+//! read permit is therefore held until the receiver has consumed the bytes: it sends its next request, or its machine
+//! has acknowledged them and had [`TAKEN_AFTER`] to copy them. Data that a local receiver has not read by then may
+//! still change; it detects that by checksum and retries with server-side verification.
 
 use std::collections::VecDeque;
 use std::io;
@@ -30,37 +29,37 @@ use crate::store::{FileBytes, StoreError};
 use crate::zero_copy::{Failed, send_file};
 use mooseng_env::{Buffer, BufferPool};
 
-/// Requests of one connection that may be at work at once. With more, its next one is not read.
+/// Maximum requests in flight per connection. At the limit the next request is not read.
 const IN_FLIGHT_MAX: usize = 256;
-/// Reads among them: a receiver that takes nothing holds so many buffers of a disk at most.
+/// Maximum reads among them, which bounds the disk buffers that a stalled receiver can hold.
 const READS_IN_FLIGHT_MAX: usize = 16;
-/// Zero-copy replies that wait to be sent; with more, the receiver counts as slow.
+/// Maximum queued zero-copy replies; beyond it the receiver counts as slow.
 const FILES_PENDING_MAX: usize = 4;
 /// A receiver whose machine has acknowledged the bytes has read them after this long.
 const TAKEN_AFTER: Duration = Duration::from_millis(20);
-/// A receiver that has not taken its bytes after this long holds up no writer any more.
+/// A receiver that has not consumed its bytes after this long no longer blocks writers.
 const TAKEN_AT_LATEST: Duration = Duration::from_secs(5);
-/// Replies that wait to be taken.
+/// Maximum number of sent but unconsumed replies.
 const UNTAKEN_MAX: usize = 256;
 
 /// The sending side of a connection.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     state: Mutex<State>,
-    /// A request has ended, or nobody sends any more.
+    /// Signalled when a request ends or sending stops.
     ended: Signal,
     /// The sending thread has something to do.
     to_send: Signal,
-    /// The server is closing the connection. Set under the lock of `state`, while no request is at work.
+    /// The server is closing the connection. Set under the lock of `state`, while no request is in flight.
     retired: AtomicBool,
     writer: Mutex<FrameWriter>,
     door: Arc<Door>,
     clock: Arc<dyn Clock>,
-    /// Where it is noted how long clients wait, and who is served here.
+    /// The client latency counters, and the peer's role.
     clients: (Arc<ClientTimes>, Role),
 }
 
-/// A request at work. It is to be answered once.
+/// A request in flight. It must get exactly one reply.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Asked {
     header: Header,
@@ -70,7 +69,7 @@ pub(crate) struct Asked {
 #[derive(Debug, Default)]
 struct State {
     pending: VecDeque<(Asked, Reply)>,
-    /// Somebody is sending, and will look at `pending` before ending.
+    /// A thread is sending, and will check `pending` before it stops.
     busy: bool,
     broken: bool,
     closed: bool,
@@ -78,9 +77,9 @@ struct State {
     reads_in_flight: usize,
     /// When the last request ended, or the connection began.
     last_active: Duration,
-    /// Payload bytes that went out, for the order among them.
+    /// Total payload bytes sent, used as a stream position.
     sent_bytes: u64,
-    /// Sent with `sendfile`, and not known to be taken.
+    /// Replies sent with `sendfile` and not known to be consumed.
     untaken: VecDeque<Untaken>,
 }
 
@@ -88,7 +87,7 @@ struct State {
 #[derive(Debug)]
 struct Untaken {
     _bytes: FileBytes,
-    /// How many payload bytes had gone out with its last one.
+    /// The stream position of its end.
     end: u64,
     sent: Instant,
 }
@@ -102,26 +101,26 @@ pub(crate) enum Reply {
     Sync,
     /// To a truncate.
     Truncate,
-    /// To an administrator's request that has nothing to tell.
+    /// To an admin request without a result.
     Done,
-    /// To one for what is in quarantine.
+    /// To a quarantine listing.
     Quarantine(pb::ListQuarantineReply),
-    /// To one for the disks.
+    /// To a disk listing.
     Disks(pb::ListDisksReply),
-    /// To a request for a copy's file.
+    /// To a request for a short-circuit descriptor.
     Lent(pb::LendCopyReply),
-    /// To a read: this part of the buffer is the payload.
+    /// To a read: this range of the buffer is the payload.
     Read(pb::ReadChunkReply, Option<(Buffer, usize, usize)>),
-    /// The rest of such a reply, for which the socket had no room.
+    /// The remainder of a read reply that did not fit in the socket buffer.
     Rest(Buffer, Range<usize>),
     /// To a read: these bytes of a file are the payload.
     File(pb::ReadChunkReply, FileBytes),
-    /// In place of a reply.
+    /// An error reply.
     Error(pb::ErrorReply),
 }
 
 impl Outbox {
-    /// The sending side of a connection that has just begun.
+    /// Creates the sending side of a new connection.
     pub(crate) fn new(
         writer: FrameWriter,
         door: Arc<Door>,
@@ -134,7 +133,7 @@ impl Outbox {
         Self { state, ended, to_send, retired, writer, door, clock, clients }
     }
 
-    /// Notes that a request is at work; waits while too many are. Each is ended by one of the replies below.
+    /// Registers a request, blocking while too many are in flight. One of the reply methods must end it.
     pub(crate) fn begin_request(&self, header: Header) -> Asked {
         let request = Asked { header, entered: self.door.enter(header.kind, self.clock.monotonic()) };
         self.let_go_of_taken(true);
@@ -149,13 +148,13 @@ impl Outbox {
         request
     }
 
-    /// Since when no request has been at work; `None` while one is.
+    /// Returns when the connection became idle, or `None` if it is busy.
     pub(crate) fn idle_since(&self) -> Option<Duration> {
         let state = self.lock();
         (state.in_flight == 0 && !state.busy).then_some(state.last_active)
     }
 
-    /// Marks an idle connection as closing. Returns `false` if a request is at work.
+    /// Marks an idle connection as closing. Returns `false` if a request is in flight.
     pub(crate) fn retire(&self) -> bool {
         let state = self.lock();
         let is_idle = state.in_flight == 0 && !state.busy;
@@ -163,7 +162,7 @@ impl Outbox {
         is_idle
     }
 
-    /// Whether a request that has just begun came too late.
+    /// Whether the connection is closing, so that a new request must be refused.
     pub(crate) fn is_retired(&self) -> bool {
         self.retired.load(Ordering::Acquire)
     }
@@ -174,7 +173,7 @@ impl Outbox {
         drop(self.ended.wait_while(self.lock(), busy));
     }
 
-    /// Sends the reply to `request`: at once as far as the socket has room, else by the sending thread.
+    /// Sends the reply to `request`: immediately as far as the socket buffer allows, otherwise on the sender thread.
     pub(crate) fn reply(&self, request: Asked, reply: Reply) {
         let mut state = self.lock();
         if state.broken {
@@ -200,9 +199,8 @@ impl Outbox {
         self.reply(request, Reply::Error(error.to_reply()));
     }
 
-    /// Sends the bytes of a file as the payload of a reply, without a copy unless the receiver is slow: then they are
-    /// read into memory, so that no writer of the file has to wait for it. A failure of that is returned, and no reply
-    /// was sent.
+    /// Sends file data as the reply payload, zero-copy. For a slow receiver the data is read into memory instead, so
+    /// that writers of the file need not wait. If that read fails, the error is returned and no reply is sent.
     pub(crate) fn reply_with_file(
         &self,
         request: Asked,
@@ -226,7 +224,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// The sending thread: everything that may take its time goes out from here. Returns after [`Outbox::close`].
+    /// Runs the sender thread, which does all sends that may block. Returns after [`Outbox::close`].
     pub(crate) fn send_until_closed(&self) {
         loop {
             let idle = |state: &mut State| state.busy || state.pending.is_empty() && !state.closed;
@@ -251,15 +249,15 @@ impl Outbox {
         }
     }
 
-    /// Ends the permits of the replies that the receiver has taken; `asked_anew`: it has just sent a request.
+    /// Releases the permits of consumed replies. `asked_anew` means that the receiver has just sent a request.
     fn let_go_of_taken(&self, asked_anew: bool) {
         let mut state = self.lock();
         if state.untaken.is_empty() {
             return;
         }
-        // A receiver that waits for its answers and asks anew has taken all.
+        // A receiver that sends a request with none outstanding has consumed all replies.
         let all = state.broken || asked_anew && state.in_flight == 0;
-        // Nobody sends meanwhile, or it is looked at again later.
+        // If another thread is sending, the check is repeated later.
         let unsent = match self.writer.try_lock() {
             Ok(writer) if !all => writer.socket().unsent_bytes(),
             _ => u64::MAX,
@@ -278,7 +276,7 @@ impl Outbox {
             taken.extend(state.untaken.pop_front());
         }
         drop(state);
-        // The end of a permit takes the lock of its chunk.
+        // Releasing a permit takes its chunk's lock.
         drop(taken);
     }
 
@@ -288,7 +286,7 @@ impl Outbox {
         self.to_send.notify_one();
     }
 
-    /// Whether the first reply can be begun without waiting.
+    /// Whether the first reply can be started without blocking.
     fn front_is_quick(&self, state: &State) -> bool {
         match state.pending.front() {
             Some((_, Reply::File(..) | Reply::Rest(..))) | None => false,
@@ -297,7 +295,7 @@ impl Outbox {
         }
     }
 
-    /// Sends what is pending; with `only_quick`, stops before what may take its time.
+    /// Sends pending replies; with `only_quick`, stops at the first that may block.
     fn send_pending(&self, only_quick: bool) {
         loop {
             let mut state = self.lock();
@@ -321,7 +319,7 @@ impl Outbox {
         }
     }
 
-    /// Returns what is left of the reply, which has to go next.
+    /// Sends a reply. Returns its unsent remainder, which must be sent next.
     fn send(&self, request: Header, reply: Reply) -> Result<Option<Reply>, TransportError> {
         let header = answer_to(request, 0);
         let sent = match reply {
@@ -356,7 +354,7 @@ impl Outbox {
         let sent = send_file(writer.socket(), &*bytes.file, bytes.offset, length);
         let peer = writer.peer().to_owned();
         drop(writer);
-        // Half a payload cannot be taken back: after a failure the connection has to go, and the client asks again.
+        // A partial payload cannot be retracted, so a failure closes the connection and the client retries.
         let source = match sent {
             Ok(()) => {
                 self.door.moved().sent(length);
@@ -391,14 +389,14 @@ impl Outbox {
     }
 
     fn end_request(&self, mut state: MutexGuard<'_, State>, request: Asked, outcome: Outcome) {
-        // Before anybody can find that nothing is at work any more.
+        // Update the time before another thread can see the connection as idle.
         state.last_active = self.left(request, outcome);
         state.end(request);
         drop(state);
         self.ended.notify_all();
     }
 
-    /// Counts the end of a request, and returns its time.
+    /// Records the end of a request and returns the current time.
     fn left(&self, request: Asked, outcome: Outcome) -> Duration {
         let now = self.clock.monotonic();
         self.door.leave(request.entered, outcome, now);
@@ -524,7 +522,7 @@ mod tests {
             std::fs::create_dir(&root).unwrap();
             let read = outbox.begin_request(read);
             outbox.reply(read, Reply::File(pb::ReadChunkReply::default(), file_bytes(&root)));
-            // Nobody else sends in this test.
+            // No other thread sends in this test.
             outbox.lock().busy = true;
             outbox.send_pending(false);
         };
@@ -536,7 +534,7 @@ mod tests {
         assert_eq!(untaken(&outbox), 0, "it asks anew");
         let sent = Instant::now();
         send("b");
-        // All but what its machine can keep for it.
+        // Read all but what the receive buffer can hold.
         receiver.read_exact(&mut vec![0; 180_000]).unwrap();
         while untaken(&outbox) > 0 {
             outbox.let_go_of_taken(false);
@@ -565,7 +563,7 @@ mod tests {
         outbox.refuse(failed, &CallError::Unavailable { message: String::new() });
         outbox.send_pending(false);
         assert_eq!(counts(), (3, 0, 1, 0, 1));
-        // One waits to be sent when the connection turns out to be gone, one has its answer later.
+        // One reply is queued when the connection fails; another is produced afterwards.
         outbox.lock_writer().socket().shutdown(Shutdown::Both).unwrap();
         let (sent, waits) = (begin(), begin());
         outbox.lock().busy = true;

@@ -1,46 +1,47 @@
-//! How fast copies are fetched from other servers: as fast as an administrator allows, and slower while that makes clients wait. A value
-//! without threads and clocks.
+//! Throttles fetches from other servers to the configured limit, and further while they slow down clients. Uses no
+//! threads or clocks.
 //!
-//! Where there are clients, one copy comes after the other. The speed goes as that of senders on a network: half as fast when clients'
-//! requests take much longer than usual, a little faster again when they do not, and soon at full speed when there are none. What is
-//! usual is learnt when fetching is not to blame: before it begins, and while it is as slow as it gets.
+//! While clients are active, copies are fetched one at a time. The rate adapts like network congestion control: it
+//! halves when client latency is far above the baseline, grows slowly when it is not, and quickly returns to the
+//! maximum without clients. The baseline is measured when fetching cannot be the cause: before it starts, and at the
+//! minimum rate.
 
 use std::time::Duration;
 
 use crate::client_times::Times;
 use crate::token_bucket::TokenBucket;
 
-/// How often it looks at what clients' requests take.
+/// Interval between samples of client latency.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Bytes per second, below which nobody has to wait for clients: what the leader orders of a server at a time (256 MiB) comes within the
-/// minute after which he orders it of another.
+/// The minimum rate in bytes per second. At this rate the leader's batch for one server (256 MiB) arrives within the
+/// minute after which the leader reassigns it.
 const SLOWEST: u64 = 8 << 20;
-/// Requests that take less than this longer than usual harm nobody.
+/// A latency increase below this is ignored.
 const SLACK: Duration = Duration::from_millis(2);
 
-/// What an administrator allows.
+/// The administrator's limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Allowed {
-    /// Bytes per second; 0 for any number.
+    /// Bytes per second; 0 for unlimited.
     pub(crate) bytes_per_s: u64,
-    /// Fetching is slowed down while clients' requests take longer than usual.
+    /// Whether to slow down while client latency is above the baseline.
     pub(crate) gives_way: bool,
 }
 
-/// How fast copies are fetched.
+/// The fetch throttle.
 #[derive(Debug)]
 pub(crate) struct Pace {
     allowed: Allowed,
-    /// Bytes per second now; `u64::MAX` for any number.
+    /// The current rate in bytes per second; `u64::MAX` for unlimited.
     rate: u64,
     bucket: TokenBucket,
-    /// When it last looked at clients' requests, what they had taken then, and bytes fetched since.
+    /// The time of the last latency sample, its counters, and the bytes fetched since.
     looked: Duration,
     times: Times,
     fetched: u64,
-    /// Then there were clients.
+    /// Whether clients were active in the last sample.
     shared: bool,
-    /// What reads and writes take when fetching is not to blame.
+    /// The baseline read and write latency.
     usual: [Option<Duration>; 2],
 }
 
@@ -60,7 +61,7 @@ impl Pace {
         pace
     }
 
-    /// Something else is allowed, or the same as before.
+    /// Sets the limits; does nothing if they are unchanged.
     pub(crate) fn allow(&mut self, allowed: Allowed) {
         if self.allowed != allowed {
             self.allowed = allowed;
@@ -68,7 +69,7 @@ impl Pace {
         }
     }
 
-    /// Notes that bytes were fetched, and what clients' requests have taken up to now; how long to rest before more are.
+    /// Accounts for fetched bytes and the current client latency. Returns how long to sleep before fetching more.
     pub(crate) fn spend(&mut self, now: Duration, bytes: u64, times: Times) -> Duration {
         let since = now.saturating_sub(self.looked);
         if self.allowed.gives_way && since >= LOOK_EVERY {
@@ -79,7 +80,7 @@ impl Pace {
         self.bucket.spend(now, bytes)
     }
 
-    /// Whether to fetch one copy after the other: clients are at work here, and what is on its way to a disk makes their requests wait.
+    /// Whether to fetch one copy at a time, because clients are active and queued disk writes would delay them.
     pub(crate) fn has_to_share(&self, times: Times) -> bool {
         self.allowed.gives_way && (self.shared || times.since(self.times) != [None, None])
     }
@@ -100,7 +101,7 @@ impl Pace {
         let millis = u64::try_from(since.as_millis()).unwrap_or(u64::MAX).max(1);
         let measured = self.fetched.saturating_mul(1000) / millis;
         self.go_at(match took {
-            // Of a limit that was not reached the half would change nothing.
+            // Halving a limit that was not reached would have no effect.
             _ if is_slow => (self.rate.min(measured) / 2).max(SLOWEST),
             [None, None] => self.rate.saturating_mul(2),
             _ => self.rate.saturating_add(self.rate / 16),
@@ -121,10 +122,10 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
-    /// What a piece takes where nothing holds it up.
+    /// The time to fetch one piece without throttling.
     const PIECE: Duration = Duration::from_millis(2);
 
-    /// Copies that are fetched in pieces of 1 MiB, beside clients that send 200 reads per second.
+    /// Simulates fetches in pieces of 1 MiB alongside clients that send 200 reads per second.
     struct Run {
         pace: Pace,
         now: Duration,
@@ -139,7 +140,7 @@ mod tests {
             run
         }
 
-        /// Time passes in which clients' reads take so many microseconds; `None`: there are none.
+        /// Advances time with client reads of the given latency in microseconds, or none.
         fn clients(&mut self, time: Duration, took_us: Option<u64>) {
             self.now += time;
             if let Some(took_us) = took_us {
@@ -149,7 +150,8 @@ mod tests {
             }
         }
 
-        /// Fetches for so long; what a read takes depends on MiB per second. Returns these, and the mean of a read's microseconds.
+        /// Fetches for `time`, with read latency a function of MiB per second. Returns that rate and the mean read
+        /// latency in microseconds.
         fn fetch(&mut self, time: Duration, took_us: impl Fn(u64) -> Option<u64>) -> (u64, u64) {
             let (begun, before, mut pieces) = (self.now, self.times.reads, 0);
             while self.now < begun + time {
@@ -212,7 +214,7 @@ mod tests {
                     run.clients(rest + PIECE, took_us);
                     pieces += 1;
                 }
-                // What was saved up in a second may come at once.
+                // The bucket allows a burst of one second.
                 let seconds = (run.now - begun).as_secs_f64() + 1.0;
                 prop_assert!(pieces as f64 <= most as f64 * seconds + 1.0, "{pieces} in {seconds} s");
             }

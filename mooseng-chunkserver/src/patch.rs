@@ -1,13 +1,14 @@
-//! A patch laid over what is made of parts: the bytes that were written since the chunk was cut (RFC 0016). Pure.
+//! Applies a patch, the bytes written since a chunk was encoded, to data decoded from shards
+//! (`docs/design/erasure-coding.md`). Does no I/O.
 
 use mooseng_protocol::convert::{self, BadMessage};
 use mooseng_protocol::pb;
 use mooseng_types::{ByteRanges, ChunkId, Part};
 
-/// Bytes asked for at once.
+/// Bytes per read request.
 const READ_LENGTH: u32 = 256 << 10;
 
-/// A patch, and the span of the whole chunk that it is being laid over.
+/// A patch, and the span of the chunk to which it is being applied.
 #[derive(Debug)]
 pub(crate) struct Patch {
     source: pb::PatchSource,
@@ -17,15 +18,15 @@ pub(crate) struct Patch {
 
 #[derive(Debug)]
 struct Span {
-    /// Where it begins in the chunk.
+    /// The span's offset in the chunk.
     from: u32,
     bytes: Vec<u8>,
-    /// What of the patch is still to come.
+    /// The patched ranges still to fetch.
     missing: ByteRanges,
 }
 
 impl Patch {
-    /// What an order says of a patch.
+    /// Reads the patch description from a command.
     pub(crate) fn new(source: pb::PatchSource) -> Result<Self, BadMessage> {
         let patched = convert::ranges(&source.patched)?;
         if source.addresses.is_empty() {
@@ -34,7 +35,7 @@ impl Patch {
         Ok(Self { source, patched, span: None })
     }
 
-    /// Whether nothing comes behind a span that ends there, with which the parts may have ended.
+    /// Whether a span that ends at `end` is the last one.
     pub(crate) fn is_last(&self, end: u64, parts_have_ended: bool) -> bool {
         end >= self.end() && (parts_have_ended || end >= self.source.below_length.into())
     }
@@ -44,7 +45,7 @@ impl Patch {
         self.patched.last().map_or(0, |range| range.end.into())
     }
 
-    /// Begins with the next span of up to `room` bytes, of which `made` came of the parts.
+    /// Starts the next span of up to `room` bytes, with `made` decoded from the shards.
     pub(crate) fn begin(&mut self, from: u64, made: &[u8], room: u64) {
         let inside = |end: u64| end.clamp(from, from + room) - from;
         let below = usize::try_from(inside(self.source.below_length.into())).unwrap_or(usize::MAX);
@@ -56,7 +57,7 @@ impl Patch {
         self.span = Some(Span { from, bytes, missing });
     }
 
-    /// Whom to ask for the rest of the span, if anything of it is missing.
+    /// Returns the address to read from, if the span still lacks patch data.
     pub(crate) fn source(&self) -> Option<&str> {
         let is_missing = self.span.as_ref().is_some_and(|span| !span.missing.is_empty());
         self.source.addresses.first().filter(|_| is_missing).map(String::as_str)
@@ -67,12 +68,12 @@ impl Patch {
         self.source.version
     }
 
-    /// The copy that is asked.
+    /// Returns the id of the copy to read.
     pub(crate) fn part(&self) -> Part {
         Part::whole(ChunkId::from_raw(self.source.chunk))
     }
 
-    /// What to ask for.
+    /// Builds the next read request.
     pub(crate) fn request(&self) -> Option<pb::ReadChunkRequest> {
         let next = self.span.as_ref()?.missing.first()?;
         Some(pb::ReadChunkRequest {
@@ -86,7 +87,7 @@ impl Patch {
         })
     }
 
-    /// Takes in what the source has from `offset` on; `false` if it lacks what was asked for.
+    /// Applies the source's bytes at `offset`. Returns `false` if they lack the requested data.
     pub(crate) fn take(&mut self, offset: u32, piece: &[u8]) -> bool {
         let Some(span) = &mut self.span else { return false };
         let Some(next) = span.missing.first().cloned() else { return false };
@@ -100,7 +101,7 @@ impl Patch {
         true
     }
 
-    /// The span with the patch in it.
+    /// Returns the patched span.
     pub(crate) fn finish(&mut self) -> Vec<u8> {
         self.span.take().map_or_else(Vec::new, |span| span.bytes)
     }
@@ -147,7 +148,7 @@ mod tests {
                 patch.begin(whole.len() as u64, made, room as u64);
                 while let Some(ask) = patch.request() {
                     prop_assert!(patch.source().is_some());
-                    // A server may send more than was asked for, or less.
+                    // A server may send more or less than requested.
                     let from = ask.offset as usize / 7 * 7;
                     let to = (ask.offset + ask.length) as usize;
                     prop_assert!(patch.take(from as u32, &copy[from..to.min(ask.offset as usize + answer)]));

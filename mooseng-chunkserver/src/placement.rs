@@ -1,23 +1,23 @@
-//! Which disk of the server a copy goes to, and when copies go from a fuller disk to an emptier one. Pure.
+//! Chooses the disk for a copy, and decides when to move copies from fuller to emptier disks. Does no I/O.
 
 use std::cmp::Reverse;
 
 use mooseng_types::{CHUNK_SIZE, Part};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Copies that are on their way between disks at a time.
+/// Maximum number of copies moving between disks at once.
 const MOVES_MAX: u64 = 64;
 
-/// A disk that takes new copies.
+/// A disk that accepts new copies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Space {
-    /// Its place among the server's disks.
+    /// Its index among the server's disks.
     pub(crate) disk: usize,
-    /// What it is on: directories on one device fill together.
+    /// Its device; directories on one device share their free space.
     pub(crate) device: u64,
     /// Its size.
     pub(crate) total_bytes: u64,
-    /// Without what is in quarantine: that goes by itself.
+    /// Excludes the quarantine, which expires by itself.
     pub(crate) used_bytes: u64,
     /// Bytes that may still be written.
     pub(crate) room: u64,
@@ -26,19 +26,19 @@ pub(crate) struct Space {
 /// Copies that should be on another disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Surplus {
-    /// Where they are.
+    /// The source disk.
     pub(crate) disk: usize,
-    /// So many may go now.
+    /// The number of copies to move.
     pub(crate) copies: u64,
 }
 
 impl Space {
-    /// How full it is, in hundredths of a percent.
+    /// Returns the usage in hundredths of a percent.
     fn share(&self) -> u64 {
         self.share_with(0)
     }
 
-    /// How full it is with so many bytes more.
+    /// Returns the usage after adding `bytes`.
     fn share_with(&self, bytes: u64) -> u64 {
         let share = u128::from(self.used_bytes + bytes) * 10_000 / u128::from(self.total_bytes.max(1));
         u64::try_from(share).unwrap_or(u64::MAX)
@@ -49,8 +49,9 @@ impl Space {
     }
 }
 
-/// The disk for a new copy, the same one as long as rooms are as they are. Each disk gets copies in proportion to its room, so that all are
-/// written at once (weighted rendezvous hashing). One that may not have room for a whole chunk is taken only where all are so.
+/// Chooses the disk for a new copy; the choice is stable while free space is unchanged. Disks receive copies in
+/// proportion to their free space, so all are written concurrently (weighted rendezvous hashing). A disk without space
+/// for a full chunk is chosen only if no disk has that space.
 pub(crate) fn choose(part: Part, spaces: &[Space]) -> Option<usize> {
     let key = [&part.chunk().raw().to_le_bytes()[..], &[part.index()]].concat();
     let score = |space: &Space| {
@@ -62,21 +63,21 @@ pub(crate) fn choose(part: Part, spaces: &[Space]) -> Option<usize> {
     drawn.or_else(|| spaces.iter().max_by_key(|space| space.room)).map(|space| space.disk)
 }
 
-/// Where a copy goes that leaves the disk `from`: to that of the others which is the emptiest with it.
+/// Chooses the target for a copy leaving disk `from`: the other disk with the lowest usage after the move.
 pub(crate) fn beside(from: usize, spaces: &[Space]) -> Option<usize> {
     let others = spaces.iter().filter(|space| space.disk != from && space.has_room_for_a_chunk());
     others.min_by_key(|space| (space.share_with(CHUNK_SIZE), space.disk)).map(|space| space.disk)
 }
 
-/// What should go to emptier disks from the fullest that has something to give.
+/// Returns the copies to move off the fullest disk that has a surplus.
 pub(crate) fn surplus(spaces: &[Space], percent: u64) -> Option<Surplus> {
     let mut fullest_first: Vec<_> = spaces.iter().collect();
     fullest_first.sort_unstable_by_key(|space| (Reverse(space.share()), space.disk));
     fullest_first.into_iter().find_map(|from| surplus_of(from, spaces, percent))
 }
 
-/// What should go from one disk to another that is emptier by more than so many percentage points. The first is still not the emptier of
-/// the two afterwards, however long the copies are: nothing goes to and fro.
+/// Returns the copies to move from one disk to another that is emptier by more than `percent` points. The source never
+/// ends up the emptier one, whatever the copy sizes, so copies do not oscillate.
 fn surplus_of(from: &Space, spaces: &[Space], percent: u64) -> Option<Surplus> {
     let to = spaces.iter().find(|space| Some(space.disk) == beside(from.disk, spaces))?;
     if from.device == to.device || from.share() <= to.share() + percent * 100 {

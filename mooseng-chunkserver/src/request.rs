@@ -1,5 +1,5 @@
-//! What a request means: decoded, its token checked, its chunk found or given a place, and then the work on the store.
-//! No sockets, no threads, no clock: connections and the simulator go through here alike.
+//! Executes data requests: decodes them, checks the token, finds or places the chunk, and calls the store. Uses no
+//! sockets, threads or clocks, so connections and the simulator share it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +18,11 @@ use crate::erasure_storage::PartOfCopy;
 use crate::store::{Chunk, DeliveredPiece, Follows, READ_MAX, ReadAnswer, ReadRequest, Store, StoreError};
 use mooseng_env::BufferPool;
 
-/// Servers behind the first of a chain.
+/// Maximum number of servers after the first in a chain.
 const CHAIN_MAX: usize = 15;
-/// Verified tokens that are remembered for one peer: a client writes to few chunks at a time.
+/// Verified tokens cached per peer; a client writes to few chunks at a time.
 const TOKENS_KEPT: usize = 16;
-/// Checksums of the longest payload that is cut at block borders.
+/// Maximum number of checksums in a payload split at block boundaries.
 const CHECKSUMS_MAX: usize = PAYLOAD_MAX / BLOCK_SIZE as usize + 1;
 
 const _: () = assert!(PAYLOAD_MAX <= mooseng_env::buffer::LENGTH_MAX, "a payload fits into a buffer");
@@ -51,7 +51,7 @@ impl Request {
         }
     }
 
-    /// Servers of the chain that come behind this one.
+    /// Returns the number of downstream servers in the chain.
     #[must_use]
     pub fn behind(&self) -> usize {
         match self {
@@ -62,7 +62,7 @@ impl Request {
         }
     }
 
-    /// Takes the server that comes next off the chain.
+    /// Removes and returns the next server of the chain.
     pub fn take_next(&mut self) -> Result<Option<pb::ServerAddress>, CallError> {
         let chain = match self {
             Self::Write(it) => &mut it.chain,
@@ -78,7 +78,7 @@ impl Request {
         Ok(if chain.is_empty() { None } else { Some(chain.remove(0)) })
     }
 
-    /// Checks the token and finds the copy, or a place for it; a payload of `payload_length` bytes follows.
+    /// Checks the token and finds or places the copy. A payload of `payload_length` bytes follows.
     pub(crate) fn admit(
         &self,
         store: &Store,
@@ -98,7 +98,7 @@ impl Request {
         let what = match self {
             Self::Read(it) => return admit_read(store, &token, it).map(Work::Read),
             Self::Write(it) => {
-                // An empty write only takes on the version of its token.
+                // An empty write only makes the copy adopt the token's version.
                 check_payload(payload_length, &it.checksums)?;
                 What::Write {
                     offset: it.offset.into(),
@@ -118,7 +118,7 @@ impl Request {
             Self::Sync(_) => What::Sync,
             Self::Truncate(it) => What::Truncate { length: it.length.into() },
         };
-        // A version of 0 leaves it to the token.
+        // Version 0 means the token's version.
         if !token.write || (version != 0 && version != token.version.raw()) {
             let message = "the token does not allow to write this version of the chunk";
             return Err(fault(ChunkCause::TokenInvalid, message));
@@ -177,7 +177,7 @@ fn admit_read(store: &Store, token: &Token, read: &pb::ReadChunkRequest) -> Resu
     Ok(Read { chunk, range, made })
 }
 
-/// The part that is to be made of a whole copy; `None`: what is asked for is here.
+/// Returns the shard to encode from a full copy, or `None` for a read of stored data.
 fn part_of_copy(part: Part, read: &pb::ReadChunkRequest) -> Result<Option<PartOfCopy>, CallError> {
     if read.data_parts == 0 {
         return Ok(None);
@@ -195,14 +195,14 @@ fn part_of_copy(part: Part, read: &pb::ReadChunkRequest) -> Result<Option<PartOf
     Ok(Some(PartOfCopy { part, code, length }))
 }
 
-/// What is to be done here for a request that was admitted.
+/// The local work for an admitted request.
 #[derive(Debug)]
 pub(crate) enum Work {
     Change(Change),
     Read(Read),
 }
 
-/// A change of a chunk. Those of one chunk are to be done in the order in which they came.
+/// A modification of a chunk. Modifications of one chunk must run in arrival order.
 #[derive(Debug)]
 pub(crate) struct Change {
     pub(crate) chunk: Arc<Chunk>,
@@ -219,14 +219,15 @@ enum What {
 }
 
 impl Change {
-    /// Does it. `payload` is that of a write or a delivery.
+    /// Applies the modification. `payload` is the data of a write or a delivery.
     pub(crate) fn perform(&self, store: &Store, now: Duration, payload: &[u8]) -> Result<(), CallError> {
         let (chunk, token) = (&self.chunk, &self.token);
         let done = match &self.what {
             What::Write { offset, checksums, sync, follows } => chunk
                 .write(now, token, *follows, *offset, payload, checksums)
                 .and_then(|()| if *sync { chunk.sync(now, token) } else { Ok(()) }),
-            // A part is written once: who has it synced is done with it. As it is clean then, a loss of power leaves no doubt about it.
+            // A shard is written once, so a sync finishes it. Marking it clean keeps a power cut from leaving it in
+            // doubt.
             What::Sync if !chunk.id().is_whole() => {
                 chunk.sync(now, token).and_then(|()| chunk.clean_if_idle(now, Duration::ZERO))
             }
@@ -250,7 +251,7 @@ pub(crate) struct Read {
 }
 
 impl Read {
-    /// Does it.
+    /// Executes the read.
     pub(crate) fn perform(
         &self,
         store: &Store,
@@ -269,23 +270,23 @@ impl Read {
     }
 }
 
-/// The tokens of one peer that were verified.
+/// A cache of one peer's verified tokens.
 #[derive(Debug)]
 pub struct Tokens {
     key: TokenKey,
     known: Vec<([u8; TOKEN_SIZE], Token)>,
-    /// Which remembered token is forgotten next.
+    /// The slot to evict next.
     next: usize,
 }
 
 impl Tokens {
-    /// None yet.
+    /// Creates an empty cache.
     #[must_use]
     pub fn new(key: TokenKey) -> Self {
         Self { key, known: Vec::new(), next: 0 }
     }
 
-    /// The verified token for `part`.
+    /// Verifies a token for `part` and returns it.
     pub(crate) fn check(&mut self, bytes: &[u8], part: Part, now_unix_s: u64) -> Result<Token, CallError> {
         let known = self.known.iter().find(|(known, _)| known == bytes).map(|(_, token)| *token);
         let token = match known.filter(|token| token.expiry_unix_s >= now_unix_s) {
@@ -300,7 +301,7 @@ impl Tokens {
                 token
             }
         };
-        // Who may read a whole copy may read every part of it.
+        // A read token for a full copy covers all shards of the chunk.
         let reads_all = token.part.is_whole() && token.part.chunk() == part.chunk() && !token.write;
         if token.part != part && !reads_all {
             let message = format!("the token is for {}, not for {part}", token.part);

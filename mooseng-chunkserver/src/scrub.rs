@@ -1,8 +1,8 @@
-//! When which copy of a disk is read to find damage: a pass over all of them, in order, in a stated time. A value without disks,
-//! threads and clocks; who has them asks it what to do and tells it what came of it.
+//! Schedules scrubbing: a pass reads all copies of a disk in order, within a set period. Uses no disks, threads or
+//! clocks; the caller asks for the next action and reports its result.
 //!
-//! The pace is that of copies, not of bytes: the time that is left is divided among the copies that are left. So a pass keeps its
-//! time whatever comes and goes meanwhile, and a server that was down for some days hurries, but not beyond [`HURRY`].
+//! Pacing is by copies, not bytes: the remaining time is divided among the remaining copies. A pass therefore stays on
+//! schedule as copies come and go, and a server that was down for days catches up, limited by [`HURRY`].
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,27 +11,27 @@ use mooseng_types::Part;
 
 use crate::engine::Now;
 
-/// A pass that is late goes at most so many times as fast as one that is not.
+/// Maximum speed-up of a late pass.
 const HURRY: u32 = 4;
-/// Rests that were missed because the disk was busy are made up for, up to this.
+/// Maximum delay from a busy disk that is made up by shortening later pauses.
 const MISSED_MAX: Duration = Duration::from_secs(2);
-/// Time between two notes of how far a pass has come.
+/// Interval between checkpoints.
 const SAVE_EVERY: Duration = Duration::from_secs(3600);
 
-/// What survives a restart.
+/// The scrub state that survives a restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Progress {
-    /// When the pass began that is under way, or was last; 0 for none yet.
+    /// When the current or last pass began; 0 for never.
     pub(crate) started_unix_s: u64,
-    /// It is under way.
+    /// Whether a pass is in progress.
     pub(crate) under_way: bool,
-    /// Nothing is done until somebody says so.
+    /// Whether an administrator has paused scrubbing.
     pub(crate) paused: bool,
     /// The last copy that was read.
     pub(crate) position: Option<Part>,
     /// Copies read in this pass.
     pub(crate) done: u64,
-    /// Copies that were left when somebody looked last.
+    /// Copies remaining as of the last listing.
     pub(crate) left: u64,
     /// When a pass was last finished; 0 for never.
     pub(crate) last_complete_unix_s: u64,
@@ -40,7 +40,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// How much of the pass is done, in thousandths; 0 where none is under way.
+    /// Returns the progress of the pass in thousandths; 0 if none is in progress.
     pub(crate) fn permille(&self) -> u32 {
         let all = self.done.saturating_add(self.left);
         let done = if self.under_way { self.done.saturating_mul(1000).checked_div(all) } else { None };
@@ -48,61 +48,61 @@ impl Progress {
     }
 }
 
-/// What is to be done.
+/// The next scrub action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Next {
-    /// Nothing; it is to be asked again in a second.
+    /// Do nothing, and ask again in a second.
     Wait,
-    /// To look which copies come behind this one.
+    /// List the copies after this one.
     List(Option<Part>),
-    /// To read this copy.
+    /// Read this copy.
     Read(Part),
 }
 
-/// The passes over one disk.
+/// The scrub schedule of one disk.
 #[derive(Debug)]
 pub(crate) struct Scrub {
-    /// The time of a pass; `None` if there are to be none.
+    /// The duration of a pass; `None` if scrubbing is disabled.
     period: Option<Duration>,
     progress: Progress,
     /// The copies that come next.
     batch: VecDeque<Part>,
-    /// The next copy is not read before.
+    /// The earliest time to read the next copy.
     rest_until: Duration,
     saved: Option<Duration>,
 }
 
 impl Scrub {
-    /// Passes of `period`, going on where an earlier process has stopped.
+    /// Creates a schedule that resumes from `progress`.
     pub(crate) fn new(period: Option<Duration>, progress: Progress) -> Self {
         let period = period.filter(|period| !period.is_zero());
         Self { period, progress, batch: VecDeque::new(), rest_until: Duration::ZERO, saved: None }
     }
 
-    /// As often, over a disk on which a pass has come so far.
+    /// Creates a schedule with the same period for another disk's `progress`.
     pub(crate) fn of_another(&self, progress: Progress) -> Self {
         Self::new(self.period, progress)
     }
 
-    /// How far it is.
+    /// Returns the current progress.
     pub(crate) fn progress(&self) -> Progress {
         self.progress
     }
 
-    /// The time of a pass; `None` if there are to be none.
+    /// Returns the duration of a pass, or `None` if scrubbing is disabled.
     pub(crate) fn period(&self) -> Option<Duration> {
         self.period
     }
 
-    /// Whether there are to be no passes.
+    /// Whether scrubbing is disabled.
     pub(crate) fn is_off(&self) -> bool {
         self.period.is_none()
     }
 
-    /// What to do now.
+    /// Returns the next action.
     pub(crate) fn next(&mut self, now: Now) -> Next {
         let Some(period) = self.period.filter(|_| !self.progress.paused) else { return Next::Wait };
-        // A wall clock that was set back: from now on, then.
+        // If the wall clock was set back, count the pass from now.
         self.progress.started_unix_s = self.progress.started_unix_s.min(now.unix_s);
         let since = now.unix_s - self.progress.started_unix_s;
         if !self.progress.under_way {
@@ -120,7 +120,7 @@ impl Scrub {
         }
     }
 
-    /// A pass begins, in place of one that is under way.
+    /// Starts a pass, replacing any in progress.
     pub(crate) fn start(&mut self, now: Now) {
         let Progress { last_complete_unix_s, damaged_found, .. } = self.progress;
         self.progress = Progress {
@@ -134,19 +134,19 @@ impl Scrub {
         (self.rest_until, self.saved) = (Duration::ZERO, None);
     }
 
-    /// Nothing is done until [`Self::resume`].
+    /// Pauses scrubbing until [`Self::resume`].
     pub(crate) fn pause(&mut self) {
         self.progress.paused = true;
         self.saved = None;
     }
 
-    /// Goes on.
+    /// Resumes scrubbing.
     pub(crate) fn resume(&mut self) {
         self.progress.paused = false;
         self.saved = None;
     }
 
-    /// The copies that come next, and how many are left with them. None left is the end of the pass.
+    /// Supplies the next copies and the number remaining, including them. An empty list ends the pass.
     pub(crate) fn listed(&mut self, now: Now, next: Vec<Part>, left: u64) {
         self.progress.left = left;
         self.batch = next.into();
@@ -157,9 +157,9 @@ impl Scrub {
         }
     }
 
-    /// The copy that was to be read was read, or is not to be had.
+    /// Records that a copy was read or is unavailable.
     pub(crate) fn read(&mut self, now: Now, part: Part, damaged: bool) {
-        // A pass that was begun meanwhile has its own order.
+        // The pass may have been restarted meanwhile.
         if self.batch.front() != Some(&part) {
             return;
         }
@@ -173,29 +173,29 @@ impl Scrub {
             self.saved = None;
         }
         if progress.left == 0 {
-            // Whether it was the last one, a look will tell.
+            // The next listing shows whether this was the last copy.
             return;
         }
         let earliest = now.mono.saturating_sub(MISSED_MAX);
         self.rest_until = self.rest_until.max(earliest) + self.rest(now);
     }
 
-    /// How long to rest between two copies.
+    /// Returns the pause between two copies.
     fn rest(&self, now: Now) -> Duration {
         let Progress { started_unix_s, done, left, .. } = self.progress;
-        // A tenth of the time is kept for what comes between.
+        // A tenth of the period is slack for interruptions.
         let period = self.period.unwrap_or_default() * 9 / 10;
         let divided = |time: Duration, by: u64| time / u32::try_from(by.max(1)).unwrap_or(u32::MAX);
         let evenly = divided(period, done + left);
         let time_left = period.saturating_sub(Duration::from_secs(now.unix_s.saturating_sub(started_unix_s)));
-        // Never much slower either: a clock may have been wrong.
+        // The pause also has an upper bound, in case the clock was wrong.
         divided(time_left, left).clamp(evenly / HURRY, evenly * 2)
     }
 
-    /// What is to be noted now, if anything is; the caller writes it down. `stopping`: there is no later.
+    /// Returns the progress for the caller to write if a checkpoint is due. `stopping` forces one.
     pub(crate) fn save_due(&mut self, now: Duration, stopping: bool) -> Option<Progress> {
         let due = self.saved.is_none_or(|saved| now.saturating_sub(saved) >= SAVE_EVERY);
-        // Nothing has happened yet that is worth a file.
+        // No file is needed before the first pass or pause.
         let worth = self.progress.started_unix_s != 0 || self.progress.paused;
         if !worth || !(due || stopping) {
             return None;
@@ -225,7 +225,7 @@ mod tests {
         Now { mono: Duration::from_secs(s), unix_s: START + s }
     }
 
-    /// Does what is to be done, once a second, until the clock shows `until`; what was read when.
+    /// Runs the schedule once a second until `until`. Returns which copy was read when.
     fn run(scrub: &mut Scrub, copies: &BTreeSet<Part>, from: u64, until: u64) -> Vec<(u64, Part)> {
         let mut read = Vec::new();
         for s in from..until {
@@ -335,7 +335,7 @@ mod tests {
                     }
                 }
                 mono += seconds;
-                // A rest is at least 86,400 s * 0.9 / 1000 / 4.
+                // A pause is at least 86,400 s * 0.9 / 1000 / 4.
                 prop_assert!(read <= 2 + seconds / 19, "{read} in {seconds} s");
             }
         }

@@ -1,4 +1,4 @@
-//! How far the pass over a disk has come, as it is noted on the disk itself: a few lines of text, written whole. Described in
+//! Encodes the scrub checkpoint stored on each disk: a few lines of text, written atomically. See
 //! `docs/formats/scrub.md`.
 
 use mooseng_types::{ChunkId, Part};
@@ -7,7 +7,7 @@ use crate::scrub::Progress;
 
 const TITLE: &str = "mooseng scrub, format 1";
 
-/// The file's bytes.
+/// Encodes a checkpoint.
 pub(crate) fn encode(progress: &Progress) -> Vec<u8> {
     let yes = |yes: bool| if yes { "yes" } else { "no" };
     let position = match progress.position {
@@ -28,7 +28,7 @@ pub(crate) fn encode(progress: &Progress) -> Vec<u8> {
     format!("{text}crc32c {crc:08x}\n").into_bytes()
 }
 
-/// What the file says; `None` if it is not one that this release has written whole.
+/// Decodes a checkpoint. Returns `None` if it is damaged or in an unknown format.
 pub(crate) fn decode(bytes: &[u8]) -> Option<Progress> {
     let mut lines = std::str::from_utf8(bytes).ok()?.lines();
     if lines.next()? != TITLE {
@@ -45,11 +45,11 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<Progress> {
         last_complete_unix_s: value("complete")?.parse().ok()?,
         damaged_found: value("damaged")?.parse().ok()?,
     };
-    // With its checksum, and with nothing else in it.
+    // Re-encoding verifies the checksum and rejects extra content.
     (encode(&progress) == bytes).then_some(progress)
 }
 
-/// The outer option is that of the text, the inner one that of the position.
+/// Parses a position. The outer `None` is a syntax error, the inner one means no position yet.
 #[expect(clippy::option_option, reason = "no position yet is one of the things that the text says")]
 fn position(text: &str) -> Option<Option<Part>> {
     if text == "none" {

@@ -1,4 +1,4 @@
-//! The chunkserver put together: started in order, stopped in the reverse one.
+//! Assembles the chunkserver. Components start in order and stop in reverse order.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -34,7 +34,7 @@ use crate::store::{DiskState, Store};
 use crate::talk::{Place, Teller};
 use crate::write_chain::WriteChain;
 
-/// Time between two looks at what is due from the servers behind this one.
+/// Interval between checks for overdue downstream replies.
 const CHAIN_ROUND: Duration = Duration::from_millis(250);
 
 /// A running chunkserver. Dropping it stops it.
@@ -51,7 +51,7 @@ pub struct ChunkServer {
 }
 
 impl ChunkServer {
-    /// Starts a chunkserver. It serves when this returns; masters are looked for in the background.
+    /// Starts a chunkserver. It is serving on return, and connects to the masters in the background.
     pub fn start(config: Config) -> Result<Self, StartError> {
         config.check()?;
         let secret = config.read_key()?;
@@ -119,20 +119,20 @@ impl ChunkServer {
         Ok(server)
     }
 
-    /// What has passed its door, and what was turned away, since it was started.
+    /// Returns the RPC metrics since startup, including refusals.
     #[must_use]
     pub fn door(&self) -> &Door {
         &self.service.door
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Stops in order: takes no more requests, finishes what is at work, makes every copy clean and durable. A second
-    /// call does nothing.
+    /// Shuts down cleanly: refuses new requests, finishes those in flight, and makes every copy clean and durable.
+    /// Idempotent.
     pub fn stop(&self) {
         if self.stopped.swap(true, Ordering::AcqRel) {
             return;
@@ -184,7 +184,7 @@ impl Drop for ChunkServer {
     }
 }
 
-/// Tells the masters about this server, which listens at `address`.
+/// Builds the reporter for this server, which listens on `address`.
 fn teller(service: &Service, config: &Config, uuid: ServerUuid, address: SocketAddr) -> Teller {
     Teller {
         store: Arc::clone(&service.store),
@@ -235,7 +235,7 @@ fn accept(service: &Arc<Service>, connections: &Arc<Connections>, listener: &Tcp
             Ok((socket, _)) => connections.begin(service, Arc::new(Socket::accepted(socket))),
             Err(error) => {
                 tracing::warn!(%error, "connection not accepted");
-                // Out of descriptors, most likely: trying at once would only use up the processor.
+                // The likely cause is a lack of descriptors, so an immediate retry would only burn CPU.
                 service.clock.sleep(Duration::from_millis(50));
             }
         }

@@ -1,4 +1,4 @@
-//! The program: reads its configuration, starts a server, and stops it when it is told to.
+//! The chunkserver program: reads the configuration, starts the server and stops it on a signal.
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -13,25 +13,25 @@ use signal_hook::iterator::Signals;
 use crate::config::Config;
 use crate::server::ChunkServer;
 
-/// Why a chunkserver does not start.
+/// Why a chunkserver failed to start.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The configuration cannot be used.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// Something that the configuration names is to be corrected by the administrator.
+    /// The administrator must fix a resource named in the configuration.
     #[error("{what}")]
     Named {
-        /// What, and what to do about it; one line.
+        /// The problem and its remedy, on one line.
         what: String,
     },
-    /// The machine does not do what is needed.
+    /// A system operation failed.
     #[error("{action}: {source}")]
     Io {
-        /// What was being done.
+        /// The operation.
         action: String,
-        /// How it failed.
+        /// The underlying error.
         source: std::io::Error,
     },
 }
@@ -46,11 +46,11 @@ impl StartError {
     }
 }
 
-/// A MooseNG chunkserver: keeps the content of files on the disks of this machine.
+/// Run a MooseNG chunkserver, which stores file data on local disks
 #[derive(Debug, Parser)]
 #[command(name = "mooseng-chunkserver", version)]
 struct Arguments {
-    /// The configuration file (TOML)
+    /// Read the configuration from this TOML file
     #[arg(long, value_name = "FILE", default_value = "/etc/mooseng/mooseng-chunkserver.toml")]
     config: PathBuf,
     /// Check the configuration file and exit
@@ -58,14 +58,13 @@ struct Arguments {
     check_config: bool,
 }
 
-/// Runs a chunkserver with command-line arguments (the program's name first) until `SIGTERM` or `SIGINT`. Exit codes: 0
-/// after an orderly stop, 2 if the configuration is to be corrected, 1 for anything else; one line on standard error
-/// says what.
+/// Runs a chunkserver with command-line arguments (program name first) until `SIGTERM` or `SIGINT`. Exits with 0 after
+/// a clean shutdown, 2 for a configuration error and 1 for any other error; errors are one line on standard error.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments = match Arguments::try_parse_from(args) {
         Ok(arguments) => arguments,
         Err(error) => {
-            // Help and version arrive here as well, with exit code 0. Without a terminal there is nobody to tell.
+            // Help and version also arrive here, with exit code 0. A failure to print cannot be reported.
             drop(error.print());
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
         }

@@ -1,7 +1,7 @@
-//! The chunk store: every copy on every disk of this server, found by what it is: a whole copy of a chunk, or a part of one.
+//! The chunk store: an index of all full copies and shards on this server's disks.
 //!
-//! A copy is worked on through its [`Chunk`]; the store finds it or chooses a disk for a new one. What the bytes on the
-//! disk are, and what a crash leaves of them, is written down in `docs/formats/chunk-file.md`.
+//! A copy is accessed through its [`Chunk`]; the store finds it or chooses a disk for a new one.
+//! `docs/formats/chunk-file.md` specifies the on-disk format and its state after a crash.
 
 mod anchor;
 mod arrivals;
@@ -65,23 +65,23 @@ pub(crate) use receive::Incoming;
 pub(crate) use relocate::Leaving;
 pub(crate) use verify::{Checked, Verification};
 
-/// What the masters are told of a copy.
+/// The state of a copy as reported to the masters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct CopyInfo {
-    /// Of what.
+    /// The id of the copy or shard.
     pub(crate) part: Part,
     /// The copy's version.
     pub(crate) version: ChunkVersion,
-    /// It was being written when the server died, and nobody has made it good since.
+    /// It was being written when the server crashed and has not been repaired since.
     pub(crate) in_doubt: bool,
-    /// It is to go to another disk or another server.
+    /// It is due to move to another disk or server.
     pub(crate) leaving: bool,
-    /// Of a part that was verified: what stands for it beside the others.
+    /// For a verified shard, the sketch used to compare it with the other shards.
     pub(crate) sketch: Option<Sketch>,
 }
 
 impl CopyInfo {
-    /// What is told now of this version of a copy, which is `chunk` unless it has gone meanwhile.
+    /// Builds the report for this version of a copy. `chunk` is `None` if the copy has gone meanwhile.
     pub(crate) fn new(part: Part, chunk: Option<&Arc<Chunk>>, version: ChunkVersion, in_doubt: bool) -> Self {
         let leaving = chunk.is_some_and(|chunk| chunk.is_leaving());
         let sketch = chunk.and_then(|chunk| chunk.sketch());
@@ -101,8 +101,8 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Opens every disk directory, recovers what was dirty and moves aside what cannot be believed. A disk that fails
-    /// meanwhile is out of use; only if none is left, that is an error.
+    /// Opens all disks, recovers dirty copies and moves invalid ones aside. A disk that fails is taken out of service;
+    /// it is an error only if all do.
     pub(crate) fn open(
         disks: Vec<(Arc<dyn Disk>, PathBuf)>,
         cluster: ClusterId,
@@ -113,7 +113,7 @@ impl Store {
         Self::open_as(disks.collect(), cluster, reserve_bytes, events)
     }
 
-    /// The same with what was said of the disks; one that is removed is not touched.
+    /// Opens the store with the given disk states. Removed disks are not accessed.
     pub(crate) fn open_as(
         disks: Vec<(Arc<dyn Disk>, PathBuf, DiskState)>,
         cluster: ClusterId,
@@ -167,17 +167,17 @@ impl Store {
         &self.disks
     }
 
-    /// The place of a chunk's disk among [`Store::disks`].
+    /// Returns the index of a chunk's disk in [`Store::disks`].
     pub(crate) fn disk_index(&self, chunk: &Chunk) -> usize {
         self.disks.iter().position(|disk| Arc::ptr_eq(disk, chunk.disk())).unwrap_or(0)
     }
 
-    /// The copy, if there is or was something of it here.
+    /// Looks up a copy, which may be broken or not yet created.
     pub(crate) fn find(&self, part: Part) -> Option<Arc<Chunk>> {
         self.lock().get(&part).cloned()
     }
 
-    /// The copy, or a place for it on one of the disks.
+    /// Looks up a copy, or chooses a disk for it.
     pub(crate) fn find_or_place(&self, part: Part) -> Result<Arc<Chunk>, StoreError> {
         let mut index = self.lock();
         if let Some(found) = index.get(&part) {
@@ -186,18 +186,18 @@ impl Store {
         self.place(&mut index, part, Chunk::absent)
     }
 
-    /// The copy, or a place for it, for one that is fetched whole: on another disk if the one of the copy has failed.
+    /// Looks up or places a copy that will be fetched in full. Chooses another disk if the copy's disk has failed.
     pub(crate) fn find_or_place_whole(&self, part: Part) -> Result<Arc<Chunk>, StoreError> {
         let mut index = self.lock();
         match index.get(&part) {
             Some(found) if found.may_be_fetched() => Ok(Arc::clone(found)),
-            // What was written is on the failed disk: a write must not make the copy anew.
+            // The earlier data is on the failed disk, so a write must not recreate the copy.
             Some(_) => self.place(&mut index, part, Chunk::broken),
             None => self.place(&mut index, part, Chunk::absent),
         }
     }
 
-    /// The place of the disk on which such a copy would be, without giving it one.
+    /// Returns the index of the disk that a fetched copy would go to, without placing it.
     pub(crate) fn disk_for_whole(&self, part: Part) -> Option<usize> {
         match self.find(part) {
             Some(found) if found.may_be_fetched() => Some(self.disk_index(&found)),
@@ -205,12 +205,12 @@ impl Store {
         }
     }
 
-    /// The disks that take new copies.
+    /// Returns the disks that accept new copies.
     fn spaces(&self) -> Vec<Space> {
         self.disks.iter().enumerate().filter_map(|(place, disk)| disk.as_space(place)).collect()
     }
 
-    /// A place on a disk that takes new copies.
+    /// Places a copy on a disk that accepts new copies.
     fn place(
         &self,
         index: &mut HashMap<Part, Arc<Chunk>>,
@@ -222,7 +222,7 @@ impl Store {
         }
         let place = placement::choose(part, &self.spaces());
         let disk = place.and_then(|place| self.disks.get(place)).ok_or(StoreError::NoSpace { part })?;
-        // What is in quarantine makes room for the first write.
+        // The first write can free space by purging the quarantine.
         if disk.room() == 0 && disk.quarantine().totals().0 == 0 {
             return Err(disk.no_space(part));
         }
@@ -231,7 +231,7 @@ impl Store {
         Ok(placed)
     }
 
-    /// Forgets a chunk that is gone, so that it may be placed anew.
+    /// Drops a deleted chunk from the index, so that it can be placed again.
     pub(crate) fn forget_if_gone(&self, chunk: &Arc<Chunk>) {
         if !chunk.is_gone() {
             return;
@@ -242,12 +242,12 @@ impl Store {
         }
     }
 
-    /// Removes from a disk the beginnings of parts whose senders have fallen silent.
+    /// Removes a disk's partially delivered shards whose senders have timed out.
     pub(crate) fn expire_arrivals(&self, now: Duration, disk: &Arc<ChunkDisk>) {
         self.arrivals.expire(now, disk).iter().for_each(|chunk| self.forget_if_gone(chunk));
     }
 
-    /// What is in quarantine, with the length of the data and the disk, in no order.
+    /// Lists the quarantined copies with their data length and disk, unordered.
     pub(crate) fn in_quarantine(&self) -> Vec<(Kept, u64, &ChunkDisk)> {
         let disks = self.disks.iter().filter(|disk| !disk.failed());
         disks
@@ -257,14 +257,14 @@ impl Store {
             .collect()
     }
 
-    /// Which copy in quarantine would come back, and the place of its disk among [`Store::disks`].
+    /// Finds the quarantined copy to restore, and the index of its disk in [`Store::disks`].
     pub(crate) fn find_kept(&self, part: Part, version: ChunkVersion) -> Result<(usize, Kept), StoreError> {
         let disks = self.disks.iter().enumerate().filter(|(_, disk)| !disk.failed());
         let kept = disks.filter_map(|(index, disk)| Some((index, disk.quarantine().find(part, version)?)));
         kept.max_by_key(|(_, kept)| kept.until_unix_s).ok_or(StoreError::NotKept { part, version })
     }
 
-    /// Takes a copy back from quarantine, in place of an older one, if there is one.
+    /// Restores a copy from quarantine, replacing an older one if present.
     pub(crate) fn restore(&self, part: Part, version: ChunkVersion) -> Result<(), StoreError> {
         let (index, kept) = self.find_kept(part, version)?;
         let disk = self.disks.get(index).ok_or(StoreError::NotKept { part, version })?;
@@ -281,7 +281,7 @@ impl Store {
                 before.disk().damaged().forget(part);
                 Ok(())
             }
-            // What was not there before is not there now.
+            // The restore failed, so put the previous entry back.
             (Err(error), Some(_), Some(before)) => self.enter(before, Some(&chunk)).and(Err(error)),
             (restored, ..) => {
                 self.forget_if_gone(&chunk);
@@ -290,7 +290,7 @@ impl Store {
         }
     }
 
-    /// Makes a chunk known in the place of `before`, which is gone, or of none.
+    /// Inserts a chunk into the index, replacing `before` (which is gone) or nothing.
     fn enter(&self, chunk: &Arc<Chunk>, before: Option<&Arc<Chunk>>) -> Result<(), StoreError> {
         let mut index = self.lock();
         let is_free = match (index.get(&chunk.id()), before) {
@@ -305,7 +305,7 @@ impl Store {
         Ok(())
     }
 
-    /// Every copy there is, for a full report.
+    /// Lists all copies for a full report.
     pub(crate) fn list(&self) -> Vec<CopyInfo> {
         let index = self.lock();
         let mut copies: Vec<_> = index
@@ -319,7 +319,7 @@ impl Store {
         copies
     }
 
-    /// Up to `max` copies of a disk behind `after`, in order, and how many there are behind it.
+    /// Returns up to `max` copies of a disk after `after`, in order, and the total number after it.
     pub(crate) fn copies_after(&self, disk: usize, after: Option<Part>, max: usize) -> (Vec<Part>, u64) {
         let Some(disk) = self.disks.get(disk) else { return (Vec::new(), 0) };
         let index = self.lock();
@@ -372,8 +372,8 @@ impl Store {
         }
     }
 
-    /// Makes every dirty copy clean and durable, at an orderly stop. Errors have been logged; a copy that could not be
-    /// made clean is recovered at the next start.
+    /// Makes every dirty copy clean and durable at shutdown. Errors are logged; a copy that stays dirty is recovered at
+    /// the next start.
     pub(crate) fn close(&self, now: Duration) {
         for chunk in self.open_copies.list() {
             drop(chunk.clean_if_idle(now, Duration::ZERO));
@@ -381,7 +381,7 @@ impl Store {
         self.disks.iter().for_each(|disk| self.renew_catalogue(disk, 0));
     }
 
-    /// Writes what is on a disk, for the next start, if there is no catalogue yet or so many ranges of chunks have changed since.
+    /// Writes a disk's catalogue if there is none or at least `changed_min` chunk ranges have changed.
     pub(crate) fn renew_catalogue(&self, disk: &Arc<ChunkDisk>, changed_min: usize) {
         if disk.failed() || disk.changes.noted().is_some_and(|noted| noted < changed_min) {
             return;
@@ -402,7 +402,7 @@ impl Store {
     }
 }
 
-/// Adds the copies of `disk` to `index`. Of two copies of one thing the newer one counts; the other is moved aside.
+/// Adds the copies of `disk` to `index`. Of two duplicates the newer one wins; the other is moved aside.
 fn add_found(
     disk: &Arc<ChunkDisk>,
     open_copies: &Arc<OpenCopies<Chunk>>,
@@ -415,11 +415,11 @@ fn add_found(
         let chunk = match Chunk::found(&found, Arc::clone(disk), Arc::clone(open_copies), lost) {
             Ok(chunk) => Arc::new(chunk),
             Err(StoreError::Disk { source, .. }) => return Err(source),
-            // Moved aside and reported.
+            // The copy has been moved aside and reported.
             Err(_) => continue,
         };
         if let Some(other) = index.get(&found.part) {
-            // The name of one that has moved to the other disk may have come back with a loss of power.
+            // A power cut may have restored the old name of a copy that moved to another disk.
             let value = |chunk: &Chunk| chunk.published().map(|(version, in_doubt)| (version, !in_doubt));
             let newer = value(&chunk) > value(other);
             let loser = if newer { other } else { &chunk };

@@ -1,5 +1,5 @@
-//! What is said to a master next, and what its answers mean: a value without sockets and clocks. Every master is told that
-//! this server lives; only the leader is told what it has.
+//! The heartbeat state machine: decides what to send to a master and interprets its replies, without sockets or clocks.
+//! Every master receives heartbeats; only the leader receives chunk reports.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use crate::disk_admin::disk_status;
 use crate::keeper::Keepers;
 use crate::store::{CopyInfo, Salvageable, Store};
 
-/// Copies named in one report.
+/// Maximum copies per report.
 const REPORT_MAX: usize = 10_000;
-/// With the first heartbeat of a talk, and one in so many, a master is told what has passed the door.
+/// RPC metrics are sent with the first heartbeat and then once per this many.
 const DOOR_EVERY: u32 = 10;
 
-/// What all masters are told about.
+/// The server state that is reported to all masters.
 #[derive(Debug)]
 pub struct Teller {
     pub(crate) store: Arc<Store>,
@@ -30,17 +30,17 @@ pub struct Teller {
     pub(crate) keepers: Arc<Keepers>,
     pub(crate) uuid: [u8; 16],
     pub(crate) name: String,
-    /// What storage classes know it by.
+    /// The attributes that storage classes match.
     pub(crate) place: Place,
-    /// Where this server serves.
+    /// The advertised address.
     pub(crate) address: String,
     /// The number that the masters gave this server; 0 for none yet.
     pub(crate) number: AtomicU32,
-    /// Where requests are counted.
+    /// RPC metrics.
     pub(crate) door: Arc<Door>,
 }
 
-/// Where this server stands, and what storage classes call it by.
+/// The server's labels and location.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Place {
     pub(crate) labels: Vec<String>,
@@ -54,34 +54,34 @@ impl Place {
     }
 }
 
-/// What is to be said to a master.
+/// The next message to a master.
 #[derive(Debug)]
 pub enum Say {
-    /// Who this is.
+    /// A registration.
     Register(pb::RegisterServerRequest),
-    /// That this server lives.
+    /// A heartbeat.
     Beat(pb::HeartbeatRequest),
-    /// What it has, or what changed.
+    /// A full or incremental chunk report.
     Report(pb::ChunkReportRequest),
-    /// Nothing until the next heartbeat is due, or, to a leader, until something has changed.
+    /// Nothing until the next heartbeat or, for a leader, the next event.
     Wait,
 }
 
-/// The talk with one master, from the beginning of a connection to its end. After [`Talk::next`] the caller says how that
-/// went, with the one of the other functions that fits.
+/// The heartbeat state of one connection to a master. After [`Talk::next`], the caller passes the outcome to the
+/// matching method.
 #[derive(Debug, Default)]
 pub struct Talk {
     turn: Turn,
-    /// What a leader is still to be told.
+    /// Events not yet reported to this leader.
     ear: Option<Ear>,
     registered: bool,
     /// Heartbeats so far.
     beats: u32,
-    /// The parts of a full report that are still to be told.
+    /// The unsent pages of a full report.
     parts: VecDeque<pb::ChunkReportRequest>,
-    /// What the report that is on its way tells.
+    /// The events in the report in flight.
     on_its_way: Option<ToTell>,
-    /// And of copies that were not fetched.
+    /// The fetch failures in the report in flight.
     failed_on_its_way: Vec<(Part, FailedFetch)>,
 }
 
@@ -90,7 +90,7 @@ enum Turn {
     #[default]
     Register,
     Beat,
-    /// The master leads, and hears what changed.
+    /// The master is the leader and receives reports.
     Report,
     Rest {
         leader: bool,
@@ -98,7 +98,7 @@ enum Turn {
 }
 
 impl Talk {
-    /// What to say next.
+    /// Returns the next message.
     pub fn next(&mut self, teller: &Teller) -> Say {
         if self.turn == Turn::Register && self.registered {
             self.turn = Turn::Beat;
@@ -171,7 +171,7 @@ impl Talk {
         self.parts.pop_front()
     }
 
-    /// Events noted before are covered; those that come meanwhile follow.
+    /// Queues a full report. It covers earlier events; later ones follow it.
     fn tell_everything(&mut self, teller: &Teller, server: u32) {
         let untold = self.ear.get_or_insert_with(|| teller.events.listen()).take_all();
         let verified = |copy: &CopyInfo| untold.get(&copy.part).is_some_and(|it| it.verifies(copy.version));
@@ -196,7 +196,7 @@ impl Talk {
         }
     }
 
-    /// The master has answered a registration. An error ends the talk.
+    /// Handles a registration reply. An error ends the connection.
     pub fn registered(
         &mut self,
         teller: &Teller,
@@ -209,7 +209,7 @@ impl Talk {
                 }
                 self.registered = true;
             }
-            // It hears all the same that the server lives, if that has a number.
+            // The master still receives heartbeats if the server has a number.
             Err(CallError::NotLeader { .. } | CallError::Unavailable { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -217,7 +217,7 @@ impl Talk {
         Ok(())
     }
 
-    /// The master has answered a heartbeat.
+    /// Handles a heartbeat reply.
     pub fn beaten(&mut self, teller: &Teller, reply: &pb::HeartbeatReply) {
         self.beats = self.beats.wrapping_add(1);
         self.registered &= !reply.register_again;
@@ -229,7 +229,7 @@ impl Talk {
         }
     }
 
-    /// The leader has answered a report, or it is not known to have got it.
+    /// Handles the outcome of a report, requeuing it unless it arrived.
     pub fn reported(&mut self, arrived: bool) {
         if let Some(told) = self.on_its_way.take()
             && !arrived
@@ -245,7 +245,7 @@ impl Talk {
         }
     }
 
-    /// Waits until the next heartbeat is due, or until a leader is to hear something.
+    /// Waits for the next heartbeat or, for a leader, an urgent event.
     pub(crate) fn wait(&self, teller: &Teller, heartbeat: Duration) {
         match &self.ear {
             Some(ear) if self.turn == Turn::Rest { leader: true } => ear.wait(heartbeat),
@@ -253,7 +253,7 @@ impl Talk {
         }
     }
 
-    /// The next heartbeat is due, or something changed.
+    /// Starts the next round after a wait.
     pub fn woken(&mut self) {
         self.turn = Turn::Register;
     }

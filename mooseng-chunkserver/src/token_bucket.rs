@@ -1,29 +1,29 @@
-//! A limit of bytes per second, as a value: whoever has moved bytes is told how long to rest. What was not used is saved up for a
-//! second, and no more.
+//! A token bucket that limits bytes per second by returning how long to sleep. Unused capacity accumulates for at most
+//! one second.
 
 use std::time::Duration;
 
-/// Bytes that may be moved.
+/// A bandwidth limiter.
 #[derive(Debug)]
 pub(crate) struct TokenBucket {
-    /// 0: without a limit.
+    /// 0 for unlimited.
     bytes_per_s: u64,
-    /// What is moved now has to wait for what was moved before up to here.
+    /// The time until which earlier transfers use up the budget.
     free_at: Duration,
 }
 
 impl TokenBucket {
-    /// So many bytes per second; 0 for any number.
+    /// Creates a limiter; 0 means unlimited.
     pub(crate) fn new(bytes_per_s: u64) -> Self {
         Self { bytes_per_s, free_at: Duration::ZERO }
     }
 
-    /// From now on so many; what was moved before counts as it did.
+    /// Changes the rate for future transfers.
     pub(crate) fn set(&mut self, bytes_per_s: u64) {
         self.bytes_per_s = bytes_per_s;
     }
 
-    /// Notes that bytes were moved; how long to rest before more are.
+    /// Accounts for transferred bytes and returns how long to sleep.
     pub(crate) fn spend(&mut self, now: Duration, bytes: u64) -> Duration {
         if self.bytes_per_s == 0 {
             return Duration::ZERO;
@@ -64,7 +64,7 @@ mod tests {
             for (bytes, pause_ms) in moves {
                 now += bucket.spend(now, bytes) + Duration::from_millis(pause_ms);
                 moved += bytes;
-                // What was saved up in the second before, and what a piece may be too many.
+                // Allow for a burst of one second and the overshoot of one piece.
                 let allowed = rate as f64 * ((now - begun).as_secs_f64() + 1.0) + 1.0;
                 prop_assert!(moved as f64 <= allowed * 1.000_001, "{moved} of {allowed}");
             }

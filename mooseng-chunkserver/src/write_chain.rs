@@ -1,13 +1,13 @@
-//! The way down a chain: each server forwards what it gets to the next one while it writes itself, and answers when
-//! both are done. One connection to each next server is shared by all chains that lead there.
+//! Forwards requests down a write chain. Each server forwards while it writes locally, and replies when both are done.
+//! All chains share one connection per downstream server.
 //!
-//! When is the next server dead? Not when it is slow: a disk may take long over a sync, and a copy would be lost for it.
-//! A link on which answers are due and none has come for [`ASK_AFTER`] is asked on a connection of its own whether the
-//! other process lives: its hello is answered without any disk and behind no queue. Only if that, too, is not answered
-//! within [`ASK_TIMEOUT`], and no answer has come meanwhile, the server is silent: known after 2 s. A process that stands
-//! still for a second keeps its copies. Besides, no single request waits for ever: after [`Limits`] a disk hangs. Both lie
-//! well below a client's time-outs (10 s for a write, 60 s for a sync), and a server waits the longer the more servers are
-//! behind the next one, so that the one in front of the hanging one speaks first.
+//! A slow server is not considered dead: a sync may take long, and a copy would be lost needlessly. If a link has
+//! outstanding requests and no reply for [`ASK_AFTER`], the server is probed with a hello on a new connection, which
+//! involves no disk or queue. Only if the probe gets no reply within [`ASK_TIMEOUT`], and no other reply arrives, is
+//! the server silent. Detection takes 2 s, so a process that stalls for a second keeps its copies. Each request also
+//! times out after [`Limits`], which detects a hung disk. Both are well below the client's timeouts (10 s for a write,
+//! 60 s for a sync). The limit grows with the number of downstream servers, so the one just before the hung server
+//! reports first.
 
 use std::collections::HashMap;
 use std::io::IoSlice;
@@ -26,20 +26,20 @@ use mooseng_types::{ChunkCause, ServerId};
 use crate::completion::{blame, fault};
 use crate::request::Request;
 
-/// Servers to which connections are kept.
+/// Maximum number of cached connections.
 const LINKS_MAX: usize = 256;
-/// A server that was not reached is not tried again for half as long as the try has taken, and for this long at least: each
-/// try costs the connection that waits for it.
+/// After a failed connection attempt, the next waits half its duration and at least this long, because each attempt
+/// blocks an upstream connection.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
-/// Time without an answer after which the next server is asked whether it lives, and again after each answer to that.
+/// Time without a reply before the next server is probed, and between probes.
 const ASK_AFTER: Duration = Duration::from_millis(250);
 /// How long a server has to answer the hello of a new connection.
 const ASK_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// How long one request waits for a server that lives.
+/// The request timeout for a live server.
 struct Limits {
     one: Duration,
-    /// For each server behind the next one.
+    /// Added per server after the next one.
     each_behind: Duration,
     most: Duration,
 }
@@ -60,7 +60,7 @@ impl Limits {
         let limits = match request {
             Request::Write(it) if !it.sync => WRITE_LIMITS,
             Request::Read(_) => WRITE_LIMITS,
-            // What a truncation cuts off is gone for good before it is answered.
+            // A truncation is synced before it is acknowledged.
             Request::Write(_) | Request::Sync(_) | Request::Truncate(_) | Request::Deliver(_) => SYNC_LIMITS,
         };
         let behind = u32::try_from(request.behind()).unwrap_or(u32::MAX);
@@ -68,46 +68,47 @@ impl Limits {
     }
 }
 
-/// The connections to the servers that come next.
+/// The connections to downstream servers.
 #[derive(Debug)]
 pub(crate) struct WriteChain {
     links: Mutex<HashMap<String, Arc<Link>>>,
     caller: Caller,
     clock: Arc<dyn Clock>,
-    /// Those that ask whether a server lives.
+    /// The liveness probe threads.
     asking: Threads,
 }
 
 #[derive(Debug, Default)]
 struct Link {
     connected: Mutex<Option<Arc<Connected>>>,
-    /// Until when no try to connect is made, in ms of the monotonic clock.
+    /// The earliest next connection attempt, in ms of the monotonic clock.
     not_before_ms: AtomicU64,
 }
 
 type Done = Box<dyn FnOnce(Result<(), CallError>) + Send>;
 
-/// A connection with what waits for answers on it.
+/// A connection and its outstanding requests.
 #[derive(Debug)]
 struct Connected {
     mux: Arc<Mux>,
     waiting: Arc<Waiting>,
 }
 
-/// What waits for answers on a connection. Kept by each of them: it outlives the connection until all are told.
+/// The outstanding requests of a connection. Each holds a reference, so this outlives the connection until all
+/// complete.
 struct Waiting {
     due: Mutex<Due>,
     last_answer_ms: AtomicU64,
-    /// Somebody is asking whether the server lives.
+    /// A probe is in progress.
     asking: AtomicBool,
 }
 
 #[derive(Default)]
 struct Due {
     next: u64,
-    /// Until when each is waited for, and who is told.
+    /// The deadline and callback of each request.
     requests: HashMap<u64, (u64, Done)>,
-    /// The server is silent: what is still due fails for this.
+    /// The server is silent, and outstanding requests fail with that cause.
     silent: bool,
 }
 
@@ -122,7 +123,7 @@ impl Waiting {
         Self { due: Mutex::default(), last_answer_ms: AtomicU64::new(now_ms), asking: AtomicBool::new(false) }
     }
 
-    /// Notes a request; it is given up at `until_ms`.
+    /// Registers a request that times out at `until_ms`.
     fn begin(&self, now_ms: u64, until_ms: u64, done: Done) -> u64 {
         let mut due = lock(&self.due);
         if due.requests.is_empty() {
@@ -134,7 +135,7 @@ impl Waiting {
         id
     }
 
-    /// Ends a request, unless it was given up before.
+    /// Completes a request unless it has timed out.
     fn end(&self, id: u64, result: Result<(), CallError>, now_ms: u64) {
         let mut due = lock(&self.due);
         if !matches!(result, Err(CallError::Transport(_))) {
@@ -160,7 +161,7 @@ impl Waiting {
         }
     }
 
-    /// Whether answers are due and none has come for [`ASK_AFTER`].
+    /// Whether requests are outstanding and no reply has arrived for [`ASK_AFTER`].
     fn is_quiet(&self, now_ms: u64) -> bool {
         let since = now_ms.saturating_sub(self.last_answer_ms.load(Ordering::Acquire));
         u128::from(since) >= ASK_AFTER.as_millis() && !lock(&self.due).requests.is_empty()
@@ -168,7 +169,7 @@ impl Waiting {
 }
 
 impl Connected {
-    /// Asks whether the server lives; cuts the connection if it does not.
+    /// Probes the server and closes the connection if it is dead.
     fn ask(&self, address: &str, caller: &Caller, clock: &dyn Clock) {
         let last_answer = &self.waiting.last_answer_ms;
         let before = last_answer.load(Ordering::Acquire);
@@ -195,7 +196,8 @@ enum Death {
     Gone,
 }
 
-/// Whether a server that answered so is dead. Whoever answers anything lives, and this process may be out of files.
+/// Whether a probe error means that the server is dead. Any reply proves it alive, and other errors may be local, such
+/// as a lack of descriptors.
 fn death(error: &CallError) -> Option<Death> {
     use std::io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
     match error {
@@ -210,13 +212,13 @@ fn death(error: &CallError) -> Option<Death> {
 }
 
 impl WriteChain {
-    /// No connections yet.
+    /// Creates a chain without connections.
     pub(crate) fn new(caller: Caller, clock: Arc<dyn Clock>) -> Self {
         Self { links: Mutex::default(), caller, clock, asking: Threads::default() }
     }
 
-    /// Forwards `request` to `next`; `done` is called once, with an error that names the server at fault. It must not
-    /// block. May wait for the connection and for the socket, so it is called by the thread that reads the upstream.
+    /// Forwards `request` to `next`. `done` is called once, must not block, and gets an error that names the server at
+    /// fault. This may block on the connection or socket, so it runs on the upstream reader thread.
     pub(crate) fn forward(
         &self,
         next: &pb::ServerAddress,
@@ -249,14 +251,13 @@ impl WriteChain {
         });
     }
 
-    /// Looks after what is due: gives up requests that hang, asks servers that are quiet whether they live. To be called
-    /// every quarter of a second; waits for nothing.
+    /// Times out hung requests and probes quiet servers. Call every quarter of a second; never blocks.
     pub(crate) fn look_after(&self) {
         let now = self.now_ms();
         let links: Vec<_> =
             lock(&self.links).iter().map(|(to, link)| (to.clone(), Arc::clone(link))).collect();
         for (address, link) in links {
-            // Whoever has the lock is connecting anew.
+            // A locked link is reconnecting.
             let connected = link.connected.try_lock().ok().and_then(|slot| slot.clone());
             let Some(connected) = connected else { continue };
             connected.waiting.give_up_overdue(now);
@@ -276,7 +277,7 @@ impl WriteChain {
         }
     }
 
-    /// Ends every connection.
+    /// Closes all connections.
     pub(crate) fn close(&self) {
         let links = std::mem::take(&mut *lock(&self.links));
         for link in links.into_values() {
@@ -327,7 +328,7 @@ impl WriteChain {
                 link.not_before_ms.store(now + pause, Ordering::Release);
                 *slot = None;
                 Err(match error {
-                    // It refuses the connection, not the request.
+                    // The server refused the connection, not the request.
                     CallError::Rejected { message } => fault(ChunkCause::Unreachable, message),
                     error if death(&error) == Some(Death::Silent) => {
                         silence("the server is not reached in time")

@@ -1,5 +1,5 @@
-//! From the page cache to the socket without passing through this process, where the socket has such a way; else copied
-//! through memory.
+//! Sends file data from the page cache directly to a socket, or copies it through memory if the socket does not support
+//! that.
 
 use std::io::{self, Write as _};
 
@@ -10,12 +10,12 @@ use rustix::io::Errno;
 /// Bytes that are copied at once.
 const COPIED_MAX: usize = 256 << 10;
 
-/// Which side failed. In either case it is not known how many bytes went out: the connection is of no more use.
+/// Which side failed. Either way the number of bytes sent is unknown, so the connection is unusable.
 #[derive(Debug)]
 pub(crate) enum Failed {
-    /// The file did not give its bytes; `UnexpectedEof` where it is too short.
+    /// The file read failed; `UnexpectedEof` if it is too short.
     File(io::Error),
-    /// The socket did not take them; `TimedOut` where its send time-out ended first.
+    /// The send failed; `TimedOut` if the send timeout expired.
     Socket(io::Error),
 }
 
@@ -54,7 +54,7 @@ fn copy(socket: &Socket, file: &dyn DiskFile, offset: u64, length: usize) -> Res
     Ok(())
 }
 
-/// The socket did not take bytes.
+/// Classifies a socket error.
 fn refused(error: io::Error) -> Failed {
     match error.kind() {
         io::ErrorKind::WouldBlock => Failed::Socket(io::ErrorKind::TimedOut.into()),
@@ -62,7 +62,7 @@ fn refused(error: io::Error) -> Failed {
     }
 }
 
-/// Whether sending a file fails with this for the sake of the socket, or of the machine: what says nothing about the file.
+/// Whether a send error comes from the socket or the machine rather than the file.
 fn is_of_socket(error: &io::Error) -> bool {
     let of_socket = [
         Errno::AGAIN,

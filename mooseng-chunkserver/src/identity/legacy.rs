@@ -1,4 +1,5 @@
-//! Converts the sidecars of a disk that release 113c388 wrote. The layout is unchanged, but two states have another meaning now.
+//! Converts the sidecars of a disk written by release 113c388. The layout is the same, but two states differ in
+//! meaning.
 //!
 //! Each header is rewritten in one sector, and a second run changes nothing, so a crash during the conversion is harmless.
 
@@ -36,7 +37,7 @@ fn convert(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let new = Header {
         // That release synced the table and the clean header together, so a power cut could keep the header alone.
         dirty: old.dirty || crc32c::crc32c(&table) != old.table_crc,
-        // It had one flag for both.
+        // That release had one flag for both states.
         in_doubt: old.in_doubt || old.interrupted,
         ..old
     };

@@ -1,7 +1,7 @@
-//! Whose turn it is at a disk: work that somebody waits for, or work in the background. A value without threads and clocks.
+//! Arbitrates between foreground and background jobs on a disk, without threads or clocks.
 
-/// Pieces of clients' work in a row, at most, while background work waits: enough for that to be hardly felt, few enough for it to
-/// get somewhere on a disk that is never idle.
+/// Maximum consecutive client jobs while a background job waits. High enough that clients barely notice, low enough for
+/// background work to progress on a busy disk.
 const CLIENT_TURNS_MAX: u32 = 32;
 
 /// A class of work.
@@ -9,19 +9,19 @@ const CLIENT_TURNS_MAX: u32 = 32;
 pub(super) enum Class {
     /// A client, another server or an administrator waits for it.
     Client,
-    /// Nobody waits for it now.
+    /// No request is waiting for it.
     Background,
 }
 
 /// Decides between the classes.
 #[derive(Debug, Default)]
 pub(super) struct Turns {
-    /// Pieces of clients' work since background work has waited.
+    /// Client jobs run since a background job began waiting.
     in_a_row: u32,
 }
 
 impl Turns {
-    /// The class of the next piece, of those that have one; `None` if none has.
+    /// Picks the next class among those with queued jobs; `None` if there are none.
     pub(super) fn next(&mut self, client: bool, background: bool) -> Option<Class> {
         let class = match (client, background) {
             (false, false) => return None,

@@ -1,4 +1,5 @@
-//! Parts that another server rebuilds and delivers piece by piece (RFC 0024). Each is out of sight until it is whole, like a fetched copy.
+//! Receives shards that another server rebuilds and delivers piece by piece (`docs/design/repair.md`). Like a fetched
+//! copy, a shard stays invisible until it is complete.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,12 +12,12 @@ use super::disk::ChunkDisk;
 use super::error::StoreError;
 use super::receive::Incoming;
 
-/// Parts that may wait for their next piece. Each has an open file.
+/// Maximum number of incomplete deliveries. Each holds an open file.
 const WAITING_MAX: usize = 128;
-/// A part whose next piece has not come by then is dropped: its sender has died or given up.
+/// A delivery is dropped after this long without a piece; its sender has died or given up.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What comes with the bytes of a piece.
+/// The metadata of a delivered piece.
 #[derive(Debug)]
 pub(crate) struct DeliveredPiece {
     pub(crate) version: ChunkVersion,
@@ -25,7 +26,7 @@ pub(crate) struct DeliveredPiece {
     pub(crate) is_last: bool,
 }
 
-/// The parts that wait for their next piece.
+/// The incomplete deliveries.
 #[derive(Debug, Default)]
 pub(crate) struct Arrivals(Mutex<BTreeMap<Part, Arrival>>);
 
@@ -38,8 +39,8 @@ struct Arrival {
 }
 
 impl Arrivals {
-    /// Appends a piece; with the last one the part is durable and in its place. After an error nothing of the delivery is left.
-    /// The caller hands in the pieces of one part one after the other.
+    /// Appends a piece; the last one makes the shard durable and publishes it. An error discards the whole delivery.
+    /// The caller must pass a shard's pieces sequentially.
     pub(crate) fn take(
         &self,
         now: Duration,
@@ -59,7 +60,7 @@ impl Arrivals {
         taken.inspect_err(|_| chunk.give_up_place())
     }
 
-    /// The file that this piece continues or begins.
+    /// Returns the file that this piece continues or begins.
     fn resume(&self, chunk: &Arc<Chunk>, piece: &DeliveredPiece) -> Result<Incoming, StoreError> {
         let part = chunk.id();
         let before = self.lock().remove(&part);
@@ -74,7 +75,7 @@ impl Arrivals {
         Incoming::begin(Arc::clone(chunk))
     }
 
-    /// Removes from a disk what has waited for too long, and returns the copies that did not come to be.
+    /// Removes a disk's timed-out deliveries and returns their chunks.
     pub(super) fn expire(&self, now: Duration, disk: &Arc<ChunkDisk>) -> Vec<Arc<Chunk>> {
         let is_over =
             |_: &Part, it: &mut Arrival| Arc::ptr_eq(&it.chunk.disk, disk) && now >= it.heard + PATIENCE;

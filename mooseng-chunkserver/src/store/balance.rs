@@ -1,5 +1,5 @@
-//! Copies go from fuller disks to emptier ones. They are marked as those of a drained disk are, a few at a time: the leader has each
-//! fetched anew beside the old one (`relocate.rs`).
+//! Moves copies from fuller to emptier disks. A few at a time are marked like those on a draining disk, and the leader
+//! has each fetched again next to the old one (`relocate.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,20 +10,20 @@ use super::Store;
 use super::chunk::Chunk;
 use crate::placement::{Surplus, surplus};
 
-/// Copies that have not gone in this time stay where they are.
+/// Copies that have not moved within this time stay where they are.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// What is on its way.
+/// The moves in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Balance {
     marked: Vec<Arc<Chunk>>,
     until: Duration,
-    /// The disk whose copies it goes through, and the last that it has looked at.
+    /// The disk being scanned, and the last copy considered.
     at: Option<(usize, Part)>,
 }
 
 impl Balance {
-    /// One round: the disks are to be as full as one another but for so many percentage points; with `None`, no copy begins to move.
+    /// Runs one round, aiming for disk usage within `percent` points. With `None`, no move starts.
     pub(crate) fn step(&mut self, store: &Store, now: Duration, percent: Option<u64>) {
         self.marked.retain(|chunk| chunk.published().is_some());
         if now >= self.until || percent.is_none() {

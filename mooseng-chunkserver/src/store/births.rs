@@ -1,9 +1,9 @@
-//! Copies that were made, and whose files the disk does not have for certain yet: neither their names nor their sidecars.
+//! The create-intent log: records new copies whose file names and sidecars are not yet durable.
 //!
-//! A copy that vanished with the power would be made anew by the next write under the same lease, without what was written before. So
-//! it is noted here, durably, before its first byte is confirmed. That is one small write over bytes that the disk has already, where the
-//! files themselves would cost a sync of the sidecar and one of the directory. A start makes of each note what was there: an empty
-//! copy, if nothing else is left (`found.rs`).
+//! If a power cut removed a new copy, the next write under the same lease would recreate it without the earlier data.
+//! So the creation is logged durably before the first write is acknowledged. That costs one small overwrite, instead of
+//! a sync of the sidecar and one of the directory. Startup restores each logged copy, as an empty one if nothing else
+//! is left (`found.rs`).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,13 +13,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use mooseng_env::{Disk, DiskFile, disk::OpenMode};
 use mooseng_types::{ChunkId, ChunkVersion, Part};
 
-/// Notes that there may be at a time. A copy needs its note until it rests, which is some ten seconds: 400 new ones a second. Whoever finds
-/// none free makes its files durable instead.
+/// Number of record slots. A copy needs its record until it is idle, about ten seconds, which allows 400 new copies per
+/// second. Without a free slot, the files are synced instead.
 const NOTES: usize = 4096;
-/// Bytes of a note: it never crosses the border of a sector.
+/// Size of a record in bytes; it never crosses a sector boundary.
 const NOTE: usize = 32;
 
-/// The notes of a disk.
+/// The create-intent log of a disk.
 #[derive(Debug)]
 pub(super) struct Births {
     disk: Arc<dyn Disk>,
@@ -29,7 +29,7 @@ pub(super) struct Births {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Made for the first note.
+    /// Created for the first record.
     file: Option<Arc<dyn DiskFile>>,
     free: Vec<usize>,
     births: BTreeMap<Part, Birth>,
@@ -53,7 +53,7 @@ fn encode(part: Part, version: ChunkVersion) -> [u8; NOTE] {
     note
 }
 
-/// `None` of a place that is free, or whose note was cut short: then nothing was confirmed.
+/// Returns `None` for a free slot or a torn record, in which case no write was acknowledged.
 fn decode(note: &[u8; NOTE]) -> Option<(Part, ChunkVersion)> {
     let (chunk, rest) = note.split_first_chunk()?;
     let (version, rest) = rest.split_first_chunk()?;
@@ -63,7 +63,7 @@ fn decode(note: &[u8; NOTE]) -> Option<(Part, ChunkVersion)> {
 }
 
 impl Births {
-    /// Those of a disk with this directory for what an earlier release empties at its start. Nothing is known of them yet.
+    /// Creates the log in `directory`, which an earlier release empties at startup. Nothing is read yet.
     pub(super) fn new(disk: Arc<dyn Disk>, directory: PathBuf) -> Self {
         Self { disk, directory, state: Mutex::default() }
     }
@@ -72,12 +72,12 @@ impl Births {
         self.directory.join("births")
     }
 
-    /// Whether this is the file with the notes.
+    /// Whether `path` is the log file.
     pub(super) fn are_in(&self, path: &Path) -> bool {
         path == self.path()
     }
 
-    /// Goes on with what an earlier process has left, and says of which copies there are notes.
+    /// Loads the log left by an earlier process and returns the copies in it.
     pub(super) fn resume(&self) -> io::Result<Vec<Part>> {
         let state = &mut *self.lock();
         *state = State::default();
@@ -87,14 +87,14 @@ impl Births {
         };
         let mut bytes = vec![0; NOTES * NOTE];
         if file.len()? < bytes.len() as u64 {
-            // The process or the power went while it was being made.
+            // A crash or power cut interrupted the file's creation.
             return Ok(Vec::new());
         }
         file.read_exact_at(&mut bytes, 0)?;
         let (notes, _) = bytes.as_chunks();
         for (place, note) in notes.iter().enumerate().rev() {
             match decode(note) {
-                // Of two, one was of no use any more, and the disk does not know it yet.
+                // Of two records for one copy, the older is obsolete; its erasure was not yet durable.
                 Some((part, version)) if state.births.get(&part).is_none_or(|it| it.version < version) => {
                     let birth = Birth { version, place, named: true };
                     state.free.extend(state.births.insert(part, birth).map(|older| older.place));
@@ -103,14 +103,14 @@ impl Births {
             }
         }
         if !state.births.is_empty() {
-            // A process that was killed may have left a note that the disk does not have yet, and others count on it from here on.
+            // A killed process may have left an unsynced record, and later code relies on it.
             file.sync_data()?;
         }
         state.file = Some(file);
         Ok(state.births.keys().copied().collect())
     }
 
-    /// Notes, durably, that a copy was made under the lease of `version`. `false` if there is no room for that.
+    /// Durably records that a copy was created under the lease of `version`. Returns `false` if there is no space.
     pub(super) fn note(&self, part: Part, version: ChunkVersion) -> io::Result<bool> {
         let (file, place) = {
             let mut state = self.lock();
@@ -124,7 +124,7 @@ impl Births {
             state.free.extend(older.map(|older| older.place));
             (file, place)
         };
-        // Without the lock: the disk does several at once.
+        // Write without the lock so that the disk can handle several records at once.
         let noted = file.write_all_at(&encode(part, version), (place * NOTE) as u64);
         if noted.is_err() {
             self.forget(part);
@@ -134,7 +134,8 @@ impl Births {
         Ok(true)
     }
 
-    /// Makes the file, full of zeros: a note that only replaces some makes no work for the file system. `None` where there is no room.
+    /// Creates the file filled with zeros, so that records are overwrites and need no file system metadata updates.
+    /// Returns `None` if the disk is full.
     fn make(&self) -> io::Result<Option<Arc<dyn DiskFile>>> {
         match self.disk.remove(&self.path()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -150,23 +151,23 @@ impl Births {
         Ok(Some(file))
     }
 
-    /// Under which lease a copy was made of which there is a note.
+    /// Returns the lease version under which a logged copy was created.
     pub(super) fn version(&self, part: Part) -> Option<ChunkVersion> {
         self.lock().births.get(&part).map(|birth| birth.version)
     }
 
-    /// Whether the names of a copy may go with the power.
+    /// Whether a power cut could lose the copy's file names.
     pub(super) fn is_unnamed(&self, part: Part) -> bool {
         self.lock().births.get(&part).is_some_and(|birth| !birth.named)
     }
 
-    /// The names of a copy's files are durable.
+    /// Records that the copy's file names are durable.
     pub(super) fn named(&self, part: Part) {
         self.lock().births.get_mut(&part).into_iter().for_each(|birth| birth.named = true);
     }
 
-    /// A copy needs no note any more: the disk has all of its files, or is to have none. Nobody waits until the disk knows that: a note too
-    /// many brings back, at worst, the name of a copy that was deleted, as a deletion that is not durable does.
+    /// Erases a copy's record once its files are durable or deleted. The erasure is not synced: at worst a stale record
+    /// brings back the name of a deleted copy, as an unsynced deletion does.
     pub(super) fn forget(&self, part: Part) {
         let mut state = self.lock();
         let Some(birth) = state.births.remove(&part) else { return };
@@ -176,7 +177,7 @@ impl Births {
         state.free.push(birth.place);
     }
 
-    /// Closes the file: the disk is taken away.
+    /// Closes the file when the disk is removed.
     pub(super) fn close(&self) {
         *self.lock() = State::default();
     }

@@ -1,8 +1,8 @@
-//! What is on a disk, in one file: a start need not read a sidecar for each copy.
+//! The catalogue lists a disk's copies in one file, so that startup need not read every sidecar.
 //!
-//! It is written when a server stops in order, and now and then while it runs. What has changed since, `changes.rs` knows, and of that the sidecars
-//! are read. Both files stand in `incoming/`, which an earlier release empties before it changes a copy. The bytes are described in
-//! `docs/formats/chunk-file.md`.
+//! It is written at a clean shutdown and periodically. `changes.rs` logs later changes, and startup reads the sidecars
+//! of those copies. Both files are in `incoming/`, which an earlier release empties before it changes a copy. The
+//! format is in `docs/formats/chunk-file.md`.
 
 use std::io;
 use std::path::Path;
@@ -13,26 +13,26 @@ use super::disk::ChunkDisk;
 
 const MAGIC: &[u8; 8] = b"MNGCOPYS";
 const FORMAT: u32 = 2;
-/// Of a server that stopped in order. Nothing is noted for it: it counts once.
+/// A catalogue from a clean shutdown that has no change log, and is valid for one start only.
 const FORMAT_ONCE: u32 = 1;
 const ENTRY: usize = 16;
 
-/// Clean copies, in order, of which there is nothing more to say than their version.
+/// The sorted list of clean copies whose only state is their version.
 #[derive(Debug, Default)]
 pub(super) struct Catalogue {
-    /// Each has a higher one than those before; 0: it counts once.
+    /// Increases with each catalogue; 0 means valid for one start only.
     generation: u64,
     copies: Vec<(Part, ChunkVersion)>,
 }
 
 impl Catalogue {
-    /// Of copies in any order.
+    /// Builds a catalogue from unsorted copies.
     fn new(generation: u64, mut copies: Vec<(Part, ChunkVersion)>) -> Self {
         copies.sort_unstable_by_key(|(part, _)| *part);
         Self { generation, copies }
     }
 
-    /// What the last process left on this disk; empty if it left nothing that can be believed. Changes are noted for it from now on.
+    /// Reads the disk's catalogue and resumes its change log. Returns an empty catalogue if there is no valid one.
     pub(super) fn read(disk: &ChunkDisk) -> Self {
         let read = Self::load(disk).unwrap_or_default();
         let is_believed = disk.changes.resume(read.generation) || read.generation == 0;
@@ -43,14 +43,14 @@ impl Catalogue {
         disk.read_note(disk.changes.catalogue()).and_then(|bytes| Self::decode(&bytes))
     }
 
-    /// Writes a new one, of what `list` says when changes are noted for it. Without room for it the old one stays.
+    /// Writes a new catalogue, calling `list` after its change log has started. If the disk is full, the old one stays.
     pub(super) fn renew(
         disk: &ChunkDisk,
         list: impl FnOnce() -> Vec<(Part, ChunkVersion)>,
     ) -> io::Result<()> {
         let generation = Self::load(disk).map_or(1, |old| old.generation + 1);
         let path = disk.changes.path(generation);
-        // Left by a process that was killed in the midst of this.
+        // A process killed during a rewrite may have left this file.
         disk.remove_if_there(&path)?;
         disk.changes.begin(generation)?;
         let bytes = Self::new(generation, list()).encode();
@@ -61,13 +61,13 @@ impl Catalogue {
         written
     }
 
-    /// Whether a start goes on with this file, which is in the directory that it empties.
+    /// Whether startup must keep this file when it empties the directory.
     pub(super) fn needs(&self, disk: &ChunkDisk, path: &Path) -> bool {
         self.generation > 0
             && [disk.changes.catalogue(), disk.changes.path(self.generation)].iter().any(|it| it == path)
     }
 
-    /// The version of a copy that is listed, if it has not changed since.
+    /// Returns the version of a listed copy, unless it may have changed since.
     pub(super) fn find(&self, disk: &ChunkDisk, part: Part) -> Option<ChunkVersion> {
         let may_have_changed = self.generation > 0 && disk.changes.have(part);
         if may_have_changed { None } else { self.listed(part) }
@@ -92,7 +92,7 @@ impl Catalogue {
         bytes
     }
 
-    /// `None` if it is not a catalogue that this release knows, whole and in order.
+    /// Returns `None` unless the bytes are a complete, sorted catalogue in a known format.
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (body, crc) = bytes.split_last_chunk()?;
         let (format, rest) = body.strip_prefix(MAGIC)?.split_first_chunk()?;

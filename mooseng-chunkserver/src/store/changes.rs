@@ -1,8 +1,8 @@
-//! Which copies may have changed since a disk's catalogue was written. Whoever changes what a sidecar says, or makes one, first has it noted
-//! here, durably: so the catalogue can be believed about all others, however the server ends.
+//! Logs which copies may have changed since a disk's catalogue was written. A change is logged durably before a sidecar
+//! is created or modified, so the catalogue stays valid for all other copies after any crash.
 //!
-//! What is noted is the *range* of the chunk's number. Chunks are numbered as they are made, so a server that makes many notes few ranges, and one
-//! that changes old ones notes each range once.
+//! The log records *ranges* of chunk ids. Ids are assigned sequentially, so many new chunks need few records, and
+//! changes to old chunks log each range once.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,26 +12,26 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 use mooseng_env::{Disk, DiskFile, disk::OpenMode};
 use mooseng_types::Part;
 
-/// Chunks of one range: two to this power.
+/// Log2 of the number of chunks in a range.
 const RANGE_BITS: u32 = 12;
 /// The number of a range (u64), a CRC-32C of that (u32), and zeros.
 const RECORD: usize = 16;
 
-/// The changes of a disk.
+/// The change logs of a disk.
 #[derive(Debug)]
 pub(super) struct Changes {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
-    /// One for each catalogue that a start may find: two while a new one is being written, none where there is none.
+    /// One log per catalogue that startup may find: two during a rewrite, none without a catalogue.
     logs: RwLock<Vec<Log>>,
-    /// Held by the one who appends.
+    /// Serializes appends.
     appending: Mutex<()>,
 }
 
 /// What has changed since one catalogue.
 #[derive(Debug)]
 struct Log {
-    /// Of the catalogue.
+    /// The catalogue's generation.
     generation: u64,
     file: Arc<dyn DiskFile>,
     ranges: BTreeSet<u64>,
@@ -49,7 +49,7 @@ fn encode(range: u64) -> [u8; RECORD] {
     record
 }
 
-/// `None` if a record is not as it was written.
+/// Returns `None` if a record is damaged.
 fn decode(bytes: &[u8]) -> Option<BTreeSet<u64>> {
     let (records, []) = bytes.as_chunks::<RECORD>() else { return None };
     let range = |record: &[u8; RECORD]| {
@@ -61,23 +61,23 @@ fn decode(bytes: &[u8]) -> Option<BTreeSet<u64>> {
 }
 
 impl Changes {
-    /// Of a disk with this directory for what a start empties. Nothing is noted before there is a catalogue.
+    /// Creates the state for logs in `directory`, which startup empties. Nothing is logged until a catalogue exists.
     pub(super) fn new(disk: Arc<dyn Disk>, directory: PathBuf) -> Self {
         Self { disk, directory, logs: RwLock::default(), appending: Mutex::default() }
     }
 
-    /// Where the catalogue is.
+    /// Returns the path of the catalogue.
     pub(super) fn catalogue(&self) -> PathBuf {
         self.directory.join("catalogue")
     }
 
-    /// The file that belongs to a catalogue.
+    /// Returns the path of a generation's change log.
     pub(super) fn path(&self, generation: u64) -> PathBuf {
         self.directory.join(format!("changes.{generation}"))
     }
 
-    /// Goes on with what an earlier process has noted since the catalogue of this generation. `false` if that cannot be believed: then the
-    /// catalogue cannot be either.
+    /// Resumes the change log of this generation. Returns `false` if it is missing or damaged, which invalidates the
+    /// catalogue too.
     pub(super) fn resume(&self, generation: u64) -> bool {
         let read = self.read_log(generation);
         let is_there = read.is_some();
@@ -92,12 +92,12 @@ impl Changes {
         Some(Log { generation, file, ranges: decode(&bytes)? })
     }
 
-    /// Whether a copy may have changed since the catalogue that the process has begun with.
+    /// Whether a copy may have changed since the catalogue read at startup.
     pub(super) fn have(&self, part: Part) -> bool {
         self.read().first().is_none_or(|log| log.ranges.contains(&range(part)))
     }
 
-    /// From now on changes are noted for a catalogue of this generation, too, which is about to be written.
+    /// Starts an additional log for a catalogue that is about to be written.
     pub(super) fn begin(&self, generation: u64) -> io::Result<()> {
         let path = self.path(generation);
         let file = self.disk.open(&path, OpenMode::CreateNew)?;
@@ -108,7 +108,7 @@ impl Changes {
         Ok(())
     }
 
-    /// Of all generations only this one is of use from now on. Returns the files of the others.
+    /// Drops the logs of all other generations and returns their paths.
     pub(super) fn keep_only(&self, generation: u64) -> Vec<PathBuf> {
         let mut logs = self.write();
         let (kept, gone): (Vec<_>, Vec<_>) = logs.drain(..).partition(|log| log.generation == generation);
@@ -116,12 +116,13 @@ impl Changes {
         gone.into_iter().map(|log| self.path(log.generation)).collect()
     }
 
-    /// How many ranges have changed since the catalogue; `None` if there is none.
+    /// Returns the number of ranges changed since the catalogue, or `None` if there is no catalogue.
     pub(super) fn noted(&self) -> Option<usize> {
         self.read().first().map(|log| log.ranges.len())
     }
 
-    /// Notes, durably, that a copy is about to change. Where there is no room for that, the catalogue goes: no change has to wait for it.
+    /// Durably logs that a copy is about to change. If the disk is full, the catalogue is deleted instead, so that the
+    /// change can proceed.
     pub(super) fn note(&self, part: Part) -> io::Result<()> {
         let range = range(part);
         if self.read().iter().all(|log| log.ranges.contains(&range)) {

@@ -1,8 +1,8 @@
-//! One copy of a chunk, whole or a part: what is known of it, who may touch it when, and what follows from an error.
+//! The state, locking and error handling of one full copy or shard.
 //!
-//! Two things guard a copy. Its mutex guards the state; a change (`write.rs`) holds it throughout. A read takes a
-//! [`ReadPermit`] under the mutex and reads without it: a change waits until no permit is out, a new permit waits while
-//! a change does.
+//! A mutex guards the state, and a modification (`write.rs`) holds it throughout. A read takes a [`ReadPermit`] under
+//! the mutex and then reads without it. A modification waits until all permits are released, and new permits wait
+//! behind it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,7 +26,7 @@ const READERS_WAIT: Duration = Duration::from_secs(2);
 const PRESENT: u64 = 1 << 32;
 const IN_DOUBT: u64 = 1 << 33;
 
-/// One copy of a chunk, whole or a part.
+/// One full copy or shard of a chunk.
 #[derive(Debug)]
 pub(crate) struct Chunk {
     id: Part,
@@ -34,10 +34,10 @@ pub(crate) struct Chunk {
     pub(super) open_copies: Arc<OpenCopies<Chunk>>,
     /// Version, `PRESENT`, `IN_DOUBT`: for reports, which must not wait for a disk.
     published: AtomicU64,
-    /// `PRESENT`, and the sketch of a part that was verified and has not changed since: for reports, too.
+    /// `PRESENT`, and the sketch of a shard that is verified and unchanged since. Also for reports.
     sketch: AtomicU64,
     last_used_ms: AtomicU64,
-    /// Its disk is fuller than others: it is to go to one of them.
+    /// Whether the copy is marked to move to an emptier disk.
     surplus: AtomicBool,
     state: Mutex<State>,
     turn: Signal,
@@ -47,16 +47,16 @@ pub(crate) struct Chunk {
 pub(super) struct State {
     pub(super) phase: Phase,
     pub(super) version: ChunkVersion,
-    /// Found dirty at start: writes under the lease of `version` may be lost, so none more may be added to them, nor any
-    /// sync answer for them.
+    /// Found dirty at startup. Writes under the lease of `version` may be lost, so that lease can neither write nor
+    /// sync any more.
     pub(super) interrupted: bool,
-    /// Found dirty at some start, and not written anew as a whole since: other copies may have what this one has lost.
+    /// Found dirty at some startup and not fully rewritten since. Other copies may have data that this one lost.
     pub(super) in_doubt: bool,
-    /// Found at start and not opened since: a process that was killed may have left a sidecar that is not durable.
+    /// Not opened since startup. A killed process may have left its sidecar unsynced.
     pub(super) untouched: bool,
     /// Counts the changes since the start.
     pub(super) changes: u64,
-    /// Every block was read and matched, and the copy has not changed since.
+    /// All blocks were verified, and the copy has not changed since.
     pub(super) verified: bool,
     readers: u32,
     writers_waiting: u32,
@@ -65,14 +65,14 @@ pub(super) struct State {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
-    /// A place on a disk was chosen; no file was made yet.
+    /// A disk was chosen, but no file exists yet.
     Absent,
     /// The copy is here.
     Present,
-    /// The copy was found damaged and moved aside, now or before a start. Never made again by a write: what was written
-    /// before would be a hole. Only a fetched copy takes its place.
+    /// The copy was found damaged and moved aside, possibly before a restart. A write never recreates it, because
+    /// earlier data would become a hole. Only a fetched copy replaces it.
     Broken,
-    /// Deleted, or never came to be. The store has forgotten this one.
+    /// Deleted or never created, and dropped from the index.
     Gone,
 }
 
@@ -87,31 +87,31 @@ pub(super) struct OpenCopy {
     pub(super) dirty: bool,
     /// Counts the changes of the data file.
     pub(super) changes: u64,
-    /// The last change that a finished sync has covered.
+    /// The last change covered by a completed sync.
     pub(super) synced: u64,
     pub(super) last_write: Duration,
-    /// Bytes written one after another for which no write-back has begun.
+    /// The sequentially written range whose write-back has not started.
     pub(super) cold_range: (u64, u64),
-    /// Where the last read ended, to know a sequential reader.
+    /// Where the last read ended, to detect sequential readers.
     pub(super) read_end: u64,
-    /// What was read past the kernel's cache.
+    /// Tracks reads that bypassed the page cache.
     pub(super) past_cache: PastCache,
-    /// The sidecar of a dirty copy, for its notes.
+    /// The sidecar of a dirty copy, kept open for its running checksums.
     pub(super) sidecar: Option<Arc<dyn DiskFile>>,
 }
 
-/// Whether the holder of a lease counts on what this copy got before.
+/// Whether the lease holder depends on earlier writes to this copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Follows {
-    /// It has written under an earlier version what no sync has covered, and will not write it again.
+    /// It has unsynced writes under an earlier version and will not repeat them.
     Unsynced,
-    /// The copy has confirmed something under the lease. One that is not there has lost it, and is not made anew.
+    /// The copy has acknowledged a write under this lease. If it is missing, data was lost and it is not recreated.
     Something,
-    /// It writes again whatever no sync has covered, and knows of nothing that the copy should have.
+    /// It repeats all unsynced writes and expects no data in the copy.
     Nothing,
 }
 
-/// While it lives, the copy does not change.
+/// Keeps the copy from changing while it is held.
 #[derive(Debug)]
 pub(crate) struct ReadPermit {
     chunk: Arc<Chunk>,
@@ -130,18 +130,18 @@ impl Drop for ReadPermit {
     }
 }
 
-/// Blocks that begin below `length`.
+/// Returns the number of blocks that begin below `length`.
 pub(super) fn blocks(length: u64) -> usize {
     usize::try_from(length.div_ceil(BLOCK_SIZE)).unwrap_or(usize::MAX)
 }
 
 impl Chunk {
-    /// A chunk that is to be made on `disk`.
+    /// Creates the entry for a copy to be created on `disk`.
     pub(super) fn absent(id: Part, disk: Arc<ChunkDisk>, open_copies: Arc<OpenCopies<Self>>) -> Self {
         Self::without_copy(id, disk, open_copies, Phase::Absent)
     }
 
-    /// A chunk whose copy was moved aside before a start.
+    /// Creates the entry for a copy that was moved aside before startup.
     pub(super) fn broken(id: Part, disk: Arc<ChunkDisk>, open_copies: Arc<OpenCopies<Self>>) -> Self {
         Self::without_copy(id, disk, open_copies, Phase::Broken)
     }
@@ -177,7 +177,8 @@ impl Chunk {
         }
     }
 
-    /// A copy found at start; a dirty one is recovered now. With `lost`, what was not synced of it may be gone.
+    /// Creates the entry for a copy found at startup, recovering it if dirty. `lost` means that unsynced data may be
+    /// gone.
     pub(super) fn found(
         found: &Found,
         disk: Arc<ChunkDisk>,
@@ -190,7 +191,7 @@ impl Chunk {
         Ok(chunk)
     }
 
-    /// Becomes the copy that was found; a dirty one is recovered. With `lost`, what was not synced of it may be gone.
+    /// Adopts the state of a found copy, recovering it if dirty. `lost` means that unsynced data may be gone.
     pub(super) fn take_over(&self, state: &mut State, found: &Found, lost: bool) -> Result<(), StoreError> {
         let lost = lost && found.dirty;
         state.phase = Phase::Present;
@@ -207,7 +208,7 @@ impl Chunk {
         state.open = None;
         match concluded {
             Err(error @ (StoreError::Broken { .. } | StoreError::Disk { .. })) => Err(error),
-            // What is in the way passes: the copy is here, and is recovered when it is used. What is not looked at is in doubt.
+            // The error is transient, so the copy is recovered on first use. Unchecked, it is in doubt.
             Err(error) => {
                 (state.interrupted, state.in_doubt) = (true, true);
                 self.publish(state);
@@ -227,12 +228,12 @@ impl Chunk {
         &self.disk
     }
 
-    /// Whether it is to go to another disk: its own is drained, or fuller than others.
+    /// Whether the copy should move, because its disk is draining or fuller than others.
     pub(crate) fn is_leaving(&self) -> bool {
         self.disk.state() == DiskState::Draining || self.surplus.load(Ordering::Acquire)
     }
 
-    /// Says whether its disk is to have one copy less. The leader hears of it.
+    /// Marks or unmarks the copy for balancing and reports that to the leader.
     pub(super) fn set_surplus(&self, surplus: bool) {
         self.surplus.store(surplus, Ordering::Release);
         if let Some((version, in_doubt)) = self.published() {
@@ -240,12 +241,13 @@ impl Chunk {
         }
     }
 
-    /// Whether a copy that is fetched comes to this disk. Where there is none any more, a disk that takes no new ones gets none.
+    /// Whether a fetched copy may go to this disk. A disk that accepts no new copies gets no replacement for a damaged
+    /// one.
     pub(super) fn may_be_fetched(&self) -> bool {
         !self.disk.failed() && (self.disk.takes_new() || !self.disk.damaged().has(self.id))
     }
 
-    /// The copy's version and whether its content is in doubt; `None` if there is no copy to speak of.
+    /// Returns the copy's version and whether it is in doubt, or `None` if there is no usable copy.
     pub(crate) fn published(&self) -> Option<(ChunkVersion, bool)> {
         let published = self.published.load(Ordering::Acquire);
         let version = u32::try_from(published & u64::from(u32::MAX)).unwrap_or(0);
@@ -253,14 +255,14 @@ impl Chunk {
         there.then_some((ChunkVersion::from_raw(version), published & IN_DOUBT != 0))
     }
 
-    /// What stands for the part beside others of its chunk, if it was verified and has not changed since.
+    /// Returns the shard's sketch, if it is verified and unchanged since.
     pub(crate) fn sketch(&self) -> Option<Sketch> {
         let sketch = self.sketch.load(Ordering::Acquire);
         let bytes = u32::try_from(sketch & u64::from(u32::MAX)).unwrap_or(0).to_le_bytes();
         (sketch & PRESENT != 0).then_some(Sketch(bytes))
     }
 
-    /// Makes what stands for the part as it is read. Whole copies are not compared: their versions tell whether they are alike.
+    /// Returns a sketch builder for a shard. Full copies are compared by version only.
     pub(super) fn sketcher(&self) -> Option<Sketcher> {
         (!self.id.is_whole()).then(Sketcher::default)
     }
@@ -270,7 +272,7 @@ impl Chunk {
         self.sketch.store(sketch.map_or(0, known), Ordering::Release);
     }
 
-    /// What a catalogue says of the copy; `None` where the sidecar has more to say, or somebody is changing it.
+    /// Returns the copy's catalogue entry, or `None` if its sidecar has more state or it is locked.
     pub(super) fn entry(&self) -> Option<(Part, ChunkVersion)> {
         let state = self.try_lock()?;
         let is_dirty = state.open.as_ref().is_some_and(|copy| copy.dirty);
@@ -286,12 +288,12 @@ impl Chunk {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The lock, if nobody has it.
+    /// Takes the lock if it is free.
     pub(super) fn try_lock(&self) -> Option<MutexGuard<'_, State>> {
         self.state.try_lock().ok()
     }
 
-    /// The lock with no reader at work. A reader that does not come to an end is not waited for for ever.
+    /// Takes the lock once no reader is active. Times out on a stalled reader.
     pub(super) fn lock_to_change(&self) -> Result<MutexGuard<'_, State>, StoreError> {
         let mut state = self.lock();
         if state.readers == 0 {
@@ -311,7 +313,7 @@ impl Chunk {
         Ok(state)
     }
 
-    /// The lock with no change waiting, for one who will take a permit.
+    /// Takes the lock once no modification is waiting, in order to take a permit.
     pub(super) fn lock_to_read(&self) -> MutexGuard<'_, State> {
         let waiting = |state: &mut State| state.writers_waiting > 0;
         self.turn.wait_while(self.lock(), waiting).unwrap_or_else(PoisonError::into_inner)
@@ -322,8 +324,8 @@ impl Chunk {
         ReadPermit { chunk: Arc::clone(self) }
     }
 
-    /// Takes on the version of a lease. An interruption of an earlier one is over: whoever has the new one knows of it,
-    /// or has lost nothing by it.
+    /// Adopts a lease's version. This clears the interruption of an earlier lease: the new holder knows of it or lost
+    /// nothing.
     pub(super) fn set_version(&self, state: &mut State, version: ChunkVersion) {
         state.interrupted &= state.version == version;
         state.version = version;
@@ -332,7 +334,7 @@ impl Chunk {
         self.disk.events.note_in_passing(self.id, event);
     }
 
-    /// Tells the leader once more what it may know already.
+    /// Reports the copy to the leader again.
     pub(super) fn remind(&self, state: &State) {
         self.disk.events.remind(self.id, state.version, state.in_doubt);
     }
@@ -346,12 +348,12 @@ impl Chunk {
         self.published.store(0, Ordering::Release);
     }
 
-    /// Whether the store should forget this chunk.
+    /// Whether the store should drop this chunk from its index.
     pub(crate) fn is_gone(&self) -> bool {
         self.lock().phase == Phase::Gone
     }
 
-    /// Refuses where there is no copy to work on.
+    /// Fails unless the copy is present and usable.
     pub(super) fn admit_present(&self, state: &State) -> Result<(), StoreError> {
         let part = self.id;
         if self.disk.failed() {
@@ -365,8 +367,8 @@ impl Chunk {
         }
     }
 
-    /// Refuses a token of another time: the copy must have seen the lease before, and none after. A copy that may have lost
-    /// what was written under one takes no more under that one, nor under a later one that counts on it.
+    /// Checks a token's version: the copy must have seen the previous lease and no later one. A copy that may have lost
+    /// writes under a lease rejects that lease, and later ones that depend on those writes.
     pub(super) fn admit_lease(
         &self,
         state: &State,
@@ -386,7 +388,7 @@ impl Chunk {
         Ok(())
     }
 
-    /// Draws the consequences of an error: a broken copy is moved aside, a failing disk is taken out of use.
+    /// Handles an error: moves a broken copy aside, or takes a failing disk out of service.
     pub(super) fn conclude<T>(
         &self,
         state: &mut State,
@@ -416,7 +418,7 @@ impl Chunk {
         result
     }
 
-    /// What follows from an error of a read that was made without the lock. The caller has no permit any more.
+    /// Handles an error from a read made without the lock. The caller must have released its permit.
     pub(crate) fn read_failed(self: &Arc<Self>, source: std::io::Error) -> StoreError {
         self.conclude_unlocked(self.disk.trouble(self.id, source))
     }
@@ -424,7 +426,7 @@ impl Chunk {
     pub(super) fn conclude_unlocked(self: &Arc<Self>, error: StoreError) -> StoreError {
         let mut state = match self.lock_to_change() {
             Ok(state) => state,
-            // The next one who reads finds it again.
+            // The next read finds the error again.
             Err(busy) => return busy,
         };
         match self.conclude::<()>(&mut state, Err(error)) {
@@ -437,8 +439,8 @@ impl Chunk {
         |source| self.disk.trouble(self.id, source)
     }
 
-    /// An error that is the end of the disk, whatever its kind. A failed sync is one: what is on the disk is not known
-    /// any more.
+    /// Builds an error that fails the disk, whatever its kind. A failed sync does, because the on-disk state is then
+    /// unknown.
     pub(super) fn disk_fails(&self, source: std::io::Error) -> StoreError {
         StoreError::Disk { part: self.id, path: self.disk.root().to_owned(), source }
     }
@@ -457,7 +459,7 @@ impl Closable for Chunk {
 
     fn try_close(&self) -> bool {
         let Some(mut state) = self.try_lock() else { return false };
-        // A dirty copy on a disk that is out of use does not become clean any more.
+        // A dirty copy on a disk that is out of service never becomes clean.
         let dirty = state.open.as_ref().is_some_and(|copy| copy.dirty) && !self.disk.failed();
         if state.readers > 0 || dirty {
             return false;

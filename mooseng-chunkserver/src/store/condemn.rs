@@ -1,4 +1,4 @@
-//! A copy that the leader has given up goes into quarantine, and one that is wanted after all comes back.
+//! Moves copies into quarantine on the leader's command, and restores them.
 
 use std::path::Path;
 use std::sync::{Arc, MutexGuard};
@@ -14,12 +14,11 @@ use super::sidecar::Header;
 use crate::copy_events::CopyEvent;
 
 impl Chunk {
-    /// Moves the copy into quarantine, on the order of the leader, unless it is newer than the one that the leader has decided
-    /// about. Whatever comes of it, the leader hears.
+    /// Quarantines the copy unless it is newer than `condemned`. The outcome is reported to the leader either way.
     pub(crate) fn quarantine(&self, condemned: ChunkVersion, until_unix_s: u64) -> Result<(), StoreError> {
         let mut state = self.lock_to_change()?;
         match self.admit_present(&state) {
-            // Nothing to keep: what is broken lies in `damaged/`, and stays broken.
+            // There is nothing to keep; a broken copy stays in `damaged/`.
             Err(StoreError::NotFound { .. } | StoreError::Broken { .. } | StoreError::Busy { .. }) => {
                 self.disk.events.note(self.id(), CopyEvent::Lost);
                 Ok(())
@@ -33,8 +32,8 @@ impl Chunk {
         }
     }
 
-    /// Makes way for a copy of `version` that is to come back: an older one goes into quarantine. Where there is none to speak
-    /// of, the lock is given out, under which the other one comes or does not.
+    /// Prepares to restore `version` by quarantining an older copy. If there is no usable copy, returns the lock to
+    /// hold during the restore.
     pub(super) fn make_way(
         &self,
         version: ChunkVersion,
@@ -55,8 +54,8 @@ impl Chunk {
         }
     }
 
-    /// Goes into quarantine when `take_place` has put another copy in its place. Nobody writes to it meanwhile; one that is not as it was
-    /// `seen`, in version and changes, stays.
+    /// Quarantines the copy after `take_place` has installed its replacement. Writes are blocked meanwhile. The copy
+    /// stays if its version or change count differs from `seen`.
     pub(super) fn give_way(
         &self,
         seen: (ChunkVersion, u64),
@@ -70,7 +69,7 @@ impl Chunk {
         }
         take_place()?;
         if let Err(error) = self.set_aside(&mut state, until_unix_s) {
-            // The other one is in use. This one stays where it is, and the next start moves it aside.
+            // The replacement is in use. The next start moves this copy aside.
             tracing::warn!(%error, "a copy that was replaced does not go into quarantine");
             state.phase = Phase::Gone;
             self.close(&mut state);
@@ -101,8 +100,8 @@ impl Chunk {
         Ok(())
     }
 
-    /// Lets go of the copy, whose disk is taken away: its files stay, closed, and clean if the disk works. What there was. A caller that
-    /// finds the copy later is told that it is gone.
+    /// Releases the copy because its disk is being removed, and returns its previous phase. Its files stay, closed, and
+    /// clean if the disk works. Later users see the copy as gone.
     pub(super) fn let_go(&self) -> Result<Phase, StoreError> {
         let mut state = self.lock_to_change()?;
         let was = state.phase;
@@ -120,7 +119,8 @@ impl Chunk {
         Ok(was)
     }
 
-    /// Makes the copy clean, so that it comes back as it was. On a full disk it stays dirty, and is recovered when it comes back.
+    /// Makes the copy clean, so that it can be restored unchanged. On a full disk it stays dirty and is recovered when
+    /// restored.
     pub(super) fn make_clean(&self, state: &mut State) -> Result<(), StoreError> {
         let marks = state.marks();
         let Some(copy) = state.open.as_mut().filter(|copy| copy.dirty) else { return Ok(()) };
@@ -131,7 +131,7 @@ impl Chunk {
         }
     }
 
-    /// Makes the copy clean and its files durable; the length of its data.
+    /// Makes the copy clean and durable, and returns its data length.
     fn make_ready(&self, state: &mut State) -> Result<u64, StoreError> {
         self.make_clean(state)?;
         let home = self.disk.home(self.id());
@@ -152,8 +152,8 @@ impl Chunk {
         }
     }
 
-    /// Becomes the copy that is `kept`, whose sidecar says `header`. `enter` makes this chunk known; until this returns, whoever
-    /// finds it waits.
+    /// Restores the copy `kept`, whose sidecar holds `header`. `enter` adds this chunk to the index; other users block
+    /// until this returns.
     pub(super) fn come_back(
         self: &Arc<Self>,
         kept: &Kept,
@@ -171,7 +171,7 @@ impl Chunk {
         }
         self.disk.count_copy();
         self.disk.damaged().forget(self.id());
-        // What has happened since a dirty one was set aside, nobody knows.
+        // If the copy was quarantined dirty, its unsynced data may be gone.
         self.take_over(&mut state, &Found::new(header), true)?;
         self.remind(&state);
         Ok(())

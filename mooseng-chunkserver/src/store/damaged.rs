@@ -1,5 +1,5 @@
-//! Copies of a disk that could not be believed: they are moved to a directory of their own. What is broken stays so over
-//! starts, until a good copy takes its place or the masters give it up. Until then its intact blocks can be read (`salvage.rs`).
+//! Keeps a disk's damaged copies in a separate directory. A copy stays broken across restarts until a good one replaces
+//! it or the masters delete it. Until then its intact blocks can be read (`salvage.rs`).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,7 +17,7 @@ use super::sidecar::{HEADER_SIZE, Header};
 
 /// The directory below the disk's root.
 pub(super) const DAMAGED: &str = "damaged";
-/// What a file's name ends with once its chunk has been made good or given up.
+/// The file name suffix once the copy has been replaced or deleted.
 const OLD: &str = "old";
 
 /// Bad blocks that are remembered for one replica. A failed repair ends at a block that all its sources have just found bad, so the
@@ -31,19 +31,19 @@ pub(crate) struct Salvageable {
     number: u64,
     pub(crate) version: ChunkVersion,
     pub(super) length: u64,
-    /// The blocks that reads have found damaged since the start, the latest last.
+    /// The blocks that reads have found damaged since startup, oldest first.
     pub(crate) bad_blocks: Vec<u32>,
 }
 
-/// The directory, and what it says is broken.
+/// The directory of damaged copies, and its index.
 #[derive(Debug)]
 pub(super) struct Damaged {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
     cluster: ClusterId,
-    /// Copies that were moved here: each has a name never used before.
+    /// Counts the copies moved here, to give each a unique name.
     moved: AtomicU64,
-    /// Of what nothing has made good.
+    /// The broken copies that have not been replaced.
     broken: Mutex<BTreeMap<Part, Option<Salvageable>>>,
 }
 
@@ -58,7 +58,7 @@ impl Damaged {
         }
     }
 
-    /// Looks what is here.
+    /// Scans the directory.
     pub(super) fn load(&self) -> io::Result<()> {
         let files = self.disk.list(&self.directory)?;
         self.moved.store(files.len() as u64, Ordering::Relaxed);
@@ -72,7 +72,7 @@ impl Damaged {
         Ok(())
     }
 
-    /// Records a replica as salvageable if its header vouches for the checksums and nothing says that writes were lost.
+    /// Records a replica as salvageable if its header is clean and shows no lost writes.
     fn inspect(&self, part: Part, number: u64) {
         let mut sector = [0; HEADER_SIZE];
         let meta = self.disk.open(&self.path(part, number, "meta"), OpenMode::Read);
@@ -120,12 +120,12 @@ impl Damaged {
         self.lock().get_mut(&part).and_then(Option::take).is_some()
     }
 
-    /// From now on it is broken.
+    /// Marks a copy as broken.
     pub(super) fn note(&self, part: Part) {
         self.lock().entry(part).or_default();
     }
 
-    /// Moves here what there is of a copy; with `is_old`, nothing is broken for that.
+    /// Moves a copy's remaining files here. With `is_old`, they do not mark the copy as broken.
     pub(super) fn take_in(&self, part: Part, home: &Home, is_old: bool) -> io::Result<()> {
         let number = self.moved.fetch_add(1, Ordering::Relaxed);
         let suffix = if is_old { format!(".{OLD}") } else { String::new() };
@@ -140,21 +140,21 @@ impl Damaged {
         if !is_old {
             self.inspect(part, number);
         }
-        // What was moved must be known as broken at the next start as well.
+        // The next start must also see the copy as broken.
         result.and(self.disk.sync_dir(&self.directory))
     }
 
-    /// What is broken.
+    /// Lists the broken copies.
     pub(super) fn list(&self) -> Vec<Part> {
         self.lock().keys().copied().collect()
     }
 
-    /// Whether it is broken.
+    /// Whether the copy is broken.
     pub(super) fn has(&self, part: Part) -> bool {
         self.lock().contains_key(&part)
     }
 
-    /// It has been made good or given up: what lies here of it is for people only.
+    /// Clears the broken mark of a replaced or deleted copy. Its files remain for manual inspection.
     pub(super) fn forget(&self, part: Part) {
         if self.lock().remove(&part).is_none() {
             return;
@@ -177,7 +177,7 @@ impl Damaged {
     }
 }
 
-/// What a file says is broken, and the number in its name; `None` if it says so no more.
+/// Returns the copy that a file marks as broken and the number in its name, or `None` if it marks none.
 fn broken_by(path: &Path) -> Option<(Part, u64)> {
     let (part, rest) = Stem::split(path.file_name()?.to_str()?)?;
     let (number, extension) = rest.split_once('.')?;

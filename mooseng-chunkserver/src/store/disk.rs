@@ -1,4 +1,4 @@
-//! One disk of chunks: its directories, its room, and the end of a disk that fails.
+//! One chunk disk: its directories, free space and failure handling.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,25 +22,26 @@ use crate::placement::Space;
 
 /// The directory of copies being fetched.
 const INCOMING: &str = "incoming";
-/// Copies in quarantine that are deleted in one round of housekeeping because their time is over: a wall clock that is set to
-/// next year must not take everything with it before somebody notices.
+/// Maximum expired copies purged from quarantine per housekeeping round, so that a wall clock set to next year cannot
+/// empty it before an operator notices.
 const DUE_PER_ROUND: usize = 16;
-/// Where room is wanted: copies deleted before the disk is asked for the first time, twice as many before each next time, and how
-/// often it is asked in one round.
+/// When freeing space: the copies deleted before free space is first measured (doubling at each step), and the maximum
+/// steps per round.
 const ROOM_STEP: usize = 4;
 const ROOM_STEPS: usize = 16;
-/// The room for which they are deleted, in bytes; of a small disk a twentieth, or up to an eighth for two new chunks.
+/// The free space to reach, in bytes. On a small disk it is a twentieth, or up to an eighth to fit two new chunks.
 const ROOM_WANTED: u64 = 256 << 20;
 
-/// What an administrator has said of a disk.
+/// The administrative state of a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum DiskState {
     /// It is in full use.
     #[default]
     ReadWrite,
-    /// It gets no new copies. Those that it has are read and written: to refuse a write would leave its chunk with fewer copies.
+    /// It gets no new copies. Existing ones stay writable, because refusing a write would leave the chunk with fewer
+    /// copies.
     ReadOnly,
-    /// Nor that, and other servers are to have its copies.
+    /// It gets no new copies, and its copies move to other servers.
     Draining,
     /// The server does not touch it.
     Removed,
@@ -60,7 +61,7 @@ pub(crate) struct ChunkDisk {
     pub(super) cluster: ClusterId,
     reserve_bytes: u64,
     pub(super) events: Arc<CopyEvents>,
-    /// The place of its state among [`DiskState::ALL`].
+    /// The index of its state in [`DiskState::ALL`].
     state: AtomicU8,
     failed: AtomicBool,
     /// Why it has failed.
@@ -71,19 +72,19 @@ pub(crate) struct ChunkDisk {
     copies: AtomicU64,
     incoming: AtomicU64,
     pub(super) quarantine: Quarantine,
-    /// Somebody was refused for want of room since the quarantine last made some.
+    /// A request was refused for lack of space since the quarantine was last purged.
     short_of_room: AtomicBool,
-    /// Held while copies go from quarantine to make room, so that each waits for what goes already and no more goes than must. Taken by
-    /// threads only that may wait for this disk.
+    /// Held while purging the quarantine for space, so that concurrent callers delete no more than needed. Only threads
+    /// that may block on this disk take it.
     making_room: Mutex<()>,
-    /// Some sidecar does not say what its copy may have lost.
+    /// Some copy may have lost data without its sidecar recording that.
     pub(super) unmarked: AtomicBool,
     damaged: Damaged,
     pub(super) changes: Changes,
     pub(super) births: Births,
 }
 
-/// What tells a disk from another one that has come into its place, and from an empty mount point.
+/// Distinguishes a disk from a replacement and from an empty mount point.
 #[derive(Debug, PartialEq, Eq)]
 struct Mark {
     identity: Vec<u8>,
@@ -91,7 +92,7 @@ struct Mark {
 }
 
 impl ChunkDisk {
-    /// A disk of which nothing is known yet.
+    /// Creates the handle without reading the disk.
     pub(super) fn new(
         disk: Arc<dyn Disk>,
         root: PathBuf,
@@ -126,7 +127,7 @@ impl ChunkDisk {
         }
     }
 
-    /// Makes the directories that are missing and looks how much room there is. What else is on the disk, `found.rs` looks at next.
+    /// Creates missing directories and measures free space. `found.rs` scans the contents next.
     pub(super) fn prepare(&self) -> io::Result<()> {
         let mark = self.read_mark()?;
         *self.lock_mark() = Some(mark);
@@ -139,7 +140,7 @@ impl ChunkDisk {
         }
         self.disk.sync_dir(&self.root)?;
         self.damaged.load()?;
-        // First: what is half-way between its home and the quarantine must not look like an empty place.
+        // This comes first: a copy half-way into quarantine must not look absent.
         self.quarantine.recover(|part| self.home(part))?;
         self.measure()
     }
@@ -149,10 +150,10 @@ impl ChunkDisk {
         Ok(Mark { identity, device: self.disk.device(&self.root)? })
     }
 
-    /// Whether the disk that was there at start is still there.
+    /// Checks that the disk seen at startup is still mounted.
     pub(super) fn check_mark(&self) -> io::Result<()> {
         let now = match self.read_mark() {
-            // Says nothing about the disk.
+            // This error says nothing about the disk.
             Err(error) if out_of_files(&error) => return Ok(()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(io::Error::other("the disk is not mounted, or its mark is gone"));
@@ -170,44 +171,44 @@ impl ChunkDisk {
         &self.root
     }
 
-    /// Whether the disk is out of use: it has failed, or is removed.
+    /// Whether the disk is out of service: failed or removed.
     pub(crate) fn failed(&self) -> bool {
         self.failed.load(Ordering::Acquire)
     }
 
-    /// Why it has failed; empty if it has not.
+    /// Returns the reason for the failure; empty if there is none.
     pub(crate) fn reason(&self) -> String {
         self.reason.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What it is there for.
+    /// Returns the administrative state.
     pub(crate) fn state(&self) -> DiskState {
         let at = usize::from(self.state.load(Ordering::Acquire));
         DiskState::ALL.get(at).copied().unwrap_or_default()
     }
 
-    /// Says what it is there for.
+    /// Sets the administrative state.
     pub(super) fn set_state(&self, state: DiskState) {
         self.state.store(state as u8, Ordering::Release);
     }
 
-    /// Whether new copies may come to it.
+    /// Whether the disk accepts new copies.
     pub(crate) fn takes_new(&self) -> bool {
         !self.failed() && self.state() == DiskState::ReadWrite
     }
 
-    /// Takes it out of use without a fault of its own, or into use again.
+    /// Takes the disk out of service without a failure, or returns it to service.
     pub(super) fn set_out_of_use(&self, out: bool) {
         self.reason.lock().unwrap_or_else(PoisonError::into_inner).clear();
         self.failed.store(out, Ordering::Release);
     }
 
-    /// Bytes in all and bytes free, as of the last look.
+    /// Returns the total and free bytes as last measured.
     pub(crate) fn space(&self) -> (u64, u64) {
         (self.total_bytes.load(Ordering::Relaxed), self.free_bytes.load(Ordering::Relaxed))
     }
 
-    /// For the choice of a disk: its place among all is `disk`. `None` if it takes no new copies.
+    /// Describes the disk, with index `disk`, for placement. Returns `None` if it accepts no new copies.
     pub(super) fn as_space(&self, disk: usize) -> Option<Space> {
         let (total_bytes, free) = self.space();
         let used_bytes = total_bytes.saturating_sub(free.saturating_add(self.quarantine.totals().0));
@@ -226,21 +227,20 @@ impl ChunkDisk {
         free.saturating_sub(self.reserve_bytes.min(total / 20))
     }
 
-    /// Looks whether the disk is there and how much room it has; one that does not say so is out of use. May block where
-    /// the disk hangs.
+    /// Probes the disk and measures its free space; an error takes it out of service. May block if the disk hangs.
     pub(crate) fn look(&self) {
         if let Err(error) = self.check_mark().and_then(|()| self.measure()) {
             self.fail(&error);
         }
     }
 
-    /// The copies that are out of use and kept for a while.
+    /// Returns the disk's quarantine.
     pub(crate) fn quarantine(&self) -> &Quarantine {
         &self.quarantine
     }
 
-    /// Deletes from the quarantine what its time is over of, a few copies at once, and more where room is wanted. To be called
-    /// every second, after [`Self::look`].
+    /// Purges a few expired copies from quarantine, and more if space is short. Call every second, after
+    /// [`Self::look`].
     pub(crate) fn tidy_quarantine(&self, now_unix_s: u64) {
         if self.failed() {
             return;
@@ -251,21 +251,22 @@ impl ChunkDisk {
             if deleted > 0 {
                 tracing::info!(disk = %self.root.display(), copies = deleted, "deleted from quarantine");
             }
-            // How much was wanted is not known: a step for each round in which somebody was refused.
+            // The amount needed is unknown, so purge one step per round in which a request was refused.
             self.make_room(wanted, self.short_of_room.swap(false, Ordering::Relaxed))
         });
         self.end_if_broken(tidied);
     }
 
-    /// Makes room for `bytes`, if there is not enough but something in quarantine: nobody is refused for what is there by grace. Waits for
-    /// the disk then.
+    /// Purges the quarantine if fewer than `bytes` are free, so that quarantined copies never cause a refusal. May
+    /// block on the disk.
     pub(super) fn make_room_for(&self, bytes: u64) {
         if self.room() < bytes && !self.failed() {
             self.end_if_broken(self.make_room(bytes, false));
         }
     }
 
-    /// Deletes the first in quarantine before their time, until so many bytes are free; `some` of them in any case.
+    /// Purges the quarantine early, in expiry order, until `wanted` bytes are free. With `some`, purges at least one
+    /// step.
     fn make_room(&self, wanted: u64, some: bool) -> io::Result<()> {
         let _alone = self.making_room.lock().unwrap_or_else(PoisonError::into_inner);
         let mut deleted = 0;
@@ -287,10 +288,10 @@ impl ChunkDisk {
         Ok(())
     }
 
-    /// Takes the disk out of use if nothing could be deleted from quarantine for another reason than that it is full.
+    /// Takes the disk out of service if a purge failed for a reason other than a lack of space or descriptors.
     fn end_if_broken(&self, tidied: io::Result<()>) {
         match tidied {
-            // Some file systems need room to make room.
+            // Some file systems need free space to delete a file.
             Err(error) if is_full(&error) || out_of_files(&error) => {
                 tracing::warn!(disk = %self.root.display(), %error, "nothing deleted from quarantine");
             }
@@ -299,7 +300,7 @@ impl ChunkDisk {
         }
     }
 
-    /// A small file of the disk's own; `None` if there is none, or none to be had.
+    /// Reads a small per-disk file. Returns `None` if it is missing or unreadable.
     pub(crate) fn read_note(&self, name: impl AsRef<Path>) -> Option<Vec<u8>> {
         let name = name.as_ref();
         match self.disk.read_whole(&self.root.join(name)) {
@@ -312,7 +313,7 @@ impl ChunkDisk {
         }
     }
 
-    /// Writes such a file, durably and all or nothing. A full disk keeps the old one.
+    /// Writes a small per-disk file durably and atomically. A full disk keeps the old one.
     pub(crate) fn write_note(&self, name: &str, bytes: &[u8]) {
         match self.disk.write_whole(&self.root.join(name), bytes) {
             Ok(()) => {}
@@ -323,13 +324,13 @@ impl ChunkDisk {
         }
     }
 
-    /// There is no room for what somebody wants to store.
+    /// Records a refusal for lack of space and returns the error.
     pub(super) fn no_space(&self, part: Part) -> StoreError {
         self.short_of_room.store(true, Ordering::Relaxed);
         StoreError::NoSpace { part }
     }
 
-    /// The header of a copy in quarantine, or why it cannot come back.
+    /// Returns the header of a quarantined copy, or why it cannot be restored.
     pub(super) fn kept_header(&self, kept: &Kept) -> io::Result<Result<Header, String>> {
         let file = self.disk.open(&self.quarantine.meta_path(kept), OpenMode::Read)?;
         let header = self.read_header(kept.part, &*file)?;
@@ -346,7 +347,7 @@ impl ChunkDisk {
         Ok(())
     }
 
-    /// Counts `bytes` as used until the next look.
+    /// Counts `bytes` as used until the next measurement.
     pub(super) fn use_room(&self, bytes: u64) {
         self.free_bytes.store(self.space().1.saturating_sub(bytes), Ordering::Relaxed);
     }
@@ -355,7 +356,7 @@ impl ChunkDisk {
         self.copies.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Nothing is known of what is on it.
+    /// Resets the copy count.
     pub(super) fn forget_copies(&self) {
         self.copies.store(0, Ordering::Relaxed);
     }
@@ -364,12 +365,12 @@ impl ChunkDisk {
         self.copies.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Takes the disk out of use: nothing that it says counts any more.
+    /// Takes the disk out of service; its contents are no longer trusted.
     pub(super) fn fail(&self, source: &io::Error) {
         if !self.failed.swap(true, Ordering::AcqRel) {
             *self.reason.lock().unwrap_or_else(PoisonError::into_inner) = source.to_string();
             if self.check_mark().is_ok() {
-                // Where even this fails, what has failed is told at the next start (`mount_note.rs`).
+                // If this fails too, the next start detects the failure (`mount_note.rs`).
                 drop(self.forget_mount());
             }
             tracing::error!(
@@ -379,8 +380,7 @@ impl ChunkDisk {
         }
     }
 
-    /// What an I/O error of an operation on `part` means. Some are the copy's own, or of the process; any other is the
-    /// disk's end.
+    /// Classifies an I/O error on `part`. Some errors concern the copy or the process; any other fails the disk.
     pub(crate) fn trouble(&self, part: Part, source: io::Error) -> StoreError {
         use io::ErrorKind::{AlreadyExists, NotFound, UnexpectedEof};
         match source.kind() {
@@ -397,7 +397,7 @@ impl ChunkDisk {
         }
     }
 
-    /// The same for files that are made out of sight, in a directory that is there unless the disk is not.
+    /// Classifies an I/O error on a staging file, whose directory is missing only if the disk is.
     pub(super) fn trouble_out_of_sight(&self, part: Part, source: io::Error) -> StoreError {
         let error = match source.kind() {
             io::ErrorKind::NotFound => StoreError::Disk { part, path: self.root.clone(), source },
@@ -422,18 +422,17 @@ impl ChunkDisk {
         self.directory(part).join(format!("{}.meta", Stem(part)))
     }
 
-    /// Where the files of a copy belong.
+    /// Returns the regular paths of a copy's files.
     pub(super) fn home(&self, part: Part) -> Home {
         Home { directory: self.directory(part), data: self.data_path(part), meta: self.meta_path(part) }
     }
 
-    /// Where a copy is put together before it gets its place.
-    /// `number` tells two fetches of one thing apart.
+    /// Returns the staging path of a copy. `number` distinguishes two fetches of the same copy.
     pub(super) fn incoming_path(&self, part: Part, number: u64, extension: &str) -> PathBuf {
         self.root.join(INCOMING).join(format!("{}.{number}.{extension}", Stem(part)))
     }
 
-    /// The files of copies that are being put together, or were when the process stopped.
+    /// Lists the staging files, including those left by an earlier process.
     pub(super) fn list_incoming(&self) -> io::Result<Vec<PathBuf>> {
         self.disk.list(&self.root.join(INCOMING))
     }
@@ -443,7 +442,7 @@ impl ChunkDisk {
         self.disk.sync_dir(&self.root.join(INCOMING))
     }
 
-    /// A number for a fetch.
+    /// Allocates a number for a fetch.
     pub(super) fn next_incoming(&self) -> u64 {
         self.incoming.fetch_add(1, Ordering::Relaxed)
     }
@@ -456,7 +455,7 @@ impl ChunkDisk {
         }
     }
 
-    /// Moves what there is of a copy to `damaged/`, and reports the copy lost. From now on, over starts too, it is broken here.
+    /// Moves a copy's remaining files to `damaged/` and reports it lost. It stays broken across restarts.
     pub(super) fn move_aside(&self, part: Part, why: &str) {
         self.damaged.note(part);
         self.put_aside(part, false);
@@ -467,7 +466,7 @@ impl ChunkDisk {
         self.events.note(part, CopyEvent::Lost);
     }
 
-    /// Moves a copy aside of which another disk of this server has one as good.
+    /// Moves aside a duplicate of a copy that is at least as good on another local disk.
     pub(super) fn move_surplus_aside(&self, part: Part) {
         self.put_aside(part, true);
         tracing::error!(copy = %part, disk = %self.root.display(), "a second copy on this server, moved aside");
@@ -480,7 +479,7 @@ impl ChunkDisk {
         }
     }
 
-    /// Copies that are broken here.
+    /// Returns the disk's damaged copies.
     pub(super) fn damaged(&self) -> &Damaged {
         &self.damaged
     }

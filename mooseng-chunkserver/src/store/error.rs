@@ -1,4 +1,4 @@
-//! Why the store did not do what was asked, by what the asker would do differently.
+//! Store errors, classified by how the caller reacts.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,24 +6,24 @@ use std::path::PathBuf;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{ChunkCause, ChunkVersion, Part};
 
-/// Why the store did not do what was asked.
+/// Why a store operation failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// There is no copy, and the token does not allow to make one.
+    /// There is no copy, and the token does not allow creating one.
     #[error("{part}: no copy here")]
     NotFound {
-        /// Which copy or part.
+        /// The copy or shard.
         part: Part,
     },
-    /// The copy missed a lease: it must not take part.
+    /// The copy missed a lease and must not be used.
     #[error("{part}: the copy has version {have}, older than {need}")]
     Stale {
-        /// Which copy or part.
+        /// The copy or shard.
         part: Part,
         /// The copy's version.
         have: ChunkVersion,
-        /// The oldest that would do.
+        /// The oldest acceptable version.
         need: ChunkVersion,
     },
     /// The shard belongs to a later layout of the chunk than the reader's.
@@ -36,95 +36,95 @@ pub enum StoreError {
         /// The version that the reader named.
         need: ChunkVersion,
     },
-    /// The copy has seen a newer lease than the asker's.
+    /// The copy has seen a newer lease than the caller's.
     #[error("{part}: the copy has version {have}, the lease is of version {lease}")]
     Fenced {
-        /// Which copy or part.
+        /// The copy or shard.
         part: Part,
         /// The copy's version.
         have: ChunkVersion,
-        /// The version of the lease that came too late.
+        /// The version of the outdated lease.
         lease: ChunkVersion,
     },
-    /// The server stopped while the copy was written under this lease, and cannot tell what of it was lost. Only a
-    /// later lease, whose holder writes again what it had not synced, makes the copy good.
+    /// The server stopped while the copy was being written under this lease, and data may be lost. Only a later lease,
+    /// whose holder repeats its unsynced writes, repairs the copy.
     #[error("{part}: the server stopped while it was written under version {version}")]
     Interrupted {
-        /// Which copy or part.
+        /// The copy or shard.
         part: Part,
         /// The version of the lease.
         version: ChunkVersion,
     },
-    /// The copy may lack what was written before a crash, and one that does not was asked for.
+    /// The copy may have lost writes in a crash, and the caller required one that has not.
     #[error("{part}: the copy is in doubt since a crash")]
     InDoubt {
-        /// Which copy or part.
+        /// The copy or shard.
         part: Part,
     },
     /// The disk is full up to its reserve.
     #[error("{part}: no space on the disk")]
     NoSpace {
-        /// Which copy or part.
+        /// The copy or shard.
         part: Part,
     },
-    /// The bytes that arrived are not those that were sent.
+    /// The data was corrupted in transit.
     #[error("{part}: damaged on the way, send it again")]
     DamagedOnTheWay {
-        /// Which copy or part.
+        /// The copy or shard.
         part: Part,
     },
     /// The copy is damaged. It has been moved aside and reported lost.
     #[error("{part}: the copy is broken: {why}")]
     Broken {
-        /// Which copy or part.
+        /// The copy or shard.
         part: Part,
         /// What is wrong with it.
         why: String,
     },
-    /// The disk fails. It is out of use from now on.
+    /// The disk has failed and is out of service.
     #[error("{part}: the disk at {} fails", path.display())]
     Disk {
-        /// Which copy or part.
+        /// The copy or shard.
         part: Part,
         /// The disk's directory.
         path: PathBuf,
-        /// How.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Every disk of the server is out of use.
+    /// All disks of the server are out of service.
     #[error("{part}: every disk of the server has failed")]
     NoDisk {
-        /// Which copy or part.
+        /// The copy or shard.
         part: Part,
     },
-    /// Not now: the same request may succeed in a moment.
+    /// A transient condition; a retry may succeed.
     #[error("{part}: {why}")]
     Busy {
-        /// Which copy or part.
+        /// The copy or shard.
         part: Part,
-        /// What is in the way.
+        /// The reason.
         why: &'static str,
     },
-    /// A copy is to come back from quarantine, and the one that is here is as new.
+    /// A restore from quarantine would replace a copy that is at least as new.
     #[error("{part}: the copy here has version {have}, which is not older")]
     NotOlder {
-        /// Which copy or part.
+        /// The copy or shard.
         part: Part,
-        /// The version of the one that is here.
+        /// The version of the current copy.
         have: ChunkVersion,
     },
     /// No copy of this version is in quarantine.
     #[error("{part}: no copy of version {version} is in quarantine here")]
     NotKept {
-        /// Which copy or part.
+        /// The copy or shard.
         part: Part,
         /// The version that was asked for.
         version: ChunkVersion,
     },
-    /// A range outside the chunk, or a request that makes no sense.
+    /// The range is outside the chunk, or the request is otherwise invalid.
     #[error("{part}: {what}")]
     Invalid {
-        /// Which copy or part.
+        /// The copy or shard.
         part: Part,
         /// What is wrong.
         what: &'static str,
@@ -132,7 +132,7 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// What an asker is told; `None` for a request that will never be done, here or elsewhere.
+    /// Returns the cause to send to the caller; `None` for a request that no server would accept.
     fn cause(&self) -> Option<ChunkCause> {
         Some(match self {
             Self::NotFound { .. } => ChunkCause::NoCopy,

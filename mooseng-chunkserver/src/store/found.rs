@@ -1,5 +1,5 @@
-//! What is found on a disk at start: copies whose sidecar can be believed, fetched ones that a crash has kept from their place, and
-//! what is neither.
+//! Scans a disk at startup for copies with a valid sidecar, fetched copies that a crash left unpublished, and invalid
+//! files.
 
 use std::io;
 use std::panic::resume_unwind;
@@ -14,13 +14,13 @@ use super::disk::ChunkDisk;
 use super::name::Stem;
 use super::sidecar::{HEADER_SIZE, Header, Marks};
 
-/// So many directories, and so many sidecars of each, are read by one thread: disks are quicker when they have several requests at a time.
+/// Directories, and sidecars within each, per reader thread. Disks are faster with several requests in flight.
 const DIRECTORIES_PER_READER: usize = 32;
 const SIDECARS_PER_READER: usize = 256;
-/// And by no more threads than this.
+/// Maximum number of reader threads.
 const READERS_MAX: usize = 16;
 
-/// What is known of a copy without a look at its data.
+/// The state of a copy, known without reading its data.
 #[derive(Debug)]
 pub(super) struct Found {
     pub(super) part: Part,
@@ -30,21 +30,21 @@ pub(super) struct Found {
 }
 
 impl Found {
-    /// What a sidecar says of its copy.
+    /// Takes the state from a sidecar header.
     pub(super) fn new(header: &Header) -> Self {
         Self { part: header.part, marks: header.marks(), dirty: header.dirty }
     }
 }
 
-/// The files of a copy that was put together out of sight.
+/// The staging files of a fetched copy.
 struct Fetched {
     part: Part,
     data: PathBuf,
     meta: PathBuf,
 }
 
-/// Ends what a crash has left half-way, and looks through the directories: the copies whose header can be believed. All others are moved
-/// aside.
+/// Completes operations interrupted by a crash and scans the directories. Returns the copies with a valid header and
+/// moves the others aside.
 pub(super) fn look_through(disk: &ChunkDisk) -> io::Result<Vec<Found>> {
     let catalogue = Catalogue::read(disk);
     finish_placing(disk)?;
@@ -61,7 +61,7 @@ pub(super) fn look_through(disk: &ChunkDisk) -> io::Result<Vec<Found>> {
     {
         let names = names?;
         if !names.is_empty() {
-            // A process that was killed may have left names that the disk does not have yet.
+            // A killed process may have left unsynced directory entries.
             disk.disk.sync_dir(&directory(disk, *low))?;
         }
         let mut unlisted = Vec::new();
@@ -88,7 +88,7 @@ pub(super) fn look_through(disk: &ChunkDisk) -> io::Result<Vec<Found>> {
     Ok(found)
 }
 
-/// What `read` says of each, in order; of more than `each` with several threads.
+/// Maps `read` over the items in order, using several threads for more than `each` items.
 fn side_by_side<T: Sync, R: Send>(of: &[T], each: usize, read: impl Fn(&T) -> R + Sync) -> Vec<R> {
     if of.len() <= each {
         return of.iter().map(read).collect();
@@ -108,7 +108,8 @@ fn directory(disk: &ChunkDisk, low: u8) -> PathBuf {
     disk.root().join(format!("{low:02x}"))
 }
 
-/// Of what there is a data file, and of what a sidecar. In order, so that a start does the same things each time.
+/// Lists the copies in a directory, with whether each has a data file and a sidecar. Sorted, so that startup is
+/// deterministic.
 fn names_in(disk: &ChunkDisk, low: u8) -> io::Result<Vec<(Part, (bool, bool))>> {
     let mut names: Vec<(Part, (bool, bool))> = Vec::new();
     for path in disk.disk.list(&directory(disk, low))? {
@@ -128,7 +129,7 @@ fn names_in(disk: &ChunkDisk, low: u8) -> io::Result<Vec<(Part, (bool, bool))>> 
     Ok(names)
 }
 
-/// Files that are no copy: what is left of the making of one goes, all else is moved aside.
+/// Removes the leftovers of an interrupted creation, and moves other invalid files aside.
 fn not_believed(disk: &ChunkDisk, part: Part, why: &str) -> io::Result<()> {
     if never_written(disk, part)? {
         return remove_unmade(disk, part);
@@ -137,8 +138,8 @@ fn not_believed(disk: &ChunkDisk, part: Part, why: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives fetched copies their place that a crash has kept from it: they are whole, and the sidecar of the copy that they
-/// replace is gone already.
+/// Publishes fetched copies whose placement a crash interrupted: they are complete, and the sidecar of the copy they
+/// replace is already gone.
 fn finish_placing(disk: &ChunkDisk) -> io::Result<()> {
     for fetched in incoming_sidecars(disk)? {
         let file = match disk.disk.open(&fetched.meta, OpenMode::Read) {
@@ -183,15 +184,15 @@ fn incoming_sidecars(disk: &ChunkDisk) -> io::Result<Vec<Fetched>> {
     Ok(disk.list_incoming()?.iter().filter_map(fetched).collect())
 }
 
-/// The header of a copy, or why it cannot be believed.
+/// Returns the header of a copy, or why it is invalid.
 fn believe(disk: &ChunkDisk, part: Part) -> io::Result<Result<Header, String>> {
     let file = disk.disk.open(&disk.meta_path(part), OpenMode::Read)?;
     disk.read_header(part, &*file)
 }
 
-/// Whether files without a sidecar to believe are what is left of the making of a copy: bytes come into it only when there is a
-/// note of it, or both files are durable. A sidecar that was written once and is damaged now says nothing of the kind: the bytes may
-/// have gone with the power.
+/// Whether files without a valid sidecar are leftovers of an interrupted creation. Data is written only after the
+/// creation is logged or both files are durable. A sidecar that was written and is damaged proves nothing, since a
+/// power cut may have lost the data.
 fn never_written(disk: &ChunkDisk, part: Part) -> io::Result<bool> {
     let open = |path: &Path| match disk.disk.open(path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -214,7 +215,7 @@ fn remove_unmade(disk: &ChunkDisk, part: Part) -> io::Result<()> {
     disk.remove_if_there(&disk.data_path(part))
 }
 
-/// Whose file this is, in the directory of `low`, and whether its data (or its sidecar).
+/// Parses a file name in directory `low`. Returns its copy, and whether it is the data file rather than the sidecar.
 fn name_of(path: &Path, low: u8) -> Option<(Part, bool)> {
     let (part, extension) = Stem::split(path.file_name()?.to_str()?)?;
     let is_data = match extension {

@@ -1,29 +1,29 @@
-//! Whether a process that was killed has lost anything: not if the machine ran on and the disk stayed mounted, because the kernel has
-//! every byte that was written.
+//! Detects whether a killed process lost data. It did not if the machine kept running and the disk stayed mounted,
+//! because the kernel still has every written byte.
 //!
-//! The disk has a note that names the mount under which copies were written last. It needs not be durable: it counts only where the
-//! kernel still has it. It goes before anybody asks for failed write-backs, since they are told only once, and it goes with a disk
-//! that fails, since a failed sync may be told by no later one.
+//! A marker file on the disk names the mount under which copies were last written. It need not be durable, since it
+//! matters only while the kernel still has it. It is removed before checking for write-back errors, which are reported
+//! only once, and when the disk fails, because later syncs may not report the failure.
 
 use std::io;
 use std::sync::atomic::Ordering;
 
 use super::disk::ChunkDisk;
 
-/// The file with the note.
+/// The name of the marker file.
 const NOTE: &str = "mount";
 
 impl ChunkDisk {
-    /// Whether all that was written before this start is there, and durable now. If not, the next start hears the same until
-    /// [`Self::note_mount`].
+    /// Whether all data written before this start is intact, and now durable. If not, later starts get the same answer
+    /// until [`Self::note_mount`].
     pub(super) fn has_kept_all(&self) -> bool {
         let Some(mount) = self.disk.kept_since(self.root()) else { return false };
         let is_noted = self.read_note(NOTE).is_some_and(|note| note == mount.as_bytes());
-        // Asked in any case: a failure that nobody is told now would be told after the next kill.
+        // Always sync: an error not collected now would be reported after the next kill.
         match self.forget_mount().and_then(|()| self.disk.sync_all(self.root())) {
             Ok(()) if !is_noted => false,
             Ok(()) => {
-                // It is true again: a start that is killed in its turn loses nothing either.
+                // Restore the marker, so that a kill during this start loses nothing either.
                 self.note_mount();
                 true
             }
@@ -34,14 +34,13 @@ impl ChunkDisk {
         }
     }
 
-    /// Notes under which mount copies are written from now on. To be called when the sidecar of each copy that may have lost something
-    /// says so.
+    /// Records the current mount. Call once every copy that may have lost data is marked so in its sidecar.
     pub(super) fn note_mount(&self) {
         let Some(mount) = self.disk.kept_since(self.root()) else { return };
         if self.read_note(NOTE).is_none_or(|note| note != mount.as_bytes()) {
             self.write_note(NOTE, mount.as_bytes());
         }
-        // Also if somebody has found out just now.
+        // Check afterwards, because another thread may have just set either flag.
         if (self.unmarked.load(Ordering::Acquire) || self.failed())
             && let Err(error) = self.forget_mount()
         {
@@ -49,7 +48,7 @@ impl ChunkDisk {
         }
     }
 
-    /// A copy may have lost something, and its sidecar does not say so: the next start must not believe it.
+    /// Records that a copy may have lost data without its sidecar saying so. The next start must not trust it.
     pub(super) fn has_unmarked(&self) {
         self.unmarked.store(true, Ordering::Release);
         if let Err(error) = self.forget_mount() {
@@ -57,7 +56,7 @@ impl ChunkDisk {
         }
     }
 
-    /// From now on, nobody believes that all is there.
+    /// Removes the marker, so that the next start assumes unsynced data was lost.
     pub(super) fn forget_mount(&self) -> io::Result<()> {
         self.remove_if_there(&self.root().join(NOTE))
     }

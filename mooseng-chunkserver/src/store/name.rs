@@ -1,6 +1,6 @@
-//! The names of a copy's files: the chunk's number in 16 hexadecimal digits and, for a part, `.p` and its index in two
-//! decimal ones. What comes behind is up to the directory. No whole copy's name goes on with `p`, and every name is read
-//! back only as it is written, so that no file ever stands for two things.
+//! File names of copies: the chunk id in 16 hexadecimal digits and, for a shard, `.p` and its index in two decimal
+//! digits. The rest depends on the directory. A full copy's name never continues with `p`, and only canonical names are
+//! parsed, so no name is ambiguous.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use mooseng_types::{ChunkId, Part};
 /// Hexadecimal digits of a chunk's number.
 const CHUNK_DIGITS: usize = 16;
 
-/// What the names of all files of a copy begin with.
+/// The common prefix of a copy's file names.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stem(pub(super) Part);
 
@@ -21,7 +21,7 @@ impl fmt::Display for Stem {
 }
 
 impl Stem {
-    /// Whose file `name` is, and what follows the dot behind the stem.
+    /// Splits `name` into its copy and the text after the stem's dot.
     pub(super) fn split(name: &str) -> Option<(Part, &str)> {
         let (digits, rest) = name.split_once('.')?;
         let canonical = digits.len() == CHUNK_DIGITS

@@ -1,5 +1,5 @@
-//! A copy that was just made. Until the disk has its names and its sidecar, a note stands for them (`births.rs`): it says what there was
-//! if the power takes them.
+//! Handles new, unsynced copies. Until their names and sidecar are durable, a create-intent record (`births.rs`) allows
+//! recovery from a power cut.
 
 use std::io;
 
@@ -10,12 +10,12 @@ use super::disk::ChunkDisk;
 use super::sidecar::{HEADER_SIZE, Header, TABLE_OFFSET};
 
 impl ChunkDisk {
-    /// Gives the copies their files back that went with the power, empty ones: what was written is lost, and whoever wrote it is to be
-    /// told. To be called before anybody looks what copies there are.
+    /// Recreates, empty, the files that a power cut removed, so that the writer learns of the lost data. Call before
+    /// scanning for copies.
     pub(super) fn bring_back(&self) -> io::Result<()> {
         let kept = self.quarantine().list();
         for part in self.births.resume()? {
-            // It was moved away, and the disk has lost that its note is of no use any more.
+            // The copy was moved away, and the erasure of its record was lost.
             if self.damaged().has(part) || kept.iter().any(|(kept, _)| kept.part == part) {
                 self.births.forget(part);
                 continue;
@@ -30,7 +30,7 @@ impl ChunkDisk {
         Ok(())
     }
 
-    /// Makes the names of a copy durable, if it was just made.
+    /// Makes a new copy's file names durable.
     pub(super) fn name(&self, part: Part) -> io::Result<()> {
         if self.births.is_unnamed(part) {
             self.disk.sync_dir(&self.directory(part))?;
@@ -39,15 +39,15 @@ impl ChunkDisk {
         Ok(())
     }
 
-    /// The sidecar of a copy is durable. With its names, the disk has all of it, and no note is needed any more.
+    /// Makes a copy's names durable and erases its create-intent record. The sidecar must already be durable.
     pub(super) fn settle(&self, part: Part) -> io::Result<()> {
         self.name(part)?;
         self.births.forget(part);
         Ok(())
     }
 
-    /// The header of a copy, or why it cannot be believed. Where there is a note, a sidecar that has not come to the disk, or not all of
-    /// it, says that the copy was being written.
+    /// Returns the header of a copy, or why it is invalid. With a create-intent record, an unwritten or partial sidecar
+    /// means that the copy was being written.
     pub(super) fn read_header(&self, part: Part, file: &dyn DiskFile) -> io::Result<Result<Header, String>> {
         let noted = self.births.version(part).map(|version| Header {
             part,
@@ -84,7 +84,7 @@ impl ChunkDisk {
     }
 }
 
-/// Whether the table of checksums is the one that a clean header vouches for.
+/// Whether the checksum table matches the CRC in a clean header.
 fn has_its_table(header: &Header, file: &dyn DiskFile) -> io::Result<bool> {
     let blocks = u64::from(header.length).div_ceil(BLOCK_SIZE);
     let mut table = vec![0; usize::try_from(4 * blocks).map_err(io::Error::other)?];

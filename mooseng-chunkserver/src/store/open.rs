@@ -1,4 +1,4 @@
-//! The open copy: made, opened, and its passage between clean and dirty.
+//! Creates and opens copies, and switches them between clean and dirty.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +40,7 @@ impl OpenCopy {
 }
 
 impl Chunk {
-    /// The open copy; opens it where it is not.
+    /// Returns the open copy, opening it if necessary.
     pub(super) fn opened<'a>(
         self: &Arc<Self>,
         state: &'a mut State,
@@ -50,7 +50,7 @@ impl Chunk {
         self.open_unused(state)
     }
 
-    /// The same for one who does not use the copy: it stays the first to be closed.
+    /// Opens the copy without marking it as used, so that it stays first in line to be closed.
     pub(super) fn open_unused<'a>(
         self: &Arc<Self>,
         state: &'a mut State,
@@ -62,8 +62,8 @@ impl Chunk {
         state.open.as_mut().ok_or(StoreError::NotFound { part: self.id() })
     }
 
-    /// Opens the files. A dirty header says that the stored checksums mean nothing: they are made anew. A clean one
-    /// promises that they are right: where they are not, the copy is damaged, and its bytes cannot vouch for themselves.
+    /// Opens the files. With a dirty header the stored checksums are invalid and are recomputed. With a clean header
+    /// they must be valid; otherwise the copy is damaged, since its data cannot be verified.
     pub(super) fn load(&self, state: &mut State) -> Result<(), StoreError> {
         let broken = |why: String| StoreError::Broken { part: self.id(), why };
         let meta = self.disk.disk.open(&self.disk.meta_path(self.id()), OpenMode::Read).map_err(self.io())?;
@@ -73,7 +73,7 @@ impl Chunk {
             state.untouched = false;
         }
         if header.version != state.version {
-            // The list of the copies was wrong. The sidecar never is.
+            // The catalogue was wrong; the sidecar is authoritative.
             tracing::error!(copy = %self.id(), listed = %state.version, is = %header.version, "a copy has another version than was listed");
             self.set_version(state, header.version);
             self.remind(state);
@@ -103,14 +103,14 @@ impl Chunk {
         Ok(())
     }
 
-    /// Makes the checksums of a dirty copy anew from its data and stores them.
+    /// Recomputes and stores the checksums of a dirty copy.
     ///
-    /// Nobody can tell more of it: which blocks were written since the table was stored is not known, so a block that
-    /// does not match the old table may be new, or half of each, or rotten. What was synced is there, if the disk keeps
-    /// its word; the rest, and damage that happened meanwhile, is what the mark *in doubt* stands for.
+    /// No further check is possible. The blocks written since the table was stored are unknown, so a mismatching block
+    /// may be new, torn or corrupt. Synced data is intact if the disk honours syncs; the *in doubt* mark covers the
+    /// rest and any damage since.
     ///
-    /// Where the kernel has kept everything, the checksums that were noted meanwhile must match. They do not where the kill has cut a
-    /// write short, or where the disk has damaged something.
+    /// If the kernel kept all writes, the running checksums must match. They do not if the kill cut a write short or
+    /// the disk damaged data.
     fn recover(&self, copy: &mut OpenCopy, state: &mut State, meta: &dyn DiskFile) -> Result<(), StoreError> {
         let mut block = vec![0; BLOCK_SIZE as usize];
         for index in 0..blocks(copy.length) {
@@ -122,7 +122,7 @@ impl Chunk {
         if !state.interrupted && !running_notes::agree(meta, &copy.table) {
             (state.interrupted, state.in_doubt) = (true, true);
             self.publish(state);
-            // First: with the new checksums stored, nothing else would tell of it.
+            // Store the marks first: once the new checksums are stored, nothing else shows the mismatch.
             self.store_dirty(state.marks())?;
         }
         match self.store_clean(copy, state.marks()) {
@@ -148,15 +148,15 @@ impl Chunk {
         Ok(length)
     }
 
-    /// Makes the files of a new copy, dirty from its first byte. That there is one is durable before the first write is answered: a
-    /// copy that vanished with the power would be made anew by the next write under the same lease, without the first.
+    /// Creates the files of a new, dirty copy. Its existence is durable before the first write is acknowledged;
+    /// otherwise, after a power cut, the next write under the same lease would recreate it without that data.
     pub(super) fn create(
         self: &Arc<Self>,
         state: &mut State,
         version: ChunkVersion,
         now: Duration,
     ) -> Result<(), StoreError> {
-        // Whatever goes wrong, the next one who tries begins with a place of his own.
+        // After any failure, the next attempt chooses a disk again.
         state.phase = Phase::Gone;
         if self.disk.room() == 0 {
             return Err(self.disk.no_space(self.id()));
@@ -179,10 +179,10 @@ impl Chunk {
         Ok(())
     }
 
-    /// Why a copy was not made.
+    /// Cleans up after a failed creation and classifies the error.
     fn not_made(&self, state: &mut State, source: std::io::Error) -> StoreError {
         if source.kind() == std::io::ErrorKind::NotFound {
-            // The directories are made at start: they are there unless the disk is not.
+            // The directories are created at startup, so a missing one means a missing disk.
             return self.disk_fails(source);
         }
         let error = self.disk.trouble(self.id(), source);
@@ -224,13 +224,13 @@ impl Chunk {
         }
     }
 
-    /// The header of a copy that was fetched whole.
+    /// Builds the header of a fetched copy.
     pub(super) fn fetched_header(&self, version: ChunkVersion, table: &[u8], length: u64) -> Header {
         self.clean_header(Marks { version, interrupted: false, in_doubt: false }, table, length)
     }
 
-    /// Prepares the copy for a change under the lease of `version`: the header on the disk says dirty and has the
-    /// version before the first byte changes.
+    /// Prepares the copy for a change under the lease of `version`: the on-disk header is dirty and has that version
+    /// before any data changes.
     pub(super) fn make_dirty(&self, state: &mut State, version: ChunkVersion) -> Result<(), StoreError> {
         self.changing(state);
         let adopted = state.version != version;
@@ -245,7 +245,7 @@ impl Chunk {
         Ok(())
     }
 
-    /// A dirty copy is in doubt no more, also after a kill, and the masters will want to know.
+    /// Durably clears the in-doubt mark of a dirty copy and reports that to the masters.
     pub(super) fn end_doubt(&self, state: &mut State) -> Result<(), StoreError> {
         if state.in_doubt {
             self.store_dirty(Marks { in_doubt: false, ..state.marks() })?;
@@ -257,7 +257,7 @@ impl Chunk {
         Ok(())
     }
 
-    /// Stores a header that says dirty, durably. The sidecar.
+    /// Durably stores a dirty header and returns the sidecar.
     fn store_dirty(&self, marks: Marks) -> Result<Arc<dyn DiskFile>, StoreError> {
         self.disk.changes.note(self.id()).map_err(self.io())?;
         let meta =
@@ -269,8 +269,9 @@ impl Chunk {
         Ok(meta)
     }
 
-    /// Stores table and clean header, durably, in this order: a clean header vouches for the table. Of a copy that was just made both go
-    /// at once: as long as there is a note of it, the header is not believed without the table. The data has been synced.
+    /// Durably stores the table and then the clean header, which certifies it. For a new copy one sync covers both,
+    /// because its header is not trusted without the table while the create-intent record exists. The data must already
+    /// be synced.
     pub(super) fn store_clean(&self, copy: &mut OpenCopy, marks: Marks) -> Result<(), StoreError> {
         self.disk.changes.note(self.id()).map_err(self.io())?;
         let table = encode_table(&copy.table);

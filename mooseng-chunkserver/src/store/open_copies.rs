@@ -1,24 +1,24 @@
-//! The copies with open files, on all disks: how many there may be, and which are closed for others, the longest unused
-//! first. It knows of a copy only what [`Closable`] says.
+//! Limits the copies with open files across all disks, closing the least recently used first. Copies are accessed only
+//! through [`Closable`].
 //!
-//! Its lock is the last to be taken, and nothing is called under it. A copy says that it was opened or closed while it
-//! holds its own lock, so that the list is right whenever nobody has that lock.
+//! Its lock is innermost, and nothing is called under it. A copy reports opening or closing while holding its own lock,
+//! so the list is accurate whenever that lock is free.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-/// Open files are the scarce thing: this many copies stay open for each disk.
+/// Copies kept open per disk, to bound the number of open files.
 const OPEN_PER_DISK: usize = 2048;
-/// Copies closed by one opening, at most: its own copy is locked meanwhile.
+/// Maximum copies closed per open, because the copy being opened stays locked meanwhile.
 const BATCH_MAX: usize = 256;
 
-/// What a list of open copies has to know of one.
+/// The interface that the list needs from a copy.
 pub(super) trait Closable {
     /// When it was last used, by a clock that is the same for all copies.
     fn last_used_ms(&self) -> u64;
 
-    /// Closes its files and says so with [`OpenCopies::closed`]; `false` if somebody needs them. Does not wait for who does.
+    /// Closes its files and calls [`OpenCopies::closed`]. Returns `false` without waiting if they are in use.
     fn try_close(&self) -> bool;
 }
 
@@ -28,13 +28,13 @@ pub(super) struct OpenCopies<C> {
     max: AtomicUsize,
     /// What the descriptor limit allows. Copies that cannot be closed may exceed `max`, but should not exceed this.
     hard_max: AtomicUsize,
-    /// By their address, which nothing else has while an entry is there. A copy has this list, so the list does not keep
-    /// the copy; the store's index does.
+    /// Keyed by address, which is unique while the entry exists. The references are weak because each copy refers to
+    /// this list; the store's index owns the copies.
     copies: Mutex<HashMap<usize, Weak<C>>>,
 }
 
 impl<C: Closable> OpenCopies<C> {
-    /// An empty list for a server of so many disks.
+    /// Creates an empty list sized for `disks` disks.
     pub(super) fn of_disks(disks: usize) -> Self {
         Self::with_max(disks * OPEN_PER_DISK)
     }
@@ -61,7 +61,7 @@ impl<C: Closable> OpenCopies<C> {
         by_age.iter().filter(|copy| copy.try_close()).take(excess).count() == excess
     }
 
-    /// Takes in a copy that was opened, and closes others where there are too many.
+    /// Adds an opened copy, and closes others if too many are open.
     pub(super) fn opened(&self, copy: &Arc<C>) {
         let max = self.max.load(Ordering::Relaxed);
         let mut by_age = {
@@ -78,13 +78,12 @@ impl<C: Closable> OpenCopies<C> {
         by_age.retain(|other| !Arc::ptr_eq(other, copy));
         // Cached, since copies are used while they are sorted.
         by_age.sort_by_cached_key(|other| other.last_used_ms());
-        // A batch, so that the sorting is paid for once in many openings. Those that somebody needs are passed over: on a
-        // disk that hangs, that may be all.
+        // Close a batch to amortize the sort. Copies in use are skipped; on a hung disk that may be all of them.
         let batch = max.div_ceil(8).min(BATCH_MAX);
         by_age.iter().filter(|other| other.try_close()).take(batch).for_each(drop);
     }
 
-    /// Lets go of a copy that was closed.
+    /// Removes a closed copy.
     pub(super) fn closed(&self, copy: &C) {
         self.lock().remove(&address(copy));
     }
@@ -103,7 +102,7 @@ fn address<C>(copy: &C) -> usize {
     std::ptr::from_ref(copy).addr()
 }
 
-/// The copies that there still are; the others have closed their files when they went.
+/// Returns the live copies and prunes dropped ones, whose files are already closed.
 fn living<C>(copies: &mut HashMap<usize, Weak<C>>) -> Vec<Arc<C>> {
     let mut living = Vec::with_capacity(copies.len());
     copies.retain(|_, copy| copy.upgrade().map(|copy| living.push(copy)).is_some());
@@ -150,7 +149,7 @@ mod tests {
         Use(usize),
         Need(usize, bool),
         Close(usize),
-        /// The copy goes, and another of the name comes.
+        /// Drops the copy and creates another with the same name.
         Replace(usize),
         List,
     }
@@ -167,7 +166,7 @@ mod tests {
         ]
     }
 
-    /// The same with a map that is searched from end to end.
+    /// A reference model that uses linear search.
     #[derive(Default)]
     struct Model {
         open: BTreeSet<usize>,

@@ -1,8 +1,8 @@
-//! The quarantine of one disk: copies that the leader has given up, out of use, kept until a stated second of the wall clock.
+//! The quarantine of one disk: copies released by the leader, unused but kept until a wall-clock expiry time.
 //!
-//! A copy goes in sidecar first and comes out data first, each step durable before the next. So whatever a power cut leaves can
-//! be told by names: a sidecar here whose data lies at home is half of a move, and [`Quarantine::recover`] ends it. The file
-//! names and the table of all cases are in `docs/formats/chunk-file.md`.
+//! A copy moves in sidecar first and moves out data first, each step durable before the next. File names therefore
+//! reveal the state after a power cut: a sidecar here with its data at the regular path is half a move, which
+//! [`Quarantine::recover`] completes. `docs/formats/chunk-file.md` lists the file names and all cases.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -21,18 +21,18 @@ pub(super) const QUARANTINE: &str = "quarantine";
 /// Bytes compared at once.
 const COMPARED: usize = 256 << 10;
 
-/// A copy in quarantine, by what its files' names say; the first in order is the first to go.
+/// A quarantined copy as its file names describe it, ordered by expiry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Kept {
-    /// The second of the wall clock from which on it may be deleted.
+    /// The expiry time in Unix seconds.
     pub(crate) until_unix_s: u64,
-    /// Of what.
+    /// The id of the copy or shard.
     pub(crate) part: Part,
     /// The copy's version.
     pub(crate) version: ChunkVersion,
 }
 
-/// Where the files of a copy in use belong.
+/// The regular paths of a copy's files.
 #[derive(Debug)]
 pub(super) struct Home {
     pub(super) directory: PathBuf,
@@ -57,15 +57,15 @@ struct State {
 #[derive(Clone, Copy, Debug)]
 struct Inmate {
     length: u64,
-    /// Somebody is moving or deleting its files.
+    /// Its files are being moved or deleted.
     claimed: bool,
 }
 
-/// A copy was not moved.
+/// A failed move.
 #[derive(Debug)]
 pub(super) struct NotMoved {
     pub(super) source: io::Error,
-    /// Nobody knows where its files are, until the next start: the disk is of no more use before.
+    /// The location of the files is unknown, so the disk is unusable until the next start.
     pub(super) half_way: bool,
 }
 
@@ -74,7 +74,7 @@ impl Kept {
         format!("{}.v{}.{}.{extension}", Stem(self.part), self.version.raw(), self.until_unix_s)
     }
 
-    /// What a file is called so, and whether it is the data; `None` for a name that is not written as this release does.
+    /// Parses a file name into its copy and whether it is the data file. Returns `None` for a non-canonical name.
     fn parse(path: &Path) -> Option<(Self, bool)> {
         let name = path.file_name()?.to_str()?;
         let (part, rest) = Stem::split(name)?;
@@ -89,31 +89,31 @@ impl Kept {
 }
 
 impl Quarantine {
-    /// That of the disk with this directory; nothing is known of it yet.
+    /// Creates the quarantine of the disk at `root` without reading it.
     pub(super) fn new(disk: Arc<dyn Disk>, root: &Path) -> Self {
         Self { disk, directory: root.join(QUARANTINE), state: Mutex::default() }
     }
 
-    /// Bytes and copies in it.
+    /// Returns the total bytes and copies.
     pub(crate) fn totals(&self) -> (u64, u64) {
         let state = self.lock();
         (state.bytes, state.kept.len() as u64)
     }
 
-    /// What is in it, with the lengths of the data, without what is on its way in or out.
+    /// Lists the copies with their data lengths, except those being moved or deleted.
     pub(crate) fn list(&self) -> Vec<(Kept, u64)> {
         let state = self.lock();
         state.kept.iter().filter(|(_, it)| !it.claimed).map(|(kept, it)| (*kept, it.length)).collect()
     }
 
-    /// The copy of this version that would be kept longest.
+    /// Finds the copy of this version that expires last.
     pub(crate) fn find(&self, part: Part, version: ChunkVersion) -> Option<Kept> {
         let state = self.lock();
         let fits = |kept: &&Kept| kept.part == part && kept.version == version;
         state.kept.iter().rev().filter(|(_, it)| !it.claimed).map(|(kept, _)| kept).find(fits).copied()
     }
 
-    /// The sidecar of a copy that is in it.
+    /// Returns the sidecar path of a quarantined copy.
     pub(super) fn meta_path(&self, kept: &Kept) -> PathBuf {
         self.path(kept, "meta")
     }
@@ -126,8 +126,8 @@ impl Quarantine {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Moves a copy in, durably; its files are durable, of `length` bytes, and nobody uses them. A name that is taken makes it
-    /// stay a second longer.
+    /// Durably moves in a copy of `length` bytes, whose files must be durable and unused. If the name is taken, the
+    /// expiry is extended by a second.
     pub(super) fn take_in(&self, home: &Home, mut kept: Kept, length: u64) -> Result<(), NotMoved> {
         self.reserve(&mut kept, length);
         let (meta, data) = (self.path(&kept, "meta"), self.path(&kept, "data"));
@@ -146,13 +146,13 @@ impl Quarantine {
                     state.bytes += length;
                     return;
                 }
-                // Nobody can fill all seconds up to the end of time, so one is free; beyond it, time begins anew.
+                // Some second is always free; the counter wraps at its maximum.
                 Entry::Occupied(_) => kept.until_unix_s = kept.until_unix_s.wrapping_add(1),
             }
         }
     }
 
-    /// Moves a copy back home, durably.
+    /// Durably moves a copy back to its regular paths.
     pub(super) fn give_back(&self, home: &Home, kept: &Kept) -> Result<(), NotMoved> {
         let unmoved = |source| NotMoved { source, half_way: false };
         if !self.claim(kept) {
@@ -170,8 +170,8 @@ impl Quarantine {
         moved
     }
 
-    /// Moves two files from the second directory to the first, one after the other. A directory that has no room for the second
-    /// name gives back the first.
+    /// Moves two files in turn from `from` to `to`. If the second move fails, for example for lack of space, the first
+    /// is undone.
     fn move_files(
         &self,
         (to, from): (&Path, &Path),
@@ -187,18 +187,18 @@ impl Quarantine {
         self.sync_both(to, from).map_err(failed(true))
     }
 
-    /// First where a name has come to, then where it was: between the two it is in both, never in none.
+    /// Syncs the target directory first, so that a crash leaves the name in both, never in neither.
     fn sync_both(&self, to: &Path, from: &Path) -> io::Result<()> {
         self.disk.sync_dir(to).and_then(|()| self.disk.sync_dir(from))
     }
 
-    /// Deletes up to `max` copies whose time is over; how many there were.
+    /// Deletes up to `max` expired copies and returns their number.
     pub(super) fn delete_due(&self, now_unix_s: u64, max: usize) -> io::Result<usize> {
         let due = |kept: &Kept| kept.until_unix_s <= now_unix_s;
         self.delete(self.first(max, due))
     }
 
-    /// Deletes up to `max` copies, those first whose time is over first.
+    /// Deletes up to `max` copies in expiry order.
     pub(super) fn delete_first(&self, max: usize) -> io::Result<usize> {
         self.delete(self.first(max, |_| true))
     }
@@ -217,7 +217,7 @@ impl Quarantine {
         claimed
     }
 
-    /// Data first, and durably: what a power cut leaves is then a sidecar, which has no byte of the chunk.
+    /// Deletes the data first, durably, so that a power cut leaves only a sidecar and no chunk data.
     fn delete(&self, doomed: Vec<Kept>) -> io::Result<usize> {
         if doomed.is_empty() {
             return Ok(0);
@@ -255,7 +255,8 @@ impl Quarantine {
         }
     }
 
-    /// Looks what is in it, and ends what a crash has left half-way. `home` is where a copy belongs. The directory is there, durably.
+    /// Scans the quarantine and completes moves interrupted by a crash. `home` gives a copy's regular paths. The
+    /// directory must exist durably.
     pub(super) fn recover(&self, home: impl Fn(Part) -> Home) -> io::Result<()> {
         *self.lock() = State::default();
         let mut found: BTreeMap<Kept, (bool, bool)> = BTreeMap::new();
@@ -268,7 +269,7 @@ impl Quarantine {
             *(if is_data { &mut seen.0 } else { &mut seen.1 }) = true;
         }
         if !found.is_empty() {
-            // A process that was killed may have left names that the disk does not have yet.
+            // A killed process may have left unsynced directory entries.
             self.disk.sync_dir(&self.directory)?;
         }
         for (kept, seen) in found {
@@ -292,8 +293,7 @@ impl Quarantine {
         Ok(())
     }
 
-    /// The copy is here as a whole. Where its data has its old name as well, that one goes: without a sidecar, it would be taken
-    /// for a damaged copy.
+    /// Removes the old data file name of a fully quarantined copy; without a sidecar it would look like a damaged copy.
     fn end_second_name(&self, home: &Home, kept: &Kept) -> io::Result<()> {
         let alone = self.exists(&home.data)? && !self.exists(&home.meta)?;
         if alone && self.same_bytes(&home.data, &self.path(kept, "data"))? {
@@ -303,7 +303,7 @@ impl Quarantine {
         Ok(())
     }
 
-    /// Only the sidecar is here. Whether the copy is here when this returns.
+    /// Handles a sidecar without data in the quarantine. Returns whether the copy ends up quarantined.
     fn end_half_move(&self, home: &Home, kept: &Kept) -> io::Result<bool> {
         let meta = self.path(kept, "meta");
         if !self.exists(&home.meta)? && self.exists(&home.data)? && self.fits(&meta, &home.data, kept)? {
@@ -312,13 +312,14 @@ impl Quarantine {
             tracing::info!(copy = %kept.part, "a copy that a crash has stopped half-way goes into quarantine");
             return Ok(true);
         }
-        // A copy that has its sidecar at home never left, or has come back; without any data, this is what is left of a deletion.
+        // A copy with a sidecar at its regular path never left or was restored. Without any data, this is the leftover
+        // of a deletion.
         self.disk.remove(&meta)?;
         self.disk.sync_dir(&self.directory)?;
         Ok(false)
     }
 
-    /// Whether the sidecar is that of the data.
+    /// Whether the sidecar belongs to the data file.
     fn fits(&self, meta: &Path, data: &Path, kept: &Kept) -> io::Result<bool> {
         let mut sector = [0; HEADER_SIZE];
         let read = self.disk.open(meta, OpenMode::Read)?.read_at(&mut sector, 0)?;

@@ -1,4 +1,4 @@
-//! Reads: what a reply says, and where its bytes are.
+//! Reads copies, returning data in memory or as a file range for zero-copy sending.
 
 use std::fs::File;
 use std::num::NonZeroU64;
@@ -16,26 +16,26 @@ use crate::mmap::read_cached;
 use mooseng_env::disk::{PastCache, READ_MAX};
 use mooseng_env::{Buffer, BufferPool};
 
-/// Reads from this length on go out whole blocks at a time, unread by this process.
+/// Reads of at least this length are sent zero-copy, in whole blocks.
 const ZERO_COPY_MIN: u64 = BLOCK_SIZE;
 /// A copy written within this time is read through memory: a slow receiver of a zero-copy read would make its writer
 /// wait.
 const HOT: Duration = Duration::from_secs(1);
 
-/// What is to be read.
+/// The parameters of a read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadRequest {
     /// A copy must be at least this new; a shard must have exactly this version. 0 accepts any.
     pub(crate) oldest: ChunkVersion,
-    /// Where the bytes begin.
+    /// The offset in the copy.
     pub(crate) offset: u64,
-    /// How many they are, at most [`READ_MAX`].
+    /// The length in bytes, at most [`READ_MAX`].
     pub(crate) length: u64,
-    /// To be verified here, whatever the length.
+    /// Whether to verify on the server, whatever the length.
     pub(crate) verify: bool,
-    /// Only of a copy that has lost nothing of what was written under its lease.
+    /// Requires a copy that has lost no writes under its lease.
     pub(crate) intact: bool,
-    /// Only of a copy that is not in doubt.
+    /// Requires a copy that is not in doubt.
     pub(crate) whole: bool,
 }
 
@@ -61,14 +61,14 @@ impl ReadRequest {
     }
 }
 
-/// The answer to a read.
+/// The result of a read.
 #[derive(Debug)]
 pub(crate) struct ReadAnswer {
     /// The copy's version.
     pub(crate) version: ChunkVersion,
     /// The copy's length in bytes.
     pub(crate) copy_length: u64,
-    /// Where in the chunk the bytes begin.
+    /// The offset of the bytes in the chunk.
     pub(crate) offset: u64,
     /// The checksums of their sections.
     pub(crate) checksums: Vec<u32>,
@@ -76,39 +76,39 @@ pub(crate) struct ReadAnswer {
     pub(crate) bytes: ReadBytes,
 }
 
-/// Where the bytes of an answer are.
+/// The location of a read's data.
 #[derive(Debug)]
 pub(crate) enum ReadBytes {
-    /// Here: this part of the buffer. Verified, unless it is the answer to a long read.
+    /// In a range of a buffer. Verified, except for long reads.
     Memory {
         /// The blocks read.
         buffer: Buffer,
         /// Where the bytes begin in the buffer.
         from: usize,
-        /// How many they are.
+        /// The length in bytes.
         length: usize,
     },
-    /// In the data file, at the answer's offset. The receiver verifies.
+    /// In the data file, at the result's offset. The receiver verifies it.
     File(FileBytes),
-    /// Nowhere: the read lies beyond the copy's end.
+    /// No data: the read is past the end of the copy.
     Nothing,
 }
 
-/// Bytes of a data file that will not change as long as this lives: from the decision to send them until the receiver has
-/// taken them, since a socket refers to the file's own pages.
+/// A range of a data file that cannot change while this value lives. It is held until the receiver has consumed the
+/// data, because the socket references the file's pages.
 #[derive(Debug)]
 pub(crate) struct FileBytes {
     /// The data file.
     pub(crate) file: Arc<dyn DiskFile>,
-    /// Where the bytes begin.
+    /// The offset in the file.
     pub(crate) offset: u64,
-    /// How many they are.
+    /// The length in bytes.
     pub(crate) length: usize,
     permit: ReadPermit,
 }
 
 impl FileBytes {
-    /// The file did not give them: draws the consequences for the copy or its disk.
+    /// Handles a failure to read the range, which may break the copy or fail its disk.
     pub(crate) fn failed(self, source: std::io::Error) -> StoreError {
         let chunk = Arc::clone(self.permit.chunk());
         drop(self);
@@ -118,35 +118,35 @@ impl FileBytes {
     }
 }
 
-/// A copy's file, opened anew to be read only, and what is needed to check its bytes.
+/// A copy's file, reopened read-only, and the data needed to verify it.
 #[derive(Debug)]
 pub(crate) struct Lent {
     pub(crate) file: File,
     pub(crate) version: ChunkVersion,
     pub(crate) copy_length: u64,
-    /// Of all blocks.
+    /// The checksums of all blocks.
     pub(crate) checksums: Vec<u32>,
 }
 
-/// What is to be read, decided under the copy's lock.
+/// A read plan, made under the copy's lock.
 struct Plan {
     part: Part,
     version: ChunkVersion,
     copy_length: u64,
-    /// What was asked for, clamped to the copy.
+    /// The requested range, clamped to the copy.
     asked: (u64, u64),
-    /// The same, widened to block borders.
+    /// That range widened to block boundaries.
     whole: (u64, u64),
     checksums: Vec<u32>,
     file: Arc<dyn DiskFile>,
     hot: bool,
-    /// The reader goes on where the last one ended.
+    /// Whether the read continues where the last one ended.
     goes_on: bool,
     permit: ReadPermit,
 }
 
 impl Chunk {
-    /// Reads from a copy. What is not verified here, the receiver verifies.
+    /// Reads from a copy. The receiver verifies any data not verified here.
     pub(crate) fn read(
         self: &Arc<Self>,
         now: Duration,
@@ -161,7 +161,7 @@ impl Chunk {
             return Ok(plan.answer(from, vec![], ReadBytes::Nothing));
         }
         let exact = request.length < ZERO_COPY_MIN;
-        // The permit goes with the plan, or what follows from an error would wait for itself.
+        // These calls consume the plan and its permit; otherwise error handling would wait for that permit.
         let answer = if exact || request.verify || plan.hot || plan.file.fd().is_none() {
             plan.read_and_verify(buffers, exact)
         } else if self.is_read_past_cache(&plan, now) {
@@ -179,8 +179,8 @@ impl Chunk {
         })
     }
 
-    /// What `read` makes of verified bytes where they lie in the page cache, from a block's border on. `None` if not all of them are there
-    /// and right: [`Self::read`] then fetches them, or says what is wrong.
+    /// Applies `read` to verified, block-aligned data in the page cache. Returns `None` if any is uncached or fails
+    /// verification; [`Self::read`] then reads it or reports the error.
     pub(crate) fn read_in_place<T>(
         self: &Arc<Self>,
         now: Duration,
@@ -197,7 +197,7 @@ impl Chunk {
         Ok(read_cached(&*plan.file, offset, length as usize, verified).flatten())
     }
 
-    /// Opens the copy for somebody else on this machine. One that is being written is busy.
+    /// Opens the copy for a short-circuit read. A copy that is being written is busy.
     pub(crate) fn lend(
         self: &Arc<Self>,
         now: Duration,
@@ -209,7 +209,7 @@ impl Chunk {
         let plan = self.plan_read(now, &everything)?;
         let fd = plan.file.fd().filter(|_| !plan.hot);
         let fd = fd.ok_or(StoreError::Busy { part: self.id(), why: "being written" })?;
-        // The descriptor at hand could be written through.
+        // Reopen the file because the existing descriptor is writable.
         let opened = File::open(format!("/proc/self/fd/{}", fd.as_raw_fd()));
         let Plan { version, copy_length, checksums, permit, .. } = plan;
         drop(permit);
@@ -266,7 +266,7 @@ impl Chunk {
         })
     }
 
-    /// Whether to read past the kernel's cache: the longest reads there are, and the last one of a copy, of bytes that are not in it.
+    /// Whether to bypass the page cache: only for uncached data, in maximum-length reads or the last read of a copy.
     fn is_read_past_cache(&self, plan: &Plan, now: Duration) -> bool {
         let (start, end) = plan.whole;
         let length = end - start;
@@ -310,7 +310,7 @@ impl Plan {
         Ok(self.answer(start, self.checksums.clone(), ReadBytes::Memory { buffer, from: 0, length }))
     }
 
-    /// Asks the kernel to have the next bytes ready for a reader that goes on. Only a hint: an error changes nothing.
+    /// Asks the kernel to read ahead for a sequential reader. This is only a hint, so errors are ignored.
     fn read_ahead(&self) {
         const READ_AHEAD: Option<NonZeroU64> = NonZeroU64::new(4 << 20);
         if self.goes_on
@@ -322,7 +322,7 @@ impl Plan {
         }
     }
 
-    /// Reads whole blocks, verifies them, and answers with exactly what was asked for (`exact`) or with the blocks.
+    /// Reads and verifies whole blocks. Returns the requested range if `exact`, otherwise the blocks.
     fn read_and_verify(self, buffers: &Arc<BufferPool>, exact: bool) -> Result<ReadAnswer, ReadFailure> {
         let (start, end) = self.whole;
         let mut buffer = buffers.take((end - start) as usize);

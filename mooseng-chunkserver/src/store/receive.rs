@@ -1,4 +1,4 @@
-//! A copy fetched from another server: put together out of sight, then given its place in one step.
+//! Receives a fetched copy into staging files and publishes it atomically.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use super::chunk::{Chunk, Phase, blocks};
 use super::error::StoreError;
 use super::sidecar::{SIDECAR_SIZE, TABLE_OFFSET, encode_table};
 
-/// Bytes written before the disk is waited for. Whoever syncs anything there waits for all that the disk has taken and not saved yet.
+/// Bytes written between syncs. Any other sync on the disk waits for all its unsaved data.
 const SYNC_EVERY: u64 = 4 << 20;
 
-/// A copy that is being put together.
+/// A copy being received.
 #[derive(Debug)]
 pub(crate) struct Incoming {
     chunk: Arc<Chunk>,
@@ -23,7 +23,7 @@ pub(crate) struct Incoming {
     length: u64,
     table: Vec<u32>,
     sketcher: Option<Sketcher>,
-    /// Those of the copy at hand, when the fetch began.
+    /// The existing copy's change count when the fetch began.
     changes: u64,
 }
 
@@ -48,8 +48,8 @@ impl Incoming {
         self.length
     }
 
-    /// Appends verified `bytes`, which begin at a block border and end at one or at the copy's end, with the checksums of
-    /// their blocks.
+    /// Verifies and appends `bytes` with their block checksums. They must start at a block boundary and end at one or
+    /// at the end of the copy.
     pub(crate) fn append(&mut self, bytes: &[u8], checksums: &[u32]) -> Result<(), StoreError> {
         let part = self.chunk.id();
         let end = self.length + bytes.len() as u64;
@@ -70,7 +70,7 @@ impl Incoming {
         Ok(())
     }
 
-    /// Writes at the end, but for blocks of zeros: what is sparse there is sparse here. Returns how much was written.
+    /// Appends data, skipping zero blocks so that sparse copies stay sparse. Returns the number of bytes written.
     fn write_around_holes(&self, bytes: &[u8]) -> std::io::Result<u64> {
         let (mut at, mut rest, mut written) = (self.length, bytes, 0);
         while !rest.is_empty() {
@@ -89,8 +89,8 @@ impl Incoming {
         Ok(written)
     }
 
-    /// Gives the copy its place, durably, with `version`. A copy that is already here and as new stays instead; with
-    /// `replace`, not if it is of the same version and in doubt.
+    /// Durably publishes the copy with `version`. An existing copy that is at least as new stays instead, unless
+    /// `replace` is set and it has the same version and is in doubt.
     pub(crate) fn publish(self, version: ChunkVersion, replace: bool) -> Result<(), StoreError> {
         debug_assert_eq!(self.table.len(), blocks(self.length), "a checksum for each block");
         let (chunk, disk) = (&self.chunk, &self.chunk.disk);
@@ -122,14 +122,14 @@ impl Incoming {
         if !here {
             disk.count_copy();
         }
-        // What was checked when it came is what was written, from the same bytes.
+        // The data was verified on arrival and written from the same buffer.
         chunk.note_verified(&mut state, self.sketcher.as_ref().map(Sketcher::finish));
         Ok(())
     }
 
     fn write_sidecar(&self, version: ChunkVersion) -> std::io::Result<Arc<dyn DiskFile>> {
         let (chunk, disk) = (&self.chunk, &self.chunk.disk);
-        // With its sidecar, the next start gives the copy its place, if that is free.
+        // Once the sidecar exists, the next start publishes the copy if its path is free.
         disk.changes.note(chunk.id())?;
         let table = encode_table(&self.table);
         let path = disk.incoming_path(chunk.id(), self.number, "meta");
@@ -144,14 +144,14 @@ impl Incoming {
         self.chunk.disk.trouble_out_of_sight(self.chunk.id(), source)
     }
 
-    /// The old sidecar goes first: a crash between the steps leaves no sidecar beside the data, never that of one copy
-    /// beside the data of another. What is left to do then, the next start does (`found.rs`).
+    /// Moves the files into place. The old sidecar is removed first, so a crash never pairs one copy's sidecar with
+    /// another's data. The next start completes the move (`found.rs`).
     fn place(&self) -> Result<(), StoreError> {
         let (chunk, disk) = (&self.chunk, &self.chunk.disk);
         let (data, meta) = (disk.data_path(chunk.id()), disk.meta_path(chunk.id()));
         let directory = disk.directory(chunk.id());
         disk.sync_incoming().map_err(|source| chunk.disk_fails(source))?;
-        // Also for a catalogue that was begun since the sidecar was written.
+        // Log again, in case a catalogue was begun since the sidecar was written.
         disk.changes.note(chunk.id()).map_err(chunk.io())?;
         disk.remove_if_there(&meta).map_err(chunk.io())?;
         disk.disk.sync_dir(&directory).map_err(|source| chunk.disk_fails(source))?;
@@ -161,7 +161,7 @@ impl Incoming {
     }
 }
 
-/// The length of the blocks at the start that are like this.
+/// Returns the length of the leading blocks that satisfy `is_like`.
 fn leading(bytes: &[u8], is_like: impl Fn(&[u8]) -> bool) -> usize {
     bytes.chunks(BLOCK_SIZE as usize).take_while(|block| is_like(block)).map(<[u8]>::len).sum()
 }
@@ -175,14 +175,14 @@ impl Drop for Incoming {
     fn drop(&mut self) {
         for extension in ["data", "meta"] {
             let path = self.chunk.disk.incoming_path(self.chunk.id(), self.number, extension);
-            // Gone already if the copy was published; what is left otherwise, the next start removes.
+            // The files are already gone if the copy was published. The next start removes any leftovers.
             drop(self.chunk.disk.remove_if_there(&path));
         }
     }
 }
 
 impl Chunk {
-    /// Gives up a place that was chosen for a copy which did not come to be.
+    /// Releases the placement of a copy that was never created.
     pub(crate) fn give_up_place(&self) {
         let mut state = self.lock();
         if state.phase == Phase::Absent {
@@ -190,7 +190,7 @@ impl Chunk {
         }
     }
 
-    /// The copy, if there is one at least as new as `version`, and whether it is in doubt.
+    /// Returns the copy's version and whether it is in doubt, if it is at least as new as `version`.
     pub(crate) fn has(&self, version: ChunkVersion) -> Option<(ChunkVersion, bool)> {
         self.published().filter(|(have, _)| *have >= version)
     }

@@ -1,5 +1,5 @@
-//! A copy goes from a drained disk, or one that is fuller than others, to another one of the same server: fetched anew, from whichever server has it, and put in the place of
-//! the old copy, which goes into quarantine.
+//! Moves a copy from a draining or fuller disk to another disk of the same server. The copy is fetched again from any
+//! server that has it, and the old one is quarantined.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::error::StoreError;
 use super::receive::Incoming;
 use crate::placement;
 
-/// A copy that is to leave its disk, as it was when that began.
+/// A copy that is leaving its disk, with its state at the start of the move.
 #[derive(Debug)]
 pub(crate) struct Leaving {
     chunk: Arc<Chunk>,
@@ -21,7 +21,8 @@ pub(crate) struct Leaving {
 }
 
 impl Leaving {
-    /// This copy, of this version; it is kept until that second of the wall clock. Does not wait for one that is in use: its disk may hang.
+    /// Starts moving this version of a copy, to be quarantined until `until_unix_s`. Fails instead of waiting if the
+    /// copy is in use, because its disk may hang.
     pub(crate) fn new(
         chunk: &Arc<Chunk>,
         version: ChunkVersion,
@@ -34,7 +35,7 @@ impl Leaving {
 }
 
 impl Store {
-    /// A place on another disk for a copy that is to leave its own. Nobody finds it there before [`Self::relocate`].
+    /// Chooses another disk for a leaving copy. The new copy is not in the index until [`Self::relocate`].
     pub(crate) fn place_beside(&self, chunk: &Chunk) -> Result<Arc<Chunk>, StoreError> {
         let part = chunk.id();
         let place = placement::beside(self.disk_index(chunk), &self.spaces());
@@ -42,8 +43,8 @@ impl Store {
         Ok(Arc::new(Chunk::absent(part, Arc::clone(disk), Arc::clone(&self.open_copies))))
     }
 
-    /// Puts `incoming`, which has come to the place `new`, in the place of a copy that leaves its disk. A copy that was written meanwhile
-    /// stays. A crash between the steps leaves both, of which the next start uses one and moves the other aside.
+    /// Replaces a leaving copy with `incoming`, received at `new`, unless it was written meanwhile. A crash in between
+    /// leaves both; the next start uses one and moves the other aside.
     pub(crate) fn relocate(
         &self,
         old: Leaving,
@@ -54,7 +55,7 @@ impl Store {
         chunk.give_way((version, changes), until_unix_s, || {
             incoming.publish(version, false)?;
             self.enter(new, Some(&chunk))?;
-            // What was told before found the old one in the index, and said that the copy is still to leave.
+            // An earlier report found the old copy in the index and showed it as still leaving.
             new.tell();
             Ok(())
         })

@@ -73,7 +73,7 @@ impl Store {
     }
 }
 
-/// The inner error is the first bad block. A block that is cut off, or whose checksum is, counts as bad.
+/// Reads and verifies blocks. The inner error is the first bad block; a truncated block or checksum counts as bad.
 fn read_blocks(
     disk: &ChunkDisk,
     part: Part,

@@ -1,4 +1,4 @@
-//! A copy that the masters have chosen among several which may differ: from here on it is what the chunk holds.
+//! Reconciles a chunk: the copy that the masters chose among possibly differing ones becomes authoritative.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use super::sidecar::Marks;
 use crate::copy_events::CopyEvent;
 
 impl Chunk {
-    /// Takes on a version that the masters have given to nobody else: whoever could write until now is fenced off, and what the
-    /// copy lacks is not waited for any more. The leader hears of it, and of a copy that is as new already.
+    /// Adopts a version that the masters gave only to this copy, fencing all earlier writers and accepting any lost
+    /// data. Reports the copy to the leader, also if it is already as new.
     pub(crate) fn settle_on(
         self: &Arc<Self>,
         now: Duration,
@@ -38,7 +38,8 @@ impl Chunk {
         self.changing(state);
         let marks = Marks { version, interrupted: false, in_doubt: false };
         let Some(copy) = state.open.as_mut() else { return Err(StoreError::NotFound { part: self.id() }) };
-        // Clean before the leader hears of it: a crash would leave a dirty copy in doubt, and others may be stale by then.
+        // Make the copy clean before reporting: a crash would leave a dirty copy in doubt, and the others may be stale
+        // by then.
         self.clean(copy)?;
         self.store_clean(copy, marks)?;
         state.in_doubt = false;

@@ -1,5 +1,5 @@
-//! The bytes of a copy's sidecar: identity and state in one sector, block checksums in a page of their own. Drawn byte
-//! by byte, with reasons, in `docs/formats/chunk-file.md`.
+//! The sidecar format: identity and state in one sector, block checksums in a separate page.
+//! `docs/formats/chunk-file.md` gives the layout and rationale.
 
 use mooseng_types::{BLOCKS_PER_CHUNK, ChunkId, ChunkVersion, ClusterId, Part};
 
@@ -11,37 +11,37 @@ pub(crate) const TABLE_OFFSET: u64 = 4096;
 pub(crate) const SIDECAR_SIZE: u64 = TABLE_OFFSET + 4 * BLOCKS_PER_CHUNK as u64;
 
 const MAGIC: &[u8; 8] = b"MNGCHUNK";
-/// Of a whole copy.
+/// The format for a full copy.
 const FORMAT_WHOLE: u16 = 1;
-/// Of a part: with its index in byte 12.
+/// The format for a shard, with its index in byte 12.
 const FORMAT_PART: u16 = 2;
 const DIRTY: u16 = 1;
 const INTERRUPTED: u16 = 2;
 const IN_DOUBT: u16 = 4;
 const CRC_AT: usize = HEADER_SIZE - 4;
 
-/// What the first sector of a sidecar says.
+/// The first sector of a sidecar.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
-    /// Which copy or part of which chunk.
+    /// The id of the copy or shard.
     pub part: Part,
     /// The newest write lease that has written to the copy.
     pub version: ChunkVersion,
-    /// Whose it is.
+    /// The owning cluster.
     pub cluster: ClusterId,
     /// The copy may have changed since length and checksums were last stored.
     pub dirty: bool,
-    /// A crash may have taken what was written under the lease of `version` and not synced.
+    /// A crash may have lost unsynced writes under the lease of `version`.
     pub interrupted: bool,
-    /// A crash may have taken some of its content, and nobody has written or fetched it anew since.
+    /// A crash may have lost data, and the copy has not been rewritten or fetched since.
     pub in_doubt: bool,
-    /// Bytes of the data file; means nothing while dirty.
+    /// The length of the data file; invalid while dirty.
     pub length: u32,
-    /// CRC-32C of the table's used part; means nothing while dirty.
+    /// CRC-32C of the used part of the table; invalid while dirty.
     pub table_crc: u32,
 }
 
-/// What a header says of a copy besides its content.
+/// The version and state flags in a header.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Marks {
     pub(crate) version: ChunkVersion,
@@ -49,7 +49,7 @@ pub(crate) struct Marks {
     pub(crate) in_doubt: bool,
 }
 
-/// Why a sidecar cannot be believed.
+/// Why a sidecar is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadSidecar {
     /// Wrong magic or checksum.
@@ -58,12 +58,12 @@ pub enum BadSidecar {
     /// Written by a later release.
     #[error("the sidecar has format {0}; this release knows the formats {FORMAT_WHOLE} and {FORMAT_PART}")]
     Format(u16),
-    /// Whole, and still that of nothing that there is.
+    /// The checksum is valid, but the shard index does not fit the format.
     #[error("the sidecar has format {format} and names the part {part:#x}, which does not go together")]
     Part {
         /// Its format.
         format: u16,
-        /// The four bytes for the part.
+        /// The four bytes of the shard index.
         part: u32,
     },
 }
@@ -73,7 +73,7 @@ impl Header {
         Marks { version: self.version, interrupted: self.interrupted, in_doubt: self.in_doubt }
     }
 
-    /// The sector.
+    /// Encodes the sector.
     #[must_use]
     pub fn encode(&self) -> [u8; HEADER_SIZE] {
         let mut out = [0; HEADER_SIZE];
@@ -95,7 +95,7 @@ impl Header {
         out
     }
 
-    /// Reads the sector.
+    /// Decodes the sector.
     pub fn decode(sector: &[u8; HEADER_SIZE]) -> Result<Self, BadSidecar> {
         let half = |at: usize| u16::from_le_bytes([sector[at], sector[at + 1]]);
         let word =
@@ -126,13 +126,13 @@ impl Header {
     }
 }
 
-/// The bytes of a table.
+/// Encodes a checksum table.
 #[must_use]
 pub fn encode_table(table: &[u32]) -> Vec<u8> {
     table.iter().flat_map(|crc| crc.to_le_bytes()).collect()
 }
 
-/// The checksums in a table's bytes.
+/// Decodes a checksum table.
 #[must_use]
 pub fn decode_table(bytes: &[u8]) -> Vec<u32> {
     bytes.chunks_exact(4).map(|word| u32::from_le_bytes([word[0], word[1], word[2], word[3]])).collect()
@@ -188,7 +188,7 @@ mod tests {
         assert_eq!(later.to_string(), "the sidecar has format 3; this release knows the formats 1 and 2");
     }
 
-    /// The bytes of `header` with another format and other bytes for the part, and a CRC that fits.
+    /// Encodes `header` with another format and shard index, and a valid CRC.
     fn with(header: &Header, format: u16, part: [u8; 4]) -> [u8; HEADER_SIZE] {
         let mut bytes = header.encode();
         bytes[8..10].copy_from_slice(&format.to_le_bytes());

@@ -1,7 +1,7 @@
-//! A disk is taken away, or comes, while the server runs.
+//! Removes and adds disks while the server runs.
 //!
-//! What was on a removed disk stays known as broken: a write must not make such a copy anew, because what was written before would be a
-//! hole. A copy that is fetched whole goes to another disk.
+//! Copies on a removed disk stay indexed as broken: a write must not recreate one, because earlier data would become a
+//! hole. A fetched copy goes to another disk.
 
 use std::collections::HashMap;
 use std::io;
@@ -14,25 +14,25 @@ use super::error::StoreError;
 use super::{Store, add_found};
 use crate::copy_events::CopyEvent;
 
-/// Why a disk was not taken away.
+/// Why a disk was not removed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotRemoved {
-    /// It has copies that the masters have not given up.
+    /// It has copies that the masters have not released.
     #[error("{copies} copies are on it and may be nowhere else: drain it first, or say --force")]
     HasCopies {
-        /// How many.
+        /// The number of copies.
         copies: u64,
     },
     /// It has no copies, but may get one at any moment.
     #[error("it may get new copies at any moment: drain it first, or say --force")]
     InUse,
-    /// A copy is needed right now.
+    /// A copy is in use.
     #[error(transparent)]
     Busy(#[from] StoreError),
 }
 
 impl Store {
-    /// Says whether a disk gets new copies and whether those that it has are to go. The masters hear which are concerned.
+    /// Sets a disk's state and reports the affected copies to the masters.
     pub(crate) fn set_disk_state(&self, disk: &Arc<ChunkDisk>, state: DiskState) {
         disk.set_state(state);
         for chunk in self.chunks_of(disk) {
@@ -42,7 +42,7 @@ impl Store {
         }
     }
 
-    /// Lets go of a disk: no file on it stays open. Unless with `force`, it must be drained and have no copy left, or have failed.
+    /// Removes a disk and closes all its files. Without `force`, it must be drained and empty, or failed.
     pub(crate) fn remove_disk(&self, disk: &Arc<ChunkDisk>, force: bool) -> Result<(), NotRemoved> {
         let has_failed = disk.failed();
         if !force && !has_failed {
@@ -53,11 +53,11 @@ impl Store {
             }
         }
         if !has_failed {
-            // From now on no new copy comes.
+            // Stop new copies from arriving.
             disk.set_state(DiskState::Draining);
         }
         for chunk in self.chunks_of(disk) {
-            // One that was being made when the copies were counted.
+            // This copy was being created when the copies were counted.
             if !force && !has_failed && chunk.published().is_some() {
                 return Err(NotRemoved::HasCopies { copies: disk.copies() });
             }
@@ -82,18 +82,18 @@ impl Store {
         Ok(())
     }
 
-    /// Takes a removed disk into use, with the copies that are on it. Of a copy that another disk of this server has, too, the one in
-    /// use counts, and the other is moved aside.
+    /// Returns a removed disk and its copies to service. A duplicate of a copy in use on another local disk is moved
+    /// aside.
     pub(crate) fn add_disk(&self, disk: &Arc<ChunkDisk>) -> io::Result<()> {
         disk.forget_copies();
         let mut found = HashMap::new();
         let looked = disk.prepare().and_then(|()| {
-            // Its copies may be recovered from now on; new ones come when its state says so.
+            // This allows recovery of its copies; new copies wait for the state change below.
             disk.set_out_of_use(false);
             add_found(disk, &self.open_copies, &mut found)
         });
         if let Err(error) = looked {
-            // The disk stays out of use either way, and can be enabled again.
+            // The disk stays out of service either way, and can be enabled again.
             if out_of_files(&error) {
                 disk.set_out_of_use(true)
             } else {
@@ -122,7 +122,7 @@ impl Store {
         Ok(())
     }
 
-    /// What is known of a disk, in order.
+    /// Returns the indexed chunks of a disk, sorted.
     pub(super) fn chunks_of(&self, disk: &Arc<ChunkDisk>) -> Vec<Arc<Chunk>> {
         let index = self.lock();
         let mut chunks: Vec<_> =

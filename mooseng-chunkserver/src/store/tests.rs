@@ -1,4 +1,4 @@
-//! The store against a plain vector, against power cuts, full disks, failing disks and damage.
+//! Tests the store against a vector model, power cuts, full disks, failing disks and corruption.
 
 mod arrivals;
 mod catalogue;
@@ -101,7 +101,7 @@ fn request(oldest: u32, offset: u64, length: u64) -> ReadRequest {
     ReadRequest { oldest: version(oldest), offset, length, verify: false, intact: false, whole: false }
 }
 
-/// The bytes of an answer, verified as a client does it.
+/// Returns the bytes of a read, verified as a client would.
 fn verified(part: Part, answer: ReadAnswer) -> (u64, Vec<u8>) {
     let bytes = match answer.bytes {
         ReadBytes::Nothing => vec![],
@@ -272,7 +272,7 @@ proptest! {
     }
 }
 
-/// Applies the changes among `steps`; `changed` hears from which offset on bytes may have changed.
+/// Applies the modifying `steps`; `changed` receives the first offset that may have changed.
 fn apply(
     chunk: &Arc<Chunk>,
     token: &Token,
@@ -336,7 +336,7 @@ fn only_whole_blocks_that_match_their_checksums_are_read_in_place() {
     put(&chunk, &token(id(9), 1, 1, true), 0, &bytes).unwrap();
     let path = store.disks()[0].data_path(id(9));
     let read = |blocks| {
-        // Into the page cache.
+        // Load the file into the page cache.
         std::fs::read(&path).unwrap();
         chunk
             .read_in_place(Duration::ZERO, &request(1, BLOCK_SIZE, blocks * BLOCK_SIZE), <[u8]>::to_vec)
@@ -432,7 +432,7 @@ fn a_full_disk_refuses_and_keeps_what_it_had() {
     let token = token(id(1), 1, 1, true);
     let bytes = pattern(200_000, 1);
     put(&chunk, &token, 0, &bytes).unwrap();
-    // The store's own count of the room says no first; then, with a stale count, the disk does.
+    // First the store's free space count refuses the write; then, with a stale count, the disk does.
     assert!(matches!(put(&chunk, &token, 200_000, &pattern(300_000, 2)), Err(StoreError::NoSpace { .. })));
     memory.set_capacity(1 << 30);
     store.disks()[0].look();
@@ -482,7 +482,7 @@ fn a_disk_that_fails_at_start_does_not_take_the_others_with_it() {
     assert!(open(&disks[..1]).is_err(), "nothing is left to serve with");
 }
 
-/// Writes a clean copy, damages it, and gives the disk back.
+/// Writes a clean copy, damages it, and reopens the store.
 fn damaged(damage: impl FnOnce(&dyn Disk, PathBuf, PathBuf)) -> (Arc<dyn Disk>, Store, Arc<CopyEvents>) {
     let (_, disk, store, _) = memory(u64::MAX);
     let chunk = store.find_or_place(id(0x2a)).unwrap();
@@ -547,7 +547,7 @@ fn a_data_file_cut_short_and_a_damaged_table_are_found_when_the_copy_is_opened()
     let chunk = store.find(id(0x2a)).unwrap();
     assert!(matches!(get(&chunk, 0, 9), Err(StoreError::Broken { .. })));
 
-    // The same bit of damage in the data: checksums made anew would bless it.
+    // The data is damaged too, which recomputed checksums would hide.
     let (_, store, events) = damaged(|disk, data, meta| {
         flip(disk, &meta, 4097);
         flip(disk, &data, 10);
@@ -624,7 +624,7 @@ fn a_full_disk_at_start_hides_no_copy() {
     chunk.sync(Duration::ZERO, &token).unwrap();
     drop((chunk, store));
     memory.power_cut(|| false);
-    // The table's place is a hole, which this disk knows only as an end of the file: to fill it takes room.
+    // The table is a hole, which this disk models only as the end of the file; filling it needs free space.
     let meta = Path::new(ROOT).join("01/0000000000000001.meta");
     disk.open(&meta, OpenMode::Write).unwrap().set_len(512).unwrap();
     memory.set_capacity(0);

@@ -1,4 +1,4 @@
-//! Reading a copy to check it: every block against its checksum, a piece at a time, so that others come in between.
+//! Verifies every block of a copy against its checksum, piece by piece so that other work can interleave.
 
 use std::io;
 use std::sync::Arc;
@@ -16,23 +16,23 @@ use crate::mmap::read_cached;
 
 /// Bytes of a piece.
 const PIECE: u64 = 1 << 20;
-/// A copy that changes while it is read is begun again so often.
+/// Maximum attempts for a copy that changes while it is read.
 const TRIES_MAX: u32 = 3;
 
-/// A copy that is being read.
+/// A verification in progress.
 #[derive(Debug)]
 pub(crate) struct Verification {
     chunk: Arc<Chunk>,
-    /// What the copy was when the reading began; `None` before.
+    /// The copy's state when reading began; `None` before that.
     seen: Option<Seen>,
-    /// Bytes read and found good.
+    /// Bytes verified so far.
     at: u64,
     tries: u32,
-    /// Of a part: what stands for it is made on the way.
+    /// Builds the sketch of a shard along the way.
     sketcher: Option<Sketcher>,
-    /// For a piece that comes from the disk.
+    /// The buffer for pieces read from disk.
     buffer: Vec<u8>,
-    /// Nobody else had it open: it is closed again, and the kernel need not keep its pages.
+    /// The copy was not open before, so it is closed again and its pages are dropped.
     cold: bool,
     last_used_ms: u64,
 }
@@ -43,30 +43,30 @@ struct Seen {
     changes: u64,
 }
 
-/// How far a verification has come.
+/// The result of a verification step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Checked {
     /// There is more to read.
     Going,
-    /// Every block of the copy, of so many bytes, is as it was when the reading began, and matches.
+    /// The copy, of this length, is unchanged since reading began and all blocks match.
     Whole(u64),
-    /// It was written each time it was tried.
+    /// The copy was written during every attempt.
     Restless,
 }
 
-/// A piece, decided under the copy's lock.
+/// A piece to read, planned under the copy's lock.
 struct Piece {
     from: u64,
     to: u64,
     copy_length: u64,
     checksums: Vec<u32>,
     file: Arc<dyn DiskFile>,
-    /// Nobody writes the copy while this lives.
+    /// Blocks writes to the copy.
     permit: ReadPermit,
 }
 
 impl Piece {
-    /// What `read` makes of the bytes. Those in the page cache are mapped; from the disk, `pread(2)` into `buffer` is faster.
+    /// Applies `read` to the bytes. Cached data is mapped; from disk, `pread(2)` into `buffer` is faster.
     fn read<T>(&self, buffer: &mut Vec<u8>, read: impl Fn(&[u8]) -> T) -> io::Result<T> {
         let length = usize::try_from(self.to - self.from).unwrap_or(0);
         if let Some(result) = read_cached(&*self.file, self.from, length, &read) {
@@ -79,20 +79,20 @@ impl Piece {
 }
 
 impl Verification {
-    /// Of this copy, from the beginning.
+    /// Starts verifying a copy.
     pub(crate) fn new(chunk: Arc<Chunk>) -> Self {
         let last_used_ms = chunk.last_used_ms();
         let sketcher = chunk.sketcher();
         Self { chunk, seen: None, at: 0, tries: 0, sketcher, buffer: Vec::new(), cold: false, last_used_ms }
     }
 
-    /// Of what.
+    /// Returns the id of the copy or shard.
     pub(crate) fn part(&self) -> Part {
         self.chunk.id()
     }
 
-    /// Reads and checks the next piece. An error is the copy's or the disk's, and what follows from it is done: a copy that is
-    /// damaged is moved aside and reported lost.
+    /// Verifies the next piece. Copy and disk errors are already handled on return: a damaged copy is moved aside and
+    /// reported lost.
     pub(crate) fn step(&mut self) -> Result<Checked, StoreError> {
         let piece = match self.plan() {
             Err(StoreError::Busy { .. }) | Ok(None) => return Ok(self.begin_again()),
@@ -105,7 +105,7 @@ impl Verification {
             return Ok(self.end(length));
         }
         if self.cold && piece.from == 0 {
-            // What is read is to come from the disk.
+            // Drop cached pages so that the data comes from the disk.
             forget_pages(&*piece.file, 0, piece.copy_length);
         }
         let (part, from, to) = (self.chunk.id(), piece.from, piece.to);
@@ -118,7 +118,7 @@ impl Verification {
             forget_pages(&*piece.file, from, to - from);
         }
         let Piece { checksums, permit, .. } = piece;
-        // What follows from an error waits for permits to end.
+        // Error handling waits for all permits.
         drop(permit);
         let (sums, sketcher) = read.map_err(|source| self.chunk.read_failed(source))?;
         if sums == checksums {
@@ -128,13 +128,13 @@ impl Verification {
         let good = sums.iter().zip(&checksums).take_while(|(found, expected)| found == expected).count();
         let why = format!("block {} does not match its checksum", from / BLOCK_SIZE + good as u64);
         match self.chunk.conclude_unlocked(StoreError::Broken { part, why }) {
-            // A slow reader keeps it from being moved aside: it is found again.
+            // A slow reader prevents moving the copy aside; the retry finds the damage again.
             StoreError::Busy { .. } => Ok(self.begin_again()),
             error => Err(error),
         }
     }
 
-    /// What to read next; `None` if the copy has changed.
+    /// Plans the next piece. Returns `None` if the copy has changed.
     fn plan(&mut self) -> Result<Option<Piece>, StoreError> {
         let chunk = &self.chunk;
         let mut state = chunk.lock_to_read();
@@ -161,7 +161,7 @@ impl Verification {
         Checked::Going
     }
 
-    /// All was read, if nothing has changed since.
+    /// Completes the verification, or restarts it if the copy has changed.
     fn end(&mut self, length: u64) -> Checked {
         let state = self.chunk.lock();
         let now = Seen { version: state.version, changes: state.changes };
@@ -171,17 +171,17 @@ impl Verification {
             return self.begin_again();
         }
         if self.cold && self.chunk.last_used_ms() == self.last_used_ms {
-            // Somebody may have begun to use it just now; then it stays open.
+            // The copy stays open if another user has just taken it.
             self.chunk.try_close();
         }
         Checked::Whole(length)
     }
 
-    /// Tells the leader what came of it: that the copy is here, and verified unless it has changed.
+    /// Reports the copy to the leader, as verified unless it has changed.
     pub(crate) fn tell(&self, checked: Checked) {
         let mut state = self.chunk.lock();
         if self.chunk.admit_present(&state).is_err() {
-            // Whoever took it away has said so.
+            // The code that removed the copy has reported that.
             return;
         }
         let now = Seen { version: state.version, changes: state.changes };
@@ -194,7 +194,7 @@ impl Verification {
 }
 
 impl Chunk {
-    /// The piece that begins at `from`; none of it is left behind the copy's end. Opens the copy without counting as its use.
+    /// Returns the piece at `from`, empty past the end. Opens the copy without marking it as used.
     fn piece(self: &Arc<Self>, state: &mut State, from: u64) -> Result<Piece, StoreError> {
         let copy = self.open_unused(state)?;
         let copy_length = copy.length;
@@ -205,7 +205,7 @@ impl Chunk {
         Ok(Piece { from, to, copy_length, checksums, file, permit: self.permit(state) })
     }
 
-    /// The copy was verified as it is; if it is a part, that stands for it.
+    /// Marks the copy as verified, and stores the sketch of a shard.
     pub(super) fn note_verified(&self, state: &mut State, sketch: Option<Sketch>) {
         state.verified = true;
         self.set_sketch(sketch);
@@ -213,14 +213,14 @@ impl Chunk {
         self.disk().events.note(self.id(), event);
     }
 
-    /// Tells of the copy as it is, verified or not, in place of what was told before.
+    /// Reports the copy's current state, replacing any queued event.
     pub(super) fn tell(&self) {
         let state = self.lock();
         let (version, in_doubt, verified) = (state.version, state.in_doubt, state.verified);
         self.disk().events.note(self.id(), CopyEvent::Here { version, in_doubt, verified });
     }
 
-    /// The copy is about to change: what was verified of it is so no more.
+    /// Clears the verified state before the copy changes.
     pub(super) fn changing(&self, state: &mut State) {
         state.changes += 1;
         self.set_sketch(None);
@@ -231,7 +231,7 @@ impl Chunk {
     }
 }
 
-/// Lets the kernel drop what it keeps of a range. Only a hint: an error changes nothing.
+/// Lets the kernel drop a range from the page cache. This is only a hint, so errors are ignored.
 fn forget_pages(file: &dyn DiskFile, from: u64, length: u64) {
     if let (Some(fd), Some(length)) = (file.fd(), std::num::NonZeroU64::new(length))
         && let Err(error) = rustix::fs::fadvise(fd, from, Some(length), rustix::fs::Advice::DontNeed)

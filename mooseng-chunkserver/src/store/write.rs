@@ -1,4 +1,4 @@
-//! Changes of a copy: write, truncate, sync, the way back to clean, delete.
+//! Modifies a copy: write, truncate, sync, mark clean and delete.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use super::chunk::{Chunk, Follows, OpenCopy, Phase, State, blocks};
 use super::error::StoreError;
 use crate::copy_events::CopyEvent;
 
-/// Bytes written one after another before their write-back is begun: enough for the disk to work in large portions, little
-/// enough for a sync to find almost nothing left to do.
+/// Sequential bytes written before write-back starts: enough for large disk writes, few enough to leave little work for
+/// a sync.
 const WRITEBACK_BYTES: u64 = 2 << 20;
-/// Writes of this size and more go past the kernel's cache: to fill it would cost more than the disk, and a stream of
-/// that size is seldom read back at once.
+/// Writes of at least this size bypass the page cache: filling it costs more than the disk write, and such streams are
+/// seldom read back at once.
 const BULK_MIN: usize = 256 << 10;
 
 static ZEROS: [u8; BLOCK_SIZE as usize] = [0; BLOCK_SIZE as usize];
@@ -68,7 +68,7 @@ impl Chunk {
     ) -> Result<(), StoreError> {
         self.admit_change(state, token, follows, now)?;
         if state.in_doubt && token.base_version.raw() == 0 && follows == Follows::Nothing {
-            // Nothing of the chunk was ever part of the file, and all of it is written again.
+            // None of the chunk was ever committed, and the writer resends all of it.
             self.truncate_locked(state, now, token, 0)?;
         }
         let copy = self.opened(state, now)?;
@@ -104,8 +104,8 @@ impl Chunk {
         Ok(())
     }
 
-    /// The checksum of a block of which `section` (at or behind `at.1`, in block `at.0`) becomes a part. Before the write,
-    /// the copy, its hole filled with zeros, is `length` bytes long, with the checksums of `table`.
+    /// Returns the checksum of block `at.0` after writing `section` at or after `at.1`. Before the write the copy, with
+    /// its hole zero-filled, has `length` bytes and the checksums in `table`.
     fn merged(
         &self,
         copy: &OpenCopy,
@@ -127,7 +127,7 @@ impl Chunk {
         if from == old_length {
             return Ok(crc32c::crc32c_append(old_crc, section));
         }
-        // The block on the disk ends at the copy's old end; the zeros of a hole behind it are not there yet.
+        // The block on disk ends at the copy's old end; the zeros of a following hole are not written yet.
         let mut block = vec![0; BLOCK_SIZE as usize];
         let on_disk = copy.length.saturating_sub(block_start).min(BLOCK_SIZE) as usize;
         copy.data.read_exact_at(&mut block[..on_disk], block_start).map_err(self.io())?;
@@ -139,9 +139,8 @@ impl Chunk {
         Ok(checksum::of_section(self.id(), index, &block[..old_length.max(to) as usize]))
     }
 
-    /// After a write that may have been done in part: cuts off what went beyond the old end. Of the failed write, any part
-    /// may be there, and its own bytes count as they are; around them, everything must be as it was. `intended` are the
-    /// checksums that the finished write would have had.
+    /// Recovers from a possibly partial write by truncating to the old length. Bytes inside the written range are
+    /// accepted as they are; those around it must be unchanged. `intended` holds the checksums of the complete write.
     fn undo_partial_write(
         &self,
         copy: &mut OpenCopy,
@@ -161,7 +160,7 @@ impl Chunk {
             let length = self.read_block(copy, index as usize, &mut block)?;
             let found = checksum::of_section(self.id(), index, &block[..length]);
             if found != copy.table[index as usize] && (from > 0 || section.len() < length) {
-                // With the whole section in place, the block must be the one that was meant.
+                // With the whole section applied, the block must match the intended checksum.
                 let mut meant = block[..length].to_vec();
                 let end = (from as usize + section.len()).max(length);
                 meant.resize(end, 0);
@@ -176,8 +175,8 @@ impl Chunk {
         Ok(())
     }
 
-    /// Cuts the copy or extends it with zeros to exactly `length` bytes. What is cut off is gone for good, whatever happens to
-    /// the power: what is written behind the cut and committed makes the masters count what lies between.
+    /// Truncates or zero-extends the copy to `length` bytes. Shrinking is synced, because a later committed write past
+    /// the cut makes the masters count the gap as file data.
     pub(crate) fn truncate(
         self: &Arc<Self>,
         now: Duration,
@@ -194,7 +193,7 @@ impl Chunk {
         if cut { self.sync(now, token) } else { Ok(()) }
     }
 
-    /// Answers whether anything was cut off.
+    /// Returns whether the copy shrank.
     fn truncate_locked(
         self: &Arc<Self>,
         state: &mut State,
@@ -241,7 +240,7 @@ impl Chunk {
         Ok(cut)
     }
 
-    /// Lets a lease at the copy; makes the copy where the token allows it.
+    /// Checks the lease, and creates the copy if the token allows it.
     fn admit_change(
         self: &Arc<Self>,
         state: &mut State,
@@ -263,9 +262,8 @@ impl Chunk {
         self.disk.use_room(growth);
     }
 
-    /// Makes everything written so far under the token's version durable: a copy that has not taken on that version has
-    /// nothing to answer for. The copy stays dirty: what is durable needs no stored checksums to be
-    /// believed after a crash, only to be believed without reading it.
+    /// Makes all writes under the token's version durable; fails if the copy has not adopted that version. The copy
+    /// stays dirty: after a crash, stored checksums are needed only to avoid rereading durable data.
     pub(crate) fn sync(self: &Arc<Self>, now: Duration, token: &Token) -> Result<(), StoreError> {
         let state = self.lock();
         self.admit_present(&state)?;
@@ -281,7 +279,7 @@ impl Chunk {
             _ => return Ok(()),
         };
         drop(state);
-        // Without the lock: reads go on, and so do writes, which this sync need not cover.
+        // Sync without the lock, so that reads continue, and writes that this sync need not cover.
         let synced = data.sync_data().and_then(|()| self.disk.name(self.id()));
         let synced = synced.map_err(|source| self.disk_fails(source));
         let mut state = self.lock();
@@ -293,7 +291,7 @@ impl Chunk {
 
     /// Whether the copy is dirty and has not been written for `idle`.
     pub(super) fn is_idle(&self, now: Duration, idle: Duration) -> bool {
-        // Whoever has the lock is using the copy.
+        // A locked copy is in use.
         let Some(state) = self.try_lock() else { return false };
         state.open.as_ref().is_some_and(|copy| copy.dirty && now.saturating_sub(copy.last_write) >= idle)
     }
@@ -322,7 +320,7 @@ impl Chunk {
         Ok(())
     }
 
-    /// Deletes the copy, on the order of the leader.
+    /// Deletes the copy on the leader's command.
     pub(crate) fn delete(&self) -> Result<(), StoreError> {
         let mut state = self.lock_to_change()?;
         if matches!(state.phase, Phase::Absent | Phase::Gone) {
@@ -330,7 +328,7 @@ impl Chunk {
             return Ok(());
         }
         if self.disk.failed() {
-            // It may come back with the copy on it: the leader must not take it for gone.
+            // The disk may return with the copy, so the leader must not consider it deleted.
             return Err(self.disk_fails(std::io::Error::other("out of use since an earlier error")));
         }
         let was_present = state.phase == Phase::Present;
@@ -341,7 +339,7 @@ impl Chunk {
             self.disk.uncount_copy();
         }
         self.disk.births.forget(self.id());
-        // Sidecar last: what a crash leaves between is then a sidecar without data, which is never taken for a copy.
+        // Remove the sidecar last: a crash in between leaves a sidecar without data, which is never taken for a copy.
         let removed = self
             .disk
             .remove_if_there(&self.disk.data_path(self.id()))
@@ -353,7 +351,7 @@ impl Chunk {
     }
 }
 
-/// The table after the copy grew from `from` to `to` by zeros; nothing where it did not.
+/// Updates the table for growth by zeros from `from` to `to`, if any.
 fn extend_with_zeros(part: Part, table: &mut Vec<u32>, from: u64, to: u64) {
     let mut at = from;
     while at < to {
@@ -368,7 +366,7 @@ fn extend_with_zeros(part: Part, table: &mut Vec<u32>, from: u64, to: u64) {
     }
 }
 
-/// Sets the checksum of a block: one that there is, or the next one.
+/// Sets the checksum of an existing block or appends the next one.
 fn set(table: &mut Vec<u32>, index: usize, crc: u32) {
     match table.get_mut(index) {
         Some(old) => *old = crc,

@@ -34,7 +34,7 @@ fn what_is_written_down_a_chain_reads_back_from_each_server_and_a_dead_one_is_na
         let request = write_request(&token_1, 7, (i << 20) as u32, piece, &chain);
         ids.push(client.send(&request, &[IoSlice::new(piece)], SOON).unwrap());
     }
-    // Answers come in any order.
+    // Replies arrive in any order.
     while !ids.is_empty() {
         let header = client.reader().receive().unwrap().header;
         assert_eq!(header.flags, FLAG_REPLY);
@@ -77,7 +77,7 @@ fn what_is_written_down_a_chain_reads_back_from_each_server_and_a_dead_one_is_na
     servers[1].server.stop();
     let error = write(&mut client, &write_request(&token_1, 7, 0, b"x", &chain), b"x").unwrap_err();
     assert_eq!(fault(&error), Some((2, ChunkCause::Unreachable)), "{error}");
-    // The survivors go on under a new version; the one who was away is stale now.
+    // The survivors continue under a new version, which makes the stopped server stale.
     let token_2 = token(7, 1, 2, false);
     write(&mut client, &write_request(&token_2, 7, 0, b"go on", &chain[1..]), b"go on").unwrap();
     servers[1].server =
@@ -105,7 +105,7 @@ fn a_failure_further_down_names_the_server_that_failed_and_the_connection_goes_o
     let stale = write_request(&token(8, 2, 3, false), 8, 0, b"tri", &chain[..1]);
     let error = write(&mut client, &stale, b"tri").unwrap_err();
     assert_eq!(fault(&error), Some((2, ChunkCause::Stale)), "{error}");
-    // One that has seen a newer lease, too: and it is the lease that is at fault.
+    // So is a copy that has seen a newer lease, with the lease as the cause.
     write(&mut servers[1].connect(), &write_request(&token(8, 1, 7, false), 8, 0, b"new", &[]), b"new")
         .unwrap();
     let late = write_request(&token(8, 1, 3, false), 8, 0, b"tri", &chain[..1]);
@@ -177,7 +177,7 @@ fn a_stopped_server_has_everything_clean_when_it_starts_again() {
     // A short read goes through the kernel's cache, and straight from there into the socket.
     assert!(read(&mut client, 1, 1, 0, 64 << 10).unwrap().1 == bytes[..64 << 10]);
     let all = MovedBytes { received: 0, sent: (19 << 20) + (64 << 10), shortcut: 64 << 10 };
-    // An answer may be here before it is counted there.
+    // A reply may arrive before the server has counted it.
     let (begun, moved) = (Instant::now(), || server.server.door().snapshot().moved);
     while moved() != all && begun.elapsed() < SOON {
         std::thread::yield_now();
@@ -199,11 +199,11 @@ fn a_client_that_takes_nothing_holds_up_nobody_else() {
         }
     }
     for _ in 0..50 {
-        // Below the time after which a server gives up a receiver.
+        // This is below the server's timeout for a stalled receiver.
         let reply = good.call(&request, &[], std::time::Duration::from_secs(5)).unwrap();
         assert_eq!(reply.copy_length, 1 << 20);
     }
-    // Neither does it hold up the writer: the copy is hot, its readers get it from memory.
+    // The writer is not blocked either: the copy is hot, so it is read through memory.
     write(&mut good, &write_request(&token(5, 1, 1, true), 5, 0, b"new", &[]), b"new").unwrap();
     for stream in slow {
         let (reader, writer) = stream.split();

@@ -1,4 +1,4 @@
-//! Trouble with peers and files, as a client sees it.
+//! Tests peer and file errors as a client sees them.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -104,7 +104,7 @@ fn a_peer_that_trickles_its_hello_is_cut_off() {
     peer.set_read_timeout(Some(Duration::from_millis(700))).unwrap();
     let begun = Instant::now();
     let mut byte = [0];
-    // The first bytes of a frame, one in a while.
+    // Trickle the first bytes of a frame.
     for header in b"\x4d\x4e\x47\x31".iter().chain(&[1; 16]) {
         if peer.write_all(&[*header]).is_err() || matches!(peer.read(&mut byte), Ok(0)) {
             break;

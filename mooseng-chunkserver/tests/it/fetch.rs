@@ -1,4 +1,4 @@
-//! Copies that are fetched from another server, many at once, and what the leader hears of those that do not come.
+//! Tests concurrent fetches from another server and their failure reports.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -80,7 +80,7 @@ fn many_copies_come_at_once_within_the_limit_of_bytes() {
     master.accept();
     master.next_report(3);
     let begun = Instant::now();
-    // Twice: what is under way already is not fetched again.
+    // Send each command twice: a fetch in progress is not repeated.
     for chunk in (1..=12).chain(1..=12) {
         master.push(&copy(chunk, 1, &source.address()));
     }
@@ -90,7 +90,7 @@ fn many_copies_come_at_once_within_the_limit_of_bytes() {
         assert!(report.failed.is_empty(), "{report:?}");
         here.extend(report.chunks.iter().map(|copy| (copy.chunk, copy.version)));
     }
-    // Of 3.6 MB, those of one second were saved up, and the last pieces need no rest behind them.
+    // Of 3.6 MB, one second's worth is burst, and no sleep follows the last pieces.
     assert!(begun.elapsed() >= Duration::from_millis(900), "{:?}", begun.elapsed());
     for chunk in 1..=12 {
         let got = read(&mut server.connect(), chunk, 1, 0, 300_000).unwrap().1;

@@ -1,4 +1,4 @@
-//! A copy is lent to a reader on the same machine.
+//! Tests short-circuit reads.
 
 use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;

@@ -16,7 +16,7 @@ use crate::support::{
     CLUSTER, SOON, cluster, hello, keys, pattern, read, start, token, write, write_request,
 };
 
-/// A master that is asked one thing at a time.
+/// A scripted master that handles one request at a time.
 pub(crate) struct Master {
     listener: TcpListener,
     stream: Option<FrameStream>,
@@ -58,7 +58,7 @@ impl Master {
         self.stream.as_mut().unwrap().writer().send(header, order, &[]).unwrap();
     }
 
-    /// Answers everything as a follower would, until a heartbeat tells what has passed the server's door.
+    /// Replies as a follower until a heartbeat carries RPC metrics.
     fn next_door(&mut self) -> Snapshot {
         loop {
             let frame = self.next();
@@ -77,7 +77,7 @@ impl Master {
         }
     }
 
-    /// Answers everything as a leader would, until a report comes.
+    /// Replies as a leader until a report arrives.
     pub(crate) fn next_report(&mut self, server: u32) -> pb::ChunkReportRequest {
         loop {
             let frame = self.next();
@@ -124,7 +124,7 @@ fn a_server_registers_reports_and_does_what_the_leader_orders() {
 
     let server = start(vec![master.address()]);
     master.accept();
-    // Not the leader yet: it is asked again.
+    // The master is not the leader yet, so the server retries.
     let frame = master.next();
     assert_eq!(frame.header.kind, pb::RegisterServerRequest::KIND);
     let refusal = CallError::NotLeader { leader: None }.to_reply();
@@ -152,7 +152,7 @@ fn a_server_registers_reports_and_does_what_the_leader_orders() {
     }
     assert!(got == bytes);
 
-    // A copy that is asked for with another version than the source has is not made.
+    // A fetch fails if the source has another version.
     master.push(&pb::CopyChunk {
         chunk: 70,
         version: 5,
@@ -171,7 +171,7 @@ fn a_server_registers_reports_and_does_what_the_leader_orders() {
     assert_eq!(lost, [70, 71]);
     assert!(read(&mut client, 70, 4, 0, 1).is_err());
 
-    // A new connection, a new leader: everything again, under the same identity.
+    // A new connection and leader get a full report under the same identity.
     drop(client);
     let request = write_request(&token(72, 1, 1, true), 72, 0, b"x", &[]);
     write(&mut server.connect(), &request, b"x").unwrap();
@@ -195,7 +195,7 @@ fn masters_are_told_how_often_each_request_came_and_how_it_ended() {
     for _ in 0..3 {
         write(&mut client, &write_request(&token(5, 1, 1, true), 5, 0, b"bytes", &[]), b"bytes").unwrap();
     }
-    // Of a chunk that is not there: done nowhere, here or behind.
+    // A read of a missing chunk fails.
     assert!(read(&mut client, 6, 1, 0, 1).is_err());
     assert!(read(&mut client, 5, 1, 0, 5).is_ok());
     let delete = pb::DeleteChunks { chunks: vec![5], parts: vec![] };
@@ -203,7 +203,7 @@ fn masters_are_told_how_often_each_request_came_and_how_it_ended() {
     let keys = Keyring::derive(&[9; 32]);
     let stranger = Caller::new(hello(Role::Client), keys.of(Role::Client).clone(), mooseng_env::nonce);
     assert!(FrameStream::connect(&server.address(), &stranger, SOON).is_err());
-    // What the client has heard of has left the door; the next heartbeat with counts knows it.
+    // Every request that the client got a reply to is counted in the next metrics heartbeat.
     let door = std::iter::repeat_with(|| master.next_door()).find(|door| door.strangers > 0).unwrap();
     let counts = |kind| {
         let row = door.of(kind).unwrap();

@@ -1,4 +1,4 @@
-//! Parts of a chunk, along a chain and on the order of a master.
+//! Tests shards written along a chain and built on a master's command.
 
 use std::io::IoSlice;
 
@@ -137,7 +137,7 @@ fn a_shard_of_a_later_layout_is_neither_read_nor_lent_under_an_earlier_version()
     assert_eq!(client.call(&exact, &[], SOON).unwrap().version, 3);
 }
 
-/// As the leader gives it to a server that makes something of parts.
+/// Returns the token that the leader gives to a server that decodes shards.
 fn token_for_all_parts() -> bytes::Bytes {
     let (version, session) = (ChunkVersion::from_raw(1), SessionId::from_raw(0));
     let token = Token {

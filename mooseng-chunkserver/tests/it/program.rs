@@ -1,4 +1,4 @@
-//! The program: exit codes, one line for every complaint, an orderly stop.
+//! Tests the program: exit codes, one-line errors and clean shutdown.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::net::TcpListener;

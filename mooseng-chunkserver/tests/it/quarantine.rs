@@ -1,4 +1,4 @@
-//! Copies in quarantine, as the leader orders them there and an administrator has them back.
+//! Tests quarantining by the leader and restoring by an administrator.
 
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;

@@ -1,4 +1,4 @@
-//! Copies with damaged blocks: what stays readable, what the leader hears, and a repair that combines them.
+//! Tests copies with damaged blocks: reads, reports to the leader, and a repair that combines them.
 
 use std::os::unix::fs::FileExt as _;
 
@@ -64,7 +64,7 @@ fn the_intact_blocks_of_a_damaged_copy_stay_readable_across_a_restart_and_are_re
     assert_eq!((report.lost, report.damaged), (vec![5], damaged(vec![3])));
 }
 
-/// What a new server reports after it has been ordered to fetch the copy from two servers with these bad blocks.
+/// Returns a new server's report after it fetches the copy from two servers with these bad blocks.
 fn repair(first: &[u32], second: &[u32]) -> (Server, pb::ChunkReportRequest) {
     let sources = [first, second].map(|blocks| server_with_damage(vec![], blocks));
     let mut master = Master::new();

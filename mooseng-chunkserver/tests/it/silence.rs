@@ -12,7 +12,7 @@ use mooseng_types::ChunkCause;
 
 use crate::support::{cluster, fault, keys, pattern, start, token, write, write_request};
 
-/// A next server of a chain that hangs when it is told to; else it answers everything `delay_ms` late.
+/// A downstream server that hangs on demand, and otherwise replies after `delay_ms`.
 struct Next {
     address: String,
     hangs: Arc<AtomicBool>,
@@ -29,7 +29,7 @@ impl Next {
             let mut kept = Vec::new();
             while let Ok((socket, _)) = listener.accept() {
                 if for_thread.load(Ordering::Relaxed) {
-                    // As the kernel does it for a process that is stopped.
+                    // Accept without replying, as the kernel does for a stopped process.
                     kept.push(socket);
                     continue;
                 }
@@ -96,7 +96,7 @@ fn a_server_that_hangs_is_named_well_before_the_client_gives_up_and_the_one_befo
         assert_eq!(server, 2, "{error}");
         assert!(matches!(cause, ChunkCause::Silent | ChunkCause::Unreachable), "{error}");
     }
-    // It goes on, and so does the chain.
+    // The server resumes, and so does the chain.
     next.hangs.store(false, Ordering::Relaxed);
     for _ in 0..50 {
         if write(&mut client, &write_request(&lease, 7, 0, b"y", &next.chain()), b"y").is_ok() {

@@ -1,4 +1,4 @@
-//! Those who do not belong to the cluster, and those who do and ask for what is not theirs.
+//! Tests unauthenticated peers, and requests that a peer's role does not allow.
 
 use std::io::{IoSlice, Read as _, Write as _};
 use std::net::TcpStream;
@@ -12,7 +12,7 @@ use mooseng_protocol::transport::FrameStream;
 
 use crate::support::{SOON, caller, hello, read, start, token, write, write_request};
 
-/// What a busy machine may take beyond a limit.
+/// Extra time allowed on a busy machine.
 const SLACK: Duration = Duration::from_secs(4);
 
 #[test]
@@ -55,7 +55,7 @@ fn only_clients_and_chunkservers_speak_of_chunks_and_the_connection_of_others_go
         let mut stream = FrameStream::connect(&server.address(), &caller(role), SOON).unwrap().0;
         write(&mut stream, &request, b"x").unwrap();
         assert_eq!(read(&mut stream, 1, 1, 0, 1).unwrap().1, b"x");
-        // A chunkserver is nobody's master.
+        // No role may send master commands over an incoming connection.
         let error = stream.call(&pb::DeleteChunks { chunks: vec![1], parts: vec![] }, &[], SOON).unwrap_err();
         assert!(matches!(error, CallError::Forbidden { .. }), "{error}");
     }

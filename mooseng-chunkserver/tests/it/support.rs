@@ -1,4 +1,4 @@
-//! Servers to test, and what a client does.
+//! Test servers and client helpers.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -74,7 +74,7 @@ pub(crate) fn keys() -> Keyring {
     Keyring::derive(&[0x42; 32])
 }
 
-/// One that says this, and has the key of its role.
+/// Builds a caller with this hello and the key of its role.
 pub(crate) fn saying(hello: pb::Hello) -> Caller {
     let role = Role::said(hello.role()).unwrap();
     Caller::new(hello, keys().of(role).clone(), mooseng_env::nonce)
@@ -146,7 +146,7 @@ pub(crate) fn read_request(chunk: u64, version: u32, offset: u32, length: u32) -
     }
 }
 
-/// Reads a range and verifies what comes: the reply, where its bytes begin, and the bytes.
+/// Reads and verifies a range. Returns the reply and the bytes.
 pub(crate) fn read(
     stream: &mut FrameStream,
     chunk: u64,
@@ -163,7 +163,7 @@ pub(crate) fn read(
     Ok((reply, bytes))
 }
 
-/// Who is at fault (0: who was asked) and why.
+/// Returns the server at fault (0 for the one called) and the cause.
 pub(crate) fn fault(error: &CallError) -> Option<(u32, ChunkCause)> {
     match error {
         CallError::Chunk { server, cause, .. } => Some((server.map_or(0, ServerId::raw), *cause)),

@@ -1,4 +1,4 @@
-//! Copies that are checked because the leader wants it, and the passes over the disks as an administrator directs them.
+//! Tests verification on the leader's command, and scrub control by an administrator.
 
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;

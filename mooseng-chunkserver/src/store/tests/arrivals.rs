@@ -1,4 +1,4 @@
-//! Parts that other servers deliver.
+//! Tests shards delivered by other servers.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +15,7 @@ fn part() -> Part {
     Part::new(ChunkId::from_raw(1), 2).unwrap()
 }
 
-/// Of three blocks, the last of them short.
+/// Returns three blocks, the last one short.
 fn content() -> Vec<u8> {
     pattern(2 * BLOCK + 9, 1)
 }

@@ -1,4 +1,4 @@
-//! A start after an orderly stop knows the copies from the catalogue, and from their sidecars after any other end.
+//! Tests that startup uses the catalogue after a clean shutdown, and sidecars otherwise.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -87,7 +87,7 @@ fn the_sidecars_of_a_full_directory_are_read_side_by_side_and_each_speaks_for_it
 /// Chunks of three ranges.
 const CHUNKS: [u64; 5] = [1, 2, 5000, 5001, 9000];
 
-/// Does something to one of the copies, or to the list of them. What a copy refuses does not matter here.
+/// Applies an operation to a copy or the catalogue, ignoring refusals.
 fn change(store: &Store, what: u8, chunk: usize, at: u32) {
     let part = id(CHUNKS[chunk]);
     let found = store.find(part);
@@ -142,7 +142,7 @@ proptest! {
             let with = open(&disk, Path::new(ROOT)).0.list();
             let kept = disk.read_whole(&catalogue);
             disk.remove(&catalogue).ok();
-            // What the first of the two has recovered, the second finds clean.
+            // The second open finds clean what the first recovered.
             let without = open(&disk, Path::new(ROOT)).0.list();
             prop_assert_eq!(with, without);
             if let Ok(bytes) = kept {

@@ -1,4 +1,4 @@
-//! What a crash leaves in doubt: who is told, what makes a copy good again, and what never does.
+//! Tests copies left in doubt by a crash: how that is reported, and what does and does not clear it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ fn a_lease_that_counts_on_lost_bytes_is_told_of_the_interruption_whatever_its_ve
         let synced = chunk.sync(Duration::ZERO, &lease);
         assert!(matches!(synced, Err(StoreError::Stale { .. })), "{synced:?}");
     }
-    // Who writes again whatever was not synced begins anew; from then on the interruption is forgotten.
+    // A writer that repeats its unsynced writes clears the interruption.
     let lease = token(id(1), 1, 6, true);
     put(&chunk, &lease, 0, b"again").unwrap();
     put_after(&chunk, &token(id(1), 1, 7, true), Follows::Unsynced, 5, b" and on").unwrap();
@@ -68,7 +68,7 @@ fn what_a_truncation_cut_off_does_not_come_back_with_the_power() {
     chunk.sync(Duration::ZERO, &first).unwrap();
     let next = token(id(1), 1, 2, false);
     chunk.truncate(Duration::ZERO, &next, 100_000).unwrap();
-    // Behind the cut, and not synced: the masters will count what lies between.
+    // Write past the truncation point without a sync; the masters count the gap as file data.
     put(&chunk, &next, 150_000, b"more").unwrap();
     drop((chunk, store));
     power.power_cut(|| false);
@@ -105,7 +105,7 @@ fn a_part_that_is_written_again_from_its_start_is_in_doubt_no_more() {
     let chunk = store.find(part).unwrap();
     assert!(store.list()[0].in_doubt);
     events.take(9);
-    // The writer has heard of nothing that was done, and begins with what it happens to send first.
+    // The writer has no acknowledgements, and resends in any order.
     let lease = token(part, 0, 2, true);
     put(&chunk, &lease, 100_000, &pattern(50_000, 2)).unwrap();
     put_after(&chunk, &lease, Follows::Something, 0, &pattern(100_000, 3)).unwrap();
@@ -223,7 +223,7 @@ fn a_fetched_copy_that_a_crash_kept_from_its_place_gets_it_at_the_next_start() {
             let old = disk.open(Path::new(&data), OpenMode::CreateNew).unwrap();
             old.write_all_at(b"in doubt", 0).unwrap();
         }
-        // The one before it was damaged.
+        // The previous copy was damaged.
         let damaged = format!("{ROOT}/damaged/000000000000002a.0.data");
         disk.open(Path::new(&damaged), OpenMode::CreateNew).unwrap();
         let (store, _) = open(&disk, Path::new(ROOT));
@@ -251,7 +251,7 @@ fn a_copy_that_was_settled_on_is_whole_after_a_power_cut_and_fences_off_whoever_
     assert_eq!(events.take(9), ToTell::Some(vec![(id(1), here(3, false))]));
     let fenced = put(&chunk, &token(id(1), 1, 2, false), 0, b"late");
     assert!(matches!(fenced, Err(StoreError::Fenced { .. })), "{fenced:?}");
-    // An order that comes twice, or late, changes nothing.
+    // A repeated or late command changes nothing.
     chunk.settle_on(Duration::ZERO, version(2)).unwrap();
     drop((chunk, store));
     power.power_cut(|| false);

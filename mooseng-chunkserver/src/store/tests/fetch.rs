@@ -1,4 +1,4 @@
-//! Copies that are fetched, and what the leader hears when they are not.
+//! Tests fetches and their failure reports.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ fn a_piece_that_does_not_match_is_asked_for_again_to_be_verified_there() {
     let twice = fetch.take(&piece(&bytes), &damaged);
     assert!(matches!(twice, Err(FetchError::Store(StoreError::DamagedOnTheWay { .. }))), "{twice:?}");
     drop(fetch);
-    // A later try that succeeds makes the failure old news.
+    // A later success cancels the failure report.
     assert!(begin(&store, &events).unwrap().unwrap().take(&piece(&bytes), &bytes).unwrap());
     assert_eq!(events.take_failed(9), []);
 }

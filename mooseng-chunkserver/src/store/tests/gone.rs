@@ -27,7 +27,7 @@ fn a_copy_that_was_moved_aside_is_not_made_again_after_a_start_by_whatever_lease
         assert!(matches!(put(&chunk, &token(id(0x2a), 1, 9, true), 0, b"x"), Err(StoreError::Broken { .. })));
         assert!(store.list().is_empty());
     }
-    // A fetched copy takes its place, for good.
+    // A fetched copy replaces it permanently.
     let chunk = store.find_or_place_whole(id(0x2a)).unwrap();
     let mut incoming = Incoming::begin(Arc::clone(&chunk)).unwrap();
     incoming.append(b"good", &checksum::of_range(id(0x2a), 0, b"good")).unwrap();
@@ -157,7 +157,7 @@ fn a_disk_that_shrinks_below_what_is_on_it_takes_nothing_new_and_loses_nothing()
 
 #[test]
 fn a_write_that_fails_half_way_blesses_nothing_around_it() {
-    // A full disk stops the write behind the first block; the store's own count of the room is too high.
+    // A full disk stops the write after the first block; the store overestimates the free space.
     let block = BLOCK_SIZE as usize;
     let (disk, store, events) = {
         let (memory, disk, store, events) = memory(1 << 30);
@@ -173,7 +173,7 @@ fn a_write_that_fails_half_way_blesses_nothing_around_it() {
     };
     let chunk = store.find(id(0x2a)).unwrap();
     let lease = token(id(0x2a), 1, 1, false);
-    // The write begins behind a hole: the last block is not its own. It rots.
+    // The write begins after a hole, so it does not cover the last block. Corrupt that block.
     let data = Path::new(ROOT).join("2a/000000000000002a.data");
     flip(&*disk, &data, 2 * BLOCK_SIZE - 107);
     let full = put(&chunk, &lease, 2 * BLOCK_SIZE + 10, &pattern(3 * block, 2));

@@ -1,4 +1,4 @@
-//! A process is killed, and its machine runs on: nothing that it has answered is lost, whatever it was doing.
+//! Tests that a killed process loses no acknowledged write while its machine keeps running.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -54,7 +54,7 @@ fn write_backs_that_failed_before_a_start_leave_copies_in_doubt_over_all_that_fo
         put(&store.find_or_place(id(1)).unwrap(), &lease, 0, b"lost").unwrap();
         drop(store);
         memory.fail_writebacks(|| false);
-        // The kernel tells of it once only, maybe to a process that does not live long.
+        // The kernel reports the error only once, possibly to a short-lived process.
         memory.kill_after(killed_at);
         drop(Store::open(vec![(Arc::clone(&disk), PathBuf::from(ROOT))], CLUSTER, 0, Arc::default()));
         memory.kill_after(i64::MAX);
@@ -74,7 +74,7 @@ fn a_disk_that_failed_is_not_believed_by_the_next_process() {
     memory.fail_syncs(true);
     assert!(store.find(id(1)).unwrap().sync(Duration::ZERO, &first).is_err());
     drop(store);
-    // A sync that follows a failed one may succeed, and has lost what that one was to write.
+    // A sync after a failed one may succeed although the data is lost.
     memory.fail_syncs(false);
     let (store, _) = open(&disk, Path::new(ROOT));
     assert!(store.list().iter().all(|copy| copy.in_doubt));

@@ -1,4 +1,4 @@
-//! Copies that were just made when the power went: nothing of them is forgotten, and their first answer waits for the disk once.
+//! Tests new copies under power cuts: none is forgotten, and the first reply needs only one sync.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -53,12 +53,12 @@ fn a_copy_that_went_with_the_power_as_a_whole_is_known_to_have_lost_what_was_wri
         put(&store.find_or_place(id(1)).unwrap(), &create, 0, b"confirmed, not synced").unwrap();
         drop(store);
         power.power_cut(|| survives);
-        // However often the server starts before anybody asks.
+        // Extra restarts must not change the outcome.
         drop(open(&disk, Path::new(ROOT)));
         let (store, _) = open(&disk, Path::new(ROOT));
         assert!(store.list()[0].in_doubt);
         let chunk = store.find_or_place(id(1)).unwrap();
-        // Whatever the writer says, and also if what it says was on its way when the copy was confirmed.
+        // The write fails whatever the writer claims, even if it was sent before the copy was acknowledged.
         for follows in [Follows::Nothing, Follows::Something, Follows::Unsynced] {
             let more = put_after(&chunk, &create, follows, 21, b"and more");
             assert!(matches!(more, Err(StoreError::Interrupted { .. })), "{more:?}");
@@ -67,7 +67,7 @@ fn a_copy_that_went_with_the_power_as_a_whole_is_known_to_have_lost_what_was_wri
         assert!(matches!(synced, Err(StoreError::Interrupted { .. })), "{synced:?}");
         let next = token(id(1), 0, 2, true);
         assert!(put_after(&chunk, &next, Follows::Unsynced, 0, b"").is_err());
-        // Once it has been told, it goes on.
+        // Once notified, the writer can continue.
         put_after(&chunk, &next, Follows::Something, 0, b"written again").unwrap();
         chunk.sync(NOW, &next).unwrap();
     }
@@ -138,7 +138,7 @@ fn a_copy_that_was_deleted_or_put_away_does_not_come_back_as_an_empty_one() {
     }
     store.find(id(1)).unwrap().delete().unwrap();
     store.find(id(2)).unwrap().quarantine(super::version(1), 1 << 40).unwrap();
-    // Whoever notes the next one has the disk learn of all that is forgotten.
+    // Logging the next creation makes the earlier erasures durable.
     put(&store.find_or_place(id(4)).unwrap(), &token(id(4), 1, 1, true), 0, b"x").unwrap();
     drop(store);
     power.power_cut(|| false);

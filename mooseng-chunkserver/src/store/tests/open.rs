@@ -1,4 +1,4 @@
-//! Which copies have open files, and who keeps them open.
+//! Tests the tracking of copies with open files.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Parts of a chunk beside each other and beside a whole copy of it.
+//! Tests shards of a chunk stored next to each other and to a full copy.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,12 +16,12 @@ fn part(index: u8) -> Part {
     Part::new(id(0x2a).chunk(), index).unwrap()
 }
 
-/// Where a file lies that has this name without its extension.
+/// Returns the path for a stem and extension.
 fn file(stem: &str, extension: &str) -> PathBuf {
     Path::new(ROOT).join(format!("2a/{stem}.{extension}"))
 }
 
-/// The whole copy and two parts, each with bytes of its own.
+/// Writes the full copy and two shards, each with different data.
 fn fill(store: &Store) -> [Part; 3] {
     let all = [id(0x2a), part(1), part(48)];
     for one in all {
@@ -80,7 +80,7 @@ fn a_part_survives_a_restart_under_its_own_name() {
 #[test]
 fn files_under_the_name_of_another_part_are_moved_aside_and_reported() {
     let names = ["000000000000002a", "000000000000002a.p01", "000000000000002a.p02"];
-    // The whole copy under a part's name, a part under the whole copy's, a part under another's.
+    // A full copy under a shard's name, a shard under the full copy's, and a shard under another's.
     for (from, to, taken) in [(0, 2, part(2)), (1, 0, id(0x2a)), (1, 2, part(2))] {
         let (_, disk, store, _) = memory(u64::MAX);
         let [whole, first, last] = fill(&store);

@@ -1,4 +1,4 @@
-//! Copies that go into quarantine and come back: under power cuts at every step, on full disks, beside garbage.
+//! Tests quarantine and restore under power cuts at every step, on full disks and next to foreign files.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,12 +19,12 @@ use crate::store::{Store, StoreError};
 
 const UNTIL: u64 = 1_790_000_000;
 
-/// A disk that the process can use for so many more changes of names, and then not at all.
+/// A disk that fails after a given number of directory operations.
 #[derive(Debug)]
 struct Stopping {
     memory: MemoryDisk,
     left: AtomicU32,
-    /// A directory that has no room for a name that ends so.
+    /// File names with this suffix fail for lack of space.
     full_for: Mutex<Option<&'static str>>,
 }
 
@@ -81,7 +81,7 @@ fn quarantine(store: &Store, events: &CopyEvents, part: Part, at: u32) {
     order::quarantine(store, events, Condemned { part, version: version(at) }, UNTIL);
 }
 
-/// A clean copy.
+/// Writes a clean copy.
 fn fill(store: &Store, part: Part, at: u32, bytes: &[u8]) {
     let chunk = store.find_or_place(part).unwrap();
     put(&chunk, &token(part, at, at, true), 0, bytes).unwrap();
@@ -391,7 +391,7 @@ fn a_broken_copy_stays_broken_under_the_order_and_gives_way_to_one_that_comes_ba
     let made = put(&store.find(id(0x2a)).unwrap(), &create, 0, b"x");
     assert!(matches!(made, Err(StoreError::Broken { .. })), "{made:?}");
 
-    // A good copy of an earlier time lies in quarantine; one whose sidecar is damaged does not come back.
+    // A good older copy is in quarantine; it is not restored while its sidecar is damaged.
     let [data, meta] = ["data", "meta"]
         .map(|extension| Path::new(ROOT).join(format!("quarantine/000000000000002a.v0.{UNTIL}.{extension}")));
     drop(store);
@@ -434,7 +434,7 @@ fn garbage_in_the_directory_is_left_alone_and_hinders_nobody() {
     assert_eq!(kept(&store), [(id(1), 1, 1)]);
     store.disks()[0].tidy_quarantine(u64::MAX);
     assert_eq!(files(&*disk, "quarantine").len(), names.len());
-    // Two of one name stay one second apart.
+    // Two copies with the same name get expiry times one second apart.
     for _ in 0..2 {
         fill(&store, id(3), 1, b"y");
         quarantine(&store, &events, id(3), 1);
@@ -470,7 +470,7 @@ proptest! {
         steps in prop::collection::vec(step(), 1..40),
     ) {
         let (power, disk, mut store, mut events) = memory(u64::MAX);
-        // Versions in use, and in quarantine, by chunk; the content says the version.
+        // Versions in use and in quarantine, by chunk; the content encodes the version.
         let mut used: BTreeMap<u64, u32> = BTreeMap::new();
         let mut away: BTreeMap<(u64, u32), u32> = BTreeMap::new();
         for step in steps {

@@ -1,4 +1,4 @@
-//! Disks that get no new copies, are drained, taken away and come back, while the server runs.
+//! Tests making disks read-only, draining, removing and re-adding them while the server runs.
 
 use mooseng_protocol::pb;
 use mooseng_types::CHUNK_SIZE;
@@ -40,7 +40,7 @@ fn read(store: &Store, raw: u64) -> Vec<u8> {
     get(&store.find(id(raw)).unwrap(), 0, 100).unwrap()
 }
 
-/// Has a copy fetched anew, as the leader orders it, from a server that has `bytes`.
+/// Fetches a copy again, as the leader would command, from a server that has `bytes`.
 fn refetch(server: &Server, raw: u64, meanwhile: impl FnOnce(), bytes: &[u8]) -> Result<bool, String> {
     let order = pb::CopyChunk { chunk: raw, version: 1, replace: true, ..Default::default() };
     let begun = Fetch::begin(&server.store, &server.events, id(raw), order, 1000);
@@ -106,7 +106,7 @@ fn a_disk_is_removed_when_it_is_drained_or_by_force_and_brings_back_what_it_has(
     store.remove_disk(&disk, true).unwrap();
     assert!(disk.failed() && held.is_gone());
     assert_eq!(events.take(9), ToTell::Some(vec![(id(1), CopyEvent::Lost)]));
-    // What was written is on the disk: a copy that a write made anew would have a hole.
+    // The data is on the removed disk, so a copy recreated by a write would have a hole.
     let anew = put(&store.find_or_place(id(1)).unwrap(), &token(id(1), 1, 1, true), 5, b"x");
     assert!(anew.is_err(), "{anew:?}");
     write(&store, 2, b"elsewhere");

@@ -1,4 +1,4 @@
-//! Copies that are read and checked: on order, in passes, when they were fetched.
+//! Tests verification of copies: on command, by scrubbing and during a fetch.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ fn data(chunk: u64) -> std::path::PathBuf {
     Path::new(ROOT).join(format!("{chunk:02x}/{chunk:016x}.data"))
 }
 
-/// Does all there is to do; how many steps it took.
+/// Runs until idle and returns the number of steps.
 fn run(keepers: &Keepers, store: &Store, events: &CopyEvents, at: Now) -> usize {
     let keeper = keepers.get(0).unwrap();
     (0..1000).position(|_| !keeper.step(store, events, at)).unwrap()
@@ -123,7 +123,7 @@ fn a_copy_that_changes_meanwhile_is_tried_again_and_in_the_end_told_as_not_verif
         assert!(steps < 20);
     }
     assert_eq!(told(&events), [(id(1), here(1, false))]);
-    // Whatever takes its place or takes it away meanwhile is not what was read.
+    // A copy replaced or deleted meanwhile is not reported as verified.
     order::verify(&store, &events, &keepers, id(1));
     keeper.step(&store, &events, now(0));
     order::delete(&store, &events, id(1));
@@ -192,7 +192,7 @@ fn an_order_goes_before_the_pass_and_a_disk_that_fails_is_left_alone() {
     events.take_all();
     let keepers = Keepers::new(&store, Some(DAY));
     let keeper = keepers.get(0).unwrap();
-    // Into the middle of the first copy.
+    // Advance to the middle of the first copy.
     for _ in 0..2 {
         keeper.step(&store, &events, now(0));
     }
