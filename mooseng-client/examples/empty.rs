@@ -1,9 +1,9 @@
-//! A file system in memory that answers every request at once, on one thread: what it costs is what FUSE itself costs.
+//! A single-threaded in-memory file system that replies immediately, to measure the cost of FUSE itself.
 //! `cargo run --release -p mooseng-client --example empty -- MOUNT_POINT`
 //!
-//! It wants the same of the kernel as our mount does, and lets it believe names and attributes for as long. There are files and
-//! directories, no links and no extended attributes, and nothing is checked that the kernel has checked. Ends when it is
-//! unmounted. `cargo xtask bench --peer empty` runs it.
+//! It requests the same kernel features and cache timeouts as the MooseNG mount. It supports files and directories, but
+//! no links or extended attributes, and repeats none of the kernel's checks. It exits when unmounted.
+//! `cargo xtask bench --peer empty` runs it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::{OsStr, OsString};
@@ -19,7 +19,7 @@ use fuser::{
     ReplyWrite, ReplyXattr, Request, SessionACL, TimeOrNow, WriteFlags,
 };
 
-/// For so long the kernel believes names and attributes.
+/// How long the kernel caches names and attributes.
 const BELIEVED: Duration = Duration::from_secs(1);
 const REQUEST_MAX: u32 = 1 << 20;
 const BACKGROUND_MAX: u16 = 64;
@@ -33,9 +33,9 @@ const CAPABILITIES: [InitFlags; 8] = [
     InitFlags::FUSE_CACHE_SYMLINKS,
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
 ];
-/// Numbers of files are not used again.
+/// Inode numbers are never reused.
 const GENERATION: Generation = Generation(0);
-/// Files are told apart by their numbers.
+/// Files are identified by inode number alone.
 const NO_HANDLE: FileHandle = FileHandle(0);
 
 type Result<T> = std::result::Result<T, Errno>;
@@ -53,7 +53,7 @@ struct Memory(Mutex<Tree>);
 
 struct Tree {
     nodes: HashMap<INodeNo, Node>,
-    /// The number that was given last.
+    /// The last allocated inode number.
     last: u64,
 }
 
@@ -62,7 +62,7 @@ struct Node {
     attr: FileAttr,
     content: Vec<u8>,
     names: HashMap<OsString, INodeNo>,
-    /// In the order of their numbers: a listing goes on behind the last one it had, whatever was removed meanwhile.
+    /// Ordered by inode number, so that a listing resumes correctly after removals.
     listing: BTreeMap<INodeNo, OsString>,
 }
 
@@ -150,7 +150,7 @@ impl Tree {
         Ok(attr)
     }
 
-    /// Takes a name away; programs may have the file open until the kernel forgets it.
+    /// Removes a name. The file may stay open until the kernel sends FORGET.
     fn remove(&mut self, parent: INodeNo, name: &OsStr) -> Result<()> {
         let ino = self.lookup(parent, name)?.ino;
         let node = self.node_mut(ino)?;
@@ -182,7 +182,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Shows what is behind `offset` in the directory, until `add` has no room.
+    /// Lists the entries after `offset` until `add` reports a full buffer.
     fn list(&self, ino: INodeNo, offset: u64, mut add: impl FnMut(&FileAttr, &OsStr) -> bool) -> Result<()> {
         for (ino, name) in self.node(ino)?.listing.range(INodeNo(offset + 1)..) {
             if add(&self.node(*ino)?.attr, name) {
@@ -220,7 +220,7 @@ fn empty(result: Result<()>, reply: ReplyEmpty) {
 impl Filesystem for Memory {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
         for capability in CAPABILITIES {
-            // An older kernel goes without.
+            // An older kernel may lack the capability.
             config.add_capabilities(capability).ok();
         }
         config.set_max_write(REQUEST_MAX).ok();
@@ -293,7 +293,7 @@ impl Filesystem for Memory {
         reply.attr(&BELIEVED, attr);
     }
 
-    /// The kernel refuses the answer if something else than a file was asked for.
+    /// Always creates a regular file; the kernel rejects the reply if it asked for another type.
     fn mknod(
         &self,
         _req: &Request,
@@ -443,7 +443,7 @@ impl Filesystem for Memory {
         }
     }
 
-    /// Not the default, after which the kernel would not ask again: it does ask our mount.
+    /// Overrides the default, which would stop the kernel from asking again; it keeps asking the MooseNG mount.
     fn getxattr(&self, _req: &Request, _ino: INodeNo, _name: &OsStr, _size: u32, reply: ReplyXattr) {
         reply.error(Errno::NO_XATTR);
     }

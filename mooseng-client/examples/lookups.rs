@@ -1,9 +1,9 @@
-//! Questions for attributes without a mount: many blocking callers, each with a connection of its own.
+//! Benchmarks attribute lookups without a mount, using many blocking callers with one connection each.
 //! `cargo run --release -p mooseng-client --example lookups -- KEY MASTERS CALLERS FIRST COUNT SECONDS`
 //!
-//! KEY is the file with the key of clients, MASTERS are addresses with commas between them. Each caller asks the leader for the attributes of one
-//! of COUNT objects after the other, from number FIRST on, without an order. Prints one line: operations, seconds, and the middle and the hundredth worst
-//! time in microseconds. `cargo xtask bench --suite million` runs it.
+//! KEY is the client key file, and MASTERS are comma-separated addresses. Each caller repeatedly asks the leader for
+//! the attributes of a random one of COUNT inodes starting at FIRST. Prints one line: operations, seconds, and the
+//! median and 99th percentile latency in microseconds. `cargo xtask bench --suite million` runs it.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -20,7 +20,7 @@ use mooseng_types::level::SUPPORTED;
 
 const USAGE: &str = "usage: lookups KEY MASTERS CALLERS FIRST COUNT SECONDS";
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// How long no master may lead before the load is given up.
+/// How long to wait for a leader before giving up.
 const ELECTION_MAX: Duration = Duration::from_secs(5);
 const BETWEEN_TRIES: Duration = Duration::from_millis(50);
 
@@ -49,7 +49,7 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Asks one question after the other; how long each took.
+/// Sends requests one at a time and returns their latencies.
 fn ask(
     masters: &str,
     caller: &Caller,
@@ -62,7 +62,7 @@ fn ask(
         let request =
             pb::GetAttrRequest { inode: first + SystemEntropy.next_u64() % count, ..Default::default() };
         let start = Instant::now();
-        // A leader that is not sure that it leads refuses, and clients ask again.
+        // A leader that is unsure of its leadership refuses, and clients retry.
         if stream.call(&request, &[], TIMEOUT).is_err() {
             stream = leader(masters, caller)?;
             stream.call(&request, &[], TIMEOUT).context("ask for attributes again")?;
@@ -72,7 +72,7 @@ fn ask(
     Ok(times)
 }
 
-/// A connection to the master that answers questions; there may be none for a moment.
+/// Connects to the leader, waiting briefly if there is none.
 fn leader(masters: &str, caller: &Caller) -> anyhow::Result<FrameStream> {
     let begun = Instant::now();
     while begun.elapsed() < ELECTION_MAX {

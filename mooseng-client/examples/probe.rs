@@ -1,10 +1,10 @@
-//! When masters that are being started answer.
+//! Measures when starting masters begin to reply.
 //! `cargo run --release -p mooseng-client --example probe -- KEY MASTERS DIRECTORY NAME SECONDS`
 //!
-//! KEY is the file with the key of clients, MASTERS are addresses with commas between them, DIRECTORY is the number of one, NAME a file in it. Prints `probing`,
-//! and then, all times in microseconds since 1970: `hello ADDRESS TIME` when a master first greets, and `lookup TIME` when
-//! the file is first found. Ends when all that has happened, or with an error after SECONDS. `cargo xtask bench --suite
-//! million` runs it.
+//! KEY is the client key file, MASTERS are comma-separated addresses, DIRECTORY is an inode number and NAME a file in
+//! it. Prints `probing`, then `hello ADDRESS TIME` when a master first accepts a connection and `lookup TIME` when the
+//! file is first found, with times in microseconds since 1970. Exits when all have happened, or fails after SECONDS.
+//! `cargo xtask bench --suite million` runs it.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -20,7 +20,7 @@ use mooseng_protocol::transport::FrameStream;
 use mooseng_types::level::SUPPORTED;
 
 const USAGE: &str = "usage: probe KEY MASTERS DIRECTORY NAME SECONDS";
-/// Between two tries: what is measured is ten times this and more.
+/// The pause between attempts; the measured times are at least ten times longer.
 const PAUSE: Duration = Duration::from_millis(2);
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -61,7 +61,7 @@ fn say(line: &str) -> anyhow::Result<()> {
     writeln!(std::io::stdout(), "{line}").context("print")
 }
 
-/// When `happens` first says yes.
+/// Returns the time when `happens` first returns true.
 fn first(deadline: Instant, happens: impl Fn() -> bool) -> anyhow::Result<u128> {
     while !happens() {
         anyhow::ensure!(Instant::now() < deadline, "the masters did not answer in time");

@@ -1,12 +1,12 @@
-//! Durable creates without a mount: many blocking callers, each with a session and a connection of its own.
+//! Benchmarks durable creates without a mount, using many blocking callers with one session and connection each.
 //! `cargo run --release -p mooseng-client --example wire -- KEY MASTERS CALLERS own|shared|cells:N SECONDS OPERATIONS [TIMES]`
 //!
-//! KEY is the file with the key of clients, MASTERS are addresses with commas between them. Each caller works in a directory
-//! of its own, or all in one; with `cells:N` each in a directory of its own, in turn of the first N cells. Ends after
-//! SECONDS, or when all have made OPERATIONS files together. Prints one line: operations, seconds, and the middle and
-//! the hundredth worst time of a create in microseconds, and where the first caller's first file is. `cargo xtask bench
-//! --suite wire` runs it beside the masters' processor time and syncs. Into the file TIMES goes a line for each create:
-//! when it began, in microseconds since 1970, and how many it took.
+//! KEY is the client key file, and MASTERS are comma-separated addresses. Callers use one directory each or a shared
+//! one; with `cells:N` their directories are spread over the first N cells. The run ends after SECONDS or OPERATIONS
+//! files in total. Prints one line: operations, seconds, the median and 99th percentile latency in microseconds, and
+//! the location of the first caller's first file. `cargo xtask bench --suite wire` runs it and also measures the
+//! masters' CPU time and syncs. The file TIMES gets one line per create: its start in microseconds since 1970, and its
+//! duration.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -28,7 +28,7 @@ use mooseng_types::{CellId, FileKind, InodeId};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// How long no master may lead before the load is given up.
+/// How long to wait for a leader before giving up.
 const ELECTION_MAX: Duration = Duration::from_secs(5);
 const BETWEEN_TRIES: Duration = Duration::from_millis(50);
 const CALLERS_MAX: usize = 1024;
@@ -133,7 +133,7 @@ fn make_directories(callers: &mut [Caller<'_>], shared: bool) -> anyhow::Result<
 }
 
 impl<'a> Caller<'a> {
-    /// A session at whichever master leads; there may be none for a moment.
+    /// Opens a session with the leader, waiting briefly if there is none.
     fn connect(masters: Masters<'a>) -> anyhow::Result<Self> {
         let begun = Instant::now();
         loop {
@@ -166,7 +166,7 @@ impl<'a> Caller<'a> {
         Ok(Self { masters, stream, session, last: 0, directory: masters.cell.root() })
     }
 
-    /// Of the next request. All before it are answered.
+    /// Allocates the next request id. All earlier requests have been answered.
     fn number(&mut self) -> pb::RequestMeta {
         self.last += 1;
         pb::RequestMeta { session: self.session, seq: self.last, acked_below: self.last }
@@ -185,12 +185,13 @@ impl<'a> Caller<'a> {
         Ok(convert::attr(reply.attr)?.inode)
     }
 
-    /// Sessions have numbers of their own, so the names of a shared directory do not meet.
+    /// Session ids are unique, so names in a shared directory do not collide.
     fn next_name(&self) -> String {
         format!("{}-{}", self.session, self.last)
     }
 
-    /// Creates one after the other; answers when each began and how long it took. Where another master leads, the session is a new one.
+    /// Creates files one at a time and returns the start and duration of each. Opens a new session after a leader
+    /// change.
     fn work(
         mut self,
         barrier: &Barrier,

@@ -1,5 +1,5 @@
-//! The vocabulary of chunks: where copies are, what a lease grants, what a commit names, what a chain answers. Values
-//! that the cores ([`crate::file`]) and the edges share; the wire has forms of its own.
+//! Chunk types shared by the pure logic ([`crate::file`]) and the runtime: copy locations, lease grants, commits and
+//! chain errors. The wire format has its own types.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -10,45 +10,47 @@ use mooseng_types::{
     Attr, ByteRanges, ChunkCause, ChunkId, ChunkIndex, ChunkVersion, Code, FsError, ServerId, TimeNs,
 };
 
-/// A chunkserver and where it is.
+/// A chunkserver and its address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement {
-    /// Which one.
+    /// The server id.
     pub server: ServerId,
     /// "host:port".
     pub address: String,
 }
 
-/// What names a chunk to its servers.
+/// Identifies a chunk in requests to its servers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChunkRef {
-    /// Which chunk.
+    /// The chunk id.
     pub chunk: ChunkId,
-    /// The version of the lease; for a reader the oldest that will do.
+    /// The version of the lease; for a reader, the oldest acceptable version.
     pub version: ChunkVersion,
     /// The capability.
     pub token: Bytes,
 }
 
 impl ChunkRef {
-    /// What no two grants have in common. A version alone does not tell them apart: each chunk begins with the same one.
+    /// Returns a key unique to the grant. The version alone is not enough, because every chunk starts with the same
+    /// one.
     pub(crate) fn identity(&self) -> (ChunkId, ChunkVersion) {
         (self.chunk, self.version)
     }
 }
 
-/// A lease as it is used for requests.
+/// A write lease as used in requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
-    /// Which chunk, under which version.
+    /// The chunk and the lease's version.
     pub chunk: ChunkRef,
-    /// The chain, in order. Of a chunk in parts: who gets each, in the order of the parts; one without an address gets nothing any more.
+    /// The chain, in order. For an erasure-coded chunk, the server of each shard in shard order; one without an address
+    /// is no longer written.
     pub servers: Vec<Placement>,
-    /// The chunk is written in parts; `None`: in whole copies.
+    /// Set if the chunk is written as shards; `None` for full copies.
     pub parts: Option<GrantedParts>,
 }
 
-/// What it takes to write the parts of a chunk.
+/// The parameters for writing a chunk's shards.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GrantedParts {
     /// Their code.
@@ -58,24 +60,24 @@ pub struct GrantedParts {
 }
 
 impl Grant {
-    /// The code of a chunk that is written in parts.
+    /// Returns the code of an erasure-coded chunk.
     #[must_use]
     pub fn code(&self) -> Option<Code> {
         self.parts.as_ref().map(|parts| parts.code)
     }
 
-    /// The places of the servers that get something.
+    /// Returns the servers that are still written, with their positions.
     pub fn reachable(&self) -> impl Iterator<Item = (usize, &Placement)> {
         self.servers.iter().enumerate().filter(|(_, at)| !at.address.is_empty())
     }
 }
 
-/// A lease as the masters give it.
+/// A write lease as granted by the masters.
 #[derive(Debug, Clone)]
 pub struct Granted {
-    /// What requests need.
+    /// The data needed for requests.
     pub grant: Grant,
-    /// Below the chunk size: every copy is to be cut here before anything is written.
+    /// If below the chunk size, every copy must be truncated to this length before any write.
     pub valid_length: u64,
     /// The file's content so far, to be written first.
     pub inline: Option<Bytes>,
@@ -83,59 +85,59 @@ pub struct Granted {
     pub fresh: bool,
     /// The file's attributes as of the grant.
     pub attr: Option<Attr>,
-    /// The chunk is a patch.
+    /// Set if the chunk is a patch.
     pub below: Option<Below>,
 }
 
-/// What a patch lies over.
+/// The erasure-coded chunk beneath a patch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Below {
-    /// The chunk in parts.
+    /// The erasure-coded chunk.
     pub chunk: Arc<Located>,
-    /// These bytes are in the patch, all others in the parts.
+    /// The ranges stored in the patch; all others are in the shards.
     pub patched: ByteRanges,
 }
 
-/// Where a chunk is, and the right to read it.
+/// A chunk's location and read token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Located {
-    /// Which chunk of the file.
+    /// The chunk's index in the file.
     pub index: ChunkIndex,
-    /// What names it.
+    /// Its id, version and token.
     pub chunk: ChunkRef,
     /// From here on the chunk reads as zero, whatever a copy holds.
     pub valid_length: u64,
-    /// Who has it, in the order in which to ask.
+    /// Its servers, in order of preference.
     pub servers: Vec<Placement>,
-    /// So many of the first are nearer than the others; 0: none is nearer.
+    /// The number of leading servers that are nearer than the rest; 0 if none is.
     pub nearest: usize,
-    /// The copies may differ: they are asked strictly in order.
+    /// Whether the copies may differ, so that servers must be tried strictly in order.
     pub differs: bool,
-    /// The servers have parts of this code, in the order of their numbers; `None`: whole copies.
+    /// The code if the servers hold shards, in shard order; `None` for full copies.
     pub code: Option<Code>,
-    /// It is a patch.
+    /// Set if the chunk is a patch.
     pub below: Option<Below>,
 }
 
-/// What opening or locating tells of a file.
+/// The result of opening or locating a file.
 #[derive(Debug, Clone)]
 pub struct Opened {
     /// Its attributes.
     pub attr: Attr,
-    /// The content, if it lives in the metadata.
+    /// The content of an inline file.
     pub inline: Option<Bytes>,
 }
 
 /// A chunk in a commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommitChunk {
-    /// Which chunk of the file.
+    /// The chunk's index in the file.
     pub index: ChunkIndex,
-    /// Which chunk.
+    /// The chunk id.
     pub chunk: ChunkId,
     /// The version that its copies have adopted.
     pub version: ChunkVersion,
-    /// Of a patch: what was written since the last commit.
+    /// For a patch, the ranges written since the last commit.
     pub written: ByteRanges,
 }
 
@@ -152,24 +154,24 @@ pub struct Commit {
     pub release: bool,
 }
 
-/// Why a chain could not do a request.
+/// Why a chain failed a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fault {
-    /// Which server; `None`: the first of the chain.
+    /// The server at fault; `None` for the first of the chain.
     pub server: Option<ServerId>,
-    /// Why.
+    /// The cause.
     pub cause: ChunkCause,
 }
 
 impl Fault {
-    /// Which server is at fault and why. The time-outs of a chain's hops lie well below its client's own, so a request that
-    /// is not answered in time is the fault of the server that was asked.
+    /// Classifies an error. The timeouts between servers are well below the client's, so a client timeout is attributed
+    /// to the server that was called.
     #[must_use]
     pub fn of(error: &CallError) -> Self {
         let (server, cause) = match error {
             CallError::Chunk { server, cause, .. } => (*server, *cause),
             CallError::Transport(TransportError::TimedOut { .. }) => (None, ChunkCause::Silent),
-            // Its machine is gone, or the way there.
+            // The machine or the route to it is down.
             CallError::Transport(TransportError::Io { source, .. })
                 if source.kind() == ErrorKind::TimedOut =>
             {
@@ -183,7 +185,7 @@ impl Fault {
         Self { server, cause }
     }
 
-    /// The same of a server that was asked for itself alone.
+    /// Attributes the fault to `server` unless it already names one.
     #[must_use]
     pub fn or_of(self, server: ServerId) -> Self {
         Self { server: self.server.or(Some(server)), ..self }

@@ -1,4 +1,4 @@
-//! The client as a whole: what its threads share, how it begins and ends.
+//! The client: state shared by its threads, startup and shutdown.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -33,31 +33,31 @@ use crate::{ClientError, Result, lock};
 
 /// How long to look for a leader at the start.
 const START_PATIENCE: Duration = Duration::from_secs(10);
-/// Pieces that are written at the same time.
+/// Pieces written concurrently.
 const FLUSHERS: usize = 8;
 /// Full pieces that wait for a flusher; the write buffer bounds them too.
 const FLUSHES_QUEUED: usize = 256;
-/// Pieces that are read ahead at the same time.
+/// Pieces read ahead concurrently.
 const FETCHERS: usize = 8;
 /// Pieces that wait to be read ahead.
 const FETCHES_QUEUED: usize = 64;
-/// Idle files that are tidied up at the same time; apart from recalls, for which another client waits.
+/// Idle files cleaned up concurrently. Recalls are separate, because another client waits for them.
 const TIDIERS: usize = 4;
-/// Idle files that wait for it; the rest is found again at the next tick.
+/// Idle files queued for cleanup; the rest are found again at the next tick.
 const TIDIES_QUEUED: usize = 1024;
-/// Masters to which control connections are made at the same time: a minority that does not answer keeps nobody waiting.
+/// Concurrent control connection attempts, so that an unresponsive minority of masters causes no delay.
 const CONNECTORS: usize = 3;
-/// Masters that wait to be connected to; the rest is found again at the next look.
+/// Queued connection attempts; the rest are found again at the next check.
 const CONNECTS_QUEUED: usize = 16;
-/// Closed files that are told at once; fewer wait for the next turn.
+/// The number of closed files that triggers an immediate release; fewer wait for the next tick.
 const LEAVING_MAX: usize = 256;
 /// Closed files whose content version is remembered, to keep the kernel's cache of them.
 const REMEMBERED_MAX: usize = 1 << 16;
-/// How soon bytes that came through a mapping are committed: their file may be closed already.
+/// How soon writes through a mapping are committed; their file may already be closed.
 const MAPPED_DELAY: Duration = Duration::from_millis(300);
 
-/// A MooseNG file system, reached over the network. Every function may be called by several threads at once, and
-/// blocks until there is an answer; on a soft mount at most for about `retry_ms`.
+/// A client of a MooseNG file system. All methods are thread-safe and block until there is a reply; on a soft mount at
+/// most for about `retry_ms`.
 #[derive(Debug)]
 pub struct Client {
     pub(crate) config: ClientConfig,
@@ -65,7 +65,7 @@ pub struct Client {
     pub(crate) masters: Arc<MasterClient>,
     pub(crate) chunks: ChunkClient,
     pub(crate) write_budget: Arc<Budget>,
-    /// Where what is written waits for chunkservers.
+    /// Buffers for dirty data.
     pub(crate) write_memory: Arc<BufferPool>,
     pub(crate) cache: Arc<DataCache>,
     pub(crate) flushers: Workers,
@@ -79,20 +79,20 @@ pub struct Client {
     pub(crate) beliefs: Arc<Beliefs>,
     /// Locked after everything else.
     lookup_ahead: Mutex<LookupAhead>,
-    /// Locked before `inodes`, and those before a file.
+    /// Locked before `inodes`, which is locked before a file.
     opens: Arc<Mutex<OpenFiles>>,
     inodes: Mutex<HashMap<InodeId, Arc<Inode>>>,
-    /// Of files that are not among `inodes`; locked after a file.
+    /// Write-back errors of files not in `inodes`; locked after a file.
     pub(crate) kept_losses: Mutex<KeptLosses>,
     remembered: Mutex<HashMap<InodeId, u64>>,
-    /// Files that were written through a mapping, and when that is to be committed.
+    /// Files written through a mapping, and when to commit them.
     mapped: Mutex<BTreeMap<InodeId, Duration>>,
     events: Events,
     threads: Threads,
 }
 
 impl Client {
-    /// Finds the leader, within 10 s, and opens a session. `key` proves that this is a client of the cluster.
+    /// Finds the leader, within 10 s, and opens a session. `key` authenticates the client.
     pub fn connect(config: ClientConfig, key: PrincipalKey) -> Result<Arc<Self>> {
         Self::connect_with_options(config.into(), key)
     }
@@ -102,7 +102,7 @@ impl Client {
         Self::start(options, key, Arc::new(SystemClock::default()), Arc::new(SystemEntropy))
     }
 
-    /// Like [`Client::connect`], with a clock and a source of randomness of the caller's.
+    /// Like [`Client::connect`], with the caller's clock and source of randomness.
     pub fn connect_with(
         config: ClientConfig,
         key: PrincipalKey,
@@ -144,7 +144,7 @@ impl Client {
         let client = Arc::new(Self {
             chunks: ChunkClient::new(own, door, Arc::clone(&clock), &config),
             write_budget: Budget::new(config.write_buffer_bytes),
-            // Pieces that are not full take as much memory as full ones.
+            // Partial pieces take as much memory as full ones.
             write_memory: BufferPool::new(2 * config.write_buffer_bytes),
             cache: DataCache::new(config.read_ahead_bytes),
             flushers: Workers::start("flush", FLUSHERS, FLUSHES_QUEUED).map_err(no_thread)?,
@@ -190,7 +190,7 @@ impl Client {
         &self.config
     }
 
-    /// The requests to masters and chunkservers so far, by kind: how many, what became of them, and how long they took.
+    /// Returns the RPC metrics for masters and chunkservers by request kind: counts, outcomes and latency.
     #[must_use]
     pub fn requests(&self) -> Snapshot {
         self.masters.door().snapshot()
@@ -214,8 +214,8 @@ impl Client {
         }
     }
 
-    /// Sends and commits everything that programs have written, gives back leases and open files, ends the session and
-    /// waits for the threads. The first error of a file is returned, after all have been tried.
+    /// Flushes and commits all dirty data, releases leases and open files, ends the session and joins the threads. All
+    /// files are attempted, and the first error is returned.
     pub fn close(self: &Arc<Self>) -> Result<()> {
         self.held_back.close();
         let mut outcome = Ok(());
@@ -236,14 +236,14 @@ impl Client {
         self.write_back.close();
         self.flushers.close();
         self.fetchers.close();
-        // While the session's thread still takes what they tell it.
+        // Stop these while the session thread still accepts their events.
         self.connectors.close();
         self.events.stop();
         self.threads.join();
         self.recallers.close();
         self.tidiers.close();
         self.beliefs.close();
-        // The session would expire by itself.
+        // On failure the session expires by itself.
         if let Err(error) = self.masters.close_session() {
             tracing::warn!(%error, "the session could not be closed");
         }
@@ -252,22 +252,22 @@ impl Client {
         outcome
     }
 
-    /// A number above all earlier ones: orders what the masters tell of attributes.
+    /// Returns an increasing stamp, used to order attribute replies.
     pub(crate) fn next_stamp(&self) -> u64 {
         self.beliefs.next_stamp()
     }
 
-    /// What is worth fetching before anybody asks for it.
+    /// Locks the lookup prefetch state.
     pub(crate) fn lookups_ahead(&self) -> std::sync::MutexGuard<'_, LookupAhead> {
         lock(&self.lookup_ahead)
     }
 
-    /// How long something is tried.
+    /// Returns how long operations are retried.
     pub(crate) fn patience(&self) -> Duration {
         Duration::from_millis(self.config.retry_ms)
     }
 
-    /// The file, if it is known here.
+    /// Returns the file's local state, if any.
     pub(crate) fn known(&self, inode: InodeId) -> Option<Arc<Inode>> {
         lock(&self.inodes).get(&inode).cloned()
     }
@@ -278,27 +278,27 @@ impl Client {
         is_empty && lock(&self.kept_losses).is_empty()
     }
 
-    /// Every file known here.
+    /// Returns all files with local state.
     pub(crate) fn known_inodes(&self) -> Vec<Arc<Inode>> {
         lock(&self.inodes).values().cloned().collect()
     }
 
-    /// Which files are open.
+    /// Locks the table of open files.
     pub(crate) fn opens(&self) -> std::sync::MutexGuard<'_, OpenFiles> {
         lock(&self.opens)
     }
 
-    /// The same for who has no client.
+    /// Returns the table of open files for code without a client reference.
     pub(crate) fn shared_opens(&self) -> Arc<Mutex<OpenFiles>> {
         Arc::clone(&self.opens)
     }
 
-    /// The files that the masters should have down as open.
+    /// Returns the files that the masters should record as open.
     pub(crate) fn list_open(&self) -> OpenList {
         self.opens().list()
     }
 
-    /// The file, known from here on. Its open has begun.
+    /// Returns the file's local state, creating it if needed. Its open must have begun.
     pub(crate) fn hold(&self, inode: InodeId) -> Arc<Inode> {
         let mut inodes = lock(&self.inodes);
         let held = inodes.entry(inode).or_insert_with(|| {
@@ -316,7 +316,7 @@ impl Client {
         Arc::clone(held)
     }
 
-    /// One handle less. The masters are told in the next turn, unless leases are kept for a while.
+    /// Releases a handle. The masters are notified at the next tick, unless leases are retained for a while.
     pub(crate) fn let_go(self: &Arc<Self>, inode: &Arc<Inode>) {
         let unclean = {
             let mut core = inode.enter(self);
@@ -330,7 +330,7 @@ impl Client {
             (many, !opens.is_open(inode.id))
         };
         if unclean && last && !self.held_back.holds(inode.id) {
-            // What came through a mapping after the close.
+            // Commit data written through a mapping after the close.
             lock(&self.mapped).insert(inode.id, Duration::ZERO);
         }
         if many {
@@ -338,8 +338,8 @@ impl Client {
         }
     }
 
-    /// The file was written through a mapping: its programs may have closed it already, so nothing else commits it soon. Returns whether that is the first
-    /// time since it was committed.
+    /// Schedules a commit after a write through a mapping, since the file may already be closed. Returns whether it is
+    /// the first such write since the last commit.
     pub(crate) fn written_by_mapping(&self, inode: InodeId) -> bool {
         let due = self.clock.monotonic() + MAPPED_DELAY;
         let mut mapped = lock(&self.mapped);
@@ -350,7 +350,7 @@ impl Client {
         is_first
     }
 
-    /// Files whose mapped writes are to be committed now.
+    /// Takes the files whose mapped writes are due for commit.
     pub(crate) fn take_mapped(&self, now: Duration) -> Vec<Arc<Inode>> {
         let mut mapped = lock(&self.mapped);
         let due: Vec<InodeId> =
@@ -360,10 +360,10 @@ impl Client {
         due.into_iter().filter_map(|inode| self.known(inode)).collect()
     }
 
-    /// Tells the masters which files are closed, with one request for all that hold nothing any more, and forgets them.
+    /// Releases all closed files that hold nothing any more in one request, and drops their state.
     pub(crate) fn tell_closed(&self) {
         let may_go = |inode| {
-            // Before the look at it: what is closed from here on is not held back any more.
+            // Undelegate before the check, so that later closes are not deferred.
             self.beliefs.enter().undelegate(inode);
             self.known(inode).is_none_or(|inode| inode.enter(self).may_be_forgotten())
         };
@@ -371,7 +371,7 @@ impl Client {
         if let Some((number, told)) = closed.release
             && let Err(error) = self.masters.release(&told, number)
         {
-            // The complete list that a new leader gets makes up for it.
+            // The complete list sent to a new leader makes up for this.
             tracing::debug!(%error, "closed files were not told");
         }
         for inode in closed.inodes {
@@ -386,7 +386,7 @@ impl Client {
         let Some(inode) = inodes.get(&id) else { return };
         let (pages, attr) = {
             let mut core = inode.enter(self);
-            // It may have been opened meanwhile: an open begins before it takes hold of the file.
+            // The file may have been reopened: an open begins before it takes a reference.
             if opens.is_known(id) || !core.may_be_forgotten() {
                 return;
             }
@@ -396,7 +396,7 @@ impl Client {
             lock(&self.kept_losses).keep(&mut core.file);
             (core.file.pages(), core.seen())
         };
-        // From here on nobody knows what was written.
+        // From here on, only the metadata cache reflects what was written.
         self.beliefs.let_go(id, attr);
         inodes.remove(&id);
         drop((inodes, opens));
@@ -409,20 +409,20 @@ impl Client {
         }
     }
 
-    /// The content version that the kernel's pages of a file are of, if it was known here before.
+    /// Returns the content version of the kernel's cached pages for a previously open file.
     pub(crate) fn remembered(&self, inode: InodeId) -> Option<u64> {
         lock(&self.remembered).get(&inode).copied()
     }
 
-    /// Attributes as the masters told them, asked for at `asked`, as programs here are to see them: with what this
-    /// client has written and not committed yet, and never older than what it has learnt meanwhile.
+    /// Returns attributes requested at stamp `asked` as local programs should see them: including uncommitted local
+    /// writes, and never older than what the client has learned since.
     pub(crate) fn seen(&self, attr: Attr, asked: u64) -> Attr {
         let Some(inode) = self.known(attr.inode) else { return attr };
         let mut core = inode.enter(self);
         core.file.learn(attr, asked, self.next_stamp());
         let (is_changed, seen) = (core.file.take_foreign_change(), core.seen());
         drop(core);
-        // Not without need: the kernel ignores attributes that are on their way meanwhile, and ends a read at the old length.
+        // Invalidate only when needed: the kernel then ignores attributes in flight, and ends a read at the old length.
         if is_changed && self.opens().may_have_pages(attr.inode) {
             self.foreign.note(attr.inode);
         }

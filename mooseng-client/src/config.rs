@@ -1,4 +1,4 @@
-//! What a mount, or a program that uses the library, may choose.
+//! Settings for a mount or a program that uses the library.
 
 mod options;
 
@@ -24,20 +24,20 @@ pub enum FsyncMode {
     Memory,
 }
 
-/// What the kernel is told about a mount. Without them devices on it do nothing and programs get no rights of their
-/// owner's (`nodev`, `nosuid`, see `mount(8)`), which is what a file system that others can write to should have.
+/// Kernel mount flags. By default device files and set-id bits are ignored (`nodev`, `nosuid`, see `mount(8)`), as is
+/// appropriate for a file system that others can write to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MountFlag {
-    /// Device files are devices.
+    /// Allows access to devices.
     Dev,
-    /// Set-user-id and set-group-id bits count.
+    /// Honours set-user-id and set-group-id bits.
     Suid,
-    /// Nothing is changed: as [`ClientConfig::read_only`].
+    /// Mounts read-only, like [`ClientConfig::read_only`].
     Ro,
-    /// No program on it is run.
+    /// Forbids executing programs.
     NoExec,
-    /// Reading changes no access time.
+    /// Does not update access times.
     NoAtime,
 }
 
@@ -45,13 +45,13 @@ pub enum MountFlag {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClientConfig {
-    /// How this client calls itself in the masters' logs.
+    /// The client's name in the masters' logs.
     pub name: String,
-    /// The masters, "host:port" each; any one that answers is enough to begin.
+    /// The masters, each as "host:port"; one reachable master is enough to start.
     pub masters: Vec<String>,
-    /// Where the file system appears.
+    /// The mount point.
     pub mount_point: PathBuf,
-    /// The cluster to insist on, 32 hexadecimal digits; empty to accept the masters' own.
+    /// The required cluster id, 32 hexadecimal digits; empty to accept any.
     pub cluster_id: String,
     /// The file with the key of the cluster's clients, 64 hexadecimal digits.
     pub client_key_file: PathBuf,
@@ -59,43 +59,47 @@ pub struct ClientConfig {
     pub fsync: FsyncMode,
     /// Threads that serve the kernel.
     pub threads: usize,
-    /// Written bytes that may wait in memory; beyond them writers wait.
+    /// Maximum dirty bytes in memory; beyond it writers block.
     pub write_buffer_bytes: usize,
-    /// Bytes read ahead of programs that may wait in memory; 0 switches reading ahead off.
+    /// Maximum read-ahead bytes in memory; 0 disables read-ahead.
     pub read_ahead_bytes: usize,
-    /// Reads copies on this machine from their files, which their servers lend.
+    /// Whether to use short-circuit reads for copies on this machine.
     pub local_reads: bool,
-    /// The kernel caches what is written through handles that cannot read, too: writing is slower, and reading it back faster.
+    /// Whether the kernel also caches writes through write-only handles. Writing is slower, and reading back is faster.
     pub cache_writes: bool,
-    /// No other mount changes the files that this one uses. The kernel then gathers writes in its cache, and goes by its own sizes and times.
+    /// Declares that no other mount changes the files that this one uses. The kernel then buffers writes in its cache
+    /// and trusts its own sizes and times.
     pub exclusive: bool,
     /// How long a thread polls for the kernel's next request before it sleeps, in microseconds; with 0 it sleeps at once.
     pub poll_us: u16,
-    /// How long the content of a new small file may wait for that of others after the file is closed, in milliseconds; with 0 the close waits for it.
+    /// How long a new small file's content may wait after close to be batched with others, in milliseconds; with 0 the
+    /// close waits for the write.
     pub close_delay_ms: u64,
-    /// How long the masters may wait to hear of a new name that this client has made by itself, in milliseconds; with 0 they make every one.
+    /// How long a locally created name may wait before it is sent to the masters, in milliseconds; with 0 the masters
+    /// create every name.
     pub name_delay_ms: u64,
-    /// The kernel answers by itself under read leases, until it is told to forget. Without this it asks this client each time.
+    /// Whether the kernel serves from its own cache under read leases, until invalidated. Otherwise it asks this client
+    /// each time.
     pub kernel_leases: bool,
-    /// How long attributes may be believed without a read lease, in milliseconds.
+    /// How long attributes may be cached without a read lease, in milliseconds.
     pub attr_timeout_ms: u64,
-    /// How long names may be believed without a read lease, in milliseconds.
+    /// How long names may be cached without a read lease, in milliseconds.
     pub entry_timeout_ms: u64,
     /// How long a call is retried before it fails with `EIO` and its dirty data is dropped, in milliseconds (a soft mount). The default,
     /// [`ClientConfig::RETRY_FOREVER`], waits out any outage (a hard mount).
     pub retry_ms: u64,
-    /// Lets users other than the one who mounts in; always so for root.
+    /// Allows access by users other than the one who mounted; always on for root.
     pub allow_other: bool,
     /// Refuses every change.
     pub read_only: bool,
-    /// What the kernel is told about the mount.
+    /// Kernel mount flags.
     pub options: Vec<MountFlag>,
-    /// The highest level that this client takes part in; unset for the highest that it knows.
+    /// The highest format level to support; unset for the highest this release knows.
     pub level_max: Option<u16>,
     /// Logs as JSON.
     pub json_logs: bool,
-    /// What there can be only one of at a time, such as a mount point of a machine: when it connects, the session that
-    /// the one before left behind ends at once. Empty for a client that leaves nothing behind. Not in the file.
+    /// Identifies a unique resource, such as a mount point on a machine. On connecting, the previous session with the
+    /// same value ends immediately. Empty for a client that leaves no session behind. Not read from the file.
     #[serde(skip)]
     pub instance: String,
 }
@@ -132,9 +136,9 @@ impl Default for ClientConfig {
     }
 }
 
-/// The least write buffer: a few full pieces, so that one writer cannot block itself.
+/// The minimum write buffer: a few full pieces, so that one writer cannot block itself.
 const WRITE_BUFFER_MIN: usize = 4 << 20;
-/// The masters do not wait for much longer than this for a client that says nothing.
+/// The masters do not wait much longer than this for an unresponsive client.
 const DELAY_MAX_MS: u64 = 500;
 /// Each thread of fuser reserves 16 MiB of address space.
 const THREADS_MAX: usize = 64;
@@ -148,19 +152,19 @@ impl ClientConfig {
         ClientOptions::parse(text).map(|options| options.config)
     }
 
-    /// How long the masters may wait to hear of a new name.
+    /// Returns how long a new name may wait before it is sent to the masters.
     #[must_use]
     pub fn name_delay(&self) -> Duration {
         Duration::from_millis(self.name_delay_ms)
     }
 
-    /// How long what was written may wait after a close.
+    /// Returns how long dirty data may wait after a close.
     #[must_use]
     pub fn close_delay(&self) -> Duration {
         Duration::from_millis(self.close_delay_ms)
     }
 
-    /// How long name and attributes together may be believed.
+    /// Returns how long a name and its attributes may be cached together.
     #[must_use]
     pub fn believed(&self) -> Duration {
         Duration::from_millis(self.attr_timeout_ms.min(self.entry_timeout_ms))
@@ -198,20 +202,20 @@ impl ClientConfig {
         config::levels(self.level_max).map(|_| ())
     }
 
-    /// Reads the key that proves that this is a client of the cluster.
+    /// Reads the key that authenticates this client.
     pub fn read_key(&self) -> Result<PrincipalKey, ConfigError> {
         const REMEDY: &str =
             "make it from the cluster's key with `mooseng key client`, or correct client_key_file";
         Ok(PrincipalKey::new(Secret::load(&self.client_key_file, REMEDY)?.bytes()))
     }
 
-    /// The levels that it takes part in. Those of a configuration that was not [checked](ClientConfig::check) may be more than
-    /// it asks for.
+    /// Returns the supported format levels. For a configuration that was not [checked](ClientConfig::check), these may
+    /// exceed `level_max`.
     pub(crate) fn levels(&self) -> Levels {
         config::levels(self.level_max).unwrap_or(SUPPORTED)
     }
 
-    /// The cluster to insist on; zero for any.
+    /// Returns the required cluster id; zero for any.
     pub(crate) fn cluster(&self) -> ClusterId {
         ClusterId::parse(&self.cluster_id).unwrap_or(ClusterId::from_bytes([0; 16]))
     }

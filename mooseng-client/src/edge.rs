@@ -1,5 +1,5 @@
-//! What carries actions out: the way to the masters, the way to the chunkservers, threads, budgets, caches. Nothing here
-//! decides what becomes of a file; that is [`crate::file`]'s and [`crate::session`]'s.
+//! The client runtime: connections to masters and chunkservers, threads, budgets and caches. It executes actions;
+//! [`crate::file`] and [`crate::session`] make the decisions.
 
 pub(crate) mod beliefs;
 pub(crate) mod budget;

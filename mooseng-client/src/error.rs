@@ -1,28 +1,28 @@
-//! What a program is told when an operation fails.
+//! Errors that the client reports to programs.
 
 use mooseng_protocol::convert::BadMessage;
 use mooseng_types::{ChunkCause, FsError};
 
-/// Why written bytes are not, and will not be, part of the file.
+/// Why written data was permanently lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Loss {
-    /// The session ended before they were committed.
+    /// The session ended before the data was committed.
     #[error("the session expired before the data was committed")]
     SessionExpired,
-    /// Another client got the write lease before they were committed.
+    /// Another client got the write lease before the data was committed.
     #[error("another client got the write lease before the data was committed")]
     LeaseTaken,
-    /// Every server that had them stopped before a sync covered them.
+    /// Every server that had the data stopped before a sync covered it.
     #[error("every chunkserver that had the data stopped before it was synced")]
     Interrupted,
-    /// No chain took them within the limit.
+    /// No chain accepted the data within the time limit.
     #[error("the chunkservers could not write the data: {0}")]
     Unwritable(ChunkCause),
     /// The masters refused the lease or the commit.
     #[error("the masters refused the data: {0}")]
     Refused(FsError),
-    /// The masters did not answer within the limit.
+    /// The masters did not reply within the time limit.
     #[error("the masters did not answer in time")]
     NoAnswer,
     /// Another client changed the file or directory while this client was cut off from the masters.
@@ -39,16 +39,16 @@ pub enum Unreadable {
     /// Every copy of some block is damaged, gone or stale.
     #[error("every copy is damaged or gone")]
     NoWholeCopy,
-    /// No server that has a copy answered within the limit.
+    /// No server that has a copy replied within the time limit.
     #[error("no chunkserver that has a copy answered in time")]
     NoAnswer,
 }
 
-/// An operation without a result.
+/// The error of a client operation.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
-    /// The answer is no.
+    /// The operation was refused.
     #[error(transparent)]
     Refused(#[from] FsError),
     /// Written data is lost.
@@ -57,28 +57,28 @@ pub enum ClientError {
     /// Data cannot be read.
     #[error(transparent)]
     Unreadable(#[from] Unreadable),
-    /// Tried until the limit of `retry_ms`; it is not known whether it was done.
+    /// The operation was retried for `retry_ms`; its outcome is unknown.
     #[error("{what}: gave up after {after_ms} ms: {last}")]
     GaveUp {
-        /// What was tried.
+        /// The operation.
         what: &'static str,
-        /// For how long.
+        /// How long it was retried.
         after_ms: u64,
-        /// How the last try ended.
+        /// The error of the last attempt.
         last: String,
     },
-    /// The session expired while the request was under way: it may or may not have been done.
+    /// The session expired while the request was in flight; it may or may not have been applied.
     #[error("{what}: the session expired while it was under way")]
     InDoubt {
-        /// What was tried.
+        /// The operation.
         what: &'static str,
     },
-    /// The other side will never do it, or its answer makes no sense.
+    /// The peer rejected the request permanently, or its reply is malformed.
     #[error("{what}: {message}")]
     Rejected {
-        /// What was tried.
+        /// The operation.
         what: &'static str,
-        /// Why, for people.
+        /// A human-readable reason.
         message: String,
     },
     /// The client has been closed.

@@ -1,7 +1,7 @@
-//! What is known of a file and what happens next. Pure: a value without sockets, threads, locks or clocks.
+//! The state machine of one file. Pure: no sockets, threads, locks or clocks.
 //!
-//! Programs write into it and read from it; whoever wants something of it that needs others (a flush, a sync, a lease given
-//! back, a truncation, an append, a read) asks again and again what to do next, does that, and tells what came of it:
+//! Programs read and write the file. An operation that needs servers (flush, sync, lease release, truncate, append,
+//! read) repeatedly asks for the next step, performs it and reports the result:
 //!
 //! ```text
 //! loop {
@@ -13,8 +13,9 @@
 //! }
 //! ```
 //!
-//! Several may do so at once: each action is handed out to one of them, and a step looks at what there is to do, not at who
-//! began it. So a mount's threads do the work of their own callers, and the simulator runs the same code in its world.
+//! Several operations may run at once. Each action is issued to one of them, and a step depends on the outstanding
+//! work, not on which operation started it. A mount's threads therefore do the work of their own callers, and the
+//! simulator runs the same code.
 
 pub(crate) mod ahead;
 mod append;
@@ -76,90 +77,90 @@ use lease::Lease;
 use losses::Losses;
 use trouble::Trouble;
 
-/// Something that is wanted of a file and takes several actions.
+/// An operation on a file that takes several actions.
 pub trait Operation {
-    /// What it results in.
+    /// The result type.
     type Output;
 
-    /// What to do next.
+    /// Returns the next step.
     fn next(&mut self, file: &mut File, now: Duration) -> Step<Self::Output>;
 
-    /// Whoever waits for it goes on. Called when it ends before it is done.
+    /// Unblocks other operations that wait for this one. Called when it ends early.
     fn abandon(&mut self, _file: &mut File) {}
 }
 
-/// What one who asked is to do next.
+/// The next step of an operation.
 #[derive(Debug)]
 pub enum Step<T> {
-    /// Carry this out, and tell the file what came of it.
+    /// Perform this action and report the result to the file.
     Do(Action),
-    /// Ask again when the file has changed, and at the latest then.
+    /// Poll again when the file changes, or at this time at the latest.
     Wait(Option<Duration>),
-    /// It is done, or cannot be.
+    /// The operation has completed or failed.
     Done(Result<T, ClientError>),
 }
 
-/// The lease that an action is under: which chunk, and which of its leases.
+/// Identifies the lease of an action: the chunk and the lease number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseKey {
-    /// Which chunk of the file.
+    /// The chunk's index in the file.
     pub index: ChunkIndex,
     number: u64,
 }
 
-/// What an edge carries out.
+/// An action for the runtime to perform.
 #[derive(Debug)]
 pub enum Action {
     /// Ask the masters for a write lease.
     Grant(LeaseKey, Wish),
-    /// Make the copies of a new lease ready.
+    /// Prepare the copies for a new lease.
     Prepare(LeaseKey, Arc<Grant>, Prepare),
     /// Send a piece down the chain.
     Write(WriteJob),
-    /// Have the chain adopt the lease's version by an empty write, and sync if told so.
+    /// Make the chain adopt the lease's version with an empty write, and sync if requested.
     Adopt(SyncJob),
     /// Sync the chain.
     Sync(SyncJob),
-    /// Write into the metadata.
+    /// Write inline, into the metadata.
     WriteInline(InlineJob),
-    /// Tell the masters what was written.
+    /// Commit written data to the masters.
     Commit(CommitJob),
-    /// Give back leases under which nothing is uncommitted.
+    /// Release leases that have no uncommitted data.
     ReleaseLeases(ReleaseJob),
-    /// Ask the masters where chunks are.
+    /// Ask the masters for chunk locations.
     Locate(LocateJob),
-    /// Change the file's length, and what else is asked with it.
+    /// Change the file's length and any accompanying attributes.
     SetSize(SetAttr),
 }
 
-/// Leases to be given back.
+/// Leases to release.
 #[derive(Debug)]
 pub struct ReleaseJob {
-    /// Which.
+    /// The leases.
     pub leases: Vec<LeaseKey>,
-    /// They are held here. Otherwise only the masters believe that they are; a change of the file may be under way
-    /// meanwhile, which the masters may refuse until they are told.
+    /// Whether this client holds them. If not, only the masters record them, and may refuse a concurrent change of the
+    /// file until they are released.
     pub(super) held: bool,
 }
 
 /// A piece to be written.
 #[derive(Debug)]
 pub struct WriteJob {
-    /// Under which lease.
+    /// The lease.
     pub lease: LeaseKey,
-    /// Its chain.
+    /// The lease's chain.
     pub grant: Arc<Grant>,
     /// The bytes.
     pub piece: Piece,
-    /// Something is confirmed under an earlier version that no sync has covered.
+    /// Data acknowledged under an earlier version is not yet synced.
     pub continues: bool,
-    /// Something is confirmed under the lease: every copy has it, or has lost it.
+    /// A write was acknowledged under the lease, so every copy either exists or has been lost.
     pub exists: bool,
     begun: Duration,
 }
 
 impl WriteJob {
-    /// Where the piece lies in the chunk.
+    /// Returns the piece's offset in the chunk.
     #[must_use]
     pub fn offset_in_chunk(&self) -> u64 {
         self.piece.offset - self.lease.index.start()
@@ -169,135 +170,134 @@ impl WriteJob {
 /// A chain to be synced.
 #[derive(Debug)]
 pub struct SyncJob {
-    /// Under which lease.
+    /// The lease.
     pub lease: LeaseKey,
-    /// Its chain.
+    /// The lease's chain.
     pub grant: Arc<Grant>,
     /// As in [`WriteJob::continues`].
     pub continues: bool,
     /// As in [`WriteJob::exists`].
     pub exists: bool,
-    /// Whether the disks are meant; else only the version.
+    /// Whether to sync to disk; otherwise only the version is adopted.
     pub durable: bool,
     covers: u64,
-    /// Of a patch: what it covers.
+    /// For a patch, the ranges that the sync covers.
     written: ByteRanges,
     begun: Duration,
 }
 
-/// A write into the metadata.
+/// An inline write.
 #[derive(Debug)]
 pub struct InlineJob {
-    /// The bytes, and where they lie if they are not appended.
+    /// The data, and its offset unless it is appended.
     pub piece: Piece,
-    /// At the file's end, wherever that is; the number tells one append from another.
+    /// Append at the current end of the file; the number identifies the append.
     pub append: Option<u64>,
 }
 
 /// A commit, and what it covers.
 #[derive(Debug)]
 pub struct CommitJob {
-    /// What the masters are told.
+    /// The commit to send to the masters.
     pub commit: Commit,
     leases: Vec<(LeaseKey, u64)>,
-    /// It is the last part: size and time are in it.
+    /// Whether this is the final commit, which includes size and time.
     whole: bool,
 }
 
-/// A question where chunks are.
+/// A request for chunk locations.
 #[derive(Debug)]
 pub struct LocateJob {
-    /// From here on.
+    /// The first chunk.
     pub first: ChunkIndex,
-    /// So many.
+    /// The number of chunks.
     pub count: u32,
-    /// An answer to a question that was asked before the last change says nothing.
+    /// The location generation at request time; a reply from before the last change is ignored.
     asked: u64,
 }
 
-/// What came of an action, with what the masters told and when that was asked for (see [`File::learn`]).
+/// The result of an action, with the masters' reply and the time of the request (see [`File::learn`]).
 #[derive(Debug)]
 pub enum Event {
-    /// Of [`Action::Grant`].
+    /// The result of [`Action::Grant`].
     Granted(LeaseKey, Result<Granted, ClientError>),
-    /// Of [`Action::Prepare`].
+    /// The result of [`Action::Prepare`].
     Prepared(LeaseKey, Arc<Grant>, Result<(), Fault>),
-    /// Of [`Action::Write`].
+    /// The result of [`Action::Write`].
     Wrote(WriteJob, Result<(), Fault>),
-    /// Of [`Action::Adopt`] and [`Action::Sync`].
+    /// The result of [`Action::Adopt`] and [`Action::Sync`].
     Synced(SyncJob, Result<(), Fault>),
-    /// Of [`Action::WriteInline`].
+    /// The result of [`Action::WriteInline`].
     WroteInline(InlineJob, Result<Attr, ClientError>),
-    /// Of [`Action::Commit`].
+    /// The result of [`Action::Commit`].
     Committed(CommitJob, Result<Attr, ClientError>),
-    /// Of [`Action::ReleaseLeases`].
+    /// The result of [`Action::ReleaseLeases`].
     Released(ReleaseJob, Result<(), ClientError>),
-    /// Of [`Action::Locate`].
+    /// The result of [`Action::Locate`].
     Located(LocateJob, Result<(Opened, Vec<Located>), ClientError>),
-    /// Of [`Action::SetSize`].
+    /// The result of [`Action::SetSize`].
     SizeSet(Result<Attr, ClientError>),
 }
 
-/// What a mount has chosen that the file goes by.
+/// The mount options that affect a file.
 #[derive(Debug, Clone, Copy)]
 pub struct Rules {
-    /// How long something is tried.
+    /// How long an operation is retried.
     pub patience: Duration,
-    /// `fsync` means the disks.
+    /// Whether `fsync` syncs to disk.
     pub durable: bool,
-    /// A new chunk that begins with so many bytes at once may be written in parts.
+    /// A new chunk that starts with this many bytes at once may be erasure-coded directly.
     pub parts_from: usize,
 }
 
-/// A file.
+/// The client's state of one file.
 #[derive(Debug)]
 pub struct File {
     id: InodeId,
     rules: Rules,
     content: Content,
-    /// The end of the file as programs here see it.
+    /// The file size that local programs see.
     size: u64,
-    /// The last write here that no commit has told the masters.
+    /// The time of the last uncommitted local write.
     mtime: Option<TimeNs>,
-    /// The highest end of what chunkservers have confirmed since the last commit.
+    /// The highest end offset that chunkservers have acknowledged since the last commit.
     landed: u64,
     buffer: WriteBuffer,
     leases: BTreeMap<ChunkIndex, Lease>,
     leases_made: u64,
-    /// What leases had met that were given back since: who asks again soon has waited for as long.
+    /// Failure history of released leases, so that a prompt new request inherits the time already waited.
     troubles: BTreeMap<ChunkIndex, Trouble>,
-    /// The chunk that was given up last, as no copy of it can be written, and how many that were.
+    /// The number of chunks abandoned because no copy was writable, and the latest of them.
     given_up: (u64, Option<(ChunkIndex, ChunkCause)>),
     losses: Losses,
-    /// A change of the content is on its way to the masters: a commit, an inline write, a new length. One at a time.
+    /// A content change (commit, inline write or resize) is in flight to the masters. Only one runs at a time.
     changing: bool,
-    /// The change is a write into the metadata, which the masters refuse as long as anybody has a lease of chunk 0.
+    /// The change is an inline write, which the masters refuse while any client has a lease on chunk 0.
     writing_inline: bool,
-    /// The length is being changed: nothing new begins.
+    /// A resize is in progress; no new work starts.
     resizing: bool,
-    /// Attributes told while a change of ours was under way that may be the cause of what is new in them, with when they
-    /// were asked for and told.
+    /// Attributes received during a local change that may explain them, with their request and reply stamps.
     unexplained: Option<(Attr, u64, u64)>,
     appends: u64,
-    /// Where the masters have placed appends whose callers do not know it yet.
+    /// Offsets that the masters assigned to appends, until their callers collect them.
     placed: BTreeMap<u64, u64>,
-    /// Chunks that one commit may name; 1 while it is looked for which lease is lost.
+    /// Maximum number of chunks per commit; 1 while searching for a lost lease.
     commit_width: usize,
     session: u64,
     fence: Fence,
     /// When each chunk received its oldest write that is not yet committed and synced.
     dirty_since: BTreeMap<ChunkIndex, Duration>,
-    /// No chunk in parts has ended before it was full, since the file was empty.
+    /// Whether every erasure-coded chunk has been filled completely since the file was empty.
     streams: bool,
-    /// The first content of the file, if it is small, is written only where nobody else has written before.
+    /// The first content of a small file is written only if no other client has written before.
     is_guarded: bool,
-    /// Something has changed that others may wait for.
+    /// Whether something has changed that other operations may wait for.
     news: bool,
 }
 
 impl File {
-    /// A file of which nothing is known. `seed` names the state of its content in a cache of pieces and must be new for
-    /// each `File` of one inode; `session` counts the sessions that the client has lost.
+    /// Creates a file with no cached state. `seed` identifies its content in the piece cache and must differ for each
+    /// `File` of one inode; `session` counts the sessions that the client has lost.
     #[must_use]
     pub fn new(id: InodeId, rules: Rules, seed: u32, session: u64) -> Self {
         Self {
@@ -329,24 +329,24 @@ impl File {
         }
     }
 
-    /// The file is new, and whoever carries out [`Action::WriteInline`] sees to it that its first content takes nobody else's place. So it may be
-    /// written under another session.
+    /// Marks the file as new. The executor of [`Action::WriteInline`] must ensure that its first content overwrites no
+    /// other client's, so it may be written under another session.
     pub fn guard(&mut self) {
         self.is_guarded = true;
     }
 
-    /// What is written grows in memory from this pool.
+    /// Sets the pool for write buffers.
     pub fn grow_in(&mut self, pool: Arc<BufferPool>) {
         self.buffer.grow_in(pool);
     }
 
-    /// Which file.
+    /// Returns the inode number.
     #[must_use]
     pub fn id(&self) -> InodeId {
         self.id
     }
 
-    /// The end of the file as programs here see it.
+    /// Returns the file size that local programs see.
     #[must_use]
     pub fn size(&self) -> u64 {
         self.size
@@ -358,56 +358,56 @@ impl File {
         self.buffer.bytes()
     }
 
-    /// Names the state of the content in a cache of pieces; `None` while not all of it is at the chunkservers.
+    /// Returns the content's key in the piece cache, or `None` while the file is dirty.
     #[must_use]
     pub fn cache_key(&self) -> Option<u64> {
         self.is_clean().then(|| self.content.cache_key())
     }
 
-    /// Whether the masters know all that was done here.
+    /// Whether all local changes are committed.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.buffer.is_empty() && self.mtime.is_none() && !self.leases.values().any(Lease::is_uncommitted)
     }
 
-    /// Whether a flush has something to do or to find out: what waits, or for a handle that `wrote`, whether what the
-    /// background has committed since is still there.
+    /// Whether a flush has work: dirty data, or, for a handle that `wrote`, checking that data committed in the
+    /// background is still there.
     #[must_use]
     pub fn owes_flush(&self, wrote: bool) -> bool {
         !self.is_clean() || (wrote && self.leases.values().any(Lease::is_unsynced))
     }
 
-    /// Whether leases are held or data waits.
+    /// Whether the file has leases or dirty data.
     #[must_use]
     pub fn holds_anything(&self) -> bool {
         !self.is_clean() || !self.leases.is_empty()
     }
 
-    /// Whether nothing is had or asked for of this chunk.
+    /// Whether no lease is held or requested for this chunk.
     #[must_use]
     pub fn has_no_lease(&self, index: ChunkIndex) -> bool {
         !self.leases.contains_key(&index)
     }
 
-    /// Whether the masters have said for some chunk which servers its content goes to.
+    /// Whether the masters have assigned servers to some chunk.
     #[must_use]
     pub fn has_servers(&self) -> bool {
         self.leases.values().any(|lease| lease.grant.is_some())
     }
 
-    /// Whether nothing is lost if it is forgotten, but for errors that wait to be told ([`KeptLosses`]).
+    /// Whether the file can be evicted without losing anything except unreported errors ([`KeptLosses`]).
     #[must_use]
     pub fn may_be_forgotten(&self) -> bool {
         !self.holds_anything() && !self.changing && !self.resizing
     }
 
-    /// Whether something has changed since the last call for which others may wait. A step that only waits changes
-    /// nothing: those who wait would wake each other without end.
+    /// Whether something that other operations may wait for has changed since the last call. A step that only waits is
+    /// not a change; otherwise waiters would wake each other forever.
     pub fn take_news(&mut self) -> bool {
         std::mem::take(&mut self.news)
     }
 
-    /// Whether an error of writing in the background has reached no sync and no close.
+    /// Whether a write-back error has not been reported by any sync or close.
     #[must_use]
     pub fn has_untold_losses(&self) -> bool {
         self.losses.are_untold()
@@ -424,7 +424,7 @@ impl File {
         self.losses.damage()
     }
 
-    /// Whether all written data is committed and, where `fsync` means the disks, synced.
+    /// Whether all written data is committed and, if `fsync` syncs to disk, synced.
     #[must_use]
     pub fn is_durable(&self) -> bool {
         self.is_clean() && !(self.rules.durable && self.leases.values().any(Lease::is_unsynced))
@@ -442,23 +442,23 @@ impl File {
         !self.buffer.waiting_chunks(buffer::Take::Full).is_empty()
     }
 
-    /// What an open file begins to be told of errors with.
+    /// Returns the initial error cursor for a new open file.
     #[must_use]
     pub fn begin_told(&self) -> Told {
         self.losses.begin()
     }
 
-    /// An error of writing in the background that `told` does not know yet.
+    /// Returns a write-back error that `told` has not seen yet.
     pub fn tell(&mut self, told: &mut Told, occasion: Occasion) -> Result<(), ClientError> {
         self.losses.tell(told, occasion)
     }
 
-    /// The last error of writing in the background and how many there were, once a second at most.
+    /// Returns the last write-back error and the error count, at most once a second.
     pub fn take_log(&mut self, now: Duration) -> Option<(&ClientError, u64)> {
         self.losses.take_log(now)
     }
 
-    /// Takes in a write. Tells whether a full piece waits to be sent now.
+    /// Buffers a write. Returns whether a full piece is now ready to send.
     pub fn write(&mut self, offset: u64, data: &[u8], mtime: TimeNs) -> bool {
         self.take_in(offset, data, mtime, false)
     }
@@ -474,19 +474,20 @@ impl File {
         full
     }
 
-    /// A program sets the time of the last change, after what it has written: the commit is to tell this one.
+    /// Sets the mtime that the pending commit will send, when a program sets it after writing.
     pub fn set_mtime(&mut self, mtime: TimeNs) {
         self.mtime = self.mtime.map(|_| mtime);
     }
 
-    /// Whether the file is as it was made for all others: nothing of what was written has left this client.
+    /// Whether other clients still see the file as created: no written data has left this client.
     #[must_use]
     pub fn is_untold(&self) -> bool {
         let is_new = self.content.attr().is_some_and(|attr| attr.content_version == 0);
         is_new && self.leases.is_empty() && !self.changing && !self.resizing && !self.buffer.is_sending()
     }
 
-    /// Takes what was written if the metadata is its place, to be saved together with other files: as [`Action::WriteInline`].
+    /// Takes the dirty data as an [`Action::WriteInline`] job if it fits inline, to be saved in a batch with other
+    /// files.
     pub fn begin_inline(&mut self) -> Option<InlineJob> {
         match self.inline_step(self.buffer.last_write()) {
             steps::Brought::Do(Action::WriteInline(job)) => Some(job),
@@ -494,7 +495,7 @@ impl File {
         }
     }
 
-    /// Whether what was written is going to the metadata as a whole.
+    /// Whether all dirty data will be stored inline.
     #[must_use]
     pub fn goes_inline(&self) -> bool {
         !self.buffer.is_empty() && self.is_small()
@@ -512,12 +513,12 @@ impl File {
         })
     }
 
-    /// Whether all of the file is, or is going to be, in the metadata.
+    /// Whether the whole file is, or will be, stored inline.
     fn is_small(&self) -> bool {
         self.size <= INLINE_MAX && self.content.may_be_inline() && self.leases.is_empty()
     }
 
-    /// The content of a small file as the metadata has it.
+    /// Returns the inline content as stored in the metadata.
     fn inline(&self) -> Option<&Bytes> {
         self.content.inline()
     }

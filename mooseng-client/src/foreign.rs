@@ -1,4 +1,4 @@
-//! Files whose content somebody else has changed, until whoever keeps a cache of them has dropped it.
+//! The queue of files changed by another client whose cached pages must be dropped.
 
 use std::collections::BTreeSet;
 use std::sync::{Condvar, Mutex, PoisonError};
@@ -11,9 +11,9 @@ use crate::lock;
 #[derive(Debug, Default)]
 struct State {
     files: BTreeSet<InodeId>,
-    /// Whose cache is being dropped.
+    /// The file whose cache is being dropped.
     at_work: Option<InodeId>,
-    /// Somebody keeps a cache.
+    /// Whether a consumer with a cache is registered.
     listening: bool,
     stopped: bool,
 }
@@ -24,7 +24,7 @@ impl State {
     }
 }
 
-/// The files. No more than programs have looked at since somebody took the last.
+/// The queued files. Bounded by the files that programs have accessed since the consumer last took one.
 #[derive(Debug, Default)]
 pub(crate) struct ForeignChanges {
     state: Mutex<State>,
@@ -32,7 +32,7 @@ pub(crate) struct ForeignChanges {
 }
 
 impl ForeignChanges {
-    /// Somebody keeps a cache from here on.
+    /// Registers a consumer that keeps a cache.
     pub(crate) fn listen(&self) {
         lock(&self.state).listening = true;
     }
@@ -45,7 +45,8 @@ impl ForeignChanges {
         }
     }
 
-    /// The next file, waiting for one; `None` after [`ForeignChanges::stop`]. The cache of the one before is dropped.
+    /// Marks the previous file's cache as dropped and waits for the next file. Returns `None` after
+    /// [`ForeignChanges::stop`].
     pub(crate) fn next(&self) -> Option<InodeId> {
         let mut state = lock(&self.state);
         state.at_work = None;
@@ -69,7 +70,7 @@ impl ForeignChanges {
         !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
     }
 
-    /// Nobody takes any more.
+    /// Stops the consumer.
     pub(crate) fn stop(&self) {
         lock(&self.state).stopped = true;
         self.changed.notify_all();

@@ -1,4 +1,4 @@
-//! The operations of the file system, free of FUSE.
+//! The file system operations, independent of FUSE.
 
 mod attrs;
 mod dirs;
@@ -17,10 +17,10 @@ pub(crate) use lookup_ahead::LookupAhead;
 pub(crate) use new_file::NewFile;
 pub(crate) use rescue::Rescue;
 
-/// On whose behalf something is created.
+/// The credentials for creating an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Caller {
-    /// The owner of what is created.
+    /// The owner of the new object.
     pub uid: u32,
     /// Its group.
     pub gid: u32,
@@ -29,7 +29,7 @@ pub struct Caller {
 /// An object to be created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewNode {
-    /// What it is.
+    /// The file type.
     pub kind: FileKind,
     /// Permission bits, `mode & 0o7777`.
     pub mode: u16,
@@ -41,7 +41,7 @@ pub struct NewNode {
     pub caller: Caller,
 }
 
-/// What a rename does about a name that is taken.
+/// How a rename treats an existing target name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RenameMode {
     /// Replaces it, as `rename(2)`.
@@ -56,7 +56,7 @@ pub enum RenameMode {
 /// Whether an extended attribute may or must exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum XattrMode {
-    /// It may.
+    /// It may exist or not.
     #[default]
     Any,
     /// It must not (`XATTR_CREATE`).
@@ -68,17 +68,17 @@ pub enum XattrMode {
 /// An entry of a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DirEntry {
-    /// What it leads to.
+    /// The inode that the entry refers to.
     pub inode: InodeId,
     /// Its name.
     pub name: Bytes,
-    /// What it is.
+    /// The file type.
     pub kind: FileKind,
-    /// Where to go on after it; above 2.
+    /// The cookie for continuing after this entry; greater than 2.
     pub cookie: u64,
     /// Its attributes, if they were asked for.
     pub attr: Option<Attr>,
-    /// The masters will say when these change.
+    /// Whether the attributes are under a read lease.
     pub leased: bool,
 }
 
@@ -87,23 +87,23 @@ pub struct DirEntry {
 pub struct DirPage {
     /// The entries, without `.` and `..`.
     pub entries: Vec<DirEntry>,
-    /// Nothing follows.
+    /// Whether this is the last page.
     pub end: bool,
-    /// What `..` is.
+    /// The inode of `..`.
     pub parent: InodeId,
-    /// The masters will say when the names in it change.
+    /// Whether the directory's entries are under a read lease.
     pub leased: bool,
 }
 
 /// Totals of the file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct FsStats {
-    /// Room for file data in bytes, copies taken into account.
+    /// Capacity for file data in bytes, taking copies into account.
     pub total_bytes: u64,
-    /// What of it is free.
+    /// Free capacity in bytes.
     pub free_bytes: u64,
     /// Sum of the sizes of all files in bytes.
     pub used_bytes: u64,
-    /// Objects.
+    /// The number of inodes.
     pub inodes: u64,
 }

@@ -1,4 +1,4 @@
-//! The file system as the kernel sees it: its state, and how a request is dispatched.
+//! The FUSE file system: shared state and request dispatch.
 
 mod adapter;
 mod bypass;
@@ -50,17 +50,17 @@ const REQUEST_MAX: u32 = 1 << 20;
 pub(crate) const BACKGROUND_MAX: u16 = 512;
 /// With this many of them in progress the kernel skips optional read-ahead and write-back.
 const CONGESTION_THRESHOLD: u16 = 48;
-/// What is wanted of the kernel, each where it has it.
+/// Capabilities requested from the kernel, each if available.
 const CAPABILITIES: [InitFlags; 8] = [
     InitFlags::FUSE_ASYNC_READ,
     InitFlags::FUSE_PARALLEL_DIROPS,
     InitFlags::FUSE_DO_READDIRPLUS,
     InitFlags::FUSE_READDIRPLUS_AUTO,
     InitFlags::FUSE_ASYNC_DIO,
-    // Handles that go past the kernel's pages may be mapped all the same.
+    // Allows mapping handles that bypass the page cache.
     InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
     InitFlags::FUSE_CACHE_SYMLINKS,
-    // Then it asks less often for `security.capability`, and we take set-user-id and set-group-id away.
+    // The kernel then asks less often for `security.capability`, and we clear set-user-ID and set-group-ID.
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
 ];
 
@@ -79,13 +79,13 @@ pub(crate) struct FuseFs {
     turns: Arc<Turns>,
     calls: Arc<Calls>,
     unreported: Arc<Unreported>,
-    /// What is read past the kernel's pages can be mapped all the same.
+    /// Whether handles that bypass the page cache can be mapped.
     direct_maps: bool,
-    /// We take set-user-id and set-group-id away from what is changed; the kernel does not.
+    /// Whether we clear set-user-ID and set-group-ID on changes, instead of the kernel.
     drops_privileges: bool,
-    /// The kernel may go by read leases, and is told to forget what is over.
+    /// Whether kernel leases are on: the kernel caches under read leases and is invalidated when they end.
     subleases: bool,
-    /// The kernel gathers writes, and only it knows where a file ends: no handle goes past its pages.
+    /// Whether the kernel caches writes. Only it then knows a file's size, so no handle bypasses the page cache.
     writes_back: bool,
 }
 
@@ -118,12 +118,12 @@ impl FuseFs {
         }
     }
 
-    /// What makes the kernel forget, for whoever has mounted this.
+    /// Returns the handle for kernel cache invalidation.
     pub(crate) fn kernel(&self) -> Arc<Kernel> {
         Arc::clone(&self.kernel)
     }
 
-    /// Who reads the kernel's requests, for whoever has mounted this.
+    /// Returns the scheduler of the reader threads.
     pub(crate) fn turns(&self) -> Arc<Turns> {
         Arc::clone(&self.turns)
     }
@@ -140,7 +140,7 @@ impl FuseFs {
 
     fn negotiate(&mut self, config: &mut KernelConfig) {
         for capability in CAPABILITIES {
-            // An older kernel goes without.
+            // An older kernel may lack the capability.
             let granted = config.add_capabilities(capability).is_ok();
             self.direct_maps |= granted && capability == InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
             self.drops_privileges |= granted && capability == InitFlags::FUSE_HANDLE_KILLPRIV_V2;
@@ -187,7 +187,8 @@ impl FuseFs {
         self.calls.run(ticket, |call| {
             handler(call);
             if call.is_abandoned() && request.kind == Kind::Change {
-                // The kernel takes the change for failed, and the masters send no invalidation for a client's own change.
+                // The kernel considers the change failed, and the masters send no invalidation for a client's own
+                // change.
                 self.client.beliefs.enter().begin_anew();
                 for object in request.objects {
                     self.kernel.ask_anew(object);

@@ -1,11 +1,10 @@
 //! The MooseNG client: a file system library, and its FUSE mount.
 //!
-//! [`Client`] is the file system without FUSE: tests and gateways use it as the mount does. What decides is in two pure
-//! cores, which the simulator drives too: [`file`](mod@file) (what is known of a file and what happens next) and [`session`] (who
-//! leads, what a failed request means, what is open, what need not be asked). [`chunk`] is their vocabulary; `silence` says when a chunkserver
-//! is given up. Above them `fs` has the operations as
-//! programs ask for them, beside them `edge` carries out what the cores ask for, and `fuse` and `mount` are the kernel's
-//! side. No arrow runs upward.
+//! [`Client`] is the file system without FUSE: tests and gateways use it as the mount does. The logic is in two pure
+//! cores, which the simulator drives too: [`file`](mod@file) (the state machine of a file) and [`session`] (leader
+//! tracking, retries, open files and the metadata cache). [`chunk`] has their shared types; `silence` decides when to
+//! give up on a chunkserver. `fs` builds the file system operations on the cores, `edge` is the runtime that performs
+//! their actions, and `fuse` and `mount` interface with the kernel. Lower layers never depend on higher ones.
 
 pub mod chunk;
 mod client;
@@ -37,7 +36,7 @@ pub use mount::{ControlError, is_dead_mount, run, sync_mount, unmount};
 /// The result of a file system operation.
 pub type Result<T> = std::result::Result<T, ClientError>;
 
-/// Takes a lock. A panic ends the process (the threads see to it), so what a poisoned lock guards is of no concern.
+/// Takes a lock, ignoring poisoning: a panic in any thread ends the process.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

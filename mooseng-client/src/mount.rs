@@ -1,4 +1,4 @@
-//! The daemon: arguments, mounting, waiting for the order to stop.
+//! The mount daemon: parses arguments, mounts, and waits for a stop signal.
 
 mod control;
 mod point;
@@ -30,23 +30,23 @@ use crate::config::{ClientConfig, ClientOptions, MountFlag};
 use crate::edge::subleases::Subleases;
 use crate::fuse::{Adapter, FuseFs, pages};
 
-/// Mounts a MooseNG file system and serves it until it is unmounted or told to stop.
+/// Mount a MooseNG file system and serve it until it is unmounted or stopped by a signal.
 #[derive(Debug, Parser)]
 #[command(name = "mooseng-mount", version)]
 struct Args {
-    /// TOML file with the settings; see examples/mooseng-mount.toml.
+    /// TOML configuration file; see examples/mooseng-mount.toml.
     #[arg(long)]
     config: Option<PathBuf>,
-    /// Checks the settings and ends.
+    /// Check the configuration and exit.
     #[arg(long)]
     check_config: bool,
-    /// Masters, "host:port,host:port"; instead of those of the file.
+    /// Master addresses, "host:port,host:port"; overrides the configuration file.
     #[arg(long, value_delimiter = ',')]
     masters: Vec<String>,
     /// How long to keep trying to save unwritten data after SIGTERM, in seconds; 0 waits indefinitely.
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     stop_timeout: u32,
-    /// Where the file system shall appear; instead of the file's `mount_point`.
+    /// Directory to mount on; overrides `mount_point` in the configuration file.
     mount_point: Option<PathBuf>,
 }
 
@@ -56,8 +56,8 @@ impl Args {
     }
 }
 
-/// Runs the mount daemon with these arguments (the first is the program's name). 0: ended in order; 1: could not mount
-/// or could not save everything; 2: wrong arguments or settings.
+/// Runs the mount daemon with these arguments (the first is the program's name). Exits with 0 after a clean shutdown, 1
+/// if it could not mount or save everything, and 2 for invalid arguments or settings.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args = match Args::try_parse_from(args) {
         Ok(args) => args,
@@ -82,7 +82,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 fn complain(error: &anyhow::Error, code: u8) -> ExitCode {
-    // With nowhere to complain to, the exit code has to do.
+    // If stderr is unwritable, only the exit code reports the error.
     drop(writeln!(io::stderr(), "mooseng-mount: {error:#}"));
     ExitCode::from(code)
 }
@@ -127,7 +127,7 @@ fn serve(
     outcome
 }
 
-/// This mount point of this machine. Names of machines are not unique, their ids are.
+/// Identifies this mount point on this machine. Host names are not unique, but machine ids are.
 fn instance(mount_point: &Path) -> String {
     let uname = rustix::system::uname();
     let machine = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
@@ -142,7 +142,7 @@ fn watch_signals(
     let handle = signals.handle();
     threads.spawn("signals", move || {
         for _ in signals.forever() {
-            // A full queue: it has been told often enough.
+            // If the queue is full, enough signals are already pending.
             drop(events.try_send(Event::Signal));
         }
     })?;
@@ -165,7 +165,7 @@ fn start_session(
     options.clone_fd = true;
     let fs = FuseFs::new(Arc::clone(client));
     let (kernel, turns, calls, unreported) = (fs.kernel(), fs.turns(), fs.calls(), fs.unreported());
-    // Afterwards this would be a request to this very process.
+    // After mounting, resolving the path would send a request to this very process.
     let resolved =
         mount_point.canonicalize().with_context(|| format!("resolve {}", mount_point.display()))?;
     let mut session = Session::new(Adapter::new(fs), mount_point, &options)
@@ -190,7 +190,7 @@ fn start_session(
         let outcome = session.run();
         ended.foreign.stop();
         ended.beliefs.close();
-        // Nobody listens any more when the order to stop has come.
+        // The receiver may be gone after a stop signal.
         drop(events.send(Event::Unmounted(outcome)));
     })?;
     Ok(Mount { client: Arc::clone(client), calls, unreported, unmounter, entry })
@@ -210,7 +210,7 @@ fn mount_options(config: &ClientConfig) -> Vec<MountOption> {
         MountFlag::Suid => Some(MountOption::Suid),
         MountFlag::NoExec => Some(MountOption::NoExec),
         MountFlag::NoAtime => Some(MountOption::NoAtime),
-        // Said above already.
+        // Already added above.
         MountFlag::Ro => None,
     };
     options.extend(config.options.iter().filter_map(flag));

@@ -1,6 +1,5 @@
-//! What a client is to the masters, as values without sockets, threads or clocks: the numbers of its requests, who leads,
-//! what a failed try means, which files are open and what a resume says of them, what is recalled, what it may go by
-//! without asking, and which changes and whose content it has yet to tell.
+//! The client's session logic, without sockets, threads or clocks: request numbers, the leader hint, retries, open
+//! files and their reporting on resume, recalls, the metadata cache, and operations and content awaiting write-back.
 
 pub(crate) mod backoff;
 pub(crate) mod belief;

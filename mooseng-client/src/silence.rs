@@ -1,44 +1,44 @@
-//! Whether a chunkserver that does not answer is dead, or only slow. Pure.
+//! Decides whether an unresponsive chunkserver is dead or only slow. Pure.
 //!
-//! A slow disk must not cost a copy, so an answer that is late says nothing. But the hello of a new connection is answered
-//! without any disk and behind no queue: a server that does not answer that either is silent. It takes so long that a
-//! process which stands still for a second, as on a machine under load, keeps its copies.
+//! A slow disk must not cost a copy, so a late reply proves nothing. The hello of a new connection, however, involves
+//! no disk and no queue; a server that does not answer this probe either is silent. The timeouts are long enough that a
+//! process paused for a second, as on a loaded machine, keeps its copies.
 
 use std::time::Duration;
 
-/// Time without a word after which a server is asked whether it lives.
+/// Time without a reply after which a server is probed.
 pub(crate) const ASK_AFTER: Duration = Duration::from_millis(250);
-/// How long it has for the answer to that.
+/// The probe timeout.
 pub(crate) const ASK_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long it has if it was silent a moment ago.
+/// The probe timeout for a recently silent server.
 pub(crate) const ASK_AGAIN_TIMEOUT: Duration = Duration::from_millis(50);
-/// For so long after it was found silent a server has to say that it lives before it is sent anything: the masters need as
-/// long to notice, and may give it new chunks until then.
+/// For this long after it was found silent, a server must answer a probe before it gets requests. The masters take as
+/// long to notice, and may assign it new chunks until then.
 const REMEMBERED: Duration = Duration::from_secs(3);
 
-/// What whoever waits for a server is to do.
+/// The next step of a caller that waits for a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Doubt {
-    /// Wait on: it has said something, or somebody is asking.
+    /// Keep waiting: the server has responded, or a probe is in flight.
     Wait,
-    /// Ask it on a new connection, and tell what came of it ([`Silence::asked`]).
+    /// Probe it on a new connection and report the result ([`Silence::asked`]).
     Ask,
-    /// Give it up: it is silent.
+    /// Give up: the server is silent.
     Silent,
 }
 
-/// What is known of one server's silence.
+/// The liveness state of one server.
 #[derive(Debug, Default)]
 pub(crate) struct Silence {
-    /// When it last said that it lives.
+    /// When it last responded.
     heard: Duration,
-    /// When it was found silent, unless it has said something since.
+    /// When it was found silent, unless it has responded since.
     found: Option<Duration>,
     is_asked: bool,
 }
 
 impl Silence {
-    /// A request that went out at `since` has no answer by now.
+    /// Decides the next step for a request sent at `since` that has no reply yet.
     pub(crate) fn doubt(&mut self, since: Duration, now: Duration) -> Doubt {
         if self.found.is_some_and(|found| found >= since) {
             return Doubt::Silent;
@@ -50,23 +50,23 @@ impl Silence {
         Doubt::Ask
     }
 
-    /// It was asked whether it lives.
+    /// Records the result of a probe.
     pub(crate) fn asked(&mut self, lives: bool, now: Duration) {
         self.is_asked = false;
         if lives { self.heard(now) } else { self.found_silent(now) }
     }
 
-    /// The server before it in a chain has found it silent.
+    /// Records that its predecessor in a chain found it silent.
     pub(crate) fn found_silent(&mut self, now: Duration) {
         self.found = Some(now);
     }
 
-    /// It has said something.
+    /// Records a response.
     pub(crate) fn heard(&mut self, now: Duration) {
         (self.heard, self.found) = (now, None);
     }
 
-    /// Whether it was found silent a moment ago.
+    /// Whether it was recently found silent.
     pub(crate) fn is_recent(&self, now: Duration) -> bool {
         self.found.is_some_and(|found| now < found + REMEMBERED)
     }

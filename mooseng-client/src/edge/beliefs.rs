@@ -1,4 +1,4 @@
-//! What is known of names and attributes, shared by all threads, and how it is forgotten when the masters say so.
+//! The metadata cache of names and attributes, shared by all threads, and its invalidation by the masters.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,18 +22,20 @@ use crate::client::Client;
 use crate::lock;
 use crate::session::{Asked, Ended, Left, MetaCache, Name, OpenFiles, Sublease, ToldAttr};
 
-/// Whoever waits for the end of the read leases looks at the clock after so long: a wait lasts longer where the machine sleeps meanwhile, and they do not.
+/// Maximum wait before rechecking read lease expiry: a wait is extended while the machine is suspended, but leases are
+/// not.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The cache under its lock, and the count by which it orders questions and changes.
+/// The locked cache, and the counter that orders requests and changes.
 #[derive(Debug)]
 pub(crate) struct Beliefs {
     cache: Mutex<MetaCache>,
     stamps: AtomicU64,
     clock: Arc<dyn Clock>,
-    /// The kernel has to forget something.
+    /// Signalled when kernel leases need invalidating.
     has_ended: Signal,
-    /// A pass has the kernel forget what was over when it began. So many have begun, and ended; both change under the cache's lock.
+    /// Counts of invalidation passes begun and ended, both changed under the cache's lock. A pass invalidates the
+    /// kernel leases that had ended when it began.
     passes_begun: AtomicU64,
     passes_ended: AtomicU64,
     pass_ended: Signal,
@@ -42,7 +44,7 @@ pub(crate) struct Beliefs {
     closed: AtomicBool,
 }
 
-/// The cache, for one thread.
+/// A lock guard for the cache.
 pub(crate) struct Entered<'a> {
     cache: MutexGuard<'a, MetaCache>,
     has_ended: &'a Signal,
@@ -71,7 +73,7 @@ impl Drop for Entered<'_> {
 }
 
 impl Beliefs {
-    /// Knows nothing. What the masters tell without a read lease is believed for so long.
+    /// Creates an empty cache. Replies without a read lease are cached for `believed`.
     pub(crate) fn new(believed: Duration, clock: Arc<dyn Clock>) -> Self {
         Self {
             cache: Mutex::new(MetaCache::new(believed)),
@@ -86,56 +88,57 @@ impl Beliefs {
         }
     }
 
-    /// The kernel goes by read leases of this client from here on.
+    /// Enables kernel leases based on this client's read leases.
     pub(crate) fn feed(&self, kernel: Subleases) {
-        // A second mount of the same client does not exist.
+        // A client is mounted at most once.
         drop(self.subleases.set(Arc::new(kernel)));
     }
 
-    /// The kernel, while it goes by something.
+    /// Returns the kernel leases, if enabled and not closed.
     fn subleases(&self) -> Option<Arc<Subleases>> {
         self.subleases.get().filter(|_| !self.closed.load(Ordering::Acquire)).cloned()
     }
 
-    /// Has the kernel forget what is over, until [`Beliefs::close`].
+    /// Invalidates ended kernel leases until [`Beliefs::close`].
     pub(crate) fn keep_kernel_current(&self) {
         if let Some(subleases) = self.subleases.get() {
             subleases.keep_current(self);
         }
     }
 
-    /// The kernel is being told these attributes, and which name leads to them.
+    /// Records that the kernel is receiving these attributes and, optionally, their name.
     pub(crate) fn sublease(&self, attr: &Attr, name: Option<(InodeId, &[u8])>) -> Sublease {
         let now = self.now();
         self.enter().sublease(attr, name, now)
     }
 
-    /// A program here has changed names of a directory. Returns whether the kernel may be about to take in attributes of before.
+    /// Records a local change to a directory's names. Returns whether the kernel may be about to cache older
+    /// attributes.
     pub(crate) fn may_miss_change(&self, directory: InodeId) -> bool {
         let now = self.now();
         self.enter().may_miss_change(directory, now)
     }
 
-    /// The kernel is being told names of a directory that were asked for then, and keeps the list.
+    /// Records that the kernel is caching a directory listing requested at `asked`.
     pub(crate) fn sublease_list(&self, directory: InodeId, asked: Asked) {
         let now = self.now();
         self.enter().sublease_list(directory, asked, now);
     }
 
-    /// The kernel is being told that a name is not there.
+    /// Records that the kernel is receiving a negative entry.
     pub(crate) fn sublease_absence(&self, directory: InodeId, name: &[u8]) -> bool {
         let (now, wall) = (self.now(), self.clock.wall());
         self.enter().sublease_absence(directory, name, now, wall)
     }
 
-    /// The kernel has moved these names to where they are now, and goes by them as long as before.
+    /// Records that the kernel has renamed entries to these names, keeping their timeouts.
     pub(crate) fn sublease_moved(&self, names: &[(InodeId, &[u8])]) {
         let now = self.now();
         let mut cache = self.enter();
         names.iter().for_each(|(directory, name)| cache.sublease_moved(*directory, name, now));
     }
 
-    /// What the kernel is to forget, waiting for it until `due` at most; `None` at the end.
+    /// Waits, at most until `due`, for kernel leases to invalidate. Returns `None` after close.
     pub(super) fn next_ended(&self, due: Option<Duration>) -> Option<Vec<Ended>> {
         let mut cache = lock(&self.cache);
         loop {
@@ -154,7 +157,7 @@ impl Beliefs {
         }
     }
 
-    /// The kernel has forgotten what [`Beliefs::next_ended`] gave last.
+    /// Records that the kernel has invalidated the last result of [`Beliefs::next_ended`].
     pub(super) fn end_pass(&self) {
         let cache = lock(&self.cache);
         self.passes_ended.fetch_add(1, Ordering::AcqRel);
@@ -162,13 +165,13 @@ impl Beliefs {
         self.pass_ended.notify_all();
     }
 
-    /// After so many passes the kernel has forgotten all that is over now.
+    /// Returns the pass after which all currently ended kernel leases are invalidated.
     pub(super) fn pass_needed(&self) -> u64 {
         let cache = lock(&self.cache);
         self.passes_begun.load(Ordering::Acquire) + u64::from(cache.has_ended())
     }
 
-    /// Waits for the end of that pass, for `time` at most. Returns whether it has ended.
+    /// Waits at most `time` for that pass to end, and returns whether it has.
     pub(super) fn await_pass(&self, pass: u64, time: Duration) -> bool {
         let has_ended =
             || self.passes_ended.load(Ordering::Acquire) >= pass || self.closed.load(Ordering::Acquire);
@@ -176,9 +179,9 @@ impl Beliefs {
         has_ended()
     }
 
-    /// The kernel goes by nothing any more.
+    /// Ends all kernel lease handling.
     pub(crate) fn close(&self) {
-        // Under the lock: whoever is about to wait sees it before or is woken.
+        // Set under the lock, so that a waiter either sees the flag or is woken.
         let cache = lock(&self.cache);
         self.closed.store(true, Ordering::Release);
         drop(cache);
@@ -188,106 +191,107 @@ impl Beliefs {
         }
     }
 
-    /// The first session was opened. Its read leases count for so long after it was asked for.
+    /// Records the first session. Its read leases last `read_lease` from the time it was requested.
     pub(crate) fn begin(&self, read_lease: Option<Duration>, asked: Duration) {
         let stamp = self.next_stamp();
         self.enter().renewed(MetaCache::FIRST_EPOCH, asked, read_lease, stamp);
     }
 
-    /// Whether the masters give read leases: they are of level 7 at least.
+    /// Whether the masters grant read leases, which requires format level 7.
     pub(crate) fn are_leased(&self) -> bool {
         let now = self.now();
         self.enter().are_leased(now)
     }
 
-    /// Whether the masters will say so when somebody else changes this object.
+    /// Whether the masters will send an invalidation when another client changes this object.
     pub(crate) fn is_leased(&self, inode: InodeId) -> bool {
         let now = self.now();
         self.enter().attr(inode, now).is_some_and(|known| known.is_leased())
     }
 
-    /// Whether the masters should hear now that this client lives.
+    /// Whether the session should be renewed now.
     pub(crate) fn wants_renewal(&self) -> bool {
         let now = self.now();
         self.enter().wants_renewal(now)
     }
 
-    /// A number above all earlier ones.
+    /// Returns an increasing stamp.
     pub(crate) fn next_stamp(&self) -> u64 {
         self.stamps.fetch_add(1, Ordering::AcqRel)
     }
 
-    /// The time by which it is told what still counts. The masters do not wait for a machine that is suspended.
+    /// Returns the time used for lease expiry. It includes suspension, because the masters do not wait for a suspended
+    /// machine.
     pub(crate) fn now(&self) -> Duration {
         self.clock.unsuspended()
     }
 
-    /// Something is about to be asked for, or changed.
+    /// Stamps the start of a request or change.
     pub(crate) fn ask(&self) -> Asked {
         Asked { stamp: self.next_stamp(), at: self.now() }
     }
 
-    /// The cache. Locked after everything else.
+    /// Locks the cache. This lock is taken last.
     pub(crate) fn enter(&self) -> Entered<'_> {
         Entered { cache: lock(&self.cache), has_ended: &self.has_ended }
     }
 
-    /// The masters have told of an object.
+    /// Caches attributes received from the masters.
     pub(crate) fn learn(&self, told: &ToldAttr, asked: Asked) {
         let now = self.ask();
         self.enter().learn(told, asked, now.stamp, now.at);
     }
 
-    /// The masters have said whether they leave a file or directory to this client.
+    /// Records whether the masters have delegated a file or directory to this client.
     pub(crate) fn left_object(&self, told: &ToldAttr, asked: Asked) {
         let now = self.ask();
         self.enter().left_object(told, asked, now.stamp, now.at);
     }
 
-    /// This client has changed an object; the answer has it as it is now, if it says so.
+    /// Records a local change to an object, with its new attributes if the reply has them.
     pub(crate) fn changed(&self, inode: InodeId, told: Option<&ToldAttr>, begun: Asked) {
         let now = self.ask();
         self.enter().changed(inode, told, begun, now.stamp, now.at);
     }
 
-    /// The masters have taken in what this client has written into a file, which is like this now.
+    /// Records a file's attributes after the masters have committed this client's writes.
     pub(crate) fn saved(&self, attr: Attr, begun: Asked) {
         let now = self.ask();
         self.enter().saved(attr, begun, now.stamp, now.at);
     }
 
-    /// This client has changed names, and may have made an object.
+    /// Records a local change of names, which may have created an object.
     pub(crate) fn names_changed(&self, names: Vec<Name>, left: &Left, made: Option<&ToldAttr>, begun: Asked) {
         let now = self.ask();
         self.enter().names_changed(names, left, made, begun, now.stamp, now.at);
     }
 
-    /// This client has removed a directory, which was like this.
+    /// Records the local removal of a directory, with its last attributes.
     pub(crate) fn removed(&self, directory: Attr) {
         let stamp = self.next_stamp();
         self.enter().removed(directory, stamp);
     }
 
-    /// Nothing is known any more of these objects.
+    /// Invalidates these objects.
     pub(crate) fn forget(&self, inodes: impl IntoIterator<Item = InodeId>) {
         let mut cache = self.enter();
         let now = self.ask();
         inodes.into_iter().for_each(|inode| cache.forget(inode, now.stamp, now.at));
     }
 
-    /// A file is not known here any more otherwise; it was like this.
+    /// Records a file's last attributes when its local state is dropped.
     pub(crate) fn let_go(&self, inode: InodeId, attr: Option<Attr>) {
         let now = self.ask();
         self.enter().let_go(inode, attr, now.stamp, now.at);
     }
 
-    /// Whether this client has changed one of these since something was asked for.
+    /// Whether this client has changed any of these since `asked`.
     pub(crate) fn is_any_changed_since(&self, inodes: &[InodeId], asked: Asked) -> bool {
         let (cache, now) = (self.enter(), self.now());
         inodes.iter().any(|inode| cache.is_changed_since(*inode, asked, now))
     }
 
-    /// The attributes of an object as `seen` makes them of what is known, and for how much longer they may be believed.
+    /// Returns an object's cached attributes as adjusted by `seen`, and their remaining lifetime.
     pub(crate) fn attr(
         &self,
         inode: InodeId,
@@ -295,12 +299,12 @@ impl Beliefs {
     ) -> Option<(Attr, Duration)> {
         let known = self.enter().attr(inode, self.now())?;
         let seen = seen(known.attr, known.asked);
-        // A file that was known here better may have been let go meanwhile.
+        // The file's newer local state may have been dropped meanwhile.
         self.enter().still_knows(&known).then_some((seen, known.left))
     }
 }
 
-/// Hears what is to be forgotten, on the thread that reads a master's connection.
+/// Handles invalidations on the reader thread of a master's connection.
 pub(crate) struct ForgetEar {
     beliefs: Arc<Beliefs>,
     opens: Arc<Mutex<OpenFiles>>,
@@ -312,7 +316,7 @@ pub(crate) struct ForgetEar {
 }
 
 impl ForgetEar {
-    /// `mux` is set once the connection stands: before that no master has given any read lease over it.
+    /// `mux` is set once the connection is established; no read lease is granted over it before that.
     pub(crate) fn new(client: &Client, door: Arc<TimedDoor>, mux: Arc<OnceLock<Weak<Mux>>>) -> Self {
         let (beliefs, held_back) = (Arc::clone(&client.beliefs), Arc::clone(&client.held_back));
         let teller = Arc::clone(client.masters.teller());
@@ -327,7 +331,8 @@ impl ForgetEar {
         }
     }
 
-    /// A list as it was pushed. What is not understood is not confirmed; the masters wait until the read leases are over.
+    /// Handles a pushed invalidation. An undecodable one is not acknowledged, so the masters wait for the read leases
+    /// to expire.
     pub(crate) fn heard(&self, body: Bytes) {
         let Ok(forget) = pb::Forget::decode(body) else { return };
         let pb::Forget { session, number, read_epoch, .. } = forget;
@@ -335,7 +340,7 @@ impl ForgetEar {
         let (mut cache, now) = (self.beliefs.enter(), self.beliefs.ask());
         foreign_changes(&forget).for_each(|change| cache.changed_elsewhere(change, now.stamp, now.at));
         drop(cache);
-        // What is opened from here on is asked for.
+        // Later opens of these files go to the masters.
         let (open_number, open) = lock(&self.opens).tell(inodes());
         let open_inodes = open.iter().map(|inode| inode.raw()).collect();
         let Some(mux) = self.mux.get().and_then(Weak::upgrade) else { return };
@@ -356,7 +361,7 @@ impl ForgetEar {
                 }
             });
         };
-        // Somebody waits for what is held back of these objects: content, and names.
+        // Another client is waiting for these objects' dirty content and names.
         let (teller, held_back) = (Arc::clone(&self.teller), Arc::clone(&self.held_back));
         let confirm = move || teller.confirm(Box::new(confirm));
         let changed: Vec<InodeId> = inodes().collect();

@@ -1,4 +1,4 @@
-//! A number of bytes that may be held at once. A permit is a guard: it gives back what it holds when it goes.
+//! Limits the bytes held at once. A permit returns its bytes when dropped.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::lock;
 use mooseng_env::Signal;
 
-/// The bytes that may be held.
+/// A byte limit.
 #[derive(Debug)]
 pub(crate) struct Budget {
     limit: usize,
@@ -27,12 +27,12 @@ impl Budget {
         Arc::new(Self { limit, used: Mutex::new(0), freed: Signal::default() })
     }
 
-    /// A permit for nothing, to merge others into.
+    /// Returns an empty permit, to merge others into.
     pub(crate) fn empty_permit(self: &Arc<Self>) -> Permit {
         Permit { budget: Arc::clone(self), bytes: 0 }
     }
 
-    /// Takes `bytes`, waiting at most `patience` for others to give back; `None` if they do not.
+    /// Acquires `bytes`, waiting at most `patience`. Returns `None` on timeout.
     pub(crate) fn acquire(self: &Arc<Self>, bytes: usize, patience: Duration) -> Option<Permit> {
         let used = lock(&self.used);
         let fits = |used: &usize| *used + bytes <= self.limit;
@@ -63,14 +63,14 @@ impl Budget {
 }
 
 impl Permit {
-    /// Gives back what is held beyond `bytes`.
+    /// Releases any bytes beyond `bytes`.
     pub(crate) fn keep(&mut self, bytes: usize) {
         let surplus = self.bytes.saturating_sub(bytes);
         self.bytes -= surplus;
         self.budget.give_back(surplus);
     }
 
-    /// Takes over what `other` holds; both are of one budget.
+    /// Merges `other`, which must belong to the same budget.
     pub(crate) fn merge(&mut self, mut other: Self) {
         debug_assert!(Arc::ptr_eq(&self.budget, &other.budget));
         self.bytes += std::mem::take(&mut other.bytes);

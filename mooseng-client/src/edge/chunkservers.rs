@@ -1,7 +1,7 @@
-//! Calls to chunkservers: pools of connections, and chains that write. Reads are in `copies.rs`.
+//! Calls chunkservers: connection pools and write chains. Reads are in `copies.rs`.
 //!
-//! Each request has a connection for itself while it runs, so that eight pieces in flight to one server are eight
-//! connections and no answer passes through another thread.
+//! Each running request has its own connection, so eight pieces in flight to one server use eight connections and no
+//! reply passes through another thread.
 
 use std::collections::HashMap;
 use std::io::IoSlice;
@@ -32,14 +32,14 @@ use crate::silence::{ASK_AFTER, ASK_AGAIN_TIMEOUT, ASK_TIMEOUT, Doubt};
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A sync waits for the slowest disk of the chain.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
-/// A server that does not lend a copy within this time is asked for the bytes.
+/// If a short-circuit descriptor does not arrive within this time, a normal read is used.
 const LEND_TIMEOUT: Duration = Duration::from_millis(50);
-/// Bytes of buffers that are kept for the next read, beside those that hold what was read ahead.
+/// Bytes of buffers kept for reuse, in addition to read-ahead data.
 const KEPT_BYTES: usize = 32 << 20;
 /// Servers remembered; more addresses than any cluster has, in case they keep changing.
 const SERVERS_MAX: usize = 4096;
 
-/// A request whose answer is to come.
+/// A request awaiting its reply.
 #[derive(Debug)]
 struct Sent {
     stream: FrameStream,
@@ -47,7 +47,7 @@ struct Sent {
     entered: Entered,
 }
 
-/// The way to all chunkservers, shared by all threads.
+/// The client of all chunkservers, shared by all threads.
 #[derive(Debug)]
 pub(crate) struct ChunkClient {
     own: Own,
@@ -55,9 +55,9 @@ pub(crate) struct ChunkClient {
     servers: Mutex<HashMap<String, Arc<ServerConnections>>>,
     pace: Mutex<Pace>,
     clock: Arc<dyn Clock>,
-    /// What is read comes into these, and the parity of what is written.
+    /// Buffers for read data and for the parity of writes.
     pub(super) buffers: Arc<BufferPool>,
-    /// `None` if copies on this machine are read like others.
+    /// `None` if short-circuit reads are disabled.
     local: Option<LocalCopies>,
 }
 
@@ -68,7 +68,7 @@ impl ChunkClient {
         Self { own, door, servers: Mutex::default(), pace: Mutex::default(), clock, buffers, local }
     }
 
-    /// Gives back what no read has needed lately: memory, connections, and files that were lent.
+    /// Releases idle memory, connections and short-circuit descriptors.
     pub(crate) fn trim(&self) {
         let now = self.clock.monotonic();
         let servers: Vec<_> = lock(&self.servers).values().cloned().collect();
@@ -77,7 +77,7 @@ impl ChunkClient {
         self.local.iter().for_each(LocalCopies::give_back);
     }
 
-    /// What a copy's file gives, if that is on this machine.
+    /// Reads directly from a copy's file if it is on this machine.
     pub(super) fn read_locally(&self, source: &Source, ask: Ask) -> Option<PartAnswer> {
         let placement = source.servers.get(ask.place)?;
         let borrow = |request: &pb::LendCopyRequest| self.borrow(placement, request);
@@ -89,7 +89,8 @@ impl ChunkClient {
         answer
     }
 
-    /// Asks a server to lend a copy. That it does not answer soon says nothing: a read has its own ways with slow servers.
+    /// Requests a short-circuit descriptor. A timeout is not held against the server, because reads handle slow servers
+    /// themselves.
     fn borrow(&self, placement: &Placement, request: &pb::LendCopyRequest) -> Option<pb::LendCopyReply> {
         let server = self.server(&placement.address);
         let mut stream = server.take_idle().or_else(|| self.dial(&placement.address, LEND_TIMEOUT).ok())?;
@@ -102,7 +103,7 @@ impl ChunkClient {
         answer.ok()
     }
 
-    /// Writes `data` at `offset` of a chunk on every server of the chain, or to each the part that it gets.
+    /// Writes `data` at `offset` of a chunk on every server of the chain, or sends each server its shard.
     pub(crate) fn write(&self, grant: &Grant, offset: u64, data: &[u8], how: WriteHow) -> Result<(), Fault> {
         if let Some(code) = grant.code() {
             let split = Split::with_memory(code, data, |length| self.buffers.lend(length));
@@ -113,7 +114,7 @@ impl ChunkClient {
         self.chain_call(grant, &request, data, timeout)
     }
 
-    /// Who has all parts synced is done with the chunk: that is a request of its own.
+    /// Writes the shards. A sync finishes a shard, so it is a separate request.
     fn write_parts(
         &self,
         grant: &Grant,
@@ -131,7 +132,7 @@ impl ChunkClient {
         if how.sync { self.sync(grant) } else { Ok(()) }
     }
 
-    /// Asks each server for what is its own, and then hears one after the other.
+    /// Sends each server its request, then receives the replies in turn.
     fn call_each<R: Rpc>(
         &self,
         grant: &Grant,
@@ -156,7 +157,7 @@ impl ChunkClient {
                 }
             })
             .collect();
-        // All are heard, though one has failed: the first fault counts.
+        // Receive all replies even after a failure, and return the first fault.
         let mut outcome = Ok(());
         for ((at, request, payload), sent) in asks.iter().zip(sent) {
             let done = self.call(grant, at, request, payload, timeout, sent);
@@ -165,7 +166,7 @@ impl ChunkClient {
         outcome
     }
 
-    /// Makes a chunk durable on every server of the chain, or all its parts.
+    /// Makes a chunk durable on every server of the chain, or all its shards.
     pub(crate) fn sync(&self, grant: &Grant) -> Result<(), Fault> {
         if grant.parts.is_some() {
             let asks =
@@ -175,17 +176,17 @@ impl ChunkClient {
         self.chain_call(grant, &messages::sync_chunk(grant), &[], SYNC_TIMEOUT)
     }
 
-    /// Cuts or extends a chunk to exactly `length` on every server of the chain, whose disks it waits for.
+    /// Truncates or extends a chunk to `length` on every server of the chain, waiting for their disks.
     pub(crate) fn truncate(&self, grant: &Grant, length: u64) -> Result<(), Fault> {
         self.chain_call(grant, &messages::truncate_chunk(grant, length), &[], SYNC_TIMEOUT)
     }
 
-    /// What is remembered of how soon servers answer.
+    /// Locks the hedging policy, which tracks server latency.
     pub(crate) fn pace(&self) -> MutexGuard<'_, Pace> {
         lock(&self.pace)
     }
 
-    /// Begins a round of a read. Avoided servers of which something has come meanwhile count again.
+    /// Begins a round of a read. Avoided servers that have replied meanwhile become eligible again.
     pub(crate) fn begin(&self, read: &mut PartRead, source: &Source) {
         let avoided: Vec<_> = {
             let pace = self.pace();
@@ -225,7 +226,7 @@ impl ChunkClient {
         self.call(grant, first, request, if data.is_empty() { &[] } else { &parts }, timeout, None)
     }
 
-    /// Asks the first server of a chain, or one that has a part; it may have been `sent` the request already.
+    /// Calls the first server of a chain, or a shard's server. The request may already have been `sent`.
     fn call<R: Rpc>(
         &self,
         grant: &Grant,
@@ -252,7 +253,7 @@ impl ChunkClient {
         };
         let mut fault = Fault::of(&error);
         if fault.cause == ChunkCause::Silent {
-            // A request that has had its whole time may wait for any server of the chain.
+            // After the full timeout, any server of the chain may be the cause.
             fault.server = fault.server.or(in_time().then_some(first.server));
             if let Some(at) = grant.servers.iter().find(|at| Some(at.server) == fault.server) {
                 lock(&self.server(&at.address).silence).found_silent(self.clock.monotonic());
@@ -263,7 +264,7 @@ impl ChunkClient {
         Err(fault)
     }
 
-    /// The answer to what was sent; `None` if the connection was closed meanwhile, as one that was idle may be.
+    /// Receives the reply to a sent request. Returns `None` if the connection was closed, as an idle one may be.
     fn hear<R: Rpc>(
         &self,
         at: &Placement,
@@ -293,7 +294,7 @@ impl ChunkClient {
         silent.map_or(Ok(()), |silent| Err(Fault { server: Some(silent), cause: ChunkCause::Silent }))
     }
 
-    /// A server of the chain that was found silent a moment ago and still is. The only one is waited for.
+    /// Returns a server of the chain that was recently found silent and still is. A sole server is waited for instead.
     fn still_silent(&self, grant: &Grant) -> Option<ServerId> {
         if grant.servers.len() < 2 {
             return None;
@@ -304,7 +305,7 @@ impl ChunkClient {
         recent.find(|at| !self.lives(at, ASK_AGAIN_TIMEOUT)).map(|at| at.server)
     }
 
-    /// Whether a server that owes an answer since then is dead.
+    /// Whether a server with a reply outstanding since `since` is dead.
     fn is_silent(&self, placement: &Placement, since: Duration) -> bool {
         let doubt = lock(&self.server(&placement.address).silence).doubt(since, self.clock.monotonic());
         match doubt {
@@ -314,7 +315,7 @@ impl ChunkClient {
         }
     }
 
-    /// Asks a server on a new connection whether it lives. One that refuses it says so, too.
+    /// Probes a server on a new connection. A refusal also counts as a response.
     fn lives(&self, placement: &Placement, timeout: Duration) -> bool {
         use std::io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
         let server = self.server(&placement.address);
@@ -384,13 +385,13 @@ impl ChunkClient {
         let connect = || FrameStream::connect_while(address, &caller, timeout, POLL_INTERVAL, keep_waiting);
         let mut stream = self.door.pass::<pb::Hello, _>(connect)?.0;
         let failed = |source| TransportError::Io { action: "connect to", peer: address.to_owned(), source };
-        // A server that takes nothing is doubted as one that says nothing.
+        // A server that accepts no data is probed like one that does not reply.
         stream.writer().socket().set_write_timeout(Some(ASK_AFTER)).map_err(failed)?;
         Ok(stream)
     }
 }
 
-/// The error, with the whole time that was waited, not only the last part of it.
+/// Sets a timeout error's duration to the total wait instead of the last interval.
 fn after(mut error: CallError, waited: Duration) -> CallError {
     if let CallError::Transport(TransportError::TimedOut { deadline_ms, .. }) = &mut error {
         *deadline_ms = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX);

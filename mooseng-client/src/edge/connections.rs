@@ -8,17 +8,17 @@ use mooseng_protocol::transport::{FrameStream, Socket};
 use crate::lock;
 use crate::silence::Silence;
 
-/// Idle connections kept to one server, and as many on which an answer is late.
+/// Maximum idle connections per server, and separately those with a late reply.
 const IDLE_MAX: usize = 32;
 /// A connection that has not been used for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Connections to one server that nobody uses.
+/// The unused connections to one server.
 #[derive(Debug, Default)]
 pub(super) struct ServerConnections {
     /// The last one is taken first, so a light load leaves the others to expire.
     idle: Mutex<Vec<Pooled>>,
-    /// Those on which an answer is to come for which nobody waits.
+    /// Connections with an outstanding reply that no caller awaits.
     late: Mutex<Vec<Pooled>>,
     pub(super) silence: Mutex<Silence>,
 }
@@ -41,17 +41,17 @@ impl ServerConnections {
         keep(&self.idle, stream);
     }
 
-    /// One was closed by the server: the others will have been, too.
+    /// Drops all idle connections; if the server closed one, it has closed the others too.
     pub(super) fn forget_idle(&self) {
         lock(&self.idle).clear();
     }
 
-    /// Nobody waits for the answer that is to come.
+    /// Parks a connection whose reply is no longer awaited.
     pub(super) fn put_aside(&self, stream: FrameStream) {
         keep(&self.late, stream);
     }
 
-    /// Whether something has come on a connection that was put aside. Such can be used again, after all others.
+    /// Whether data has arrived on a parked connection. Such connections return to the pool with the lowest priority.
     pub(super) fn has_answered_late(&self) -> bool {
         let mut late = lock(&self.late);
         if late.is_empty() {

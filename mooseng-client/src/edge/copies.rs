@@ -1,9 +1,9 @@
-//! Reads of copies: chunkservers are asked without waiting for them, and heard on the thread of whoever reads. One alone is
-//! heard as any other request is; only where a second was asked ([`PartRead`](crate::file::PartRead) says when) the
-//! thread polls.
+//! Reads copies from chunkservers. Requests are sent without waiting, and the reading thread receives the replies. A
+//! single request blocks like any other; the thread polls only after a second one is sent, as
+//! [`PartRead`](crate::file::PartRead) decides.
 //!
-//! A read that has its bytes waits for nobody else. The connection on which an answer is late is kept: its next user
-//! passes over that answer, and until then it tells that the server has been heard of again.
+//! A read that has its data waits for no other server. A connection with a late reply is kept: its next user skips that
+//! reply, and until then the reply's arrival shows that the server is responsive again.
 
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
@@ -24,18 +24,18 @@ use crate::chunk::Fault;
 use crate::file::{Ask, PartAnswer, Source};
 use crate::interrupt::{self, POLL_INTERVAL};
 
-/// Without a byte for this long a server does not answer.
+/// A server that sends nothing for this long has timed out.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// For each step of connecting.
+/// The timeout for each step of connecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same where another copy can be asked instead.
+/// The connect timeout when another copy is available.
 const CONNECT_OR_ELSE: Duration = Duration::from_millis(50);
-/// What comes with the first bytes of an answer.
+/// The largest read that arrives with the first bytes of its reply.
 const SHORT: u64 = 16 << 10;
 /// The longest wait for the rest of a frame while another server may answer as well.
 const FRAME_REST: Duration = Duration::from_millis(8);
 
-/// The requests of one read that are not answered.
+/// The outstanding requests of one read.
 #[derive(Debug)]
 pub(crate) struct Asking<'a> {
     client: &'a ChunkClient,
@@ -47,7 +47,7 @@ pub(crate) struct Asking<'a> {
 #[derive(Debug)]
 struct Pending {
     ask: Ask,
-    /// The server reads and checks every block of it.
+    /// Whether the server verifies every block.
     verify: bool,
     server: Arc<ServerConnections>,
     stream: FrameStream,
@@ -57,17 +57,18 @@ struct Pending {
     entered: Entered,
     reply: Option<pb::ReadChunkReply>,
     payload: Option<Buffer>,
-    /// So much of the payload is there.
+    /// Payload bytes received.
     filled: usize,
-    /// For how long nothing has come.
+    /// Time since data last arrived.
     silent: Duration,
 }
 
 type Answer = (pb::ReadChunkReply, Bytes);
 
 impl Pending {
-    /// Takes in what comes; `None` if that is not everything. Waits at most `wait` for each part. With `all` it goes on while
-    /// they come, else only while the kernel need not be asked for them: it would not call them readable again.
+    /// Receives available data, waiting at most `wait` per step. Returns `None` if the reply is incomplete. With `all`
+    /// it continues while data arrives; otherwise only while data is buffered in user space, which polling would not
+    /// report.
     fn receive(
         &mut self,
         wait: Duration,
@@ -108,13 +109,13 @@ impl Pending {
 }
 
 impl<'a> Asking<'a> {
-    /// Nobody is asked yet.
+    /// Creates a read without requests.
     pub(crate) fn new(client: &'a ChunkClient, timeout: Duration) -> Self {
         Self { client, timeout, under_way: Vec::new() }
     }
 
-    /// Asks one of the source's servers for up to 1 MiB of a chunk. An answer comes back only if its copy is on this machine, or if it could not be
-    /// asked.
+    /// Requests up to 1 MiB of a chunk from one of the source's servers. Returns a result only for a short-circuit read
+    /// or a failure to send.
     pub(crate) fn ask(&mut self, source: &Source, ask: Ask) -> Option<PartAnswer> {
         let local = self.client.read_locally(source, ask);
         if local.is_some() {
@@ -123,8 +124,8 @@ impl<'a> Asking<'a> {
         self.send(source, ask, false, true).err().map(PartAnswer::Fault)
     }
 
-    /// Waits until a server has answered, but for `wait` and for [`POLL_INTERVAL`] at most; says at which place of the source it is. What it has sent
-    /// is verified block by block, and a server that sent what does not match is asked to look at its copy.
+    /// Waits for a reply, at most `wait` and [`POLL_INTERVAL`], and returns it with the server's position in the
+    /// source. Data is verified block by block; on a mismatch the server is asked to verify its copy.
     pub(crate) fn listen(&mut self, source: &Source, wait: Option<Duration>) -> Option<(usize, PartAnswer)> {
         let wait = wait.map_or(POLL_INTERVAL, |wait| wait.min(POLL_INTERVAL));
         let (at, answer) = self.hear(wait).or_else(|| {
@@ -168,7 +169,8 @@ impl<'a> Asking<'a> {
                             %chunk, server = %placement.server, blocks = ?damaged,
                             "bytes do not match their checksums; the server is asked to look at its copy"
                         );
-                        // Read and verified there: what it says now counts, and what is damaged it reports itself.
+                        // Retry with server-side verification. That reply is final, and the server reports any damage
+                        // itself.
                         self.send(source, ask, true, true)
                     }
                     _ => return Some((ask.place, answer)),
@@ -178,7 +180,7 @@ impl<'a> Asking<'a> {
         again.err().map(|cause| (ask.place, PartAnswer::Fault(cause)))
     }
 
-    /// The first that has answered, by its place here.
+    /// Returns the first complete reply and its index in `under_way`.
     fn hear(&mut self, wait: Duration) -> Option<(usize, Result<Answer, CallError>)> {
         if let [one] = &mut self.under_way[..] {
             match one.ask.length {
@@ -193,7 +195,7 @@ impl<'a> Asking<'a> {
         if ready.is_empty() {
             self.under_way.iter_mut().for_each(|pending| pending.silent += wait);
         }
-        // A part from each in turn: one that sends slowly does not keep the others from being heard.
+        // Read from each in turn, so that a slow sender does not delay the others.
         ready.into_iter().find_map(|at| {
             let pending = self.under_way.get_mut(at)?;
             let answer = pending.receive(FRAME_REST, false, &self.client.buffers).transpose()?;
@@ -201,7 +203,7 @@ impl<'a> Asking<'a> {
         })
     }
 
-    /// Sends a request, on a connection that was idle if there is one and `may_be_idle`.
+    /// Sends a request, reusing an idle connection if `may_be_idle`.
     fn send(&mut self, source: &Source, ask: Ask, verify: bool, may_be_idle: bool) -> Result<(), ChunkCause> {
         let placement = source.servers.get(ask.place).ok_or(ChunkCause::NoCopy)?;
         let request = messages::read_chunk(source, ask, verify);
@@ -224,7 +226,7 @@ impl<'a> Asking<'a> {
         };
         let (stream, request) = sent.map_err(|error| {
             self.client.door.leave(entered, Outcome::of_error(&error));
-            // Once for an outage, not for each retry.
+            // Log once per outage, not for each retry.
             if !self.client.pace().avoids(placement.server) {
                 tracing::warn!(address = placement.address, %error, "a chunkserver could not be asked for a read");
             }

@@ -1,4 +1,4 @@
-//! Pieces of files that were read ahead, until the program (or the kernel for it) has taken them. Bounded in bytes.
+//! Caches read-ahead pieces until the program or the kernel has consumed them. The size is bounded in bytes.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -12,8 +12,8 @@ use crate::file::buffer::PIECE_SIZE;
 use crate::interrupt::{self, POLL_INTERVAL};
 use crate::{Result, lock};
 
-/// Which piece: of which file, the how manieth MiB, and of which state of the file. A write or a foreign change begins
-/// a new state, and what was read of the old one is not found any more.
+/// Identifies a piece by file, MiB index and file state. A local write or another client's change starts a new state,
+/// which hides older pieces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct PieceKey {
     pub(crate) inode: InodeId,
@@ -25,9 +25,9 @@ pub(crate) struct PieceKey {
 struct Inner {
     /// `None` while it is being read.
     pieces: HashMap<PieceKey, Option<Bytes>>,
-    /// In the order of their coming; may name pieces that are gone.
+    /// Insertion order; may name pieces that are gone.
     order: VecDeque<PieceKey>,
-    /// Pieces that are being read and that somebody waits for. The others wake nobody.
+    /// Pieces being read that a reader waits for. The others need no wake-up.
     awaited: HashSet<PieceKey>,
     /// Claimed pieces whose fetch has not started. A reader that takes one over removes it.
     queued: HashSet<PieceKey>,
@@ -45,7 +45,7 @@ pub(crate) struct DataCache {
     loaded: Signal,
 }
 
-/// The duty to read one piece. If it goes without a result, waiting readers read for themselves.
+/// The claim to fetch one piece. If it is dropped without a result, waiting readers fetch the data themselves.
 #[derive(Debug)]
 pub(crate) struct Loading {
     cache: Arc<DataCache>,
@@ -61,7 +61,7 @@ impl DataCache {
         })
     }
 
-    /// Claims a piece that is not there; `None` if it is, or is being read, or there is no room for it.
+    /// Claims a missing piece. Returns `None` if it is cached or being read, or the cache is full.
     pub(crate) fn claim(self: &Arc<Self>, key: PieceKey) -> Option<Loading> {
         let mut inner = lock(&self.inner);
         if inner.pieces.contains_key(&key) || !inner.make_room(self.pieces_max) {
@@ -97,18 +97,18 @@ impl DataCache {
         }
     }
 
-    /// A piece took so long to fetch.
+    /// Records the duration of a fetch.
     pub(crate) fn note_fetch(&self, took: Duration) {
         let mut inner = lock(&self.inner);
         inner.fetch_time = (inner.fetch_time * 7 + took) / 8;
     }
 
-    /// How long pieces have taken lately.
+    /// Returns the average recent fetch time.
     pub(crate) fn fetch_time(&self) -> Duration {
         lock(&self.inner).fetch_time
     }
 
-    /// The piece has been read to its end: the kernel has it now.
+    /// Drops a fully read piece, which the kernel now caches.
     pub(crate) fn taken(&self, key: PieceKey) {
         lock(&self.inner).remove(key);
     }
@@ -147,7 +147,7 @@ impl Loading {
         inner.queued.remove(&self.key)
     }
 
-    /// The piece is here.
+    /// Stores the fetched piece.
     pub(crate) fn complete(self, data: Bytes) {
         if let Some(slot) = lock(&self.cache.inner).pieces.get_mut(&self.key) {
             *slot = Some(data);

@@ -1,5 +1,5 @@
-//! The client's door: every request to masters and chunkservers goes out through it, and its answer comes back. Each try
-//! counts for itself: what a program asked for once may have been sent several times.
+//! RPC metrics for all of the client's requests to masters and chunkservers. Each attempt is counted separately, so one
+//! operation may count several times.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::Mux;
 
-/// A door with a clock.
+/// RPC metrics with a clock.
 #[derive(Debug)]
 pub(crate) struct TimedDoor {
     door: Door,
@@ -17,12 +17,12 @@ pub(crate) struct TimedDoor {
 }
 
 impl TimedDoor {
-    /// Nothing has passed yet.
+    /// Creates empty metrics.
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self { door: Door::default(), clock })
     }
 
-    /// Lets a request of this kind pass: `exchange` sends it, and waits for its answer.
+    /// Measures a request of this kind; `exchange` sends it and waits for the reply.
     pub(crate) fn pass<R: Rpc, T>(
         &self,
         exchange: impl FnOnce() -> Result<T, CallError>,
@@ -33,12 +33,12 @@ impl TimedDoor {
         answer
     }
 
-    /// A request of this kind goes out; [`TimedDoor::leave`] is to be told what became of it.
+    /// Records the start of a request. Pass its outcome to [`TimedDoor::leave`].
     pub(crate) fn enter<R: Rpc>(&self) -> Entered {
         self.door.enter(R::KIND, self.clock.monotonic())
     }
 
-    /// It is answered, or nobody waits for the answer any more.
+    /// Records that a request was answered or abandoned.
     pub(crate) fn leave(&self, entered: Entered, outcome: Outcome) {
         self.door.leave(entered, outcome, self.clock.monotonic());
     }
@@ -57,12 +57,12 @@ impl TimedDoor {
         });
     }
 
-    /// Where the content of chunks is counted.
+    /// Returns the counters of chunk data transferred.
     pub(crate) fn moved(&self) -> &Moved {
         self.door.moved()
     }
 
-    /// What has passed so far.
+    /// Returns the current metrics.
     pub(crate) fn snapshot(&self) -> Snapshot {
         self.door.snapshot()
     }

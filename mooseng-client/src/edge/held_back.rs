@@ -1,4 +1,5 @@
-//! Saves the content of new files that were closed before the masters had it: many files with one request, in the background.
+//! Writes back new files that were closed before their content reached the masters, in the background and many files
+//! per request.
 
 use std::io;
 use std::sync::{Arc, Mutex, Weak};
@@ -16,19 +17,19 @@ use crate::file::{At, Event, InlineJob};
 use crate::session::HeldFiles;
 use crate::{Result, interrupt, lock};
 
-/// Threads that save files at the same time.
+/// Number of threads that save files concurrently.
 const SAVERS: usize = 8;
-/// Files that wait for one of them. One more is saved by whoever finds no room.
+/// Queue length for those threads. When the queue is full, the submitter saves the file itself.
 const SAVES_QUEUED: usize = 256;
-/// How long a change waits for the files that were closed before it. Where servers do not answer it goes on without them.
+/// How long a change waits for files closed before it. If servers do not reply, it proceeds without them.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// What one request takes: the masters' log has a bound for its entries.
+/// Files per request; the masters limit the size of a log entry.
 const FILES_MAX: usize = mooseng_protocol::limits::BATCH_MAX / 2;
 
-/// Says something to the masters.
+/// Sends an acknowledgement to the masters.
 type Confirm = Box<dyn FnOnce() + Send>;
 
-/// The files that are held back, and who saves them.
+/// Closed files awaiting write-back, and the threads that save them.
 pub(crate) struct HeldBack {
     shared: Arc<Shared>,
     threads: Threads,
@@ -37,11 +38,11 @@ pub(crate) struct HeldBack {
 
 struct Shared {
     state: Mutex<State>,
-    /// Held while something is said, so that nothing overtakes it.
+    /// Held while acknowledgements are sent, to keep them in order.
     saying: Mutex<()>,
-    /// For the thread that waits until something is due.
+    /// Wakes the thread that waits for files to become due.
     due: Signal,
-    /// For changes that wait for files.
+    /// Wakes changes that wait for files to be saved.
     settled: Signal,
     clock: Arc<dyn Clock>,
 }
@@ -57,33 +58,33 @@ impl std::fmt::Debug for HeldBack {
     }
 }
 
-/// The content of a small file on its way into the metadata, with the attributes that programs see.
+/// A pending inline write of a small file, with the attributes that programs see.
 #[derive(Debug)]
 pub(crate) struct SmallFile {
     pub(super) inode: InodeId,
     pub(super) job: InlineJob,
-    /// As programs see it.
+    /// The attributes that programs see.
     pub(super) seen: Attr,
-    /// Further attributes that the masters do not know.
+    /// Further attribute changes not yet sent to the masters.
     pub(super) change: Option<SetAttr>,
 }
 
 impl SmallFile {
-    /// What the masters are to be told beside the content. The time of the write is that of its last change.
+    /// Returns the attribute changes to send with the content. The write is dated with the file's last change.
     pub(super) fn attributes(&self) -> Option<SetAttr> {
         let mtime = Some(SetTime::At(self.seen.mtime)).filter(|_| self.seen.mtime != self.made());
         let change = SetAttr { mtime, ..self.change.unwrap_or_default() };
         (change != SetAttr::default()).then_some(change)
     }
 
-    /// When it was changed last.
+    /// Returns the time of the last change.
     pub(super) fn made(&self) -> TimeNs {
         self.seen.ctime
     }
 }
 
 impl HeldBack {
-    /// Without the thread. What is closed waits for others for at most `delay`.
+    /// Creates the queue without its thread. A closed file waits at most `delay` to be batched with others.
     pub(crate) fn new(delay: Duration, clock: Arc<dyn Clock>) -> io::Result<Self> {
         let state = Mutex::new(State { files: HeldFiles::new(delay), closed: false });
         let savers = Workers::start("save", SAVERS, SAVES_QUEUED)?;
@@ -124,11 +125,12 @@ impl HeldBack {
         self.shared.say_confirmed();
     }
 
-    /// A file is closed that needs `bytes` on chunkservers; `false` if its close has to wait for its content, because it is not delegated say.
+    /// Queues a closed file that needs `bytes` on chunkservers. Returns `false` if the close must wait for write-back,
+    /// for example because the file is not delegated.
     fn hold(&self, inode: InodeId, bytes: u64, is_delegated: impl FnOnce() -> bool) -> bool {
         let mut state = lock(&self.shared.state);
         let before = state.files.due();
-        // Asked under the lock: whoever takes the delegation back finds the file here after that.
+        // Checked under the lock, so that a later recall of the delegation finds the file here.
         let may = !state.closed && is_delegated();
         let is_held = may && state.files.hold_sized(inode, bytes, self.shared.clock.monotonic());
         let is_sooner = state.files.due() != before;
@@ -139,17 +141,17 @@ impl HeldBack {
         is_held
     }
 
-    /// Whether the content of this file is held back.
+    /// Whether this file awaits write-back.
     pub(crate) fn holds(&self, inode: InodeId) -> bool {
         lock(&self.shared.state).files.holds(inode)
     }
 
-    /// All that are held back.
+    /// Returns all files awaiting write-back.
     pub(crate) fn list(&self) -> Vec<InodeId> {
         lock(&self.shared.state).files.iter().collect()
     }
 
-    /// Says it when nothing is held back of these files.
+    /// Runs `say` once none of these files awaits write-back.
     pub(crate) fn confirm(&self, number: (u64, u64), inodes: impl Iterator<Item = InodeId>, say: Confirm) {
         if lock(&self.shared.state).files.confirm(number, inodes, say) {
             self.shared.due.notify_all();
@@ -157,7 +159,7 @@ impl HeldBack {
         self.shared.say_confirmed();
     }
 
-    /// Holds nothing back from here on, and waits for what is on its way.
+    /// Stops accepting files and waits for write-back in progress.
     pub(crate) fn close(&self) {
         self.shared.close();
         self.threads.join();
@@ -177,7 +179,7 @@ impl Shared {
         self.due.notify_all();
     }
 
-    /// Waits until something is due. `None` at the end, when nothing is left.
+    /// Waits until files are due. Returns `None` once the queue is closed and empty.
     fn next(&self) -> Option<Vec<InodeId>> {
         let mut state = lock(&self.state);
         loop {
@@ -190,7 +192,7 @@ impl Shared {
                 return None;
             }
             let wait = state.files.due().map_or(Duration::MAX, |due| due.saturating_sub(now));
-            // A bound for the sake of clocks that do not run.
+            // The wait is bounded in case the clock does not advance.
             let waited = self.due.wait_timeout(state, wait.min(Duration::from_secs(1)));
             state = waited.unwrap_or_else(std::sync::PoisonError::into_inner).0;
         }
@@ -219,7 +221,7 @@ fn work(shared: &Arc<Shared>, client: &Weak<Client>) {
     }
 }
 
-/// Hands out what is due: small files together, for which masters alone are needed (`true`), and each of the others by itself.
+/// Distributes due files: small files in batches, which need only the masters (`true`), and the others singly.
 fn sort_out(
     client: &Client,
     shared: &Shared,
@@ -247,12 +249,12 @@ fn submit(client: &Arc<Client>, shared: &Arc<Shared>, files: Vec<Arc<Inode>>) {
     }
 }
 
-/// Has the masters take in what programs have written into these files.
+/// Writes back these files and commits them to the masters.
 fn save(client: &Arc<Client>, shared: &Shared, files: &[Arc<Inode>]) {
     interrupt::masked(|| client.save_small(files));
     let mut saved = Vec::with_capacity(files.len());
     for inode in files {
-        // What does not fit into the metadata, and what came in between.
+        // Flush data that is too large to store inline or was written in the meantime.
         let flushed = client.flush_with(inode, false, Patience::Slice);
         if flushed.is_err() && !inode.enter(client).file.is_clean() {
             lock(&shared.state).files.stall(inode.id);
@@ -277,7 +279,7 @@ impl Client {
         }
     }
 
-    /// Something is about to be taken away or moved: what was closed before has to be safe first, but for this file.
+    /// Saves all files closed so far, except `but`. Called before a removal or rename.
     pub(crate) fn settle_closed(self: &Arc<Self>, but: Option<InodeId>) {
         let shared = &self.held_back.shared;
         let (earlier, due) = {
@@ -288,7 +290,7 @@ impl Client {
             (earlier, due)
         };
         sort_out(self, shared, due, |files, needs_masters_alone| match needs_masters_alone {
-            // So does the change.
+            // The change itself also needs only the masters.
             true => save(self, shared, &files),
             false => submit(self, shared, files),
         });
@@ -307,7 +309,7 @@ impl Client {
         }
     }
 
-    /// Holds back what was written into a new file that is being closed. `false`: the close has to wait for it.
+    /// Defers write-back of a new file that is being closed. Returns `false` if the close must wait for it.
     pub(crate) fn hold_back(&self, inode: &Inode) -> bool {
         let bytes = {
             let core = inode.enter(self);
@@ -328,7 +330,7 @@ impl Client {
         self.beliefs.enter().is_delegated(inode, now)
     }
 
-    /// Saves the contents of small new files with as few requests as possible. What is left to do a flush does.
+    /// Saves small new files with as few requests as possible. A flush handles the remainder.
     fn save_small(&self, files: &[Arc<Inode>]) {
         let begun = self.beliefs.ask();
         let mut waiting: Vec<(&Arc<Inode>, SmallFile)> =
@@ -339,7 +341,7 @@ impl Client {
                 Ok(answers) => answers,
                 Err(error) => waiting.iter().map(|_| Err(error.clone())).collect(),
             };
-            // Those behind the first that was refused have yet to be done.
+            // Files after the first refused one stay in `waiting` for the next request.
             for ((inode, file), answer) in waiting.drain(..answers.len()).zip(answers) {
                 if let Ok(attr) = &answer {
                     self.beliefs.saved(*attr, begun);
@@ -362,7 +364,7 @@ impl Client {
             core.new.end(answer.is_ok());
         }
         let at = At { now: self.clock.monotonic(), asked, told: self.next_stamp() };
-        // What is lost is kept for programs that open the file.
+        // A data loss is recorded for programs that open the file later.
         drop(core.file.happened(Event::WroteInline(file.job, answer), at));
         drop(core);
         inode.wake();
@@ -370,7 +372,7 @@ impl Client {
 }
 
 impl SmallFile {
-    /// The changes that a request makes for it.
+    /// Returns this file's entries of a batch request.
     pub(super) fn changes(&self, meta: pb::RequestMeta) -> impl Iterator<Item = pb::BatchChange> {
         use pb::batch_change::Change;
         let late = |change, content_version| pb::BatchChange {
@@ -382,7 +384,7 @@ impl SmallFile {
         let write = Change::WriteInline(super::messages::write_inline(meta, self.inode, &self.job));
         let set =
             self.attributes().map(|set| Change::SetAttr(pb::SetAttrRequest::new(meta, self.inode, set)));
-        // Nobody else has written into it.
+        // The expected content version ensures that no other client has written to the file.
         [late(write, Some(self.seen.content_version))].into_iter().chain(set.map(|set| late(set, None)))
     }
 }

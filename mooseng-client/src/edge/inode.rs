@@ -1,4 +1,5 @@
-//! A file known here: its core under one lock, never held across a request, and what the lock's holders share beside it.
+//! The in-memory inode: a core under one lock, which is never held across a request, and state shared outside that
+//! lock.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,31 +16,31 @@ use crate::file::{File, Occasion, Pages, Told};
 use crate::fs::{NewFile, Rescue};
 use crate::{Result, lock};
 
-/// A file known here.
+/// The client's in-memory state of one file.
 #[derive(Debug)]
 pub(crate) struct Inode {
     pub(crate) id: InodeId,
     core: Mutex<Core>,
-    /// Something of the file has changed that others may wait for.
+    /// Signalled on changes to the file that other threads may wait for.
     changed: Signal,
-    /// The file may have capabilities, which the next write takes away.
+    /// The file may have capabilities, which the next write removes.
     pub(crate) may_be_capable: AtomicBool,
 }
 
-/// What the lock guards.
+/// The state protected by the lock.
 #[derive(Debug)]
 pub(crate) struct Core {
     pub(crate) file: File,
-    /// Attributes that go to the masters with the content.
+    /// Attributes to send to the masters with the content.
     pub(crate) new: NewFile,
-    /// For the bytes that the file buffers.
+    /// Budget reserved for the bytes that the file buffers.
     permit: Permit,
     pub(crate) last_used: Duration,
-    /// The write-back queue will look at the file.
+    /// Whether the file is in the write-back queue.
     pub(crate) is_scheduled: bool,
 }
 
-/// The core, entered. When it is left, the room that the file does not need any more is given back, and losses are logged.
+/// A guard for the locked core. Dropping it releases unused buffer budget and logs data losses.
 #[derive(Debug)]
 pub(crate) struct Entered<'a> {
     guard: Option<MutexGuard<'a, Core>>,
@@ -60,19 +61,19 @@ impl Inode {
         })
     }
 
-    /// Enters the core. What a lost session took is lost from here on.
+    /// Locks the core and applies the effects of a lost session.
     pub(crate) fn enter<'a>(&'a self, client: &'a Client) -> Entered<'a> {
         let mut entered = Entered { guard: Some(lock(&self.core)), inode: self, client };
         entered.follow_session();
         entered
     }
 
-    /// Something else than the file's core has changed that others may wait for.
+    /// Wakes waiters after a change outside the file's core.
     pub(crate) fn wake(&self) {
         self.changed.notify_all();
     }
 
-    /// Wakes those who wait, if there is something for them.
+    /// Wakes waiters if the file has an event for them.
     fn tell_news(&self, core: &mut Core) {
         if core.file.take_news() {
             self.changed.notify_all();
@@ -81,17 +82,17 @@ impl Inode {
 }
 
 impl Core {
-    /// Attributes as programs here are to see them; `None` if none are known.
+    /// Returns the attributes as local programs see them, or `None` if unknown.
     pub(crate) fn seen(&self) -> Option<Attr> {
         Some(self.new.seen(self.file.seen()?))
     }
 
-    /// Whether nothing is lost if the file is forgotten.
+    /// Whether the file can be evicted without losing anything.
     pub(crate) fn may_be_forgotten(&self) -> bool {
         self.file.may_be_forgotten() && self.new.is_told()
     }
 
-    /// Takes over room for bytes that the file is about to buffer.
+    /// Adds budget for bytes that the file is about to buffer.
     pub(crate) fn give_room(&mut self, permit: Permit) {
         self.permit.merge(permit);
     }
@@ -125,7 +126,7 @@ impl Entered<'_> {
         self.file.session_lost(lost);
     }
 
-    /// Lets others at the core until it has changed, at most for `time`.
+    /// Releases the lock until the core changes, for at most `time`.
     pub(crate) fn wait(&mut self, time: Duration) {
         let Some(mut guard) = self.guard.take() else { return };
         guard.leave(self.client);
@@ -159,15 +160,15 @@ impl Drop for Entered<'_> {
     }
 }
 
-/// An open file. Given back by [`Client::release`](crate::Client::release).
+/// An open file. Closed by [`Client::release`](crate::Client::release).
 #[derive(Debug)]
 pub struct OpenFile {
     pub(crate) inode: Arc<Inode>,
     pub(crate) read_ahead: Mutex<ReadAhead>,
     told: Mutex<Told>,
-    /// The attributes as of the open, and what pages of the file the kernel may have. `None` for a file that was just made.
+    /// The attributes at open time, and which pages of the file the kernel may have. `None` for a newly created file.
     as_opened: Option<(Attr, Pages)>,
-    /// Something was written through it that no flush or sync of it has answered for.
+    /// Whether this handle has writes that no flush or sync of it has covered.
     wrote: AtomicBool,
 }
 
@@ -177,28 +178,28 @@ impl OpenFile {
         Arc::new(Self { inode, read_ahead: Mutex::default(), told, as_opened, wrote })
     }
 
-    /// The file that is open.
+    /// Returns the file's inode number.
     #[must_use]
     pub fn inode(&self) -> InodeId {
         self.inode.id
     }
 
-    /// The attributes as of the open, and what pages the kernel may have; `None` if the file was just made.
+    /// Returns the attributes at open time and which pages the kernel may have; `None` for a newly created file.
     pub(crate) fn as_opened(&self) -> Option<(Attr, Pages)> {
         self.as_opened
     }
 
-    /// Something is being written through this handle.
+    /// Records a write through this handle.
     pub(crate) fn writes(&self) {
         self.wrote.store(true, Ordering::Relaxed);
     }
 
-    /// Whether this handle has to answer for something it wrote. It has not from here on.
+    /// Returns and clears the flag for writes that no flush or sync has covered.
     pub(crate) fn take_wrote(&self) -> bool {
         self.wrote.swap(false, Ordering::Relaxed)
     }
 
-    /// Tells an error of writing in the background.
+    /// Reports a write-back error to this handle.
     pub(crate) fn tell(&self, core: &mut Core, occasion: Occasion) -> Result<()> {
         core.file.tell(&mut lock(&self.told), occasion)
     }

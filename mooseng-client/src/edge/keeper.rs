@@ -1,4 +1,4 @@
-//! Keeps the session and its read leases alive, hears who leads, and gives back write leases that nobody uses.
+//! The keep-alive thread: renews the session and its read leases, tracks the leader, and releases idle write leases.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
@@ -23,39 +23,41 @@ use crate::client::Client;
 use crate::lock;
 use crate::session::MetaCache;
 
-/// Events that wait for the thread.
+/// Capacity of the thread's event queue.
 const EVENTS_MAX: usize = 4096;
-/// Closed files are told to the masters this often, or when many have gathered.
+/// Interval for reporting closed files to the masters; a large backlog is sent sooner.
 const TELL_CLOSED_EVERY: Duration = Duration::from_millis(200);
-/// How soon a leader that cannot serve yet is told again; each time after twice as long. Changes of other clients wait for this.
+/// First retry delay for a leader that cannot serve yet; it doubles on each retry. Other clients' changes wait for
+/// this.
 const TELL_AGAIN: Duration = Duration::from_millis(5);
-/// How often idle leases are looked for and lost connections are made again.
+/// Interval for releasing idle leases and restoring lost connections.
 const TICK: Duration = Duration::from_secs(1);
-/// How soon a control connection that was lost, or not made, is tried again: until then a master that has just been
-/// started again can announce nothing to this client, and cannot be asked.
+/// Retry delay for a lost or failed control connection. Until then, a restarted master can neither notify this client
+/// nor be queried.
 const RECONNECT: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the leader has to answer. While this thread waits for a frozen one it reconnects to nobody else.
+/// Timeout for the leader's reply. While this thread waits for a frozen leader, it reconnects to no other master.
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
-/// How often a call that is not answered looks whether the leader has changed.
+/// How often a pending call checks whether the leader has changed.
 const SLICE: Duration = Duration::from_millis(50);
-/// The longest that the masters are kept waiting for the kernel to forget an epoch: after a change of leader, all other clients wait too.
+/// Longest time the masters wait for the kernel to invalidate an epoch. After a leader change, all other clients wait
+/// too.
 const FORGETTING_MAX: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 enum Event {
     LeaderChanged,
-    /// To this address; `None` if it was not reached.
+    /// A connection attempt to this address has finished; `None` if it failed.
     Connected(String, Option<Arc<Mux>>),
     ConnectionEnded,
     Stop,
 }
 
-/// Where events are told.
+/// The sending end of the event queue.
 #[derive(Debug, Clone)]
 pub(crate) struct Events(SyncSender<Event>);
 
-/// Where the session's thread gets them.
+/// The receiving end, read by the keep-alive thread.
 pub(crate) struct EventReceiver(Receiver<Event>);
 
 impl Events {
@@ -64,30 +66,30 @@ impl Events {
         (Self(sender), EventReceiver(receiver))
     }
 
-    /// Ends the thread.
+    /// Stops the thread.
     pub(crate) fn stop(&self) {
-        // An error means that it has ended already.
+        // An error means that the thread has already ended.
         drop(self.0.send(Event::Stop));
     }
 
-    /// For what nobody finds out later. Fails only if the thread has ended.
+    /// Sends an event that must not be dropped. Fails only if the thread has ended.
     fn must_push(&self, event: Event) {
         drop(self.0.send(event));
     }
 
     fn push(&self, event: Event) {
-        // With a full queue: what these tell is looked at every tick anyway.
+        // A full queue may drop these events: every tick checks the same conditions.
         drop(self.0.try_send(event));
     }
 }
 
-/// The connections on which the masters may push; to all of them, because the next leader is one of them.
+/// A connection for pushes from a master. The client keeps one to each master, because any may become leader.
 struct Control {
     address: String,
     mux: Option<Arc<Mux>>,
-    /// Another thread is connecting: a machine that is off costs it the time-out, and nobody else.
+    /// Another thread is connecting, so a host that is down delays only that thread.
     connecting: bool,
-    /// One that was not reached is left alone until then.
+    /// An unreachable master is not retried before this time.
     retry_at: Duration,
 }
 
@@ -95,21 +97,21 @@ struct Keeper<'a> {
     masters: &'a Arc<MasterClient>,
     events: &'a Events,
     controls: Vec<Control>,
-    /// Under which leader (by term), session and epoch of read leases the open files were told.
+    /// The leader term, session and read-lease epoch for which the open files were reported.
     told: Option<(u64, SessionId, u64)>,
-    /// How often the session had been renewed by then.
+    /// The session's renewal count at that time.
     renewals: u64,
-    /// When the leader last heard that the session lives; `None`: it is to hear it now.
+    /// When the leader last received a keep-alive; `None` if one is due now.
     last_alive: Option<Duration>,
-    /// The leader could not serve yet, and hears it again after this time.
+    /// Delay before retrying a leader that could not serve yet.
     again: Option<Duration>,
-    /// The epoch of the read leases under which the open files were looked at.
+    /// The read-lease epoch in which the open files were last revalidated.
     looked_under: u64,
-    /// That look did not reach all of them, and is to be repeated.
+    /// That revalidation was incomplete and must be repeated.
     look_failed: Arc<AtomicBool>,
 }
 
-/// The thread's body; ends when it is told to, or when the client is gone.
+/// The thread's body; returns on a stop event or when the client is dropped.
 pub(crate) fn run(
     client: &Weak<Client>,
     masters: &Arc<MasterClient>,
@@ -166,7 +168,8 @@ impl Keeper<'_> {
         }
     }
 
-    /// Under a new epoch the masters have given no read lease on the open files, and nobody has said what became of them since the last one.
+    /// Revalidates the open files in a new epoch, in which they have no read leases and may have changed without
+    /// notice.
     fn look_at_open_files(&mut self, client: &Arc<Client>) {
         let epoch = client.beliefs.enter().epoch();
         if !client.beliefs.are_leased()
@@ -189,7 +192,7 @@ impl Keeper<'_> {
         }
     }
 
-    /// Keeps connections to all masters, and to whoever leads.
+    /// Maintains connections to all masters, including the leader.
     fn keep_connected(&mut self, client: &Client, leader: &Arc<str>, now: Duration) {
         let masters = self.masters.watch().masters();
         self.controls.retain(|control| {
@@ -207,7 +210,7 @@ impl Keeper<'_> {
 
     /// Adds the open files and the delegations to a keep-alive.
     fn list_files(&self, client: &Client, request: &mut pb::ResumeSessionRequest) {
-        // A new epoch confirms that everything of the last one is forgotten.
+        // A new epoch confirms that everything cached in the previous one is invalidated.
         client.beliefs.await_pass(client.beliefs.pass_needed(), FORGETTING_MAX);
         let open = client.list_open();
         request.open_inodes = open.inodes.iter().map(|inode| inode.raw()).collect();
@@ -216,7 +219,8 @@ impl Keeper<'_> {
         request.delegated = held_back.map(InodeId::raw).collect();
     }
 
-    /// Tells the leader what it has to hear now. Returns whether it has to hear more at once: read leases were over, and can be had anew.
+    /// Sends a keep-alive if one is due. Returns whether another must follow at once, because the read leases expired
+    /// and can be reacquired.
     fn keep_alive(&mut self, client: &Client, now: Duration) -> bool {
         let again = self.again.take();
         let (renewals, session) = (self.masters.renewals(), self.masters.session());
@@ -227,11 +231,12 @@ impl Keeper<'_> {
         self.keep_connected(client, &leader, now);
         let reads = client.opens().is_any_open();
         if reads || !client.held_back.list().is_empty() || self.masters.teller().untold().is_some() {
-            // Others wait for this kernel, and for what is held back, only as long as the masters hear of this client.
+            // Other clients wait for this kernel's cache and for pending write-back only while the masters receive
+            // keep-alives.
             client.beliefs.enter().need_leases();
         }
         let read_epoch = client.beliefs.enter().epoch();
-        // A new leader knows nothing of it; and who gives up read leases says which files are open.
+        // A new leader does not know the open files, and a client that gives up its read leases must list them again.
         let now_told = Some((term, session.id, read_epoch));
         let list = self.told != now_told || !client.opens().list_holds();
         let is_due = self.last_alive.is_none_or(|last| now.saturating_sub(last) >= session.timeout / 3);
@@ -249,7 +254,7 @@ impl Keeper<'_> {
             self.list_files(client, &mut request);
         }
         let sent = client.beliefs.now();
-        // Whoever is believed to lead is asked first; if it is gone, another one may lead.
+        // The presumed leader is tried first; if it is down, another master may lead.
         self.controls.sort_by_key(|control| *control.address != *leader);
         for control in &self.controls {
             let Some(mux) = control.mux.as_ref().filter(|mux| !mux.is_closed()) else { continue };
@@ -259,10 +264,10 @@ impl Keeper<'_> {
                     self.masters.watch().told_masters(&reply.masters);
                     self.masters.watch().claimed_under(term, &control.address);
                     let (leader, term) = self.masters.leader();
-                    // If the leader has changed meanwhile, that one is told next.
+                    // If the leader has changed meanwhile, the next round reports to the new one.
                     self.told = (*leader == *control.address).then_some((term, session.id, read_epoch));
                     let counts_for = reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into()));
-                    // Before the read leases are extended: they are the reservation's term.
+                    // Set the reservation before extending the read leases, which determine how long it is valid.
                     client.held_back.set_reserved(reply.write_back_bytes);
                     let stamp = client.next_stamp();
                     let is_over = client.beliefs.enter().renewed(read_epoch, sent, counts_for, stamp);
@@ -277,12 +282,12 @@ impl Keeper<'_> {
                     self.again = Some(TELL_AGAIN);
                     return false;
                 }
-                // What another than the leader says of the leader may be old.
+                // A leader hint from any master but the presumed leader may be stale.
                 Err(CallError::NotLeader { leader: Some(address) }) if leads => {
                     self.masters.watch().hinted(term, &address, now);
                     return false;
                 }
-                // It leads, and cannot serve yet.
+                // The master leads but cannot serve yet.
                 Err(CallError::Unavailable { .. }) => {
                     self.again = Some(again.map_or(TELL_AGAIN, |again| TELL_CLOSED_EVERY.min(2 * again)));
                     return false;
@@ -297,7 +302,7 @@ impl Keeper<'_> {
     }
 }
 
-/// Asks, and waits for the answer as long as `keep_waiting` says so.
+/// Sends the request and waits for the reply while `keep_waiting` returns true.
 fn call(
     door: &Arc<TimedDoor>,
     mux: &Arc<Mux>,
@@ -306,7 +311,7 @@ fn call(
 ) -> std::result::Result<pb::ResumeSessionReply, CallError> {
     let (sender, receiver) = sync_channel(1);
     door.start(mux, request, move |reply| {
-        // Nobody waits any more.
+        // An error means that the caller has stopped waiting.
         drop(sender.try_send(reply));
     });
     for _ in 0..CALL_TIMEOUT.as_millis() / SLICE.as_millis() {
@@ -363,7 +368,8 @@ fn connect(
         pb::Forget::KIND => forget_ear.heard(body),
         pb::LeaderChanged::KIND => {
             if let Ok(push) = pb::LeaderChanged::decode(body) {
-                // At once, for those who wait for the old leader; and the thread tells the new one what is open.
+                // Wake callers waiting for the old leader at once; the thread then reports the open files to the new
+                // one.
                 watch.claimed(&push.leader_address);
                 events.push(Event::LeaderChanged);
             }
@@ -389,11 +395,11 @@ fn connect(
     }
 }
 
-/// Commits what came through mappings a moment ago.
+/// Commits data recently written through memory mappings.
 fn commit_mapped(client: &Arc<Client>, now: Duration) {
     for inode in client.take_mapped(now) {
         let for_job = Arc::clone(client);
-        // With a full queue the next look for idle files finds it.
+        // If the queue is full, the next scan for idle files finds the file.
         client.tidiers.try_submit(move || {
             if let Err(error) = for_job.flush_with(&inode, false, Patience::Slice) {
                 tracing::debug!(inode = %inode.id, %error, "failed to commit mapped pages; write-back will retry");
@@ -402,8 +408,8 @@ fn commit_mapped(client: &Arc<Client>, now: Duration) {
     }
 }
 
-/// Sends what has been unsent for a while, and gives back leases that nobody has used. Attributes of new files do not wait for their content for longer
-/// than until the next look.
+/// Flushes idle files and releases their leases. Attributes of new files wait for their content only until the next
+/// scan.
 fn give_back_idle(client: &Arc<Client>, now: Duration) {
     for inode in client.known_inodes() {
         let (idle, shows) = {
@@ -415,7 +421,7 @@ fn give_back_idle(client: &Arc<Client>, now: Duration) {
             client.write_back.submit(inode.id);
         } else if shows {
             let for_job = Arc::clone(client);
-            // With a full queue the next tick finds it.
+            // If the queue is full, the next tick finds the file.
             client.tidiers.try_submit(move || {
                 if let Err(error) = for_job.show_attributes(&inode) {
                     tracing::warn!(inode = %inode.id, %error, "attributes of a new file could not be saved");

@@ -1,10 +1,11 @@
-//! Copies on this machine are read from their files, which their server lends. Every byte is checked as if it had come over the network;
-//! what does not match was written meanwhile, or is damaged, and goes the normal way.
+//! Short-circuit reads: local copies are read through a file descriptor passed by their chunkserver. All data is
+//! checksummed as on the network path. A mismatch means a concurrent write or corruption, and the read falls back to
+//! the server.
 //!
-//! A loan counts for a moment only: a copy may be replaced by another file.
+//! A descriptor is valid only briefly, because another file may replace the copy.
 //!
-//! Nobody can give up a read of a file whose disk hangs. So only some threads read like this at a time, and none where another one has waited
-//! for long: the others ask the server, and have their ways with one that does not answer.
+//! A read from a hung disk cannot be cancelled. Concurrent short-circuit reads are therefore limited, and none starts
+//! on a server where another is overdue. Other reads go to the server, on a path that handles unresponsive servers.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,37 +21,37 @@ use mooseng_types::{BLOCK_SIZE, Part, ServerId};
 use crate::file::{Ask, PartAnswer, Source};
 use crate::lock;
 
-/// A loan counts for so long.
+/// How long a short-circuit descriptor is valid.
 const LENT_FOR: Duration = Duration::from_secs(1);
-/// A server on another machine is asked again after this time, and one that did not lend a copy.
+/// Retry delays for a remote server, and for a copy whose descriptor was refused.
 const AGAIN: Duration = Duration::from_secs(60);
 const AGAIN_FOR_COPY: Duration = Duration::from_secs(1);
-/// A single short read is not worth a loan; so many of one copy within [`LENT_FOR`] are.
+/// A single short read does not justify a descriptor; this many reads of one copy within [`LENT_FOR`] do.
 const SHORT: u64 = 128 << 10;
 const SHORT_READS: u32 = 3;
-/// Copies remembered, each with up to two open files.
+/// Maximum number of cached copies, each with up to two open files.
 const COPIES_MAX: usize = 128;
 
-/// Threads that read from files at a time: fewer than there are.
+/// Maximum number of concurrent short-circuit reads; lower than the number of threads.
 const AT_ONCE_MAX: usize = 6;
-/// A disk that takes longer for a read is left to its server.
+/// If a read takes longer than this, further reads from that disk go through its server.
 const LATE: Duration = Duration::from_millis(100);
 
-/// Which copy or part, of which server.
+/// Identifies a copy or shard on a server.
 type Key = (ServerId, Part);
 
-/// What is known of a copy.
+/// Cached state of a copy.
 #[derive(Debug, Default)]
 struct Copy {
-    /// Short reads, since then.
+    /// The number of short reads, and when counting began.
     short_reads: (u32, Duration),
     loan: Option<Arc<Loan>>,
-    /// Not asked for again before.
+    /// No descriptor is requested before this time.
     not_before: Duration,
     past_cache: PastCache,
 }
 
-/// A copy's file, and what is needed to check its bytes.
+/// A short-circuit descriptor and the data needed to verify reads from it.
 #[derive(Debug)]
 struct Loan {
     file: Arc<dyn DiskFile>,
@@ -58,12 +59,12 @@ struct Loan {
     until: Duration,
 }
 
-/// The reads that are under way: of which server's disk, and since when.
+/// Reads in progress: the server and the start time of each.
 #[derive(Debug, Default)]
 struct UnderWay(Vec<(ServerId, Duration)>);
 
 impl UnderWay {
-    /// Whether one more may begin; then it is to be ended with the same.
+    /// Registers a read if one more is allowed. The caller must end it with the same arguments.
     fn begin(&mut self, server: ServerId, now: Duration) -> bool {
         let is_late = |(other, since): &(ServerId, Duration)| *other == server && now >= *since + LATE;
         let may = self.0.len() < AT_ONCE_MAX && !self.0.iter().any(is_late);
@@ -73,7 +74,7 @@ impl UnderWay {
         may
     }
 
-    /// Whether as many read as may, and none of them is late.
+    /// Whether the concurrency limit is reached and no read is overdue.
     fn is_busy(&self, now: Duration) -> bool {
         self.0.len() >= AT_ONCE_MAX && self.0.iter().all(|(_, since)| now < *since + LATE)
     }
@@ -85,25 +86,25 @@ impl UnderWay {
     }
 }
 
-/// The copies on this machine.
+/// Short-circuit state for the copies on this machine.
 #[derive(Debug)]
 pub(super) struct LocalCopies {
     under_way: Mutex<UnderWay>,
-    /// One of them has ended.
+    /// Signalled when a read ends.
     ended: Signal,
     copies: Mutex<HashMap<Key, Copy>>,
-    /// Servers on other machines, and when they are asked again.
+    /// Remote servers, and when to try each again.
     far: Mutex<HashMap<ServerId, Duration>>,
     clock: Arc<dyn Clock>,
 }
 
-/// What a read is to do.
+/// The path that a read takes.
 enum Way {
-    /// Read from the file; past the kernel's cache or not.
+    /// Read from the file, with or without the page cache.
     Local(Arc<Loan>),
-    /// Ask for the file first.
+    /// Request the descriptor first.
     Borrow,
-    /// Ask the server for the bytes.
+    /// Read through the server.
     Remote,
 }
 
@@ -118,7 +119,8 @@ impl LocalCopies {
         }
     }
 
-    /// Answers from a copy's file; `None` where its server has to be asked. `borrow` asks for the file to be sent to a mailbox.
+    /// Reads from a copy's file; returns `None` if the read must go to its server. `borrow` requests that the
+    /// descriptor be sent to a mailbox.
     pub(super) fn read(
         &self,
         source: &Source,
@@ -134,7 +136,7 @@ impl LocalCopies {
             Way::Borrow => self.borrow(key, source, ask, borrow)?,
             Way::Remote => return None,
         };
-        // Somebody may have written more behind its end.
+        // Another writer may have extended the copy.
         if ask.offset + ask.length > u64::from(loan.reply.copy_length) {
             return None;
         }
@@ -148,7 +150,8 @@ impl LocalCopies {
         answer
     }
 
-    /// When a read from a file begins; `None` if it may not. A long one waits for its turn while the disks work: their server would be no faster.
+    /// Returns the start time of a short-circuit read, or `None` if it may not start. A long read waits for its turn
+    /// while the disks respond, because the server would be no faster.
     fn begin(&self, server: ServerId, ask: Ask) -> Option<Duration> {
         let waits =
             |under_way: &mut UnderWay| ask.length >= SHORT && under_way.is_busy(self.clock.monotonic());
@@ -159,8 +162,8 @@ impl LocalCopies {
 
     fn way(&self, key: Key, source: &Source, ask: Ask) -> Way {
         let now = self.clock.monotonic();
-        // What this client writes itself may be lost on a copy, of which only its server can tell. Long reads of parts are done side by side
-        // by their servers.
+        // A copy may have lost this client's own writes, which only its server can detect. Long shard reads run in
+        // parallel on their servers.
         let is_long_of_part = !key.1.is_whole() && ask.length >= SHORT;
         if source.intact || is_long_of_part || lock(&self.far).get(&key.0).is_some_and(|again| now < *again) {
             return Way::Remote;
@@ -204,7 +207,7 @@ impl LocalCopies {
             whole: ask.whole,
             mailbox: mailbox.name().to_vec().into(),
         });
-        // An earlier release lends a shard of any newer layout.
+        // An earlier release passes a descriptor for a shard of any newer layout.
         let Some(reply) = reply.filter(|reply| !reply.lent || source.accepts(reply.version)) else {
             self.give_up(key);
             return None;
@@ -218,7 +221,7 @@ impl LocalCopies {
         Some(loan)
     }
 
-    /// Reads whole blocks and checks them; `None` if the file does not give them, or not as they should be.
+    /// Reads and verifies whole blocks. Returns `None` on a read error or checksum mismatch.
     fn read_loan(&self, key: Key, loan: &Loan, ask: Ask, buffers: &Arc<BufferPool>) -> Option<PartAnswer> {
         let copy_length = u64::from(loan.reply.copy_length);
         let start = ask.offset / BLOCK_SIZE * BLOCK_SIZE;
@@ -246,13 +249,13 @@ impl LocalCopies {
         }
     }
 
-    /// Lets go of files whose loan is over: as long as one is open, a copy that is deleted keeps its room on the disk.
+    /// Closes expired descriptors: a deleted copy occupies disk space while one is open.
     pub(super) fn give_back(&self) {
         let now = self.clock.monotonic();
         lock(&self.copies).retain(|_, copy| copy.loan.as_ref().is_none_or(|loan| now < loan.until));
     }
 
-    /// The copy is read through its server for a while.
+    /// Routes reads of the copy through its server for a while.
     fn give_up(&self, key: Key) {
         let now = self.clock.monotonic();
         let mut copies = lock(&self.copies);

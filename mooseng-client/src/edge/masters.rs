@@ -1,9 +1,9 @@
-//! Calls to the leader: a pool of connections, and tries until the visible limit.
+//! RPCs to the leader: a connection pool, and retries up to the configured limit.
 //!
-//! A caller takes a connection for itself, writes, reads and puts it back: no other thread is involved. When another
-//! master turns out to lead, its socket is shut down under it ([`watch`]), and it sends the same request, under the same
-//! number, to the new one; so a frozen leader costs an election and not a time-out. After every [`SLICE`] without an
-//! answer it asks the other masters whether it waits in vain.
+//! A caller takes a connection from the pool, sends, receives and returns it; no other thread is involved. When another
+//! master becomes leader, the caller's socket is shut down ([`watch`]) and it resends the request, with the same
+//! number, to the new leader. A frozen leader therefore costs an election, not a timeout. After every [`SLICE`] without
+//! a reply, the caller asks the other masters whether one of them leads.
 
 mod dial;
 mod files;
@@ -36,36 +36,37 @@ use crate::{ClientError, Result, interrupt, lock};
 use watch::Connection;
 pub(crate) use watch::Watch;
 
-/// How long a caller waits before it doubts that the one it asked still leads, and between two doubts.
+/// How long a caller waits before checking whether the leader has changed, and between checks.
 const SLICE: Duration = Duration::from_millis(50);
-/// How long one try may last.
+/// Timeout of one attempt.
 const TRY_MAX: Duration = Duration::from_secs(10);
-/// How long one try may last if no other master can be asked who leads.
+/// Timeout of one attempt if no other master can be asked who leads.
 const TRY_ALONE_MAX: Duration = Duration::from_secs(3);
 /// How long to wait for a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Idle connections that are kept.
+/// Maximum number of idle connections.
 const IDLE_MAX: usize = 32;
-/// Sessions that may expire under one operation; masters that know none at all are not to be asked for ever.
+/// Maximum number of session expiries during one operation, so that masters that reject every session are not retried
+/// forever.
 const RENEWALS_MAX: u32 = 4;
 /// How long a request is retried once the client is closing and has nothing left to store.
 const CLOSING_PATIENCE: Duration = Duration::from_secs(3);
 
-/// What a session is to its requests.
+/// The session state that requests need.
 #[derive(Debug)]
 pub(crate) struct Session {
-    /// Its number.
+    /// The session id.
     pub(crate) id: SessionId,
-    /// How long it lives without a word.
+    /// How long the session survives without a keep-alive.
     pub(crate) timeout: Duration,
-    /// For how long its first read leases count after it was asked for.
+    /// Duration of its first read leases, measured from the request.
     pub(crate) read_lease: Option<Duration>,
     /// Its first reservation for closed files.
     pub(crate) write_back_bytes: Option<u64>,
     ids: Mutex<RequestIds>,
 }
 
-/// The way to the leader, shared by all threads.
+/// The client for RPCs to the leader, shared by all threads.
 #[derive(Debug)]
 pub(crate) struct MasterClient {
     own: Own,
@@ -77,17 +78,17 @@ pub(crate) struct MasterClient {
     session: RwLock<Arc<Session>>,
     renewing: Mutex<()>,
     sessions_lost: AtomicU64,
-    /// Rises before the client tries to reclaim its session.
+    /// Incremented before the client tries to reclaim its session.
     lapses: AtomicU64,
-    /// Rises after it has reclaimed or replaced it.
+    /// Incremented after the client has reclaimed or replaced its session.
     renewals: AtomicU64,
     is_closing: AtomicBool,
     takes_late_changes: AtomicBool,
-    /// What they have yet to hear before anything else.
+    /// Delegated operations that must reach the masters before any other request.
     teller: Arc<Teller>,
-    /// What came along with names.
+    /// File contents that arrived with lookups and listings.
     pub(crate) contents: Mutex<Contents>,
-    /// Since when each request has waited that is not answered yet.
+    /// Start times of the pending requests.
     unanswered: Mutex<Vec<Duration>>,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
@@ -135,17 +136,17 @@ impl MasterClient {
         Ok(client)
     }
 
-    /// The session of now.
+    /// Returns the current session.
     pub(crate) fn session(&self) -> Arc<Session> {
         Arc::clone(&self.session.read().unwrap_or_else(std::sync::PoisonError::into_inner))
     }
 
-    /// How many sessions have expired under this client; leases of one do not outlive it.
+    /// Returns how many of this client's sessions have expired. Leases end with their session.
     pub(crate) fn sessions_lost(&self) -> u64 {
         self.sessions_lost.load(Ordering::Acquire)
     }
 
-    /// How often the masters have said that the session timed out.
+    /// Returns how often the masters have reported that the session timed out.
     pub(crate) fn lapses(&self) -> u64 {
         self.lapses.load(Ordering::Acquire)
     }
@@ -160,17 +161,17 @@ impl MasterClient {
         self.is_closing.store(true, Ordering::Release);
     }
 
-    /// Whether the cluster's level has changes that come late, as far as is known. It never falls.
+    /// Whether the cluster's format level is known to support deferred changes. Never reverts to `false`.
     pub(crate) fn take_late_changes(&self) -> bool {
         self.takes_late_changes.load(Ordering::Relaxed)
     }
 
-    /// What was changed here and they do not know yet.
+    /// Returns the queue of delegated operations not yet sent to the masters.
     pub(crate) fn teller(&self) -> &Arc<Teller> {
         &self.teller
     }
 
-    /// What every request passes.
+    /// Returns the RPC metrics, which record every request.
     pub(crate) fn door(&self) -> &Arc<TimedDoor> {
         &self.door
     }
@@ -180,13 +181,13 @@ impl MasterClient {
         self.own.caller_of_masters(self.session().id.raw(), self.watch.epoch())
     }
 
-    /// The believed leader, with a number that rises with each change.
+    /// Returns the presumed leader and a number that increases with each leader change.
     pub(crate) fn leader(&self) -> (Arc<str>, u64) {
         let believed = self.watch.believed();
         (believed.leader, believed.term)
     }
 
-    /// Where the belief about the leader is kept.
+    /// Returns the shared leader hint.
     pub(crate) fn watch(&self) -> &Arc<Watch> {
         &self.watch
     }
@@ -200,7 +201,7 @@ impl MasterClient {
         }
         tracing::warn!(session = %expired, "the session has timed out; reclaiming it");
         self.lapses.fetch_add(1, Ordering::AcqRel);
-        // What read leases it takes it says when it tells what is open.
+        // The client requests read leases later, when it reports its open files.
         self.open_session(0)?;
         self.renewals.fetch_add(1, Ordering::AcqRel);
         Ok(())
@@ -236,26 +237,26 @@ impl MasterClient {
         Ok(())
     }
 
-    /// A request that changes nothing.
+    /// Sends a read-only request.
     fn query<R: Rpc>(&self, what: &'static str, make: impl Fn(u64) -> R) -> Result<R::Reply> {
         self.tell_changes()?;
         self.query_now(what, make)
     }
 
-    /// The same, though there is more that the masters do not know yet.
+    /// Sends a read-only request without flushing delegated operations first.
     fn query_now<R: Rpc>(&self, what: &'static str, make: impl Fn(u64) -> R) -> Result<R::Reply> {
         self.request(Kind::Query, what, |session| {
             self.tries_in(session, self.retry, what, || make(session.id.raw()))
         })
     }
 
-    /// A request that changes something: it is numbered, and every further try bears the same number.
+    /// Sends a mutating request. It is numbered, and every retry uses the same number.
     fn mutate<R: Rpc>(&self, what: &'static str, make: impl Fn(pb::RequestMeta) -> R) -> Result<R::Reply> {
         self.tell_changes()?;
         self.numbered(Kind::Change, what, make)
     }
 
-    /// A change that is never made again under another session.
+    /// Sends a mutating request that is never retried under another session.
     fn mutate_bound<R: Rpc>(
         &self,
         what: &'static str,
@@ -292,7 +293,8 @@ impl MasterClient {
         })
     }
 
-    /// Tries a request under one session, which is reclaimed if it has lapsed. The request keeps its number, so it is still done once.
+    /// Tries a request under one session, which is reclaimed if it has lapsed. The request keeps its number, so it
+    /// still runs exactly once.
     fn tries_in<R: Rpc>(
         &self,
         session: &Session,
@@ -318,7 +320,7 @@ impl MasterClient {
         (Err(FsError::SessionExpired.into()), in_doubt)
     }
 
-    /// Makes a request under the session of now, and under the next ones as far as its kind permits.
+    /// Sends a request under the current session, and under later ones if its kind permits.
     fn request<T>(
         &self,
         kind: Kind,
@@ -339,7 +341,8 @@ impl MasterClient {
         Err(FsError::SessionExpired.into())
     }
 
-    /// Tries until there is an answer or the limit has passed. Tells also whether a try may have been done unanswered.
+    /// Retries until a reply arrives or the limit passes. Also returns whether an attempt without a reply may have been
+    /// applied.
     fn tries<R: Rpc>(
         &self,
         limit: Duration,
@@ -356,7 +359,7 @@ impl MasterClient {
         answer
     }
 
-    /// For how long the oldest request has waited for its answer.
+    /// Returns how long the oldest pending request has waited.
     pub(crate) fn longest_wait(&self) -> Duration {
         let oldest = lock(&self.unanswered).iter().min().copied();
         oldest.map_or(Duration::ZERO, |since| self.clock.monotonic().saturating_sub(since))
@@ -403,7 +406,8 @@ impl MasterClient {
         }
     }
 
-    /// One try on one connection. Tells also whether the connection had been used before. Sets `is_unanswered` if the request was sent and got no reply.
+    /// Makes one attempt on one connection. Also returns whether the connection was reused. Sets `is_unanswered` if the
+    /// request was sent and got no reply.
     fn try_once<R: Rpc>(
         &self,
         believed: &Believed,
@@ -423,7 +427,7 @@ impl MasterClient {
         match &outcome {
             Err(CallError::Transport(_)) => {
                 *is_unanswered = true;
-                // One that was closed while idle is seldom alone.
+                // If one idle connection was closed, the others to that master probably were too.
                 if reused {
                     lock(&self.idle).retain(|idle| idle.address != connection.address);
                 }
@@ -433,7 +437,8 @@ impl MasterClient {
         (outcome, reused)
     }
 
-    /// Whether a caller that has waited since `begun` (and what number of answers) may go on. One in doubt asks around.
+    /// Whether a caller may keep waiting; `begun` holds its start time and the reply count at that time. Also probes
+    /// the other masters.
     fn may_wait(&self, term: u64, begun: (Duration, u64), longest: Duration) -> bool {
         let now = self.clock.monotonic();
         let waited = now.saturating_sub(begun.0);
@@ -458,7 +463,7 @@ impl MasterClient {
         }
         let named = Some(reply.leader_address).filter(|address| !address.is_empty());
         if named.is_some() {
-            // It names another than itself, and would send the request there too.
+            // The master names another leader and would redirect the request there.
             return Err(CallError::NotLeader { leader: named });
         }
         Ok(self.watch.adopt(&believed.leader, stream))
@@ -470,7 +475,7 @@ impl MasterClient {
         Some(idle.remove(at))
     }
 
-    /// The most recently used is taken first; the longest unused goes when there are too many, or the leader has
+    /// Returns a connection to the pool, which is LIFO. The oldest is dropped if the pool is full or the leader has
     /// changed.
     fn put_idle(&self, connection: Connection) {
         let mut idle = lock(&self.idle);
@@ -481,7 +486,7 @@ impl MasterClient {
     }
 }
 
-/// The number of one request; it counts as answered when this goes.
+/// The sequence number of one request. Dropping it marks the request as completed.
 struct Number<'a> {
     session: &'a Session,
     seq: u64,

@@ -1,5 +1,5 @@
-//! The vocabulary of chunks in its forms on the wire: requests made of it, and replies read into it. Whoever carries out
-//! what a file's core asks for uses these, the mount and the simulator alike.
+//! Converts chunk operations to wire requests and parses their replies. The mount and the simulator both use these
+//! functions to run the actions of a file's core.
 
 pub mod names;
 
@@ -15,21 +15,21 @@ use mooseng_types::{
 use crate::chunk::{Below, ChunkRef, Commit, Grant, Granted, GrantedParts, Located, Opened, Placement};
 use crate::file::{Ask, InlineJob, LocateJob, Source, Wish};
 
-/// A request with this index is about a whole copy.
+/// The shard index that denotes a full copy.
 const WHOLE: u32 = 0;
 
-/// How a chain is to write.
+/// Options for a chain write.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct WriteHow {
-    /// Durable on every copy before the answer.
+    /// Sync every copy before replying.
     pub sync: bool,
-    /// A copy that may have lost what was confirmed under an earlier version is to say so.
+    /// A copy must report if it may have lost data acknowledged under an earlier version.
     pub continues: bool,
-    /// Every copy has confirmed something under this lease: one that is not there is not to be made anew.
+    /// Every copy has acknowledged a write under this lease, so a missing copy must not be recreated.
     pub exists: bool,
 }
 
-/// Asks for a write lease.
+/// Builds a write lease request.
 #[must_use]
 pub fn grant(meta: pb::RequestMeta, inode: InodeId, index: ChunkIndex, wish: &Wish) -> pb::GrantWriteRequest {
     pb::GrantWriteRequest {
@@ -43,7 +43,7 @@ pub fn grant(meta: pb::RequestMeta, inode: InodeId, index: ChunkIndex, wish: &Wi
     }
 }
 
-/// The lease in a reply.
+/// Parses the lease in a reply.
 pub fn granted(reply: pb::GrantWriteReply) -> Result<Granted, BadMessage> {
     let chunk = ChunkRef {
         chunk: ChunkId::from_raw(reply.chunk),
@@ -66,7 +66,7 @@ pub fn granted(reply: pb::GrantWriteReply) -> Result<Granted, BadMessage> {
     })
 }
 
-/// What a patch lies over.
+/// Parses the base chunk of a patch.
 fn below(it: pb::Below) -> Result<Below, BadMessage> {
     let parts = it.chunk.ok_or(BadMessage { field: "below" })?;
     if parts.data_parts == 0 || parts.below.is_some() {
@@ -75,7 +75,7 @@ fn below(it: pb::Below) -> Result<Below, BadMessage> {
     Ok(Below { chunk: Arc::new(location(*parts)?), patched: convert::ranges(&it.patched)? })
 }
 
-/// Tells the masters what was written.
+/// Builds the request that commits written data.
 #[must_use]
 pub fn commit(meta: pb::RequestMeta, inode: InodeId, commit: &Commit) -> pb::CommitWriteRequest {
     let chunk = |chunk: &crate::chunk::CommitChunk| pb::CommittedChunk {
@@ -94,7 +94,7 @@ pub fn commit(meta: pb::RequestMeta, inode: InodeId, commit: &Commit) -> pb::Com
     }
 }
 
-/// Writes into a small file.
+/// Builds an inline write request.
 #[must_use]
 pub fn write_inline(meta: pb::RequestMeta, inode: InodeId, job: &InlineJob) -> pb::WriteInlineRequest {
     let append = job.append.is_some();
@@ -123,7 +123,7 @@ pub fn guarded_write_inline(
     pb::WriteInlineRequest { content_version, made_ns, ..write_inline(meta, inode, job) }
 }
 
-/// Gives leases back.
+/// Builds the request that releases leases.
 #[must_use]
 pub fn release_leases(
     meta: pb::RequestMeta,
@@ -134,19 +134,19 @@ pub fn release_leases(
     pb::ReleaseLeaseRequest { meta: Some(meta), inode: inode.raw(), indexes }
 }
 
-/// Asks where chunks are.
+/// Builds a request for chunk locations.
 #[must_use]
 pub fn locate(session: u64, inode: InodeId, job: &LocateJob) -> pb::LocateRequest {
     pb::LocateRequest { session, inode: inode.raw(), first_index: job.first.raw(), count: job.count }
 }
 
-/// The code of a chunk whose parts are on so many servers; `None` if they have whole copies.
+/// Returns the erasure code of a chunk with shards on this many servers, or `None` for full copies.
 fn code(data_parts: u32, servers: usize) -> Result<Option<Code>, BadMessage> {
     let parts = u32::try_from(servers).unwrap_or(u32::MAX);
     (data_parts > 0).then(|| convert::code(data_parts, parts.saturating_sub(data_parts))).transpose()
 }
 
-/// What a reply says of a file and of where its chunks are.
+/// Parses the file state and chunk locations in a reply.
 pub fn located(reply: pb::LocateReply) -> Result<(Opened, Vec<Located>), BadMessage> {
     let opened = Opened { attr: convert::attr(reply.attr)?, inline: reply.inline };
     Ok((opened, reply.chunks.into_iter().map(location).collect::<Result<_, BadMessage>>()?))
@@ -169,7 +169,7 @@ fn location(chunk: pb::ChunkLocation) -> Result<Located, BadMessage> {
     })
 }
 
-/// What a reply says of a file that was opened.
+/// Parses the reply to an open.
 pub fn opened(reply: pb::OpenReply) -> Result<Opened, BadMessage> {
     Ok(Opened { attr: convert::attr(reply.attr)?, inline: reply.inline })
 }
@@ -192,7 +192,7 @@ pub fn write_chunk(grant: &Grant, offset: u64, data: &[u8], how: WriteHow) -> pb
     }
 }
 
-/// Writes what a server gets of a piece at `offset` of a chunk in parts; it may be nothing.
+/// Builds the write of one server's share of a piece at `offset` of an erasure-coded chunk. The share may be empty.
 #[must_use]
 pub fn write_part(
     grant: &Grant,
@@ -219,7 +219,7 @@ pub fn write_part(
     }
 }
 
-/// Makes a server's part of a chunk durable: it is done with.
+/// Builds the request that syncs and finishes a server's shard.
 #[must_use]
 pub fn sync_part(grant: &Grant, place: usize) -> pb::SyncChunkRequest {
     let (part, token) = part_at(grant, place);
@@ -251,7 +251,7 @@ pub fn sync_chunk(grant: &Grant) -> pb::SyncChunkRequest {
     }
 }
 
-/// Cuts or extends a chunk to exactly `length`.
+/// Truncates or extends a chunk to exactly `length`.
 #[must_use]
 pub fn truncate_chunk(grant: &Grant, length: u64) -> pb::TruncateChunkRequest {
     let chunk = &grant.chunk;
@@ -265,7 +265,7 @@ pub fn truncate_chunk(grant: &Grant, length: u64) -> pb::TruncateChunkRequest {
     }
 }
 
-/// Reads a range of a chunk; with `verify`, the server looks at its copy first.
+/// Reads a range of a chunk; with `verify`, the server checks its copy first.
 #[must_use]
 pub fn read_chunk(source: &Source, ask: Ask, verify: bool) -> pb::ReadChunkRequest {
     pb::ReadChunkRequest {

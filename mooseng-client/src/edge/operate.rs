@@ -1,4 +1,4 @@
-//! Runs operations of a file's core on the thread of whoever wants them, and carries out what they ask for.
+//! Runs the operations of a file's core on the caller's thread and performs the actions they request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +16,9 @@ use crate::file::{
 use crate::session::contents::Content;
 use crate::{ClientError, Result, interrupt, lock};
 
-/// The longest wait for a change before the core is asked again: a bound, in case a change is not told.
+/// Longest wait before the core is polled again, in case a change is not signalled.
 pub(crate) const WAIT_MAX: Duration = interrupt::POLL_INTERVAL;
-/// How long a background thread stays with a file whose servers do not answer.
+/// How long a background thread works on a file whose servers do not reply.
 const SLICE: Duration = Duration::from_secs(1);
 /// Threads that help a flush with the syncs of further chunks.
 const HELPERS_MAX: usize = 7;
@@ -32,18 +32,19 @@ pub(crate) enum Patience {
     Slice,
 }
 
-/// Whether an action may be abandoned halfway. Any other one could take effect unnoticed, and repeating it would look like a conflict.
+/// Whether an action may be abandoned halfway. Any other action could take effect unnoticed, and repeating it would
+/// look like a conflict.
 fn is_interruptible(action: &Action) -> bool {
     matches!(action, Action::Locate(_) | Action::Grant(_, Wish { nothing_written: true, .. }))
 }
 
 impl Client {
-    /// Runs an operation to its end.
+    /// Runs an operation to completion.
     pub(crate) fn run<O: Operation>(&self, inode: &Inode, operation: O) -> Result<O::Output> {
         self.run_with(inode, operation, Patience::Call)
     }
 
-    /// Runs an operation to its end, or to the end of the patience.
+    /// Runs an operation until it completes or `patience` runs out.
     pub(crate) fn run_with<O: Operation>(
         &self,
         inode: &Inode,
@@ -53,7 +54,7 @@ impl Client {
         self.run_watched(inode, operation, patience, |_, _| {})
     }
 
-    /// The same; `watch` sees the operation and the file before each action.
+    /// Like `run_with`, but calls `watch` with the operation and the file before each action.
     fn run_watched<O: Operation>(
         &self,
         inode: &Inode,
@@ -93,7 +94,7 @@ impl Client {
         }
     }
 
-    /// Carries an action out and tells the core what came of it. The caller is not inside the core, and is afterwards.
+    /// Performs an action and reports the result to the core. Called without the core's lock; returns with it held.
     pub(super) fn act<'a>(&'a self, inode: &'a Inode, action: Action) -> (Entered<'a>, Result<()>) {
         let asked = self.next_stamp();
         let event = match is_interruptible(&action) {
@@ -106,7 +107,7 @@ impl Client {
         (core, happened)
     }
 
-    /// Carries an action out. Waits for servers; holds no lock.
+    /// Performs an action. Blocks on servers and holds no lock.
     pub(crate) fn carry_out(&self, inode: InodeId, action: Action) -> Event {
         match action {
             Action::Grant(key, wish) => {
@@ -150,14 +151,14 @@ impl Client {
         }
     }
 
-    /// What came along with the file's name, if nobody has changed the file since.
+    /// Returns the content that arrived with the file's name, if the file has not changed since.
     fn content_at_hand(&self, inode: InodeId, job: &LocateJob) -> Option<Content> {
         let known = self.known(inode).filter(|_| job.first.raw() == 0)?;
         let attr = Some(known.enter(self)).filter(|core| core.may_be_forgotten())?.seen()?;
         lock(&self.masters.contents).take(&attr, self.clock.monotonic())
     }
 
-    /// Writes into the metadata; attributes that wait for the content go with it.
+    /// Writes inline, together with any attributes that wait for the content.
     fn write_inline(&self, inode: InodeId, job: InlineJob) -> Event {
         let Some(known) = self.known(inode) else {
             let done = self.masters.write_inline(inode, &job, None, || None);
@@ -165,7 +166,7 @@ impl Client {
         };
         let change = known.enter(self).new.begin();
         let seen = known.enter(self).seen();
-        // Asked anew for each try: the session may lapse while the request waits.
+        // Evaluated for each attempt, because the session may lapse while the request waits.
         let expected = || known.enter(self).file.expected_version();
         let (job, done) =
             match seen.filter(|seen| seen.content_version == 0 && self.masters.take_late_changes()) {
@@ -173,7 +174,8 @@ impl Client {
                     let file = SmallFile { inode, job, seen, change };
                     let saved = self.masters.save_small(std::iter::once(&file));
                     let done = match saved.and_then(|mut answers| answers.swap_remove(0)) {
-                        // Somebody else has written first. The program that waits for this one comes after that.
+                        // Another client wrote first. A program is still waiting for this write, so it is ordered after
+                        // that one.
                         Err(error) if error.is(FsError::Stale) && !self.held_back.holds(inode) => {
                             self.masters.write_inline(inode, &file.job, change, expected)
                         }
@@ -193,7 +195,7 @@ impl Client {
         Event::WroteInline(job, done)
     }
 
-    /// Tells the masters of content that chunkservers have. Nobody is to see it under the attributes of before.
+    /// Commits data that the chunkservers have. The new content must never be visible with the old attributes.
     fn commit(&self, inode: InodeId, job: &CommitJob) -> Result<Attr> {
         let Some(known) = self.known(inode) else { return self.masters.commit_write(inode, &job.commit) };
         let together = {
@@ -219,13 +221,13 @@ impl Client {
         Event::Synced(job, done)
     }
 
-    /// Makes everything written before the call visible to all clients; with `durable`, what `fsync` promises. Further
-    /// threads help where several chunks are to be synced.
+    /// Makes everything written before the call visible to all clients; with `durable`, with the guarantees of `fsync`.
+    /// Helper threads sync several chunks in parallel.
     pub(crate) fn flush_and_commit(self: &Arc<Self>, inode: &Arc<Inode>, durable: bool) -> Result<()> {
         self.flush_with(inode, durable, Patience::Call)
     }
 
-    /// The same with a limit on the wait.
+    /// Flushes and commits with a limit on the wait.
     pub(crate) fn flush_with(
         self: &Arc<Self>,
         inode: &Arc<Inode>,
@@ -243,7 +245,8 @@ impl Client {
         let flushed = self.run_watched(inode, flush, patience, |flush, core| {
             if !is_told && core.file.has_servers() {
                 is_told = true;
-                // While the content is on its way to chunkservers. What is not sent by then goes before it is committed.
+                // Send the attributes while the content goes to the chunkservers. Any still unsent are sent before the
+                // commit.
                 let (client, inode) = (Arc::clone(self), Arc::clone(inode));
                 self.flushers.try_submit(move || drop(client.send_attributes_once(&inode)));
             }
@@ -254,7 +257,7 @@ impl Client {
             helped = true;
             for _ in 0..helpers {
                 let (client, inode, flush) = (Arc::clone(self), Arc::clone(inode), flush.clone());
-                // With a full queue the caller does it alone. An error is the caller's too.
+                // If the queue is full, the caller does the work alone. The caller also sees any error.
                 self.flushers.try_submit(move || drop(client.run_with(&inode, flush, Patience::Slice)));
             }
         });
@@ -264,24 +267,24 @@ impl Client {
     /// Sends full pieces in the background.
     pub(crate) fn kick(self: &Arc<Self>, inode: &Arc<Inode>) {
         let (client, inode) = (Arc::clone(self), Arc::clone(inode));
-        // A full queue means that the threads are busy; what is not taken now is sent by the next flush, which a
-        // waiting writer starts too. Errors are kept by the file.
+        // A full queue means that the threads are busy. The next flush, which a waiting writer also starts, sends the
+        // rest. The file records any errors.
         self.flushers.try_submit(move || drop(client.run(&inode, SendFull)));
     }
 
-    /// Gives all write leases back.
+    /// Releases all write leases.
     pub(crate) fn give_back(&self, inode: &Inode) -> Result<()> {
         self.give_back_with(inode, Patience::Call)
     }
 
-    /// The same with a limit on the wait.
+    /// Releases all write leases, with a limit on the wait.
     pub(super) fn give_back_with(&self, inode: &Inode, patience: Patience) -> Result<()> {
         let now = self.clock.monotonic();
         let give_back = GiveBack::new(&mut inode.enter(self).file, None, now);
         self.run_with(inode, give_back, patience)
     }
 
-    /// Gives back a write lease that the masters recall; `false` if that cannot be yet.
+    /// Releases a recalled write lease. Returns `false` if that is not possible yet.
     pub(crate) fn give_back_recalled(&self, inode: &Inode, index: ChunkIndex) -> Result<bool> {
         let now = self.clock.monotonic();
         let give_back = GiveBack::recalled(&mut inode.enter(self).file, index, now);

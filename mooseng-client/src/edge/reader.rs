@@ -1,5 +1,4 @@
-//! From the chunkservers to a program: the plan of a read carried out, through the cache of pieces read ahead where the
-//! content rests.
+//! The read path: executes a read plan against the chunkservers, through the read-ahead cache while the file is clean.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +17,7 @@ use crate::file::{PartRead, PartStep, Plan, ReadStep, Source, Span};
 use crate::interrupt::{self, POLL_INTERVAL};
 use crate::{ClientError, Result, Unreadable, lock};
 
-/// Answers for reads of holes and of what lies beyond a copy.
+/// Data for reads of holes and of ranges beyond the end of a copy.
 static ZEROS: [u8; PIECE_SIZE as usize] = [0; PIECE_SIZE as usize];
 
 /// Read-ahead abandons a master or chunkserver that sends nothing for this long.
@@ -27,7 +26,7 @@ const READ_AHEAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Whether a program waits for a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// It does: the read retries for as long as the mount allows.
+    /// A program waits: the read retries for as long as the mount allows.
     Demand,
     /// Read-ahead shares its workers and memory with other files. It never retries, and skips chunks whose servers are down.
     Ahead,
@@ -38,7 +37,7 @@ impl Client {
     pub fn read(self: &Arc<Self>, file: &OpenFile, offset: u64, length: u64) -> Result<Bytes> {
         let inode = &file.inode;
         self.look_again(inode);
-        // An interrupted revalidation must not pass for a finished one.
+        // An interrupted revalidation must not count as a completed one.
         interrupt::check()?;
         let (size, key) = {
             let core = inode.enter(self);
@@ -54,10 +53,11 @@ impl Client {
         }
     }
 
-    /// Learns what others have changed, if the masters have said that they did. Where they give no read lease on it, they would
-    /// not say so again: then each read asks. While no master answers, what is known goes on to count.
+    /// Revalidates the file if the masters have reported a change by another client. Without a read lease, later
+    /// changes would not be reported, so every read revalidates. While no master replies, the cached state remains in
+    /// use.
     ///
-    /// Returns `false` if no master has answered.
+    /// Returns `false` if no master replied.
     pub(crate) fn look_again(&self, inode: &Inode) -> bool {
         let changes = self.opens().changes(inode.id);
         let Some(changes) = changes else { return true };
@@ -71,7 +71,7 @@ impl Client {
         matches!(answer, Ok(_) | Err(ClientError::Refused(_)))
     }
 
-    /// Reads from the pieces that were read ahead, and has more of them fetched.
+    /// Reads from the read-ahead cache and prefetches further pieces.
     fn read_through_cache(
         self: &Arc<Self>,
         file: &OpenFile,
@@ -124,14 +124,14 @@ impl Client {
         let (client, inode) = (Arc::clone(self), Arc::clone(inode));
         let start = key.number * PIECE_SIZE;
         let length = PIECE_SIZE.min(size.saturating_sub(start));
-        // With a full queue the claim goes with the job, and readers read for themselves.
+        // If the queue is full, the claim is dropped with the job and readers fetch the piece themselves.
         self.fetchers.try_submit(move || {
             if !loading.start() {
                 return;
             }
             let begun = client.clock.monotonic();
             let read = client.read_range(&inode, start, length, Mode::Ahead);
-            // What was read while the content changed belongs to no state of it.
+            // Data read while the content changed matches no version of it.
             let still = inode.enter(&client).file.cache_key() == Some(key.state);
             if let (Ok(data), true) = (read, still) {
                 client.cache.note_fetch(client.clock.monotonic().saturating_sub(begun));
@@ -184,7 +184,7 @@ impl Client {
                     let wait = until.map_or(POLL_INTERVAL, |until| until.saturating_sub(now));
                     core.wait(wait.min(POLL_INTERVAL));
                 }
-                // The core has handed the action out, so it runs even after an interrupt.
+                // The core has already issued the action, so it runs even after an interrupt.
                 ReadStep::Do(action) => {
                     drop(core);
                     let happened;
@@ -196,8 +196,8 @@ impl Client {
         }
     }
 
-    /// Reads a part of at most 1 MiB of one chunk, from whichever copies can give it. Returns `None` if the range has been truncated,
-    /// overwritten or stored differently meanwhile, so that the read needs a new plan.
+    /// Reads at most 1 MiB of one chunk from any copy that can serve it. Returns `None` if the range has been
+    /// truncated, overwritten or stored differently meanwhile, so that the read needs a new plan.
     fn read_part(
         &self,
         inode: &Inode,
@@ -234,7 +234,7 @@ impl Client {
                     None
                 }
             };
-            // Before the answer counts: a connect that was interrupted says nothing about its server.
+            // Check before recording the result: an interrupted connect is not the server's fault.
             interrupt::check()?;
             if let Some((place, answer)) = answer {
                 read.answered(place, answer, &mut self.chunks.pace(), self.clock.monotonic());
@@ -261,7 +261,7 @@ fn zeros(length: u64) -> Bytes {
     }
 }
 
-/// One part as it is, several in one piece.
+/// Concatenates the buffers; a single buffer is returned without copying.
 fn joined(mut parts: SmallVec<[Bytes; 2]>, length: u64) -> Bytes {
     if parts.len() == 1 {
         return parts.swap_remove(0);

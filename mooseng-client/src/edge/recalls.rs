@@ -1,5 +1,5 @@
-//! The way of recalls: from the connection straight into a queue of their own, and from there to threads that do nothing else.
-//! Another client waits for what is recalled, so nothing that this one waits for is in their way.
+//! Recall handling: recalls go from the connection to a dedicated queue and dedicated threads. Another client is
+//! waiting for the recalled lease, so this client's own waits must not delay them.
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, Weak};
@@ -16,7 +16,7 @@ use crate::client::Client;
 use crate::lock;
 use crate::session::Recalls;
 
-/// Recalls that are served at the same time. One may take long, if the chunkservers of its file do not answer.
+/// Number of recalls served concurrently. One may take long if the chunkservers of its file do not reply.
 const RECALLERS: usize = 4;
 
 /// The queue and its threads.
@@ -25,10 +25,10 @@ pub(crate) struct Recallers {
     threads: Threads,
 }
 
-/// What has come and is not served yet.
+/// Recalls received and not yet served.
 pub(crate) struct RecallQueue {
     state: Mutex<State>,
-    /// For all who wait: each knows only until when there was nothing to do.
+    /// Wakes all waiters, because each one's deadline may be outdated.
     news: Condvar,
     clock: Arc<dyn Clock>,
 }
@@ -46,7 +46,7 @@ impl std::fmt::Debug for Recallers {
 }
 
 impl Recallers {
-    /// Without threads; what comes meanwhile waits.
+    /// Creates the queue without threads; recalls wait until they start.
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         let queue = RecallQueue { state: Mutex::default(), news: Condvar::new(), clock };
         Self { queue: Arc::new(queue), threads: Threads::default() }
@@ -61,12 +61,12 @@ impl Recallers {
         Ok(())
     }
 
-    /// Where recalls go.
+    /// Returns the recall queue.
     pub(crate) fn queue(&self) -> &Arc<RecallQueue> {
         &self.queue
     }
 
-    /// Takes no more, and waits for what is being served. What is queued ends with the session.
+    /// Stops accepting recalls and waits for those being served. Queued recalls end with the session.
     pub(crate) fn close(&self) {
         self.queue.close();
         self.threads.join();
@@ -80,7 +80,7 @@ impl Drop for Recallers {
 }
 
 impl RecallQueue {
-    /// Whether it is to be acknowledged.
+    /// Queues a recall and returns whether to acknowledge it.
     fn take_in(&self, recall: Recall) -> bool {
         let taken = {
             let mut state = lock(&self.state);
@@ -90,7 +90,7 @@ impl RecallQueue {
         taken
     }
 
-    /// Waits for something to serve; `None` at the end.
+    /// Waits for a recall to serve; returns `None` once closed.
     fn next(&self) -> Option<Recalled> {
         let mut state = lock(&self.state);
         while !state.closed {
@@ -132,11 +132,11 @@ fn work(queue: &RecallQueue, client: &Weak<Client>) {
     }
 }
 
-/// Gives back what is recalled; `false` if that cannot be yet.
+/// Releases the recalled lease. Returns `false` if that is not possible yet.
 fn serve(client: &Client, what: Recalled) -> bool {
     let Recalled::Chunk { inode, index } = what;
     let Some(inode) = client.known(inode) else {
-        // Nothing is held that the masters believe is held.
+        // The masters record a lease that this client does not hold.
         drop(client.masters.release_leases(inode, &[index]));
         return true;
     };
@@ -146,23 +146,23 @@ fn serve(client: &Client, what: Recalled) -> bool {
     })
 }
 
-/// Hears the recalls that one master pushes, on the thread that reads its connection.
+/// Receives the recalls that one master pushes, on the thread that reads its connection.
 pub(crate) struct RecallEar {
     queue: Arc<RecallQueue>,
     door: Arc<TimedDoor>,
-    /// The connection: the acknowledgement counts over no other.
+    /// The connection; an acknowledgement is valid only on this one.
     mux: Arc<OnceLock<Weak<Mux>>>,
-    /// Something that is not understood was told in the log.
+    /// Whether an unparsable recall has been logged.
     puzzled: bool,
 }
 
 impl RecallEar {
-    /// `mux` is set once the connection stands: no master recalls anything before it was told of the session.
+    /// `mux` is set once the connection is established; a master sends no recall before the session is reported to it.
     pub(crate) fn new(queue: Arc<RecallQueue>, door: Arc<TimedDoor>, mux: Arc<OnceLock<Weak<Mux>>>) -> Self {
         Self { queue, door, mux, puzzled: false }
     }
 
-    /// A recall as it was pushed.
+    /// Handles a pushed recall.
     pub(crate) fn heard(&mut self, body: Bytes) {
         let recall = pb::Recall::decode(body).map_err(|error| error.to_string());
         match recall.and_then(|recall| Recall::try_from(recall).map_err(|error| error.to_string())) {

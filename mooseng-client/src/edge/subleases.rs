@@ -1,7 +1,8 @@
-//! Makes the kernel forget what it goes by under read leases that are over.
+//! Kernel leases: invalidates what the kernel caches under read leases that have ended.
 //!
-//! The order is table, kernel, confirmation (RFC 0022). To forget a name or a page the kernel needs a lock that a program here may hold while it waits
-//! for the masters, and they may wait for this very confirmation. Only then it is given when no more than the attributes are forgotten.
+//! The order is metadata cache, kernel, acknowledgement (docs/design/leases.md). To invalidate a name or a page, the
+//! kernel needs a lock that a local program may hold while it waits for the masters, which may in turn wait for this
+//! acknowledgement. Only in that case is the acknowledgement sent after invalidating just the attributes.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,47 +17,48 @@ use super::workers::Workers;
 use crate::foreign::ForeignChanges;
 use crate::session::{Ended, IN_FLIGHT};
 
-/// An answer that is on its way when something is to be forgotten the kernel may take in after that. So it is told again after these times; the last is
-/// enough on a machine that is very busy.
+/// The kernel may cache a reply that was in flight during an invalidation, so the invalidation is repeated after these
+/// delays. The last one suffices on a very busy machine.
 const AGAIN: [Duration; 4] =
     [Duration::from_millis(1), Duration::from_millis(10), Duration::from_millis(100), IN_FLIGHT];
-/// A directory with more names is told only the first and the last time.
+/// A directory with more names than this is invalidated only the first and the last time.
 const NAMES_FEW: usize = 64;
-/// A request that has waited for the masters for so long, and a confirmation that has waited for the kernel for as long, may wait for each other.
+/// A deadlock is suspected once a request has waited this long for the masters and an acknowledgement as long for the
+/// kernel.
 const DEADLOCKED: Duration = Duration::from_millis(5);
-/// No confirmation waits longer: the masters would give this client up.
+/// Longest delay of an acknowledgement; beyond it, the masters would give up on this client.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// Confirmations that wait for the kernel. One more is not given, and the masters ask again.
+/// Maximum number of acknowledgements waiting for the kernel. Further ones are dropped, and the masters resend.
 const CONFIRMATIONS_MAX: usize = 4096;
 
-/// What the kernel knows of files and names.
+/// The kernel's cache of inodes and dentries.
 pub(crate) trait KernelCache: std::fmt::Debug + Send + Sync {
-    /// It asks for the attributes anew from here on. Waits for no program that changes names. An answer with attributes that is on its way counts for
-    /// nothing then, so this is not done without need. Returns whether the kernel knew the object.
+    /// Invalidates the attributes, without waiting for programs that change names. This also voids any attribute reply
+    /// in flight, so it is done only when needed. Returns whether the kernel knew the inode.
     fn forget_attributes(&self, inode: InodeId) -> bool;
-    /// It asks anew what a name leads to. Waits for programs that are changing the directory.
+    /// Invalidates a dentry. Waits for programs that are changing the directory.
     fn forget_name(&self, directory: InodeId, name: &[u8]);
-    /// It asks anew for the list of a directory.
+    /// Invalidates a directory listing.
     fn forget_list(&self, directory: InodeId);
 }
 
-/// What a confirmation is about.
+/// The invalidation that an acknowledgement refers to.
 pub(super) struct Forgotten {
-    /// The objects that others have changed.
+    /// The inodes that other clients have changed.
     pub(super) inodes: Vec<InodeId>,
-    /// Those among them that are open, whose pages have to go.
+    /// Those that are open, whose pages must be dropped.
     pub(super) open: Vec<InodeId>,
-    /// For how long the oldest request of this client has waited for the masters.
+    /// Returns how long this client's oldest request has waited for the masters.
     pub(super) longest_wait: Box<dyn Fn() -> Duration + Send>,
 }
 
-/// The kernel, and the thread that waits for it.
+/// The kernel cache, and the thread that waits for its invalidation.
 #[derive(Debug)]
 pub(crate) struct Subleases {
     kernel: Arc<dyn KernelCache>,
     pages: Arc<ForeignChanges>,
     worker: Workers,
-    /// Confirmations that the thread has yet to give.
+    /// Number of acknowledgements that the thread has yet to send.
     waiting: Arc<AtomicUsize>,
 }
 
@@ -70,8 +72,8 @@ impl Subleases {
         })
     }
 
-    /// Confirms when the kernel has forgotten all that the table has forgotten until now. Confirmations are given in the order in which they were
-    /// asked for: each is one of all that was asked for before.
+    /// Acknowledges once the kernel has invalidated everything that the metadata cache has so far. Acknowledgements are
+    /// cumulative, so they are sent in request order.
     pub(super) fn confirm(
         &self,
         forgotten: Forgotten,
@@ -91,7 +93,7 @@ impl Subleases {
         self.waiting.fetch_add(1, Ordering::AcqRel);
         let (kernel, pages) = (Arc::clone(&self.kernel), Arc::clone(&self.pages));
         let (beliefs, waiting) = (Arc::clone(beliefs), Arc::clone(&self.waiting));
-        // It fails only at the end, when the kernel goes by nothing any more.
+        // This fails only at shutdown, when the kernel no longer uses its cache.
         self.worker.try_submit(move || {
             while !(beliefs.await_pass(pass, DEADLOCKED) && pages.await_dropped(&open, DEADLOCKED)) {
                 if longest_wait() >= DEADLOCKED || beliefs.now() >= until {
@@ -106,7 +108,7 @@ impl Subleases {
         });
     }
 
-    /// Has everything forgotten that is over, until there is no client any more.
+    /// Invalidates ended kernel leases until the client is gone.
     pub(super) fn keep_current(&self, beliefs: &Beliefs) {
         let mut again: [VecDeque<(Duration, Vec<Ended>)>; AGAIN.len()] = Default::default();
         loop {
@@ -134,7 +136,7 @@ impl Subleases {
         }
     }
 
-    /// Attributes go first: a name that leads to something whose attributes have to be asked for shows nothing that is old.
+    /// Invalidates attributes first: a dentry whose attributes must be refetched exposes no stale data.
     fn forget(&self, mut ended: Vec<Ended>) -> Vec<Ended> {
         for ended in ended.iter_mut().filter(|ended| !ended.has_no_attributes) {
             ended.has_no_attributes = self.kernel.forget_attributes(ended.inode);
@@ -163,7 +165,7 @@ mod tests {
     use super::*;
     use crate::lock;
 
-    /// Says what it does, and forgets names when a program lets go of their directory.
+    /// A mock kernel that logs its calls and blocks name invalidation until the directory is unlocked.
     #[derive(Debug)]
     struct Locked {
         unlocked: Mutex<Receiver<()>>,
@@ -184,7 +186,8 @@ mod tests {
         fn forget_list(&self, _: InodeId) {}
     }
 
-    /// What happens in which order, while the oldest request has waited for so long. The directory is unlocked after the word `unlock_after`.
+    /// Returns the order of events when the oldest request has waited for `waited`. The directory is unlocked after the
+    /// event `unlock_after`.
     fn order(waited: Duration, unlock_after: &str) -> Vec<&'static str> {
         let beliefs = Arc::new(Beliefs::new(IN_FLIGHT, Arc::new(SystemClock::default())));
         let ((unlock, unlocked), (say, said)) = (sync_channel(1), sync_channel(1000));

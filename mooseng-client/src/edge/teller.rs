@@ -1,4 +1,4 @@
-//! What this client has changed by itself, until the masters know of it ([`OwnChanges`] behind a lock), and who waits for that.
+//! The write-back queue for delegated operations ([`OwnChanges`] behind a lock), and the threads that wait for it.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -12,27 +12,28 @@ use crate::fs::NewNode;
 use crate::session::{Asked, Done, MetaCache, OwnAnswer, OwnChange, OwnChanges, RefusedChange, What, When};
 use crate::{Loss, Result, interrupt, lock};
 
-/// A longer target of a symbolic link is told at once: many together have to fit into one entry of the masters' log.
+/// A symbolic link with a longer target is sent at once, because a whole batch must fit into one entry of the masters'
+/// log.
 const TARGET_MAX: usize = 1024;
-/// What could not be told is tried again after so long.
+/// Retry delay after a failed send.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Says something to the masters.
+/// Sends an acknowledgement to the masters.
 type Confirm = Box<dyn FnOnce() + Send>;
 
 struct State {
     changes: OwnChanges<Confirm>,
-    /// Nothing is told by itself until then.
+    /// Background flushing is suspended until this time.
     paused_until: Duration,
     closed: bool,
 }
 
-/// The changes, shared by all threads.
+/// The queue of delegated operations, shared by all threads.
 pub(crate) struct Teller {
     state: Mutex<State>,
-    /// For the thread that waits until something is due.
+    /// Wakes the thread that waits for operations to become due.
     due: Signal,
-    /// For whoever waits while something is on its way.
+    /// Wakes callers that wait for a batch in flight.
     told: Signal,
     beliefs: Arc<Beliefs>,
     clock: Arc<dyn Clock>,
@@ -40,12 +41,12 @@ pub(crate) struct Teller {
     pub(crate) incidents: Incidents,
 }
 
-/// What the thread that tells has to do.
+/// A task for the flushing thread.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Task {
-    /// Have numbers reserved.
+    /// Reserve inode numbers.
     Reserve,
-    /// Tell what waits.
+    /// Send the pending operations.
     Tell,
 }
 
@@ -56,7 +57,7 @@ impl std::fmt::Debug for Teller {
 }
 
 impl Teller {
-    /// What is changed waits for others for at most `delay`.
+    /// Creates the queue. An operation waits at most `delay` to be batched with others.
     pub(crate) fn new(delay: Duration, beliefs: Arc<Beliefs>, clock: Arc<dyn Clock>) -> Arc<Self> {
         let changes = OwnChanges::new(delay);
         let state = Mutex::new(State { changes, paused_until: Duration::ZERO, closed: false });
@@ -70,20 +71,20 @@ impl Teller {
         })
     }
 
-    /// Whether this client wants to change names by itself.
+    /// Whether this client requests directory delegations.
     pub(crate) fn is_on(&self) -> bool {
         lock(&self.state).changes.is_on()
     }
 
-    /// The masters have left a directory to this client.
+    /// Records that the masters have delegated a directory to this client.
     pub(crate) fn permitted(&self) {
         if lock(&self.state).changes.permitted() {
             self.due.notify_all();
         }
     }
 
-    /// Makes an object without a word to the masters, if they have left the directory to this client. `open`: the number under which it is open from then
-    /// on.
+    /// Creates an object locally if the directory is delegated to this client. `open` is the number under which it is
+    /// open from then on.
     pub(crate) fn make(
         &self,
         parent: InodeId,
@@ -110,7 +111,7 @@ impl Teller {
         })
     }
 
-    /// The same for removing a name: that of an empty directory, or of anything else.
+    /// Removes a name locally in a delegated directory: an empty directory or any other object.
     pub(crate) fn remove(&self, parent: InodeId, name: &FileName, is_directory: bool) -> Option<()> {
         self.change(|cache, _, when| {
             let Done { inode, made, .. } = cache.remove_name((parent, name), is_directory, when)?;
@@ -119,7 +120,7 @@ impl Teller {
         })
     }
 
-    /// The same for moving one.
+    /// Renames locally within delegated directories.
     pub(crate) fn rename(
         &self,
         from: (InodeId, &FileName),
@@ -133,7 +134,8 @@ impl Teller {
         })
     }
 
-    /// The same for attributes of a directory or file; what they are then, and when that was, by the client's count.
+    /// Sets attributes of a delegated directory or file locally. Returns the new attributes and the client's stamp of
+    /// the change.
     pub(crate) fn set(&self, inode: InodeId, change: SetAttr) -> Option<(Attr, u64)> {
         self.change(|cache, _, when| {
             let (attr, takes_rights_away) = cache.set_attributes(inode, &change, when)?;
@@ -146,7 +148,7 @@ impl Teller {
         &self,
         change: impl FnOnce(&mut MetaCache, &OwnChanges<Confirm>, When) -> Option<(OwnChange, T)>,
     ) -> Option<T> {
-        // Under both locks: whoever takes the directory back finds what was changed in it.
+        // Hold both locks, so that a recall of the directory finds every change made in it.
         let mut cache = self.beliefs.enter();
         let when = When { asked: self.beliefs.ask(), wall: self.clock.wall() };
         let mut state = lock(&self.state);
@@ -162,20 +164,21 @@ impl Teller {
         Some(result)
     }
 
-    /// Whether the masters should be asked to leave this file or directory to this client.
+    /// Whether to request a delegation for this file or directory.
     pub(crate) fn wants_to_own(&self, object: InodeId, now: Duration) -> bool {
         let mut cache = self.beliefs.enter();
         lock(&self.state).changes.want_to_own(&mut cache, object, now)
     }
 
-    /// How many changes were made so far, if the masters do not know of all.
+    /// Returns the total number of operations so far, if some have not reached the masters.
     pub(crate) fn untold(&self) -> Option<u64> {
         let state = lock(&self.state);
         let count = state.changes.count();
         (!state.changes.is_told(count)).then_some(count)
     }
 
-    /// What is to be told next; `None` once the masters know of the first `count` changes. Waits while somebody else tells them.
+    /// Returns the next batch to send, or `None` once the masters have the first `count` operations. Waits while
+    /// another thread is sending.
     pub(crate) fn begin(&self, count: u64) -> Result<Option<(Vec<OwnChange>, Asked)>> {
         let mut state = lock(&self.state);
         while !state.changes.is_told(count) {
@@ -202,12 +205,12 @@ impl Teller {
         if is_rejected { Err(Loss::Conflict.into()) } else { Ok(()) }
     }
 
-    /// Numbers are reserved.
+    /// Records reserved inode numbers.
     pub(crate) fn reserved(&self, first: InodeId, count: u32) {
         lock(&self.state).changes.reserved_at(first, count, self.beliefs.now());
     }
 
-    /// The masters have answered, up to the first change that they refuse.
+    /// Records the masters' replies, which end at the first refused operation.
     pub(crate) fn answered(&self, answers: &[OwnAnswer], begun: Asked) {
         let refused = {
             let mut cache = self.beliefs.enter();
@@ -225,32 +228,32 @@ impl Teller {
         self.go_on();
     }
 
-    /// The masters have not answered.
+    /// Records that the masters did not reply.
     pub(crate) fn failed(&self) {
         lock(&self.state).changes.failed(self.beliefs.now());
         self.go_on();
     }
 
-    /// Lets those go on who wait for what the masters know now.
+    /// Wakes waiters and sends the acknowledgements that are now due.
     fn go_on(&self) {
         self.told.notify_all();
         let confirmed = lock(&self.state).changes.take_confirmed();
         confirmed.into_iter().for_each(|say| say());
     }
 
-    /// Says it when the masters know of everything that was changed until now.
+    /// Runs `say` once the masters have all operations made so far.
     pub(crate) fn confirm(&self, say: Confirm) {
         lock(&self.state).changes.confirm(say);
         self.due.notify_all();
         self.go_on();
     }
 
-    /// The directories in which the masters lack changes.
+    /// Returns the directories with operations not yet sent to the masters.
     pub(crate) fn directories(&self) -> Vec<InodeId> {
         lock(&self.state).changes.directories().into_iter().collect()
     }
 
-    /// Waits until there is something to do; `None` at the end, or when nobody is there any more.
+    /// Waits for a task. Returns `None` once the queue is closed or the client is gone.
     pub(crate) fn next_task(&self, is_there: impl Fn() -> bool) -> Option<Task> {
         let mut state = lock(&self.state);
         loop {
@@ -266,7 +269,7 @@ impl Teller {
             let due = due.map(|(due, task)| (due.max(state.paused_until), task));
             let wait = match due {
                 Some((due, task)) if due <= now => return Some(task),
-                // A bound for the sake of clocks that do not run.
+                // The wait is bounded in case the clock does not advance.
                 Some((due, _)) => due.saturating_sub(now).min(PAUSE),
                 None => PAUSE,
             };
@@ -274,13 +277,13 @@ impl Teller {
         }
     }
 
-    /// The masters could not be reached.
+    /// Suspends background flushing after the masters could not be reached.
     pub(crate) fn pause(&self) {
         let until = self.beliefs.now() + PAUSE;
         lock(&self.state).paused_until = until;
     }
 
-    /// Nothing is changed here any more, and the thread ends.
+    /// Stops accepting operations and ends the thread.
     pub(crate) fn close(&self) {
         lock(&self.state).closed = true;
         self.due.notify_all();

@@ -1,4 +1,4 @@
-//! One request and its reply on a connection that one caller holds.
+//! Synchronous request and reply on a connection held by one caller.
 
 use std::io::IoSlice;
 use std::os::fd::AsFd as _;
@@ -18,35 +18,35 @@ use prost::Message as _;
 use super::door::TimedDoor;
 use crate::config::ClientConfig;
 
-/// Who this client is, to all that it connects to.
+/// The identity that this client presents to its peers.
 #[derive(Debug, Clone)]
 pub(crate) struct Own {
     pub(crate) name: String,
-    /// All zero if it takes the masters' own.
+    /// All zeros to accept the masters' cluster id.
     pub(crate) cluster: ClusterId,
     pub(crate) levels: Levels,
-    /// The key of clients.
+    /// The client key.
     pub(crate) key: PrincipalKey,
-    /// What its sessions are known by. Only masters are told.
+    /// Identifies this client's sessions. Sent only to masters.
     pub(crate) client_id: [u8; 16],
 }
 
 impl Own {
-    /// As the configuration has it.
+    /// Builds the identity from the configuration.
     pub(crate) fn of(config: &ClientConfig, key: PrincipalKey, entropy: &dyn Entropy) -> Self {
         let mut client_id = [0; 16];
         entropy.fill(&mut client_id);
         Self { name: config.name.clone(), cluster: config.cluster(), levels: config.levels(), key, client_id }
     }
 
-    /// How this client calls a chunkserver.
+    /// Returns the handshake identity for a chunkserver.
     pub(crate) fn caller(&self) -> Caller {
         let hello = pb::Hello::new(pb::Role::Client, &self.name, Some(self.cluster), self.levels);
         Caller::new(hello, self.key.clone(), nonce)
     }
 
-    /// How this client calls a master. `session` is 0 on connections that want no push; `epoch` is the highest of the masters'
-    /// group that was heard of, 0 where nobody asks for it.
+    /// Returns the handshake identity for a master. `session` is 0 on connections that want no pushes; `epoch` is the
+    /// highest known epoch of the master group, or 0 where it is not needed.
     pub(crate) fn caller_of_masters(&self, session: u64, epoch: u64) -> Caller {
         let caller = self.caller();
         let client_id = self.client_id.to_vec().into();
@@ -54,7 +54,7 @@ impl Own {
     }
 }
 
-/// Sends `request` through the door and waits for the reply, as [`exchange`] does.
+/// Like [`exchange`], and records the request in the RPC metrics.
 pub(crate) fn call<R: Rpc>(
     door: &TimedDoor,
     stream: &mut FrameStream,
@@ -65,8 +65,8 @@ pub(crate) fn call<R: Rpc>(
     door.pass::<R, _>(|| exchange(stream, request, slice, keep_waiting))
 }
 
-/// The same for a server that may take long to take the request, too: `keep_waiting` is asked after each `slice` in which it
-/// has taken nothing or said nothing.
+/// Like `call`, for a server that may also be slow to receive the request. `keep_waiting` is called after each `slice`
+/// without progress in either direction.
 pub(crate) fn call_while<R: Rpc>(
     door: &TimedDoor,
     stream: &mut FrameStream,
@@ -84,9 +84,9 @@ pub(crate) fn call_while<R: Rpc>(
     })
 }
 
-/// Sends `request` and waits for the reply. Every `slice` without a word `keep_waiting` is asked whether to go on; what
-/// has been received so far is kept meanwhile. Pushes in between are passed over: the control connection gets them too.
-/// Whoever calls has let the request pass the door.
+/// Sends `request` and waits for the reply. After every `slice` without data, `keep_waiting` decides whether to
+/// continue; partial input is kept. Pushes are skipped, because the control connection receives them too. The caller
+/// records the request in the RPC metrics.
 pub(crate) fn exchange<R: Rpc>(
     stream: &mut FrameStream,
     request: &R,
@@ -113,8 +113,8 @@ pub(crate) fn wait_for_reply<R: Rpc>(
     }
 }
 
-/// The reply to request `id`, if it comes within the stream's time-out; otherwise it can be asked for again. Pushes are
-/// passed over, and so are late answers to earlier requests for which nobody waits any more.
+/// Returns the reply to request `id` if it arrives within the stream's timeout; otherwise the call can be repeated.
+/// Skips pushes and late replies to abandoned requests.
 pub(crate) fn receive_reply<R: Rpc>(stream: &mut FrameStream, id: u64) -> Result<R::Reply, CallError> {
     let frame = loop {
         let frame = stream.reader().receive()?;
@@ -133,7 +133,7 @@ pub(crate) fn receive_reply<R: Rpc>(stream: &mut FrameStream, id: u64) -> Result
     R::Reply::decode(frame.body).map_err(|_| bad(stream))
 }
 
-/// The peer broke the protocol.
+/// Returns the error for a protocol violation by the peer.
 pub(crate) fn unexpected(stream: &mut FrameStream, what: String) -> CallError {
     TransportError::Unexpected { peer: stream.reader().peer().to_owned(), what }.into()
 }

@@ -1,4 +1,4 @@
-//! A few threads with a bounded queue of jobs.
+//! A small thread pool with a bounded job queue.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,7 +20,7 @@ pub(crate) struct Workers {
 #[derive(Default)]
 struct Shared {
     queue: Mutex<Queue>,
-    /// There is a job, or the queue is closed.
+    /// Signalled when a job is queued or the queue is closed.
     work: Signal,
 }
 
@@ -47,7 +47,7 @@ impl Workers {
         Ok(workers)
     }
 
-    /// Queues a job; `false`, and the job is dropped, if the queue is full or closed.
+    /// Queues a job. If the queue is full or closed, drops the job and returns `false`.
     pub(crate) fn try_submit(&self, job: impl FnOnce() + Send + 'static) -> bool {
         let mut queue = lock(&self.shared.queue);
         if queue.is_closed || queue.jobs.len() >= self.queued_max {
@@ -59,7 +59,7 @@ impl Workers {
         true
     }
 
-    /// Takes no more jobs and waits for those that are queued.
+    /// Stops accepting jobs and waits for the queued ones.
     pub(crate) fn close(&self) {
         self.shared.close();
         self.threads.join();

@@ -21,7 +21,7 @@ use crate::{Result, lock};
 const THREADS: usize = 8;
 /// The pause before a stalled file is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// The longest sleep of a thread, for clocks that do not run.
+/// The longest sleep of a thread, in case the clock does not advance.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// A lease that is not used for this long is released.
 pub(super) const IDLE: Duration = Duration::from_secs(5);
@@ -121,17 +121,17 @@ impl WriteBackQueue {
         Ok(())
     }
 
-    /// The file has had dirty data since `since`.
+    /// Schedules a file that has had dirty data since `since`.
     pub(crate) fn dirtied(&self, inode: InodeId, since: Duration) {
         self.shared.schedule(inode, Lane::Healthy, since + self.start_age);
     }
 
-    /// The file needs attention now.
+    /// Schedules a file immediately.
     pub(super) fn submit(&self, inode: InodeId) {
         self.shared.schedule(inode, Lane::Healthy, self.shared.clock.monotonic());
     }
 
-    /// A flush of the file has stalled, and is to be retried.
+    /// Schedules a retry of a stalled flush.
     pub(super) fn retry(&self, inode: InodeId) {
         self.shared.schedule(inode, Lane::Stalled, self.shared.clock.monotonic() + RETRY_PAUSE);
     }
@@ -179,7 +179,7 @@ impl Shared {
         }
     }
 
-    /// Waits for a job; `None` at the end.
+    /// Waits for a job; returns `None` once closed.
     fn next(&self) -> Option<Job> {
         let mut state = lock(&self.state);
         while !state.closed {
@@ -257,7 +257,7 @@ fn work(shared: &Shared, client: &Weak<Client>) {
 }
 
 impl Client {
-    /// Does what is due for the file. Returns since when it has had the dirty data that is left.
+    /// Does the write-back that is due for the file. Returns when the remaining data became dirty.
     fn write_back(self: &Arc<Self>, inode: &Arc<Inode>) -> Result<Option<Duration>> {
         let now = self.clock.monotonic();
         let is_idle = now.saturating_sub(inode.enter(self).last_used) >= IDLE;

@@ -1,7 +1,7 @@
-//! Decides what to read before it is asked for. Pure: one small state per open file.
+//! The read-ahead policy. Pure: one small state per open file.
 //!
-//! The window is time × rate: what the program reads while a few fetches pass. A slow program holds little memory, and far or slow servers
-//! get more requests at once.
+//! The window is time × rate: what the program reads during a few fetches. A slow program holds little memory, and
+//! distant or slow servers get more concurrent requests.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -9,15 +9,15 @@ use std::time::Duration;
 use super::buffer::PIECE_SIZE;
 
 const WINDOW_FIRST: u64 = 1 << 20;
-/// The window grows to this whatever the rate is: the kernel itself asks for so much at once.
+/// The window grows to this size at any rate, because the kernel itself requests this much at once.
 const WINDOW_MIN: u64 = 4 << 20;
 const WINDOW_MAX: u64 = 32 << 20;
-/// The window lasts for so many fetches in a row. It is refilled when half of it is used, and some fetches are slow.
+/// The window lasts for this many consecutive fetches. It is refilled when half is used, and some fetches are slow.
 const FETCHES: u128 = 4;
-/// The kernel reads ahead by itself with several requests at once, which arrive out of order: this far off the expected
-/// place is still in sequence.
+/// The kernel's own read-ahead sends concurrent requests that arrive out of order, so a read this far from the expected
+/// offset still counts as sequential.
 const TOLERANCE: u64 = 2 << 20;
-/// Bytes read in sequence before anything is fetched ahead; one request of this size is enough.
+/// Bytes read sequentially before prefetching starts; one request of this size is enough.
 const TRIGGER: u64 = 128 << 10;
 
 /// The times by which the window is sized.
@@ -28,19 +28,20 @@ pub(crate) struct Timing {
     pub(crate) fetch: Duration,
 }
 
-/// Follows the reads of one open file.
+/// Tracks the reads of one open file.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct ReadAhead {
     next: u64,
     in_sequence: u64,
     window: u64,
     fetched_to: u64,
-    /// When the window was last refilled, and where the program was then.
+    /// The time and read offset of the last refill.
     refilled: (Duration, u64),
 }
 
 impl ReadAhead {
-    /// Notes a read and says which pieces (numbered from the file's start) to fetch now, the one being read included.
+    /// Records a read and returns the pieces to fetch now (numbered from the start of the file), including the one
+    /// being read.
     pub(crate) fn on_read(&mut self, offset: u64, length: u64, file_size: u64, timing: Timing) -> Range<u64> {
         let sequential = offset.abs_diff(self.next) <= TOLERANCE && (self.next > 0 || offset == 0);
         let end = offset + length;

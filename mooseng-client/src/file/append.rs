@@ -1,7 +1,7 @@
-//! A write at the file's end, wherever that is: `O_APPEND`, atomic among mounts. Pure.
+//! Appends (`O_APPEND`), atomic across mounts. Pure.
 //!
-//! Who holds the write lease of the chunk that has the end knows the end: everybody else who appends needs that lease too.
-//! A small file has its end in the metadata, so the masters place the bytes.
+//! The holder of the write lease on the last chunk knows the end of the file, because every other appender needs that
+//! lease too. A small file ends in the metadata, so the masters assign the offset.
 
 use std::time::Duration;
 
@@ -15,28 +15,28 @@ use super::steps::Brought;
 use super::{Action, File, Flush, InlineJob, Operation, Step};
 use crate::Loss;
 
-/// Where an append has gone.
+/// The result of an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Appended {
-    /// The bytes lie from here on.
+    /// The offset of the appended data.
     pub offset: u64,
-    /// A full piece waits to be sent.
+    /// Whether a full piece is ready to send.
     pub full: bool,
 }
 
-/// A write at the end.
+/// An append operation.
 #[derive(Debug)]
 pub struct Append {
     data: Bytes,
     mtime: TimeNs,
     until: Duration,
-    /// What was written before must land before the masters place this.
+    /// Earlier writes must be flushed before the masters place this one.
     before: Option<Flush>,
-    /// The number under which the masters were asked to place the bytes.
+    /// The number of the inline append request sent to the masters.
     asked: Option<u64>,
-    /// How many chunks of the file had been given up before.
+    /// How many chunks of the file had been abandoned before.
     given_up: u64,
-    /// The masters were asked where the end is: others may have made the file longer in another chunk.
+    /// Whether the size was fetched from the masters; other clients may have extended the file in another chunk.
     looked: bool,
 }
 
@@ -48,9 +48,9 @@ impl Append {
         Self { data, mtime, until, before: None, asked: None, given_up, looked: false }
     }
 
-    /// Brings the leases of all chunks that the bytes are going to lie in: with the first one nobody else can append there, and
-    /// without the second nobody knows what lies there. A grant tells the length as of then; if that is news, it may be
-    /// other chunks' turn.
+    /// Acquires the leases of all chunks that the data will occupy. The first excludes other appenders; without the
+    /// second, that chunk's content is unknown. A grant reports the current length; if it changed, other chunks may be
+    /// needed.
     fn bring_leases(file: &mut File, (from, to): (u64, u64), now: Duration) -> Brought {
         for index in chunk_extents(from, to - from).map(|extent| extent.index) {
             match file.bring_lease(index, false, now) {
@@ -110,7 +110,8 @@ impl Operation for Append {
                 self.looked = true;
                 Step::Do(Action::Locate(file.locate_job(ChunkIndex::from_raw(0))))
             }
-            // What the look told may still turn out to be a change of ours: only then is it known where the end is.
+            // The fetched attributes may still turn out to be a local change; the end is unknown until that is
+            // resolved.
             Brought::Ready if file.unexplained.is_some() && now < self.until => Step::Wait(Some(self.until)),
             Brought::Ready if file.unexplained.is_some() => {
                 Step::Done(Err(gave_up("append to a file", file.rules.patience)))

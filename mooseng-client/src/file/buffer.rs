@@ -1,10 +1,9 @@
-//! What programs have written to one file and no chunkserver has confirmed yet. Pure.
+//! The write buffer: data written to one file that no chunkserver has acknowledged yet. Pure.
 //!
-//! Written bytes are merged into extents that never cross a border of 1 MiB ([`PIECE_SIZE`]; chunks are cut at such
-//! borders too), so that an extent is one request to a chunkserver. An extent that is being sent is "in flight"; bytes
-//! written over it meanwhile form an extent of their own that waits until the one below is confirmed, so that
-//! overlapping writes land in order. One that could not be written stays in flight and is taken again, before anything
-//! that lies over it.
+//! Writes are merged into extents that never cross a 1 MiB boundary ([`PIECE_SIZE`]; chunks end at such boundaries
+//! too), so each extent is one chunkserver request. An extent being sent is "in flight". Data written over it meanwhile
+//! forms a separate extent that waits for the earlier one to be acknowledged, so overlapping writes apply in order. An
+//! extent whose write failed stays in flight and is resent before any extent that overlaps it.
 
 mod growing;
 
@@ -19,21 +18,21 @@ use smallvec::SmallVec;
 
 use self::growing::Growing;
 
-/// The most that is sent in one request, and the border at which extents are cut.
+/// The maximum size of one request, and the boundary at which extents are split.
 pub(crate) const PIECE_SIZE: u64 = 1 << 20;
 /// From this length on an extent is expected to grow to a full piece.
 const GROWING: usize = 128 << 10;
 
-/// The unconfirmed bytes of one file.
+/// The unacknowledged data of one file.
 #[derive(Debug, Default)]
 pub(crate) struct WriteBuffer {
     dirty: BTreeMap<u64, Dirty>,
     in_flight: BTreeMap<u64, InFlight>,
     bytes: usize,
     writes: u64,
-    /// Rises when everything is thrown away: what was in flight then is of no concern any more.
+    /// Incremented when the buffer is cleared, so that pieces then in flight are ignored.
     epoch: u64,
-    /// Where full pieces grow, if not in fresh memory.
+    /// The pool for full pieces; without one, memory is allocated.
     pool: Option<Arc<BufferPool>>,
 }
 
@@ -42,7 +41,7 @@ struct Dirty {
     data: Growing,
     /// Number of the oldest write in it.
     since: u64,
-    /// Some of it was written at what was the file's end then: it must not land after the lease is lost.
+    /// Contains appended data, which must not be written after the lease is lost.
     appended: bool,
 }
 
@@ -51,30 +50,30 @@ struct InFlight {
     data: Bytes,
     since: u64,
     appended: bool,
-    /// A request with it is under way.
+    /// A request with this extent is in progress.
     sending: bool,
 }
 
 /// An extent to be sent.
 #[derive(Clone)]
 pub struct Piece {
-    /// Where it lies in the file.
+    /// The offset in the file.
     pub offset: u64,
-    /// What it holds; at most 1 MiB and not across a border of that.
+    /// The data: at most 1 MiB, never crossing a 1 MiB boundary.
     pub data: Bytes,
-    /// Which filling of the buffer it is of.
+    /// The buffer epoch that the piece belongs to.
     pub(super) epoch: u64,
 }
 
 impl fmt::Debug for Piece {
-    /// Without the bytes: they are the user's.
+    /// Omits the data, which belongs to the user.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes at {}", self.data.len(), self.offset)
     }
 }
 
 impl Piece {
-    /// Bytes that no buffer holds.
+    /// Creates a piece that belongs to no buffer.
     pub(super) fn loose(offset: u64, data: Bytes) -> Self {
         Self { offset, data, epoch: u64::MAX }
     }
@@ -87,15 +86,15 @@ impl Piece {
 /// Which extents to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Take {
-    /// Only those that cannot grow any more.
+    /// Only extents that cannot grow further.
     Full,
-    /// All that hold a write up to this number.
+    /// All extents that hold a write up to this number.
     UpTo(u64),
-    /// The same, to make room: what may grow on is left where it cannot be written twice.
+    /// Like `UpTo`, to free buffer space. Extents that may still grow are skipped where they cannot be written twice.
     ForRoom(u64),
-    /// The same, of one chunk.
+    /// Like `UpTo`, for one chunk.
     OfChunk(ChunkIndex, u64),
-    /// The same, of all chunks up to this one.
+    /// Like `UpTo`, for all chunks up to this one.
     Through(ChunkIndex, u64),
 }
 
@@ -109,12 +108,12 @@ impl Take {
         }
     }
 
-    /// Whether what is sent may not be all that comes of its piece.
+    /// Whether more data may follow in the same piece.
     pub(super) fn goes_on(self) -> bool {
         matches!(self, Self::Full | Self::ForRoom(_))
     }
 
-    /// Whether one that was in flight before may be sent again.
+    /// Whether an extent that was in flight before may be resent.
     fn allows_again(self, at: u64, extent: &InFlight) -> bool {
         !extent.sending
             && match self {
@@ -131,12 +130,12 @@ impl Take {
 }
 
 impl WriteBuffer {
-    /// Full pieces grow in memory from this pool.
+    /// Sets the pool for full pieces.
     pub(crate) fn grow_in(&mut self, pool: Arc<BufferPool>) {
         self.pool = Some(pool);
     }
 
-    /// Takes in a write; `appended` if its place is the file's end. Tells whether an extent has become full.
+    /// Buffers a write; `appended` marks an append. Returns whether an extent has become full.
     pub(crate) fn write(&mut self, offset: u64, data: &[u8], appended: bool) -> bool {
         self.writes += 1;
         let mut full = false;
@@ -161,20 +160,20 @@ impl WriteBuffer {
         self.writes
     }
 
-    /// Whether everything written up to number `write` is confirmed.
+    /// Whether all writes up to number `write` are acknowledged.
     pub(crate) fn is_clean_up_to(&self, write: u64) -> bool {
         self.dirty.values().all(|extent| extent.since > write)
             && self.in_flight.values().all(|extent| extent.since > write)
     }
 
-    /// The same for the chunks up to `last`.
+    /// Like `is_clean_up_to`, for the chunks up to `last`.
     pub(crate) fn is_clean_through(&self, last: ChunkIndex, write: u64) -> bool {
         let end = last.start() + mooseng_types::CHUNK_SIZE;
         self.dirty.range(..end).all(|(_, extent)| extent.since > write)
             && self.in_flight.range(..end).all(|(_, extent)| extent.since > write)
     }
 
-    /// Whether everything is confirmed.
+    /// Whether all writes are acknowledged.
     pub(crate) fn is_empty(&self) -> bool {
         self.dirty.is_empty() && self.in_flight.is_empty()
     }
@@ -195,7 +194,7 @@ impl WriteBuffer {
         self.dirty_end().max(in_flight.map_or(0, |(start, extent)| start + extent.data.len() as u64))
     }
 
-    /// The chunks of extents that `which` allows and that nobody is sending, in order.
+    /// Returns, in order, the chunks of extents that `which` allows and that are not being sent.
     pub(crate) fn waiting_chunks(&self, which: Take) -> Vec<ChunkIndex> {
         let again = self.in_flight.iter().filter(|(at, extent)| which.allows_again(**at, extent));
         let unsent = self.dirty.iter().filter(|(start, extent)| {
@@ -211,8 +210,8 @@ impl WriteBuffer {
         chunks
     }
 
-    /// Takes the first extent that `which` allows, that `usable` allows by its place, its length and whether it was in flight before, and
-    /// that overlaps none in flight; it is in flight from here on.
+    /// Takes the first extent that `which` and `usable` allow and that overlaps none in flight, and marks it in flight.
+    /// `usable` receives its offset, its length and whether it was in flight before.
     pub(crate) fn take(&mut self, which: Take, usable: impl Fn(u64, usize, bool) -> bool) -> Option<Piece> {
         let again = self
             .in_flight
@@ -237,7 +236,8 @@ impl WriteBuffer {
         Some(Piece { offset: start, data, epoch: self.epoch })
     }
 
-    /// Whether some extent of a chunk that `which` allows and that nobody is sending `is_such`, by its place and length.
+    /// Whether `is_such` holds for the offset and length of some extent of the chunk that `which` allows and that is
+    /// not being sent.
     pub(crate) fn any_waiting(
         &self,
         which: Take,
@@ -253,19 +253,19 @@ impl WriteBuffer {
             })
     }
 
-    /// The length of the unsent extent that begins there, if it was not appended; else 0.
+    /// Returns the length of the unsent extent at this offset, or 0 if there is none or it was appended.
     pub(crate) fn begins_with(&self, at: u64) -> usize {
         self.dirty.get(&at).filter(|extent| !extent.appended).map_or(0, |extent| extent.data.len())
     }
 
-    /// The piece is confirmed, or given up.
+    /// Removes a piece that was acknowledged or abandoned.
     pub(crate) fn finish(&mut self, piece: &Piece) {
         if piece.epoch == self.epoch {
             self.bytes -= self.in_flight.remove(&piece.offset).map_or(0, |extent| extent.data.len());
         }
     }
 
-    /// The piece was not written: it is to be sent again.
+    /// Requeues a piece that was not written.
     pub(crate) fn put_back(&mut self, piece: &Piece) {
         if let Some(extent) = self.in_flight.get_mut(&piece.offset)
             && piece.epoch == self.epoch
@@ -274,7 +274,7 @@ impl WriteBuffer {
         }
     }
 
-    /// Forgets everything. Tells whether there was anything.
+    /// Discards everything. Returns whether the buffer held any data.
     pub(crate) fn clear(&mut self) -> bool {
         let had = !self.is_empty();
         self.dirty.clear();
@@ -284,8 +284,8 @@ impl WriteBuffer {
         had
     }
 
-    /// Forgets what lies in a chunk and is not being sent; only what was appended, with `appended`. Tells whether there was
-    /// anything.
+    /// Discards a chunk's extents that are not being sent; with `appended`, only appended ones. Returns whether there
+    /// were any.
     pub(crate) fn discard_chunk(&mut self, index: ChunkIndex, appended: bool) -> bool {
         let before = self.bytes;
         let inside = |at: u64| ChunkIndex::of_offset(at) == Some(index);
@@ -303,14 +303,14 @@ impl WriteBuffer {
         self.bytes < before
     }
 
-    /// Whether a chunk has bytes that were written up to number `write` and are not confirmed.
+    /// Whether a chunk has unacknowledged writes up to number `write`.
     pub(crate) fn holds_of_chunk(&self, index: ChunkIndex, write: u64) -> bool {
         let (from, to) = (index.start(), index.start() + mooseng_types::CHUNK_SIZE);
         self.dirty.range(from..to).any(|(_, extent)| extent.since <= write)
             || self.in_flight.range(from..to).any(|(_, extent)| extent.since <= write)
     }
 
-    /// Forgets unsent bytes from `offset` on.
+    /// Discards unsent bytes from `offset` on.
     pub(crate) fn discard_from(&mut self, offset: u64) {
         let mut freed: usize = self.dirty.split_off(&offset).values().map(|extent| extent.data.len()).sum();
         if let Some((start, mut last)) = self.dirty.pop_last() {
@@ -322,7 +322,7 @@ impl WriteBuffer {
         self.bytes -= freed;
     }
 
-    /// What the buffer holds of a range, in the order in which it is to be laid over what the chunkservers have.
+    /// Returns the buffered data of a range, in the order in which it overlays the chunkservers' data.
     pub(crate) fn overlay(&self, offset: u64, length: u64) -> Vec<Piece> {
         if self.is_empty() {
             return Vec::new();
@@ -355,7 +355,7 @@ impl WriteBuffer {
         self.in_flight.range(from..end).any(|(at, extent)| at + extent.data.len() as u64 > start)
     }
 
-    /// Takes in a part that lies within one piece; tells whether its extent is full.
+    /// Buffers a range within one piece; returns whether its extent is full.
     fn write_part(&mut self, at: u64, part: &[u8], appended: bool) -> bool {
         let end = at + part.len() as u64;
         let from = at - at % PIECE_SIZE;
@@ -391,7 +391,7 @@ impl WriteBuffer {
         full
     }
 
-    /// Makes room at once for an extent that is going to be a full piece, instead of copying it at each doubling.
+    /// Reserves a full piece for an extent expected to fill one, to avoid a copy at each doubling.
     fn reserve(&self, start: u64, data: &mut Growing, more: usize) {
         let follows = || {
             let before = |at: &u64, length: usize| at + length as u64 == start;
@@ -407,7 +407,7 @@ impl WriteBuffer {
     }
 }
 
-/// Lays `pieces` over `base`, which lies at `offset` of the file.
+/// Overlays `pieces` on `base`, which starts at `offset` of the file.
 pub(crate) fn apply(pieces: &[Piece], offset: u64, base: &mut [u8]) {
     for piece in pieces {
         let at = (piece.offset - offset) as usize;

@@ -1,6 +1,7 @@
-//! What the masters have told of a file's content: attributes, content version, small content, places of chunks. Pure.
+//! Cached state of a file's content: attributes, content version, inline data and chunk locations. Pure.
 //!
-//! The content version decides whether anything known is still true; times do not, because they can be set back and kept.
+//! The content version determines whether the cached state is valid. Timestamps do not, because they can be set back or
+//! preserved.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,56 +11,56 @@ use mooseng_types::{Attr, ChunkIndex, INLINE_MAX};
 
 use crate::chunk::Located;
 
-/// Located chunks kept per file: 256 GiB of it.
+/// Maximum number of cached chunk locations per file; covers 256 GiB.
 const LOCATED_MAX: usize = 4096;
 
-/// Where the content of chunk 0 lives.
+/// Where the content of chunk 0 is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Layout {
-    /// In a chunk, or not known: a look at the masters will tell.
+    /// In a chunk, or unknown until the masters are asked.
     Chunks,
-    /// In the metadata; this is it, with zeros behind it up to the end of chunk 0.
+    /// Inline, with this content, followed by zeros up to the end of chunk 0.
     Inline(Bytes),
 }
 
-/// What the kernel may have of a file's pages when the file is opened.
+/// The state of the kernel's cached pages when a file is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pages {
-    /// Nothing is known of them.
+    /// Their state is unknown.
     Unknown,
-    /// They are those of the present content.
+    /// They match the current content.
     Right,
-    /// Somebody else has changed the content since.
+    /// Another client has changed the content since.
     Old,
 }
 
-/// What a look at the masters has told of one chunk.
+/// The location of one chunk, as reported by the masters.
 #[derive(Debug, Clone)]
 pub(super) enum Place {
-    /// It reads as zeros.
+    /// The chunk reads as zeros.
     Hole,
-    /// These copies have it.
+    /// The chunk is stored in these copies.
     Copies(Arc<Located>),
-    /// The metadata has it.
+    /// The chunk is stored inline.
     Here(Bytes),
 }
 
-/// What is known of the content.
+/// The cached state of the content.
 #[derive(Debug)]
 pub(super) struct Content {
     attr: Option<Attr>,
-    /// When the attributes were told, by the client's count of such tellings.
+    /// The client's stamp of the reply that carried the attributes.
     told: u64,
     layout: Layout,
     located: BTreeMap<ChunkIndex, Place>,
-    /// Rises whenever what was located may be wrong.
+    /// Incremented whenever cached locations may be stale.
     places: u64,
     cache_key: u64,
-    /// Somebody else has changed the content since this was last taken.
+    /// Whether another client has changed the content since this flag was last taken.
     foreign: bool,
-    /// How many changes of others were learnt of.
+    /// The number of observed changes by other clients.
     others: u64,
-    /// The content version that the kernel's pages are of, since the file was last opened.
+    /// The content version of the kernel's pages since the file was last opened.
     pages: Option<u64>,
 }
 
@@ -82,12 +83,12 @@ impl Content {
         self.attr
     }
 
-    /// Counts what others have changed, as far as it is known here.
+    /// Returns the number of observed changes by other clients.
     pub(super) fn others(&self) -> u64 {
         self.others
     }
 
-    /// Whether nobody has changed the file since that was `others`, by what the masters tell now.
+    /// Whether, according to the attributes `now`, no other client has changed the file since the count was `others`.
     pub(super) fn is_unchanged_since(&self, others: u64, now: Option<&Attr>) -> bool {
         let version = |attr: &Attr| attr.content_version;
         self.others == others && now.is_some() && now.map(version) == self.attr.as_ref().map(version)
@@ -97,7 +98,7 @@ impl Content {
         self.cache_key
     }
 
-    /// The content is being changed here.
+    /// Records a local change of the content.
     pub(super) fn touch(&mut self) {
         self.cache_key += 1;
     }
@@ -109,7 +110,7 @@ impl Content {
         }
     }
 
-    /// Whether the metadata may be the place for what is written next.
+    /// Whether the next write may be stored inline.
     pub(super) fn may_be_inline(&self) -> bool {
         matches!(self.layout, Layout::Inline(_))
     }
@@ -131,13 +132,13 @@ impl Content {
         self.places += 1;
     }
 
-    /// Nothing that was located counts any more, nor what a question under way will say.
+    /// Invalidates all cached locations, and the reply to any request in flight.
     pub(super) fn forget_places(&mut self) {
         self.located.clear();
         self.places += 1;
     }
 
-    /// Takes in where chunks are. `inline` is what the metadata has of chunk 0.
+    /// Caches chunk locations. `inline` is the inline content of chunk 0.
     pub(super) fn locate(
         &mut self,
         first: ChunkIndex,
@@ -159,8 +160,8 @@ impl Content {
         }
     }
 
-    /// Takes in attributes that were told after `asked`. `mine`: they answer a change that was made here. Returns whether
-    /// they count.
+    /// Caches attributes requested at `asked`; `mine` marks the reply to a local change. Returns whether they were
+    /// accepted.
     pub(super) fn learn(&mut self, attr: Attr, asked: u64, told: u64, mine: bool) -> bool {
         let known = self.attr.map(|known| known.content_version);
         let newer = known.is_none_or(|known| attr.content_version > known);
@@ -191,7 +192,8 @@ impl Content {
         true
     }
 
-    /// A program opens the file. Tells what the kernel's pages are, and takes them for dropped if they are not right.
+    /// Records an open. Returns the state of the kernel's pages, and assumes that they are dropped unless they are
+    /// valid.
     pub(super) fn opened(&mut self, remembered: Option<u64>) -> Pages {
         let now = self.attr.map(|attr| attr.content_version);
         let before = self.pages.or(remembered);
@@ -207,12 +209,12 @@ impl Content {
         self.pages
     }
 
-    /// The masters have told that the content is in the metadata.
+    /// Records that the content is stored inline.
     pub(super) fn learn_inline(&mut self, content: Bytes) {
         self.layout = Layout::Inline(content);
     }
 
-    /// A small file's content after a write here, if nobody else has changed it meanwhile.
+    /// Applies a local write to the cached inline content, if no other client has changed it meanwhile.
     pub(super) fn written_inline(&mut self, offset: usize, data: &[u8]) {
         let Layout::Inline(before) = &self.layout else { return };
         let end = offset + data.len();
@@ -223,7 +225,7 @@ impl Content {
         debug_assert!(end as u64 <= INLINE_MAX, "more than the metadata takes");
     }
 
-    /// Whether somebody else has changed the content since the last call.
+    /// Whether another client has changed the content since the last call.
     pub(super) fn take_foreign(&mut self) -> bool {
         std::mem::take(&mut self.foreign)
     }

@@ -1,4 +1,4 @@
-//! What came of actions, and what it changes. Pure.
+//! Applies the results of actions to a file. Pure.
 
 use std::time::Duration;
 
@@ -11,21 +11,21 @@ use super::{CommitJob, Event, File, InlineJob, LeaseKey, LocateJob, ReleaseJob, 
 use crate::chunk::{Fault, Granted, Located, Opened};
 use crate::{ClientError, Loss};
 
-/// When something happened: by the clock, and by the client's count of what the masters have told.
+/// The time of an event, by the clock and by the client's stamp counter.
 #[derive(Debug, Clone, Copy)]
 pub struct At {
-    /// Monotonic.
+    /// The monotonic time.
     pub now: Duration,
-    /// Drawn before the action was carried out.
+    /// The stamp taken before the action.
     pub asked: u64,
-    /// Drawn after it.
+    /// The stamp taken after the action.
     pub told: u64,
 }
 
-/// Chunks of one file whose troubles are remembered after their leases.
+/// Maximum number of chunks per file whose failure history outlives their leases.
 const TROUBLES_MAX: usize = 64;
 
-/// What a commit or a grant that failed means to the bytes behind it.
+/// Maps the error of a failed commit or grant to the loss of its data.
 fn loss_of(error: &ClientError) -> Loss {
     match error {
         ClientError::Refused(refusal) => Loss::Refused(*refusal),
@@ -35,8 +35,8 @@ fn loss_of(error: &ClientError) -> Loss {
 }
 
 impl File {
-    /// Takes in what came of an action. An error is one of the operation that carried it out, and ends it; what programs
-    /// are to be told otherwise is kept (see [`File::tell`]).
+    /// Applies the result of an action. A returned error belongs to the operation that ran the action, and ends it;
+    /// other errors are recorded for programs (see [`File::tell`]).
     pub fn happened(&mut self, event: Event, at: At) -> Result<(), ClientError> {
         self.news = true;
         match event {
@@ -78,7 +78,8 @@ impl File {
         }
     }
 
-    /// A change of ours has been answered: what was told meanwhile and is still news is somebody else's doing.
+    /// Handles the reply to a local change. Attributes received meanwhile that are still newer come from another
+    /// client.
     fn changed(&mut self, outcome: Result<(), ClientError>) -> Result<(), ClientError> {
         if let Some((attr, asked, told)) = self.unexplained.take() {
             self.take_attr(attr, asked, told, false);
@@ -108,7 +109,7 @@ impl File {
         }
         if let Arrival::Anew { lost } = arrival {
             self.fence_chunk(key.index);
-            // What was appended has its place behind what was there: that may have moved, or be lost.
+            // Appended data was placed at the old end of the file, which may have moved or been lost.
             let appended = (lost || !is_unchanged) && self.buffer.discard_chunk(key.index, true);
             if lost || appended {
                 self.losses.note(Loss::LeaseTaken);
@@ -133,7 +134,7 @@ impl File {
             return Ok(());
         }
         let at_stake = lease.is_uncommitted() || lease.is_unsynced();
-        // With something at stake it is tried on; else nobody is served by that.
+        // Keep the lease for retries only if data is at risk.
         if !at_stake && lease.users == 0 {
             self.leases.remove(&key.index);
         }
@@ -143,7 +144,7 @@ impl File {
         };
         if self.buffer.discard_chunk(key.index, false) {
             self.losses.note(loss);
-            // The bytes of other chunks are no part of the refusal: a flush goes on with them.
+            // The refusal does not affect other chunks, so a flush continues with them.
             if matches!(error, ClientError::Refused(_)) && !at_stake {
                 return Ok(());
             }
@@ -169,7 +170,7 @@ impl File {
                 }
                 self.buffer.finish(&job.piece);
             }
-            // The lease is or was replaced meanwhile; it is not certain which copies have the piece.
+            // The lease is being or has been replaced, so it is uncertain which copies have the piece.
             Ok(()) => self.buffer.put_back(&job.piece),
             Err(fault) => match lease.failed(&job.grant, fault, now) {
                 Verdict::Again => self.buffer.put_back(&job.piece),
@@ -259,7 +260,7 @@ impl File {
                         lease.committed(*confirmed);
                         lease.patch.iter_mut().for_each(|patch| patch.commit(&chunk.written));
                     }
-                    // What was looked up before may count again when the lease is over.
+                    // Drop the old location, which would be used again after the lease ends.
                     self.content.forget_place(key.index);
                     if job.commit.release {
                         self.end_lease(*key);
@@ -285,7 +286,7 @@ impl File {
         }
     }
 
-    /// The masters have refused a commit as a whole. Unless a lease was renewed meanwhile, one of them is lost.
+    /// Handles a refused commit. Unless a lease was renewed meanwhile, one of the leases is lost.
     fn commit_refused(&mut self, job: &CommitJob, refusal: FsError) {
         let renewed = job.commit.chunks.iter().any(|chunk| {
             self.leases.get(&chunk.index).is_some_and(|lease| !lease.is_newest((chunk.chunk, chunk.version)))
@@ -314,7 +315,7 @@ impl File {
     fn released(&mut self, job: &ReleaseJob, result: Result<(), ClientError>) -> Result<(), ClientError> {
         self.changing &= !job.held;
         match result {
-            // Removed meanwhile, and the leases with it.
+            // The file may have been removed meanwhile, and its leases with it.
             Ok(()) | Err(ClientError::Refused(FsError::NotFound | FsError::Stale | FsError::LeaseLost)) => {
                 job.leases.iter().for_each(|key| self.end_lease(*key));
                 Ok(())
@@ -323,13 +324,14 @@ impl File {
         }
     }
 
-    /// Nothing is held under the lease any more. What it has met counts for the next one.
+    /// Ends a lease. Its failure history carries over to the next one.
     pub(super) fn end_lease(&mut self, key: LeaseKey) {
         if self.lease(key).is_none() {
             return;
         }
         let Some(lease) = self.leases.remove(&key.index) else { return };
-        // Whoever writes on would have to wait for this chunk, and for the next one that ends like this.
+        // Stop erasure-coding directly: a further write would wait for this chunk, and for each later one left
+        // incomplete.
         self.streams &= lease.code().is_none() || lease.pieces.are_all();
         if lease.trouble.since.is_some() {
             if self.troubles.len() >= TROUBLES_MAX {
@@ -363,7 +365,7 @@ impl File {
         self.content.forget_places();
         self.content.touch();
         self.landed = 0;
-        // What is written into an empty file may be another one.
+        // An emptied file may be written with a different access pattern.
         self.streams |= attr.size == 0;
         if attr.size == 0 {
             self.losses.emptied();
@@ -374,7 +376,7 @@ impl File {
         if !self.take_attr(attr, at.told, at.told, true) {
             return Ok(());
         }
-        // Where somebody else has changed the file before us, its content is not known any more.
+        // If another client changed the file first, its content is no longer known.
         let cut = self.inline().filter(|content| attr.size <= content.len() as u64);
         match cut.map(|content| content.slice(..attr.size as usize)) {
             Some(content) => self.content.learn_inline(content),
@@ -384,12 +386,12 @@ impl File {
         Ok(())
     }
 
-    /// The masters have told attributes, asked for at `asked`, which may be older than what is known.
+    /// Applies attributes requested at `asked`, which may be older than the cached ones.
     pub fn learn(&mut self, attr: Attr, asked: u64, told: u64) {
         self.take_attr(attr, asked, told, false);
     }
 
-    /// The same with what an open or a look at the chunks tells of the content.
+    /// Like `learn`, with the content that an open or a locate returned.
     pub fn learn_opened(&mut self, opened: Opened, asked: u64, told: u64) {
         let counts = self.take_attr(opened.attr, asked, told, false);
         if let Some(content) = opened.inline
@@ -411,7 +413,7 @@ impl File {
         if !self.content.learn(attr, asked, told, mine) {
             return false;
         }
-        // What the masters do not know yet makes the file longer; what was known before says nothing: it may have been cut.
+        // Uncommitted writes extend the file. The previous size is ignored, because the file may have been truncated.
         self.size = match self.is_clean() {
             true => attr.size,
             false => attr.size.max(self.buffer.end()).max(self.landed),
@@ -419,8 +421,8 @@ impl File {
         true
     }
 
-    /// Attributes as programs here are to see them: the newest that are known, with what was written here and is not
-    /// committed. `None` if none are known.
+    /// Returns the attributes that local programs see: the newest known ones plus uncommitted writes. `None` if none
+    /// are known.
     #[must_use]
     pub fn seen(&self) -> Option<Attr> {
         let mut attr = self.content.attr()?;
@@ -434,19 +436,19 @@ impl File {
         Some(attr)
     }
 
-    /// A program opens the file, of which the masters have just told: what pages of it the kernel may have. `remembered` is
-    /// the content version that they were of when the file was last known here.
+    /// Records an open with fresh attributes and returns the state of the kernel's pages. `remembered` is their content
+    /// version from when the file was last cached here.
     pub fn opened(&mut self, remembered: Option<u64>) -> Pages {
         self.content.opened(remembered)
     }
 
-    /// The content version that the kernel's pages are of.
+    /// Returns the content version of the kernel's pages.
     #[must_use]
     pub fn pages(&self) -> Option<u64> {
         self.content.pages()
     }
 
-    /// Whether somebody else has changed the content since the last call: caches of it are to be dropped.
+    /// Whether another client has changed the content since the last call, so that caches of it must be dropped.
     pub fn take_foreign_change(&mut self) -> bool {
         self.content.take_foreign()
     }

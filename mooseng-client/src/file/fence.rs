@@ -1,4 +1,4 @@
-//! Decides what becomes of a file's dirty data after the client was cut off from the masters. Pure.
+//! Fencing of a file's dirty data after the client was cut off from the masters. Pure.
 //!
 //! Dirty data is written back, however old it is, unless another client has changed the file in the meantime. Then it would overwrite newer
 //! data, so it is *fenced*: the file reports [`Loss::Conflict`] and hands the data out for `lost+found`.
@@ -9,7 +9,7 @@ use super::lease::{Lease, Phase};
 use super::{File, Piece};
 use crate::Loss;
 
-/// Which dirty data may land only on an unchanged file.
+/// Tracks which dirty data may be written only to an unchanged file.
 #[derive(Debug, Default)]
 pub(super) struct Fence {
     /// The number of changes by other clients that were known when the buffer last became dirty.
@@ -33,12 +33,14 @@ impl Fence {
 }
 
 impl File {
-    /// The data that is dirty now must not overwrite what another client writes from here on: its close has returned, or the session lapsed.
+    /// Marks the current dirty data so that it cannot overwrite later writes of another client. Called when its close
+    /// has returned or the session has lapsed.
     pub fn fence(&mut self) {
         self.fence.up_to = self.buffer.last_write();
     }
 
-    /// The client's session has lapsed `lapses` times. After a new lapse each lease is requested again, which shows whether it was revoked.
+    /// Records that the session has lapsed `lapses` times. After a new lapse each lease is requested again, which shows
+    /// whether it was revoked.
     pub fn session_lapsed(&mut self, lapses: u64) {
         if std::mem::replace(&mut self.fence.lapses, lapses) == lapses {
             return;
@@ -49,7 +51,7 @@ impl File {
         }
     }
 
-    /// The session has ended for good, and its leases with it. What was not committed is lost, and reported.
+    /// Handles the permanent end of the session and its leases. Uncommitted data is lost and reported.
     pub fn session_lost(&mut self, session: u64) {
         if self.session == session {
             return;
@@ -75,7 +77,7 @@ impl File {
         }
     }
 
-    /// The content version that an inline write has to find, if the dirty data is subject to the check.
+    /// Returns the content version that an inline write requires, if the dirty data is subject to the check.
     #[must_use]
     pub fn expected_version(&self) -> Option<u64> {
         let known = self.content.attr().filter(|_| !self.buffer.is_clean_up_to(self.fence.up_to))?;
@@ -92,7 +94,7 @@ impl File {
         self.content.others() != self.fence.base
     }
 
-    /// A new lease of the chunk was granted: fences its old dirty data if the file has changed.
+    /// Fences a chunk's old dirty data if the file has changed. Called when a new lease is granted.
     pub(super) fn fence_chunk(&mut self, index: ChunkIndex) {
         if !self.has_conflict() || !self.buffer.holds_of_chunk(index, self.fence.up_to) {
             return;
@@ -103,7 +105,7 @@ impl File {
         self.forget_dropped();
     }
 
-    /// Dirty data was dropped: programs no longer see its length, its time or its cached pages.
+    /// Hides the length, time and cached pages of dropped dirty data from programs.
     pub(super) fn forget_dropped(&mut self) {
         if self.buffer.is_empty() && self.landed == 0 {
             self.mtime = None;

@@ -1,4 +1,4 @@
-//! Sending what was written: the background's share, and what `close(2)` and `fsync(2)` wait for. Pure.
+//! Flushing of dirty data, in the background and for `close(2)` and `fsync(2)`. Pure.
 
 use std::time::Duration;
 
@@ -9,14 +9,14 @@ use super::steps::{Brought, Need, sooner};
 use super::{File, Lease, Operation, Step};
 use crate::ClientError;
 
-/// The background's share: full pieces, as long as there are any.
+/// The background operation that sends full pieces until none is left.
 #[derive(Debug, Clone, Copy)]
 pub struct SendFull;
 
 impl Operation for SendFull {
     type Output = ();
 
-    /// Ends where others are at work or a pause lasts: a flush does the rest.
+    /// Completes instead of waiting for other operations or a backoff; a flush does the rest.
     fn next(&mut self, file: &mut File, now: Duration) -> Step<()> {
         if let Brought::Do(action) = file.end_complete_parts(now) {
             return Step::Do(action);
@@ -28,18 +28,18 @@ impl Operation for SendFull {
     }
 }
 
-/// Everything written before the call is at the chunkservers and known to the masters; with `durable`, on the disks.
+/// Sends all earlier writes to the chunkservers and commits them; with `durable`, also syncs them to disk.
 #[derive(Debug, Clone)]
 pub struct Flush {
     mark: u64,
     durable: bool,
     begun: Duration,
     until: Duration,
-    /// What is to be synced and committed: known once all is sent.
+    /// What to sync and commit; determined once everything is sent.
     targets: Option<Vec<(ChunkIndex, u64, u64)>>,
     told_masters: bool,
     only_send: bool,
-    /// Chunks after this one are left alone.
+    /// Chunks after this one are skipped.
     last: Option<ChunkIndex>,
 }
 
@@ -61,7 +61,7 @@ impl Flush {
         }
     }
 
-    /// The same without a commit: to make room in the write buffer.
+    /// A flush without a commit, to free space in the write buffer.
     #[must_use]
     pub fn only_send(file: &File, now: Duration) -> Self {
         Self { only_send: true, ..Self::new(file, false, now) }
@@ -83,7 +83,7 @@ impl Flush {
         )
     }
 
-    /// Further threads that could help with the syncs of other chunks, each with a clone of this operation.
+    /// Returns how many further threads could sync other chunks, each with a clone of this operation.
     #[must_use]
     pub fn helpers(&self, file: &File) -> usize {
         let Some(targets) = self.targets.as_ref().filter(|_| self.durable) else { return 0 };
@@ -109,9 +109,9 @@ impl Flush {
             None => Take::UpTo(self.mark),
         };
         match file.send_step(which, false, now) {
-            // What is left may grow on.
+            // The remaining extents may still grow.
             Brought::Ready if self.only_send && !file.buffer.is_sending() => Brought::Ready,
-            // What is left is being sent by others.
+            // Other operations are sending the rest.
             Brought::Ready if !self.is_sent(file) => Brought::Wait(None),
             other => other,
         }
@@ -128,13 +128,13 @@ impl Flush {
         let mut waiting = false;
         for (index, number, target) in targets {
             if file.leases.get(index).is_none_or(|lease| lease.number != *number) {
-                // Whoever gave the lease back has synced it; if it was lost, that has been noted.
+                // The lease was synced when it was released; if it was lost, the loss is already recorded.
                 continue;
             }
             let is_in_parts = file.leases.get(index).is_some_and(|lease| lease.code().is_some());
             let need = match self.durable || is_in_parts {
                 true => Need::Disks { up_to: *target },
-                // What was lost before the call is to be told by it.
+                // The call must report any loss that happened before it.
                 false => Need::Whole { since: self.begun },
             };
             match file.sync_step(*index, need, now) {
@@ -154,7 +154,7 @@ impl Flush {
         let known = targets.iter().all(|(index, number, target)| {
             file.leases.get(index).is_none_or(|lease| lease.number != *number || lease.committed >= *target)
         });
-        // One look more, for the length and the time of what needs no chunk.
+        // One more commit step covers length and time changes that involve no chunk.
         if known && self.told_masters {
             return Brought::Ready;
         }
@@ -187,7 +187,7 @@ impl Operation for Flush {
     }
 }
 
-/// An operation that has taken as long as it may.
+/// Returns the error for an operation that has reached its time limit.
 pub(super) fn gave_up(what: &'static str, patience: Duration) -> ClientError {
     let after_ms = u64::try_from(patience.as_millis()).unwrap_or(u64::MAX);
     ClientError::GaveUp { what, after_ms, last: "see the log for the servers that did not answer".into() }

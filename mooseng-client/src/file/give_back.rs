@@ -1,5 +1,5 @@
-//! Giving leases back, all or one: what was written under them is sent, synced where `fsync` means the disks (a later
-//! `fsync` could not reach the copies any more), and committed. Pure.
+//! Releases one or all write leases. Their data is sent, synced if `fsync` syncs to disk (a later `fsync` could not
+//! reach the copies), and committed. Pure.
 
 use std::time::Duration;
 
@@ -12,19 +12,19 @@ use super::lease::{Copies, Phase};
 use super::steps::{Brought, Need, sooner};
 use super::{Action, File, Lease, LeaseKey, Operation, ReleaseJob, Step};
 
-/// Leases to be given back.
+/// An operation that releases leases.
 #[derive(Debug)]
 pub struct GiveBack {
     leases: Vec<LeaseKey>,
     mark: u64,
     until: Duration,
-    /// The masters take a lease for held here that is not.
+    /// The masters record a lease that this client does not hold.
     unknown: bool,
 }
 
 impl GiveBack {
-    /// All that are held now; only that of one chunk, with `only`. Nothing new begins under them from here on. One that is
-    /// being asked for is not held: whoever waits for it here may keep another one from the client that holds it.
+    /// Releases all held leases, or with `only` that of one chunk. No new work starts under them. A lease still being
+    /// requested is skipped: waiting for it could keep another lease from the client that holds it.
     pub fn new(file: &mut File, only: Option<ChunkIndex>, now: Duration) -> Self {
         let mut leases = Vec::new();
         for (index, lease) in &mut file.leases {
@@ -36,9 +36,9 @@ impl GiveBack {
         Self { leases, mark: file.buffer.last_write(), until: now + file.rules.patience, unknown: false }
     }
 
-    /// One that the masters recall. `None` while it is being asked for: the recall is of the one before, or has to wait; given
-    /// back before anybody has used it, the lease would go to and fro between clients for ever. One that is not held is given
-    /// back all the same, and not asked for meanwhile.
+    /// Releases a recalled lease. Returns `None` while the lease is being requested: the recall is for the previous
+    /// lease or must wait, because a lease released unused would bounce between clients forever. A lease that is not
+    /// held is released anyway, and not requested meanwhile.
     pub fn recalled(file: &mut File, index: ChunkIndex, now: Duration) -> Option<Self> {
         let unknown = file.has_no_lease(index);
         if file.lease_of(index).phase == Phase::Granting {
@@ -47,10 +47,10 @@ impl GiveBack {
         Some(Self { unknown, ..Self::new(file, Some(index), now) })
     }
 
-    /// Sends and syncs what was written under one lease, until nothing is under way there any more.
+    /// Sends and syncs the data of one lease until nothing is in flight under it.
     fn finish(&self, file: &mut File, key: LeaseKey, now: Duration) -> Brought {
         if self.unknown {
-            // Nothing was sent under it. What is unsent waits for the next one: asked for here, both sides might wait.
+            // Nothing was sent under it. Unsent data waits for the next lease; requesting one here could deadlock.
             return Brought::Ready;
         }
         if file.buffer.holds_of_chunk(key.index, self.mark) {
@@ -67,7 +67,7 @@ impl GiveBack {
             return Brought::Wait(None);
         }
         if lease.grant.is_none() {
-            // It was never had, or is lost.
+            // The lease was never granted, or is lost.
             file.end_lease(key);
             file.news = true;
             return Brought::Ready;
@@ -80,7 +80,8 @@ impl GiveBack {
         }
     }
 
-    /// Where copies may differ, what counts is committed, and then the lease is renewed: it ends with a version that has no commit.
+    /// If copies may differ, commits the valid data and then renews the lease, so that it ends with a version that has
+    /// no commit.
     fn even_out(file: &mut File, key: LeaseKey, now: Duration) -> Brought {
         let Some(lease) = file.lease(key).filter(|lease| lease.copies != Copies::Alike) else {
             return Brought::Ready;
@@ -96,7 +97,7 @@ impl GiveBack {
         file.bring_lease(key.index, true, now)
     }
 
-    /// Whether nothing is left to be done under a lease but to commit it and give it back.
+    /// Whether a lease only remains to be committed and released.
     fn is_finished(&self, file: &mut File, key: LeaseKey) -> bool {
         let waits = file.buffer.holds_of_chunk(key.index, self.mark);
         let durable = file.rules.durable;
@@ -108,16 +109,16 @@ impl GiveBack {
         self.unknown || file.lease(key).is_some_and(|lease| finished(lease))
     }
 
-    /// Commits what was written under these leases and gives them back.
+    /// Commits the data of these leases and releases them.
     fn release(&self, file: &mut File, mut leases: Vec<LeaseKey>, now: Duration) -> Brought {
         if self.unknown {
-            // Not held against a change that is under way: it may be what waits for this.
+            // Do not wait for a change in flight: it may be waiting for this release.
             return Brought::Do(Action::ReleaseLeases(ReleaseJob { leases, held: false }));
         }
         let indexes: Vec<ChunkIndex> = leases.iter().map(|key| key.index).collect();
         match file.commit_step(Some(&indexes), true, now) {
             Brought::Ready => {
-                // Held against a second release of the same.
+                // Prevents a second release of the same leases.
                 file.changing = true;
                 leases.truncate(INDEXES_MAX);
                 Brought::Do(Action::ReleaseLeases(ReleaseJob { leases, held: true }))
@@ -126,8 +127,8 @@ impl GiveBack {
         }
     }
 
-    /// What is finished goes first: a lease that takes its time, or has to be asked for again, keeps no other one from the
-    /// client that may hold it up.
+    /// Releases finished leases first, so that a slow or re-requested lease does not keep others from the client that
+    /// may be blocking it.
     fn step(&mut self, file: &mut File, now: Duration) -> Brought {
         loop {
             self.leases.retain(|key| file.lease(*key).is_some());

@@ -1,9 +1,9 @@
-//! The write lease of one chunk: how far it is, what was done under it, and what a fault of its chain means. Pure.
+//! The write lease of one chunk: its phase, its writes, and the handling of chain faults. Pure.
 //!
-//! Three counts tell what is at stake. *Confirmed* counts the changes that every copy of the chain has taken; *synced* says
-//! up to which of them a sync has covered; *committed* up to which the masters know. What is confirmed and not synced may
-//! be lost when servers stop, so a copy that was interrupted must not go on under a new version as if nothing had happened
-//! (RFC 0007).
+//! Three counters track the data at risk. *Confirmed* counts the changes that every copy in the chain has acknowledged;
+//! *synced* is the last one covered by a sync; *committed* is the last one known to the masters. Confirmed but unsynced
+//! data may be lost when servers stop, so an interrupted copy must not silently continue under a new version
+//! (docs/design/data-path.md).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,114 +17,116 @@ use super::pieces::{Pieces, Takes};
 use super::trouble::{GRACE, Trouble};
 use crate::chunk::{Fault, Grant, Granted, Placement};
 
-/// What makes the copies of a new lease ready.
+/// A step that prepares the copies for a new lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Prepare {
-    /// Cut every copy to this length: what an earlier writer left beyond it was never part of the file.
+    /// Truncate every copy to this length; data that an earlier writer left beyond it was never part of the file.
     Cut(u64),
-    /// Write the small file's content, which has been in the metadata so far.
+    /// Write the content that was stored inline so far.
     Fill(Bytes),
 }
 
-/// How far a lease is.
+/// The phase of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     /// A grant is needed.
     Wanted,
-    /// The masters are being asked.
+    /// A grant request is in flight.
     Granting,
-    /// Its copies are to be made ready; `running` says whether somebody is at it.
+    /// The copies need preparing; `running` is set while an operation does so.
     Preparing { running: bool },
-    /// It can be used.
+    /// The lease is usable.
     Held,
 }
 
-/// What is asked of the masters with the next grant.
+/// Parameters of the next grant request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Wish {
-    /// Servers to be left out, if a copy that is up remains.
+    /// Servers to exclude, provided that a live copy remains.
     pub failed: Vec<ServerId>,
-    /// A new version, though no server is to be left out.
+    /// Request a new version even though no server is excluded.
     pub renew: bool,
-    /// No byte was confirmed under the lease: the chunk may be made anew elsewhere.
+    /// No write was acknowledged under the lease, so the chunk may be recreated elsewhere.
     pub nothing_written: bool,
-    /// Not 0: the chunk is new, and is written from its start on, so many bytes at a time: it may be in parts at once.
+    /// If not 0, the chunk is new and written sequentially in pieces of this size, so it may be erasure-coded directly.
     pub piece: u32,
 }
 
-/// What a fault means to the request that met it.
+/// The consequence of a fault for the failed request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Send it again, when and under the grant that the lease says.
+    /// Retry, at the time and under the grant that the lease specifies.
     Again,
-    /// The disks are full: the bytes cannot be taken.
+    /// The disks are full, so the data cannot be stored.
     Full,
-    /// No copy is left that could take anything.
+    /// No writable copy is left.
     Hopeless,
 }
 
-/// What a grant did to the lease.
+/// The effect of a grant on the lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Arrival {
-    /// It follows the last one directly, or is the first: nobody else had the chunk in between.
+    /// The grant is the first or directly follows the last, so no other client had the chunk in between.
     Continues,
-    /// Somebody else may have had the chunk. `lost` says whether anything was confirmed and not committed.
+    /// Another client may have had the chunk. `lost` is set if acknowledged data was uncommitted.
     Anew { lost: bool },
 }
 
-/// Whether all copies have what was written.
+/// Whether all copies have the written data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Copies {
-    /// As far as anybody can tell.
+    /// No difference is known.
     Alike,
-    /// A write has failed for want of room, and some may have taken it all the same.
+    /// A write failed for lack of space, but some copies may have applied it.
     Uneven,
-    /// The same, and the lease ends: with a version that nobody commits, which has the masters make them alike.
+    /// Like `Uneven`, and the lease is ending with an uncommitted version, which makes the masters reconcile the
+    /// copies.
     Ending,
 }
 
-/// The write lease of one chunk and what was done under it.
+/// The write lease of one chunk and the state of its writes.
 #[derive(Debug)]
 pub(super) struct Lease {
-    /// Tells this lease from an earlier one of the same chunk.
+    /// Distinguishes this lease from earlier ones of the same chunk.
     pub(super) number: u64,
     pub(super) phase: Phase,
     /// The last grant.
     pub(super) grant: Option<Arc<Grant>>,
     prepare: VecDeque<Prepare>,
     prepared: bool,
-    /// The length that the copies were cut to, until a sync covers the cut.
+    /// The length that the copies were truncated to, until a sync covers the truncation.
     cut: Option<u64>,
     fresh: bool,
-    /// The small file's content, as long as the metadata has it too: the commit removes it there.
+    /// The inline content, while the metadata still has it; the commit removes it there.
     fill: Option<Bytes>,
     /// The last version that every copy of its chain is known to have adopted.
     pub(super) adopted: Option<ChunkVersion>,
-    /// When the last request began that the whole chain has done: each copy then had all that was confirmed before.
+    /// The start time of the last request that the whole chain completed; each copy then had all earlier acknowledged
+    /// data.
     pub(super) whole_at: Duration,
-    /// Chain requests under way.
+    /// The number of chain requests in flight.
     pub(super) users: u32,
     pub(super) confirmed: u64,
     pub(super) synced: u64,
     pub(super) committed: u64,
-    /// A sync or an adoption is under way.
+    /// A sync or an adoption is in flight.
     pub(super) syncing: bool,
-    /// It is being given back: nothing new begins under it.
+    /// The lease is being released; no new work starts under it.
     pub(super) closing: bool,
     pub(super) trouble: Trouble,
     wish: Wish,
     pub(super) copies: Copies,
-    /// Servers that have said that they stopped while the copy was written.
+    /// Servers that reported an interruption while the copy was written.
     interrupted: BTreeSet<ServerId>,
-    /// Servers that had no room for the new chunk. The masters may still think that they have some.
+    /// Servers that had no space for the new chunk, which the masters may not know yet.
     full: BTreeSet<ServerId>,
-    /// How many changes of others to the file were known when it was granted.
+    /// The number of observed changes by other clients when the lease was granted.
     pub(super) others: u64,
-    /// The chunk is a patch.
+    /// Set if the chunk is a patch.
     pub(super) patch: Option<Patch>,
-    /// Of a chunk in parts: the pieces that all of them have.
+    /// For an erasure-coded chunk, the pieces that all shards have.
     pub(super) pieces: Pieces,
-    /// Of a chunk in parts: servers that have failed, and whose parts are made again when it is committed.
+    /// For an erasure-coded chunk, the failed servers, whose shards are rebuilt after the commit.
     given_up: BTreeSet<ServerId>,
 }
 
@@ -159,12 +161,12 @@ impl Lease {
         }
     }
 
-    /// The code of a chunk that is written in parts.
+    /// Returns the erasure code, if the chunk is written as shards.
     pub(super) fn code(&self) -> Option<Code> {
         self.grant.as_ref().and_then(|grant| grant.code())
     }
 
-    /// Whether so many bytes at this offset of the chunk can be written under it.
+    /// Whether this range of the chunk can be written under the lease.
     pub(super) fn takes(&self, offset: u64, length: usize) -> Takes {
         match () {
             () if self.patch.as_ref().is_some_and(Patch::is_full) => Takes::Never,
@@ -173,23 +175,23 @@ impl Lease {
         }
     }
 
-    /// Whether something of a patch is confirmed that cannot be committed yet.
+    /// Whether a patch has acknowledged data that cannot be committed yet.
     fn awaits_sync(&self) -> bool {
         self.patch.as_ref().is_some_and(|patch| !patch.confirmed().is_empty())
     }
 
-    /// Where the bytes of a patch end that can be committed, if others cannot be yet.
+    /// Returns the end of a patch's committable data, if other data still awaits a sync.
     pub(super) fn synced_end(&self) -> Option<u64> {
         let patch = self.patch.as_ref().filter(|_| self.awaits_sync())?;
         Some(patch.synced().last().map_or(0, |range| range.end.into()))
     }
 
-    /// Up to which change a commit tells what was written.
+    /// Returns the last change that a commit would cover.
     pub(super) fn to_commit(&self) -> u64 {
         if self.awaits_sync() { self.synced } else { self.confirmed }
     }
 
-    /// Whether there is anything to give back that nobody is giving back already.
+    /// Whether the lease can be released and no release is in progress.
     pub(super) fn can_be_given_back(&self) -> bool {
         !self.closing && self.phase != Phase::Granting
     }
@@ -202,23 +204,23 @@ impl Lease {
         self.confirmed > self.committed
     }
 
-    /// Whether every copy of the present chain has the present version.
+    /// Whether every copy in the current chain has the current version.
     pub(super) fn is_adopted(&self) -> bool {
         self.phase == Phase::Held
             && self.grant.as_ref().is_some_and(|grant| self.adopted == Some(grant.chunk.version))
     }
 
-    /// Whether the grant of this version of this chunk is the one that counts.
+    /// Whether this chunk and version match the current grant.
     pub(super) fn is_newest(&self, identity: (ChunkId, ChunkVersion)) -> bool {
         self.grant.as_ref().is_some_and(|grant| grant.chunk.identity() == identity)
     }
 
-    /// Whether the masters may be putting another chunk in the place of this one, as nothing was confirmed under it.
+    /// Whether the masters may be replacing this chunk, because no write to it was acknowledged.
     pub(super) fn may_be_made_anew(&self) -> bool {
         self.phase == Phase::Granting && self.confirmed == 0
     }
 
-    /// What to ask of the masters.
+    /// Starts a grant request and returns its parameters.
     pub(super) fn begin_grant(&mut self) -> Wish {
         self.full.clone().into_iter().for_each(|server| self.leave_out(server));
         self.phase = Phase::Granting;
@@ -227,12 +229,12 @@ impl Lease {
         Wish { nothing_written, renew: wish.renew || self.copies == Copies::Ending, ..wish }
     }
 
-    /// The masters have given a grant.
+    /// Applies a grant from the masters.
     pub(super) fn granted(&mut self, granted: Granted) -> Arrival {
         let Granted { mut grant, valid_length, inline, fresh, below, .. } = granted;
         let continues = self.grant.as_ref().is_some_and(|last| {
             let (last, new) = (&last.chunk, &grant.chunk);
-            // Versions count the leases: with one between, somebody else may have had the chunk.
+            // Each lease increments the version, so a gap means that another client may have had the chunk.
             last.chunk == new.chunk && (new.version == last.version || new.version == last.version.next())
         });
         self.patch = match (self.patch.take().filter(|_| continues), below) {
@@ -257,7 +259,7 @@ impl Lease {
         }
         self.fresh = fresh;
         self.fill = inline.filter(|content| !content.is_empty());
-        // A copy that has stopped may have lost a cut that nothing was confirmed upon: it is made again.
+        // An interrupted copy may have lost a truncation that no acknowledged write followed, so repeat it.
         if !self.prepared || self.confirmed == 0 {
             self.prepared = false;
             self.prepare.clear();
@@ -265,11 +267,11 @@ impl Lease {
             self.prepare.extend(self.cut.map(Prepare::Cut));
             self.prepare.extend(self.fill.clone().map(Prepare::Fill));
         } else {
-            // What has been committed meanwhile is part of the file.
+            // Data committed meanwhile is part of the file.
             self.cut = self.cut.map(|_| valid_length).filter(|length| *length < CHUNK_SIZE);
         }
         if grant.parts.is_some() && !self.is_newest(grant.chunk.identity()) {
-            // To take it on changes the parts: they are to be synced under it.
+            // Adopting a version changes the shards, so they must be synced again.
             self.synced = 0;
         }
         let is_given_up = |at: &&mut Placement| self.given_up.contains(&at.server);
@@ -287,14 +289,14 @@ impl Lease {
         }
     }
 
-    /// The next step of making ready.
+    /// Starts the next preparation step.
     pub(super) fn begin_prepare(&mut self) -> Option<Prepare> {
         let step = self.prepare.front().cloned()?;
         self.phase = Phase::Preparing { running: true };
         Some(step)
     }
 
-    /// A step of making ready is done by the whole chain.
+    /// Records that the whole chain completed a preparation step.
     pub(super) fn prepared(&mut self, grant: &Grant) {
         if self.is_newest(grant.chunk.identity()) && matches!(self.phase, Phase::Preparing { .. }) {
             if matches!(self.prepare.pop_front(), Some(Prepare::Fill(_))) {
@@ -307,7 +309,7 @@ impl Lease {
         }
     }
 
-    /// Every copy of the chain has taken a change that was sent at `begun`.
+    /// Records that every copy acknowledged a change sent at `begun`.
     pub(super) fn confirm(&mut self, version: ChunkVersion, begun: Duration) {
         self.confirmed += 1;
         self.adopted = Some(version);
@@ -320,7 +322,8 @@ impl Lease {
         self.full.clear();
     }
 
-    /// A sync or adoption of the whole chain is done that began at `begun`; `covers` tells which changes are durable, and which bytes of a patch.
+    /// Records that the whole chain completed a sync or adoption started at `begun`. `covers` gives the changes and
+    /// patch ranges that are durable.
     pub(super) fn adopted(&mut self, grant: &Grant, covers: Option<(u64, &ByteRanges)>, begun: Duration) {
         if !self.is_newest(grant.chunk.identity()) {
             return;
@@ -338,12 +341,12 @@ impl Lease {
         self.succeeded();
     }
 
-    /// A request under `grant` has failed. What an older grant meets says nothing new.
+    /// Handles a failed request under `grant`. Failures under an older grant are ignored.
     pub(super) fn failed(&mut self, grant: &Grant, fault: Fault, now: Duration) -> Verdict {
         let first = grant.servers.first().map(|placement| placement.server);
         let server =
             fault.server.filter(|server| grant.servers.iter().any(|at| at.server == *server)).or(first);
-        // Nor does what fails while another one is being asked for: a second question would be answered with yet another.
+        // Failures during a grant request are ignored too: a second request would yield yet another grant.
         if !self.is_newest(grant.chunk.identity()) || self.phase == Phase::Granting {
             return Verdict::Again;
         }
@@ -386,7 +389,7 @@ impl Lease {
                 self.interrupted.insert(server);
                 self.leave_out(server);
             }
-            // Our own time-out names nobody: the chain is asked once more, and says who it is.
+            // A client-side timeout names no server; the chain is retried and then reports which one is silent.
             ChunkCause::Silent if fault.server.is_some() => self.leave_out(server),
             ChunkCause::Busy
             | ChunkCause::Garbled
@@ -402,7 +405,7 @@ impl Lease {
         Verdict::Again
     }
 
-    /// The same of a chunk in parts. As many servers may fail as parts may be lost.
+    /// Handles a failed shard request. As many servers may fail as there are parity shards.
     fn part_failed(&mut self, code: Code, server: ServerId, cause: ChunkCause, now: Duration) -> Verdict {
         let may_pass = match cause {
             ChunkCause::Fenced | ChunkCause::TokenExpired | ChunkCause::TokenInvalid => {
@@ -439,7 +442,7 @@ impl Lease {
         self.phase = Phase::Wanted;
     }
 
-    /// Whether every server of the chain has lost what no sync had covered.
+    /// Whether every server in the chain has lost the unsynced data.
     pub(super) fn is_lost(&self) -> bool {
         self.is_unsynced()
             && self.phase == Phase::Held
@@ -448,8 +451,8 @@ impl Lease {
             })
     }
 
-    /// What was not synced is given up, and told; the copies go on with what they have, cut anew if the cut is among what
-    /// they may have lost, and with the content that the metadata still has.
+    /// Abandons unsynced data, which is reported as lost. The copies keep what they have; the truncation is repeated if
+    /// it may have been lost, and the inline content is rewritten.
     pub(super) fn give_up_unsynced(&mut self) {
         self.synced = self.confirmed;
         self.patch.iter_mut().for_each(Patch::forget_confirmed);
@@ -462,33 +465,33 @@ impl Lease {
         }
     }
 
-    /// Whether the disks must have what was written before it is committed: else a loss of power would take with it what was there before.
-    /// `durable`: `fsync` means the disks. With `release` it is the last commit.
+    /// Whether the data must be synced before the commit, because a power cut would otherwise destroy the previous
+    /// content too. `durable` means that `fsync` syncs to disk; `release` marks the last commit.
     pub(super) fn must_sync_first(&self, durable: bool, release: bool) -> bool {
         let removes_inline = self.fill.is_some() && self.is_unsynced();
         let of_patch = self.awaits_sync() && (release || self.synced <= self.committed);
         self.code().is_some() || of_patch || (durable && removes_inline)
     }
 
-    /// Whether it is not committed before all that was sent under it is answered.
+    /// Whether the commit must wait for all requests in flight under the lease.
     pub(super) fn must_rest_first(&self, release: bool) -> bool {
         self.code().is_some() || (release && self.patch.is_some())
     }
 
-    /// The masters know all changes up to number `confirmed`.
+    /// Records that all changes up to number `confirmed` are committed.
     pub(super) fn committed(&mut self, confirmed: u64) {
         self.committed = self.committed.max(confirmed);
         self.fill = None;
     }
 
-    /// No grant came.
+    /// Records a failed grant request.
     pub(super) fn not_granted(&mut self, now: Duration) {
         self.phase = Phase::Wanted;
         self.trouble.pause(now, ChunkCause::Unreachable);
     }
 
-    /// The masters say that it is not held any more. Tells whether anything confirmed is lost with it. What it has met counts
-    /// on: the next request does not wait as long again for what this one has waited for in vain.
+    /// Resets a lease that the masters report as no longer held, and returns whether acknowledged data is lost. The
+    /// failure history is kept, so that the next request does not repeat the same wait.
     pub(super) fn is_gone(&mut self) -> bool {
         let lost = self.is_uncommitted() || self.is_unsynced();
         let (number, trouble) = (self.number, std::mem::take(&mut self.trouble));

@@ -1,9 +1,9 @@
-//! Errors of writing in the background: kept until a sync or a close has carried them to the programs that wrote.
+//! Write-back errors, kept until a sync or a close has reported them to the writers.
 //!
-//! Each open file remembers how many errors it has been told by `write` and how many by `fsync`, so that an error told by a `write` is
-//! told by the next `fsync` as well. So is one told by a `close`: a program that starts another one has its descriptors closed in the
-//! child, where nobody listens. A file that is opened later begins with what no sync and no close has carried, as the kernel's
-//! `errseq_t` has it.
+//! Each open file counts the errors reported by `write` and by `fsync` separately, so the next `fsync` repeats an error
+//! that a `write` reported. It also repeats one reported by a `close`, because a forked child closes inherited
+//! descriptors and ignores the result. A later open starts with the errors that no sync or close has reported, like the
+//! kernel's `errseq_t`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::ClientError;
 
 /// Losses of one file are logged at most this often, with a count.
 const LOG_EVERY: Duration = Duration::from_secs(1);
-/// Files whose errors are kept while nobody has them open. All errors are in the log.
+/// Maximum number of closed files whose errors are kept. All errors are logged.
 const KEPT_MAX: usize = 1 << 16;
 
 /// The errors of one file.
@@ -23,23 +23,23 @@ const KEPT_MAX: usize = 1 << 16;
 pub(crate) struct Losses {
     last: Option<ClientError>,
     count: u64,
-    /// The most of them that one sync or close has told of.
+    /// The highest error count that a sync or close has reported.
     carried: u64,
-    /// The most of them that a sync of the whole mount has reported.
+    /// The highest error count that a sync of the whole mount has reported.
     reported: u64,
-    /// The file lacks data, and no `fsync` has said so: many programs ignore the result of `close`.
+    /// The file lacks data, and no `fsync` has reported it; many programs ignore the result of `close`.
     is_damaged: bool,
     logged: u64,
     logged_at: Option<Duration>,
 }
 
-/// The errors that nobody was told, of files that are not open. Such a file is closed for the masters as well: it may have been deleted, and its
-/// space is needed.
+/// Unreported errors of files that are not open. Such a file is also closed at the masters, because it may have been
+/// deleted and its space is needed.
 #[derive(Debug, Default)]
 pub struct KeptLosses(BTreeMap<InodeId, Losses>);
 
 impl KeptLosses {
-    /// The file is about to be forgotten.
+    /// Keeps the errors of a file that is about to be evicted.
     pub fn keep(&mut self, file: &mut File) {
         if !file.losses.are_untold() && !file.losses.is_damaged {
             return;
@@ -62,7 +62,7 @@ impl KeptLosses {
         self.0.get(&inode)?.damage()
     }
 
-    /// The file was emptied.
+    /// Records that the file was truncated to zero.
     pub fn emptied(&mut self, inode: InodeId) {
         self.0.get_mut(&inode).into_iter().for_each(Losses::emptied);
     }
@@ -72,7 +72,7 @@ impl KeptLosses {
         self.0.values_mut().filter_map(Losses::take_unreported).last()
     }
 
-    /// The file is known again.
+    /// Restores the errors of a file that is cached again.
     pub fn give_back(&mut self, file: &mut File) {
         if let Some(losses) = self.0.remove(&file.id) {
             file.losses = losses;
@@ -80,19 +80,19 @@ impl KeptLosses {
     }
 }
 
-/// How many of a file's errors one open file has been told.
+/// The error cursor of one open file: how many errors were reported to it.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Told {
     write: u64,
     sync: u64,
 }
 
-/// What a program does when an error could be told.
+/// The system call that can report an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Occasion {
-    /// `write(2)`: the error is told, and told again by the next sync.
+    /// `write(2)`: reports the error, and the next sync repeats it.
     Write,
-    /// `close(2)` of one of the descriptors: as long as there are others, the next sync tells it again.
+    /// `close(2)` of one descriptor: if others remain, the next sync repeats the error.
     Close,
     /// `fsync(2)`.
     Sync,
@@ -119,12 +119,12 @@ impl Losses {
         self.last.clone().filter(|_| known < self.count)
     }
 
-    /// What an open file begins with.
+    /// Returns the initial cursor for a new open file.
     pub(crate) fn begin(&self) -> Told {
         Told { write: self.count, sync: self.carried }
     }
 
-    /// The last error, if there is one that `told` does not count yet.
+    /// Returns the last error if `told` has not seen it yet.
     pub(crate) fn tell(&mut self, told: &mut Told, occasion: Occasion) -> Result<(), ClientError> {
         let known = if occasion == Occasion::Write { told.write } else { told.sync };
         if known == self.count {
@@ -143,12 +143,12 @@ impl Losses {
         self.last.clone().map_or(Ok(()), Err)
     }
 
-    /// Whether some error has reached no sync and no close.
+    /// Whether an error has not been reported by any sync or close.
     pub(crate) fn are_untold(&self) -> bool {
         self.carried < self.count
     }
 
-    /// The last error and how many there were since they were logged last, if it is time.
+    /// Returns the last error and the count since the last log message, if one is due.
     pub(crate) fn take_log(&mut self, now: Duration) -> Option<(&ClientError, u64)> {
         let new = self.count - self.logged;
         if new == 0 || self.logged_at.is_some_and(|at| now.saturating_sub(at) < LOG_EVERY) {

@@ -1,12 +1,12 @@
-//! An open that is to show what others have closed before it. Pure.
+//! Close-to-open consistency: an open must see what other clients closed before it. Pure.
 
 use std::time::Duration;
 
 use super::flush::gave_up;
 use super::{File, Operation, Step};
 
-/// Waits until no change of ours is being answered: what an open was told may be that change, or somebody else's that it
-/// has to show.
+/// Waits until no local change is in flight. The attributes that an open received may reflect that change, or another
+/// client's, which the open must see.
 #[derive(Debug)]
 pub struct Explained {
     until: Duration,

@@ -1,11 +1,11 @@
-//! How soon servers answer reads: when another copy is asked as well, and whom reads avoid for a while. Pure.
+//! The hedging policy: when a read also asks another copy, and which servers it avoids for a while. Pure.
 //!
-//! One mark is kept for all servers: 95 of 100 answers come within it. It is not kept for each, because a server that is
-//! slower than the others is to be measured by them. Each answer moves the mark a little: a late one up by 19 steps, one in
-//! time down by one, so it rests where one answer in twenty is late.
+//! One latency estimate, the mark, tracks the 95th percentile across all servers. It is shared so that a slow server is
+//! measured against the others. A late reply raises the mark by 19 steps and a timely one lowers it by one, so it
+//! converges where one reply in twenty is late.
 //!
-//! A server that is overdue or cannot be reached is avoided until it is heard of again. One that was killed is never heard
-//! of by itself, so now and then a single read tries it.
+//! An overdue or unreachable server is avoided until it responds again. A killed server never responds on its own, so a
+//! single read probes it periodically.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,37 +14,37 @@ use mooseng_types::ServerId;
 
 use super::read::Source;
 
-/// Before anything is known.
+/// The initial mark.
 const MARK_FIRST: Duration = Duration::from_millis(25);
 const MARK_LOWEST: Duration = Duration::from_micros(100);
-/// Sooner, a second request costs more than it saves; later, a program has noticed.
+/// Bounds of the hedge delay. A shorter one costs more than it saves; a longer one is noticed by programs.
 const DELAY_MS: (u64, u64) = (8, 256);
-/// A step of the mark is this part of it.
+/// One step is the mark divided by this.
 const STEPS: u32 = 256;
-/// Where all servers are slow, second requests would make them slower: in the long run there is one for so many answers.
+/// The long-run budget: one hedged request per this many replies. If all servers are slow, hedging makes them slower.
 const ANSWERS_FOR_ONE: u32 = 10;
-/// So many may be sent at once when a server freezes under many readers.
+/// The burst budget, for a server that freezes under many readers.
 const AT_ONCE: u32 = 64;
-/// For how long a server is avoided before a read tries it; doubles up to the longest.
+/// How long a server is avoided before a read probes it; doubles up to the maximum.
 const AVOIDED_FIRST: Duration = Duration::from_secs(2);
 const AVOIDED_LONGEST: Duration = Duration::from_secs(16);
-/// Servers that are remembered; more than any cluster has.
+/// Maximum number of tracked servers; more than any cluster has.
 const AVOIDED_MAX: usize = 4096;
 
 #[derive(Debug, Clone, Copy)]
 struct Avoided {
-    /// The next read after this tries the server.
+    /// The first read after this time probes the server.
     until: Duration,
     pause: Duration,
     /// A request has failed or timed out; otherwise the server is only late.
     is_down: bool,
 }
 
-/// What is remembered of the servers' answers to reads.
+/// Read latency statistics and server health.
 #[derive(Debug)]
 pub struct Pace {
     mark: Duration,
-    /// What may be spent on second requests, in answers.
+    /// The remaining hedging budget, in replies.
     saved: u32,
     avoided: BTreeMap<ServerId, Avoided>,
 }
@@ -56,15 +56,15 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// How long a read waits for an answer before it asks another copy as well: about twice the mark. It is rounded up to
-    /// a power of two, so that a socket is not told another time-out for each read.
+    /// Returns the hedge delay, about twice the mark. It is rounded up to a power of two, so that the socket timeout
+    /// need not be set for each read.
     #[must_use]
     pub fn delay(&self) -> Duration {
         let twice = u64::try_from((self.mark * 2).as_millis()).unwrap_or(u64::MAX);
         Duration::from_millis(twice.clamp(DELAY_MS.0, DELAY_MS.1).next_power_of_two())
     }
 
-    /// Whether a server is passed over at present.
+    /// Whether a server is currently avoided.
     #[must_use]
     pub fn avoids(&self, server: ServerId) -> bool {
         self.avoided.contains_key(&server)
@@ -77,12 +77,12 @@ impl Pace {
         up < source.code.map_or(1, |code| code.data().into())
     }
 
-    /// A server has said something.
+    /// Records that a server responded.
     pub fn heard(&mut self, server: ServerId) {
         self.avoided.remove(&server);
     }
 
-    /// A server cannot be reached, or has not answered.
+    /// Records that a server is unreachable or did not reply.
     pub fn lost(&mut self, server: ServerId, now: Duration) {
         self.avoid(server, now).is_down = true;
     }
@@ -95,7 +95,7 @@ impl Pace {
         self.avoided.entry(server).or_insert(avoided)
     }
 
-    /// A server has answered a read after this time.
+    /// Records the latency of a read.
     pub(super) fn answered(&mut self, server: ServerId, took: Duration) {
         self.heard(server);
         self.saved = (self.saved + 1).min(AT_ONCE * ANSWERS_FOR_ONE);
@@ -104,22 +104,22 @@ impl Pace {
         self.mark = moved.clamp(MARK_LOWEST, Duration::from_millis(DELAY_MS.1));
     }
 
-    /// A read has waited for a server for longer than [`Pace::delay`].
+    /// Records that a read has waited for a server for longer than [`Pace::delay`].
     pub(super) fn overdue(&mut self, server: ServerId, now: Duration) {
         self.avoid(server, now);
-        // Its answer will not be timed. Left out, the slowest would count for nothing.
+        // Its reply will not be timed, so count it here; otherwise the slowest replies would be ignored.
         self.mark = (self.mark + 19 * (self.mark / STEPS)).min(Duration::from_millis(DELAY_MS.1));
     }
 
-    /// Whether another copy may be asked as well; it is counted.
+    /// Takes one hedged request from the budget, if available.
     pub(super) fn spend(&mut self) -> bool {
         let left = self.saved.checked_sub(ANSWERS_FOR_ONE);
         self.saved = left.unwrap_or(self.saved);
         left.is_some()
     }
 
-    /// The places of a source's servers in the order in which a read asks them: one of the nearest first, for the same chunk the
-    /// same one, which has it in its memory; those that are avoided last.
+    /// Returns the indexes of a source's servers in read order. One of the nearest comes first, always the same for a
+    /// chunk so that its cache is warm; avoided servers come last.
     pub(super) fn order(&mut self, source: &Source, now: Duration) -> Vec<usize> {
         let all = source.servers.len();
         let count = if source.nearest == 0 { all } else { source.nearest.min(all) }.max(1);
@@ -131,7 +131,7 @@ impl Pace {
             match avoided {
                 None => (1, turn),
                 Some(avoided) if now < avoided.until => (2, turn),
-                // Only this read tries it.
+                // Only this read probes the server.
                 Some(avoided) => {
                     avoided.pause = (avoided.pause * 2).min(AVOIDED_LONGEST);
                     avoided.until = now + avoided.pause;
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn the_delay_follows_the_slowest_twentieth_of_the_answers_within_its_bounds() {
         let mut pace = Pace::default();
-        // 100 answers of 1 to 100 ms, in an order that is none.
+        // 100 replies of 1 to 100 ms, in scrambled order.
         let mut feed = |scale: u64| {
             for number in 0..20_000_u64 {
                 pace.answered(ONE, Duration::from_micros((number * 37 % 100 + 1) * scale));

@@ -1,19 +1,19 @@
-//! Reading one part of a chunk from whichever copies can give it, block by block. Pure.
+//! Reads one range of a chunk from whichever copies can serve it, block by block. Pure.
 //!
-//! Damage is a matter of blocks: what of an answer matches its checksums is kept, and only the rest is asked of the next
-//! copy. A server refuses a whole range for one damaged block, so a read that damage has stopped continues one block at a time.
-//! Copies or shards that are damaged in different blocks still make a whole.
+//! Damage is handled per block: blocks that match their checksums are kept, and only the rest is requested from the
+//! next copy. A server refuses a whole range for one damaged block, so a read that hits damage continues one block at a
+//! time. Copies or shards that are damaged in different blocks still yield the complete data.
 //!
 //! A read fails only on evidence that a block is lost: every server has replied that it cannot supply the block, and has done so
 //! again after the masters have confirmed the layout. While any server is unavailable, the read retries until its timeout.
 //!
-//! When a server has not answered for longer than answers usually take ([`Pace`]), the next copy is asked as well, and the
-//! first good answer counts. Not where copies may differ: there the order says which of them is right.
+//! If a server takes longer than usual ([`Pace`]), the read is hedged to the next copy and the first good reply wins.
+//! Copies that may differ are not hedged, because their order determines which is authoritative.
 //!
-//! A copy in doubt, which may lack what was written before its server crashed, is read only where no other copy can be; of several the one that the masters
-//! name first, so that all readers see the same.
+//! A copy in doubt may lack data written before its server crashed, and is read only as a last resort. Of several, the
+//! one that the masters list first is used, so that all readers see the same data.
 //!
-//! Of a chunk that is erasure coded, [`StripeRead`] says whom to ask.
+//! For an erasure-coded chunk, [`StripeRead`] chooses the servers.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
@@ -29,34 +29,33 @@ use super::read::Source;
 use super::stripe::{StripeRead, StripeStep};
 use crate::{ClientError, Unreadable};
 
-/// What the reader is to do next.
+/// The reader's next step.
 #[derive(Debug, PartialEq, Eq)]
 pub enum PartStep {
-    /// Ask a server, and do not wait for it.
+    /// Send a request without waiting for the reply.
     Ask(Ask),
-    /// Wait until one of those that were asked has answered, but for this time at most; without one, for as long as a server
-    /// may take.
+    /// Wait at most this long for any reply; with `None`, until the server timeout.
     Listen(Option<Duration>),
-    /// Discard the outstanding requests, locate the chunk anew, wait for so long, and begin again with a new source.
+    /// Discard the outstanding requests, locate the chunk again, wait this long, and restart with a new source.
     Again(Duration),
-    /// These are the bytes.
+    /// The read is complete with this data.
     Done(Bytes),
 }
 
-/// What a server is to be asked for.
+/// A read request for one server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ask {
-    /// Which of the source's servers.
+    /// The index among the source's servers.
     pub place: usize,
-    /// Which part it has; 0: a whole copy.
+    /// The shard index; 0 for a full copy.
     pub index: u8,
-    /// From here on in the copy or part.
+    /// The offset in the copy or shard.
     pub offset: u64,
-    /// So many bytes.
+    /// The length in bytes.
     pub length: u64,
-    /// Not if its copy is in doubt.
+    /// Refuse the read if the copy is in doubt.
     pub whole: bool,
-    /// Another copy can be asked instead: this server is not worth a long wait for a connection.
+    /// Another copy is available, so do not wait long for a connection to this server.
     pub others: bool,
 }
 
@@ -67,7 +66,7 @@ struct Holder {
     server: ServerId,
 }
 
-/// One that was asked and has not answered.
+/// A server with an outstanding request.
 #[derive(Debug)]
 struct Asked {
     holder: Holder,
@@ -75,27 +74,27 @@ struct Asked {
     overdue: bool,
 }
 
-/// What a server answered.
+/// A server's reply.
 #[derive(Debug)]
 pub enum PartAnswer {
-    /// Bytes from `offset` of the chunk on, with what the copy has; each block of them was verified or not.
+    /// Data from `offset` of the chunk, with the copy's length and the verification result of each block.
     Bytes {
-        /// Where they begin.
+        /// The offset of the data.
         offset: u64,
         /// The bytes; beyond `copy_length` the chunk reads as zero.
         bytes: Bytes,
         /// Blocks (by number in the chunk) that do not match their checksums.
         damaged: Vec<u64>,
-        /// Bytes that the copy has.
+        /// The length of the copy.
         copy_length: u64,
     },
-    /// It cannot.
+    /// The server cannot serve the read.
     Fault(ChunkCause),
 }
 
 impl PartAnswer {
-    /// What of a payload matches its checksums. The payload, which begins at `payload.0` of the copy or part, may begin before and
-    /// end after the `range` that was asked for.
+    /// Verifies a payload against its checksums. The payload starts at `payload.0` of the copy or shard and may extend
+    /// beyond the requested `range` on both sides.
     #[must_use]
     pub fn verified(
         copy: Part,
@@ -112,7 +111,7 @@ impl PartAnswer {
         };
         let damaged = checksum::sections(begins, &bytes).filter_map(wrong).collect();
         let end = (range.0 + range.1).min(begins + bytes.len() as u64);
-        // Exactly the wanted range, where there is more.
+        // Trim the payload to the requested range.
         let (offset, bytes) = match (begins <= range.0, range.0 <= end) {
             (true, true) => (range.0, bytes.slice((range.0 - begins) as usize..(end - begins) as usize)),
             _ => (begins, bytes),
@@ -121,13 +120,13 @@ impl PartAnswer {
     }
 }
 
-/// Waits between two rounds.
+/// The backoff between rounds.
 const PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_LONGEST: Duration = Duration::from_millis(500);
-/// Rounds in which a copy in doubt is left alone because another server is only busy: 0.3 s.
+/// Rounds (0.3 s) during which a copy in doubt is skipped because another server is only busy.
 const ROUNDS_FOR_WHOLE: u32 = 5;
 
-/// The read of one part.
+/// The read of one range.
 #[derive(Debug)]
 pub struct PartRead {
     offset: u64,
@@ -139,45 +138,45 @@ pub struct PartRead {
     missing: Vec<(u64, u64)>,
     /// Servers to be asked in this round, the next one last.
     queue: Vec<Holder>,
-    /// Those that were asked and have not answered, the latest last.
+    /// Servers with outstanding requests, the latest last.
     asked: Vec<Asked>,
-    /// How many may be asked at a time.
+    /// The maximum number of concurrent requests.
     at_once: usize,
-    /// How long one is waited for before another is asked as well; `None` where that is not to be.
+    /// The hedge delay; `None` disables hedging.
     delay: Option<Duration>,
-    /// When that is, once somebody listens.
+    /// When to hedge, set once the reader starts waiting.
     more_at: Option<Duration>,
-    /// Those of this round whose copies are in doubt.
+    /// Servers of this round whose copies are in doubt.
     doubtful: Vec<Holder>,
-    /// The queue holds those in doubt.
+    /// The queue holds the servers with copies in doubt.
     last_resort: bool,
     rounds: u32,
-    /// A server of this round might answer otherwise in the next.
+    /// A server of this round might succeed in the next.
     hope: bool,
-    /// One was reached that could not answer just now.
+    /// A server was reachable but temporarily unable to reply.
     busy: bool,
-    /// One has nothing of the chunk that is as new as it must be: that may be elsewhere since the chunk was located.
+    /// A server lacks the required version, so the chunk may have moved since it was located.
     moved: bool,
     /// A server of this round has damaged blocks in the range.
     found_damage: bool,
     /// The fingerprint of this round's source.
     layout: u64,
-    /// The same of the previous round, if all its servers replied and the read still failed.
+    /// The fingerprint of the previous round, if all its servers replied and the read still failed.
     failed_layout: Option<u64>,
     /// The rest is read one block at a time.
     by_block: bool,
     /// The range that is being read in that mode, and its source.
     block: Option<((u64, u64), Source)>,
-    /// The server whose copy turned out to be of no use to the holder of the lease.
+    /// The server whose copy has lost the lease holder's writes.
     lost: Option<ServerId>,
     single: Option<Bytes>,
-    /// In this round the chunk is in parts.
+    /// Set if the chunk is erasure-coded in this round.
     stripe: Option<StripeRead>,
     pool: Option<Arc<BufferPool>>,
 }
 
 impl PartRead {
-    /// A read of `length` bytes at `offset` of a chunk, tried for `patience`.
+    /// Creates a read of `length` bytes at `offset` of a chunk, retried for `patience`.
     #[must_use]
     pub fn new(offset: u64, length: u64, now: Duration, patience: Duration) -> Self {
         Self {
@@ -210,7 +209,7 @@ impl PartRead {
         }
     }
 
-    /// What comes in parts is put together in memory from this pool. The read is of 1 MiB at most.
+    /// Sets the pool in which shard data is assembled. The read must not exceed 1 MiB.
     pub(crate) fn join_in(&mut self, pool: Arc<BufferPool>) {
         self.pool = Some(pool);
     }
@@ -218,7 +217,7 @@ impl PartRead {
     /// Begins a round with a source.
     pub fn begin(&mut self, source: &Source, pace: &mut Pace, now: Duration) {
         let valid = source.valid_length;
-        // Beyond the valid length there are zeros, whatever a copy holds.
+        // Data beyond the valid length reads as zeros, whatever a copy holds.
         self.missing = self
             .missing
             .iter()
@@ -252,7 +251,7 @@ impl PartRead {
             code.map(|code| StripeRead::new(code, source, range, pace).joined_in(self.pool.clone()));
     }
 
-    /// What to do next.
+    /// Returns the next step.
     pub fn next(&mut self, pace: &mut Pace, now: Duration) -> Result<PartStep, ClientError> {
         if let Some(stripe) = &mut self.stripe {
             return match stripe.next(pace, now) {
@@ -283,7 +282,7 @@ impl PartRead {
         }
         let another_may_do = self.busy && self.rounds < ROUNDS_FOR_WHOLE && now < self.until;
         if self.queue.is_empty() && !another_may_do {
-            // They may differ: one after the other, as the masters name them.
+            // These copies may differ, so try them one at a time in the masters' order.
             self.doubtful.sort_by_key(|holder| std::cmp::Reverse(holder.place));
             self.queue.append(&mut self.doubtful);
             (self.last_resort, self.at_once) = (true, 1);
@@ -305,8 +304,8 @@ impl PartRead {
         self.again(now)
     }
 
-    /// One block has been read. A late reply for it must not pass for a reply about the next, so unless the read `is_idle`, a new
-    /// round begins.
+    /// Continues after one block. A late reply for it must not be mistaken for the next block's, so a new round starts
+    /// unless the read `is_idle`.
     fn next_block(&mut self, is_idle: bool, pace: &mut Pace, now: Duration) -> Result<PartStep, ClientError> {
         (self.failed_layout, self.pause) = (None, PAUSE);
         match self.block.take() {
@@ -319,7 +318,7 @@ impl PartRead {
         }
     }
 
-    /// Nobody is left to be asked in this round.
+    /// Ends a round in which no server is left to ask.
     fn again(&mut self, now: Duration) -> Result<PartStep, ClientError> {
         if self.found_damage && !std::mem::replace(&mut self.by_block, true) {
             return Ok(PartStep::Again(Duration::ZERO));
@@ -337,7 +336,7 @@ impl PartRead {
         Ok(PartStep::Again(pause))
     }
 
-    /// How long to wait for those that were asked; `None`: another one is to be asked now.
+    /// Returns how long to wait for outstanding requests, or `None` to hedge now.
     fn listen(&mut self, pace: &mut Pace, now: Duration) -> Option<Option<Duration>> {
         let may_hurry = !self.queue.is_empty() && !self.last_resort;
         let Some(delay) = self.delay.filter(|_| may_hurry) else { return Some(None) };
@@ -356,7 +355,7 @@ impl PartRead {
         Some(Some(delay))
     }
 
-    /// The server at `place` of the source has answered.
+    /// Applies the reply of the server at `place` of the source.
     pub fn answered(&mut self, place: usize, answer: PartAnswer, pace: &mut Pace, now: Duration) {
         self.moved |= matches!(answer, PartAnswer::Fault(ChunkCause::NoCopy | ChunkCause::Stale));
         self.found_damage |= match &answer {
@@ -378,7 +377,7 @@ impl PartRead {
                 }
                 let first = self.missing.first().copied();
                 self.take_in(offset, &bytes, &damaged, copy_length);
-                // Other missing ranges are asked of the same server, unless it could not give all of this one.
+                // Ask the same server for the other missing ranges, unless it could not supply all of this one.
                 if first != self.missing.first().copied() && damaged.is_empty() {
                     self.queue.push(holder);
                 }
@@ -398,7 +397,7 @@ impl PartRead {
         }
     }
 
-    /// A server whose copy has lost what the holder of the lease has written.
+    /// Returns the server whose copy has lost the lease holder's writes.
     #[must_use]
     pub fn lost(&self) -> Option<ServerId> {
         self.lost
@@ -455,7 +454,7 @@ impl PartRead {
     }
 }
 
-/// Identifies the chunk, version and servers of a source. The order of copies does not count: the masters vary it.
+/// Identifies the chunk, version and servers of a source. The order of copies is ignored, because the masters vary it.
 fn fingerprint(source: &Source) -> u64 {
     let of_server = |(place, at): (usize, &crate::chunk::Placement)| {
         let mut hasher = DefaultHasher::new();
@@ -465,12 +464,12 @@ fn fingerprint(source: &Source) -> u64 {
     source.servers.iter().enumerate().map(of_server).fold(0, u64::wrapping_add)
 }
 
-/// Whether a server that has answered with this might answer otherwise later.
+/// Whether this fault may be transient.
 pub(super) fn may_pass(cause: ChunkCause) -> bool {
     !matches!(cause, ChunkCause::Damaged | ChunkCause::NoCopy | ChunkCause::Stale | ChunkCause::DiskFailed)
 }
 
-/// `data` and zeros behind it, `length` bytes together.
+/// Returns `data` padded with zeros to `length` bytes.
 pub(super) fn padded(data: Bytes, length: u64) -> Bytes {
     if data.len() as u64 >= length {
         return data.slice(..length as usize);

@@ -1,4 +1,5 @@
-//! What is written into a chunk in parts: it lies over them in whole copies, and both together are the chunk (RFC 0016). Pure.
+//! Patches: writes to an erasure-coded chunk go to full copies that overlay its shards, and both together form the
+//! chunk (docs/design/erasure-coding.md). Pure.
 
 use std::sync::Arc;
 
@@ -11,43 +12,43 @@ use crate::chunk::{Below, Located};
 
 /// The patch that is written under a lease.
 ///
-/// Only what is on the disks of all its copies is committed: what is below was there for long, and nobody reads it from then on. After a loss of
-/// power it would be gone with a patch that was not.
+/// Only data synced on all copies is committed. The commit hides long-durable base data, which a power cut would
+/// otherwise take along with an unsynced patch.
 #[derive(Debug)]
 pub(super) struct Patch {
     below: Arc<Located>,
-    /// A read has not found the parts there. They are repaired and moved while the lease lasts.
+    /// A read did not find the base shards, which can be repaired and moved while the lease lasts.
     may_have_moved: bool,
     committed: ByteRanges,
-    /// On the disks of all copies; the masters do not know.
+    /// Ranges synced on all copies but not committed.
     synced: ByteRanges,
-    /// Every copy has these, somewhere.
+    /// Ranges acknowledged by every copy but not synced.
     confirmed: ByteRanges,
 }
 
 impl Patch {
-    /// As the masters know it.
+    /// Creates the patch from the masters' state.
     pub(super) fn new(below: Below) -> Self {
         let (synced, confirmed) = (ByteRanges::new(), ByteRanges::new());
         Self { below: below.chunk, may_have_moved: false, committed: below.patched, synced, confirmed }
     }
 
-    /// The lease goes on, and what is below may have moved.
+    /// Updates the base, which may have moved, when the lease is renewed.
     pub(super) fn go_on(&mut self, below: Below) {
         self.below = below.chunk;
     }
 
-    /// This source could not be read.
+    /// Records that this source could not be read.
     pub(super) fn unreadable(&mut self, source: &Source) {
         self.may_have_moved |= source.chunk.chunk == self.below.chunk.chunk;
     }
 
-    /// Whether the masters have to say anew where the parts are.
+    /// Whether the base shards must be located again.
     pub(super) fn may_have_moved(&self) -> bool {
         self.may_have_moved
     }
 
-    /// They have. Of a patch without a commit they may tell only what is below.
+    /// Applies a new location. For a patch without a commit, the masters may report only the base.
     pub(super) fn located(&mut self, place: &Place) {
         self.may_have_moved = false;
         let Place::Copies(located) = place else { return };
@@ -57,7 +58,7 @@ impl Patch {
         }
     }
 
-    /// Every copy has taken so many bytes at this offset of the chunk. What is written again where the patch counts already is as any other
+    /// Records that every copy acknowledged this range of the chunk. A write to a committed range is an ordinary
     /// overwrite.
     pub(super) fn confirm(&mut self, offset: u64, length: usize) {
         let end = (offset + length as u64).min(CHUNK_SIZE) as u32;
@@ -65,37 +66,37 @@ impl Patch {
         self.confirmed.extend(new);
     }
 
-    /// What a sync that begins now is going to cover.
+    /// Returns the ranges that a sync started now would cover.
     pub(super) fn confirmed(&self) -> &ByteRanges {
         &self.confirmed
     }
 
-    /// A sync has covered these.
+    /// Marks these ranges as synced.
     pub(super) fn sync(&mut self, covered: &ByteRanges) {
         pass_on(covered, &mut self.confirmed, &mut self.synced);
     }
 
-    /// What can be committed.
+    /// Returns the committable ranges.
     pub(super) fn synced(&self) -> &ByteRanges {
         &self.synced
     }
 
-    /// The masters know these.
+    /// Marks these ranges as committed.
     pub(super) fn commit(&mut self, written: &ByteRanges) {
         pass_on(written, &mut self.synced, &mut self.committed);
     }
 
-    /// Copies have lost what no sync had covered. What is below is there still.
+    /// Drops the unsynced ranges after the copies lost them. The base data is still there.
     pub(super) fn forget_confirmed(&mut self) {
         self.confirmed.clear();
     }
 
-    /// So many ranges are as many as it may have.
+    /// Whether the patch has reached its maximum number of ranges.
     pub(super) fn is_full(&self) -> bool {
         self.committed.len() + self.synced.len() + self.confirmed.len() >= PATCH_RANGES_MAX
     }
 
-    /// Where the bytes of a range are.
+    /// Maps a range to its sources.
     pub(super) fn spans(&self, extent: ChunkExtent, patch: &Source) -> Vec<Span> {
         let within = extent.offset as u32..(extent.offset + extent.length) as u32;
         let all = [&self.committed, &self.synced, &self.confirmed].into_iter();
@@ -111,7 +112,7 @@ fn pass_on(ranges: &ByteRanges, from: &mut ByteRanges, to: &mut ByteRanges) {
     }
 }
 
-/// Cuts a range into what is `patched` and what is `below`.
+/// Splits a range into `patched` and `below` spans.
 pub(super) fn spans(extent: ChunkExtent, patched: &ByteRanges, patch: &Source, below: &Source) -> Vec<Span> {
     let end = extent.offset + extent.length;
     let within = extent.offset as u32..end as u32;
@@ -163,7 +164,7 @@ mod tests {
         Lose,
     }
 
-    /// What is known of a byte.
+    /// The model state of a byte.
     #[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
     enum State {
         Below,
@@ -211,7 +212,7 @@ mod tests {
                         bytes.iter_mut().filter(|byte| **byte == State::Synced).for_each(|byte| *byte = State::Committed);
                     }
                     Op::Lose => {
-                        // A sync under way fails then.
+                        // A sync in flight fails in that case.
                         sync = None;
                         patch.forget_confirmed();
                         bytes.iter_mut().filter(|byte| **byte == State::Confirmed).for_each(|byte| *byte = State::Below);

@@ -1,24 +1,25 @@
-//! The pieces of a chunk that is written in parts: each is written once, as nobody changes the parity of what is there. Pure.
+//! Tracks the pieces of a directly erasure-coded chunk. Each is written once, because existing parity is never updated.
+//! Pure.
 
 use super::buffer::PIECE_SIZE;
 
-/// A bit for each piece that is there; a chunk has 64.
+/// One bit per written piece; a chunk has 64.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Pieces(u64);
 
-/// Whether some bytes can be written.
+/// When a range can be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Takes {
     /// Now.
     Now,
-    /// When nothing more can come to them.
+    /// Once no more data can be added to the piece.
     Last,
     /// Never.
     Never,
 }
 
 impl Pieces {
-    /// The piece that begins at this offset of the chunk is there.
+    /// Marks the piece at this offset of the chunk as written.
     pub(super) fn add(&mut self, offset: u64) {
         self.0 |= bit_of(offset);
     }
@@ -28,7 +29,7 @@ impl Pieces {
         self.0 == u64::MAX
     }
 
-    /// Whether so many bytes at this offset can be written.
+    /// Returns when this range can be written.
     pub(super) fn takes(self, offset: u64, length: usize) -> Takes {
         match () {
             () if self.0 & bit_of(offset) != 0 || !offset.is_multiple_of(PIECE_SIZE) => Takes::Never,

@@ -1,4 +1,4 @@
-//! What a read needs: the bytes that are here, and where the others are. Pure.
+//! Read planning: the locally available data, and the location of the rest. Pure.
 
 use std::time::Duration;
 
@@ -19,24 +19,24 @@ const LOCATE_WINDOW: u32 = 16;
 /// Where the bytes of one chunk are.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Source {
-    /// What names it.
+    /// The chunk's identity and token.
     pub chunk: ChunkRef,
-    /// Who has it, in the order in which to ask.
+    /// The servers that have the chunk, in read order.
     pub servers: Vec<Placement>,
-    /// So many of the first are nearer than the others; 0: none is nearer.
+    /// The number of leading servers that are nearer than the rest; 0 if none is.
     pub nearest: usize,
-    /// From here on the chunk reads as zero, whatever a copy holds.
+    /// Beyond this length the chunk reads as zero, whatever a copy holds.
     pub valid_length: u64,
-    /// This client has written what no sync has covered: a copy that may have lost it is not to be read.
+    /// This client has unsynced writes, so a copy that may have lost them must not be read.
     pub intact: bool,
-    /// The copies may differ: the order is not to be changed.
+    /// The copies may differ, so the order must be kept.
     pub in_order: bool,
-    /// The servers have parts of this code, in the order of their numbers; `None`: whole copies.
+    /// The erasure code, with servers in shard order; `None` for full copies.
     pub code: Option<Code>,
 }
 
 impl Source {
-    /// What a look at the masters has told.
+    /// Builds the source from a location that the masters reported.
     pub(super) fn of(located: &Located) -> Self {
         Self {
             chunk: located.chunk.clone(),
@@ -60,7 +60,7 @@ impl Source {
     }
 }
 
-/// A part of what is read.
+/// One segment of a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Span {
     /// Zeros.
@@ -71,21 +71,21 @@ pub enum Span {
     Copies(ChunkExtent, Source),
 }
 
-/// What is read: the spans one after the other, and the pieces laid over them.
+/// A read plan: consecutive spans, overlaid with dirty pieces.
 #[derive(Debug)]
 pub struct Plan {
-    /// From here on.
+    /// The start offset.
     pub offset: u64,
-    /// So many bytes.
+    /// The length in bytes.
     pub length: u64,
     /// Empty if the pieces cover everything.
     pub base: Vec<Span>,
-    /// What is written and not confirmed.
+    /// Written data that is not yet acknowledged.
     pub over: Vec<Piece>,
 }
 
 impl Plan {
-    /// Where all of it is; `None` where it comes from several places, or from none that is to be asked.
+    /// Returns the single source of the whole range; `None` if there are several, or no server is needed.
     #[must_use]
     pub fn only_source(&self) -> Option<&Source> {
         match &self.base[..] {
@@ -103,7 +103,7 @@ impl Plan {
         }
     }
 
-    /// Lays the pieces over the base's bytes.
+    /// Overlays the pieces on the base data.
     #[must_use]
     pub fn finish(&self, base: Bytes) -> Bytes {
         if self.over.is_empty() {
@@ -116,19 +116,19 @@ impl Plan {
     }
 }
 
-/// What a reader is to do next.
+/// The reader's next step.
 #[derive(Debug)]
 pub enum ReadStep {
-    /// Read this.
+    /// Execute this plan.
     Ready(Plan),
-    /// Carry this out first, and tell the file what came of it.
+    /// Perform this action first and report the result to the file.
     Do(Action),
-    /// Ask again when the file has changed, and at the latest then.
+    /// Poll again when the file changes, or at this time at the latest.
     Wait(Option<Duration>),
 }
 
 impl File {
-    /// What a read of up to `length` bytes at `offset` needs; fewer come only at the end of the file.
+    /// Plans a read of up to `length` bytes at `offset`; it is shorter only at the end of the file.
     pub fn read(&mut self, offset: u64, length: u64, now: Duration) -> ReadStep {
         let length = length.min(self.size.saturating_sub(offset));
         let over = self.buffer.overlay(offset, length);
@@ -183,8 +183,8 @@ impl File {
         LocateJob { first, count: LOCATE_WINDOW, asked: self.content.places() }
     }
 
-    /// The copies of a chunk that is written here. While its chain is being mended it is not known which of them have
-    /// what was written.
+    /// Returns the copies of a chunk that this client is writing. While its chain is being repaired, it is unknown
+    /// which of them have the written data.
     fn leased(&mut self, index: ChunkIndex, now: Duration) -> Result<Option<Source>, Brought> {
         let Some(lease) = self.leases.get(&index) else { return Ok(None) };
         let written = lease.is_uncommitted() || lease.is_unsynced();
@@ -195,7 +195,7 @@ impl File {
             return match lease.phase {
                 Phase::Granting | Phase::Preparing { running: true } => Err(Brought::Wait(None)),
                 _ => match self.sync_step(index, Need::Version, now) {
-                    // It has been given up meanwhile.
+                    // The lease was abandoned meanwhile.
                     Brought::Ready => Err(Brought::Wait(Some(now))),
                     other => Err(other),
                 },
@@ -213,8 +213,8 @@ impl File {
         }))
     }
 
-    /// A copy of a chunk could not be read as was expected: where it is has to be asked anew. Under a lease its chain is
-    /// mended instead, without this server if its copy cannot be used.
+    /// Handles a failed read by invalidating the chunk's location. Under a lease the chain is repaired instead, without
+    /// the `lost` server if its copy is unusable.
     pub fn unreadable(&mut self, index: ChunkIndex, source: &Source, lost: Option<ServerId>, now: Duration) {
         self.content.forget_place(index);
         let Some(lease) = self.leases.get_mut(&index) else { return };
@@ -230,7 +230,7 @@ impl File {
     }
 }
 
-/// A range of a small file; beyond its content there are zeros.
+/// Returns a range of inline content, padded with zeros.
 fn cut(content: &Bytes, offset: u64, length: u64) -> Bytes {
     let have = content.len() as u64;
     let from = offset.min(have) as usize;

@@ -1,4 +1,4 @@
-//! What each server gets of a piece of a chunk that is written in parts. Pure.
+//! Splits a piece of an erasure-coded chunk into the blocks for each server. Pure.
 
 use std::ops::DerefMut;
 
@@ -7,12 +7,12 @@ use mooseng_types::{BLOCK_SIZE, Code};
 
 const BLOCK: usize = BLOCK_SIZE as usize;
 
-/// A piece that begins with a row of the chunk, and its parity.
+/// A row-aligned piece and its parity.
 #[derive(Debug)]
 pub struct Split<'a, M = Vec<u8>> {
     code: Code,
     data: &'a [u8],
-    /// Of each parity part, all its blocks one after the other.
+    /// The concatenated blocks of each parity shard.
     parity: Vec<M>,
 }
 
@@ -25,12 +25,12 @@ impl<'a> Split<'a> {
 }
 
 impl<'a, M: DerefMut<Target = [u8]>> Split<'a, M> {
-    /// Computes the parity into what `memory` gives: so many bytes of any content, never more than `data` has.
+    /// Computes the parity into buffers from `memory`, which may hold any content. No buffer is longer than `data`.
     pub(crate) fn with_memory(code: Code, data: &'a [u8], memory: impl Fn(usize) -> M) -> Self {
         let length = |index| usize::try_from(code.part_length(index, data.len() as u64)).unwrap_or(0);
         let parity = (code.data() + 1..=code.parts()).map(|index| memory(length(index)));
         let mut this = Self { code, data, parity: parity.collect() };
-        // The rows of a piece are few, and all but the last are whole.
+        // A piece has few rows, and all but the last are full.
         if let Ok(coder) = ErasureCoder::shared(code.data().into(), code.parity().into()) {
             for (at, row) in data.chunks(usize::from(code.data()) * BLOCK).enumerate() {
                 let length = row.len().min(BLOCK);
@@ -50,7 +50,7 @@ impl<'a, M: DerefMut<Target = [u8]>> Split<'a, M> {
         this
     }
 
-    /// The blocks that the part at this place gets, counted from 0; the last may be shorter than the others.
+    /// Returns the blocks of the shard at this zero-based index; the last may be short.
     #[must_use]
     pub fn part(&self, place: usize) -> Vec<&[u8]> {
         let data = usize::from(self.code.data());

@@ -1,5 +1,5 @@
-//! The steps that all operations are made of: a lease brought forward, a piece sent, a chain synced, a commit made. Each
-//! looks at what there is, hands out one action at most, and notes that somebody is at it. Pure.
+//! The steps shared by all operations: advance a lease, send a piece, sync a chain, commit. Each inspects the state,
+//! issues at most one action and marks it as in progress. Pure.
 
 use std::time::Duration;
 
@@ -12,28 +12,28 @@ use super::{Action, CommitJob, File, InlineJob, LeaseKey, ReleaseJob, SyncJob, W
 use crate::Loss;
 use crate::chunk::{Commit, CommitChunk, Fault, Grant};
 
-/// Ranges of patches in one commit. One chunk may have as many as it takes.
+/// Maximum number of patch ranges per commit. A single chunk may exceed it.
 const COMMIT_RANGES_MAX: usize = 8 * PATCH_RANGES_MAX;
 
-/// What a step comes to.
+/// The result of a step.
 #[derive(Debug)]
 pub(super) enum Brought {
     /// There is nothing to do.
     Ready,
-    /// This is to be done next.
+    /// Perform this action next.
     Do(Action),
-    /// Something is under way, or a pause lasts until then.
+    /// Work is in progress, or a backoff lasts until this time.
     Wait(Option<Duration>),
 }
 
-/// What is wanted of the copies of a lease.
+/// A requirement on the copies of a lease.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Need {
     /// They have the lease's version.
     Version,
-    /// Those that have it had at this time or later all that was confirmed before and that no sync has covered.
+    /// At this time or later, the copies with that version had all earlier acknowledged, unsynced data.
     Whole { since: Duration },
-    /// The changes up to this number are on the disks.
+    /// The changes up to this number are on disk.
     Disks { up_to: u64 },
 }
 
@@ -47,7 +47,7 @@ impl Need {
     }
 }
 
-/// The earlier of two times to ask again.
+/// Returns the earlier of two poll times.
 pub(super) fn sooner(a: Option<Duration>, b: Option<Duration>) -> Option<Duration> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),
@@ -56,7 +56,7 @@ pub(super) fn sooner(a: Option<Duration>, b: Option<Duration>) -> Option<Duratio
 }
 
 impl File {
-    /// Brings the lease of a chunk to where it can be used. `closing`: also one that is being given back.
+    /// Advances a chunk's lease until it is usable. With `closing`, also one that is being released.
     pub(super) fn bring_lease(&mut self, index: ChunkIndex, closing: bool, now: Duration) -> Brought {
         if self.resizing || (self.writing_inline && index.raw() == 0) {
             return Brought::Wait(None);
@@ -94,14 +94,14 @@ impl File {
         }
     }
 
-    /// Whether a chunk is written from its start on, and nothing of it is there. A small file's content is somewhere else.
+    /// Whether a new chunk is written sequentially from its start, and the file has no inline content.
     fn may_be_in_parts(&self, index: ChunkIndex) -> bool {
         let is_new = self.leases.get(&index).is_none_or(|lease| lease.grant.is_none());
         let is_small = self.inline().is_some_and(|content| !content.is_empty());
         is_new && !is_small && self.streams && self.buffer.begins_with(index.start()) >= self.rules.parts_from
     }
 
-    /// Sends a piece that `which` allows, or brings the lease of one forward. `Ready`: there is none.
+    /// Sends a piece that `which` allows, or advances its lease. Returns `Ready` if there is none.
     pub(super) fn send_step(&mut self, which: Take, closing: bool, now: Duration) -> Brought {
         self.give_up_pieces(now);
         if let Some(piece) = self.take_piece(which, closing, now) {
@@ -114,7 +114,7 @@ impl File {
                 Brought::Ready if self.has_such(which, index, Takes::Never) => {
                     return self.end_parts(index, now);
                 }
-                // What may grow on waits for nobody here.
+                // Extents that may still grow are not waited for.
                 Brought::Ready => waiting |= !which.goes_on() || self.has_such(which, index, Takes::Now),
                 Brought::Do(action) => return Brought::Do(action),
                 Brought::Wait(until) => (waiting, wait) = (true, sooner(wait, until)),
@@ -127,7 +127,7 @@ impl File {
         }
     }
 
-    /// Whether some bytes of a chunk wait that its lease takes like this.
+    /// Whether a chunk has pending data that its lease classifies as `takes`.
     fn has_such(&self, which: Take, index: ChunkIndex, takes: Takes) -> bool {
         let lease = self.leases.get(&index);
         let is_such =
@@ -135,8 +135,7 @@ impl File {
         self.buffer.any_waiting(which, index, is_such)
     }
 
-    /// What is to be written again into a chunk in parts waits until it is in whole copies: the chunk is committed as it is, and its lease
-    /// ends.
+    /// Commits an erasure-coded chunk as it is and ends its lease, because an overwrite must go to full copies.
     fn end_parts(&mut self, index: ChunkIndex, now: Duration) -> Brought {
         match self.commit_step(Some(&[index]), true, now) {
             Brought::Ready => match self.leases.get(&index) {
@@ -153,8 +152,8 @@ impl File {
         }
     }
 
-    /// The first chunk in parts that has all its pieces is committed, if nothing before it waits for that: nobody reads the end of a file
-    /// without its beginning. `Ready`: there is none.
+    /// Commits the first complete erasure-coded chunk if no earlier chunk is uncommitted, so that the end of a file
+    /// never appears without its beginning. Returns `Ready` if there is none.
     pub(super) fn end_complete_parts(&mut self, now: Duration) -> Brought {
         let first = self.leases.iter().find(|(_, lease)| lease.is_uncommitted());
         let is_full =
@@ -194,7 +193,8 @@ impl File {
         Action::Write(WriteJob { lease: key, grant, piece, continues, exists, begun: now })
     }
 
-    /// What nobody could take for too long is given up, and told: kept, it would block every other writer in the end.
+    /// Drops and reports data that could not be written for too long; keeping it would eventually block every other
+    /// writer.
     fn give_up_pieces(&mut self, now: Duration) {
         let patience = self.rules.patience;
         let over = |lease: &Lease| lease.trouble.lasts(now) >= patience;
@@ -208,7 +208,7 @@ impl File {
         for (index, cause) in given_up {
             let in_parts = self.leases.get(&index).filter(|lease| lease.code().is_some());
             if let Some(key) = in_parts.map(|lease| LeaseKey { index, number: lease.number }) {
-                // Some may have a piece that the others have not: together they are no chunk.
+                // Some shards may have a piece that others lack, so they do not form a valid chunk.
                 self.lose_all(key, cause.unwrap_or(ChunkCause::Silent));
             }
             if self.buffer.discard_chunk(index, false) {
@@ -226,7 +226,7 @@ impl File {
         }
     }
 
-    /// Asks the copies of a chunk for what is needed of them.
+    /// Makes the copies of a chunk meet `need`.
     pub(super) fn sync_step(&mut self, index: ChunkIndex, need: Need, now: Duration) -> Brought {
         let Some(lease) = self.leases.get_mut(&index) else { return Brought::Ready };
         if need.is_met(lease) {
@@ -257,8 +257,8 @@ impl File {
         Brought::Do(if sync { Action::Sync(job) } else { Action::Adopt(job) })
     }
 
-    /// Tells the masters what has been written; of some chunks only, with `only`. With `release` their leases end. `Ready`:
-    /// they know.
+    /// Commits written data; with `only`, just of those chunks. With `release` their leases end. Returns `Ready` if
+    /// nothing is uncommitted.
     pub(super) fn commit_step(
         &mut self,
         only: Option<&[ChunkIndex]>,
@@ -269,7 +269,7 @@ impl File {
             return Brought::Wait(None);
         }
         let in_scope = |index: &ChunkIndex| only.is_none_or(|only| only.contains(index));
-        // A chunk in parts has one commit, with which its lease ends.
+        // An erasure-coded chunk has a single commit, which ends its lease.
         if !release {
             let in_parts = |(index, lease): &(&ChunkIndex, &Lease)| {
                 in_scope(index) && lease.is_uncommitted() && lease.code().is_some()
@@ -320,7 +320,7 @@ impl File {
         Brought::Do(self.commit_job(&indexes, self.committable_size().min(end), release))
     }
 
-    /// The file's length as far as what makes it so long can be committed.
+    /// Returns the file length that committable data supports.
     fn committable_size(&self) -> u64 {
         let last = self.landed.checked_sub(1).and_then(ChunkIndex::of_offset);
         let lease = last.and_then(|index| Some((index, self.leases.get(&index)?)));
@@ -342,14 +342,15 @@ impl File {
                 job.leases.push((LeaseKey { index: *index, number: lease.number }, lease.to_commit()));
             }
         }
-        // A part makes the file as long as its own chunks need.
+        // A partial commit extends the file only as far as its own chunks.
         let end = part.last().filter(|_| !whole).map_or(u64::MAX, |index| index.start() + CHUNK_SIZE);
         (job.commit.size_at_least, job.commit.mtime) = (size_at_least.min(end), self.mtime);
         self.changing = true;
         Action::Commit(job)
     }
 
-    /// How many chunks go into one commit: an entry of the masters' log has a bound, and those of patches may be long.
+    /// Returns how many chunks fit into one commit. The masters limit the size of a log entry, and patches can be
+    /// large.
     fn commit_length(&self, indexes: &[ChunkIndex]) -> usize {
         let ranges = |index| Some(self.leases.get(index)?.patch.as_ref()?.synced().len());
         let sums = indexes.iter().scan(0, |sum, index| {
@@ -360,7 +361,7 @@ impl File {
         fitting.max(1).min(indexes.len()).min(self.commit_width)
     }
 
-    /// The unsent bytes of a file that is small enough to live in the metadata, one piece at a time.
+    /// Sends the dirty data of a file that fits inline, one piece at a time.
     pub(super) fn inline_step(&mut self, mark: u64) -> Brought {
         let small = self.is_small() && self.buffer.dirty_end() <= INLINE_MAX;
         if !small || self.buffer.is_clean_up_to(mark) {
@@ -378,25 +379,25 @@ impl File {
         }
     }
 
-    /// A request under a lease has come to an end.
+    /// Records the end of a request under a lease.
     pub(super) fn lease_used(&mut self, key: LeaseKey) -> Option<&mut Lease> {
         let lease = self.lease(key)?;
         lease.users = lease.users.saturating_sub(1);
         Some(lease)
     }
 
-    /// A chain has failed a request that is not a piece's.
+    /// Handles a chain failure of a request other than a piece write.
     pub(super) fn chain_failed(&mut self, key: LeaseKey, grant: &Grant, fault: Fault, now: Duration) {
         let Some(lease) = self.lease(key) else { return };
         match lease.failed(grant, fault, now) {
             Verdict::Again => {}
-            // No byte of the file is at stake in it; whoever has some is told by its own write.
+            // This request carries no file data; a writer gets the error from its own write.
             Verdict::Full => self.lose_chunk(key.index, Loss::Unwritable(fault.cause)),
             Verdict::Hopeless => self.lose_all(key, fault.cause),
         }
     }
 
-    /// No copy of a chunk can be written any more: what waits for it is lost, and what was confirmed and is not durable.
+    /// Handles a chunk with no writable copy: its pending data and its acknowledged but non-durable data are lost.
     pub(super) fn lose_all(&mut self, key: LeaseKey, cause: ChunkCause) {
         if self.lease(key).is_some_and(Lease::is_gone) {
             self.losses.note(Loss::Unwritable(cause));
@@ -405,7 +406,7 @@ impl File {
         self.lose_chunk(key.index, Loss::Unwritable(cause));
     }
 
-    /// Unsent bytes of a chunk cannot be taken.
+    /// Drops a chunk's unsent data and records the loss.
     pub(super) fn lose_chunk(&mut self, index: ChunkIndex, loss: Loss) {
         if self.buffer.discard_chunk(index, false) {
             self.losses.note(loss);

@@ -1,7 +1,7 @@
-//! Reading a range of a chunk that is in parts. Pure.
+//! Reads a range of an erasure-coded chunk. Pure.
 //!
-//! The bytes lie in data parts, of which each is asked for what it has, all at once. When one is late, damaged or gone, other parts are asked for
-//! the same rows, and what is missing is computed from the first that come: as many as there are data parts.
+//! The data shards are read in parallel. If one is late, damaged or missing, other shards are asked for the same rows,
+//! and the missing data is decoded from the first replies, as many as there are data shards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,25 +15,25 @@ use super::pace::Pace;
 use super::part::{Ask, PartAnswer, may_pass, padded};
 use super::read::Source;
 
-/// What the reader is to do next.
+/// The reader's next step.
 #[derive(Debug)]
 pub(super) enum StripeStep {
-    /// Ask a server, and do not wait for it.
+    /// Send a request without waiting for the reply.
     Ask(Ask),
-    /// Wait until one has answered, but for this time at most.
+    /// Wait at most this long for any reply.
     Listen(Option<Duration>),
-    /// These are the bytes.
+    /// The read is complete with this data.
     Done(Bytes),
-    /// Too few parts can be read now.
+    /// Too few shards are readable now.
     TooFew,
 }
 
-/// A range of a part.
+/// A range of a shard.
 type Range = (u64, u64);
 
 #[derive(Debug)]
 enum State {
-    /// It was not asked, or for less than is wanted now.
+    /// Not requested yet, or for less than is needed now.
     Idle,
     Asked {
         range: Range,
@@ -51,9 +51,9 @@ enum State {
 struct Holder {
     server: ServerId,
     state: State,
-    /// What the reader wants of this part itself; empty of a part that has none of it.
+    /// The range of this shard that the reader wants; empty if it holds none of the data.
     wanted: Range,
-    /// Reads pass its server over at present.
+    /// Whether reads currently avoid its server.
     avoided: bool,
 }
 
@@ -61,16 +61,16 @@ struct Holder {
 #[derive(Debug)]
 pub(super) struct StripeRead {
     code: Code,
-    /// In the chunk; what lies behind `end` is zeros.
+    /// The range in the chunk; data beyond `end` reads as zeros.
     offset: u64,
     end: u64,
     length: u64,
     parts: Vec<Holder>,
-    /// Some part does not come by itself: others are asked for all rows, which is this range of each.
+    /// The range to request from each shard for decoding, once a data shard cannot be read directly.
     rows: Option<Range>,
     /// Requests without a reply.
     outstanding: usize,
-    /// Where long reads are put together, if not in fresh memory.
+    /// The pool in which long reads are assembled; without one, memory is allocated.
     pool: Option<Arc<BufferPool>>,
 }
 
@@ -80,7 +80,7 @@ impl Holder {
         matches!(&self.state, State::Here { from, bytes } if *from <= range.0 && range.1 <= from + bytes.len() as u64)
     }
 
-    /// Whether it has all of the range, or may soon.
+    /// Whether it has all of the range, or a timely request for it.
     fn promises(&self, range: Range) -> bool {
         let asked = matches!(&self.state, State::Asked { range: asked, overdue: false, .. }
             if asked.0 <= range.0 && range.1 <= asked.1);
@@ -95,11 +95,11 @@ impl Holder {
     }
 }
 
-/// What a data part, counted from 0, has of a range of the chunk.
+/// Maps a range of the chunk to the range in a zero-based data shard.
 fn of_part(code: Code, part: u64, (offset, end): Range) -> Range {
     let data = u64::from(code.data());
     let (first, last) = (offset / BLOCK_SIZE, (end - 1) / BLOCK_SIZE);
-    // Its first block at or behind `first`, and its last one at or before `last`.
+    // The shard's first block at or after `first`, and its last one at or before `last`.
     let from = first + (part + data - first % data) % data;
     let Some(to) = last.checked_sub((last % data + data - part) % data).filter(|to| from <= *to) else {
         return (0, 0);
@@ -110,7 +110,7 @@ fn of_part(code: Code, part: u64, (offset, end): Range) -> Range {
 }
 
 impl StripeRead {
-    /// Of `length` bytes at `offset` of a chunk.
+    /// Creates a read of `length` bytes at `offset` of a chunk.
     pub(super) fn new(code: Code, source: &Source, (offset, length): (u64, u64), pace: &Pace) -> Self {
         let end = (offset + length).min(source.valid_length).max(offset);
         let holder = |(part, placement): (u64, &crate::chunk::Placement)| Holder {
@@ -127,12 +127,12 @@ impl StripeRead {
         Self { code, offset, end, length, parts, rows: None, outstanding: 0, pool: None }
     }
 
-    /// Long reads are put together in memory from this pool.
+    /// Sets the pool in which long reads are assembled.
     pub(super) fn joined_in(self, pool: Option<Arc<BufferPool>>) -> Self {
         Self { pool, ..self }
     }
 
-    /// What to do next.
+    /// Returns the next step.
     pub(super) fn next(&mut self, pace: &mut Pace, now: Duration) -> StripeStep {
         self.note_late(pace, now);
         let wanted = |part: &&Holder| part.wanted.0 < part.wanted.1;
@@ -161,7 +161,7 @@ impl StripeRead {
             };
         }
         if self.parts.iter().filter(|part| part.promises(rows)).count() < needed {
-            // Those that reads pass over come last.
+            // Avoided servers come last.
             let idle = |part: &Holder| match &part.state {
                 State::Idle => true,
                 State::Here { .. } => !part.has(rows),
@@ -197,7 +197,7 @@ impl StripeRead {
         })
     }
 
-    /// Notes who is late. Where all servers are slow, nobody is: others would only be slower.
+    /// Marks overdue requests. If all servers are slow, none is marked, because hedging would only add load.
     fn note_late(&mut self, pace: &mut Pace, now: Duration) {
         let delay = pace.delay();
         for part in &mut self.parts {
@@ -214,7 +214,7 @@ impl StripeRead {
         }
     }
 
-    /// How long to wait until somebody is late; `None`: all that were asked are.
+    /// Returns the time until the next request is overdue; `None` if all are.
     fn wait(&self, pace: &Pace, now: Duration) -> Option<Duration> {
         let until = self.parts.iter().filter_map(|part| match part.state {
             State::Asked { since, overdue: false, .. } => Some(since + pace.delay()),
@@ -223,7 +223,7 @@ impl StripeRead {
         until.min().map(|until| until.saturating_sub(now))
     }
 
-    /// The server at `place` has answered. Whether it might answer otherwise later.
+    /// Applies the reply of the server at `place`. Returns whether a failure may be transient.
     pub(super) fn answered(
         &mut self,
         place: usize,
@@ -248,7 +248,7 @@ impl StripeRead {
                     return false;
                 }
                 let from = usize::try_from(range.0.saturating_sub(offset)).unwrap_or(usize::MAX);
-                // Behind the end of a part there are zeros.
+                // Data beyond the end of a shard reads as zeros.
                 let bytes = padded(bytes.slice(from.min(bytes.len())..), range.1 - range.0);
                 part.state = State::Here { from: range.0, bytes };
                 false
@@ -265,13 +265,13 @@ impl StripeRead {
         }
     }
 
-    /// The range of every part in which all that is wanted lies.
+    /// Returns the shard range that covers all wanted data.
     fn all_rows(&self) -> Range {
         let wanted = || self.parts.iter().map(|part| part.wanted).filter(|(from, to)| from < to);
         (wanted().map(|it| it.0).min().unwrap_or(0), wanted().map(|it| it.1).max().unwrap_or(0))
     }
 
-    /// Computes what is wanted and not here.
+    /// Decodes the missing data.
     fn decode(&mut self, rows: Range) -> Option<()> {
         let missing: Vec<usize> = (0..self.parts.len())
             .filter(|place| {
@@ -297,7 +297,7 @@ impl StripeRead {
         Some(())
     }
 
-    /// The bytes as the chunk has them.
+    /// Assembles the data in chunk order.
     fn join(&self) -> Bytes {
         if let Some(pool) = self.pool.as_ref().filter(|_| self.length >= BLOCK_SIZE) {
             let mut whole = pool.lend(self.length as usize);
@@ -335,7 +335,7 @@ mod tests {
 
     const AT_ONCE: u64 = 1 << 20;
 
-    /// A chunk in parts: what each has.
+    /// An erasure-coded chunk and its shards.
     struct Chunk {
         code: Code,
         bytes: Vec<u8>,
@@ -387,7 +387,7 @@ mod tests {
         }
     }
 
-    /// Reads while some servers are dead and some say nothing; the bytes, and how many servers were asked.
+    /// Reads with some servers dead and some silent. Returns the data and the number of servers asked.
     fn read(
         chunk: &Chunk,
         offset: u64,

@@ -1,4 +1,4 @@
-//! The core against a cluster of plain values: each of these once lost, hid or doubled data.
+//! Regression tests of the file core against an in-memory cluster, for lost, hidden or duplicated data.
 
 mod cluster;
 mod write_back;
@@ -30,7 +30,7 @@ fn give_back(cluster: &mut Cluster, client: u32, file: &mut File) -> crate::Resu
     cluster.run(client, file, give_back)
 }
 
-/// The error that a sync tells of, if any.
+/// Returns the error that a sync reports, if any.
 fn told(file: &mut File, mark: &mut Told) -> Option<ClientError> {
     file.tell(mark, Occasion::Sync).err()
 }
@@ -137,7 +137,7 @@ fn a_server_that_lost_unsynced_bytes_leaves_the_chain_and_the_others_keep_them()
     cluster.write(&mut a, 0, &data);
     close(&mut cluster, 1, &mut a).unwrap();
     cluster.power_cut(1);
-    // A read by the writer must not meet the copy that has lost them.
+    // The writer's read must avoid the copy that lost the data.
     assert_eq!(cluster.read(1, &mut a, 0, data.len() as u64).unwrap(), data);
     fsync(&mut cluster, 1, &mut a).unwrap();
     assert!(told(&mut a, &mut mark).is_none());
@@ -209,7 +209,7 @@ fn a_power_cut_after_a_sync_costs_no_copy() {
     cluster.open(&mut a);
     cluster.write(&mut a, 0, &pattern(MIB, 1));
     fsync(&mut cluster, 1, &mut a).unwrap();
-    // Dirty when the power went, though everything was synced.
+    // The copy was marked dirty at the power cut, though everything was synced.
     let chunk = cluster.rows[&ChunkIndex::from_raw(0)].chunk;
     cluster.servers.get_mut(&2).unwrap().copies.get_mut(&chunk).unwrap().interrupted = true;
     cluster.write(&mut a, 100, b"more");
@@ -226,7 +226,7 @@ fn a_dead_writers_void_bytes_do_not_come_back() {
     cluster.write(&mut a, 0, &pattern(MIB, 1));
     let send = Flush::only_send(&a, cluster.now);
     cluster.run(1, &mut a, send).unwrap();
-    // It dies; nothing was committed.
+    // The writer dies without a commit.
     cluster.end_lease(1, ChunkIndex::from_raw(0));
     let mut b = file();
     cluster.open(&mut b);
@@ -271,7 +271,7 @@ fn attributes_told_while_an_own_commit_is_answered_are_no_foreign_change() {
         match flush.next(&mut a, cluster.now) {
             Step::Do(action) => {
                 let event = cluster.carry_out(1, action);
-                // A `stat` that is answered between the commit and the answer to it.
+                // A `stat` reply arrives between the commit and its reply.
                 a.learn(cluster.attr(), 50, 51);
                 a.happened(event, At { now: cluster.now, asked: 49, told: 52 }).unwrap();
             }
@@ -341,15 +341,15 @@ fn a_full_server_is_told_and_its_copy_stays() {
     cluster.write(&mut a, MIB as u64, &pattern(MIB, 3));
     fsync(&mut cluster, 1, &mut a).unwrap();
     assert!(told(&mut a, &mut mark).is_none());
-    // The first server may have what the second one refused: the masters are to make them alike.
+    // The first server may have what the second refused, so the masters must reconcile the copies.
     let give_back = GiveBack::new(&mut a, None, cluster.now);
     cluster.run(1, &mut a, give_back).unwrap();
     let row = &cluster.rows[&ChunkIndex::from_raw(0)];
     assert!(row.lease.is_none() && row.committed > 0 && row.granted > row.committed, "{row:?}");
 }
 
-/// A server of a chain is not reached for so long while its chunk is written: who has the chunk then, and how long the writer
-/// has waited.
+/// Writes a chunk while one server of its chain is unreachable for `away`. Returns the chunk's servers and how long the
+/// writer waited.
 fn written_while_away(away: Duration) -> (Vec<u32>, Duration) {
     let mut cluster = Cluster::new(2);
     let mut a = file();
@@ -374,7 +374,7 @@ fn written_while_away(away: Duration) -> (Vec<u32>, Duration) {
     (cluster.rows[&ChunkIndex::from_raw(0)].servers.clone(), cluster.now - begun)
 }
 
-/// What the background does next.
+/// Returns the next background action.
 fn next_action(cluster: &Cluster, file: &mut File) -> Action {
     match SendFull.next(file, cluster.now) {
         Step::Do(action) => action,
@@ -382,8 +382,8 @@ fn next_action(cluster: &Cluster, file: &mut File) -> Action {
     }
 }
 
-/// Two pieces are on their way to a new chunk. A server that has taken the first one has no room for the second, so the chunk is made anew
-/// elsewhere.
+/// Two pieces are in flight to a new chunk. A server accepts the first and has no space for the second, so the chunk is
+/// recreated elsewhere.
 #[test]
 fn what_a_chunk_has_taken_that_is_made_anew_elsewhere_is_written_again() {
     for first_comes_late in [false, true] {
@@ -422,7 +422,7 @@ fn what_was_appended_goes_with_what_was_lost_before_it() {
             cluster.step(1, &mut a, action).unwrap();
         }
     }
-    // The masters know nothing of the chunk any more, and the client asks for it as its server is gone.
+    // The masters no longer know the chunk, and the client requests a new grant because its server is down.
     cluster.rows.clear();
     cluster.servers.get_mut(&1).unwrap().down = true;
     drop(fsync(&mut cluster, 1, &mut a));
@@ -490,7 +490,7 @@ fn appends_of_two_clients_never_overwrite_each_other() {
         let record = [round + 1; 200];
         expected.extend_from_slice(&record);
         let other = 1 - client;
-        // The masters recall the lease of whoever has it.
+        // The masters recall the lease from its holder.
         give_back(&mut cluster, other as u32 + 1, &mut files[other]).unwrap();
         let data = Bytes::copy_from_slice(&record);
         let append = Append::new(&files[client], data, TimeNs::from_raw(3), cluster.now);
@@ -580,8 +580,8 @@ fn a_truncation_cuts_what_was_written_and_what_lies_behind_stays_zero() {
     assert_eq!(cluster.read(2, &mut b, 0, 10_000).unwrap(), expected);
 }
 
-/// A file whose copies have old bytes behind its end, with a write far behind it under way: the power of both servers
-/// goes when `action` is about to be carried out. What the file holds in the end.
+/// Writes far beyond the end of a file whose copies still have old data there, and cuts the power of both servers just
+/// before `action`. Returns the final content.
 fn cut_then_power_cut(action: &str) -> Vec<u8> {
     let mut cluster = Cluster::new(2);
     let mut a = file();
@@ -621,11 +621,11 @@ fn a_cut_that_a_power_cut_undid_is_made_again() {
     let mut expected = pattern(1000, 1);
     expected.resize(50_001, 0);
     expected[50_000] = b'y';
-    // Nothing was confirmed upon the cut: the write comes again, and nothing is lost.
+    // No write was acknowledged after the truncation, so the write is retried and nothing is lost.
     let seen = cut_then_power_cut("Write");
     expected[40_000] = b'x';
     assert!(seen == expected, "before the write: old bytes are back, or new ones gone");
-    // The write was confirmed and not synced: it is lost, and told; what lay behind the file's end stays away.
+    // The write was acknowledged but not synced, so it is lost and reported. The truncated data does not reappear.
     let seen = cut_then_power_cut("Sync");
     expected[40_000] = 0;
     assert!(seen == expected, "before the sync: old bytes are back");
@@ -661,7 +661,7 @@ fn a_flush_that_loses_one_chunk_leaves_nothing_of_the_others_behind() {
     let outcome = fsync(&mut cluster, 1, &mut a);
     let error = told(&mut a, &mut mark).or(outcome.err()).unwrap();
     assert_eq!(error.errno(), FsError::NoSpace.errno());
-    // Sent later, they would take the place of what others have written meanwhile.
+    // If sent later, the data would overwrite other clients' newer writes.
     assert!(a.is_clean(), "something is still to be sent");
     let mut b = file();
     cluster.open(&mut b);
@@ -708,7 +708,7 @@ fn a_write_into_the_metadata_and_a_lease_of_the_first_chunk_do_not_wait_for_each
     cluster.write(&mut a, 0, b"small");
     let mut first = Flush::new(&a, true, cluster.now);
     let Step::Do(inline) = first.next(&mut a, cluster.now) else { panic!("nothing to do") };
-    // Until the masters have answered, the file grows, and another thread begins to send it.
+    // Before the masters reply, the file grows and another thread starts to flush it.
     cluster.write(&mut a, 5000, b"more");
     let mut second = Flush::new(&a, true, cluster.now);
     let step = second.next(&mut a, cluster.now);
@@ -734,7 +734,7 @@ fn a_first_server_that_was_silent_for_a_while_keeps_the_copy_that_the_other_has_
     close(&mut cluster, 1, &mut a).unwrap();
     cluster.power_cut(2);
     let mut flush = Flush::new(&a, true, cluster.now);
-    // Until the client's own time-out is over; then it answers again.
+    // The server is silent until the client times out, then replies again.
     cluster.servers.get_mut(&1).unwrap().silent = true;
     loop {
         match flush.next(&mut a, cluster.now) {
@@ -763,7 +763,7 @@ fn servers_that_were_only_killed_keep_what_was_closed() {
     let data = pattern(5000, 2);
     cluster.write(&mut a, 10_000, &data);
     close(&mut cluster, 1, &mut a).unwrap();
-    // Killed and started again, one after the other: no byte is gone, but nobody knows that.
+    // The servers are killed and restarted in turn. No data is lost, but they cannot know that.
     let chunk = cluster.rows[&ChunkIndex::from_raw(0)].chunk;
     for server in cluster.servers.values_mut() {
         server.copies.get_mut(&chunk).unwrap().interrupted = true;
@@ -894,7 +894,7 @@ fn a_lease_that_is_being_asked_for_is_not_given_back_before_anybody_has_used_it(
     give_back(&mut cluster, 1, &mut a).unwrap();
     let mut append = Append::new(&a, Bytes::from_static(b"record"), TimeNs::from_raw(3), cluster.now);
     let Step::Do(grant @ Action::Grant(..)) = append.next(&mut a, cluster.now) else { panic!("no grant") };
-    // Another client wants the lease that was given back a moment ago, or the one that is on its way.
+    // Another client wants the lease that was just released, or the one being granted.
     assert!(GiveBack::recalled(&mut a, chunk, cluster.now).is_none());
     cluster.step(1, &mut a, grant).unwrap();
     assert_eq!(cluster.run(1, &mut a, append).unwrap().offset, 10_000);
@@ -955,7 +955,7 @@ fn a_lease_that_only_the_masters_know_of_is_given_back_and_not_asked_for_meanwhi
     let Step::Do(release @ Action::ReleaseLeases(_)) = recalled.next(&mut a, cluster.now) else {
         panic!("the masters are not told, or are asked for another one first");
     };
-    // A grant that passed the release would be undone by it.
+    // The release would undo a grant that overtook it.
     let mut flush = Flush::new(&a, true, cluster.now);
     let step = flush.next(&mut a, cluster.now);
     assert!(matches!(step, Step::Wait(_)), "{step:?}");
@@ -976,7 +976,7 @@ fn a_lease_that_only_the_masters_know_of_is_given_back_while_a_small_write_waits
         panic!("no grant")
     };
     cluster.step(1, &mut before, grant).unwrap();
-    // Nothing was ever sent under the lease, and this client has forgotten the file with it.
+    // Nothing was sent under the lease, and this client has evicted the file along with it.
     let mut a = file();
     cluster.open(&mut a);
     cluster.write(&mut a, 0, b"small");
@@ -984,7 +984,7 @@ fn a_lease_that_only_the_masters_know_of_is_given_back_while_a_small_write_waits
     let Step::Do(inline @ Action::WriteInline(_)) = flush.next(&mut a, cluster.now) else {
         panic!("no write")
     };
-    // The masters refuse it, ask for the lease, and are asked again.
+    // The masters refuse the write and recall the lease, and the write is retried.
     let recalled = GiveBack::recalled(&mut a, index, cluster.now).unwrap();
     cluster.run(1, &mut a, recalled).unwrap();
     cluster.step(1, &mut a, inline).unwrap();
@@ -1012,7 +1012,7 @@ fn an_append_to_a_chunk_whose_only_copy_is_damaged_fails_soon_though_another_cli
                 for _ in 0..2 {
                     let recalled = GiveBack::recalled(&mut a, index, cluster.now).unwrap();
                     cluster.run(1, &mut a, recalled).unwrap();
-                    // The second one meets a lease that has not been asked for yet.
+                    // The second recall finds a lease that has not been requested yet.
                     assert!(matches!(append.next(&mut a, cluster.now), Step::Wait(_)));
                 }
                 cluster.now = until.unwrap().max(cluster.now);
@@ -1034,7 +1034,7 @@ fn a_hole_that_was_looked_up_before_it_was_written_is_no_hole_when_the_lease_is_
     fsync(&mut cluster, 1, &mut a).unwrap();
     let chunk = cluster.rows[&index].chunk;
     cluster.servers.get_mut(&1).unwrap().copies.get_mut(&chunk).unwrap().refused = Some(ChunkCause::Damaged);
-    // The lease ends because the only copy takes nothing any more.
+    // The lease ends because the only copy is no longer writable.
     cluster.write(&mut a, 0, b"more");
     drop(fsync(&mut cluster, 1, &mut a));
     assert_eq!(cluster.read(1, &mut a, 0, 4).unwrap(), pattern(4, 1));
@@ -1072,7 +1072,7 @@ fn a_chunk_in_parts_is_synced_and_committed_once_and_what_is_written_again_waits
     cluster.write(&mut a, 0, &data);
     cluster.run(1, &mut a, SendFull).unwrap();
     assert_eq!(cluster.log, ["grant", "write", "write"]);
-    // The last bytes may be the beginning of a piece: to make room they are not sent.
+    // The last bytes may start a piece, so a flush that only frees space does not send them.
     let room = Flush::only_send(&a, cluster.now);
     cluster.run(1, &mut a, room).unwrap();
     assert_eq!((cluster.log.len(), a.buffered()), (3, 5));

@@ -1,27 +1,27 @@
-//! What a lease has met with its servers: when the next try may be, and how long a server that may come back is waited for. Pure.
+//! The failure history of a lease: retry backoff, and grace periods for servers that may return. Pure.
 
 use std::time::Duration;
 
 use mooseng_types::{ChunkCause, ServerId};
 
-/// The first wait after a fault; it doubles up to the longest.
+/// The first backoff after a fault; it doubles up to the maximum.
 pub(super) const PAUSE_FIRST: Duration = Duration::from_millis(5);
 const PAUSE_LONGEST: Duration = Duration::from_millis(400);
-/// How long a server that is busy or stopping may keep its copy in the chain, and how long another copy is waited for when
-/// the only one is damaged or gone: a restart takes less.
+/// How long a busy or stopping server stays in the chain, and how long to wait for another copy when the only one is
+/// damaged or gone. A restart takes less.
 pub(super) const GRACE: Duration = Duration::from_secs(3);
-/// The same for a server that is not reached, so that one connection that failed costs no copy. A process that died is not
-/// waited for: its copy is made again.
+/// The grace period for an unreachable server, so that one failed connection costs no copy. A dead process is not
+/// waited for; its copy is re-replicated.
 const GRACE_UNREACHED: Duration = Duration::from_millis(50);
 
-/// When the next try may be, and since when none has succeeded.
+/// The time of the next attempt, and since when attempts have failed.
 #[derive(Debug, Default)]
 pub(super) struct Trouble {
     pub(super) since: Option<Duration>,
     pub(super) not_before: Duration,
     pause: Duration,
     pub(super) cause: Option<ChunkCause>,
-    /// A server that passing trouble keeps from its work, since when, and how long it may.
+    /// A server with a transient fault, when it began, and its grace period.
     waiting_for: Option<(ServerId, Duration, Duration)>,
 }
 
@@ -33,30 +33,30 @@ impl Trouble {
         self.not_before = now + self.pause;
     }
 
-    /// Whether the server has had its time. Begins to count where it has not begun.
+    /// Whether the server's grace period is over. Starts the period if needed.
     pub(super) fn grace_is_over(&mut self, server: ServerId, cause: ChunkCause, now: Duration) -> bool {
         let grace = if cause == ChunkCause::Unreachable { GRACE_UNREACHED } else { GRACE };
         match &mut self.waiting_for {
             Some((other, since, longest)) if *other == server => {
-                // One that has said that it stops is waited for when it is gone, too.
+                // A server that announced its shutdown keeps the longer period once it is unreachable.
                 *longest = grace.max(*longest);
                 now.saturating_sub(*since) >= *longest
             }
             _ => {
                 self.waiting_for = Some((server, now, grace));
-                // The waits for another server do not count for this one.
+                // The backoff for another server does not carry over.
                 (self.pause, self.not_before) = (PAUSE_FIRST, now + PAUSE_FIRST);
                 false
             }
         }
     }
 
-    /// Whether the last try was a moment ago.
+    /// Whether the last attempt was recent.
     pub(super) fn is_recent(&self, now: Duration) -> bool {
         now < self.not_before + GRACE
     }
 
-    /// For how long nothing has succeeded.
+    /// Returns how long attempts have been failing.
     pub(super) fn lasts(&self, now: Duration) -> Duration {
         self.since.map_or(Duration::ZERO, |since| now.saturating_sub(since))
     }

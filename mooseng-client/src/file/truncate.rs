@@ -1,5 +1,5 @@
-//! A new length: what lies behind it need not be sent, everything else is, the leases are given back, and then the masters
-//! are told. Pure.
+//! Truncation: drops dirty data beyond the new length, flushes the rest, releases the leases and then sends the change
+//! to the masters. Pure.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ enum Stage {
     Told,
 }
 
-/// The change of a length.
+/// An operation that changes a file's length.
 #[derive(Debug)]
 pub struct Truncate {
     change: SetAttr,
@@ -24,12 +24,13 @@ pub struct Truncate {
     /// The modification time of the dirty data.
     mtime: TimeNs,
     stage: Stage,
-    /// The dirty data behind the new end, and the number of the last write. It becomes dirty again if the truncation does not happen.
+    /// The dirty data beyond the new end, and the number of the last write. It becomes dirty again if the truncation
+    /// does not happen.
     cut_off: (Vec<Piece>, u64),
 }
 
 impl Truncate {
-    /// Begins to change `file` as `change` says, its length among it.
+    /// Starts applying `change`, which includes a new length, to `file`.
     pub fn new(file: &mut File, change: SetAttr, now: Duration) -> Self {
         let size = change.size.unwrap_or(0);
         let behind =
@@ -46,14 +47,14 @@ impl Truncate {
         }
     }
 
-    /// All leases that there were are given back.
+    /// Continues after all leases have been released.
     fn given_back(&mut self, file: &mut File, now: Duration) -> Option<Step<()>> {
         if file.leases.is_empty() && !file.changing && !file.resizing {
             (file.changing, file.resizing) = (true, true);
             self.stage = Stage::Told;
             return Some(Step::Do(Action::SetSize(self.change)));
         }
-        // Another program got a lease meanwhile, or changes the file.
+        // Another program got a lease meanwhile, or is changing the file.
         self.stage = Stage::Flushing(Flush::new(file, false, now));
         let nothing_to_give_back = !file.leases.values().any(Lease::can_be_given_back);
         nothing_to_give_back.then_some(Step::Wait(Some(self.until)))
@@ -95,7 +96,7 @@ impl Operation for Truncate {
         }
         let (pieces, last_write) = std::mem::take(&mut self.cut_off);
         if file.buffer.last_write() != last_write && !pieces.is_empty() {
-            // It would overwrite what another thread has written since.
+            // Restoring the data would overwrite what another thread has written since.
             return file.losses.note(Loss::NoAnswer);
         }
         for piece in pieces {

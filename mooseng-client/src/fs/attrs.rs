@@ -18,7 +18,7 @@ use crate::{ClientError, Result};
 const CAPABILITIES: &[u8] = b"security.capability";
 
 impl Client {
-    /// The attributes of an object, with what this client has written to it and not committed yet.
+    /// Returns an object's attributes, including this client's uncommitted writes.
     pub fn getattr(&self, inode: InodeId) -> Result<Attr> {
         let asked = self.beliefs.ask();
         let told = self.masters.get_attr(inode)?;
@@ -26,7 +26,8 @@ impl Client {
         Ok(self.seen(told.attr, asked.stamp))
     }
 
-    /// The same for whoever believes the answer for a while, and for how long it may be believed, if that is less than the configuration says.
+    /// Like `getattr`, for callers that cache the result. Also returns how long it may be cached, if less than
+    /// configured.
     pub fn getattr_believed(&self, inode: InodeId) -> Result<(Attr, Duration)> {
         match self.attr_from_memory(inode) {
             Some(known) => Ok(known),
@@ -34,12 +35,12 @@ impl Client {
         }
     }
 
-    /// The same if nobody has to be asked.
+    /// Returns cached attributes, if no request is needed.
     pub(crate) fn attr_from_memory(&self, inode: InodeId) -> Option<(Attr, Duration)> {
         self.beliefs.attr(inode, |attr, asked| self.seen(attr, asked))
     }
 
-    /// Changes attributes. A new size first sends and commits what was written, and gives the leases back.
+    /// Changes attributes. A size change first flushes and commits written data and releases the leases.
     pub fn setattr(self: &Arc<Self>, inode: InodeId, change: SetAttr) -> Result<Attr> {
         self.writable()?;
         if change.size.is_some() {
@@ -62,7 +63,7 @@ impl Client {
             truncated?;
             return known.enter(self).seen().ok_or_else(|| FsError::Stale.into());
         }
-        // A time that a program sets must not be overtaken by the commit of an earlier write.
+        // The commit of an earlier write must not override a time that a program sets.
         if change.mtime.is_some() && !known.enter(self).file.is_clean() {
             self.flush_and_commit(&known, false)?;
         }
@@ -70,7 +71,8 @@ impl Client {
         Ok(self.seen(attr, asked))
     }
 
-    /// A file that is written loses its capabilities (`capabilities(7)`). The kernel sees to that only for writes through its cache.
+    /// Removes a file's capabilities on write (`capabilities(7)`). The kernel does so only for writes through its page
+    /// cache.
     pub(crate) fn drop_capabilities(&self, file: &Inode) -> Result<()> {
         let is_changed_elsewhere = self.opens().written(file.id);
         if !file.may_be_capable.swap(false, Ordering::AcqRel) && !is_changed_elsewhere {
@@ -85,7 +87,8 @@ impl Client {
         }
     }
 
-    /// Whether the change of a new file's attributes goes to the masters with its content. If it does not, what waits for that goes first.
+    /// Whether a new file's attribute change is deferred to be sent with its content. If not, deferred changes are
+    /// flushed first.
     fn waits_for_content(self: &Arc<Self>, known: &Arc<Inode>, change: SetAttr) -> Result<bool> {
         let mut core = known.enter(self);
         let may_wait = core.file.seen().is_some_and(|told| core.new.takes(&change, &told));
@@ -107,13 +110,13 @@ impl Client {
         Ok(false)
     }
 
-    /// The attributes of a new file wait for its content no longer, and none will.
+    /// Sends a new file's deferred attributes and defers no further ones.
     pub(crate) fn show_attributes(&self, known: &Inode) -> Result<()> {
         known.enter(self).new.shown();
         self.send_attributes(known)
     }
 
-    /// Sends the attributes of a new file that wait for its content.
+    /// Sends a new file's deferred attributes.
     pub(crate) fn send_attributes(&self, known: &Inode) -> Result<()> {
         let change = {
             let mut core = known.enter(self);
@@ -126,19 +129,19 @@ impl Client {
         };
         let sent = self.set_attributes(known.id, change);
         let mut core = known.enter(self);
-        // What the masters refuse they refuse again.
+        // A refused change is not retried, because it would be refused again.
         core.new.end(!matches!(&sent, Err(error) if !matches!(error, ClientError::Refused(_))));
         known.wake();
         match sent {
             Ok((attr, asked)) => core.file.learn(attr, asked, self.next_stamp()),
-            // Removed meanwhile.
+            // The file was removed meanwhile.
             Err(error) if error.is(FsError::NotFound) => {}
             Err(error) => return Err(error),
         }
         Ok(())
     }
 
-    /// The same, for content that is to follow: that is saved, though the attributes are refused.
+    /// Like `send_attributes`, but ignores a refusal, so that the content that follows is still saved.
     pub(crate) fn send_attributes_once(&self, known: &Inode) -> Result<()> {
         match self.send_attributes(known) {
             Err(ClientError::Refused(refusal)) => {
@@ -149,7 +152,7 @@ impl Client {
         }
     }
 
-    /// Has the masters change them; what they are then, and when that was asked for.
+    /// Changes attributes. Returns the new attributes and the stamp of the request.
     fn set_attributes(&self, inode: InodeId, change: SetAttr) -> Result<(Attr, u64)> {
         if let Some(changed) = self.set_own_attributes(inode, change)? {
             return Ok(changed);
@@ -160,9 +163,9 @@ impl Client {
         Ok((changed?.attr, begun.stamp))
     }
 
-    /// Has the masters ask this client before they tell anybody else of a file or directory, if they do so.
+    /// Requests a delegation for a file or directory, and returns whether it was granted.
     pub(super) fn ask_to_own(&self, object: InodeId) -> Result<bool> {
-        // Before the look at what waits: what is changed from here on is newer than the answer.
+        // Take the stamp before checking for pending operations, so that later changes are newer than the reply.
         let asked = self.beliefs.ask();
         if !self.masters.teller().wants_to_own(object, asked.at) {
             return Ok(false);
@@ -172,8 +175,8 @@ impl Client {
         Ok(told.delegated)
     }
 
-    /// The same here, if the masters have left the object to this client. Not of a file that is in use: what is on its way of its content could not be told
-    /// from a change of somebody else's.
+    /// Changes attributes locally if the object is delegated. Files in use are excluded, because their writes in flight
+    /// could not be distinguished from another client's change.
     fn set_own_attributes(&self, inode: InodeId, change: SetAttr) -> Result<Option<(Attr, u64)>> {
         if change.size.is_some() || self.known(inode).is_some() {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! Directories and totals.
+//! Directory listings and file system statistics.
 
 use mooseng_types::InodeId;
 
@@ -7,22 +7,22 @@ use crate::Result;
 use crate::client::Client;
 use crate::session::Asked;
 
-/// A page of a directory, from which nobody has learned yet.
+/// A page of a directory listing that is not cached yet.
 #[derive(Debug)]
 pub(crate) struct ToldPage {
     page: DirPage,
     asked: Asked,
-    /// The masters have told it, after this cookie.
+    /// Set if the page came from the masters: the cookie that it follows.
     is_news_after: Option<u64>,
 }
 
 impl ToldPage {
-    /// When the attributes were asked for, the earliest of them.
+    /// Returns the earliest request time of the attributes.
     pub(crate) fn asked(&self) -> Asked {
         self.asked
     }
 
-    /// The cookie after which the next page goes on, if there is one.
+    /// Returns the cookie for the next page, if there is one.
     pub(crate) fn next(&self) -> Option<u64> {
         self.page.entries.last().filter(|_| !self.page.end).map(|last| last.cookie)
     }
@@ -41,7 +41,7 @@ impl Client {
         Ok(ToldPage { page, asked, is_news_after: Some(cookie) })
     }
 
-    /// The same for whoever believes the answer for a while: what is known here is not asked for again.
+    /// Returns a page for callers that cache the result, from the metadata cache if possible.
     pub(crate) fn page_believed(
         &self,
         inode: InodeId,
@@ -61,7 +61,7 @@ impl Client {
         Ok(ToldPage { page, asked: Asked { stamp, ..asked }, is_news_after: None })
     }
 
-    /// Takes in what a page tells. Returns it, and when it was asked for. Pages of a list are to come in their order.
+    /// Caches a page and returns it with its request time. Pages of a listing must be passed in order.
     pub(crate) fn learn_page(&self, inode: InodeId, told: ToldPage) -> (DirPage, Asked) {
         let ToldPage { mut page, asked, is_news_after } = told;
         if let Some(cookie) = is_news_after {
@@ -80,7 +80,7 @@ impl Client {
         self.masters.teller().check_rejections(None)
     }
 
-    /// Totals of the file system.
+    /// Returns the file system statistics.
     pub fn statfs(&self) -> Result<FsStats> {
         self.masters.stat_fs()
     }

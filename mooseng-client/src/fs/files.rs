@@ -1,4 +1,4 @@
-//! Open files: create, open, write, flush, sync, release. Reading is the edge's: `edge/reader.rs`.
+//! Open files: create, open, write, flush, sync, release. Reads are in `edge/reader.rs`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,13 +16,13 @@ use crate::file::buffer::PIECE_SIZE;
 use crate::file::{Append, Explained, Flush, Occasion};
 use crate::{ClientError, Result, interrupt};
 
-/// Times that a create and a lookup may miss each other while others create and remove the name.
+/// Attempts at create and lookup while other clients keep creating and removing the name.
 const CREATE_TRIES: u32 = 8;
-/// How long a writer waits for room before it helps to make some.
+/// How long a writer waits for buffer space before it flushes data itself.
 const ROOM_PATIENCE: Duration = Duration::from_millis(100);
 
 impl Client {
-    /// Creates a regular file and opens it. A name that is taken is opened as it is, unless `exclusive`.
+    /// Creates and opens a regular file. An existing file is opened as it is, unless `exclusive`.
     pub fn create(
         self: &Arc<Self>,
         parent: InodeId,
@@ -50,7 +50,7 @@ impl Client {
             let found = self.lookup(parent, name).and_then(|attr| Ok((attr, self.open(attr.inode)?)));
             tries += 1;
             match found {
-                // Removed since the create met it: create again.
+                // The file was removed after the create found it, so create again.
                 Err(error) if error.is(FsError::NotFound) && tries < CREATE_TRIES => {}
                 other => return other,
             }
@@ -72,13 +72,13 @@ impl Client {
         OpenFile::new(inode, told, None)
     }
 
-    /// Opens a file: what other clients have closed before is seen from here on.
+    /// Opens a file with close-to-open consistency.
     pub fn open(self: &Arc<Self>, inode: InodeId) -> Result<Arc<OpenFile>> {
         self.open_with(inode, 0)
     }
 
-    /// Opens the file that a name led to a while ago: as [`Client::open`], but refused as stale if it has no name any more. Another one may have taken
-    /// its place. Who only reads need not ask the masters if they will say when the file changes.
+    /// Opens a file found through a cached name. Like [`Client::open`], but fails as stale if the file has no links,
+    /// because another may have replaced it. A read-only open under a read lease needs no request.
     pub fn open_named(self: &Arc<Self>, inode: InodeId, only_reads: bool) -> Result<Arc<OpenFile>> {
         if only_reads && let Some(opened) = self.open_believed(inode) {
             return opened;
@@ -87,9 +87,9 @@ impl Client {
         self.open_with(inode, 1).map_err(|error| if is_gone(&error) { FsError::Stale.into() } else { error })
     }
 
-    /// Opens a file without a word to the masters; `None` if they have to be asked.
+    /// Opens a file from the cache; returns `None` if the masters must be asked.
     fn open_believed(self: &Arc<Self>, inode: InodeId) -> Option<Result<Arc<OpenFile>>> {
-        // Before it is looked whether there is a read lease: whoever takes that back afterwards finds the file open.
+        // Register the open before checking the read lease, so that a later recall finds the file open.
         if !self.opens().begin_untold(inode) {
             return None;
         }
@@ -111,7 +111,7 @@ impl Client {
         self.opens().end(inode, opened.is_ok());
         let opened = opened?;
         let attr = opened.attr;
-        // As the masters say it: what others here have learnt of the file meanwhile may be older.
+        // Use the masters' reply: what other threads have cached meanwhile may be older.
         if attr.nlink < links_min {
             self.opens().closed(inode);
             return Err(FsError::Stale.into());
@@ -120,7 +120,7 @@ impl Client {
         self.opened(held, attr)
     }
 
-    /// A file with these attributes has one more handle, which is made here.
+    /// Creates a new handle for a file with these attributes.
     fn opened(self: &Arc<Self>, held: Arc<Inode>, attr: Attr) -> Result<Arc<OpenFile>> {
         let explained = Explained::new(&held.enter(self).file, self.clock.monotonic());
         if let Err(error) = self.run(&held, explained) {
@@ -129,7 +129,7 @@ impl Client {
         }
         held.may_be_capable.fetch_or(!attr.bare, Ordering::AcqRel);
         let mut core = held.enter(self);
-        // Whoever opens a changed file drops its pages at once.
+        // Opening a changed file drops its pages at once.
         core.file.take_foreign_change();
         let pages = core.file.opened(self.remembered(held.id));
         let seen = core.seen().unwrap_or(attr);
@@ -139,12 +139,12 @@ impl Client {
         Ok(OpenFile::new(held, told, Some((seen, pages))))
     }
 
-    /// Closes an open file. What could not be saved was told by [`Client::flush`] or [`Client::fsync`].
+    /// Closes an open file. Write errors are reported by [`Client::flush`] or [`Client::fsync`].
     pub fn release(self: &Arc<Self>, file: &OpenFile) {
         self.let_go(&file.inode);
     }
 
-    /// Writes into the buffer; waits while it is full. Errors of earlier writes that came to light since are told here.
+    /// Writes into the buffer, waiting while it is full. Reports errors of earlier writes.
     pub fn write(self: &Arc<Self>, file: &OpenFile, offset: u64, data: &[u8]) -> Result<()> {
         self.writable()?;
         let end = offset.checked_add(data.len() as u64).filter(|end| *end <= FILE_SIZE_MAX);
@@ -178,8 +178,7 @@ impl Client {
         Ok(())
     }
 
-    /// Writes at the file's end, wherever that is: `O_APPEND`, atomic among mounts for up to 1 MiB. Returns where the
-    /// bytes begin.
+    /// Appends to the file (`O_APPEND`), atomically across mounts for up to 1 MiB. Returns the offset of the data.
     pub fn append(self: &Arc<Self>, file: &OpenFile, data: &[u8]) -> Result<u64> {
         self.writable()?;
         let inode = &file.inode;
@@ -205,7 +204,8 @@ impl Client {
         Ok(begins.unwrap_or(0))
     }
 
-    /// Room in the write buffer. One that waits in vain sends what is unsent: first its own file's, then every other's.
+    /// Reserves space in the write buffer. After waiting in vain, it flushes this file's dirty data and then that of
+    /// all others.
     fn room(self: &Arc<Self>, inode: &Arc<Inode>, bytes: usize) -> Result<Permit> {
         let start = self.clock.monotonic();
         let mut growing = true;
@@ -214,7 +214,7 @@ impl Client {
                 return Ok(permit);
             }
             interrupt::check()?;
-            // What could not be sent is told by the next sync.
+            // The next sync reports any failure to send.
             self.send_all(inode, growing);
             if let Some(permit) = self.write_budget.acquire(bytes, Duration::ZERO) {
                 return Ok(permit);
@@ -224,7 +224,7 @@ impl Client {
                     self.send_all(&other, growing);
                 }
             }
-            // What is left of many files is too much together.
+            // The growing extents of many files add up to too much, so send them too.
             growing = false;
             let since = self.clock.monotonic().saturating_sub(start);
             if since > 2 * self.patience() {
@@ -235,7 +235,7 @@ impl Client {
         }
     }
 
-    /// Sends what is unsent; what may grow on stays, if it is to.
+    /// Sends dirty data; with `growing`, keeps extents that may still grow.
     fn send_all(&self, inode: &Inode, growing: bool) {
         let now = self.clock.monotonic();
         let send = match growing {
@@ -247,8 +247,9 @@ impl Client {
         }
     }
 
-    /// What `close(2)` does: everything written is on the chunkservers and visible to all clients, though not
-    /// necessarily on a disk. A new small file's content may follow a moment later: whoever else looks at the file waits for it.
+    /// Implements `close(2)`: all written data is on the chunkservers and visible to all clients, though not
+    /// necessarily on disk. A new small file's content may follow shortly; other clients that access the file wait for
+    /// it.
     pub fn flush(self: &Arc<Self>, file: &OpenFile) -> Result<()> {
         let wrote = file.take_wrote();
         let must_sync = wrote && self.write_back.is_behind();
@@ -264,16 +265,16 @@ impl Client {
         self.answered(file, wrote, outcome, Occasion::Close)
     }
 
-    /// What `fsync(2)` does: everything written before the call is durable as the configuration has it.
+    /// Implements `fsync(2)`: everything written before the call is durable as configured.
     pub fn fsync(self: &Arc<Self>, file: &OpenFile) -> Result<()> {
         let wrote = file.take_wrote();
-        // The file's name, and those of the directories above.
+        // Also make the file's name and its ancestors durable.
         let outcome = self.masters.tell_changes().and_then(|()| self.flush_and_commit(&file.inode, true));
         let outcome = outcome.and_then(|()| self.masters.teller().check_rejections(Some(file.inode())));
         self.answered(file, wrote, outcome, Occasion::Sync)
     }
 
-    /// What a flush or a sync tells. What it could not do, the next one answers for.
+    /// Returns the result of a flush or sync. After a failure, the next one covers the same writes.
     fn answered(&self, file: &OpenFile, wrote: bool, outcome: Result<()>, occasion: Occasion) -> Result<()> {
         if wrote && outcome.is_err() {
             file.writes();

@@ -1,32 +1,34 @@
-//! Files that are looked up one after the other (`git status`, a build, a backup): once a few of a directory have been asked for one by one, the next
-//! ones come along with a page of its listing. Pure.
+//! Prefetches directory entries for programs that look up many files (`git status`, a build, a backup). After a few
+//! single lookups in a directory, a page of its listing is fetched. Pure.
 //!
-//! A program that makes files in a directory asks for names that are not there. Once all that are there are known, it need not ask.
+//! A program that creates files looks up names that do not exist. Once the listing is complete, these lookups need no
+//! request.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use mooseng_types::InodeId;
 
-/// Directories that are remembered. One more, and all are forgotten.
+/// Maximum number of tracked directories; on overflow all are dropped.
 const DIRECTORIES_MAX: usize = 1 << 12;
-/// The first question in a directory says nothing; the second may be the beginning of many.
+/// Lookups before prefetching starts. One means nothing; the second may start a series.
 const ASKED_MIN: u32 = 2;
-/// Entries that may be fetched for each question. An entry costs a small part of what a question does, which is mostly its way.
+/// Entries that may be prefetched per lookup request. An entry costs a small fraction of a request, which is mostly
+/// round-trip time.
 const FOR_A_QUESTION: u32 = 24;
-/// The same for each answer that came along: a program that goes on like this wants more.
+/// Entries that may be prefetched per cache hit, because such a program is likely to continue.
 const FOR_A_HIT: u32 = 2;
-/// The same for each question after a name that is not there, if that makes the directory known as a whole.
+/// Entries that may be prefetched per negative lookup, if that completes the listing.
 const FOR_AN_ABSENT: u64 = 256;
 /// Entries fetched at once.
 const PAGE_MAX: u32 = 1024;
-/// The same where a program makes files, which does not wait for many pages in a row.
+/// The page size for a program that creates files, which does not wait for many pages in a row.
 const PAGE_FOR_AN_ABSENT: u32 = 512;
-/// After so many entries, more are fetched only if these were of some use.
+/// Beyond this many entries, prefetching continues only if they were useful.
 const TRIAL: u32 = 8192;
-/// A directory with so few names is fetched at the first question, while a program walks a tree.
+/// During a tree walk, a directory with at most this many names is fetched at the first lookup.
 const SMALL: u32 = 64;
-/// So many entries may be fetched like that in vain.
+/// Maximum number of entries that may be wasted that way.
 const CREDIT_MAX: u32 = 1024;
 
 /// A page of a directory that is worth fetching.
@@ -37,27 +39,27 @@ pub(crate) struct Wanted {
     pub(crate) entries_max: u32,
 }
 
-/// What was asked for in directories lately.
+/// Recent lookup statistics per directory.
 #[derive(Debug, Default)]
 pub(crate) struct LookupAhead {
     dirs: HashMap<InodeId, Dir>,
-    /// Entries of small directories that may be fetched at the first question: earned by those that came along and were of use.
+    /// Credit, in entries, for fetching small directories at the first lookup; earned by hits on prefetched entries.
     credit: u32,
 }
 
 #[derive(Debug)]
 struct Dir {
-    /// Nothing that came along is believed from then on.
+    /// When the prefetched entries expire.
     until: Duration,
     asked: u32,
     absent: u32,
     hits: u32,
     fetched: u32,
-    /// What comes next; `None` while somebody fetches it, and after the end.
+    /// The cookie of the next page; `None` during a fetch and after the end.
     cookie: Option<u64>,
-    /// The last page for names that are not there was fetched after so many questions.
+    /// The lookup count at the last page fetched for negative lookups.
     paged_after: u32,
-    /// How often in a row it was of no use to know the directory as a whole: others change it too.
+    /// How many times in a row a complete listing was useless, because other clients change the directory too.
     in_vain: u32,
 }
 
@@ -67,15 +69,15 @@ impl Dir {
         Self { until, asked: 0, absent: 0, hits: 0, fetched: 0, cookie, paged_after: 0, in_vain }
     }
 
-    /// What is to be remembered of it when nothing counts any more that came along.
+    /// Returns the state to keep once the prefetched entries have expired.
     fn go_on(&self, until: Duration) -> Self {
         let was_whole = self.cookie.is_none();
         let in_vain = if self.hits > self.asked { 0 } else { self.in_vain + u32::from(was_whole) };
-        // A program that goes on in the order of the listing has what lies before.
+        // A program that proceeds in listing order is done with the earlier entries.
         Self::new(self.cookie.unwrap_or(0), until, in_vain)
     }
 
-    /// The next page of a directory with so many names, as far as that is known, once the questions are worth it.
+    /// Returns the next page once the lookups justify it. `names` is the directory's size, if known.
     fn wants(&mut self, names: Option<u64>) -> Option<Wanted> {
         if self.asked < ASKED_MIN {
             return None;
@@ -101,7 +103,7 @@ impl Dir {
 }
 
 impl LookupAhead {
-    /// A name of `dir` was known already.
+    /// Records a cache hit in `dir`.
     pub(crate) fn hit(&mut self, dir: InodeId) {
         if let Some(known) = self.dirs.get_mut(&dir) {
             known.hits = known.hits.saturating_add(1);
@@ -111,8 +113,8 @@ impl LookupAhead {
         }
     }
 
-    /// The page of `dir`, which has so many names if that is known, that is worth fetching before another one is asked for. Only one caller is told
-    /// to.
+    /// Returns the page of `dir` worth fetching before the next lookup, to one caller only. `names` is the directory's
+    /// size, if known.
     pub(crate) fn wanted(&mut self, dir: InodeId, names: Option<u64>, now: Duration) -> Option<Wanted> {
         let small = names
             .and_then(|names| u32::try_from(names).ok())
@@ -127,7 +129,8 @@ impl LookupAhead {
         self.dirs.get_mut(&dir).filter(|known| now < known.until)?.wants(names)
     }
 
-    /// A name of `dir` had to be asked for by itself, and was there or not. What comes along from now on may be believed for so long.
+    /// Records a lookup request in `dir` and whether the name exists. Entries prefetched from now on are valid for
+    /// `believed`.
     pub(crate) fn asked(&mut self, dir: InodeId, is_there: bool, now: Duration, believed: Duration) {
         if self.dirs.len() >= DIRECTORIES_MAX {
             self.dirs.clear();
@@ -140,7 +143,7 @@ impl LookupAhead {
         known.absent = known.absent.saturating_add(u32::from(!is_there));
     }
 
-    /// So many entries of the page have come, and the next page goes on after this cookie, if there is one. They may be believed until then.
+    /// Records a fetched page: its entry count, the cookie of the next page if any, and its expiry.
     pub(crate) fn fetched(&mut self, dir: InodeId, entries: usize, next: Option<u64>, until: Duration) {
         let Some(known) = self.dirs.get_mut(&dir) else { return };
         known.until = known.until.max(until);
@@ -159,8 +162,8 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
     const BELIEVED: Duration = Duration::from_secs(1);
 
-    /// Looks names up one after the other in a directory with files from 0 on. Returns how many questions that took, and how many entries were
-    /// fetched.
+    /// Looks up names in sequence in a directory with files numbered from 0. Returns the numbers of requests and of
+    /// fetched entries.
     fn look_up(files: u64, is_size_known: bool, order: impl Iterator<Item = u64>) -> (u32, usize) {
         let (mut ahead, mut known, mut is_whole) = (LookupAhead::default(), HashSet::new(), false);
         let (mut questions, mut entries) = (0, 0);
@@ -226,7 +229,7 @@ mod tests {
                 fetched += 1;
             }
             in_a_row = fetched.max(in_a_row);
-            // Somebody else has made a file meanwhile.
+            // Another client has created a file meanwhile.
             ahead.asked(DIR, false, now, BELIEVED);
         }
         assert_eq!(in_a_row, 1, "each question waits for one page at most");

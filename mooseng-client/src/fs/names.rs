@@ -1,4 +1,4 @@
-//! Names: looking up, making, linking, removing, renaming.
+//! Namespace operations: lookup, create, link, remove and rename.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,21 +12,21 @@ use crate::client::Client;
 use crate::session::{Leads, Left, Looked, Name, ToldAttr};
 use crate::{ClientError, Result};
 
-/// Lookups in a directory count as one after the other within this time.
+/// Lookups in a directory within this time count as one series.
 const IN_A_ROW: Duration = Duration::from_secs(1);
 
-/// What came of a change of names.
+/// The result of a namespace change.
 pub(super) struct Changed {
-    /// The names that it has changed.
+    /// The changed dentries.
     pub(super) names: Vec<Name>,
-    /// `None` if the masters do not say.
+    /// Post-operation attributes; `None` if the masters do not send them.
     pub(super) left: Option<Left>,
-    /// What it has made, or given a further name.
+    /// The object that was created or linked.
     pub(super) made: Option<ToldAttr>,
 }
 
 impl Client {
-    /// What `name` in `parent` leads to now, whatever was known of it.
+    /// Looks up `name` in `parent` at the masters, bypassing the cache.
     pub fn lookup(&self, parent: InodeId, name: &FileName) -> Result<Attr> {
         let asked = self.beliefs.ask();
         let found = self.masters.lookup(parent, name);
@@ -50,7 +50,8 @@ impl Client {
         }
     }
 
-    /// The same for whoever believes the answer for a while, and for how long it may be believed, if that is less than the configuration says.
+    /// Like `lookup`, for callers that cache the result. Also returns how long it may be cached, if less than
+    /// configured.
     pub fn lookup_believed(&self, parent: InodeId, name: &FileName) -> Result<(Attr, Duration)> {
         if let Some(known) = self.known_name(parent, name) {
             self.lookups_ahead().hit(parent);
@@ -60,9 +61,9 @@ impl Client {
         while let Some(wanted) = self.wanted_of(parent, now) {
             let page = match self.readdir(parent, wanted.cookie, wanted.entries_max, true) {
                 Ok(page) => page,
-                // Who asks for the name by itself hears what is wrong with it.
+                // The single lookup below reports the error, if there is one.
                 Err(ClientError::Refused(_)) => break,
-                // Masters that do not answer are not waited for a second time.
+                // Do not wait a second time for masters that do not reply.
                 Err(error) => return Err(error),
             };
             let next = page.entries.last().map(|last| last.cookie).filter(|_| !page.end);
@@ -79,10 +80,10 @@ impl Client {
         Ok((found?, Duration::MAX))
     }
 
-    /// The page of a directory that is worth fetching before one more of its names is asked for.
+    /// Returns the page of a directory worth prefetching before the next lookup in it.
     fn wanted_of(&self, parent: InodeId, now: Duration) -> Option<Wanted> {
         if self.config.believed().is_zero() && !self.beliefs.enter().has_lease(parent, now) {
-            // Nothing of it would be kept.
+            // None of the page would be cached.
             return None;
         }
         let names = self.beliefs.enter().names_in(parent, now);
@@ -103,7 +104,7 @@ impl Client {
         }
     }
 
-    /// Changes names in these directories, and keeps what is known after that.
+    /// Changes names in these directories and updates the cache.
     pub(super) fn change_names(
         &self,
         directories: [InodeId; 2],
@@ -120,14 +121,14 @@ impl Client {
                 Ok(made.map(|made| made.attr))
             }
             Err(error) => {
-                // Whether it was done is not always known; and what was believed of the names may have been wrong.
+                // The outcome may be unknown, and the cached names may have been wrong.
                 self.beliefs.forget(directories);
                 Err(error)
             }
         }
     }
 
-    /// The same for a change that makes a name for an object.
+    /// Like `change_names`, for a change that adds a name for an object.
     pub(super) fn change_name(
         &self,
         parent: InodeId,
@@ -142,7 +143,7 @@ impl Client {
         made?.ok_or_else(|| FsError::Io.into())
     }
 
-    /// Makes a directory, link, device, pipe, socket, or a regular file that is not to be opened.
+    /// Creates a directory, link, device, pipe, socket, or a regular file without opening it.
     pub fn make(&self, parent: InodeId, name: &FileName, node: &NewNode) -> Result<Attr> {
         self.writable()?;
         if let Some(made) = self.masters.teller().make(parent, name, node, None) {
@@ -155,7 +156,7 @@ impl Client {
         Ok(made)
     }
 
-    /// Gives an object another name.
+    /// Creates a hard link.
     pub fn link(self: &Arc<Self>, inode: InodeId, parent: InodeId, name: &FileName) -> Result<Attr> {
         self.writable()?;
         self.settle_closed(None);
@@ -199,13 +200,13 @@ impl Client {
             Ok(Changed { names, left, made: None })
         });
         if let (Ok(_), Some((directory, _))) = (&removed, directory) {
-            // Whoever has it open may look at it, when the masters know nothing of it any more.
+            // A program that has it open may still stat it after the masters have dropped it.
             self.beliefs.removed(directory);
         }
         removed.map(drop)
     }
 
-    /// Which object a name is believed to lead to.
+    /// Returns the inode that a name refers to in the cache.
     fn name_leads_to(&self, directory: InodeId, name: &FileName) -> Option<InodeId> {
         match self.beliefs.enter().lookup(directory, name.as_bytes(), self.beliefs.now()) {
             Looked::Found(known) => Some(known.attr.inode),
@@ -213,8 +214,8 @@ impl Client {
         }
     }
 
-    /// Whether what is known of these objects without a look at the files that are open here is what programs see. It lacks what was written since the file was
-    /// opened.
+    /// Whether the cached attributes of these objects match what programs see. The cache lacks writes made since a file
+    /// was opened.
     pub(super) fn are_known_as_seen(&self, inodes: [Option<InodeId>; 2]) -> bool {
         inodes.into_iter().flatten().all(|inode| {
             let seen = self.known(inode).and_then(|known| known.enter(self).seen());
@@ -225,8 +226,8 @@ impl Client {
         })
     }
 
-    /// A name goes that is believed to lead to this object. If programs here have that open and the masters were not told, they hear of it before:
-    /// it may be its last name. If they cannot be told, the name has to stay.
+    /// Prepares to remove a name of this object. Local opens of it that the masters do not know are reported first,
+    /// because this may be its last name. If that fails, the name must stay.
     fn begin_removal(&self, of: Option<InodeId>) -> Result<Removal<'_>> {
         let untold = self.opens().begin_removal(of);
         let removal = Removal(self);
@@ -236,12 +237,12 @@ impl Client {
             let mut opens = self.opens();
             opens.end(inode, told.is_ok());
             if told.is_ok() {
-                // That was no further handle.
+                // That request opened no new handle.
                 opens.closed(inode);
             }
             drop(opens);
             match told {
-                // Somebody else has removed it, or this client may not have it open: nothing is lost that could be kept.
+                // Another client has removed it, or this client may not open it, so there is nothing to preserve.
                 Ok(_) | Err(ClientError::Refused(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -249,7 +250,7 @@ impl Client {
         Ok(removal)
     }
 
-    /// Moves a name.
+    /// Renames an entry.
     pub fn rename(
         self: &Arc<Self>,
         from: (InodeId, &FileName),
@@ -257,7 +258,7 @@ impl Client {
         mode: RenameMode,
     ) -> Result<()> {
         self.writable()?;
-        // Who moves a finished file to its place counts on it, and what was there is gone.
+        // A program that renames a finished file into place relies on its content, and the old file is gone.
         self.settle_closed(None);
         self.secure_replacement(from, to, mode)?;
         let [moved, there] = [from, to].map(|(directory, name)| self.name_leads_to(directory, name));
@@ -287,13 +288,13 @@ impl Client {
         self.masters.readlink(inode)
     }
 
-    /// Refuses on a client that is configured read-only.
+    /// Fails if the client is configured read-only.
     pub(super) fn writable(&self) -> Result<()> {
         if self.config.read_only { Err(FsError::ReadOnly.into()) } else { Ok(()) }
     }
 }
 
-/// A name that is being removed.
+/// A guard for a removal in progress.
 struct Removal<'a>(&'a Client);
 
 impl Drop for Removal<'_> {

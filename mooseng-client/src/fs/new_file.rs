@@ -1,35 +1,36 @@
-//! Attributes that programs give to a file which they have just made (`tar`, `cp -a`): they go to the masters together and with its content, and not
-//! one by one. Pure.
+//! Batches the attributes that programs set on a newly created file (`tar`, `cp -a`) and sends them with its content.
+//! Pure.
 //!
-//! For other clients a new file is as it was made until it is closed or synced for the first time: without what was written, and without these.
+//! Other clients see a new file as it was created, without its data or these attributes, until it is first closed or
+//! synced.
 
 use mooseng_types::{Attr, SetAttr, SetTime, TimeNs};
 
-/// What of a file's attributes the masters do not know yet.
+/// A file's attribute changes that have not reached the masters.
 #[derive(Debug, Default)]
 pub(crate) struct NewFile {
-    /// It was made here, and nothing of it was flushed yet.
+    /// The file was created here and has not been flushed yet.
     is_new: bool,
     waiting: SetAttr,
-    /// On its way to the masters.
+    /// The changes in flight to the masters.
     sending: Option<SetAttr>,
-    /// When they were changed last.
+    /// The time of the last change.
     ctime: TimeNs,
 }
 
 impl NewFile {
-    /// A file that was made just now.
+    /// Returns the state of a newly created file.
     pub(crate) fn made() -> Self {
         Self { is_new: true, ..Self::default() }
     }
 
-    /// Whether this change may wait for the content. `told` is the file as the masters know it: whoever may open it by that, and not after the change,
-    /// must not be let in meanwhile.
+    /// Whether this change may be deferred. `told` is the masters' state of the file; a change that revokes access
+    /// under it must not wait.
     pub(crate) fn takes(&self, change: &SetAttr, told: &Attr) -> bool {
         self.is_new && change.size.is_none() && !change.takes_rights_away(told)
     }
 
-    /// Takes a change in. A time of "now" is this moment.
+    /// Adds a change. A time of "now" is resolved immediately.
     pub(crate) fn add(&mut self, change: SetAttr, now: TimeNs) {
         let time = |set: SetTime| SetTime::At(at(set, now));
         let change = SetAttr { atime: change.atime.map(time), mtime: change.mtime.map(time), ..change };
@@ -37,27 +38,27 @@ impl NewFile {
         self.ctime = now;
     }
 
-    /// The content was changed: that has a time of its own.
+    /// Records a write, which supersedes a deferred mtime.
     pub(crate) fn written(&mut self) {
         self.waiting.mtime = None;
     }
 
-    /// The file is being closed or synced: from here on others see it.
+    /// Marks the file as visible to other clients, at a close or sync.
     pub(crate) fn shown(&mut self) {
         self.is_new = false;
     }
 
-    /// Whether the masters know all.
+    /// Whether the masters have all changes.
     pub(crate) fn is_told(&self) -> bool {
         self.sending.is_none() && self.waiting == SetAttr::default()
     }
 
-    /// Whether something is on its way. What comes after that must not overtake it.
+    /// Whether changes are in flight. Later ones must not overtake them.
     pub(crate) fn is_sending(&self) -> bool {
         self.sending.is_some()
     }
 
-    /// What is to be sent now, if there is anything and nothing is on its way.
+    /// Returns the changes to send, if there are any and none is in flight.
     pub(crate) fn begin(&mut self) -> Option<SetAttr> {
         if self.sending.is_some() || self.waiting == SetAttr::default() {
             return None;
@@ -66,13 +67,13 @@ impl NewFile {
         self.sending
     }
 
-    /// The masters have it, or it has to be sent again.
+    /// Completes a send, or requeues its changes.
     pub(crate) fn end(&mut self, is_done: bool) {
         let sent = self.sending.take().filter(|_| !is_done);
         self.waiting = merged(sent.unwrap_or_default(), self.waiting);
     }
 
-    /// Attributes as the masters tell them, as programs here are to see them.
+    /// Applies the pending changes to the masters' attributes, for local programs.
     pub(crate) fn seen(&self, attr: Attr) -> Attr {
         if self.is_told() {
             return attr;
@@ -89,7 +90,7 @@ fn at(set: SetTime, now: TimeNs) -> TimeNs {
     }
 }
 
-/// Two changes as one, the later one last.
+/// Merges two changes; the later one wins.
 fn merged(earlier: SetAttr, later: SetAttr) -> SetAttr {
     SetAttr {
         mode: later.mode.or(earlier.mode),

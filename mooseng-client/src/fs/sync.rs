@@ -1,4 +1,5 @@
-//! Makes what the client has accepted durable: all of it, as `syncfs(2)` does, a directory's names, or a file that is about to replace another.
+//! Makes accepted changes durable: all of them, as `syncfs(2)` does, a directory's names, or a file that is about to
+//! replace another.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ impl Client {
         for inode in self.known_inodes() {
             outcome = outcome.and(self.flush_and_commit(&inode, true));
         }
-        // An interrupted call must not use up the report.
+        // An interrupted call must not consume the error report.
         outcome.and_then(|()| self.report_losses())
     }
 
@@ -30,8 +31,8 @@ impl Client {
         self.masters.teller().check_rejections(None).and(loss.map_or(Ok(()), Err))
     }
 
-    /// What `fsync(2)` does on a directory: every change of names before the call is durable. Fails once if the masters rejected a delegated
-    /// operation in this directory.
+    /// Implements `fsync(2)` on a directory: every change of names before the call is durable. Fails once if the
+    /// masters rejected a delegated operation in this directory.
     pub fn sync_directory(&self, directory: InodeId) -> Result<()> {
         self.masters.tell_changes()?;
         self.masters.teller().check_rejections(Some(directory))

@@ -1,6 +1,6 @@
-//! The kernel's requests, one call each: classify, call the client, reply.
+//! The FUSE request handlers: each classifies the request, calls the client and replies.
 //!
-//! Long because the trait has one function for each kind of request and cannot be implemented in parts.
+//! The file is long because the trait has one function per request type and its implementation cannot be split.
 
 use std::ffi::OsStr;
 use std::io;
@@ -30,7 +30,7 @@ use super::{FuseFs, control, short_read};
 use crate::Result;
 use crate::fs::{Caller, NewNode, RenameMode, XattrMode};
 
-/// What `statfs(2)` counts in.
+/// The block size that `statfs(2)` reports.
 const STAT_BLOCK: u64 = 4096;
 /// The object of a request that concerns the whole mount.
 const MOUNT: INodeNo = INodeNo(0);
@@ -104,7 +104,7 @@ fn node(owner: Owner, kind: FileKind, mode: u32) -> NewNode {
     }
 }
 
-/// POSIX ACLs are not kept; programs take this answer for "there are none".
+/// POSIX ACLs are not supported; programs treat that reply as "no ACL".
 fn is_acl(name: &OsStr) -> bool {
     name.as_bytes().starts_with(b"system.posix_acl_")
 }
@@ -113,7 +113,7 @@ fn empty(result: Result<()>, call: &Call<'_, ReplyEmpty>) {
     call.finish(result, |reply, ()| reply.ok());
 }
 
-/// Answers a question for an attribute's bytes: with their number if there is no room, as `getxattr(2)` has it.
+/// Replies with an attribute's value, or with its length if `size` is 0, as `getxattr(2)` specifies.
 fn xattr_bytes(result: Result<impl AsRef<[u8]>>, size: u32, call: &Call<'_, ReplyXattr>) {
     call.finish(result, |reply, bytes| {
         let length = u32::try_from(bytes.as_ref().len()).unwrap_or(u32::MAX);
@@ -144,7 +144,7 @@ impl Filesystem for Adapter {
                 if !fs.told_stale.has(thread, fs.now()) {
                     return fs.client.lookup_believed(id(parent), &name);
                 }
-                // What came along earlier may be as old.
+                // Prefetched entries may be stale too.
                 let attr = fs.client.lookup(id(parent), &name)?;
                 fs.told_stale.found(thread, attr);
                 Ok((attr, Duration::ZERO))
@@ -357,7 +357,7 @@ impl Filesystem for Adapter {
             let created = fs.create_file(parent, name, &node(owner, FileKind::File, mode), OpenFlags(flags));
             fs.names_changed(parent);
             let late = call.deliver(created, |reply, (attr, handle, how)| {
-                // The kernel takes one time for both.
+                // The kernel takes one timeout for both.
                 let (of_attributes, of_name) = fs.believed(&attr, Some((id(parent), name)), Duration::MAX);
                 let generation = Generation(attr.generation);
                 reply.created(&of_attributes.min(of_name), &fs.tell(&attr), generation, handle, how);
@@ -388,7 +388,7 @@ impl Filesystem for Adapter {
         let is_direct = lock_owner.is_some() && flags.0 & libc::O_DIRECT != 0;
         self.0.serve(calls::Request { is_direct, ..on(req, kind, ino) }, reply, [], move |fs, call, []| {
             let read = fs.files.get(fh).and_then(|file| fs.client.read(&file, offset, size.into()));
-            // A kernel that gathers writes knows the length better than we do.
+            // A kernel that caches writes knows the length better than we do.
             let may_be_stale = lock_owner.is_none() && !fs.writes_back;
             call.finish(read, |reply, data| {
                 if may_be_stale
@@ -478,7 +478,7 @@ impl Filesystem for Adapter {
     fn opendir(&self, _req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
         let _answering = self.0.turns.answer();
         if self.0.subleases {
-            // From then on the kernel opens directories by itself, and keeps lists of them.
+            // The kernel then opens directories by itself and caches their listings.
             return reply.error(Errno::ENOSYS);
         }
         let dir = OpenDir::new(id(ino));
@@ -544,7 +544,7 @@ impl Filesystem for Adapter {
                 let free = stats.free_bytes / STAT_BLOCK;
                 let block = STAT_BLOCK as u32;
                 let total = stats.total_bytes / STAT_BLOCK;
-                // There is no limit on the number of objects; programs that check want to see room.
+                // The number of inodes is unlimited, but programs that check expect some to be free.
                 let inodes_free = u64::from(u32::MAX);
                 let inodes = stats.inodes.saturating_add(inodes_free);
                 reply.statfs(total, free, free, inodes, inodes_free, block, NAME_MAX as u32, block);

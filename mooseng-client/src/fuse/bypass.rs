@@ -1,8 +1,9 @@
-//! Which handles go past the kernel's page cache for the sake of a writer (`FOPEN_DIRECT_IO`). Pure.
+//! Decides which handles bypass the page cache to speed up a writer (`FOPEN_DIRECT_IO`). Pure.
 //!
-//! A program that can only write would copy every byte into fresh pages that it never reads, which costs more than any other step of a write.
-//! The kernel drops cached pages before such a write, so a reader could cache the old bytes again while the write is on its way. Therefore a
-//! writer bypasses the cache only if no handle uses the cache, and whoever opens the file beside it bypasses the cache too.
+//! A write-only program would copy every byte into fresh pages that it never reads, which costs more than any other
+//! step of a write. The kernel drops cached pages before a direct write, so a reader could cache the old bytes again
+//! while the write is in flight. Therefore a writer bypasses the cache only if no handle uses the cache, and handles
+//! opened alongside it bypass the cache too.
 
 use std::collections::hash_map::Entry;
 
@@ -17,12 +18,12 @@ pub(super) struct Bypass(HashMap<InodeId, Handles>);
 #[derive(Debug, Default)]
 struct Handles {
     all: usize,
-    /// Those that write past the cache. While there is one, all writers do.
+    /// Writers that bypass the cache. While there is one, all writers do.
     writers: usize,
 }
 
 impl Bypass {
-    /// A handle is being opened. Returns whether it bypasses the cache.
+    /// Registers a new handle. Returns whether it bypasses the cache.
     pub(super) fn open(&mut self, inode: InodeId, access: OpenAccMode) -> bool {
         let handles = self.0.entry(inode).or_default();
         let bypasses = handles.writers > 0 || handles.all == 0 && access == OpenAccMode::O_WRONLY;
@@ -31,12 +32,12 @@ impl Bypass {
         bypasses
     }
 
-    /// Whether what is written to the file stays out of the cache.
+    /// Whether writes to the file bypass the cache.
     pub(super) fn is_bypassed(&self, inode: InodeId) -> bool {
         self.0.get(&inode).is_some_and(|handles| handles.writers > 0)
     }
 
-    /// A handle is closed.
+    /// Unregisters a closed handle.
     pub(super) fn close(&mut self, inode: InodeId, access: OpenAccMode) {
         let Entry::Occupied(mut entry) = self.0.entry(inode) else { return };
         let handles = entry.get_mut();

@@ -39,11 +39,11 @@ type Job = Box<dyn FnOnce() + Send>;
 /// The requests in progress, and the threads that serve and watch them.
 pub(crate) struct Calls {
     state: Mutex<State>,
-    /// A request has ended.
+    /// Signalled when a request ends.
     ended: Signal,
-    /// A job is queued.
+    /// Signalled when a job is queued.
     queued: Signal,
-    /// An interrupt has arrived, or the mount has stopped.
+    /// Signalled when an interrupt arrives or the mount stops.
     interrupted: Signal,
     workers: Threads,
     clock: Arc<dyn Clock>,
@@ -134,7 +134,7 @@ impl Calls {
         }
     }
 
-    /// Has a worker call `job`, which must call [`Calls::run`].
+    /// Runs `job` on a worker; the job must call [`Calls::run`].
     pub(super) fn offload(self: &Arc<Self>, ticket: Ticket, job: impl FnOnce(&Ticket) + Send + 'static) {
         lock(&self.state).jobs.push_back((ticket.key, Box::new(move || job(&ticket))));
         self.queued.notify_one();
@@ -176,7 +176,7 @@ impl Calls {
         }
     }
 
-    /// The kernel has interrupted a request. Returns `false` if that request is not recorded yet.
+    /// Records an interrupt from the kernel. Returns `false` if that request is not recorded yet.
     pub(super) fn interrupt(&self, id: u64) -> bool {
         let is_known = lock(&self.state).table.interrupt(id);
         self.interrupted.notify_one();
@@ -279,7 +279,7 @@ impl<R: Reply> Call<'_, R> {
         reply
     }
 
-    /// Sends the error, or has `send` send the value. Returns the result if the request is abandoned.
+    /// Sends the error, or passes the value to `send`. Returns the result if the request is abandoned.
     pub(super) fn deliver<T>(&self, result: Result<T>, send: impl FnOnce(R, T)) -> Option<Result<T>> {
         let Some(reply) = self.take() else { return Some(result) };
         match result {

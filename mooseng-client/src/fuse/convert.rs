@@ -1,4 +1,4 @@
-//! fuser's values from and to ours.
+//! Conversions between fuser's types and ours.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -7,15 +7,15 @@ use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId, SetTime, TimeNs}
 
 use crate::{ClientError, Result};
 
-/// What programs are advised to read and write at a time (`st_blksize`), in bytes.
+/// The preferred I/O size (`st_blksize`), in bytes.
 const IO_SIZE: u32 = 64 << 10;
 
 pub(super) fn errno(error: &ClientError) -> Errno {
     Errno::from_i32(error.errno())
 }
 
-/// Why an extended attribute is not told. A kernel with SELinux answers for labels itself where it has them. Without one, `ls -l` asks for the label of each
-/// file until it hears that there are none here: half of its requests.
+/// Maps a missing SELinux label to "not supported". A kernel with SELinux serves labels itself. Without it, `ls -l`
+/// requests each file's label, half of its requests, until it learns that labels are unsupported.
 pub(super) fn unlabelled(name: &[u8], error: ClientError) -> ClientError {
     let is_missing = error.is(FsError::NoAttribute) && name == b"security.selinux";
     if is_missing { FsError::NotSupported.into() } else { error }
@@ -41,7 +41,7 @@ pub(super) fn file_type(kind: FileKind) -> FileType {
     }
 }
 
-/// The kind in an `st_mode`; a mode without one is a regular file, as `mknod(2)` has it.
+/// Returns the file type in an `st_mode`; a mode without one is a regular file, as `mknod(2)` specifies.
 pub(super) fn kind_of_mode(mode: u32) -> Result<FileKind> {
     if mode & libc::S_IFMT == 0 {
         return Ok(FileKind::File);

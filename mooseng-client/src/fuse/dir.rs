@@ -1,7 +1,7 @@
-//! Listing a directory: `.` and `..` at cookies 1 and 2, then the masters' entries, a page at a time.
+//! Directory listings: `.` and `..` at cookies 1 and 2, then the masters' entries, a page at a time.
 //!
-//! The kernel asks in bites of 4 KiB or so; a page is fetched once and handed out in bites. Several entries may bear one
-//! cookie, and a bite may end between them, so the place is remembered as a position in the page too.
+//! The kernel reads about 4 KiB per request, so a page is fetched once and served in slices. Several entries may share
+//! a cookie and a slice may end between them, so the position in the page is remembered too.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
@@ -19,29 +19,30 @@ use crate::fs::{DirPage, ToldPage};
 use crate::session::{Asked, Sublease};
 use crate::{Result, lock};
 
-/// Entries fetched at once.
+/// Entries per page.
 const PAGE: u32 = 1024;
-/// The same with attributes.
+/// Entries per page with attributes.
 const FULL_PAGE: u32 = 400;
-/// The same at the beginning of a list, of which the kernel wants attributes whether the program does or not.
+/// Entries in the first page, for which the kernel requests attributes whether or not the program needs them.
 const FIRST_PAGE: u32 = 64;
-/// The same of a page that somebody waits for while more are asked for ahead. Each after it has twice as many.
+/// Entries in a page that a caller waits for while more are prefetched. Each later page is twice as large.
 const WAITED_FOR: u32 = 256;
-/// Pages that are asked for one after the other, whether somebody wants them yet or not.
+/// The number of pages prefetched in sequence.
 const PAGES_AHEAD: usize = 8;
-/// A page that does not come ahead within this time is asked for: whoever fetches it may wait for a chunkserver first.
+/// A prefetched page that takes longer is requested directly, because the fetcher thread may be waiting for a
+/// chunkserver.
 const AHEAD_PATIENCE: Duration = Duration::from_millis(20);
 const DOT: u64 = 1;
 const DOT_DOT: u64 = 2;
 
-/// An entry as the kernel is told it.
+/// An entry as reported to the kernel.
 pub(super) struct Listed<'a> {
     pub(super) ino: INodeNo,
     pub(super) cookie: u64,
     pub(super) kind: FileKind,
     pub(super) name: &'a [u8],
     pub(super) attr: Option<Attr>,
-    /// For how long the name and the attributes may be believed.
+    /// How long the name and the attributes may be cached.
     pub(super) left: Duration,
 }
 
@@ -60,16 +61,16 @@ pub(crate) struct OpenDir {
     ahead: Option<Ahead>,
 }
 
-/// The next pages, which are on their way while the one before is handed out.
+/// The next pages, prefetched while the current one is served.
 #[derive(Debug)]
 struct Ahead {
-    /// The first of them goes on after this.
+    /// The cookie that the first of them follows.
     cookie: u64,
     plus: bool,
     pages: Receiver<Answer>,
 }
 
-/// A page that was asked for, whose names are not older than the second says.
+/// A fetched page, and a time that its names are no older than.
 type Answer = Result<(ToldPage, Asked)>;
 
 #[derive(Debug)]
@@ -78,9 +79,9 @@ struct Page {
     plus: bool,
     asked: Asked,
     listed: Asked,
-    /// The cookie it goes on after.
+    /// The cookie that the page follows.
     start: u64,
-    /// The cookie told last, and which entry is next after it.
+    /// The last cookie returned, and the index of the next entry.
     place: (u64, usize),
 }
 
@@ -91,7 +92,7 @@ impl OpenDir {
 }
 
 impl Page {
-    /// Which entry is next after `offset`; `None` if another page tells.
+    /// Returns the index of the entry after `offset`; `None` if it is in another page.
     fn position(&self, offset: u64) -> Option<usize> {
         let entries = &self.page.entries;
         let position = if self.place.0 == offset {
@@ -104,15 +105,15 @@ impl Page {
         (position < entries.len() || self.page.end).then_some(position)
     }
 
-    /// Whether entries with the cookie told last are still to come: another page would leave them out.
+    /// Whether entries with the last returned cookie remain, which a new page would omit.
     fn is_parted(&self, position: usize) -> bool {
         position > 0 && self.page.entries.get(position).is_some_and(|next| next.cookie == self.place.0)
     }
 }
 
 impl FuseFs {
-    /// Hands out entries of a directory from `offset` on until `add` says that there is no more room, or the next ones would have to be waited for. `at`: who
-    /// asks, of which directory, and what it was opened as.
+    /// Returns entries from `offset` on until `add` reports a full buffer or more would have to be fetched. `at` holds
+    /// the calling thread, the directory and its handle.
     pub(super) fn list(
         &self,
         at: (u32, INodeNo, FileHandle),
@@ -134,7 +135,7 @@ impl FuseFs {
         if !has_more {
             self.lists.end(thread, directory);
         }
-        // The kernel keeps it: it is told to forget it when the directory has changed, or at once if nobody would say so.
+        // The kernel caches the listing. It is invalidated when the directory changes, or at once if there is no lease.
         if let Some(page) = &dir.page {
             self.client.beliefs.sublease_list(directory, page.listed);
         }
@@ -149,7 +150,7 @@ impl FuseFs {
         mut add: impl FnMut(&Listed<'_>) -> bool,
     ) -> Result<()> {
         if offset == 0 {
-            // A list that begins anew (`rewinddir(3)`) shows what is there now.
+            // A restarted listing (`rewinddir(3)`) shows the current entries.
             dir.page = None;
             if add(&dot(dir.inode, DOT, b".", plus)) {
                 return Ok(());
@@ -171,7 +172,7 @@ impl FuseFs {
             let entry = &page.page.entries[position];
             let attr = entry.attr.map(|attr| self.client.seen(attr, page.asked.stamp));
             let left = attr.map_or(left, |attr| {
-                // What a program here has changed since the page was fetched must not come back: the kernel asks anew.
+                // Entries changed locally since the page was fetched must not be cached, so the kernel asks again.
                 let changed = [directory, entry.inode];
                 let is_old = || self.client.beliefs.is_any_changed_since(&changed, page.asked);
                 match self.sublease(&attr, Some((directory, &entry.name))) {
@@ -197,11 +198,11 @@ impl FuseFs {
         Ok(())
     }
 
-    /// The page that goes on after `offset`, and where in it; fetched if the one at hand does not.
+    /// Returns the page that continues after `offset` and the position in it, fetching one if needed.
     fn page<'a>(&self, dir: &'a mut OpenDir, offset: u64, plus: bool) -> Result<(&'a mut Page, usize)> {
         let at_hand = dir.page.take().and_then(|page| {
             let position = page.position(offset)?;
-            // What the kernel keeps is of one time, whoever has asked for its parts.
+            // The kernel's cached listing must be consistent, even if different callers read its pages.
             let is_kept_old =
                 || self.subleases && self.client.beliefs.is_any_changed_since(&[dir.inode], page.listed);
             let fresh = self.is_fresh(&page.asked, plus) && !is_kept_old();
@@ -223,7 +224,7 @@ impl FuseFs {
                 (Page { page, plus, asked, listed, start: offset, place: (offset, 0) }, 0)
             }
         };
-        // Only who goes on says whether he wants attributes.
+        // Only a request that continues the listing shows whether the caller wants attributes.
         if offset > DOT_DOT && dir.ahead.is_none() && self.subleases && !page.page.end {
             let last = page.page.entries.last().map(|last| last.cookie);
             dir.ahead = last.and_then(|last| ask_ahead(&self.client, dir.inode, last, plus));
@@ -231,13 +232,13 @@ impl FuseFs {
         Ok((dir.page.insert(page), position))
     }
 
-    /// Whether attributes that were asked for then, if any are wanted, may still be told.
+    /// Whether attributes requested at that time, if any are wanted, are still fresh.
     fn is_fresh(&self, asked: &Asked, plus: bool) -> bool {
         let at_least = if self.subleases { BRIEFLY } else { Duration::ZERO };
         !plus || self.client.beliefs.now().saturating_sub(asked.at) <= self.attr_timeout.max(at_least)
     }
 
-    /// The page that was asked for ahead, if it is the one that is wanted, and as it is now; and since when it is.
+    /// Returns the prefetched page and its listing time, if it is the wanted one and still current.
     fn take_ahead(&self, dir: &mut OpenDir, cookie: u64, plus: bool) -> Option<(ToldPage, Asked)> {
         let ahead = dir.ahead.take().filter(|ahead| ahead.cookie == cookie && ahead.plus == plus)?;
         waits::begin();
@@ -251,7 +252,7 @@ impl FuseFs {
     }
 }
 
-/// Asks for the page that goes on after `cookie`. Its names are not older than what is returned with it.
+/// Requests the page after `cookie`. Its names are no older than the returned time.
 fn ask(client: &Client, directory: InodeId, cookie: u64, plus: bool, entries_max: u32) -> Answer {
     let listed = client.beliefs.ask();
     let entries_max = match (plus, cookie) {
@@ -262,7 +263,7 @@ fn ask(client: &Client, directory: InodeId, cookie: u64, plus: bool, entries_max
     Ok((client.page_believed(directory, cookie, entries_max, plus)?, listed))
 }
 
-/// Has that page asked for and those after it, each as soon as the one before has come.
+/// Prefetches that page and the following ones in sequence.
 fn ask_ahead(client: &Arc<Client>, directory: InodeId, cookie: u64, plus: bool) -> Option<Ahead> {
     let (for_job, (sender, pages)) = (Arc::clone(client), sync_channel(PAGES_AHEAD));
     let is_queued = client.fetchers.try_submit(move || {
@@ -272,7 +273,7 @@ fn ask_ahead(client: &Arc<Client>, directory: InodeId, cookie: u64, plus: bool) 
             let answer = ask(&for_job, directory, cookie, plus, PAGE.min(WAITED_FOR << number));
             next = answer.as_ref().ok().and_then(|(told, _)| told.next());
             if sender.send(answer).is_err() {
-                // Nobody wants them any more.
+                // The listing was abandoned.
                 return;
             }
         }
@@ -280,15 +281,15 @@ fn ask_ahead(client: &Arc<Client>, directory: InodeId, cookie: u64, plus: bool) 
     is_queued.then_some(Ahead { cookie, plus, pages })
 }
 
-/// An entry for the directory itself or the one above. With attributes the kernel wants no node for these two (number
-/// 0), only what the attributes say.
+/// Builds the entry for `.` or `..`. With attributes, the kernel expects no node for these two (number 0) and uses only
+/// the attributes.
 fn dot(inode: InodeId, cookie: u64, name: &[u8], plus: bool) -> Listed<'_> {
     let attr = plus.then(|| bare_directory(inode));
     let ino = INodeNo(if plus { 0 } else { inode.raw() });
     Listed { ino, cookie, kind: FileKind::Directory, name, attr, left: Duration::ZERO }
 }
 
-/// Attributes of a directory of which nobody wants to know more than the number.
+/// Returns dummy directory attributes in which only the inode number matters.
 pub(super) fn bare_directory(inode: InodeId) -> Attr {
     Attr {
         inode,

@@ -30,7 +30,7 @@ pub(super) struct Write {
 impl FuseFs {
     fn open_current(&self, ino: INodeNo, only_reads: bool, thread: u32) -> Result<Arc<OpenFile>> {
         if self.told_stale.again(thread, id(ino), self.now()).is_some() {
-            // Once it has found something, it tries no more.
+            // The kernel does not retry again once it has found an object.
             self.told_stale.end(thread);
             return self.client.open(id(ino));
         }
@@ -51,7 +51,8 @@ impl FuseFs {
         let file = self.open_current(ino, only_reads, thread)?;
         let mut answer = self.cache_flags(id(ino), flags);
         if let Some((attr, pages)) = file.as_opened() {
-            // Asked before the kernel's beliefs are looked at: what is done with meanwhile is doubted there.
+            // Check this before the kernel cache state: an invalidation that finishes in between is marked as doubted
+            // there.
             let noted = self.client.foreign.is_noted(attr.inode);
             let trusted = self.kernel.opens(&attr, pages, self.client.clock.monotonic());
             if pages == Pages::Right {
@@ -61,14 +62,14 @@ impl FuseFs {
                 answer |= FopenFlags::FOPEN_DIRECT_IO;
             }
         }
-        // Nothing that a close would have to wait for.
+        // A read-only handle has nothing to flush at close.
         if only_reads {
             answer |= FopenFlags::FOPEN_NOFLUSH;
         }
         Ok((self.files.add(file), answer))
     }
 
-    /// Writes at the end. Where that is not where the kernel thought, it has to forget the length, and the pages there.
+    /// Appends. If the end is not where the kernel expected, its cached length and pages are invalidated.
     fn append(&self, file: &OpenFile, believed: u64, data: &[u8]) -> Result<()> {
         let offset = self.client.append(file, data)?;
         if offset != believed {
@@ -90,7 +91,8 @@ impl FuseFs {
         Ok((attr, self.files.add(file), self.cache_flags(attr.inode, flags)))
     }
 
-    /// Whether a new handle goes past the kernel's pages. One that appends always does: only the masters know where the end is.
+    /// Returns whether a new handle bypasses the page cache. An appending handle always does, because only the masters
+    /// know the end of the file.
     fn cache_flags(&self, inode: InodeId, flags: OpenFlags) -> FopenFlags {
         if self.writes_back {
             return FopenFlags::empty();
@@ -126,7 +128,7 @@ impl FuseFs {
                 }
                 return self.append(&file, write.offset, data);
             }
-            // The kernel may keep these bytes, so the masters have to say when others replace them.
+            // The kernel may cache these bytes, so the masters must report when other clients overwrite them.
             if !lock(&self.bypass).is_bypassed(file.inode()) {
                 self.client.look_again(&file.inode);
             }
@@ -161,7 +163,7 @@ impl FuseFs {
         }
     }
 
-    /// Undoes an open whose reply the kernel has not got. That reply may have been the one to invalidate old pages.
+    /// Undoes an open whose reply did not reach the kernel. That reply may have been the one to invalidate old pages.
     pub(super) fn undo_open(&self, inode: InodeId, handle: FileHandle, flags: OpenFlags) {
         self.client.foreign.note(inode);
         self.release(handle, flags);

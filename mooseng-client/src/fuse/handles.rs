@@ -1,4 +1,4 @@
-//! Open files and directories, as the kernel names them.
+//! The table of open file and directory handles.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +9,7 @@ use mooseng_types::FsError;
 
 use crate::{ClientError, Result};
 
-/// Open things by the number that the kernel knows them by.
+/// Open objects by their FUSE handle number.
 #[derive(Debug)]
 pub(super) struct Handles<T> {
     open: RwLock<HashMap<u64, Arc<T>>>,

@@ -1,12 +1,12 @@
-//! What the kernel has been told and may still believe, and how it is made to forget.
+//! Tracks what the kernel may have cached, and invalidates it.
 //!
-//! It believes attributes for a time. An open must show what others have closed before it, so attributes that differ from
-//! those told last are taken back before the open is answered. Pages are dropped when somebody else has changed the
-//! content, on a thread of its own: dropping a page waits for whoever reads it.
+//! The kernel caches attributes for a time. An open must see what other clients closed before it, so attributes that
+//! differ from those last sent are invalidated before the open is answered. When another client changes the content,
+//! pages are dropped on a separate thread, because dropping a page waits for its readers.
 //!
-//! Whatever makes it forget has a price: an answer with attributes that is on its way at that moment counts for nothing,
-//! and a read that waits for that answer ends at the length of before. So a file whose length the kernel may have wrong, or
-//! may fail to learn, is read past its pages: there the length counts for nothing.
+//! Invalidation has a cost: the kernel discards any attribute reply in flight, and a read that waits for that reply
+//! ends at the old length. A file whose length the kernel may have wrong, or may fail to learn, is therefore read with
+//! direct I/O, which ignores the cached length.
 
 use std::collections::HashMap;
 use std::io;
@@ -23,23 +23,23 @@ use crate::file::Pages;
 use crate::lock;
 
 const SHARDS: usize = 16;
-/// Files whose attributes are remembered, in each shard.
+/// Maximum number of tracked files per shard.
 const TOLD_MAX: usize = 8192;
-/// From an answer until the kernel has made use of it, on a busy machine; and from its last look at the attributes before an
-/// open until the open is here.
+/// The time, on a busy machine, from a reply until the kernel applies it, and from the kernel's last attribute check
+/// until the open arrives here.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 struct Shard {
     told: HashMap<InodeId, Told>,
-    /// Files that others have changed and the kernel was made to forget, and until when one may be opened that it has
-    /// not asked for since.
+    /// Files invalidated after other clients' changes, and until when an open may arrive without a new attribute
+    /// request.
     doubted: HashMap<InodeId, Duration>,
-    /// The same of all files, for want of room.
+    /// The same deadline for all files, set when the map overflows.
     all_doubted_until: Duration,
     /// Files whose invalidation waits for a stalled read, and whether another one is due after it.
     deferred: HashMap<InodeId, bool>,
-    /// What was forgotten before this may still be believed.
+    /// Until this time the kernel may still cache attributes dropped from the map.
     unknown_until: Duration,
 }
 
@@ -50,7 +50,7 @@ struct Told {
     until: Duration,
 }
 
-/// The kernel's beliefs.
+/// The tracked state of the kernel's cache.
 #[derive(Debug)]
 pub(crate) struct Kernel {
     device: OnceLock<OwnedFd>,
@@ -64,9 +64,9 @@ impl Kernel {
         Self { device: OnceLock::new(), shards: Default::default(), timeout, clock }
     }
 
-    /// The way to the kernel; set once, after the mount.
+    /// Sets the FUSE device; called once, after the mount.
     pub(crate) fn connect(&self, device: BorrowedFd<'_>) -> io::Result<()> {
-        // A second mount of the same file system does not exist.
+        // A file system is mounted only once.
         drop(self.device.set(device.try_clone_to_owned()?));
         Ok(())
     }
@@ -75,7 +75,7 @@ impl Kernel {
         &self.shards[inode.raw() as usize % SHARDS]
     }
 
-    /// The kernel is being told these attributes.
+    /// Records attributes sent to the kernel.
     pub(super) fn tell(&self, attr: &Attr, now: Duration) {
         let mut shard = lock(self.shard(attr.inode));
         if shard.told.len() >= TOLD_MAX {
@@ -87,8 +87,8 @@ impl Kernel {
         shard.told.insert(attr.inode, told);
     }
 
-    /// A file with these attributes is being opened: others that the kernel may believe are taken back. Returns whether what
-    /// it has of length and pages is to be trusted.
+    /// Handles an open with these attributes, invalidating different ones that the kernel may cache. Returns whether
+    /// its cached length and pages can be trusted.
     pub(super) fn opens(&self, attr: &Attr, pages: Pages, now: Duration) -> bool {
         let (stale, doubted) = {
             let shard = lock(self.shard(attr.inode));
@@ -102,10 +102,10 @@ impl Kernel {
             let until = shard.doubted.get(&attr.inode).copied().unwrap_or_default();
             (stale, now <= until.max(shard.all_doubted_until) || shard.deferred.contains_key(&attr.inode))
         };
-        // Nobody but programs here has changed the file since the kernel learnt its length.
+        // Only local programs have changed the file since the kernel learnt its length.
         let own = pages == Pages::Right;
         if pages == Pages::Old || (stale && !own) {
-            // This open has the pages dropped. Another one may come before that is done.
+            // This open drops the pages, but another may arrive before that is done.
             self.doubt(attr.inode, now);
         }
         if stale {
@@ -114,12 +114,12 @@ impl Kernel {
         !doubted && (own || !stale)
     }
 
-    /// A program here has changed the file in a way of which the kernel does not know what it does to the attributes.
+    /// Invalidates attributes after a local change whose effect on them the kernel does not know.
     pub(super) fn ask_anew(&self, inode: InodeId) {
         self.forget(inode, Part::Attributes);
     }
 
-    /// Somebody else has changed the content: the kernel drops the pages too; waits for those that are being read.
+    /// Invalidates attributes and pages after another client's change. Waits for pages that are being read.
     pub(crate) fn forget_content(&self, inode: InodeId) {
         self.forget(inode, Part::Everything);
     }
@@ -139,7 +139,7 @@ impl Kernel {
         is_due
     }
 
-    /// The kernel is being made, or was just made, to forget what it believes of a file.
+    /// Records that the kernel's cache of a file is being, or was just, invalidated.
     pub(crate) fn doubt(&self, inode: InodeId, now: Duration) {
         let mut shard = lock(self.shard(inode));
         if shard.doubted.len() >= TOLD_MAX {
@@ -152,7 +152,7 @@ impl Kernel {
     /// Returns whether the kernel knew the object.
     fn forget(&self, inode: InodeId, part: Part) -> bool {
         let Some(device) = self.device.get() else { return false };
-        // The kernel may wait for an answer of ours first.
+        // The kernel may first wait for one of our replies.
         waits::begin();
         notice::forget(device, inode, part).is_ok()
     }
@@ -171,7 +171,7 @@ impl KernelCache for Kernel {
     fn forget_name(&self, directory: InodeId, name: &[u8]) {
         let Some(device) = self.device.get() else { return };
         if let Err(error) = notice::expire_name(device, directory, name) {
-            // It does not know the name: nothing is believed of it.
+            // The kernel has not cached the name.
             tracing::trace!(%directory, %error, "no name to forget");
         }
     }

@@ -1,4 +1,4 @@
-//! Lists of directories that are being told, where the kernel opens no directories: it keeps whole lists, and asks only for what it lacks.
+//! Listings in progress when the kernel sends no `opendir`: it caches whole listings and requests only what it lacks.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -8,7 +8,7 @@ use mooseng_types::InodeId;
 use super::dir::OpenDir;
 use crate::lock;
 
-/// Lists that are remembered. One more, and all are fetched anew where they stopped.
+/// Maximum number of tracked listings. On overflow, all are refetched from where they stopped.
 const LISTS_MAX: usize = 64;
 
 /// A thread, and the directory that it lists.
@@ -28,7 +28,7 @@ impl Lists {
         )
     }
 
-    /// The list has been told to its end.
+    /// Removes a completed listing.
     pub(super) fn end(&self, thread: u32, directory: InodeId) {
         lock(&self.0).remove(&(thread, directory));
     }

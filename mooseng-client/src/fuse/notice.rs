@@ -1,12 +1,13 @@
-//! Notices that make the kernel forget what it knows (`include/uapi/linux/fuse.h`). fuser does not know how to have a name looked up anew
-//! (`FUSE_EXPIRE_ONLY`), and keeps to itself whether the kernel knew what it was to forget.
+//! FUSE invalidation notifications (`include/uapi/linux/fuse.h`). fuser cannot expire a dentry (`FUSE_EXPIRE_ONLY`) and
+//! does not report whether the kernel knew the invalidated object.
 
 use std::io;
 use std::os::fd::AsFd;
 
 use mooseng_types::InodeId;
 
-/// From this version of the protocol on a name can be looked up anew (Linux 6.2). Before, whatever is mounted on it or below would be unmounted.
+/// The first protocol version that can expire a dentry (Linux 6.2). In earlier ones, invalidation unmounts anything
+/// mounted on or below it.
 pub(super) const EXPIRES_SINCE: (u32, u32) = (7, 38);
 
 const FUSE_NOTIFY_INVAL_INODE: i32 = 2;
@@ -15,21 +16,22 @@ const FUSE_EXPIRE_ONLY: u32 = 1;
 /// `struct fuse_out_header`.
 const HEADER_BYTES: usize = 16;
 
-/// What of an object the kernel forgets.
+/// What to invalidate of an inode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Part {
-    /// Waits for nobody.
+    /// Only the attributes; never blocks.
     Attributes,
-    /// The attributes, and what is in it. Waits for whoever reads that.
+    /// The attributes and the content. Waits for readers.
     Everything,
 }
 
-/// Has the kernel forget what it knows of an object. `NotFound` if it does not know it.
+/// Invalidates an inode. Returns `NotFound` if the kernel does not know it.
 pub(super) fn forget(device: impl AsFd, inode: InodeId, part: Part) -> io::Result<()> {
     send(device, &forget_message(inode, part))
 }
 
-/// Has the kernel look a name up anew. `NotFound` if it does not know it. Waits for programs that are changing the directory.
+/// Expires a dentry. Returns `NotFound` if the kernel does not know it. Waits for programs that are changing the
+/// directory.
 pub(super) fn expire_name(device: impl AsFd, directory: InodeId, name: &[u8]) -> io::Result<()> {
     send(device, &expire_message(directory, name))
 }
@@ -39,7 +41,7 @@ fn send(device: impl AsFd, message: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// The header; it answers no request. The body follows.
+/// Builds the header, which refers to no request. The body follows.
 fn begin(code: i32, body_bytes: usize) -> Vec<u8> {
     let length = HEADER_BYTES + body_bytes;
     let mut message = Vec::with_capacity(length);
@@ -55,7 +57,7 @@ fn forget_message(inode: InodeId, part: Part) -> Vec<u8> {
     let mut message = begin(FUSE_NOTIFY_INVAL_INODE, 24);
     message.extend(inode.raw().to_ne_bytes());
     message.extend(offset.to_ne_bytes());
-    // To the end.
+    // A length of 0 means up to the end.
     message.extend(0_i64.to_ne_bytes());
     message
 }

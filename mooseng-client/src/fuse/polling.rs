@@ -1,37 +1,37 @@
-//! Whether a thread polls for the kernel's next request before it sleeps (RFC 0025). Pure.
+//! Decides whether a thread polls for the kernel's next request before it sleeps (docs/design/leases.md). Pure.
 //!
-//! Waking a thread on an idle processor costs more than an answer from memory. Polling saves that while requests follow each other
-//! closely, and is tried ever more seldom while they do not.
+//! Waking a thread on an idle processor costs more than a reply from memory. Polling saves that while requests follow
+//! each other closely, and backs off while they do not.
 
 use std::time::Duration;
 
-/// At least one in so many answers is followed by a poll.
+/// At least one in this many replies is followed by a poll.
 const PAUSE_MAX: u32 = 64;
 
-/// What polling has brought lately.
+/// The polling backoff state.
 #[derive(Debug, Default)]
 pub(super) struct Polling {
     limit: Duration,
-    /// Answers without a poll after the next one that is in vain.
+    /// Replies without a poll after the next unsuccessful one.
     pause: u32,
-    /// What is left of the pause at hand.
+    /// Replies left in the current pause.
     left: u32,
 }
 
 impl Polling {
-    /// A poll lasts for `limit` at most.
+    /// Creates a policy whose polls last at most `limit`.
     pub(super) fn new(limit: Duration) -> Self {
         Self { limit, ..Self::default() }
     }
 
-    /// A request is answered. Returns for how long to poll, if at all.
+    /// Returns how long to poll after a reply, if at all.
     pub(super) fn begin(&mut self) -> Option<Duration> {
         let is_due = self.left == 0 && !self.limit.is_zero();
         self.left = self.left.saturating_sub(1);
         is_due.then_some(self.limit)
     }
 
-    /// A poll has found a request in time, or not.
+    /// Records whether a poll found a request in time.
     pub(super) fn end(&mut self, found: bool) {
         if found {
             self.pause = self.pause.saturating_sub(1);

@@ -1,5 +1,6 @@
-//! Threads that were told that what a name led them to is stale. The kernel may have believed the name for a while; it looks it up anew and tries once
-//! more. What it has then was there when the program asked, or is open already (`/proc/self/fd`): that counts even if it has no name any more.
+//! Tracks threads that received `ESTALE`. The kernel may have used a cached dentry; it looks the name up again and
+//! retries once. The object it then has existed when the program asked, or is already open (`/proc/self/fd`), so it is
+//! accepted even if it has no links.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -9,24 +10,24 @@ use mooseng_types::{Attr, InodeId};
 
 use crate::lock;
 
-/// Threads that are remembered. One more, and all are forgotten: they may be told once more.
+/// Maximum number of tracked threads. On overflow all are dropped, and may receive `ESTALE` again.
 const THREADS_MAX: usize = 4096;
-/// The second try follows the first at once. Where nothing comes of it that is asked for here, it is over after so long.
+/// The retry follows at once. If it causes no request here, the record expires after this time.
 const TRIES_FOR: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy)]
 struct Told {
     at: Duration,
-    /// What the name leads to that was looked up last. The kernel believes it for no longer than the call takes for which it was looked up.
+    /// The result of the last lookup. The kernel caches it only for the call that looked it up.
     found: Option<Attr>,
 }
 
-/// What a thread that tries again has come to.
+/// How a retrying thread reached an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Again {
-    /// It has just found this by its name; the attributes are those of then.
+    /// By a lookup just now, which returned these attributes.
     ByName(Attr),
-    /// It has looked no name up.
+    /// Without a lookup.
     Directly,
 }
 
@@ -34,7 +35,7 @@ pub(super) enum Again {
 pub(super) struct ToldStale(Mutex<HashMap<u32, Told>>);
 
 impl ToldStale {
-    /// The thread is being told.
+    /// Records that the thread receives `ESTALE`.
     pub(super) fn note(&self, thread: u32, now: Duration) {
         let mut threads = lock(&self.0);
         if threads.len() >= THREADS_MAX {
@@ -43,7 +44,7 @@ impl ToldStale {
         threads.insert(thread, Told { at: now, found: None });
     }
 
-    /// Whether the thread was told, and may be about to try again.
+    /// Whether the thread received `ESTALE` and may be about to retry.
     pub(super) fn has(&self, thread: u32, now: Duration) -> bool {
         let mut threads = lock(&self.0);
         let is_over = threads.get(&thread).is_some_and(|told| now >= told.at + TRIES_FOR);
@@ -53,19 +54,19 @@ impl ToldStale {
         threads.contains_key(&thread)
     }
 
-    /// The thread tries again, and a name leads to this.
+    /// Records the result of the retrying thread's lookup.
     pub(super) fn found(&self, thread: u32, attr: Attr) {
         if let Some(told) = lock(&self.0).get_mut(&thread) {
             told.found = Some(attr);
         }
     }
 
-    /// The thread has found no such name: there is no second try.
+    /// Ends tracking: the thread found no such name, so it will not retry.
     pub(super) fn end(&self, thread: u32) {
         lock(&self.0).remove(&thread);
     }
 
-    /// How the thread has come to this object, if it tries again.
+    /// Returns how the thread reached this object, if it is retrying.
     pub(super) fn again(&self, thread: u32, inode: InodeId, now: Duration) -> Option<Again> {
         if !self.has(thread, now) {
             return None;

@@ -1,4 +1,4 @@
-//! What the kernel is told of names and attributes, and for how long it may believe that.
+//! Entry and attribute replies to the kernel, and their cache timeouts.
 
 use std::time::Duration;
 
@@ -12,16 +12,16 @@ use super::{FuseFs, dir};
 use crate::Result;
 use crate::session::Sublease;
 
-/// For so long the kernel believes the attributes that come with a name, whatever is configured: until its clock ticks. A program that has looked a file up
-/// gets these, and is not told that there is none because another has been put in its place since.
+/// The minimum timeout of attributes that come with a name, whatever is configured: one kernel clock tick. A program
+/// that has looked up a file gets these, instead of an error because another file has replaced it since.
 const WITH_A_NAME: Duration = Duration::from_nanos(1);
-/// For so long the kernel believes what it is told to forget when that is over.
+/// The timeout under a kernel lease, which is invalidated explicitly when it ends.
 pub(super) const SUBLEASED: Duration = Duration::from_secs(3600);
-/// The same of attributes that programs here are changing.
+/// The kernel lease timeout for attributes that local programs are changing.
 pub(super) const BRIEFLY: Duration = Duration::from_secs(1);
 
 impl FuseFs {
-    /// The kernel is being told these attributes.
+    /// Records and converts attributes sent to the kernel.
     pub(super) fn tell(&self, attr: &Attr) -> fuser::FileAttr {
         self.kernel.tell(attr, self.client.clock.monotonic());
         file_attr(attr)
@@ -31,15 +31,15 @@ impl FuseFs {
         self.client.clock.monotonic()
     }
 
-    /// The attributes of an object, and for how long they count. Somebody else may have put another one in the place of a name by which the kernel came here, which
-    /// then looks the name up anew (`ESTALE`).
+    /// Returns an object's attributes and their timeout. If another client may have replaced the name that the kernel
+    /// used, `ESTALE` makes it look the name up again.
     pub(super) fn attributes(&self, inode: InodeId, thread: u32) -> Result<(Attr, Duration)> {
         if let Some(known) = self.client.attr_from_memory(inode) {
             return Ok(known);
         }
         let told = self.client.getattr(inode).map(|attr| (attr, Duration::MAX));
         let is_gone = match &told {
-            // Whoever has a directory open that is gone may look at it, and nobody here knows of that.
+            // A program may stat an open directory that was removed, and the client does not track such opens.
             Ok((attr, _)) => {
                 attr.nlink == 0 && attr.kind != FileKind::Directory && self.client.known(inode).is_none()
             }
@@ -58,7 +58,8 @@ impl FuseFs {
         }
     }
 
-    /// For how long the kernel may believe attributes, and the name that led to them. `left`: for how long they count where nobody says when they change.
+    /// Returns the kernel's timeouts for attributes and for the name that led to them. `left` is their remaining
+    /// validity without a lease.
     pub(super) fn believed(
         &self,
         attr: &Attr,
@@ -75,14 +76,14 @@ impl FuseFs {
         if self.subleases { self.client.beliefs.sublease(attr, name) } else { Sublease::default() }
     }
 
-    /// Names in a directory were changed for a program, which is about to hear of it.
+    /// Handles a change of names in a directory, before the program gets the reply.
     pub(super) fn names_changed(&self, directory: INodeNo) {
         if self.subleases && self.client.beliefs.may_miss_change(id(directory)) {
             self.kernel.ask_anew(id(directory));
         }
     }
 
-    /// Something was made, or not.
+    /// Replies to a request that creates an entry.
     pub(super) fn entry(
         &self,
         parent: INodeNo,
@@ -94,18 +95,18 @@ impl FuseFs {
         self.entry_until(parent, name, result.map(|attr| (attr, Duration::MAX)), call);
     }
 
-    /// There is no such name. The kernel remembers that where it will be told to forget it.
+    /// Replies that the name does not exist. The kernel caches this under a kernel lease.
     pub(super) fn absent(&self, parent: INodeNo, name: &[u8], call: &Call<'_, ReplyEntry>) {
         let Some(reply) = call.take() else { return };
         if !self.client.beliefs.sublease_absence(id(parent), name) {
             return reply.error(Errno::ENOENT);
         }
-        // Number 0 says that there is nothing.
+        // Inode number 0 denotes a negative entry.
         let nothing = file_attr(&dir::bare_directory(InodeId::from_raw(0)));
         reply.entry_with_ttls(&Duration::ZERO, &SUBLEASED, &nothing, Generation(0));
     }
 
-    /// A name leads to this, which may be believed for at most so long where nobody says when it changes.
+    /// Replies with an entry, which without a lease may be cached for at most the given time.
     pub(super) fn entry_until(
         &self,
         parent: INodeNo,
@@ -117,7 +118,7 @@ impl FuseFs {
             let (of_attributes, of_name) = self.believed(&attr, Some((id(parent), name)), left);
             let told = self.tell(&attr);
             let generation = Generation(attr.generation);
-            // A name that is believed would lead the next program to them, too.
+            // A cached name would expose these attributes to the next program too.
             let at_least = if of_name == SUBLEASED { Duration::ZERO } else { WITH_A_NAME };
             reply.entry_with_ttls(&of_attributes.max(at_least), &of_name, &told, generation);
         });

@@ -1,8 +1,9 @@
-//! Which of the mount's threads read the kernel's requests.
+//! Schedules which of the mount's threads read the kernel's requests.
 //!
-//! The kernel gives each request to the thread that has waited for one longest. If all threads wait, a program that does one thing after the
-//! other wakes another cold thread each time, which costs more than the answer. So one thread is at turn: it reads a request, answers it and
-//! reads the next. The others rest, until it waits for something else while a request comes, or until requests queue up.
+//! The kernel gives each request to the thread that has waited longest. If all threads wait, a sequential program wakes
+//! a different cold thread each time, which costs more than the reply. So one thread has the turn and is active: it
+//! reads a request, answers it and reads the next. The others are parked until it blocks while a request arrives, or
+//! until requests queue up.
 
 use std::cell::RefCell;
 use std::io;
@@ -18,14 +19,14 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use super::polling::Polling;
 use crate::lock;
 
-/// After so many requests it is looked whether more wait. Odd, because what programs do one after the other comes in pairs: the kernel does not
-/// wait for the second half of a close.
+/// The queue is checked after this many requests. The number is odd because sequential requests come in pairs: the
+/// kernel does not wait for the second half of a close.
 const LOOK_EVERY: u64 = 7;
-/// Whoever waits for an answer of another machine looks for so long whether the kernel asks for something; then somebody else reads.
+/// A thread that waits for a remote reply watches the kernel's queue for this long; then another thread takes over.
 const WATCH: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 const NOW: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
-/// If requests wait and none was read for this long, those at turn wait for something without having said so.
-/// An interrupt may be among them, so this is well below a second.
+/// If requests wait and none was read for this long, the active threads are blocked without having announced it. An
+/// interrupt may be queued, so this is well below a second.
 pub(super) const STUCK: Duration = Duration::from_millis(100);
 
 thread_local! {
@@ -33,16 +34,16 @@ thread_local! {
     static TURN: RefCell<Option<Turn>> = const { RefCell::new(None) };
 }
 
-/// Who is at turn. `T` names a thread.
+/// The active and parked threads. `T` identifies a thread.
 #[derive(Debug)]
 struct Rota<T> {
     at_turn: usize,
-    /// Rises when those at turn are given up.
+    /// Incremented when the active threads are considered stuck.
     era: u64,
     most: usize,
-    /// Requests waited when it was looked last.
+    /// Whether requests were queued at the last check.
     queued: bool,
-    /// Whoever came last goes first: it is the warmest.
+    /// Parked threads; the last one is woken first because its caches are warmest.
     resting: Vec<T>,
 }
 
@@ -50,7 +51,7 @@ struct Rota<T> {
 #[derive(Debug)]
 pub(crate) struct Turns {
     rota: Mutex<Rota<Thread>>,
-    /// Requests that were read so far.
+    /// The number of requests read so far.
     begun: AtomicU64,
     queue: OnceLock<OwnedFd>,
     polling: Mutex<Polling>,
@@ -58,14 +59,14 @@ pub(crate) struct Turns {
     stuck: Duration,
 }
 
-/// Passed on when it goes.
+/// A thread's turn, passed on when dropped.
 #[derive(Debug)]
 struct Turn {
     turns: Arc<Turns>,
     era: u64,
 }
 
-/// A request is being answered.
+/// A guard held while a request is answered.
 pub(super) struct Answering<'a> {
     turns: &'a Arc<Turns>,
     /// No other request waited when it was read.
@@ -77,14 +78,14 @@ impl<T> Rota<T> {
         Self { at_turn: 0, era: 0, most, queued: false, resting: Vec::new() }
     }
 
-    /// A thread has read its first request.
+    /// Registers a thread that has read its first request.
     fn join(&mut self) {
         self.at_turn += 1;
     }
 
-    /// Somebody at turn is about to wait, or ends. Returns who takes over, if somebody has to.
+    /// Deactivates a thread that is about to block or end. Returns its successor, if one is needed.
     fn leave(&mut self) -> Option<T> {
-        // One that was given up and comes back late may have counted twice.
+        // A stuck thread that returns late may have been counted twice.
         self.at_turn = self.at_turn.saturating_sub(1);
         if self.at_turn == 0 { self.next() } else { None }
     }
@@ -95,7 +96,7 @@ impl<T> Rota<T> {
         Some(next)
     }
 
-    /// Somebody has waited and is done: at turn again if nobody else is, else `false`, and at rest.
+    /// Reactivates a thread after a wait if no other is active; otherwise parks it and returns `false`.
     fn come_back(&mut self, thread: T) -> bool {
         if self.at_turn > 0 {
             self.resting.push(thread);
@@ -105,13 +106,13 @@ impl<T> Rota<T> {
         true
     }
 
-    /// Somebody at turn has looked whether requests wait beside the one it has read. Returns who comes to help.
+    /// Records whether more requests are queued. Returns a thread to activate as a helper.
     fn look(&mut self, queued: bool) -> Option<T> {
         let again = std::mem::replace(&mut self.queued, queued) && queued;
         if again && self.at_turn < self.most { self.next() } else { None }
     }
 
-    /// Somebody at turn has seen that no request waits. If others are at turn it is to leave, and rests from now on.
+    /// Handles an empty queue. If other threads are active, this one is parked and must leave.
     fn rest(&mut self, thread: T) -> bool {
         let enough = self.at_turn > 1;
         if enough {
@@ -120,7 +121,7 @@ impl<T> Rota<T> {
         enough
     }
 
-    /// Those at turn are given up. The one that rests longest is at turn instead.
+    /// Replaces the stuck active threads with the one parked longest.
     fn replace(&mut self) {
         self.resting.remove(0);
         self.at_turn = 1;
@@ -131,7 +132,7 @@ impl<T> Rota<T> {
 impl Turns {
     pub(super) fn new(polling: Polling, stuck: Duration) -> Arc<Self> {
         let most = std::thread::available_parallelism().map_or(1, usize::from);
-        // On one processor nobody could ask meanwhile.
+        // On a single processor no program could send a request during the poll.
         let polling = Mutex::new(if most > 1 { polling } else { Polling::default() });
         Arc::new(Self {
             rota: Mutex::new(Rota::new(most)),
@@ -142,14 +143,15 @@ impl Turns {
         })
     }
 
-    /// Where the kernel's requests wait; set once, after the mount.
+    /// Sets the kernel's request queue; called once, after the mount.
     pub(crate) fn connect(&self, queue: BorrowedFd<'_>) -> io::Result<()> {
-        // A second mount of the same file system does not exist.
+        // A file system is mounted only once.
         drop(self.queue.set(queue.try_clone_to_owned()?));
         Ok(())
     }
 
-    /// This thread has read a request. When the guard goes, the request must be answered; it returns once the thread is at turn again.
+    /// Records that this thread has read a request. It must be answered before the guard is dropped; the drop returns
+    /// once the thread is active again.
     pub(super) fn answer(self: &Arc<Self>) -> Answering<'_> {
         let begun = self.begun.fetch_add(1, Ordering::Relaxed);
         if TURN.with_borrow(Option::is_none) {
@@ -161,7 +163,7 @@ impl Turns {
         Answering { turns: self, was_alone }
     }
 
-    /// Has somebody help if requests wait, and returns whether they do.
+    /// Wakes a helper if requests are queued, and returns whether they are.
     fn look(&self) -> bool {
         let queued = self.has_queued();
         let helper = lock(&self.rota).look(queued);
@@ -175,7 +177,7 @@ impl Turns {
         poll(&mut polled, Some(&NOW)).is_ok() && polled[0].revents().contains(PollFlags::IN)
     }
 
-    /// Waits until something can be read from `source`, but no longer than until the kernel asks for something. Returns whether `source` was first.
+    /// Waits until `source` is readable or the kernel sends a request. Returns whether `source` was first.
     fn is_first(&self, source: BorrowedFd<'_>) -> bool {
         let Some(queue) = self.queue.get() else { return false };
         let mut polled = [PollFd::from_borrowed_fd(source, PollFlags::IN), PollFd::new(queue, PollFlags::IN)];
@@ -187,7 +189,7 @@ impl Turns {
         TURN.set(Some(Turn { turns: Arc::clone(self), era }));
     }
 
-    /// This thread has answered a request. Returns when it may read the next.
+    /// Called after a reply. Returns when this thread may read the next request.
     fn answered(self: &Arc<Self>, was_alone: bool) {
         let me = std::thread::current();
         let turn = TURN.take().filter(|turn| lock(&self.rota).era == turn.era);
@@ -206,7 +208,7 @@ impl Turns {
         self.begin_turn();
     }
 
-    /// Stays awake for a moment, if this is the only reader and the next request is likely to come by then.
+    /// Polls briefly if this is the only reader and the next request is likely to arrive in time.
     fn poll_for_next(&self) {
         if lock(&self.rota).at_turn > 1 {
             return;
@@ -219,7 +221,7 @@ impl Turns {
         lock(&self.polling).end(begun.elapsed() < limit);
     }
 
-    /// Rests until somebody passes on a turn. The one that rests longest watches those at turn.
+    /// Parks until another thread passes on a turn. The thread parked longest is the watchdog for the active ones.
     fn wait_for_turn(&self) {
         let me = std::thread::current().id();
         loop {
@@ -237,24 +239,24 @@ impl Turns {
         }
     }
 
-    /// How many rest longer than this thread; `None` if it does not rest.
+    /// Returns how many threads have been parked longer than this one; `None` if it is not parked.
     fn place(&self, thread: ThreadId) -> Option<usize> {
         lock(&self.rota).resting.iter().position(|resting| resting.id() == thread)
     }
 
-    /// Those at turn wait for something without having said so.
+    /// Takes over from active threads that are blocked without having announced it.
     fn take_turn(&self, me: ThreadId) {
         let mut rota = lock(&self.rota);
         if rota.resting.first().is_some_and(|first| first.id() == me) {
             rota.replace();
-            // It watches from here on.
+            // The next parked thread becomes the watchdog.
             rota.resting.iter().take(1).for_each(Thread::unpark);
             tracing::debug!("requests waited while nobody read them");
         }
     }
 }
 
-/// This thread is about to wait. If somebody has to read the kernel's requests meanwhile, it passes on its turn.
+/// Called before this thread blocks. Passes on its turn if another thread must read requests meanwhile.
 fn before_wait(source: Option<BorrowedFd<'_>>) {
     let Some(turn) = TURN.take() else { return };
     if source.is_some_and(|source| turn.turns.is_first(source)) {
@@ -291,9 +293,9 @@ mod tests {
 
     const THREADS: usize = 4;
     const QUICK: u8 = 0;
-    /// Waits until it is let go.
+    /// Blocks until released.
     const WAITS: u8 = 1;
-    /// The same without a word.
+    /// Blocks without announcing it.
     const HANGS: u8 = 2;
     /// Reads a byte from elsewhere.
     const READS: u8 = 3;
@@ -333,7 +335,7 @@ mod tests {
             self.answers.recv_timeout(Duration::from_secs(20)).expect("somebody answers")
         }
 
-        /// Does so many things one after the other; returns how many threads took part.
+        /// Sends this many requests in sequence; returns how many threads served them.
         fn one_by_one(&mut self, requests: usize) -> usize {
             let answer = |_| {
                 self.ask(QUICK);
@@ -342,7 +344,7 @@ mod tests {
             (0..requests).map(answer).collect::<HashSet<_>>().len()
         }
 
-        /// Every thread has read a request, and all but one rest.
+        /// Returns a mount in which every thread has read a request and all but one are parked.
         fn settled() -> Self {
             let mut mount = Self::new();
             let mut seen = HashSet::new();

@@ -20,7 +20,7 @@ pub(crate) enum Scope {
     Mount,
 }
 
-/// The results. Those of a handle go when it is released.
+/// The unreported results. Those of a handle are dropped when it is released.
 #[derive(Debug, Default)]
 pub(crate) struct Unreported {
     errors: Mutex<HashMap<Scope, ClientError>>,
@@ -39,17 +39,17 @@ impl Unreported {
         errors.insert(if is_full { Scope::Mount } else { scope }, error);
     }
 
-    /// The error of `scope`, which stays for the next sync.
+    /// Returns the error of `scope` and keeps it for the next sync.
     pub(super) fn peek(&self, scope: Scope) -> Result<()> {
         lock(&self.errors).get(&scope).cloned().map_or(Ok(()), Err)
     }
 
-    /// The error of `scope`, once.
+    /// Returns and clears the error of `scope`.
     pub(crate) fn take(&self, scope: Scope) -> Result<()> {
         lock(&self.errors).remove(&scope).map_or(Ok(()), Err)
     }
 
-    /// An append has succeeded after its caller got `EINTR`.
+    /// Records an append that succeeded after its caller got `EINTR`.
     pub(super) fn keep_append(&self, handle: u64, data: &[u8]) {
         lock(&self.appends).insert(handle, data.to_vec());
     }

@@ -28,7 +28,7 @@ pub enum ControlError {
     /// The path is below the mount point, which is given.
     #[error("not a mount point; the file system is mounted at {}", .0.display())]
     NotMountPoint(PathBuf),
-    /// The daemon is of an earlier release.
+    /// The daemon is from an earlier release.
     #[error("the mount daemon is too old for this command; stop it with SIGTERM, which saves its data")]
     Unsupported,
     /// The daemon has died or is exiting.
@@ -57,7 +57,7 @@ impl From<Errno> for ControlError {
 
 type Result<T> = std::result::Result<T, ControlError>;
 
-/// Returns when everything written through the mount that holds `path` is durable, and says where that is mounted.
+/// Makes everything written through the mount that holds `path` durable, and returns its mount point.
 ///
 /// A loss is reported once.
 pub fn sync_mount(path: &Path) -> Result<PathBuf> {
@@ -68,7 +68,7 @@ pub fn sync_mount(path: &Path) -> Result<PathBuf> {
     Ok(point)
 }
 
-/// Syncs and unmounts the file system at `path`, and says where it was mounted.
+/// Syncs and unmounts the file system at `path`, and returns its mount point.
 ///
 /// It stays mounted if it is busy or the first sync fails. A mount without a daemon is detached, and reported as an error.
 pub fn unmount(path: &Path) -> Result<PathBuf> {

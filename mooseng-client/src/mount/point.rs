@@ -1,4 +1,4 @@
-//! The mount point: what may be wrong with it, said in one line with what to do.
+//! Mount point checks, with one-line errors that include a remedy.
 
 use std::fs;
 use std::io;
@@ -9,10 +9,10 @@ use anyhow::{Context as _, anyhow, bail};
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 
-/// What the kernel reads ahead of programs, in KiB: its own default for FUSE is an eighth of our largest request.
+/// The kernel's read-ahead in KiB; its default for FUSE is an eighth of our largest request.
 const READ_AHEAD_KB: &str = "2048";
 
-/// Checks that something can be mounted at `path`. Root takes a dead mount out of the way.
+/// Checks that `path` can be mounted on. As root, removes a dead mount first.
 pub(super) fn check(path: &Path) -> anyhow::Result<()> {
     if !Path::new("/dev/fuse").exists() {
         bail!("/dev/fuse is missing: load the module (modprobe fuse), or give the container the device");
@@ -41,10 +41,10 @@ pub(super) fn check(path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether the file system there has lost its process.
+/// Whether the path is a mount whose daemon has died.
 pub fn is_dead_mount(path: &Path) -> bool {
-    // Not stat(2): the kernel answers that from its cache for a second after the process has died. A question that the process
-    // was killed over ends with ECONNABORTED, those after it with ENOTCONN.
+    // stat(2) would be served from the kernel's cache for a second after the daemon has died. A request in flight at
+    // that moment fails with ECONNABORTED, later ones with ENOTCONN.
     matches!(rustix::fs::statfs(path), Err(Errno::NOTCONN | Errno::CONNABORTED))
 }
 
@@ -54,7 +54,7 @@ fn has_fusermount() -> bool {
         .any(|dir| dir.join("fusermount3").exists() || dir.join("fusermount").exists())
 }
 
-/// Says what to do about a mount that failed.
+/// Adds advice to the error of a failed mount.
 pub(super) fn explain(path: &Path, error: &io::Error, asks_for_others: bool) -> anyhow::Error {
     let shown = path.display();
     let advice = match error.raw_os_error() {
@@ -68,7 +68,7 @@ pub(super) fn explain(path: &Path, error: &io::Error, asks_for_others: bool) -> 
     anyhow!("mount at {shown}: {error}{advice}")
 }
 
-/// Lets the kernel read further ahead; only root may, and a mount works without.
+/// Raises the kernel's read-ahead. This needs root and is optional.
 pub(super) fn raise_read_ahead(device: &str) {
     let knob = format!("/sys/class/bdi/{device}/read_ahead_kb");
     if let Err(error) = fs::write(knob, READ_AHEAD_KB) {

@@ -25,13 +25,13 @@ const LINGER: Duration = Duration::from_secs(1);
 const WRITE_BACK_PASSES: usize = 4;
 /// Signals this close together count as one: a supervisor often forwards a signal that the process group got too.
 const SAME_SIGNAL: Duration = Duration::from_secs(1);
-/// What remains of the timeout after a second signal.
+/// The remaining timeout after a second signal.
 const LAST_CHANCE: Duration = Duration::from_secs(2);
 /// How long to try to end the session once all data is safe. Otherwise it expires.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const NOT_SAVED: &str = "not everything that was written could be saved";
 
-/// What the main thread waits for.
+/// An event for the main thread.
 pub(super) enum Event {
     Signal,
     /// The kernel has closed the connection.
@@ -145,7 +145,7 @@ impl Mount {
         }
     }
 
-    /// Has the kernel write back the dirty pages of mappings and of an exclusive mount, by invalidating them.
+    /// Invalidates the dirty pages of mappings and of an exclusive mount, so that the kernel writes them back.
     fn collect_dirty_pages(&self) -> Result<()> {
         for _ in 0..WRITE_BACK_PASSES {
             let before = self.calls.write_backs();

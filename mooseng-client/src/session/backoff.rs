@@ -1,33 +1,33 @@
-//! How long to wait between tries. Pure but for the random number it is given.
+//! Retry backoff. Pure; the random number is an argument.
 
 use std::time::Duration;
 
-/// Doubles from a first wait to a longest one, with jitter so that clients do not come back in step. It may stay at a
-/// short wait for a while first.
+/// Exponential backoff up to a maximum, with jitter so that clients do not retry in step. It may start with a phase of
+/// short waits.
 #[derive(Debug, Clone)]
 pub struct Backoff {
     next_us: u64,
     longest_us: u64,
-    /// No wait is longer than this as long as `eager_left_us` of waiting is left.
+    /// The maximum wait until `eager_left_us` of waiting is used up.
     eager_us: u64,
     eager_left_us: u64,
 }
 
 impl Backoff {
-    /// For masters among whom nobody leads: an election takes some tens or hundreds of milliseconds, and whoever comes
-    /// late prolongs the stall by what it is late. After a second it is no election any more.
+    /// The backoff while there is no leader. An election takes tens to hundreds of milliseconds, and a late retry
+    /// prolongs the stall. After a second, the outage is no longer an election.
     #[must_use]
     pub fn election() -> Self {
         Self { next_us: 2_000, longest_us: 250_000, eager_us: 16_000, eager_left_us: 1_000_000 }
     }
 
-    /// For a lease that is being recalled from another client: usually a few milliseconds.
+    /// The backoff while a lease is recalled from another client, which usually takes a few milliseconds.
     #[must_use]
     pub fn lease_held() -> Self {
         Self { next_us: 2_000, longest_us: 20_000, eager_us: 0, eager_left_us: 0 }
     }
 
-    /// The next wait: between half of the current step and the whole of it.
+    /// Returns the next wait, between half of the current step and all of it.
     pub fn next(&mut self, random: u64) -> Duration {
         let step = self.next_us;
         let wait = step / 2 + random % (step / 2 + 1);

@@ -1,49 +1,48 @@
-//! Who leads, as far as is known. Pure: the time is an argument.
+//! Tracks the presumed leader. Pure: the time is an argument.
 //!
-//! Two kinds of word count differently. A *claim* is a master's own: it announces that it leads, or answers as only a
-//! leader does. A *hint* is another's, and may be old: it counts only if the one that was believed to lead gives it, in
-//! answer to a question asked under that belief, and if it does not name a master that was silent a moment ago.
+//! There are two kinds of evidence. A *claim* comes from the master itself: it announces that it leads, or replies as
+//! only a leader does. A *hint* comes from another master and may be stale. It is accepted only from the presumed
+//! leader, in reply to a request sent under the current term, and only if it does not name a recently silent master.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-/// For how long a master that was not reached is passed over. A dead leader is named by the others until they have
-/// elected another one.
+/// How long an unreachable master is skipped. The others keep naming a dead leader until they have elected a new one.
 const DISTRUST: Duration = Duration::from_millis(300);
-/// Masters that a leader tells of, at most.
+/// Maximum number of masters accepted from a leader's list.
 const MASTERS_MAX: usize = 16;
-/// Silent masters that are remembered; the oldest goes first.
+/// Maximum number of tracked silent masters; the oldest is evicted first.
 const SILENT_MAX: usize = 16;
 
-/// The belief, and a number for each state of it.
+/// The presumed leader, with a number for each change.
 #[derive(Debug)]
 pub struct Belief {
     configured: Vec<Arc<str>>,
-    /// Those of the configuration, and those that a leader has told of.
+    /// The configured masters and those reported by a leader.
     masters: Vec<Arc<str>>,
-    /// The highest of the masters' group that was ever heard of.
+    /// The highest known epoch of the master group.
     epoch: u64,
     silent: Vec<(Arc<str>, Duration)>,
     leader: Arc<str>,
-    /// Somebody has said so, and it was not just the next one to try.
+    /// Whether a master named the leader, as opposed to it being the next one to try.
     told: bool,
     term: u64,
     news: u64,
 }
 
-/// What is believed at one moment.
+/// A snapshot of the presumed leader.
 #[derive(Debug, Clone)]
 pub struct Believed {
-    /// The address of who is believed to lead.
+    /// The address of the presumed leader.
     pub leader: Arc<str>,
-    /// Rises with each change, so that waiting callers notice.
+    /// Incremented on each change, so that waiting callers notice.
     pub term: u64,
-    /// Rises with each change that came by a master's word, and not by trying the next one.
+    /// Incremented on each change that a master reported, but not when the next master is merely tried.
     pub news: u64,
 }
 
 impl Belief {
-    /// The first of `masters`, for want of anything better.
+    /// Starts with the first of `masters` as the presumed leader.
     #[must_use]
     pub fn new(masters: &[String]) -> Self {
         let masters: Vec<Arc<str>> = masters.iter().map(|master| master.as_str().into()).collect();
@@ -60,7 +59,7 @@ impl Belief {
         }
     }
 
-    /// The leader says where all masters are.
+    /// Records the master addresses reported by the leader.
     pub fn told_masters(&mut self, told: &[String]) {
         let new = |address: &&String| !self.configured.iter().any(|known| **known == ***address);
         let new: Vec<Arc<str>> =
@@ -68,55 +67,55 @@ impl Belief {
         self.masters = self.configured.iter().cloned().chain(new).collect();
     }
 
-    /// All masters, as far as is known.
+    /// Returns all known masters.
     #[must_use]
     pub fn masters(&self) -> &[Arc<str>] {
         &self.masters
     }
 
-    /// The highest epoch of the masters' group that was ever heard of.
+    /// Returns the highest known epoch of the master group.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// Whether to listen to a master that says this epoch: a lower one than was heard before is of a group that was made
-    /// anew without it. 0 is said by a master that is in no group yet.
+    /// Whether to accept a master that reports this epoch. A lower epoch than the highest known means that the group
+    /// was force-recovered without it. A master that is in no group yet reports 0.
     pub fn is_current(&mut self, epoch: u64) -> bool {
         self.epoch = self.epoch.max(epoch);
         epoch == 0 || epoch == self.epoch
     }
 
-    /// What is believed now.
+    /// Returns the current snapshot.
     #[must_use]
     pub fn now(&self) -> Believed {
         Believed { leader: Arc::clone(&self.leader), term: self.term, news: self.news }
     }
 
-    /// Rises with each change of the belief.
+    /// Returns a number that increases with each change of the presumed leader.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.term
     }
 
-    /// Rises with each change that came by a master's word.
+    /// Returns a number that increases with each change that a master reported.
     #[must_use]
     pub fn news(&self) -> u64 {
         self.news
     }
 
-    /// `address` says itself that it leads. Tells whether that is new.
+    /// Records that `address` claims to be the leader. Returns whether that is new.
     pub fn claimed(&mut self, address: &str) -> bool {
         self.silent.retain(|(silent, _)| **silent != *address);
         self.learn(address)
     }
 
-    /// The one that was asked as the leader of `term` names another. Tells whether it is believed.
+    /// Records that the presumed leader of `term` named another. Returns whether the hint is accepted.
     pub fn hinted(&mut self, term: u64, address: &str, now: Duration) -> bool {
         term == self.term && !self.is_silent(address, now) && self.learn(address)
     }
 
-    /// The leader of `term` was not reached.
+    /// Records that the leader of `term` was unreachable.
     pub fn silent(&mut self, term: u64, address: &str, now: Duration) {
         self.silent.retain(|(silent, _)| **silent != *address);
         if self.silent.len() >= SILENT_MAX {
@@ -126,7 +125,7 @@ impl Belief {
         self.pass(term, now);
     }
 
-    /// The leader of `term` leads nobody: the next master is tried, if there is one that was not silent just now.
+    /// Moves on from the presumed leader of `term` to the next master, preferring one that was not recently silent.
     pub fn pass(&mut self, term: u64, now: Duration) {
         if term != self.term {
             return;

@@ -1,8 +1,8 @@
-//! What this client has been told of names and attributes and may still go by, so that it need not ask. Pure.
+//! The metadata cache: names and attributes that the client can serve without a request. Pure.
 //!
-//! A fact counts in one of two ways: under a read lease, until the masters say that it is to be forgotten (RFC 0015); or by time, for as long as the
-//! kernel may believe what it is told, counted from when it was asked for. None counts if this client has changed the object since it was asked for:
-//! what a program does is seen at once by all programs of the mount.
+//! An entry is valid either under a read lease, until the masters invalidate it (docs/design/leases.md), or for the
+//! kernel's cache timeout, counted from the request. No entry is valid if this client has changed the object since the
+//! request, so all programs on the mount see a local change at once.
 
 use std::time::Duration;
 
@@ -18,22 +18,22 @@ use super::listing::Listing;
 use super::told::{Known, Leads, Left, Looked, Name, ToldAttr};
 use crate::fs::DirPage;
 
-/// Objects and names that are remembered. One more, and all are forgotten.
+/// Maximum number of cached objects and names. On overflow the whole cache is dropped.
 const FACTS_MAX: usize = 1 << 18;
-/// Changes are remembered for at least so long: no answer that is slower counts under a read lease.
+/// Changes are tracked for at least this long; a slower reply is not cached under a read lease.
 const CHANGES_FOR: Duration = Duration::from_secs(2);
-/// After so long a file without content is no new one any more, and a directory that has not changed is the masters' again. Their next leader goes by the
-/// age, with a wide margin.
+/// After this time the delegation of a new file without content, or of an unchanged directory, expires. A new leader
+/// infers delegations from age, with a wide margin.
 const DELEGATED_FOR: Duration = Duration::from_secs(60);
-/// Read leases are renewed when they end within this time, if somebody goes by them.
+/// Read leases that are in use are renewed when they end within this time.
 const RENEW: Duration = Duration::from_millis(1200);
 
-/// Until when a fact counts, in microseconds: there are many.
+/// The expiry of an entry, in microseconds to save memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Until(u64);
 
 impl Until {
-    /// As long as the read lease on the object does.
+    /// Valid as long as the read lease on the object.
     const LEASE: Self = Self(u64::MAX);
     const NEVER: Self = Self(0);
 
@@ -49,34 +49,34 @@ impl Until {
 #[derive(Clone, Copy, Debug)]
 struct Fact<T> {
     value: T,
-    /// When it was asked for, by the client's count.
+    /// The client's stamp of the request.
     asked: u64,
     until: Until,
 }
 
 #[derive(Debug, Default)]
 struct Object {
-    /// This client has a read lease on it, and knows it since then, by its own count.
+    /// The stamp since which this client knows that it has a read lease on the object.
     leased: Option<u64>,
-    /// It is a new file, or a directory that this client may change by itself, and until then the masters ask before they tell anybody else of it.
+    /// Until when this new file or directory is delegated, so that the masters recall it before serving another client.
     delegated_until: Duration,
-    /// This client may change the attributes of this file by itself until then. As above.
+    /// Until when the attributes of this file are delegated in the same way.
     attributes_until: Duration,
-    /// When the kernel was last told something of it that it goes by until it is told to forget it; zero: never.
+    /// When the kernel last got a kernel lease on it; zero if never.
     subleased: Duration,
-    /// The same of the attributes of a directory.
+    /// The same for the attributes of a directory.
     attributes_subleased: Duration,
     attr: Option<Fact<Attr>>,
     directory: Option<Box<Directory>>,
 }
 
-/// What is known of the names in a directory.
+/// The cached entries of a directory.
 #[derive(Debug, Default)]
 struct Directory {
     names: HashMap<Box<[u8]>, Fact<Option<InodeId>>>,
-    /// How far all of them are known under the read lease.
+    /// How much of the listing is cached under the read lease.
     listed: Listed,
-    /// The same in order. Gone with the next change.
+    /// The listing in order; dropped at the next change.
     in_order: Option<Listing>,
 }
 
@@ -95,44 +95,44 @@ enum Listed {
     Whole,
 }
 
-/// All that is known.
+/// The metadata cache.
 #[derive(Debug)]
 pub struct MetaCache {
-    /// By time.
+    /// The timeout of entries without a read lease.
     believed: Duration,
     objects: HashMap<InodeId, Object>,
-    /// Objects and names.
+    /// The number of cached objects and names.
     facts: usize,
     changes: Changes,
-    /// Rises when all read leases are given up.
+    /// Incremented when all read leases are given up.
     epoch: u64,
-    /// The masters have agreed to the epoch: what was asked for after this counts under it.
+    /// The stamp at which the masters accepted the epoch; later requests are covered by it.
     since: Option<u64>,
     until: Duration,
-    /// Somebody has asked for something since the last renewal.
+    /// Whether the cache was used since the last renewal.
     used: bool,
-    /// The masters give read leases, as far as is known.
+    /// Whether the masters grant read leases, as far as is known.
     are_given: bool,
-    /// They are not asked before for the attributes of a file that this client wants to change by itself.
+    /// No attribute delegation is requested before this time.
     ask_to_own_at: Duration,
-    /// Objects of which the kernel goes by something.
+    /// The number of objects with a kernel lease.
     subleases: usize,
-    /// The same of those that are not known here any more, until somebody makes it forget them.
+    /// Objects whose kernel lease has ended, awaiting invalidation in the kernel.
     ended: Vec<Ended>,
-    /// Objects and names among these.
+    /// The number of objects and names in `ended`.
     ended_facts: usize,
 }
 
-/// What is known from a change is as if it had been asked for right after it.
+/// Stamps the result of a change as if it had been requested right after it.
 fn after(stamp: u64, now: Duration) -> Asked {
     Asked { stamp: stamp + 1, at: now }
 }
 
 impl MetaCache {
-    /// That of a client that has just begun.
+    /// The epoch of a new client.
     pub const FIRST_EPOCH: u64 = 1;
 
-    /// An empty one. Without a read lease, an answer may be believed for so long.
+    /// Creates an empty cache. Without a read lease, a reply is valid for `believed`.
     pub fn new(believed: Duration) -> Self {
         Self {
             believed,
@@ -151,29 +151,29 @@ impl MetaCache {
         }
     }
 
-    /// Of which epoch the read leases are.
+    /// Returns the epoch of the read leases.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// Whether read leases count.
+    /// Whether the read leases are valid.
     #[must_use]
     pub fn are_leased(&self, now: Duration) -> bool {
         self.since.is_some() && now < self.until
     }
 
-    /// The read leases are needed, though nobody asks for anything.
+    /// Marks the read leases as needed even though the cache is idle.
     pub fn need_leases(&mut self) {
         self.used = true;
     }
 
-    /// Whether the masters should be told now that this client lives: programs are at work or go by what the kernel knows, and its read leases are about to end.
+    /// Whether a keep-alive is due: the client's or the kernel's cache is in use, and the read leases are about to end.
     pub fn wants_renewal(&self, now: Duration) -> bool {
         (self.used || self.subleases > 0) && self.are_given && self.until < now + RENEW
     }
 
-    /// The masters have answered a resume of this epoch that was sent then: read leases count for so long after that. Returns whether the next
-    /// epoch has begun, which they are to be told of.
+    /// Applies the reply to a resume of this epoch: read leases are valid for `term` after `sent`. Returns whether a
+    /// new epoch has begun, which must be reported to the masters.
     pub fn renewed(&mut self, epoch: u64, sent: Duration, term: Option<Duration>, stamp: u64) -> bool {
         if epoch != self.epoch {
             return false;
@@ -190,7 +190,7 @@ impl MetaCache {
                 self.begin_anew();
                 true
             }
-            // They give none.
+            // The masters grant no read leases.
             None => {
                 self.end();
                 false
@@ -198,7 +198,7 @@ impl MetaCache {
         }
     }
 
-    /// All read leases are given up.
+    /// Gives up all read leases and starts a new epoch.
     pub fn begin_anew(&mut self) {
         self.end();
         self.epoch += 1;
@@ -216,36 +216,36 @@ impl MetaCache {
     fn make_room(&mut self) {
         if self.facts >= FACTS_MAX {
             self.begin_anew();
-            // The masters are to hear of it soon.
+            // Report the new epoch to the masters soon.
             self.used = true;
         }
     }
 
-    /// The masters are about to be told that this client has nothing of the file.
+    /// Ends a file's delegation before the client reports that it has no pending data for it.
     pub fn undelegate(&mut self, inode: InodeId) {
         if let Some(object) = self.objects.get_mut(&inode) {
             object.delegated_until = Duration::ZERO;
         }
     }
 
-    /// The masters have taken in what this client has written into a file, which is like this now.
+    /// Caches a file's attributes after the masters have stored this client's writes.
     pub fn saved(&mut self, attr: Attr, begun: Asked, stamp: u64, now: Duration) {
-        // Others who change it have this client forget it.
+        // A change by another client would have invalidated the lease.
         let leased = self.objects.get(&attr.inode).is_some_and(|object| object.leased.is_some());
         self.changed(attr.inode, Some(&ToldAttr { attr, leased, delegated: false }), begun, stamp, now);
     }
 
-    /// Whether this client has changed the object since something was asked for, or was told to forget it, or cannot say.
+    /// Whether the object may have been changed locally or invalidated since the request.
     pub fn is_changed_since(&self, inode: InodeId, asked: Asked, now: Duration) -> bool {
         self.changes.is_since(inode, asked, now)
     }
 
-    /// Whether a read lease counts that was given with the answer to this question.
+    /// Whether a read lease granted in reply to this request is valid.
     fn may_lease(&self, asked: Asked) -> bool {
         self.since.is_some_and(|since| since < asked.stamp)
     }
 
-    /// The masters have told of an object, asked for then.
+    /// Caches an object's attributes from a reply to a request made at `asked`.
     pub fn learn(&mut self, told: &ToldAttr, asked: Asked, stamp: u64, now: Duration) {
         self.make_room();
         if !self.changes.is_since(told.attr.inode, asked, now) {
@@ -268,7 +268,7 @@ impl MetaCache {
         }
     }
 
-    /// The answer to a change that was noted with this stamp: it counts from then on.
+    /// Caches the reply to a local change recorded with this stamp; it is valid from then on.
     fn put_own(&mut self, told: &ToldAttr, begun: Asked, stamp: u64, now: Duration) {
         let leased = told.leased && self.may_lease(begun);
         self.put(&ToldAttr { leased, ..*told }, after(stamp, now), stamp, now);
@@ -282,7 +282,7 @@ impl MetaCache {
         self.objects.entry(inode).or_default()
     }
 
-    /// The masters have said what a name leads to. With `leased` they will say when that changes.
+    /// Caches a lookup result. With `leased`, the masters will report changes to it.
     pub fn learn_name(&mut self, name: Name, leased: bool, asked: Asked, stamp: u64, now: Duration) {
         self.make_room();
         let (directory, name, leads) = name;
@@ -293,12 +293,12 @@ impl MetaCache {
         }
     }
 
-    /// The same for the names of a page, of a directory that this client has not changed meanwhile.
+    /// Caches the names of a page, for a directory that this client has not changed meanwhile.
     fn learn_names(&mut self, directory: InodeId, page: &DirPage, asked: Asked, stamp: u64, now: Duration) {
         self.make_room();
         let Some(until) = self.until_of_names(directory, page.leased, asked, stamp, now) else { return };
         let object = self.object(directory);
-        // A directory's size is how many names it has.
+        // A directory's size is its number of names.
         let most = object.attr.map_or(0, |fact| fact.value.size.min(FACTS_MAX as u64) as usize);
         let names = &mut object.directory.get_or_insert_default().names;
         let known = names.len();
@@ -310,7 +310,7 @@ impl MetaCache {
         self.facts += names.len() - known;
     }
 
-    /// Until when names of a directory count that were asked for then; `None` if they do not.
+    /// Returns the expiry of a directory's names requested at `asked`; `None` if they are not valid.
     fn until_of_names(
         &mut self,
         directory: InodeId,
@@ -329,7 +329,7 @@ impl MetaCache {
         (until.time() > now).then_some(until)
     }
 
-    /// That a name is not there is seldom true for long where nobody says that it has changed.
+    /// Caches a dentry. Negative ones are cached only under a read lease, because they rarely stay true for long.
     fn put_name(&mut self, directory: InodeId, name: Bytes, leads: Leads, (asked, until): (u64, Until)) {
         let Some(object) = self.objects.get_mut(&directory) else { return };
         let directory = object.directory.get_or_insert_default();
@@ -341,7 +341,7 @@ impl MetaCache {
                 directory.listed = Listed::Unknown;
                 return;
             }
-            // The kernel knows what it has moved there, and may have to forget it.
+            // The kernel has cached what it moved there, which may need invalidating.
             Leads::Somewhere => {
                 directory.listed = Listed::Unknown;
                 (None, Until::NEVER)
@@ -351,7 +351,7 @@ impl MetaCache {
         self.facts += usize::from(directory.names.insert(name[..].into(), fact).is_none());
     }
 
-    /// A page of a directory has come, which goes on after this cookie; the attributes have come with it.
+    /// Caches the page of a directory that follows `cookie`, with its attributes.
     pub fn listed(
         &mut self,
         directory: InodeId,
@@ -391,7 +391,7 @@ impl MetaCache {
         }
     }
 
-    /// This client has changed an object; the answer has it as it is now, if it says so.
+    /// Records a local change of an object, and caches the new attributes if the reply has them.
     pub fn changed(
         &mut self,
         inode: InodeId,
@@ -406,13 +406,13 @@ impl MetaCache {
         if let Some(object) = self.objects.get_mut(&inode) {
             object.attr = None;
         }
-        // Two at once: which one came last is not known.
+        // The order of two concurrent changes is unknown.
         if let Some(told) = told.filter(|_| !is_late) {
             self.put_own(told, begun, stamp, now);
         }
     }
 
-    /// This client has changed these names; their directories are left so. What was made is told.
+    /// Records a local change of these names, with the directories' post-operation attributes and any created object.
     pub fn names_changed(
         &mut self,
         names: Vec<Name>,
@@ -423,7 +423,7 @@ impl MetaCache {
         now: Duration,
     ) {
         self.make_room();
-        // Others may have changed it before this client has heard that it made it.
+        // Another client may have changed the new object before the reply arrived.
         let made = made.filter(|told| !self.changes.is_since(told.attr.inode, begun, now));
         for inode in &left.others {
             self.forget(*inode, stamp, now);
@@ -455,14 +455,15 @@ impl MetaCache {
         }
     }
 
-    /// This client has removed a directory, which was like this. Nothing changes it any more.
+    /// Caches the final attributes of a directory that this client has removed.
     pub fn removed(&mut self, directory: Attr, stamp: u64) {
         self.make_room();
         let gone = Attr { nlink: 0, size: 0, ..directory };
         self.object(gone.inode).attr = Some(Fact { value: gone, asked: stamp, until: Until::LEASE });
     }
 
-    /// A file is not known any more but by this cache, which does not hear of what is written here. It was like this.
+    /// Handles the eviction of a file with these last attributes. This cache does not see local writes, so a differing
+    /// entry is invalidated.
     pub fn let_go(&mut self, inode: InodeId, attr: Option<Attr>, stamp: u64, now: Duration) {
         let known = self.objects.get(&inode).and_then(|object| object.attr);
         if known.map(|known| known.value) != attr {
@@ -470,7 +471,7 @@ impl MetaCache {
         }
     }
 
-    /// Nothing is known any more of an object that was changed.
+    /// Invalidates a changed object.
     pub fn forget(&mut self, inode: InodeId, stamp: u64, now: Duration) {
         self.changes.note(inode, stamp, now);
         self.remove(inode);

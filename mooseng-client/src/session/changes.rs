@@ -1,35 +1,35 @@
-//! What this client has changed lately, or was told to forget, and when by its own count: what was asked for earlier may lack it. Pure.
+//! Stamps of recent local changes and invalidations, to detect replies that may predate them. Pure.
 
 use std::time::Duration;
 
 use ahash::HashMap;
 use mooseng_types::InodeId;
 
-/// Changes that are remembered. One more, and nothing that was asked for before counts.
+/// Maximum number of tracked changes. On overflow, all earlier requests count as stale.
 const CHANGES_MAX: usize = 1 << 15;
 
-/// When something was asked for.
+/// The time of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Asked {
-    /// By the client's count of questions and changes.
+    /// The client's stamp, which counts requests and changes.
     pub stamp: u64,
-    /// By its clock.
+    /// The client's clock.
     pub at: Duration,
 }
 
-/// The changes of a while.
+/// The recent changes.
 #[derive(Debug)]
 pub(super) struct Changes {
     while_: Duration,
-    /// Since the last turn, and in the time before that.
+    /// The current and the previous period.
     stamps: [HashMap<InodeId, u64>; 2],
     turn: Duration,
-    /// Everything, for want of room.
+    /// The stamp that applies to all objects after an overflow.
     all: u64,
 }
 
 impl Changes {
-    /// They are remembered for at least so long.
+    /// Creates a tracker that keeps changes for at least this long.
     pub(super) fn new(while_: Duration) -> Self {
         Self { while_, stamps: Default::default(), turn: Duration::ZERO, all: 0 }
     }
@@ -52,7 +52,7 @@ impl Changes {
         self.stamps.iter().any(|stamps| stamps.contains_key(&inode))
     }
 
-    /// Whether what was asked for then may lack a change of this object.
+    /// Whether the reply to a request made at `asked` may lack a change of this object.
     pub(super) fn is_since(&self, inode: InodeId, asked: Asked, now: Duration) -> bool {
         let is_forgotten = now.saturating_sub(asked.at) >= self.while_;
         let at = self.stamps.iter().filter_map(|stamps| stamps.get(&inode)).copied().fold(self.all, u64::max);

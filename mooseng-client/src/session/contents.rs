@@ -1,7 +1,7 @@
-//! Contents of small files that came along with their names, so that reading them costs no further question. Pure.
+//! Small-file contents prefetched with their names, so that reading them needs no further request. Pure.
 //!
-//! They are asked for only while programs read such files: each read earns a few, and each that comes uses one up. So `find` and `ls` move no
-//! content, and `grep -r` waits once for each page of a directory.
+//! Contents are requested only while programs read such files: each read earns a few credits, and each prefetched
+//! content spends one. So `find` and `ls` transfer no content, and `grep -r` waits once per page of a directory.
 
 use std::time::Duration;
 
@@ -11,31 +11,31 @@ use mooseng_types::{Attr, CHUNK_SIZE, InodeId};
 
 use crate::chunk::{Located, Opened};
 
-/// Contents that one read earns.
+/// Credits that one read earns.
 const FOR_A_READ: u32 = 8;
-/// Contents that wait for a reader: 16 MiB at most.
+/// Maximum number of cached contents: 16 MiB at most.
 const KEPT_MAX: usize = 4096;
-/// They wait for so long.
+/// How long they are kept.
 const KEPT_FOR: Duration = Duration::from_secs(2);
 
 /// A file's attributes and inline content, or where its only chunk is.
 pub(crate) type Content = (Opened, Vec<Located>);
 
-/// What has come along and was not read yet.
+/// Prefetched contents that have not been read yet.
 #[derive(Debug, Default)]
 pub(crate) struct Contents {
-    /// Each with the time until which it counts.
+    /// Each content with its expiry.
     kept: HashMap<InodeId, (Content, Duration)>,
     earned: u32,
 }
 
 impl Contents {
-    /// How many may come with the next answer.
+    /// Returns how many contents to request with the next reply.
     pub(crate) fn wanted(&self) -> u32 {
         if self.kept.len() < KEPT_MAX { self.earned } else { 0 }
     }
 
-    /// One has come.
+    /// Caches a prefetched content.
     pub(crate) fn keep(&mut self, content: Content, now: Duration) {
         self.earned = self.earned.saturating_sub(1);
         if self.kept.len() < KEPT_MAX {
@@ -43,7 +43,8 @@ impl Contents {
         }
     }
 
-    /// A program reads a file that has these attributes now. A content is given once: a second question means that its chunk has moved.
+    /// Takes the content for a read of a file with these attributes. It is returned only once: a second request means
+    /// that its chunk has moved.
     pub(crate) fn take(&mut self, attr: &Attr, now: Duration) -> Option<Content> {
         if attr.size <= CHUNK_SIZE {
             self.earned = (self.earned + FOR_A_READ).min(CONTENTS_MAX);
@@ -52,7 +53,7 @@ impl Contents {
         (now < until && content.0.attr == *attr).then_some(content)
     }
 
-    /// Drops what nobody has read in time.
+    /// Drops expired contents.
     pub(crate) fn trim(&mut self, now: Duration) {
         self.kept.retain(|_, (_, until)| now < *until);
     }

@@ -1,33 +1,34 @@
-//! New files that were closed before the masters had their content, and what waits for it. Pure.
+//! Closed new files awaiting write-back, and the acknowledgements that wait for them. Pure.
 //!
-//! Such a file is delegated to this client: whoever else looks at it makes the masters ask for it, and waits until this client confirms that it holds
-//! nothing back. Contents gather for a moment, so that many go to the masters at once.
+//! Such a file is delegated to this client. When another client accesses it, the masters recall it and wait until this
+//! client acknowledges that its data is written back. Files are batched briefly, so that many go to the masters at
+//! once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use mooseng_types::InodeId;
 
-/// Files that are held back. A close of one more waits for its content.
+/// Maximum number of files awaiting write-back. Beyond it, a close waits for its data.
 pub(super) const HELD_MAX: usize = 256;
-/// So many do not wait for more.
+/// A batch of this many files is sent at once.
 const ENOUGH: usize = 32;
-/// After a loss no content is held back for so long.
+/// After a data loss, closes are synchronous for this long.
 const CAREFUL_FOR: Duration = Duration::from_secs(30);
 /// How long an acknowledgement waits for a stalled file.
 const STALLED_WAIT: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Held {
-    /// Goes at this time.
+    /// Due at this time.
     Until(Duration),
-    /// Is on its way to the masters.
+    /// In flight to the masters.
     Going,
-    /// Its chunkservers do not answer; write-back keeps retrying.
+    /// Its chunkservers do not reply; write-back keeps retrying.
     Stalled,
 }
 
-/// What the masters are told when certain files are held back no longer.
+/// An acknowledgement to send once certain files are written back.
 #[derive(Debug)]
 struct Confirmation<T> {
     number: (u64, u64),
@@ -37,7 +38,7 @@ struct Confirmation<T> {
     stalled_since: Option<Duration>,
 }
 
-/// The files, and the confirmations that wait for them.
+/// The files, and the acknowledgements that wait for them.
 #[derive(Debug)]
 pub struct HeldFiles<T> {
     delay: Duration,
@@ -47,12 +48,12 @@ pub struct HeldFiles<T> {
     /// The space that the masters have reserved for these files.
     reserved_bytes: u64,
     confirmations: VecDeque<Confirmation<T>>,
-    /// Something was lost lately that was closed before: until then every close waits, and tells what is wrong.
+    /// After a closed file has lost data, every close until this time waits and reports errors.
     careful_until: Duration,
 }
 
 impl<T> HeldFiles<T> {
-    /// None yet. Each waits for others for at most so long; with none, nothing is held back.
+    /// Creates an empty queue. A file waits at most `delay` to be batched; zero disables deferred write-back.
     #[must_use]
     pub fn new(delay: Duration) -> Self {
         Self {
@@ -83,7 +84,7 @@ impl<T> HeldFiles<T> {
         is_held
     }
 
-    /// The write-back of this file has stalled.
+    /// Marks the write-back of this file as stalled.
     pub fn stall(&mut self, inode: InodeId) {
         if let Some(held) = self.files.get_mut(&inode) {
             *held = Held::Stalled;
@@ -101,8 +102,9 @@ impl<T> HeldFiles<T> {
         self.files.get(&inode) == Some(&Held::Stalled)
     }
 
-    /// Lets acknowledgements go that have waited for stalled files alone for a while: each one blocks all later ones, and with them other
-    /// clients' unrelated changes. The caller must name the [stalled](HeldFiles::stalled) files in them, so that they stay delegated.
+    /// Releases acknowledgements that have waited only for stalled files for a while: each blocks all later ones, and
+    /// with them other clients' unrelated changes. The caller must name the [stalled](HeldFiles::stalled) files in
+    /// them, so that they stay delegated.
     pub fn stop_awaiting_stalled(&mut self, now: Duration) {
         if self.reserved_bytes == u64::MAX {
             // A master of an earlier release would end the delegations.
@@ -120,7 +122,7 @@ impl<T> HeldFiles<T> {
         }
     }
 
-    /// A file is closed whose content the masters do not have. `false`: its close has to wait for that.
+    /// Queues a closed file for write-back. Returns `false` if the close must wait for it.
     pub fn hold(&mut self, inode: InodeId, now: Duration) -> bool {
         let may = !self.delay.is_zero()
             && now >= self.careful_until
@@ -132,18 +134,18 @@ impl<T> HeldFiles<T> {
         may
     }
 
-    /// Whether the content of this file is held back, or on its way.
+    /// Whether this file is queued or in flight.
     #[must_use]
     pub fn holds(&self, inode: InodeId) -> bool {
         self.files.contains_key(&inode)
     }
 
-    /// All that are held back.
+    /// Returns all files awaiting write-back.
     pub fn iter(&self) -> impl Iterator<Item = InodeId> {
         self.files.keys().copied()
     }
 
-    /// When the next content is to go; `None` while nothing waits.
+    /// Returns when the next file is due; `None` if none is queued.
     #[must_use]
     pub fn due(&self) -> Option<Duration> {
         let waiting = || {
@@ -152,7 +154,7 @@ impl<T> HeldFiles<T> {
         if waiting().count() >= ENOUGH { Some(Duration::ZERO) } else { waiting().min() }
     }
 
-    /// If some content is due, all that waits goes with it.
+    /// Takes all queued files if any is due.
     pub fn take(&mut self, now: Duration) -> Vec<InodeId> {
         if self.due().is_none_or(|due| now < due) {
             return Vec::new();
@@ -166,7 +168,7 @@ impl<T> HeldFiles<T> {
             .collect()
     }
 
-    /// These go at once. Returns those among them that are held back.
+    /// Makes the selected files due at once. Returns those that await write-back.
     pub fn hurry(&mut self, which: impl Fn(InodeId) -> bool) -> Vec<InodeId> {
         let mut held_back = Vec::new();
         for (inode, held) in self.files.iter_mut().filter(|(inode, _)| which(**inode)) {
@@ -178,31 +180,31 @@ impl<T> HeldFiles<T> {
         held_back
     }
 
-    /// The content of a closed file is lost. Its program was told nothing; the next ones are.
+    /// Records that a closed file lost data without its program being notified; the next closes are synchronous.
     pub fn lost(&mut self, now: Duration) {
         self.careful_until = now + CAREFUL_FOR;
     }
 
-    /// Nothing is held back of this file any more.
+    /// Removes a file that no longer awaits write-back.
     pub fn settled(&mut self, inode: InodeId) {
         self.files.remove(&inode);
         self.sizes.remove(&inode);
     }
 
-    /// The masters want to hear `what` when nothing is held back of these files; `number` tells one such wish from another. They take each of these words
-    /// to stand for all wishes of lower numbers, so none overtakes another. Returns whether something is held back of these files.
+    /// Queues the acknowledgement `what`, identified by `number`, until these files are written back. Acknowledgements
+    /// are cumulative, so none overtakes another. Returns whether any of the files awaits write-back.
     pub fn confirm(&mut self, number: (u64, u64), inodes: impl Iterator<Item = InodeId>, what: T) -> bool {
         let asked: Vec<InodeId> = inodes.collect();
         let awaits = self.hurry(|inode| asked.contains(&inode));
         let is_awaited = !awaits.is_empty();
-        // The masters ask again after a while.
+        // The masters resend a recall after a while.
         if !self.confirmations.iter().any(|waiting| waiting.number == number) {
             self.confirmations.push_back(Confirmation { number, awaits, what, stalled_since: None });
         }
         is_awaited
     }
 
-    /// What may be said now, in order.
+    /// Takes the acknowledgements that can be sent now, in order.
     pub fn take_confirmed(&mut self) -> Vec<T> {
         let files = &self.files;
         let mut confirmed = Vec::new();

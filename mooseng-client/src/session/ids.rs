@@ -1,4 +1,4 @@
-//! Numbers the requests of a session and knows which are still unanswered. Pure.
+//! Numbers the requests of a session and tracks which are in flight. Pure.
 
 use std::collections::BTreeSet;
 
@@ -10,21 +10,21 @@ pub struct RequestIds {
 }
 
 impl RequestIds {
-    /// A number for a new request, rising from 1.
+    /// Returns the number for a new request, counting from 1.
     pub fn begin(&mut self) -> u64 {
         self.last += 1;
         self.in_flight.insert(self.last);
         self.last
     }
 
-    /// The lowest number that is still unanswered: the masters may forget the answers to all below it. Never above a
-    /// number that is in flight, and so never above the one that is being sent.
+    /// Returns the lowest number in flight; the masters may discard the replies to all below it. It never exceeds the
+    /// number being sent.
     #[must_use]
     pub fn acked_below(&self) -> u64 {
         self.in_flight.first().copied().unwrap_or(self.last + 1)
     }
 
-    /// The answer to `seq` has arrived, or nobody waits for it any more.
+    /// Ends request `seq`, after its reply or when it is abandoned.
     pub fn end(&mut self, seq: u64) {
         self.in_flight.remove(&seq);
     }

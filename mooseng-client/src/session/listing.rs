@@ -16,28 +16,29 @@ struct Place {
     name: Bytes,
 }
 
-/// What has been listed so far.
+/// The entries listed so far.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Listing {
     parent: InodeId,
-    /// By rising cookie.
+    /// Sorted by cookie.
     places: Vec<Place>,
     is_whole: bool,
 }
 
 impl Listing {
-    /// A page has come that begins the list anew.
+    /// Starts a listing with its first page.
     pub(super) fn begin(page: &DirPage) -> Option<Self> {
         Self { parent: page.parent, places: Vec::new(), is_whole: false }.go_on(0, page)
     }
 
-    /// A page has come that goes on after this cookie. `None` if it does not go on where this list ends, or has too much.
+    /// Appends the page that follows `cookie`. Returns `None` if it does not continue this listing or exceeds the
+    /// limit.
     pub(super) fn go_on(mut self, cookie: u64, page: &DirPage) -> Option<Self> {
         let end = self.places.last().map_or(0, |last| last.cookie);
         if self.is_whole || cookie != end || self.places.len() + page.entries.len() > NAMES_MAX {
             return None;
         }
-        // The page's own bytes would keep all attributes that came with the names.
+        // Copy the names: the page's buffer would keep all its attributes in memory too.
         let mut names = BytesMut::with_capacity(page.entries.iter().map(|entry| entry.name.len()).sum());
         page.entries.iter().for_each(|entry| names.extend_from_slice(&entry.name));
         let mut names = names.freeze();
@@ -51,7 +52,8 @@ impl Listing {
         Some(self)
     }
 
-    /// About so many entries behind `cookie`, if all are known. Those that share a cookie are never parted.
+    /// Returns about `entries_max` entries after `cookie`, if the listing is complete. Entries that share a cookie are
+    /// never split.
     pub(super) fn page(&self, cookie: u64, entries_max: usize) -> Option<DirPage> {
         if !self.is_whole {
             return None;

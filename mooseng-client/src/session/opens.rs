@@ -1,11 +1,12 @@
-//! Which files are open, and what the masters are told of it. Pure.
+//! Tracks open files and their reporting to the masters. Pure.
 //!
-//! Opens and releases are numbered by one count. The masters keep for each file the number under which it was opened: a
-//! release closes only what was opened before it, and a list replaces only what it can know of. So requests on different
-//! connections may pass each other, and an open that is under way while a list is made is not lost.
+//! Opens and releases share one counter. The masters keep for each file the number under which it was opened: a release
+//! closes only earlier opens, and a list replaces only the opens that it covers. Requests on different connections may
+//! therefore be reordered, and an open in flight while a list is built is not lost.
 //!
-//! A file on which this client has a read lease may be opened without a word to them. They hear of it before it loses its last name: with the answer
-//! to [`Forget`](mooseng_protocol::pb::Forget) if somebody else removes that, and in advance if this client does.
+//! A file under a read lease may be opened without a request. The open is reported before the file loses its last name:
+//! in the reply to [`Forget`](mooseng_protocol::pb::Forget) if another client removes the name, and in advance if this
+//! client does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,18 +18,18 @@ const RELEASE_MAX: usize = 256;
 #[derive(Debug, Default)]
 struct Entry {
     handles: u32,
-    /// Opens under way.
+    /// Opens in progress.
     opening: u32,
-    /// The masters have it down as open.
+    /// Whether the masters record the file as open.
     is_told: bool,
-    /// They may have.
+    /// Whether the masters may record it as open.
     may_be_told: bool,
-    /// How often somebody else is known to have changed it, and how often that was when it was last looked at.
+    /// The number of known changes by other clients, and its value at the last revalidation.
     changes: u64,
     looked_at: u64,
-    /// The kernel drops its pages for the last of these changes, and has got none since.
+    /// The kernel drops its pages for the last of these changes, and has read none since.
     has_no_pages: bool,
-    /// How often it had been changed when it was last written here.
+    /// The change count at the last local write.
     written_at: u64,
 }
 
@@ -41,18 +42,18 @@ impl Entry {
 /// Files that no program has open any more.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Closed {
-    /// Which.
+    /// The files.
     pub inodes: Vec<InodeId>,
-    /// The number of their release, and which of them the masters may have down as open.
+    /// The number of their release, and those that the masters may record as open.
     pub release: Option<(u64, Vec<InodeId>)>,
 }
 
-/// Everything that is open, for a new leader.
+/// All open files, for a new leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenList {
-    /// It knows of every open and release up to this number.
+    /// The list covers every open and release up to this number.
     pub as_of: u64,
-    /// What is open, or being opened.
+    /// The files that are open or being opened.
     pub inodes: Vec<InodeId>,
 }
 
@@ -60,20 +61,20 @@ pub struct OpenList {
 #[derive(Debug, Default)]
 pub struct OpenFiles {
     last: u64,
-    /// Files that are open, or that the masters have, or may have, down as open.
+    /// Files that are open, or that the masters may record as open.
     open: BTreeMap<InodeId, Entry>,
     /// Those among them that no program has open.
     idle: BTreeSet<InodeId>,
-    /// Creates under way: which files they open is not known yet.
+    /// Creates in progress, whose files are not known yet.
     creating: BTreeSet<u64>,
-    /// Releases that were told since the last list was begun: it may have passed them.
+    /// Whether a release was sent since the last list was started; the two may have been reordered.
     released_since: bool,
-    /// Names that this client is removing.
+    /// The number of removals in progress.
     removals: u32,
 }
 
 impl OpenFiles {
-    /// An open begins; returns its number.
+    /// Starts an open and returns its number.
     pub fn begin(&mut self, inode: InodeId) -> u64 {
         let entry = self.open.entry(inode).or_default();
         entry.opening += 1;
@@ -82,8 +83,8 @@ impl OpenFiles {
         self.number()
     }
 
-    /// An open begins of which the masters are not told, if there is a read lease on the file: the caller looks after this. `false` if it has to ask
-    /// them, because the file may be losing its last name.
+    /// Starts an open without a request; the caller then checks for a read lease. Returns `false` if the masters must
+    /// be asked, because the file may be losing its last name.
     pub fn begin_untold(&mut self, inode: InodeId) -> bool {
         if self.removals > 0 {
             return false;
@@ -93,8 +94,8 @@ impl OpenFiles {
         true
     }
 
-    /// Somebody else has changed these files. Returns those that are open without a word to the masters, and the number under which they are told
-    /// now.
+    /// Records another client's change of these files. Returns those with unreported opens, and the number under which
+    /// they are reported now.
     pub fn tell(&mut self, inodes: impl IntoIterator<Item = InodeId> + Clone) -> (u64, Vec<InodeId>) {
         for inode in inodes.clone() {
             if let Some(entry) = self.open.get_mut(&inode) {
@@ -111,7 +112,7 @@ impl OpenFiles {
         (self.number(), told)
     }
 
-    /// Read leases were over for a while, so any file may have changed unheard of. Returns those that are open.
+    /// Marks all files as possibly changed after a gap in the read leases. Returns the open ones.
     pub fn doubt_all(&mut self) -> Vec<InodeId> {
         self.open.values_mut().for_each(|entry| entry.changes += 1);
         self.open.iter().filter(|(_, entry)| entry.is_open()).map(|(inode, _)| *inode).collect()
@@ -123,41 +124,40 @@ impl OpenFiles {
         self.open.len() > self.idle.len()
     }
 
-    /// Whether somebody else has changed a file since it was last looked at: then how often that was.
+    /// Returns the change count if another client has changed the file since its last revalidation.
     #[must_use]
     pub fn changes(&self, inode: InodeId) -> Option<u64> {
         self.open.get(&inode).filter(|entry| entry.changes > entry.looked_at).map(|entry| entry.changes)
     }
 
-    /// A program here writes a file. Returns whether somebody else has changed it since the last write.
+    /// Records a local write. Returns whether another client has changed the file since the last one.
     pub fn written(&mut self, inode: InodeId) -> bool {
         let is_changed =
             |entry: &mut Entry| std::mem::replace(&mut entry.written_at, entry.changes) < entry.changes;
         self.open.get_mut(&inode).is_some_and(is_changed)
     }
 
-    /// Whether the kernel may have pages of the file from before a change that is learnt of now.
+    /// Whether the kernel may have pages from before a newly observed change.
     #[must_use]
     pub fn may_have_pages(&self, inode: InodeId) -> bool {
         self.open.get(&inode).is_none_or(|entry| !entry.has_no_pages)
     }
 
-    /// The kernel is about to get pages of the file.
+    /// Records that the kernel is about to get pages of the file.
     pub fn gets_pages(&mut self, inode: InodeId) {
         if let Some(entry) = self.open.get_mut(&inode) {
             entry.has_no_pages = false;
         }
     }
 
-    /// The masters were asked how a file is, after so many changes.
+    /// Records a revalidation at this change count.
     pub fn looked_at(&mut self, inode: InodeId, changes: u64) {
         if let Some(entry) = self.open.get_mut(&inode) {
             entry.looked_at = entry.looked_at.max(changes);
         }
     }
 
-    /// This client begins to remove a name: that of this file, or of one that is not known. Returns the files that the masters have to hear of
-    /// before.
+    /// Starts removing a name of this file, or of an unknown one. Returns the files whose opens must be reported first.
     pub fn begin_removal(&mut self, of: Option<InodeId>) -> Vec<InodeId> {
         self.removals += 1;
         let untold = self
@@ -167,19 +167,19 @@ impl OpenFiles {
         untold.map(|(inode, _)| *inode).collect()
     }
 
-    /// The name is removed, or not.
+    /// Ends a removal, whether or not it succeeded.
     pub fn end_removal(&mut self) {
         self.removals = self.removals.saturating_sub(1);
     }
 
-    /// A create that opens its file begins; returns its number.
+    /// Starts a create that opens its file, and returns its number.
     pub fn begin_create(&mut self) -> u64 {
         let number = self.number();
         self.creating.insert(number);
         number
     }
 
-    /// A create has come to an end; `inode` is what it has made and opened.
+    /// Ends a create; `inode` is the file that it created and opened.
     pub fn end_create(&mut self, number: u64, inode: Option<InodeId>) {
         self.creating.remove(&number);
         if let Some(inode) = inode {
@@ -195,13 +195,13 @@ impl OpenFiles {
         self.last
     }
 
-    /// An open that the masters were told of has come to an end; `open` says whether there is a handle more.
+    /// Ends an open that was sent to the masters; `open` is set if it added a handle.
     pub fn end(&mut self, inode: InodeId, open: bool) {
         self.open.entry(inode).or_default().is_told |= open;
         self.end_untold(inode, open);
     }
 
-    /// The same of one that they were not told of.
+    /// Ends an open that was not sent to the masters.
     pub fn end_untold(&mut self, inode: InodeId, open: bool) {
         let entry = self.open.entry(inode).or_default();
         entry.opening = entry.opening.saturating_sub(1);
@@ -209,7 +209,7 @@ impl OpenFiles {
         self.look(inode);
     }
 
-    /// A handle is closed.
+    /// Records that a handle was closed.
     pub fn closed(&mut self, inode: InodeId) {
         if let Some(entry) = self.open.get_mut(&inode) {
             entry.handles = entry.handles.saturating_sub(1);
@@ -225,7 +225,7 @@ impl OpenFiles {
         }
     }
 
-    /// How many files no program has open and the masters do not know it.
+    /// Returns the number of closed files not yet reported to the masters.
     #[must_use]
     pub fn idle(&self) -> usize {
         self.idle.len()
@@ -237,13 +237,13 @@ impl OpenFiles {
         self.open.get(&inode).is_some_and(Entry::is_open)
     }
 
-    /// Whether it is open, or the masters may have it down as open.
+    /// Whether the file is open, or the masters may record it as open.
     #[must_use]
     pub fn is_known(&self, inode: InodeId) -> bool {
         self.open.contains_key(&inode)
     }
 
-    /// Files that no program has open and that `may_go` lets go; `None` if there are none.
+    /// Takes the closed files that `may_go` allows; `None` if there are none.
     pub fn take_closed(&mut self, may_go: impl Fn(InodeId) -> bool) -> Option<Closed> {
         let going: Vec<InodeId> =
             self.idle.iter().copied().filter(|inode| may_go(*inode)).take(RELEASE_MAX).collect();
@@ -262,7 +262,7 @@ impl OpenFiles {
         Some(Closed { inodes: going, release })
     }
 
-    /// Everything that is open, for a new leader.
+    /// Lists all open files, for a new leader.
     pub fn list(&mut self) -> OpenList {
         self.released_since = false;
         self.open.values_mut().for_each(|entry| entry.may_be_told = true);
@@ -276,7 +276,7 @@ impl OpenFiles {
         self.open.values().any(|entry| entry.is_open() && !entry.may_be_told)
     }
 
-    /// Whether the last list that was told is still right. A release that passed it may have been undone by it.
+    /// Whether the last list sent is still valid. It may have undone a release that overtook it.
     #[must_use]
     pub fn list_holds(&self) -> bool {
         !self.released_since
@@ -354,7 +354,7 @@ mod tests {
         assert_eq!((files.changes(inode(5)), files.changes(inode(6))), (None, None));
     }
 
-    /// What the masters do with the numbers.
+    /// A model of how the masters use the numbers.
     #[derive(Default)]
     struct Masters {
         open: BTreeMap<InodeId, u64>,

@@ -1,4 +1,4 @@
-//! A change that this client has made by itself, in a directory that the masters have left to it (RFC 0019).
+//! Delegated operations: changes that this client makes locally in a delegated directory (docs/design/leases.md).
 
 use mooseng_types::{FileKind, FileName, FsError, InodeId, NAME_MAX, SetAttr, TimeNs};
 
@@ -7,78 +7,78 @@ use crate::fs::NewNode;
 /// A name in a directory.
 pub type Place = (InodeId, FileName);
 
-/// What a client may do by itself.
+/// The kind of a delegated operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum What {
-    /// Makes an object, under a number that was reserved.
+    /// Creates an object with a reserved inode number.
     Make {
         /// Its name.
         place: Place,
-        /// What it is.
+        /// The object to create.
         node: NewNode,
         /// The number under which it was opened.
         open: Option<u64>,
     },
-    /// Removes a name of an object that has no other one.
+    /// Removes the only name of an object.
     Remove {
         /// The name.
         place: Place,
-        /// It is that of an empty directory.
+        /// Whether the object is an empty directory.
         is_directory: bool,
     },
-    /// Moves a name.
+    /// Renames an entry.
     Move {
-        /// From here.
+        /// The source.
         from: Place,
-        /// To there.
+        /// The target.
         to: Place,
-        /// What was there.
+        /// The replaced object.
         replaced: Option<InodeId>,
     },
     /// Changes attributes of a directory or a file.
     Set {
-        /// Which, and to what.
+        /// The attributes to set.
         change: SetAttr,
-        /// Somebody may do less with it from then on: the masters hear of that at once.
+        /// Whether the change revokes access rights; it is then sent at once.
         takes_rights_away: bool,
     },
 }
 
-/// A change that this client has made.
+/// A delegated operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OwnChange {
     /// The object.
     pub inode: InodeId,
-    /// When programs have seen it.
+    /// The timestamp that programs saw.
     pub made: TimeNs,
-    /// What was done.
+    /// The operation.
     pub what: What,
 }
 
-/// What the masters say of a change that they were told of.
+/// The masters' result for a delegated operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OwnAnswer {
-    /// Why they do not make it.
+    /// Why the operation was refused.
     pub refused: Option<FsError>,
-    /// Whoever else looks at what was made has to wait until this client holds nothing back of it.
+    /// Whether the created object is delegated, so that other clients wait for its write-back.
     pub delegated: bool,
-    /// The directories are this client's for longer.
+    /// Whether the delegation of the directories is extended.
     pub names_delegated: bool,
 }
 
-/// A change that the masters have refused: somebody else has changed a directory while this client was cut off.
+/// An operation that the masters refused because another client changed a directory while this client was cut off.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RefusedChange {
-    /// As it was told.
+    /// The operation as sent.
     pub change: OwnChange,
-    /// Why.
+    /// The reason.
     pub error: FsError,
-    /// It is undone. Otherwise the object gets another name, usually in `lost+found`.
+    /// Whether it is dropped. Otherwise the object gets another name, usually in `lost+found`.
     pub is_lost: bool,
 }
 
 impl OwnChange {
-    /// Whether something of the object may follow later: a new file's content, or names in a new directory.
+    /// Whether more may follow for the object: a new file's content, or names in a new directory.
     pub(super) fn may_hold_back(&self) -> bool {
         match &self.what {
             What::Make { node, open, .. } => open.is_some() || node.kind == FileKind::Directory,
@@ -86,18 +86,19 @@ impl OwnChange {
         }
     }
 
-    /// Whether the masters are not to wait for others.
+    /// Whether the operation must be sent without waiting for a batch.
     pub(super) fn is_urgent(&self) -> bool {
         matches!(self.what, What::Set { takes_rights_away: true, .. })
     }
 
-    /// Whether it has changed this object.
+    /// Whether the operation changes this object.
     pub(super) fn concerns(&self, object: InodeId) -> bool {
         let replaced = if let What::Move { replaced, .. } = &self.what { *replaced } else { None };
         self.inode == object || replaced == Some(object) || self.directories().contains(&object)
     }
 
-    /// Where others would see it: directories, or the file whose attributes it has changed. One that is named twice is one.
+    /// Returns where other clients would see it: its directories, or the file whose attributes it changes. A single
+    /// inode appears twice.
     #[must_use]
     pub fn directories(&self) -> [InodeId; 2] {
         match &self.what {
@@ -123,7 +124,8 @@ impl OwnChange {
         }
     }
 
-    /// The same change, but the object goes into `directory` under a name that no other client gives: with its inode number at the end.
+    /// Returns the same operation with the object placed in `directory`, under a name made unique by appending its
+    /// inode number.
     pub(super) fn diverted(&self, directory: InodeId) -> Option<Self> {
         let end = format!(".{:x}", self.inode.raw());
         let mut bytes = self.target()?.1.as_bytes().to_vec();

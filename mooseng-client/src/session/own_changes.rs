@@ -1,7 +1,7 @@
-//! Changes that this client has made by itself, until the masters know of them. Pure.
+//! The queue of delegated operations awaiting write-back. Pure.
 //!
-//! The masters leave a directory to a client while nobody else looks at it (RFC 0019). They hear of what was changed there in the order in which it was
-//! done, many changes at once, and before anything else that this client asks of them.
+//! The masters delegate a directory to a client while no other client accesses it (docs/design/leases.md). Its
+//! operations are sent in order, in batches, and before any other request of this client.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -16,42 +16,43 @@ use super::held_back::HELD_MAX;
 use super::own_change::{OwnAnswer, OwnChange, RefusedChange, What};
 use super::rejections::Rejections;
 
-/// Changes of which the masters have not heard. One more is made by them. Each may be in two directories, and all are listed for a new leader.
+/// Maximum queue length; further operations go to the masters directly. Each may involve two directories, and all are
+/// listed for a new leader.
 const WAITING_MAX: usize = (HELD_BACK_MAX - HELD_MAX) / 2;
 /// More numbers are reserved when fewer than these are left.
 const NUMBERS_MIN: u64 = 2048;
-/// While the masters have not answered for longer than this, nothing more is changed here. They may have given a directory to somebody else before long, and two
-/// programs would think that each has made a lock file.
+/// No further operations are made locally while the masters have not replied for this long. They may soon give a
+/// directory to another client, and two programs could both create the same lock file.
 const PATIENCE: Duration = Duration::from_millis(200);
 /// How long reserved inode numbers are used. The masters keep a reservation for at least twice as long.
 const NUMBERS_FOR: Duration = Duration::from_hours(12);
-/// After a loss every change is made by the masters for so long.
+/// After a loss, all operations go to the masters directly for this long.
 const CAREFUL_FOR: Duration = Duration::from_secs(30);
 
-/// The changes, and what the masters are told once they know of them.
+/// The queued operations, and the acknowledgements that wait for them.
 #[derive(Debug)]
 pub struct OwnChanges<T> {
     delay: Duration,
-    /// Reserved for objects to come, rising; each range with the time until which it may be used.
+    /// Reserved inode numbers in ascending ranges, each with its expiry.
     numbers: VecDeque<(Range<u64>, Duration)>,
     rejections: Rejections,
-    /// The masters have left some directory to this client.
+    /// Whether the masters have delegated any directory to this client.
     is_permitted: bool,
     waiting: VecDeque<OwnChange>,
-    /// So many of the first are on their way.
+    /// The number of leading operations in flight.
     going: usize,
-    /// When the first of them is to go.
+    /// When the first operation is due.
     due: Duration,
-    /// When the first of them was made, or the masters have answered last.
+    /// When the first operation was made, or the masters last replied.
     since: Duration,
-    /// Changes of which the masters know, of all that were ever made here.
+    /// The total number of operations that have reached the masters.
     told: u64,
     confirmations: VecDeque<(u64, T)>,
     careful_until: Duration,
 }
 
 impl<T> OwnChanges<T> {
-    /// None yet. Each waits for others for at most so long; with no time at all the masters make every change.
+    /// Creates an empty queue. An operation waits at most `delay` to be batched; zero disables delegated operations.
     #[must_use]
     pub fn new(delay: Duration) -> Self {
         Self {
@@ -69,13 +70,13 @@ impl<T> OwnChanges<T> {
         }
     }
 
-    /// Whether this client makes changes by itself where the masters let it.
+    /// Whether delegated operations are enabled.
     #[must_use]
     pub fn is_on(&self) -> bool {
         !self.delay.is_zero()
     }
 
-    /// The masters have left a directory to this client. Returns whether numbers should be reserved now.
+    /// Records that a directory was delegated. Returns whether inode numbers should be reserved now.
     pub fn permitted(&mut self) -> bool {
         !std::mem::replace(&mut self.is_permitted, true)
     }
@@ -87,12 +88,13 @@ impl<T> OwnChanges<T> {
         self.is_on() && self.is_permitted && left < NUMBERS_MIN
     }
 
-    /// The masters have reserved these numbers.
+    /// Records reserved inode numbers.
     pub fn reserved(&mut self, first: InodeId, count: u32) {
         self.reserved_at(first, count, Duration::MAX);
     }
 
-    /// The same with the time of the request. The masters give up old reservations, so the numbers expire.
+    /// Records reserved inode numbers with the time of the request. They expire, because the masters drop old
+    /// reservations.
     pub fn reserved_at(&mut self, first: InodeId, count: u32, now: Duration) {
         self.numbers
             .push_back((first.raw()..first.raw() + u64::from(count), now.saturating_add(NUMBERS_FOR)));
@@ -113,21 +115,22 @@ impl<T> OwnChanges<T> {
         self.rejections.take_any()
     }
 
-    /// Whether a change may be made here.
+    /// Whether an operation may be made locally.
     #[must_use]
     pub fn may_change(&self, now: Duration) -> bool {
         let is_in_touch = self.waiting.is_empty() || now < self.since + self.delay + PATIENCE;
         self.is_on() && is_in_touch && self.waiting.len() < WAITING_MAX && now >= self.careful_until
     }
 
-    /// The number of the next object, if one may be made here.
+    /// Returns the next inode number, if an object may be created locally.
     #[must_use]
     pub fn next_inode(&self, now: Duration) -> Option<InodeId> {
         let numbers = self.numbers.front().filter(|(_, until)| now < *until && self.may_change(now));
         numbers.map(|(range, _)| InodeId::from_raw(range.start))
     }
 
-    /// A change was made; what was made has the next number. Returns whether what waits is due sooner than before.
+    /// Queues an operation; a create consumes the next inode number. Returns whether the queue is due sooner than
+    /// before.
     pub fn changed(&mut self, change: OwnChange, now: Duration) -> bool {
         if matches!(change.what, What::Make { .. })
             && let Some((range, _)) = self.numbers.front_mut()
@@ -149,26 +152,27 @@ impl<T> OwnChanges<T> {
         is_first || are_enough || is_urgent
     }
 
-    /// When something is to be told; `None` while nothing waits.
+    /// Returns when the next batch is due; `None` if the queue is empty.
     #[must_use]
     pub fn due(&self) -> Option<Duration> {
         let is_awaited = !self.confirmations.is_empty();
         (!self.waiting.is_empty()).then_some(if is_awaited { Duration::ZERO } else { self.due })
     }
 
-    /// How many changes were ever made here. The masters know of all of them once they are [told](OwnChanges::is_told) up to there.
+    /// Returns the total number of operations made. The masters have them all once they are [sent](OwnChanges::is_told)
+    /// up to this count.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.told + self.waiting.len() as u64
     }
 
-    /// Whether the masters know of so many.
+    /// Whether the masters have the first `count` operations.
     #[must_use]
     pub fn is_told(&self, count: u64) -> bool {
         self.told >= count
     }
 
-    /// What is to be told next; `None` while something is on its way.
+    /// Starts the next batch; returns `None` while one is in flight.
     pub fn begin(&mut self) -> Option<Vec<OwnChange>> {
         if self.going > 0 || self.waiting.is_empty() {
             return None;
@@ -177,18 +181,18 @@ impl<T> OwnChanges<T> {
         Some(self.waiting.iter().take(self.going).cloned().collect())
     }
 
-    /// Whether something is on its way.
+    /// Whether a batch is in flight.
     #[must_use]
     pub fn is_going(&self) -> bool {
         self.going > 0
     }
 
-    /// The masters have not answered: what was on its way goes again.
+    /// Requeues the batch in flight after the masters did not reply.
     pub fn failed(&mut self, now: Duration) {
         self.end(0, now);
     }
 
-    /// The masters know of so many of those that were on their way. The rest goes again, with what is made until then.
+    /// Removes the first `done` operations of the batch. The rest is resent with later operations.
     fn end(&mut self, done: usize, now: Duration) {
         self.going = 0;
         self.told += self.waiting.drain(..done.min(self.waiting.len())).count() as u64;
@@ -200,8 +204,8 @@ impl<T> OwnChanges<T> {
         self.due = if is_urgent { Duration::ZERO } else { now + self.delay };
     }
 
-    /// The masters have answered what was [begun](OwnChanges::begin), up to the first that they refuse, which is returned. What `cache` knows of the
-    /// objects is brought in line before anybody else hears of them.
+    /// Applies the replies to the batch that was [begun](OwnChanges::begin), up to the first refusal, which is
+    /// returned. Updates `cache` before other clients can see the objects.
     pub fn answered(
         &mut self,
         cache: &mut MetaCache,
@@ -248,25 +252,25 @@ impl<T> OwnChanges<T> {
         refused
     }
 
-    /// Whether the masters should be asked to leave this file or directory to this client, which is about to change it. Not while they lack another change
-    /// of it: their answer would not have that.
+    /// Whether to request a delegation for an object that this client is about to change. Not while an operation on it
+    /// is queued, because the reply would lack that change.
     pub fn want_to_own(&self, cache: &mut MetaCache, object: InodeId, now: Duration) -> bool {
         let lack = || self.waiting.iter().any(|change| change.concerns(object));
         self.is_on() && cache.wants_to_own(object, now) && !lack()
     }
 
-    /// The directories in which the masters lack changes, and the files of which they lack new attributes.
+    /// Returns the directories with queued operations, and the files with queued attribute changes.
     #[must_use]
     pub fn directories(&self) -> BTreeSet<InodeId> {
         self.waiting.iter().flat_map(OwnChange::directories).collect()
     }
 
-    /// The masters are to hear `what` when they know of everything that was changed until now.
+    /// Queues the acknowledgement `what` until the masters have all operations made so far.
     pub fn confirm(&mut self, what: T) {
         self.confirmations.push_back((self.count(), what));
     }
 
-    /// What may be said now, in order.
+    /// Takes the acknowledgements that can be sent now, in order.
     pub fn take_confirmed(&mut self) -> Vec<T> {
         let told = self.told;
         std::iter::from_fn(|| self.confirmations.pop_front_if(|(count, _)| *count <= told))

@@ -1,8 +1,7 @@
-//! What the masters recall, from the word that it has come until it is given back: what is acknowledged, what is served next.
-//! Pure.
+//! Tracks recalls from arrival to release: which are acknowledged and which is served next. Pure.
 //!
-//! A recall that was acknowledged is not forgotten here: the masters count on it. Of one inode one recall at a time is served,
-//! in the order in which they came; those of different inodes do not wait for each other.
+//! An acknowledged recall is never dropped, because the masters rely on it. Recalls of one inode are served one at a
+//! time in arrival order; those of different inodes do not wait for each other.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -10,9 +9,9 @@ use std::time::Duration;
 use mooseng_protocol::recall::{Recall, Recalled};
 use mooseng_types::InodeId;
 
-/// Recalls that have come and are not served yet. One more is not acknowledged, so the masters send it again.
+/// Maximum number of pending recalls. Further ones are not acknowledged, so the masters resend them.
 const RECALLS_MAX: usize = 1024;
-/// What could not be given back yet is looked at again after this time.
+/// Retry delay for a lease that could not be released yet.
 const PUT_OFF: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
@@ -24,19 +23,19 @@ struct Waiting {
 /// The recalls of a client.
 #[derive(Debug, Default)]
 pub struct Recalls {
-    /// In the order in which they came; none twice of the same.
+    /// In arrival order, at most one per lease.
     waiting: VecDeque<Waiting>,
     serving: BTreeMap<InodeId, Recall>,
 }
 
 impl Recalls {
-    /// A recall has come, perhaps not for the first time. Whether it is to be acknowledged: it will be served, or is.
+    /// Queues a recall, which may be a duplicate. Returns whether to acknowledge it, because it is or will be served.
     pub fn take_in(&mut self, recall: Recall) -> bool {
         if self.serving.get(&recall.what.inode()) == Some(&recall) {
             return true;
         }
-        // Another number for the same means that it was given back meanwhile, and taken again: what is being served may be
-        // the one before.
+        // A new number for the same lease means that it was released and reacquired; the recall being served may be the
+        // older one.
         if let Some(waiting) = self.waiting.iter_mut().find(|waiting| waiting.recall.what == recall.what) {
             waiting.recall = recall;
             return true;
@@ -48,7 +47,8 @@ impl Recalls {
         room
     }
 
-    /// What is to be served next. Whoever takes it says [`served`](Self::served) or [`put_off`](Self::put_off) afterwards.
+    /// Takes the next recall to serve. The caller must then call [`served`](Self::served) or
+    /// [`put_off`](Self::put_off).
     pub fn next(&mut self, now: Duration) -> Option<Recalled> {
         let may = |waiting: &Waiting| waiting.not_before <= now && self.is_free(waiting);
         let at = self.waiting.iter().position(may)?;
@@ -57,7 +57,7 @@ impl Recalls {
         Some(recall.what)
     }
 
-    /// When something can be served, if nothing comes or is served before.
+    /// Returns when the next recall can be served, unless one arrives or completes earlier.
     #[must_use]
     pub fn due(&self) -> Option<Duration> {
         self.waiting.iter().filter(|waiting| self.is_free(waiting)).map(|waiting| waiting.not_before).min()
@@ -67,12 +67,12 @@ impl Recalls {
         !self.serving.contains_key(&waiting.recall.what.inode())
     }
 
-    /// It was given back, or there is nothing to give back, or it failed: then the masters will ask again.
+    /// Completes a recall: the lease was released or not held, or the release failed and the masters will resend it.
     pub fn served(&mut self, what: Recalled) {
         self.serving.remove(&what.inode());
     }
 
-    /// It cannot be given back yet. It waits for a while, and others pass it.
+    /// Defers a recall that cannot be served yet; others may overtake it.
     pub fn put_off(&mut self, what: Recalled, now: Duration) {
         let Some(recall) = self.serving.remove(&what.inode()) else { return };
         if !self.waiting.iter().any(|waiting| waiting.recall.what == what) {
@@ -149,14 +149,14 @@ mod tests {
         ) {
             let mut recalls = Recalls::default();
             let (mut now, mut number) = (START, 0);
-            // Naive: what is owed, and from when on; and what is being served, under which number.
+            // The model: pending recalls with their due times, and those being served with their numbers.
             let mut owed: Vec<(Recalled, Duration)> = Vec::new();
             let mut serving: Vec<Recall> = Vec::new();
             for (step, inode, index) in steps {
                 let what = chunk(inode, index);
                 match step {
                     0..=1 => {
-                        // Sent again under the last number, or new.
+                        // A resend with the last number, or a new recall.
                         number += u64::from(step);
                         let came = recall(number, what);
                         prop_assert!(recalls.take_in(came));

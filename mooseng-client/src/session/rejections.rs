@@ -40,13 +40,13 @@ fn fallbacks(change: &OwnChange, error: FsError) -> VecDeque<OwnChange> {
 }
 
 impl Rejections {
-    /// The head of the queue has been accepted.
+    /// Records that the head of the queue was accepted.
     pub(super) fn head_done(&mut self) {
         self.fallbacks = None;
     }
 
-    /// The masters have rejected `change`, which was taken from the head of `queue`. Puts its next form there, if there is one. Returns `None`
-    /// while that form has the effect that programs saw.
+    /// Handles the rejection of `change`, taken from the head of `queue`, by putting its next form there, if any.
+    /// Returns `None` while that form has the effect that programs saw.
     pub(super) fn rejected(
         &mut self,
         change: OwnChange,

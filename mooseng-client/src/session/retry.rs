@@ -1,5 +1,5 @@
-//! What a failed try of a request means: whom to ask next, how long to wait before, when to give up. Pure: time and
-//! randomness are arguments.
+//! The retry policy: which master to try next, how long to wait, and when to give up. Pure: time and randomness are
+//! arguments.
 
 use std::time::Duration;
 
@@ -10,52 +10,52 @@ use super::backoff::Backoff;
 use super::belief::{Belief, Believed};
 use crate::{ClientError, Loss};
 
-/// Tries one after the other without a wait, when each of them had a reason to go elsewhere.
+/// Maximum number of consecutive attempts without a wait, when each had a reason to try another master.
 const HOPS_MAX: u32 = 2;
-/// A stall of this length is told in the log.
+/// A stall of this length is logged.
 const STALL: Duration = Duration::from_secs(1);
 
-/// What a request is, as far as it matters when its session turns out to have expired.
+/// How a request is handled when its session has expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// It changes nothing.
+    /// Changes nothing.
     Query,
-    /// It changes something, and may be made under any session.
+    /// Changes something, and may be sent under any session.
     Change,
-    /// It is data, or a lease that data is written under: it has a meaning only under the session that it was decided
-    /// under. Under another it would be older than what others have done since.
+    /// Data or its write lease, valid only in the original session. Under another it could overwrite other clients'
+    /// newer changes.
     Bound,
 }
 
 impl Kind {
-    /// What becomes of a request that was refused because its session has expired; `None`: it is made again under the
-    /// next session. `in_doubt`: a try before may have been done.
+    /// Returns the error for a request refused because its session expired, or `None` to resend it under the next
+    /// session. `in_doubt` means that an earlier attempt may have been applied.
     #[must_use]
     pub fn expired(self, what: &'static str, in_doubt: bool) -> Option<ClientError> {
         match self {
             Self::Query => None,
-            // Sent once and refused: nothing was done. Otherwise the old session may have done it, and doing it again
-            // could be wrong.
+            // A request sent once and refused had no effect. Otherwise the old session may have applied it, and
+            // repeating it could be wrong.
             Self::Change => in_doubt.then_some(ClientError::InDoubt { what }),
             Self::Bound => Some(Loss::SessionExpired.into()),
         }
     }
 }
 
-/// What follows from a failed try.
+/// The next step after a failed attempt.
 #[derive(Debug)]
 pub enum Next {
     /// Try again at once.
     Again,
-    /// Try again after so long.
+    /// Try again after this time.
     Pause(Duration),
-    /// Try again after so long, or as soon as there is news of the leader.
+    /// Try again after this time, or as soon as a master names the leader.
     Await(Duration),
-    /// This is the result.
+    /// Fail with this error.
     End(ClientError),
 }
 
-/// The tries of one request.
+/// The retry state of one request.
 #[derive(Debug)]
 pub struct Retry {
     what: &'static str,
@@ -69,7 +69,7 @@ pub struct Retry {
 }
 
 impl Retry {
-    /// A request begins; it is tried for at most `limit`.
+    /// Starts a request that is retried for at most `limit`.
     #[must_use]
     pub fn new(what: &'static str, start: Duration, limit: Duration) -> Self {
         Self {
@@ -84,20 +84,20 @@ impl Retry {
         }
     }
 
-    /// Whether some try may have been done though it was not answered.
+    /// Whether an attempt without a reply may have been applied.
     #[must_use]
     pub fn is_in_doubt(&self) -> bool {
         self.in_doubt
     }
 
-    /// Whether the request has been waiting long enough to be told of in the log.
+    /// Whether the request has waited long enough to be logged.
     #[must_use]
     pub fn has_stalled(&self) -> bool {
         self.stalled
     }
 
-    /// The try that was made under `believed` failed, `reused` on a connection that had been used before. Moves the belief
-    /// on to where the error points, and tells the address that has turned out to lead, if that is news.
+    /// Handles a failed attempt under `believed`; `reused` marks a pooled connection. Updates the leader hint from the
+    /// error, and returns the leader's address if it is new.
     pub fn failed(
         &mut self,
         belief: &mut Belief,
@@ -136,7 +136,7 @@ impl Retry {
     }
 }
 
-/// Moves on to where `error` points. Tells whether there is a reason to try again at once, and who leads if that is news.
+/// Updates the leader hint from `error`. Returns whether to retry at once, and the leader if it is new.
 fn follow(
     belief: &mut Belief,
     believed: &Believed,
@@ -157,12 +157,12 @@ fn follow(
             belief.pass(term, now);
             (true, None)
         }
-        // A connection that was closed while idle says nothing about the master. The others of its kind are gone.
+        // A connection closed while idle says nothing about the master. Its other idle connections have been dropped.
         CallError::Transport(error) if reused && !matches!(error, TransportError::TimedOut { .. }) => {
             (true, None)
         }
         CallError::Transport(_) => {
-            // Not if the connection was shut down because the leader has changed.
+            // The master is not silent if the connection was shut down because the leader changed.
             if belief.term() == term {
                 belief.silent(term, &believed.leader, now);
             }

@@ -1,70 +1,70 @@
-//! What the masters tell of names and attributes, and what is known of them.
+//! Types for the masters' replies about names and attributes, and for cache results.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_types::{Attr, InodeId};
 
-/// What a change of names has left its directories as.
+/// The post-operation attributes of a namespace change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Left {
     /// The directories.
     pub attrs: Vec<Attr>,
-    /// What else it has changed. Masters of an earlier release do not say; then this is empty.
+    /// The other changed objects. Empty if the masters are of an earlier release.
     pub others: Vec<InodeId>,
-    /// This client may make further names in the directory by itself (see [`MetaCache::make`](super::MetaCache::make)).
+    /// Whether the directory is delegated to this client (see [`MetaCache::make`](super::MetaCache::make)).
     pub delegated: bool,
 }
 
-/// A name of a directory, and what it leads to.
+/// A dentry: a directory, a name and its target.
 pub type Name = (InodeId, Bytes, Leads);
 
-/// Where a name leads.
+/// The target of a name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Leads {
-    /// To this object.
+    /// This object.
     To(InodeId),
     /// There is no such name.
     Nowhere,
-    /// To something that is not known here.
+    /// An unknown object.
     Somewhere,
 }
 
-/// An answer of the masters about an object.
+/// The masters' reply about an object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ToldAttr {
     /// Its attributes.
     pub attr: Attr,
-    /// The masters will say when it changes.
+    /// Whether it is under a read lease.
     pub leased: bool,
-    /// This client has made the file, and may hold back its content until the masters ask for it (see [`MetaCache::is_delegated`](super::MetaCache::is_delegated)); or the directory, and may
-    /// make names in it by itself.
+    /// Whether the new object is delegated. For a file, this client may defer write-back until a recall (see
+    /// [`MetaCache::is_delegated`](super::MetaCache::is_delegated)); for a directory, it may create names locally.
     pub delegated: bool,
 }
 
-/// What is known of an object.
+/// The cached state of an object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Known {
     /// Its attributes.
     pub attr: Attr,
-    /// When they were asked for, by the client's count.
+    /// The client's stamp of the request.
     pub asked: u64,
-    /// For how much longer it counts; [`Duration::MAX`] under a read lease.
+    /// The remaining validity; [`Duration::MAX`] under a read lease.
     pub left: Duration,
 }
 
 impl Known {
-    /// Whether the masters will say when the object changes.
+    /// Whether the object is under a read lease.
     #[must_use]
     pub fn is_leased(&self) -> bool {
         self.left == Duration::MAX
     }
 }
 
-/// What is known of a name.
+/// The result of a lookup in the cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Looked {
-    /// It leads to this.
+    /// The name refers to this object.
     Found(Known),
     /// There is no such name.
     Absent,

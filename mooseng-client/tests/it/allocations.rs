@@ -1,4 +1,4 @@
-//! What is answered from memory allocates nothing.
+//! Checks that requests served from memory allocate nothing.
 
 use mooseng_client::{Client, ClientConfig};
 use mooseng_types::InodeId;

@@ -34,7 +34,7 @@ fn a_client_follows_the_leader_and_keeps_the_number() {
     world.fault("CreateRequest", Fault::Unavailable);
     create(&client, "followed");
     let metas = world.state().metas.clone();
-    // It may have been sent again, if the client heard meanwhile who leads.
+    // The request may have been resent if the client learnt of the leader meanwhile.
     let numbers: Vec<_> = metas.iter().map(|(_, meta)| (meta.session, meta.seq)).collect();
     assert!(numbers.iter().all(|number| *number == numbers[0]), "under one number: {metas:?}");
     assert!(client.lookup(InodeId::ROOT, &name("followed")).is_ok());
@@ -50,7 +50,7 @@ fn a_frozen_leader_costs_no_time_out_once_another_has_announced_itself() {
     let announcing = std::thread::spawn({
         let (world, done) = (Arc::clone(&world), Arc::clone(&done));
         move || {
-            // The control connections may still be on their way.
+            // The control connections may not be established yet.
             while !done.load(Ordering::Relaxed) {
                 world.push(&pb::LeaderChanged { leader_address: new.clone() });
                 std::thread::yield_now();
@@ -154,7 +154,7 @@ fn closing_the_client_saves_what_was_written_and_ends_the_session() {
     assert_eq!(Arc::strong_count(&client), 1);
 }
 
-/// Requests of a kind so far: sent, refused, failed, lost, not answered yet.
+/// Counts of requests of a kind: sent, refused, failed, lost, in flight.
 fn passed<R: Rpc>(client: &Client) -> [u64; 5] {
     let door = client.requests();
     let counts = |row: &Requests| [row.requests, row.refused, row.failed, row.lost, row.under_way()];

@@ -10,7 +10,7 @@ use mooseng_types::{FsError, InodeId, SetAttr, SetTime, TimeNs};
 use crate::fake::{Fault, World};
 use crate::{config, create, fake, name, pattern, read_all};
 
-/// Longer than most tests take; where it is over before, nothing else comes of it.
+/// Longer than most tests take; expiring earlier does not change their outcome.
 const LONG_MS: u64 = 500;
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -33,7 +33,7 @@ fn write_and_close(client: &Arc<Client>, text: &str, data: &[u8]) -> InodeId {
     attr.inode
 }
 
-/// Requests up to this one, when it has come; `meanwhile` is done again and again.
+/// Returns the requests up to `last`, calling `meanwhile` repeatedly until it arrives.
 fn log_until(world: &World, last: &str, meanwhile: impl Fn()) -> Vec<&'static str> {
     let (begun, mut log) = (Instant::now(), Vec::new());
     while !log.contains(&last) {
@@ -42,12 +42,13 @@ fn log_until(world: &World, last: &str, meanwhile: impl Fn()) -> Vec<&'static st
         std::thread::yield_now();
         log.extend(world.take_log());
     }
-    // The next ones may be there already.
+    // Later requests may have arrived already.
     log.truncate(log.iter().position(|request| *request == last).map_or(0, |at| at + 1));
     log
 }
 
-/// Somebody else looks at the file. The masters ask until it is confirmed: they may have no connection yet.
+/// Simulates another client's access. The recall is resent until acknowledged, because the connection may not exist
+/// yet.
 fn look(world: &World, number: u64, inode: InodeId) -> Vec<&'static str> {
     let forget =
         pb::Forget { session: 1, number, inodes: vec![inode.raw()], read_epoch: 1, changed: Vec::new() };
@@ -101,12 +102,12 @@ fn who_looks_at_a_closed_file_is_answered_when_the_masters_have_its_content() {
     assert_eq!(log.first(), Some(&"BatchRequest"), "{log:?}");
     assert_eq!(content(&world, small).as_deref(), Some(&b"content"[..]));
     let large = write_and_close(&client, "large", &pattern(100_000, 1));
-    // Confirmations of before may be on their way.
+    // Earlier acknowledgements may still be in flight.
     while world.state().nodes[&large.raw()].attr.size < 100_000 {
         look(&world, 2, large);
     }
 
-    // From here on others know it.
+    // From here on the file is visible to other clients.
     let file = client.open(small).unwrap();
     client.write(&file, 0, b"changed").unwrap();
     client.flush(&file).unwrap();
@@ -123,7 +124,7 @@ fn what_was_closed_is_safe_before_something_is_taken_away_or_moved() {
     client.unlink(root, &name("old")).unwrap();
     assert_eq!(content(&world, new), Some(b"new".to_vec()));
     let next = write_and_close(&client, "next", b"next");
-    // What counts is what comes before; these masters know no rename.
+    // Only the write-back before the rename matters; the fake masters do not implement rename.
     drop(client.rename((root, &name("next")), (root, &name("new")), RenameMode::Replace));
     assert_eq!(content(&world, next), Some(b"next".to_vec()));
 }

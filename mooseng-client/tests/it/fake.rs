@@ -1,5 +1,5 @@
-//! Masters and chunkservers in this process: just enough of their contract to test a client against, with faults on
-//! demand. All of them share one [`World`].
+//! Fake in-process masters and chunkservers: just enough of their contract to test a client, with fault injection. All
+//! of them share one [`World`].
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::net::TcpListener;
@@ -18,23 +18,23 @@ use prost::Message;
 
 const CLUSTER_KEY: [u8; 32] = [7; 32];
 
-/// What proves a client to these.
+/// Returns the client key for the fake servers.
 pub(crate) fn key() -> PrincipalKey {
     Keyring::derive(&CLUSTER_KEY).of(Role::Client).clone()
 }
 
 type Answer = Result<Bytes, CallError>;
 
-/// What a master does with the next request of a kind instead of answering it.
+/// A fault to inject into the next request of a kind.
 #[derive(Debug, Clone)]
 pub(crate) enum Fault {
     /// Names this leader.
     NotLeader(String),
-    /// Does it and closes the connection without an answer.
+    /// Applies the request and closes the connection without a reply.
     DoAndReset,
-    /// Is not able to.
+    /// Replies that it is unavailable.
     Unavailable,
-    /// Takes it and never answers.
+    /// Accepts the request and never replies.
     Hang,
     /// Refuses.
     Refuse(FsError),
@@ -64,11 +64,11 @@ pub(crate) struct Server {
     pub(crate) address: String,
     /// Fails every request that reaches it.
     pub(crate) broken: bool,
-    /// Takes requests and connections and answers none until it goes on.
+    /// Accepts requests and connections but does not reply until unfrozen.
     pub(crate) frozen: bool,
-    /// Has no room.
+    /// Has no free space.
     pub(crate) full: bool,
-    /// Damages what it reads.
+    /// Corrupts the data that it returns.
     pub(crate) damaged: bool,
     pub(crate) copies: HashMap<u64, (u32, Vec<u8>)>,
     pub(crate) synced: HashSet<u64>,
@@ -84,9 +84,9 @@ pub(crate) struct State {
     pub(crate) faults: VecDeque<(&'static str, Fault)>,
     pub(crate) granted: Vec<Vec<u32>>,
     pub(crate) expired: HashSet<u64>,
-    /// Sessions have read leases. Nobody is told to forget anything.
+    /// Whether sessions get read leases. No invalidations are sent.
     pub(crate) gives_read_leases: bool,
-    /// New files are delegated to who makes them.
+    /// Whether new files are delegated to their creator.
     pub(crate) delegates: bool,
     answers: HashMap<(u64, u64), Bytes>,
     controls: Vec<Arc<Mutex<FrameWriter>>>,
@@ -97,7 +97,7 @@ pub(crate) struct State {
 pub(crate) struct World(Mutex<State>);
 
 impl World {
-    /// A world with a root directory and this many chunkservers.
+    /// Creates a cluster with a root directory and this many chunkservers.
     pub(crate) fn new(servers: u32) -> Arc<Self> {
         let mut state = State { next: 100, ..State::default() };
         let root = pb::Attr { inode: 1, kind: 4, mode: 0o755, nlink: 2, ..Default::default() };
@@ -119,13 +119,13 @@ impl World {
         self.0.lock().unwrap()
     }
 
-    /// Starts a master of this world; its address.
+    /// Starts a master and returns its address.
     pub(crate) fn master(self: &Arc<Self>) -> String {
         let world = Arc::clone(self);
         listen(|| (), move |stream| world.serve_names(stream))
     }
 
-    /// The next request of this kind meets a fault.
+    /// Injects a fault into the next request of this kind.
     pub(crate) fn fault(&self, request: &'static str, fault: Fault) {
         self.state().faults.push_back((request, fault));
     }
@@ -199,7 +199,7 @@ impl World {
     }
 }
 
-/// Serves whoever connects. `begin` is called before anything is heard or said.
+/// Serves every connection. `begin` is called before any I/O.
 fn listen(
     begin: impl Fn() + Send + Sync + 'static,
     serve: impl Fn((FrameStream, Principal)) + Send + Sync + 'static,
@@ -514,7 +514,7 @@ impl State {
         if chunk.lease.is_some_and(|holder| holder != session) {
             return Err(FsError::LeaseHeld.into());
         }
-        // The last one stays.
+        // The last server is never excluded.
         if chunk.servers.iter().any(|server| !request.failed_servers.contains(server)) {
             chunk.servers.retain(|server| !request.failed_servers.contains(server));
         }

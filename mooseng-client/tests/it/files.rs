@@ -228,7 +228,7 @@ fn a_frozen_server_delays_reads_a_little_and_its_late_answers_are_taken_for_no_o
     let reader = Client::connect(config, crate::fake::key()).unwrap();
     let file = reader.open(attr.inode).unwrap();
     let read_all = || {
-        // Answers that come in one piece with their headers, and those that do not.
+        // Covers replies that arrive together with their headers, and those that do not.
         for (at, length) in (0..data.len()).step_by(200_000).zip([4096, 200_000].into_iter().cycle()) {
             let end = data.len().min(at + length);
             assert!(reader.read(&file, at as u64, length as u64).unwrap() == data[at..end], "at {at}");
@@ -266,7 +266,8 @@ fn a_truncate_gives_the_leases_back_first_and_what_it_cut_stays_zero() {
     assert!(read_all(&writer, attr.inode) == expected);
 }
 
-/// A client that holds the lease of a file's first chunk, and another one that has written there and cannot send it.
+/// Returns a client that holds the lease of a file's first chunk, and another with dirty data there that it cannot
+/// send.
 fn held_by_another(world: &Arc<World>) -> (Arc<Client>, Arc<Client>, Arc<OpenFile>) {
     let first = client(world);
     let (attr, file) = create(&first, "shared");
@@ -282,7 +283,7 @@ fn holder(world: &World, inode: InodeId) -> Option<u64> {
     world.state().nodes[&inode.raw()].chunks[&0].lease
 }
 
-/// Recalls the lease of a file's first chunk until another session has it, or none. Nobody is the wiser for the session.
+/// Recalls the lease of a file's first chunk until its holder changes.
 fn recall_until_given_back(world: &World, inode: InodeId) {
     let first = holder(world, inode);
     let what = Recalled::Chunk { inode, index: ChunkIndex::from_raw(0) };
@@ -302,7 +303,7 @@ fn a_recall_does_not_wait_behind_what_the_masters_leave_unanswered() {
     let (attr, file) = create(&holder, "shared");
     holder.write(&file, 0, &pattern(MIB, 10)).unwrap();
     holder.flush(&file).unwrap();
-    // The thread that keeps the session alive tells what is closed, and waits for a master that does not answer.
+    // The keep-alive thread reports the closed file and blocks on a master that does not reply.
     (0..100).for_each(|_| world.fault("ReleaseRequest", Fault::Hang));
     holder.release(&closed);
     let told = || world.state().log.iter().filter(|name| **name == "ReleaseRequest").count();
@@ -317,7 +318,7 @@ fn a_recall_does_not_wait_behind_what_the_masters_leave_unanswered() {
 fn a_recalled_lease_is_given_back_with_what_was_written_under_it() {
     let world = World::new(2);
     let (_first, second, other) = held_by_another(&world);
-    // The control connection of the first client may still be on its way: the masters repeat themselves.
+    // The first client's control connection may not be established yet, so the recall is repeated.
     let recalling = std::thread::spawn({
         let (world, inode) = (Arc::clone(&world), other.inode());
         move || recall_until_given_back(&world, inode)
@@ -330,7 +331,7 @@ fn a_recalled_lease_is_given_back_with_what_was_written_under_it() {
     assert!(read_all(&client(&world), other.inode()) == expected);
 }
 
-/// How often these threads (as `/proc/thread-self` names them) have given up the processor to wait.
+/// Returns the voluntary context switches of these threads (named as in `/proc/thread-self`).
 fn waits_of(threads: &[std::path::PathBuf]) -> u64 {
     let waits = |thread: &std::path::PathBuf| {
         let status =
@@ -347,7 +348,7 @@ fn threads_that_wait_for_the_same_file_do_not_keep_each_other_awake() {
     let (_first, second, other) = held_by_another(&world);
     let asked = || world.state().log.iter().filter(|name| **name == "GrantWriteRequest").count();
     std::thread::scope(|scope| {
-        // One asks for the lease again and again; the others wait for what comes of it.
+        // One thread keeps requesting the lease; the others wait for the result.
         let (say, said) = std::sync::mpsc::sync_channel(4);
         for _ in 0..4 {
             let say = say.clone();
@@ -375,7 +376,7 @@ fn data_written_under_a_lost_lease_is_reported_lost_and_the_file_goes_on() {
     let (_, file) = create(&writer, "lost");
     writer.write(&file, 0, &pattern(2 * MIB, 11)).unwrap();
     world.fault("CommitWriteRequest", Fault::Refuse(FsError::LeaseLost));
-    // A close, maybe of a child of the program that wrote: that one has heard nothing yet.
+    // The close may be a child's, so the writer itself has not seen the error yet.
     assert!(writer.flush(&file).is_err());
     assert!(writer.write(&file, 0, b"again").is_err());
     assert!(writer.fsync(&file).is_err());

@@ -1,4 +1,4 @@
-//! The client against masters and chunkservers of this process, with faults on demand.
+//! Tests of the client against in-process masters and chunkservers, with fault injection.
 
 #![expect(
     clippy::unwrap_used,
@@ -19,7 +19,7 @@ use fake::World;
 use mooseng_client::{Caller, Client, ClientConfig, NewNode, OpenFile};
 use mooseng_types::{Attr, FileKind, FileName, InodeId};
 
-/// Chunkservers of this machine are asked like others.
+/// Returns a configuration with short-circuit reads off.
 fn config(masters: Vec<String>) -> ClientConfig {
     ClientConfig { masters, retry_ms: 3000, local_reads: false, ..ClientConfig::default() }
 }
@@ -42,7 +42,7 @@ fn create(client: &Arc<Client>, text: &str) -> (Attr, Arc<OpenFile>) {
     client.create(InodeId::ROOT, &name(text), &file_node(), true).unwrap()
 }
 
-/// Bytes that differ from place to place.
+/// Returns bytes that vary by position.
 fn pattern(length: usize, salt: usize) -> Vec<u8> {
     (0..length).map(|i| ((i * 31) ^ (i >> 8) ^ salt) as u8).collect()
 }

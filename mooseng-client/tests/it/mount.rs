@@ -1,4 +1,4 @@
-//! A real mount over the masters and chunkservers of this process, where this machine lets us.
+//! Tests a real mount over in-process masters and chunkservers, if the machine allows mounting.
 
 use std::fs;
 use std::io::{Read, Seek, SeekFrom, Write};

@@ -1,5 +1,4 @@
-//! A connection that is given up as soon as nobody wants it any more: a machine that is off answers nothing, and one
-//! whose process hangs accepts and says nothing.
+//! Cancellable connection setup. A host that is down never responds, and a hung process accepts but never replies.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -13,8 +12,8 @@ use mooseng_protocol::transport::{FrameStream, Socket};
 
 use super::super::wire;
 
-/// Connects to `address` ("host:port"), and both sides prove that they belong together. Every `slice` without progress `keep_waiting` is asked
-/// whether to go on.
+/// Connects to `address` ("host:port") with mutual authentication. After every `slice` without progress, `keep_waiting`
+/// decides whether to continue.
 pub(super) fn dial(
     address: &str,
     caller: &Caller,

@@ -18,7 +18,7 @@ use crate::session::Kind;
 /// How long one request for a first lease is retried.
 const GRANT_TRY: Duration = Duration::from_secs(1);
 
-/// What came of a write into the metadata, and of the change of attributes that went with it.
+/// Returns the combined result of an inline write and its attribute change.
 fn answer(inode: InodeId, written: pb::BatchAnswer, set: Option<pb::BatchAnswer>) -> Result<Attr> {
     if written.refusal > 0 {
         return Err(FsError::from_code(written.refusal).into());
@@ -49,7 +49,7 @@ impl MasterClient {
 
     pub(crate) fn grant_write(&self, inode: InodeId, index: ChunkIndex, wish: &Wish) -> Result<Granted> {
         self.tell_changes()?;
-        // With nothing at stake the file's core does the waiting, which frees the thread between tries.
+        // If no written data is at risk, the file's core does the waiting, which frees the thread between attempts.
         let limit = if wish.nothing_written { self.retry.min(GRANT_TRY) } else { self.retry };
         let request = |meta| messages::grant(meta, inode, index, wish);
         let reply = self.numbered_within(limit, Kind::Bound, "grant a write lease", request)?;
@@ -61,7 +61,8 @@ impl MasterClient {
         Ok(convert::attr(reply.attr)?)
     }
 
-    /// Writes into a small file, and changes its attributes with it if that is asked for. `expected` is the content version that the write has to find.
+    /// Writes to an inline file and optionally changes its attributes. `expected` is the content version that the write
+    /// requires.
     pub(crate) fn write_inline(
         &self,
         inode: InodeId,
@@ -87,13 +88,13 @@ impl MasterClient {
         answer(inode, written, answers.next())
     }
 
-    /// Writes the content of small new files into the metadata. The masters stop at the first that they refuse: there are answers up to that one, and at
-    /// least one.
+    /// Stores small new files inline. The masters stop at the first refusal, so the results end with that file; there
+    /// is at least one.
     pub(crate) fn save_small<'a>(
         &self,
         files: impl Iterator<Item = &'a SmallFile> + Clone,
     ) -> Result<Vec<Result<Attr>>> {
-        // Also under another session: it is refused if somebody else has written meanwhile.
+        // A retry under another session is safe: it is refused if another client has written meanwhile.
         let reply = self.mutate("save small files", |meta| pb::BatchRequest {
             meta: Some(meta),
             changes: files.clone().flat_map(|file| file.changes(meta)).collect(),
@@ -108,7 +109,7 @@ impl MasterClient {
         if saved.is_empty() { Err(BadMessage { field: "answers" }.into()) } else { Ok(saved) }
     }
 
-    /// The first commit of a new file, with attributes that the masters do not know yet, as of `made`.
+    /// Sends the first commit of a new file with its unsent attributes, dated `made`.
     pub(crate) fn commit_new(
         &self,
         inode: InodeId,

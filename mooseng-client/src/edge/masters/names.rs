@@ -19,7 +19,8 @@ fn bytes(name: &[u8]) -> Bytes {
 }
 
 impl MasterClient {
-    /// What a name leads to, and whether the masters will say when the names of its directory change.
+    /// Looks up a name. Also returns whether the directory is leased, so that the masters will report changes to its
+    /// entries.
     pub(crate) fn lookup(&self, parent: InodeId, name: &FileName) -> Result<(ToldAttr, bool)> {
         let (parent, name) = (parent.raw(), bytes(name.as_bytes()));
         let content = lock(&self.contents).wanted() > 0;
@@ -49,7 +50,8 @@ impl MasterClient {
         Ok(told(&reply)?)
     }
 
-    /// The same of a file or directory that this client wants to change by itself. The masters need not know what else it has changed.
+    /// Gets the attributes of a file or directory and requests a delegation for it. Does not flush delegated operations
+    /// first.
     pub(crate) fn own_attr(&self, object: InodeId) -> Result<ToldAttr> {
         let ask = |session| pb::GetAttrRequest { inode: object.raw(), session, delegate: true };
         Ok(told(&self.query_now("getattr", ask)?)?)
@@ -198,7 +200,7 @@ fn told(reply: &pb::AttrReply) -> std::result::Result<ToldAttr, BadMessage> {
     Ok(ToldAttr { attr: convert::attr(reply.attr)?, leased: reply.leased, delegated: reply.delegated })
 }
 
-/// What a change of names has left its directories as. Masters of an earlier release do not say.
+/// Returns the post-operation attributes of the directories. Masters of an earlier release do not send them.
 fn left(directories: Option<pb::Directories>) -> std::result::Result<Option<Left>, BadMessage> {
     let Some(pb::Directories { attrs, others, .. }) = directories else { return Ok(None) };
     let attrs = attrs.into_iter().map(Attr::try_from).collect::<std::result::Result<_, _>>()?;

@@ -1,4 +1,4 @@
-//! Tells the masters what this client has changed by itself, before they hear anything else of it.
+//! Sends delegated operations to the masters before any other request of this client.
 
 use mooseng_protocol::convert::BadMessage;
 use mooseng_protocol::pb;
@@ -11,14 +11,14 @@ use crate::session::{Kind, OwnAnswer, OwnChange};
 use crate::{ClientError, Result, interrupt};
 
 impl MasterClient {
-    /// When this returns the masters know of everything that was changed here before.
+    /// Flushes all earlier delegated operations to the masters.
     pub(crate) fn tell_changes(&self) -> Result<()> {
         let Some(count) = self.teller.untold() else { return Ok(()) };
         while let Some((changes, begun)) = self.teller.begin(count)? {
             // A batch that is sent again under a new number could conflict with itself.
             match interrupt::masked(|| self.send_changes(&changes)) {
                 Ok(answers) => self.teller.answered(&answers, begun),
-                // They will never take it.
+                // The masters will never accept this operation.
                 Err(ClientError::Refused(error)) if error != FsError::SessionExpired => {
                     let refused =
                         OwnAnswer { refused: Some(error), delegated: false, names_delegated: false };
@@ -33,7 +33,7 @@ impl MasterClient {
         Ok(())
     }
 
-    /// The body of the thread that tells what has waited long enough, as long as the client is there.
+    /// The body of the thread that flushes delegated operations when they are due. Runs while the client exists.
     pub(crate) fn keep_telling(&self, is_there: impl Fn() -> bool) {
         while let Some(task) = self.teller.next_task(&is_there) {
             let done = match task {
@@ -48,7 +48,7 @@ impl MasterClient {
     }
 
     fn reserve_inodes(&self) -> Result<()> {
-        // Under another session as well: numbers that nobody uses are no loss.
+        // A retry under another session is safe: unused inode numbers cost nothing.
         let request = |meta| pb::ReserveInodesRequest { meta: Some(meta) };
         let reply = self.numbered(Kind::Query, "reserve inode numbers", request)?;
         self.teller.reserved(InodeId::from_raw(reply.first), reply.count);
@@ -56,7 +56,7 @@ impl MasterClient {
     }
 
     fn send_changes(&self, own: &[OwnChange]) -> Result<Vec<OwnAnswer>> {
-        // Under another session as well: each change is made once, and takes the place of nothing newer.
+        // A retry under another session is safe: each operation is applied once and overwrites nothing newer.
         let reply = self.numbered(Kind::Query, "tell what was changed here", |meta| pb::BatchRequest {
             meta: Some(meta),
             changes: own.iter().map(messages::own_change).collect(),

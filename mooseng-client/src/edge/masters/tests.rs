@@ -1,4 +1,4 @@
-//! The way to the leader beside masters of straw: real sockets, and answers by rule.
+//! Tests of the master client against mock masters, with real sockets and scripted replies.
 
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -13,20 +13,20 @@ use mooseng_protocol::transport::{FrameStream, Mux, Socket};
 use super::super::beliefs::Beliefs;
 use super::*;
 
-/// Far above what any of it takes, far below the time-outs that a caller must not wait for.
 const CLUSTER_KEY: [u8; 32] = [7; 32];
+/// Far above the time that any step takes, and far below the timeouts that a caller must not wait for.
 const SOON: Duration = Duration::from_millis(1500);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Rule {
     Leads,
-    /// Names nobody.
+    /// Replies without a leader hint.
     Follows,
-    /// Takes requests and says nothing.
+    /// Accepts requests and never replies.
     Frozen,
 }
 
-/// A master that answers by a rule; gone when dropped.
+/// A mock master that replies by a rule and stops when dropped.
 struct Straw {
     address: String,
     shared: Arc<Shared>,
@@ -41,7 +41,7 @@ struct Shared {
 }
 
 impl Straw {
-    /// Also what tells the kind of each request that comes.
+    /// Also returns a channel that receives the kind of each request.
     fn start(rule: Rule) -> (Self, Receiver<u16>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -86,7 +86,7 @@ fn serve(socket: Arc<Socket>, shared: &Shared) {
     let mut stream = FrameStream::new(socket).unwrap();
     shared.asked.try_send(pb::Hello::KIND).ok();
     if *lock(&shared.rule) == Rule::Frozen {
-        // Until the other side has had enough.
+        // Block until the peer disconnects.
         drop(stream.reader().receive().and_then(|_| stream.reader().receive()));
         return;
     }
@@ -146,7 +146,7 @@ fn ask(client: &MasterClient) -> Duration {
     begun.elapsed()
 }
 
-/// Asks in a thread of its own, and returns once `heard` has the request.
+/// Sends a request from a new thread, and returns once `heard` has received it.
 fn ask_in_vain(client: &Arc<MasterClient>, heard: &Receiver<u16>) -> JoinHandle<Duration> {
     heard.try_iter().for_each(drop);
     let asking = Arc::clone(client);
@@ -181,7 +181,7 @@ fn a_leader_that_comes_back_as_another_process_is_asked_again_at_once() {
     let (b, _b) = Straw::start(Rule::Follows);
     let client = client(&[&a, &b]);
     ask(&client);
-    // Its connections are reset, and it is there: what a restart looks like to whoever was idle.
+    // Reset the connections but keep listening, which is how a restart looks to an idle client.
     lock(&a.shared.open).drain(..).for_each(|socket| socket.shutdown(Shutdown::Both).unwrap());
     let term = client.leader().1;
     assert!(ask(&client) < SOON);

@@ -1,8 +1,8 @@
-//! What all threads of a client know of the leader, and how they learn at once when it changes.
+//! The leader hint shared by all threads of a client, and immediate notification of leader changes.
 //!
-//! A caller that waits for an answer, or between two tries, is woken by news: its socket is shut down under it, or the
-//! condition is notified. News comes by itself (every master to which the session has a connection announces that it
-//! leads). Because an announcement can be missed, a caller in doubt also asks the others, on the same connections.
+//! A leader change wakes callers that wait for a reply or between attempts, by shutting down their socket or signalling
+//! the condition variable. A new leader announces itself on the session's connection to it. Because an announcement can
+//! be missed, a waiting caller also probes the other masters on those connections.
 
 use std::collections::BTreeMap;
 use std::net::Shutdown;
@@ -19,15 +19,15 @@ use crate::edge::door::TimedDoor;
 use crate::lock;
 use crate::session::{Belief, Believed, Next, Retry};
 
-/// Between two rounds of questions, however many callers are in doubt.
+/// Minimum interval between probe rounds, however many callers wait.
 const ASK_EVERY: Duration = Duration::from_millis(20);
 
-/// The belief, who waits for it to change, and whom to ask.
+/// The leader hint, its waiters, and the connections for probes.
 #[derive(Debug)]
 pub(crate) struct Watch {
     belief: Mutex<Belief>,
     news: Condvar,
-    /// Connections that a caller holds or may take, by number.
+    /// Connections that are in use or idle, by number.
     sockets: Mutex<BTreeMap<u64, Watched>>,
     next_socket: AtomicU64,
     ears: Mutex<Vec<Ear>>,
@@ -36,19 +36,19 @@ pub(crate) struct Watch {
     answers: AtomicU64,
 }
 
-/// The master that a connection leads to, and what ends it.
+/// The address of a connection's master, and the socket to shut down.
 type Watched = (Arc<str>, Arc<Socket>);
 
-/// A connection on which a master can be asked by anybody.
+/// A shared connection for probing a master.
 #[derive(Debug)]
 struct Ear {
     address: Arc<str>,
     mux: Weak<Mux>,
-    /// A question is on its way: one that does not answer is asked nothing more.
+    /// A probe is in flight. An unresponsive master gets no further probes.
     asked: Arc<AtomicBool>,
 }
 
-/// A connection to a master for one caller at a time, which is shut down when another master turns out to lead.
+/// A connection to a master for one caller at a time. It is shut down when another master becomes leader.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) stream: FrameStream,
@@ -77,22 +77,22 @@ impl Watch {
         })
     }
 
-    /// The leader says where all masters are.
+    /// Records the master addresses reported by the leader.
     pub(crate) fn told_masters(&self, told: &[String]) {
         lock(&self.belief).told_masters(told);
     }
 
-    /// All masters, as far as is known.
+    /// Returns all known masters.
     pub(crate) fn masters(&self) -> Vec<Arc<str>> {
         lock(&self.belief).masters().to_vec()
     }
 
-    /// The highest epoch of the masters' group that was heard of.
+    /// Returns the highest known epoch of the master group.
     pub(crate) fn epoch(&self) -> u64 {
         lock(&self.belief).epoch()
     }
 
-    /// Whether a master that says this epoch is of the present group.
+    /// Whether a master that reports this epoch belongs to the current group.
     pub(crate) fn is_current(&self, epoch: u64) -> bool {
         lock(&self.belief).is_current(epoch)
     }
@@ -105,14 +105,14 @@ impl Watch {
         lock(&self.belief).term()
     }
 
-    /// `address` says itself that it leads.
+    /// Records that `address` claims to be the leader.
     pub(crate) fn claimed(&self, address: &str) {
         let new = lock(&self.belief).claimed(address);
         self.tell(new, address);
     }
 
-    /// `address` has answered as only a leader does, to a question that was asked under `term`: an answer that comes
-    /// late must not undo what has been learnt since.
+    /// Records that `address` replied as leader to a request sent under `term`. A late reply does not override newer
+    /// information.
     pub(crate) fn claimed_under(&self, term: u64, address: &str) {
         let new = {
             let mut belief = lock(&self.belief);
@@ -121,13 +121,14 @@ impl Watch {
         self.tell(new, address);
     }
 
-    /// The one that was asked as the leader of `term` names another.
+    /// Records that the presumed leader of `term` named another leader.
     pub(crate) fn hinted(&self, term: u64, address: &str, now: Duration) {
         let new = lock(&self.belief).hinted(term, address, now);
         self.tell(new, address);
     }
 
-    /// A try under `believed` failed: what follows from it. Others who wait hear of the leader that it named.
+    /// Returns the next step after a failed attempt under `believed`. Notifies other waiters if the reply named a
+    /// leader.
     pub(super) fn failed(
         &self,
         retry: &mut Retry,
@@ -143,14 +144,14 @@ impl Watch {
         next
     }
 
-    /// Waits for `time`, or until there is news other than `known`.
+    /// Waits for `time`, or until the event count differs from `known`.
     pub(super) fn wait(&self, known: u64, time: Duration) {
         let belief = lock(&self.belief);
         let waited = self.news.wait_timeout_while(belief, time, |belief| belief.news() == known);
         drop(waited.unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Wakes all who wait for a master that is not `leader`.
+    /// Wakes all callers that wait for a master other than `leader`.
     fn tell(&self, new: bool, leader: &str) {
         if !new {
             return;
@@ -159,13 +160,13 @@ impl Watch {
         self.news.notify_all();
         for (address, socket) in lock(&self.sockets).values() {
             if **address != *leader {
-                // An error means that it is closed already.
+                // An error means that the socket is already closed.
                 drop(socket.shutdown(Shutdown::Both));
             }
         }
     }
 
-    /// From now on the connection is shut down when another master leads.
+    /// Registers a connection to be shut down when another master becomes leader.
     pub(super) fn adopt(self: &Arc<Self>, address: &Arc<str>, mut stream: FrameStream) -> Connection {
         let socket = Arc::clone(stream.writer().socket());
         let number = self.next_socket.fetch_add(1, Ordering::Relaxed);
@@ -173,19 +174,20 @@ impl Watch {
         Connection { stream, address: Arc::clone(address), number, watch: Arc::clone(self) }
     }
 
-    /// A master can be asked on this connection.
+    /// Registers a connection for probing a master.
     pub(crate) fn listen(&self, address: &str, mux: &Arc<Mux>) {
         let mut ears = lock(&self.ears);
         ears.retain(|ear| *ear.address != *address && ear.mux.strong_count() > 0);
         ears.push(Ear { address: address.into(), mux: Arc::downgrade(mux), asked: Arc::default() });
     }
 
-    /// How many answers other masters have given to questions in doubt.
+    /// Returns how many probes other masters have replied to.
     pub(super) fn answers(&self) -> u64 {
         self.answers.load(Ordering::Relaxed)
     }
 
-    /// Asks every master but the leader of `term` whether it leads. Waits for no answer; it comes as a claim.
+    /// Asks every master except the leader of `term` whether it leads. Does not wait; a positive reply is handled as a
+    /// leadership claim.
     pub(super) fn ask_around(self: &Arc<Self>, session: SessionId, term: u64, now: Duration) {
         {
             let mut asked_at = lock(&self.asked_at);

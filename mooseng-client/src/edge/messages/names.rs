@@ -1,4 +1,4 @@
-//! Changes of names in their forms on the wire, for the mount and the simulator alike.
+//! Wire requests for namespace changes, shared by the mount and the simulator.
 
 use bytes::Bytes;
 use mooseng_protocol::pb;
@@ -12,7 +12,7 @@ fn bytes(name: &[u8]) -> Bytes {
     Bytes::copy_from_slice(name)
 }
 
-/// A request that makes an object. With `late` this client wants to make further names by itself.
+/// Builds a create request. With `late`, the client also requests a delegation to create further names.
 pub(crate) fn create(
     parent: InodeId,
     name: &FileName,
@@ -72,14 +72,14 @@ pub(crate) fn rename(
     }
 }
 
-/// What the masters say of a change that a client has made by itself.
+/// Parses the masters' result for a delegated operation.
 #[must_use]
 pub fn own_answer(answer: pb::BatchAnswer) -> OwnAnswer {
     let pb::BatchAnswer { refusal, delegated, names_delegated, .. } = answer;
     OwnAnswer { refused: (refusal > 0).then(|| FsError::from_code(refusal)), delegated, names_delegated }
 }
 
-/// A change that a client has made by itself.
+/// Converts a delegated operation to a batch entry.
 #[must_use]
 pub fn own_change(own: &OwnChange) -> pb::BatchChange {
     let change = match &own.what {
@@ -101,7 +101,7 @@ pub fn own_change(own: &OwnChange) -> pb::BatchChange {
     pb::BatchChange { change: Some(change), made_ns, content_version: None, inode, replaced }
 }
 
-/// What the masters say that others have changed.
+/// Returns the changes by other clients that an invalidation reports.
 pub fn foreign_changes(forget: &pb::Forget) -> impl Iterator<Item = ForeignChange<'_>> {
     forget.inodes.iter().map(|raw| {
         let changed = forget.changed.iter().find(|changed| changed.directory == *raw);

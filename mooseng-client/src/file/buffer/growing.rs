@@ -8,15 +8,15 @@ use mooseng_env::{Buffer, BufferPool};
 
 use super::PIECE_SIZE;
 
-/// Few bytes where the allocator puts them; what is to become a full piece in memory that was used before, as the first touch of fresh memory
-/// costs more than the copy.
+/// Storage for an extent. Small extents use the allocator; those expected to fill a piece use recycled memory, because
+/// faulting in fresh memory costs more than the copy.
 #[derive(Debug)]
 pub(super) enum Growing {
     Few(Vec<u8>),
     Piece(Filled),
 }
 
-/// The first bytes of a buffer for a piece.
+/// The filled prefix of a piece buffer.
 #[derive(Debug)]
 pub(super) struct Filled {
     buffer: Buffer,
@@ -56,7 +56,7 @@ impl DerefMut for Growing {
 }
 
 impl Growing {
-    /// Whether so many bytes fit behind those that there are without moving any.
+    /// Whether this many bytes can be appended without reallocating.
     pub(super) fn has_room(&self, more: usize) -> bool {
         match self {
             Self::Few(bytes) => bytes.len() + more <= bytes.capacity(),
@@ -64,8 +64,8 @@ impl Growing {
         }
     }
 
-    /// Makes room for a full piece at once, instead of at each doubling; from the pool, if there is one with something left. Its memory is there as a whole,
-    /// that of the allocator as far as it is used.
+    /// Reserves a full piece at once instead of doubling, from the pool if it has a buffer. Pool memory is fully
+    /// resident; allocated memory only as far as it is used.
     pub(super) fn become_piece(&mut self, pool: Option<&Arc<BufferPool>>) {
         let Self::Few(bytes) = self else { return };
         match pool.and_then(|pool| pool.try_take(PIECE_SIZE as usize)) {
@@ -78,7 +78,7 @@ impl Growing {
         }
     }
 
-    /// Appends bytes; all together are at most a piece.
+    /// Appends bytes; the total is at most one piece.
     pub(super) fn append(&mut self, more: &[u8]) {
         match self {
             Self::Few(bytes) => bytes.extend_from_slice(more),
@@ -97,7 +97,7 @@ impl Growing {
         }
     }
 
-    /// The bytes, which grow no more. Their memory goes back to the pool when nobody has them any more.
+    /// Freezes the bytes. Their memory returns to the pool when the last reference is dropped.
     pub(super) fn into_bytes(self) -> Bytes {
         match self {
             Self::Few(bytes) => bytes.into(),

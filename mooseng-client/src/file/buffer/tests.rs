@@ -1,4 +1,4 @@
-//! The buffer beside a plain vector of bytes.
+//! Tests the write buffer against a plain byte vector as the model.
 
 use proptest::prelude::*;
 

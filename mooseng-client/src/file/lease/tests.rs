@@ -1,4 +1,4 @@
-//! What a fault of a chain means to a lease.
+//! Tests of how a lease handles chain faults.
 
 use mooseng_types::ChunkId;
 

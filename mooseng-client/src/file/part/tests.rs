@@ -1,4 +1,4 @@
-//! Parts of chunks read from copies that are whole, damaged, in doubt, silent or slow.
+//! Tests of range reads from copies that are intact, damaged, in doubt, silent or slow.
 
 use super::*;
 use crate::chunk::{ChunkRef, Placement};
@@ -6,7 +6,7 @@ use mooseng_types::{ChunkId, ChunkVersion};
 
 const B: u64 = BLOCK_SIZE;
 
-/// A chunk whose copies are asked for in the order of its servers, up to four.
+/// Returns a source whose copies, up to four, are read in server order.
 pub(in crate::file) fn source(servers: u32) -> Source {
     let place = |number| Placement { server: ServerId::from_raw(number), address: format!("s{number}") };
     Source {
@@ -24,7 +24,7 @@ pub(in crate::file) fn source(servers: u32) -> Source {
     }
 }
 
-/// Answers from a chunk of `length` bytes in which byte n is n/B + 1, with these blocks damaged.
+/// Builds a reply from a chunk in which byte n is n/B + 1, with these blocks damaged.
 fn answer(step: &PartStep, copy_length: u64, damaged: &[u64]) -> PartAnswer {
     let PartStep::Ask(Ask { offset, length, .. }) = *step else { panic!("{step:?}") };
     let from = offset / B * B;
@@ -166,8 +166,8 @@ fn what_lies_beyond_the_valid_length_is_not_asked_for() {
     assert_eq!(bytes[..], [[9; 10], [0; 10]].concat());
 }
 
-/// Reads ten bytes from servers that answer so, each with its number in every byte, or 0xff of a copy in doubt; `rounds`
-/// at most. Returns the first byte, and who was asked and whether for a whole copy.
+/// Reads ten bytes, in at most `rounds` rounds, from servers with the given replies. Each fills the data with its
+/// number, or 0xff for a copy in doubt. Returns the first byte, and each request's server and `whole` flag.
 fn read_of(
     servers: &[Option<ChunkCause>],
     in_order: bool,
@@ -253,7 +253,7 @@ fn ten(byte: u8) -> PartAnswer {
     PartAnswer::Bytes { offset: 0, bytes: vec![byte; 10].into(), damaged: vec![], copy_length: 10 }
 }
 
-/// A read of ten bytes of the source, and the place that is asked first.
+/// Starts a read of ten bytes; also returns the index of the first server asked.
 fn begun(source: &Source, pace: &mut Pace, now: Duration) -> (PartRead, usize) {
     let mut part = PartRead::new(0, 10, now, Duration::from_secs(60));
     part.begin(source, pace, now);

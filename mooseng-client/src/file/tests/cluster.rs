@@ -1,4 +1,4 @@
-//! Masters and chunkservers as plain values: as much of their contract as a file's core can tell, with power cuts.
+//! An in-memory model of the masters and chunkservers, as far as a file's core can observe them, with power cuts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::file::{
 };
 use crate::{ClientError, Result};
 
-/// What the masters know of a chunk.
+/// The masters' record of a chunk.
 #[derive(Debug, Clone)]
 pub(super) struct Row {
     pub(super) chunk: u64,
@@ -42,7 +42,7 @@ pub(super) struct Copy {
 pub(super) struct Server {
     pub(super) copies: BTreeMap<u64, Copy>,
     pub(super) down: bool,
-    /// It takes requests and answers none.
+    /// The server accepts requests and never replies.
     pub(super) silent: bool,
     pub(super) full: bool,
 }
@@ -56,13 +56,13 @@ pub(super) struct Cluster {
     pub(super) inline: Option<Vec<u8>>,
     pub(super) rows: BTreeMap<ChunkIndex, Row>,
     pub(super) servers: BTreeMap<u32, Server>,
-    /// Names of the actions that were carried out.
+    /// Names of the actions performed.
     pub(super) log: Vec<&'static str>,
-    /// A chunk for which no server has room.
+    /// A chunk for which no server has space.
     pub(super) no_room_for: Option<ChunkIndex>,
-    /// Refusals of commits to come.
+    /// The number of upcoming commits to refuse.
     pub(super) refuse_commits: u32,
-    /// New chunks are given in parts of this code, where they may be. Here each server has all bytes of it all the same.
+    /// The erasure code for eligible new chunks. In this model each server still stores all the data.
     pub(super) code: Option<Code>,
     next_chunk: u64,
     stamp: u64,
@@ -120,7 +120,7 @@ impl Cluster {
         }
     }
 
-    /// A program opens the file through this client.
+    /// Opens the file through this client.
     pub(super) fn open(&mut self, file: &mut File) {
         let (asked, told) = (self.stamp(), self.stamp());
         let inline = self.inline.clone().map(Bytes::from);
@@ -131,7 +131,7 @@ impl Cluster {
         file.write(offset, data, TimeNs::from_raw(2));
     }
 
-    /// Runs an operation to its end, with nobody else at work.
+    /// Runs an operation to completion, with no other running.
     pub(super) fn run<O: Operation>(
         &mut self,
         client: u32,
@@ -155,7 +155,7 @@ impl Cluster {
         }
     }
 
-    /// An answer arrives whose request was sent earlier.
+    /// Delivers the reply to an earlier request.
     pub(super) fn happened(&mut self, file: &mut File, answer: Event) {
         let at = At { now: self.now, asked: self.stamp(), told: self.stamp() };
         file.happened(answer, at).unwrap();
@@ -197,7 +197,7 @@ impl Cluster {
         read.begin(source, &mut pace, self.now);
         loop {
             match read.next(&mut pace, self.now)? {
-                // Each answer comes at once.
+                // Replies are immediate in this model.
                 PartStep::Listen(_) => return Err(ClientError::Closed),
                 PartStep::Done(bytes) => return Ok(bytes.to_vec()),
                 PartStep::Again(_) => return Err(ClientError::Closed),
@@ -229,7 +229,7 @@ impl Cluster {
         }
     }
 
-    /// The server loses what it has not synced, and starts again.
+    /// Restarts the server, which loses its unsynced data.
     pub(super) fn power_cut(&mut self, server: u32) {
         for copy in self.servers.get_mut(&server).unwrap().copies.values_mut() {
             copy.interrupted |= copy.bytes != copy.synced;
@@ -316,7 +316,7 @@ impl Cluster {
         let mut fresh = false;
         let is_hurt = |row: &Row| row.committed == 0 && row.servers.iter().any(|it| failed.contains(it));
         if wish.nothing_written && self.rows.get(&index).is_some_and(is_hurt) {
-            // Another chunk takes its place, whose versions begin anew.
+            // A new chunk replaces it, with versions starting over.
             self.rows.remove(&index);
         }
         if !self.rows.contains_key(&index) {
@@ -449,7 +449,7 @@ impl Cluster {
         Ok(self.attr())
     }
 
-    /// The lease ends without a commit.
+    /// Ends the lease without a commit.
     pub(super) fn end_lease(&mut self, client: u32, index: ChunkIndex) {
         let size = self.size;
         if let Some(row) = self.rows.get_mut(&index).filter(|row| row.lease == Some(client)) {

@@ -1,4 +1,4 @@
-//! Dirty data across time: its bounded age, outages, and lapsed sessions.
+//! Tests of the age limit for dirty data, outages and lapsed sessions.
 
 use super::*;
 

@@ -66,7 +66,7 @@ pub(crate) struct Request {
     pub(crate) is_direct: bool,
 }
 
-/// How far the mount has got with stopping.
+/// The shutdown phase of the mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
     /// Serves everything.
@@ -88,7 +88,7 @@ pub(super) enum Place {
     Worker(usize),
 }
 
-/// What must hold of the calling thread for a request to be cancelled.
+/// The condition on the calling thread for cancelling a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
     Always,
@@ -97,7 +97,7 @@ pub(super) enum Condition {
     Killed,
 }
 
-/// Names a request in the table. Slots are reused; serial numbers are not.
+/// Identifies a request in the table. Slots are reused; serial numbers are not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Key {
     slot: usize,
@@ -238,7 +238,7 @@ impl<R> Table<R> {
         Ok(place)
     }
 
-    /// The handler has returned. Returns the reply if it is unsent.
+    /// Removes a request whose handler has returned. Returns the reply if it is unsent.
     pub(super) fn remove(&mut self, key: Key) -> Option<R> {
         self.entry(key)?;
         let entry = self.slots[key.slot].take()?;
@@ -289,7 +289,7 @@ impl<R> Table<R> {
         })
     }
 
-    /// The kernel has interrupted request `id`. Returns `false` if that request is not recorded.
+    /// Records the kernel's interrupt of request `id`. Returns `false` if that request is not recorded.
     pub(super) fn interrupt(&mut self, id: u64) -> bool {
         let is_it = |entry: &&mut Entry<R>| entry.request.id == id && !entry.is_abandoned;
         let Some(entry) = self.slots.iter_mut().flatten().find(is_it) else { return false };
@@ -307,7 +307,7 @@ impl<R> Table<R> {
         self.entries().any(|(_, entry)| entry.deadline.is_some() && entry.is_cancellable())
     }
 
-    /// The requests that are to be cancelled now if the condition holds of their thread.
+    /// Returns the requests to cancel now if their thread meets the condition.
     pub(super) fn due(&mut self, now: Duration) -> Vec<(Key, u32, Condition)> {
         let mut due = Vec::new();
         for (slot, entry) in self.slots.iter_mut().enumerate() {

@@ -1,4 +1,4 @@
-//! What is answered from memory, as long as it counts.
+//! Queries served from the metadata cache.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::{Fact, Known, Listed, Looked, MetaCache, Until};
 use crate::fs::DirPage;
 
 impl MetaCache {
-    /// Whether a fact counts, and for how much longer.
+    /// Returns how much longer an entry is valid, if it is.
     pub(super) fn left<T>(&self, fact: &Fact<T>, now: Duration) -> Option<Duration> {
         let is_leased = fact.until == Until::LEASE;
         let until = if is_leased { self.until } else { fact.until.time() };
@@ -23,7 +23,7 @@ impl MetaCache {
         Some(Known { attr: fact.value, asked: fact.asked, left: self.left(&fact, now)? })
     }
 
-    /// What a name leads to.
+    /// Looks up a name.
     pub fn lookup(&mut self, directory: InodeId, name: &[u8], now: Duration) -> Looked {
         self.used = true;
         let known = self.objects.get(&directory).and_then(|object| object.directory.as_ref());
@@ -42,8 +42,8 @@ impl MetaCache {
         }
     }
 
-    /// Entries of a directory behind `cookie`, as the masters would list them now. With `plus` they have attributes; says also when each of these
-    /// were asked for, by the client's count.
+    /// Returns the entries of a directory after `cookie`, as the masters would list them now. With `plus` they have
+    /// attributes, whose request stamps are returned too.
     pub fn list(
         &mut self,
         directory: InodeId,
@@ -75,13 +75,13 @@ impl MetaCache {
         Some(self.attr(directory, now)?.attr.size)
     }
 
-    /// Whether this is still what is known of an object.
+    /// Whether this is still the cached state of the object.
     pub fn still_knows(&self, known: &Known) -> bool {
         let fact = self.objects.get(&known.attr.inode).and_then(|object| object.attr);
         fact.is_some_and(|fact| fact.asked == known.asked)
     }
 
-    /// Whether somebody else who looks at this file has to wait until this client has told the masters what it has written.
+    /// Whether the file is delegated, so that other clients wait until this client has written back its data.
     pub fn is_delegated(&mut self, inode: InodeId, now: Duration) -> bool {
         self.used = true;
         self.are_leased(now) && self.objects.get(&inode).is_some_and(|object| now < object.delegated_until)

@@ -1,4 +1,5 @@
-//! What other clients have changed, as the masters tell it: whole objects, or some names of a directory on which the read lease goes on.
+//! Invalidations for other clients' changes: of whole objects, or of some names in a directory whose read lease
+//! continues.
 
 use std::time::Duration;
 
@@ -12,12 +13,12 @@ use super::{Fact, Listed, MetaCache, Until};
 pub struct ForeignChange<'a> {
     /// The object.
     pub inode: InodeId,
-    /// Only these names in it have changed, and its attributes. `None`: the read lease is over.
+    /// Only these names and the attributes have changed. `None` ends the read lease.
     pub names: Option<&'a [Bytes]>,
 }
 
 impl MetaCache {
-    /// Forgets what the change has replaced.
+    /// Invalidates the entries that the change affects.
     pub fn changed_elsewhere(
         &mut self,
         ForeignChange { inode, names }: ForeignChange<'_>,
@@ -34,7 +35,7 @@ impl MetaCache {
         if directory.listed != Listed::Whole {
             directory.listed = Listed::Unknown;
         }
-        // Each keeps its place, so that a directory that is known as a whole does not say that it is absent.
+        // Keep an entry for each name, so that a fully cached directory does not report it as absent.
         let unknown = Fact { value: None, asked: stamp, until: Until::NEVER };
         let was_known = |name: &&[u8]| directory.names.insert((*name).into(), unknown).is_some();
         let known: Vec<&[u8]> = names.iter().map(|name| &name[..]).filter(was_known).collect();

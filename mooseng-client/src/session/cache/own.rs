@@ -1,4 +1,4 @@
-//! Changes that a client makes by itself, in directories that the masters have left to it (RFC 0019): here they are carried out on what it knows.
+//! Applies delegated operations to the metadata cache (docs/design/leases.md).
 
 use std::time::Duration;
 
@@ -7,48 +7,51 @@ use mooseng_types::{Attr, FileKind, FileName, InodeId, NewObject, SetAttr, TimeN
 
 use super::{Asked, DELEGATED_FOR, Fact, Known, Leads, Listed, Looked, MetaCache, Object, ToldAttr, Until};
 
-/// A client whose clock is behind the masters' by more than this changes nothing by itself: they go by how long ago a directory was changed.
+/// A client whose clock is further behind the masters' makes no delegated operations, because the masters judge a
+/// delegation by the age of the directory's last change.
 const BEHIND_MAX_NS: i64 = 60 * 1_000_000_000;
-/// For how long a client changes the attributes of a file by itself after it has asked for that. The masters go by five times as long.
+/// How long a client uses an attribute delegation after requesting it. The masters honour it five times as long.
 const ATTRIBUTES_FOR: Duration = Duration::from_secs(1);
-/// Where others use the same files, or masters are of an earlier release, they are asked again after this time.
+/// Retry delay after a delegation is refused, because other clients use the same files or the masters are of an earlier
+/// release.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
-/// What was removed or moved.
+/// The result of a removal or rename.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Done {
     /// The object.
     pub inode: InodeId,
-    /// What a move has replaced.
+    /// The object that a rename replaced.
     pub replaced: Option<InodeId>,
-    /// When, for the masters as for programs here.
+    /// The timestamp of the change, the same for the masters and for local programs.
     pub made: TimeNs,
 }
 
-/// When a change is made.
+/// The time of a change.
 #[derive(Clone, Copy, Debug)]
 pub struct When {
-    /// By the client's count and clock.
+    /// The client's stamp and clock.
     pub asked: Asked,
-    /// The time of day.
+    /// The wall-clock time.
     pub wall: TimeNs,
 }
 
 impl When {
-    /// The time that a change of these objects has: never one before their last change.
+    /// Returns the timestamp for a change of these objects, never earlier than their last change.
     fn made(&self, attrs: &[Attr]) -> TimeNs {
         attrs.iter().fold(self.wall, |made, attr| made.max(attr.ctime).max(attr.mtime))
     }
 }
 
 impl MetaCache {
-    /// The attributes of a directory whose names this client may change by itself: nobody else is told of them without the masters asking it before.
+    /// Returns the attributes of a delegated directory. The masters recall it before serving its names to another
+    /// client.
     fn own(&self, directory: InodeId, when: When) -> Option<Attr> {
         let object = self.objects.get(&directory).filter(|object| when.asked.at < object.delegated_until)?;
         self.own_fact(object, when).filter(|attr| attr.kind == FileKind::Directory)
     }
 
-    /// The same of a file whose attributes it may change by itself.
+    /// Returns the attributes of a file with an attribute delegation.
     fn own_file(&self, file: InodeId, when: When) -> Option<Attr> {
         let object = self.objects.get(&file).filter(|object| when.asked.at < object.attributes_until)?;
         self.own_fact(object, when).filter(|attr| attr.kind == FileKind::File)
@@ -60,7 +63,7 @@ impl MetaCache {
         (fact.value.nlink > 0 && !is_behind).then_some(fact.value)
     }
 
-    /// Whether the masters may leave the attributes of this file, or the names of this directory, to this client, as far as is known.
+    /// Whether the masters may delegate this file's attributes or this directory's names, as far as is known.
     pub(in crate::session) fn wants_to_own(&mut self, inode: InodeId, now: Duration) -> bool {
         let known = self.attr(inode, now).filter(|known| known.is_leased() && now >= self.ask_to_own_at);
         match known.map(|known| known.attr.kind) {
@@ -70,7 +73,7 @@ impl MetaCache {
         }
     }
 
-    /// The masters have said whether they do.
+    /// Applies the reply to a delegation request.
     pub fn left_object(&mut self, told: &ToldAttr, asked: Asked, stamp: u64, now: Duration) {
         self.learn(told, asked, stamp, now);
         if !told.delegated {
@@ -87,7 +90,7 @@ impl MetaCache {
         }
     }
 
-    /// What a name in such a directory leads to, if that has no other name, and if it is as `is_directory` says.
+    /// Returns the target of a name in a delegated directory, if it has no other name and matches `is_directory`.
     fn own_entry(&mut self, place: (InodeId, &FileName), is_directory: bool, now: Duration) -> Option<Attr> {
         let Looked::Found(known) = self.lookup(place.0, place.1.as_bytes(), now) else { return None };
         let Known { attr, .. } = known;
@@ -97,7 +100,7 @@ impl MetaCache {
         is_right.then_some(attr)
     }
 
-    /// Notes what a change of its own has made of an object.
+    /// Caches an object's attributes after a delegated operation.
     fn put_changed(&mut self, attr: Attr, asked: Asked) {
         self.changes.note(attr.inode, asked.stamp, asked.at);
         if let Some(object) = self.objects.get_mut(&attr.inode) {
@@ -105,7 +108,7 @@ impl MetaCache {
         }
     }
 
-    /// The same for a directory with another name in it.
+    /// Caches a directory's attributes and changed entry after a delegated operation.
     fn put_own_name(&mut self, directory: Attr, name: &FileName, leads: Leads, asked: Asked) {
         self.put_changed(directory, asked);
         let Some(object) = self.objects.get_mut(&directory.inode) else { return };
@@ -119,8 +122,8 @@ impl MetaCache {
         }
     }
 
-    /// Makes an object with this number, if the directory is left to this client and the name is free. The attributes are those that the masters will give
-    /// it.
+    /// Creates an object with this inode number, if the directory is delegated and the name is free. Returns the
+    /// attributes that the masters will give it.
     pub fn make(
         &mut self,
         (parent, name): (InodeId, &FileName),
@@ -146,14 +149,14 @@ impl MetaCache {
         Some(attr)
     }
 
-    /// A directory that this client has just made is known as a whole.
+    /// Marks a newly created directory as fully cached.
     pub fn made_empty(&mut self, directory: InodeId) {
         if let Some(object) = self.objects.get_mut(&directory).filter(|object| object.leased.is_some()) {
             object.directory.get_or_insert_default().listed = Listed::Whole;
         }
     }
 
-    /// Removes the only name of a file, or an empty directory, if both directories are left to this client.
+    /// Removes the only name of a file, or an empty directory, if the directories involved are delegated.
     pub fn remove_name(
         &mut self,
         place: (InodeId, &FileName),
@@ -171,7 +174,7 @@ impl MetaCache {
         Some(Done { inode: gone.inode, replaced: None, made })
     }
 
-    /// Moves the only name of a file, also over that of another one, if both directories are left to this client.
+    /// Renames a file with a single link, possibly over another, if both directories are delegated.
     pub fn move_name(
         &mut self,
         from: (InodeId, &FileName),
@@ -202,7 +205,7 @@ impl MetaCache {
         Some(Done { inode: moved.inode, replaced: replaced.map(|replaced| replaced.inode), made })
     }
 
-    /// Changes attributes of a directory or file that is left to this client, and returns them, and whether somebody may do less with it from then on.
+    /// Changes attributes of a delegated directory or file. Returns them, and whether the change revokes access rights.
     pub fn set_attributes(&mut self, object: InodeId, change: &SetAttr, when: When) -> Option<(Attr, bool)> {
         let known = self.own(object, when).or_else(|| self.own_file(object, when))?;
         if change.size.is_some() {
@@ -213,7 +216,7 @@ impl MetaCache {
         Some((attr, change.takes_rights_away(&known)))
     }
 
-    /// The masters have heard of a change in a directory, and have left that to this client for longer, or not.
+    /// Extends or ends a directory's delegation after the masters have applied an operation in it.
     pub fn told(&mut self, directory: InodeId, is_left: bool, asked: Duration) {
         if let Some(object) = self.objects.get_mut(&directory).filter(|it| !it.delegated_until.is_zero()) {
             let until = object.delegated_until.max(asked + DELEGATED_FOR);

@@ -1,6 +1,8 @@
-//! What the kernel is told to go by for as long as this client has the read lease: it asks no more, and is told to forget what is over.
+//! Kernel leases: the kernel caches an entry for as long as this client has the read lease, and is invalidated when
+//! that ends.
 //!
-//! Whatever goes from the cache ends its subleases, for whatever reason it goes: nothing that is not known here is believed there for long.
+//! Removing an entry from the cache for any reason ends its kernel leases, so the kernel never caches for long what the
+//! client does not.
 
 use std::time::Duration;
 
@@ -8,34 +10,34 @@ use mooseng_types::{Attr, FileKind, InodeId, TimeNs};
 
 use super::{Asked, FACTS_MAX, Fact, Looked, MetaCache, Object, Until};
 
-/// From an answer until the kernel has taken it in, on a very busy machine.
+/// The time from a reply until the kernel has applied it, on a very busy machine.
 pub const IN_FLIGHT: Duration = Duration::from_secs(1);
-/// A directory whose names have not changed for so long is quiet.
+/// A directory whose names have not changed for this long is quiet.
 const QUIET_NS: i64 = 60 * 1_000_000_000;
 
-/// What the kernel may go by until it is told to forget it.
+/// What the kernel may cache until it is invalidated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Sublease {
     /// The attributes.
     pub attributes: bool,
-    /// The attributes for a moment: programs here are changing the object, and the kernel is told when others do.
+    /// The attributes, briefly: local programs are changing the object, and other clients' changes invalidate it.
     pub attributes_briefly: bool,
     /// The name that led to them.
     pub name: bool,
 }
 
-/// An object of which the kernel has to forget what it goes by.
+/// An object to invalidate in the kernel.
 #[derive(Debug)]
 pub struct Ended {
     /// The object.
     pub inode: InodeId,
-    /// The kernel has forgotten its attributes already.
+    /// Whether its attributes are already invalidated.
     pub has_no_attributes: bool,
     object: Object,
 }
 
 impl Ended {
-    /// When the kernel was last told something of it.
+    /// Returns when the kernel last got a reply about it.
     #[must_use]
     pub fn last_told(&self) -> Duration {
         self.object.subleased
@@ -48,20 +50,21 @@ impl Ended {
             || self.object.attr.is_some_and(|fact| fact.value.kind == FileKind::Directory)
     }
 
-    /// The names that were known in it.
+    /// Returns its cached names.
     pub fn names(&self) -> impl Iterator<Item = &[u8]> {
         self.object.directory.iter().flat_map(|directory| directory.names.keys().map(|name| &**name))
     }
 }
 
 impl MetaCache {
-    /// The kernel is being told these attributes, and which name leads to them. It may go by what is known here just like that under a read lease.
+    /// Grants kernel leases for these attributes and the name that leads to them, as far as they match what is cached
+    /// under a read lease.
     pub fn sublease(&mut self, attr: &Attr, name: Option<(InodeId, &[u8])>, now: Duration) -> Sublease {
         if !self.are_leased(now) || self.ended_facts >= FACTS_MAX {
             return Sublease::default();
         }
         let is_directory = attr.kind == FileKind::Directory;
-        // One in which names are changing has other attributes soon.
+        // A directory whose names are changing will soon have different attributes.
         let attributes = !(is_directory && self.changes.has(attr.inode))
             && self.put_sublease(attr.inode, now, |object| {
                 object.attr.is_some_and(|fact| fact.until == Until::LEASE && fact.value == *attr)
@@ -96,10 +99,11 @@ impl MetaCache {
         true
     }
 
-    /// The kernel is being told that a name is not there. Returns whether it may go by that.
+    /// Returns whether the kernel may cache a negative entry.
     ///
-    /// It may only in a directory that is quiet at `wall`, the time of day. While programs here change a directory, the kernel cannot be made to forget
-    /// a name in it (RFC 0022), and would deny a file that another client has made.
+    /// It may only in a directory that is quiet at the wall-clock time `wall`. While local programs change a directory,
+    /// the kernel cannot invalidate a name in it (docs/design/leases.md), and would hide a file that another client has
+    /// created.
     pub fn sublease_absence(&mut self, directory: InodeId, name: &[u8], now: Duration, wall: TimeNs) -> bool {
         let is_quiet = |object: &Object| {
             object.attr.is_some_and(|fact| wall.raw().saturating_sub(fact.value.mtime.raw()) >= QUIET_NS)
@@ -112,7 +116,7 @@ impl MetaCache {
         {
             return false;
         }
-        // Of a directory that is known as a whole there was no word that this name is not there.
+        // A fully cached directory has no negative entry for this name yet.
         if let Some(known) = self.objects.get_mut(&directory).and_then(|object| object.directory.as_mut()) {
             let fact = Fact { value: None, asked: 0, until: Until::LEASE };
             self.facts += usize::from(!known.names.contains_key(name));
@@ -121,15 +125,16 @@ impl MetaCache {
         true
     }
 
-    /// A program here has changed names of a directory. Returns whether the kernel may be about to take in attributes of before, and not know that they are.
+    /// Called after a local change of names in a directory. Returns whether the kernel may be about to cache older
+    /// attributes as current.
     pub fn may_miss_change(&mut self, directory: InodeId, now: Duration) -> bool {
         let object = self.objects.get_mut(&directory);
         let told = object.map(|object| std::mem::take(&mut object.attributes_subleased)).unwrap_or_default();
         !told.is_zero() && now < told + IN_FLIGHT
     }
 
-    /// The kernel is being told names of a directory that were asked for then, which it keeps as a list. Where there is no read lease, or they are old, that is
-    /// over.
+    /// Grants a kernel lease on a listing requested at `asked`. It ends at once if there is no read lease or the names
+    /// are stale.
     pub fn sublease_list(&mut self, directory: InodeId, asked: Asked, now: Duration) {
         let is_leased = self.are_leased(now) && !self.changes.is_since(directory, asked, now);
         if !self.put_sublease(directory, now, |object| is_leased && object.leased.is_some()) {
@@ -139,7 +144,8 @@ impl MetaCache {
         }
     }
 
-    /// The kernel has moved a name to this directory, and goes by it as long as by the old one. Where there is no read lease, that is over.
+    /// Carries a kernel lease over to a name that the kernel has renamed into this directory. It ends at once if there
+    /// is no read lease.
     pub fn sublease_moved(&mut self, directory: InodeId, name: &[u8], now: Duration) {
         let is_leased = self.are_leased(now);
         let is_held = self.put_sublease(directory, now, |object| {
@@ -151,7 +157,7 @@ impl MetaCache {
         }
     }
 
-    /// The kernel is to forget the attributes and the list of a directory, and these names in it.
+    /// Queues the kernel invalidation of a directory's attributes and listing, and of these names in it.
     pub(super) fn end_at_once<'a>(
         &mut self,
         directory: InodeId,
@@ -183,19 +189,20 @@ impl MetaCache {
         !self.ended.is_empty()
     }
 
-    /// What the kernel is to forget.
+    /// Takes the objects to invalidate in the kernel.
     pub fn take_ended(&mut self) -> Vec<Ended> {
         self.ended_facts = 0;
         std::mem::take(&mut self.ended)
     }
 
-    /// Until when the kernel may go by what it was told, if it does.
+    /// Returns when the kernel leases expire, if there are any.
     #[must_use]
     pub fn subleased_until(&self) -> Option<Duration> {
         (self.subleases > 0).then_some(self.until)
     }
 
-    /// Ends all subleases if the read leases are over: the masters have not answered for so long that they wait for this client no more.
+    /// Ends all kernel leases if the read leases have expired: the masters have been unreachable for so long that they
+    /// no longer wait for this client.
     pub fn lapse(&mut self, now: Duration) {
         if self.subleases > 0 && !self.are_leased(now) {
             self.begin_anew();

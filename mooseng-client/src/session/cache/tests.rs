@@ -1,4 +1,4 @@
-//! What counts and what does not, one fact at a time.
+//! Tests of the validity rules of the metadata cache.
 
 mod own;
 mod sublease;
@@ -14,7 +14,7 @@ const MS: Duration = Duration::from_millis(1);
 const BELIEVED: Duration = Duration::from_secs(1);
 const TERM: Duration = Duration::from_secs(2);
 
-/// A cache, and what counts its questions and changes.
+/// A cache with its stamp counter.
 struct Test {
     cache: MetaCache,
     stamp: u64,
@@ -61,7 +61,7 @@ impl Test {
         Self { cache: MetaCache::new(BELIEVED), stamp: 1, now: MS }
     }
 
-    /// The masters give read leases.
+    /// Creates a cache whose masters grant read leases.
     fn leasing() -> Self {
         let mut test = Self::new();
         test.renew();
@@ -102,7 +102,7 @@ impl Test {
         self.cache.attr(InodeId::from_raw(inode), self.now).map(|known| known.attr.nlink)
     }
 
-    /// What is listed without asking, and whether with attributes.
+    /// Returns the cached listing, and whether each entry has attributes.
     fn list(&mut self, plus: bool) -> Option<Vec<(u64, bool)>> {
         let (page, _) = self.cache.list(InodeId::from_raw(DIR), 0, 9, plus, self.now)?;
         Some(page.entries.iter().map(|entry| (entry.inode.raw(), entry.attr.is_some())).collect())

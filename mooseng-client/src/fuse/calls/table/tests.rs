@@ -1,4 +1,4 @@
-//! The table's decisions, with request ids as replies.
+//! Tests of the request table, with request ids as replies.
 
 use super::*;
 use crate::interrupt;
@@ -15,7 +15,7 @@ fn insert(table: &mut Table<u64>, id: u64, kind: Kind, now: Duration) -> (Key, I
     table.insert(request(id, kind, 1), id, now)
 }
 
-/// The replies that are sent at `now` if no condition holds but `Always`.
+/// Returns the replies sent at `now` if only the `Always` condition holds.
 fn tick(table: &mut Table<u64>, now: Duration) -> Vec<u64> {
     let due = table.due(now).into_iter().filter(|(_, _, condition)| *condition == Condition::Always);
     due.filter_map(|(key, _, _)| table.cancel(key, now)).collect()

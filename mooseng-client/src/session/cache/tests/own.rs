@@ -1,4 +1,4 @@
-//! When a client may change names by itself.
+//! Tests of when a client may make delegated operations.
 
 use mooseng_types::{FileKind, FileName, NewObject, SetAttr, TimeNs};
 
@@ -7,7 +7,7 @@ use crate::session::{OwnChange, OwnChanges, What, When};
 
 const HOUR_NS: i64 = 3_600_000_000_000;
 
-/// A cache whose client has made a directory that the masters have left to it.
+/// Returns a cache whose client has created a delegated directory.
 fn left_directory() -> Test {
     let mut test = Test::leasing();
     let begun = test.ask();
@@ -72,7 +72,7 @@ fn a_client_whose_clock_is_far_behind_changes_nothing_by_itself() {
     assert!(make(&mut test, "f", HOUR_NS - 59_000_000_000).is_some());
 }
 
-/// Changes the mode here, if that may be; and whether it takes rights away.
+/// Changes the mode locally if allowed; returns whether that revokes rights.
 fn set_mode(test: &mut Test, object: InodeId, mode: u16) -> Option<bool> {
     let when = When { asked: test.ask(), wall: TimeNs::from_raw(HOUR_NS) };
     let change = SetAttr { mode: Some(mode), ..SetAttr::default() };

@@ -1,4 +1,5 @@
-//! What the kernel goes by until it is told to forget it is never wrong: a naive kernel beside the cache, while this client and others change names.
+//! Checks that entries under kernel leases are never stale, with a model kernel while this client and others change
+//! names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Objects above are files.
+/// Higher inode numbers are files.
 const DIRS: [u64; 2] = [1, 2];
 const NAMES: [&str; 3] = ["a", "b", "c"];
 /// A time of day at which all directories are quiet.
@@ -14,7 +15,7 @@ const MUCH_LATER: TimeNs = TimeNs::from_raw(i64::MAX);
 
 #[derive(Clone, Copy, Debug)]
 enum Op {
-    /// A program looks at a name.
+    /// A program looks up a name.
     Look(usize),
     /// A program lists a directory.
     List(usize),
@@ -26,7 +27,7 @@ enum Op {
     Replace(usize, bool),
     /// Another client changes the attributes of what is there.
     Change(usize),
-    /// The masters hear of this client, or do not.
+    /// A keep-alive reaches the masters, or time passes without one.
     Renew,
     Pass(u64),
     GiveUp,
@@ -55,18 +56,18 @@ fn in_directory(place: (u64, &'static str), leads: Leads) -> Name {
     (InodeId::from_raw(place.0), place.1.into(), leads)
 }
 
-/// What names lead to.
+/// Maps names to inodes.
 type Names = BTreeMap<(u64, &'static str), u64>;
 
 struct World {
     test: Test,
-    /// As the masters have it.
+    /// The masters' state.
     names: Names,
     attrs: BTreeMap<u64, Attr>,
     next: u64,
-    /// Somebody has changed something without waiting for this client.
+    /// Another client made a change without waiting for this one.
     missed: bool,
-    /// What the kernel goes by for long.
+    /// What the kernel caches under kernel leases.
     kernel_names: BTreeMap<(u64, String), u64>,
     kernel_attrs: BTreeMap<u64, Attr>,
     kernel_lists: BTreeMap<u64, Names>,
@@ -95,7 +96,7 @@ impl World {
         }
     }
 
-    /// Another client has changed this.
+    /// Applies another client's change.
     fn changed_elsewhere(&mut self, inode: u64, names: Option<&[Bytes]>) {
         self.bump(&[inode]);
         if self.test.cache.are_leased(self.test.now) {
@@ -156,14 +157,14 @@ impl World {
         }
         self.test.learn(&ToldAttr { attr, leased: true, delegated: false }, asked);
         if names.is_empty() {
-            // Known as a whole: no name is there, and none was asked for.
+            // The empty directory is fully cached without any lookup.
             self.test.cache.made_empty(attr.inode);
         }
         self.test.cache.sublease_list(InodeId::from_raw(dir), asked, self.test.now);
         self.kernel_lists.insert(dir, names);
     }
 
-    /// A program here changes names; the kernel asks anew for the attributes of whatever that has changed.
+    /// Applies a local change of names; the kernel refetches the attributes of everything affected.
     fn change_here(&mut self, changed: &[(u64, &'static str)], leads: Vec<Name>, others: &[u64]) {
         let begun = self.test.ask();
         let mut dirs: Vec<u64> = changed.iter().map(|at| at.0).collect();
@@ -187,7 +188,7 @@ impl World {
                 self.names.remove(&from);
                 let others: Vec<u64> =
                     [Some(inode), self.names.insert(to, inode)].into_iter().flatten().collect();
-                // What was moved is not always known.
+                // The moved object is not always known.
                 let leads =
                     if inode % 2 == 0 { Leads::Somewhere } else { Leads::To(InodeId::from_raw(inode)) };
                 let names = vec![in_directory(from, Leads::Nowhere), in_directory(to, leads)];
@@ -232,7 +233,7 @@ impl World {
         }
     }
 
-    /// The kernel forgets what is over.
+    /// Invalidates ended kernel leases in the model kernel.
     fn forget_ended(&mut self) {
         for ended in self.test.cache.take_ended() {
             self.kernel_attrs.remove(&ended.inode.raw());
