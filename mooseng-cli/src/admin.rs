@@ -33,15 +33,15 @@ const CONNECT: Duration = Duration::from_secs(2);
 const ANSWER: Duration = Duration::from_secs(60);
 /// How long a leader is waited for.
 const LEADER: Duration = Duration::from_secs(10);
-/// Between two rounds of questions.
+/// The pause between two rounds of attempts.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Masters spoken to, told ones included: twice what a configuration can name.
+/// Maximum masters to contact, including discovered ones: twice what a configuration can name.
 const MASTERS_MAX: usize = 32;
 
-/// Where the administrator's key is unless told otherwise.
+/// The default path of the administrator's key.
 const KEY_FILE: &str = "/etc/mooseng/admin.key";
 
-/// The masters to speak to, and how to prove that an administrator does.
+/// The masters to contact, and the administrator's credentials.
 #[derive(Clone, Debug)]
 pub(crate) struct Masters {
     pub(crate) addresses: Vec<String>,
@@ -49,13 +49,13 @@ pub(crate) struct Masters {
 }
 
 impl Masters {
-    /// Those at these addresses.
+    /// Creates a client for the masters at these addresses.
     pub(crate) fn new(addresses: Vec<String>, key: PrincipalKey) -> Self {
         let hello = pb::Hello::new(pb::Role::Admin, "mooseng", None, SUPPORTED);
         Self { addresses, caller: Caller::new(hello, key, nonce) }
     }
 
-    /// The same, and those that the status tells of.
+    /// Adds the masters listed in `status`.
     pub(crate) fn with_told(mut self, status: &ClusterStatus) -> Self {
         self.addresses.extend(status.addresses());
         self.addresses.sort();
@@ -63,7 +63,7 @@ impl Masters {
         self
     }
 
-    /// Asks a chunkserver itself.
+    /// Sends a request directly to a chunkserver.
     pub(crate) fn ask_server<R: Rpc>(&self, server: &Server, request: &R) -> anyhow::Result<R::Reply> {
         match self.ask(&server.address, request, ANSWER) {
             Err(CallError::Rejected { message }) => bail!("{}: {message}", server.name),
@@ -96,12 +96,12 @@ fn masters_of_data(target: &Target) -> anyhow::Result<Vec<String>> {
     Ok(layout.masters.iter().map(|master| master.address.clone()).collect())
 }
 
-/// Asks one master after the other, and whom they take for the leader, until the leader answers.
+/// Tries each master in turn, following leader hints, until the leader replies.
 pub(crate) fn ask_leader<R: Rpc>(masters: &Masters, request: &R) -> anyhow::Result<R::Reply> {
     ask_leader_within(masters, request, ANSWER)
 }
 
-/// The same for what may take longer, once it is begun.
+/// Calls the leader with a custom reply timeout, for long operations.
 pub(crate) fn ask_leader_within<R: Rpc>(
     masters: &Masters,
     request: &R,
@@ -132,7 +132,7 @@ pub(crate) fn ask_leader_within<R: Rpc>(
     bail!("no leader among {}{why}: are a majority of the masters running?", addresses.join(", "))
 }
 
-/// Adds a master that was told of.
+/// Adds a discovered master.
 fn learn(addresses: &mut Vec<String>, address: &str) {
     if addresses.len() < MASTERS_MAX && !addresses.iter().any(|known| known == address) {
         addresses.push(address.to_owned());

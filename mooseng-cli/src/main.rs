@@ -14,7 +14,7 @@ use clap::{Args, Parser, Subcommand};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// MooseNG: a distributed POSIX file system.
+/// Run and administer MooseNG, a distributed POSIX file system
 #[derive(Debug, Parser)]
 #[command(name = "mooseng", version, propagate_version = true)]
 struct Cli {
@@ -24,65 +24,65 @@ struct Cli {
     command: Command,
 }
 
-/// Which cluster to speak to.
+/// Selects the cluster.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Target {
-    /// Data directory of a cluster that `mooseng up` runs.
+    /// Data directory of a cluster run by `mooseng up`
     #[arg(long, global = true, env = "MOOSENG_DATA", value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Addresses of masters, separated by commas.
+    /// Comma-separated master addresses
     #[arg(long, global = true, env = "MOOSENG_MASTER", value_delimiter = ',', value_name = "ADDR")]
     master: Vec<String>,
-    /// File with the administrator's key [default: DIR/admin.key, or /etc/mooseng/admin.key].
+    /// Read the administrator's key from this file [default: DIR/admin.key, or /etc/mooseng/admin.key]
     #[arg(long, global = true, env = "MOOSENG_KEY_FILE", value_name = "FILE")]
     key_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Build nothing by hand: make a cluster in a directory, start it, mount it.
+    /// Create a cluster in a directory, start it and mount it
     Up(up::UpArgs),
-    /// Look at the cluster.
+    /// Show cluster status and manage the masters
     #[command(subcommand)]
     Cluster(command::cluster::ClusterCommand),
-    /// Whether all is well: what is wrong, and what to do about it. Exit code 4 for warnings, 5 for errors.
+    /// Report problems and their remedies; exit with 4 for warnings, 5 for errors
     Health(command::health::HealthArgs),
-    /// Look at the chunks of files and their copies.
+    /// Inspect chunks and their copies
     #[command(subcommand)]
     Chunk(command::chunk::ChunkCommand),
-    /// Chunkservers: which can be taken away, which may be away for a while.
+    /// List, drain and maintain chunkservers
     #[command(subcommand)]
     Server(command::server::ServerCommand),
-    /// The disks of chunkservers: which can be pulled, which get new copies.
+    /// List, drain, remove and enable chunkserver disks
     #[command(subcommand)]
     Disk(command::disk::DiskCommand),
-    /// Copies go from fuller chunkservers to emptier ones.
+    /// Move copies from fuller to emptier chunkservers
     #[command(subcommand)]
     Balance(command::balance::BalanceCommand),
-    /// The passes in which chunkservers read and check all their copies.
+    /// Control the background verification of all copies
     #[command(subcommand)]
     Scrub(command::scrub::ScrubCommand),
-    /// What holds for the whole cluster, and can be changed while it runs.
+    /// Show and change cluster-wide settings at run time
     #[command(subcommand)]
     Config(command::config::ConfigCommand),
-    /// Storage classes: how many copies, and where.
+    /// Manage storage classes, which set the number and placement of copies
     #[command(subcommand)]
     Class(command::class::ClassCommand),
-    /// Single files and directories.
+    /// Inspect, check and repair files, and set their storage class
     #[command(subcommand)]
     File(command::file::FileCommand),
-    /// Deleted files and directories: what there is, and having them back.
+    /// List, restore and purge deleted files and directories
     #[command(subcommand)]
     Trash(command::trash::TrashCommand),
-    /// Wait until everything written through a mount is durable. The kernel does not pass sync(1) on to FUSE.
+    /// Wait until everything written through a mount is durable; the kernel does not pass sync(1) to FUSE
     Sync(command::mount::MountArgs),
-    /// Make everything written through a mount durable, and unmount it.
+    /// Make everything written through a mount durable, and unmount it
     Umount(command::mount::MountArgs),
-    /// Check the metadata against itself.
+    /// Check the consistency of the metadata
     Fsck(command::fsck::FsckArgs),
-    /// Make the key of a client or of an administrator from the cluster's.
+    /// Derive a client or administrator key from the cluster key
     Key(command::key::KeyArgs),
-    /// Run one daemon in the foreground.
+    /// Run one daemon in the foreground
     #[command(subcommand)]
     Daemon(Daemon),
 }
@@ -91,18 +91,18 @@ enum Command {
 #[derive(Debug, Subcommand)]
 #[command(disable_help_flag = true, disable_version_flag = true)]
 enum Daemon {
-    /// A master.
+    /// Run a master
     Master(DaemonArgs),
-    /// A chunkserver.
+    /// Run a chunkserver
     Chunkserver(DaemonArgs),
-    /// A mount.
+    /// Run a mount
     Mount(DaemonArgs),
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 struct DaemonArgs {
-    /// What the daemon's own program takes.
+    /// Arguments passed to the daemon
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     rest: Vec<OsString>,
 }

@@ -1,5 +1,5 @@
-//! The one place that prints. What a command finds goes to standard output, as a table or as JSON from the same value;
-//! what goes wrong goes to standard error, one line with what to do.
+//! All CLI output. Results go to standard output, as a table or as JSON from the same value. Errors go to standard
+//! error, as one line with the remedy.
 #![expect(clippy::print_stderr, reason = "this is what prints")]
 
 use std::io::Write as _;
@@ -8,35 +8,35 @@ use std::time::{Duration, SystemTime};
 use mooseng_types::TimeNs;
 use serde::Serialize;
 
-/// A line for people.
+/// Prints a line of text.
 pub(crate) fn line(text: &str) {
-    // Whoever read the output may have seen enough and gone.
+    // The reader may have closed the pipe.
     drop(writeln!(std::io::stdout(), "{text}"));
 }
 
-/// What went wrong.
+/// Prints an error.
 pub(crate) fn error(error: &anyhow::Error) {
     eprintln!("mooseng: {error:#}");
 }
 
-/// Something to know that is no error.
+/// Prints a notice to standard error.
 pub(crate) fn note(text: &str) {
     eprintln!("mooseng: {text}");
 }
 
-/// A value for programs.
+/// Prints a value as JSON.
 pub(crate) fn json(value: &impl Serialize) -> anyhow::Result<()> {
     line(&serde_json::to_string_pretty(value)?);
     Ok(())
 }
 
-/// A value for programs, one of many: a line.
+/// Prints a value as one line of JSON.
 pub(crate) fn json_line(value: &impl Serialize) -> anyhow::Result<()> {
     line(&serde_json::to_string(value)?);
     Ok(())
 }
 
-/// Rows under a head, in columns as wide as their widest cell.
+/// Prints a table with a header, each column as wide as its widest cell.
 pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) {
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
@@ -53,7 +53,7 @@ pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) {
     }
 }
 
-/// A name that somebody else has chosen: what would move the cursor, or worse, is written as it would be in a program.
+/// Escapes control characters in an untrusted name.
 pub(crate) fn name(name: &str) -> String {
     let mut shown = String::with_capacity(name.len());
     for letter in name.chars() {
@@ -62,7 +62,7 @@ pub(crate) fn name(name: &str) -> String {
     shown
 }
 
-/// Bytes for people: 1.5 GiB.
+/// Formats a size: 1.5 GiB.
 pub(crate) fn bytes(count: u64) -> String {
     const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
     let unit = (u64::BITS - 1 - count.max(1).leading_zeros()) as usize / 10;
@@ -71,7 +71,7 @@ pub(crate) fn bytes(count: u64) -> String {
     if unit == 0 { format!("{count} B") } else { format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit]) }
 }
 
-/// A time for people: Sun, 01 Mar 2026 12:30:05 GMT.
+/// Formats a time: Sun, 01 Mar 2026 12:30:05 GMT.
 pub(crate) fn time(time: TimeNs) -> String {
     let (seconds, _) = time.timespec();
     let since = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));

@@ -1,6 +1,7 @@
-//! `mooseng up`: a whole cluster on this machine, made on the first start and found again on every later one.
+//! `mooseng up`: runs a whole cluster on this machine, created on the first start and reused afterwards.
 //!
-//! Each part is a child process with its own configuration, log and pid file, so that one can be killed and watched.
+//! Each daemon is a child process with its own configuration, log and pid file, so that it can be killed and observed
+//! individually.
 
 pub(crate) mod layout;
 mod parts;
@@ -27,37 +28,37 @@ use parts::Parts;
 
 /// How long the cluster may take to start.
 const START_MAX: Duration = Duration::from_secs(60);
-/// How often it is looked at meanwhile.
+/// The polling interval during startup.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// What `up` takes. Numbers count when the cluster is made; later starts keep what there is.
+/// Arguments of `up`. The counts apply only when the cluster is created.
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
-    /// Masters: 1, 3, 5 or 7 [default: 3].
+    /// Number of masters: 1, 3, 5 or 7 [default: 3]
     #[arg(long)]
     masters: Option<u64>,
-    /// Chunkservers [default: 6].
+    /// Number of chunkservers [default: 6]
     #[arg(long)]
     chunkservers: Option<u64>,
-    /// Copies of every chunk [default: 2].
+    /// Number of copies of each chunk [default: 2]
     #[arg(long)]
     copies: Option<u8>,
-    /// Where to mount it.
+    /// Mount the file system here
     #[arg(long, default_value = "./mnt")]
     mount: PathBuf,
-    /// First of the ports used, on 127.0.0.1 [default: 9421].
+    /// First port to use on 127.0.0.1 [default: 9421]
     #[arg(long)]
     port_base: Option<u16>,
-    /// Start a part again that has died.
+    /// Restart daemons that die
     #[arg(long)]
     respawn: bool,
 }
 
-/// Where the cluster is kept unless told otherwise.
+/// The default data directory.
 const DATA_DEFAULT: &str = "./mooseng-data";
 
 pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
-    // From the first moment on, so that an order to stop is never lost.
+    // Register first, so that a stop signal is never lost.
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGCHLD])?;
     let data = absolute(target.data.as_deref().unwrap_or(Path::new(DATA_DEFAULT)))?;
     let mount = absolute(&args.mount)?;
@@ -92,7 +93,7 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
         Err(error) => Err(error),
     };
     let stopped = parts.stop(&mount);
-    // A mount that died, or had to be killed, has left its mount point behind.
+    // A mount that died or was killed leaves a dead mount point.
     let cleared = system::clear_dead_mount(&mount);
     done.and(stopped).and(cleared).map(|()| ExitCode::SUCCESS)
 }
@@ -125,7 +126,7 @@ fn check_ports_are_free(layout: &Layout) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts everything and waits until it serves; `false` if told to stop meanwhile.
+/// Starts all daemons and waits until they serve. Returns `false` on a stop signal.
 fn start(parts: &mut Parts, layout: &Layout, mount: &Path, signals: &mut Signals) -> anyhow::Result<bool> {
     let clock = SystemClock::default();
     let masters = layout.masters.iter().map(|master| master.address.clone()).collect();
@@ -157,7 +158,7 @@ fn start(parts: &mut Parts, layout: &Layout, mount: &Path, signals: &mut Signals
     Ok(true)
 }
 
-/// Whether there is a leader to which all chunkservers speak.
+/// Whether there is a leader and all chunkservers are up.
 fn serves(masters: &Masters, chunkservers: usize, state: &mut String) -> bool {
     match admin::cluster_status(masters) {
         Ok(status) => {
@@ -191,7 +192,7 @@ fn announce(data: &Path, mount: &Path, layout: &Layout) {
     output::line(&format!("  mounted at {mount}"));
     output::line("try:");
     output::line(&format!("  cp -a /etc {mount}/ && ls -l {mount}/etc"));
-    // This very program: it need not be in the PATH.
+    // Use this executable's path, since it may not be in `PATH`.
     let program =
         std::env::current_exe().map_or_else(|_| "mooseng".into(), |path| path.display().to_string());
     output::line(&format!("  {program} --data {data} cluster status"));
@@ -199,7 +200,7 @@ fn announce(data: &Path, mount: &Path, layout: &Layout) {
     output::line("ready: stop with Ctrl-C");
 }
 
-/// Waits for the order to stop, and tells of every part that dies meanwhile.
+/// Waits for a stop signal and reports daemons that die meanwhile.
 fn watch(parts: &mut Parts, mount: &Path, respawn: bool, signals: &mut Signals) -> anyhow::Result<()> {
     loop {
         for signal in signals.wait() {

@@ -1,4 +1,4 @@
-//! How the chunks are, as the leader tells it.
+//! Queries chunk health from the leader.
 
 use mooseng_protocol::pb;
 use serde::Serialize;
@@ -10,13 +10,13 @@ use super::{Masters, ask_leader};
 pub(crate) struct ChunkHealth {
     pub(crate) matrix: Vec<ChunkCount>,
     pub(crate) conditions: Vec<ConditionCount>,
-    /// Chunks that servers have and that no file has.
+    /// Chunks on servers that belong to no file.
     pub(crate) unknown: u64,
-    /// Chunks about which something is to be done.
+    /// Chunks that need repair work.
     pub(crate) todo: u64,
-    /// The leader has looked at every chunk.
+    /// Whether the leader has examined every chunk.
     pub(crate) complete: bool,
-    /// Chunks that have changed since, and are looked at again within seconds.
+    /// Chunks that have changed since and are re-examined within seconds.
     pub(crate) marked: u64,
     /// Entries in `lost+found`.
     pub(crate) lost_and_found: u64,
@@ -25,7 +25,7 @@ pub(crate) struct ChunkHealth {
     pub(crate) losses: Vec<(String, u64)>,
 }
 
-/// Chunks that should have so many copies and have so many.
+/// The number of chunks with a given goal and number of live copies.
 #[derive(Debug, Serialize)]
 pub(crate) struct ChunkCount {
     pub(crate) wanted: u32,
@@ -41,13 +41,13 @@ pub(crate) struct ConditionCount {
 }
 
 impl ChunkHealth {
-    /// How many chunks are in a condition.
+    /// Returns the number of chunks in a condition.
     pub(crate) fn count(&self, condition: &str) -> u64 {
         self.conditions.iter().find(|it| it.condition == condition).map_or(0, |it| it.chunks)
     }
 }
 
-/// What people call a condition, and what the options of `chunk list` are called.
+/// Returns a condition's display name, which is also its `chunk list` option.
 pub(crate) fn condition_name(condition: pb::ChunkCondition) -> &'static str {
     match condition {
         pb::ChunkCondition::Missing => "missing",
@@ -59,7 +59,7 @@ pub(crate) fn condition_name(condition: pb::ChunkCondition) -> &'static str {
     }
 }
 
-/// Asks the leader.
+/// Queries the leader.
 pub(crate) fn chunk_health(masters: &Masters) -> anyhow::Result<ChunkHealth> {
     let reply = ask_leader(masters, &pb::ChunkHealthRequest {})?;
     let condition = |it: &pb::ConditionCount| ConditionCount {

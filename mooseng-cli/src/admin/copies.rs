@@ -1,4 +1,4 @@
-//! Chunks with their copies, as the leader tells of them, and the names of the files that they belong to.
+//! Lists chunks with their copies and file names, as reported by the leader.
 
 use std::collections::BTreeMap;
 
@@ -9,36 +9,36 @@ use super::names::{File, find_names};
 use super::{Masters, ask_leader, cluster_status, condition_name};
 use crate::output;
 
-/// Chunks whose files' names are asked for at once.
+/// Chunks per file name lookup.
 const BATCH: usize = 10_000;
 
-/// A chunk, as it is shown.
+/// A chunk for display.
 #[derive(Debug, Serialize)]
 pub(crate) struct Chunk {
     schema: u32,
     pub(crate) chunk: u64,
     pub(crate) inode: u64,
-    /// Its place in the file.
+    /// Its index in the file.
     pub(crate) index: u32,
     pub(crate) wanted: u32,
     pub(crate) live: u32,
     pub(crate) version: u32,
     pub(crate) leased: bool,
     pub(crate) conditions: Vec<&'static str>,
-    /// Not 0: it is in parts, of which any so many are enough.
+    /// The number of data shards; 0 unless the chunk is erasure-coded.
     pub(crate) data_parts: u32,
     pub(crate) copies: Vec<Copy>,
-    /// Whose it is; `None` if the names were not asked for, or not told.
+    /// The owning file; `None` if names were not requested or not returned.
     #[serde(flatten)]
     pub(crate) file: Option<File>,
 }
 
-/// What a server has of a chunk, or should have.
+/// A copy or shard that a server has or should have.
 #[derive(Debug, Serialize)]
 pub(crate) struct Copy {
     pub(crate) server: u32,
     pub(crate) name: String,
-    /// 0: a whole copy.
+    /// The shard index; 0 for a full copy.
     pub(crate) part: u32,
     pub(crate) state: String,
     pub(crate) version: u32,
@@ -74,14 +74,13 @@ impl Chunk {
         }
     }
 
-    /// Whether all of its content can be read, and as many copies are there as should be. One of which nothing is committed has no
-    /// content yet.
+    /// Whether the chunk is fully readable and meets its goal. An uncommitted chunk has no content yet.
     pub(crate) fn is_well(&self) -> bool {
         let harmless = |name: &&str| ["overgoal", "misplaced"].contains(name);
         self.version == 0 || self.conditions.iter().all(harmless)
     }
 
-    /// Copies live and wanted, or parts, for a table.
+    /// Formats the live and wanted copies or shards for a table.
     pub(crate) fn count(&self) -> String {
         let Self { live, wanted, data_parts, .. } = self;
         match () {
@@ -91,7 +90,7 @@ impl Chunk {
         }
     }
 
-    /// Its copies, for a table.
+    /// Formats the copies for a table.
     pub(crate) fn places(&self) -> String {
         let place = |copy: &Copy| {
             let beside = if copy.counted { "" } else { " beside" };
@@ -103,7 +102,7 @@ impl Chunk {
     }
 }
 
-/// Asks for chunks, page by page. `show` gets them in batches, with the names of their files if `named`.
+/// Lists chunks page by page and passes them to `show` in batches, with file names if `named`.
 pub(crate) fn chunks(
     masters: &Masters,
     mut request: pb::ListChunksRequest,
@@ -132,7 +131,7 @@ pub(crate) fn chunks(
     }
 }
 
-/// Says whose the chunks are. Without names, their inodes have to do.
+/// Adds file names to the chunks. If the lookup fails, only inodes are shown.
 fn name(masters: &Masters, chunks: &mut [Chunk]) {
     match find_names(masters, chunks.iter().map(|chunk| chunk.inode)) {
         Ok(files) => {

@@ -1,4 +1,4 @@
-//! What has passed the door of a master or a chunkserver, as status shows it.
+//! RPC metrics of a master or chunkserver, as shown by status.
 
 use std::collections::BTreeMap;
 
@@ -6,35 +6,35 @@ use mooseng_protocol::door::{Requests, Snapshot};
 use mooseng_protocol::pb;
 use serde::Serialize;
 
-/// Since the process started.
+/// RPC metrics since the process started.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Door {
-    /// Connections that have ended without a proof of their role.
+    /// Connections that ended without authenticating.
     pub(crate) strangers: u64,
     /// Requests from a role that must not send them.
     pub(crate) forbidden: u64,
-    /// Content of chunks that came with requests.
+    /// Chunk data received with requests.
     received_bytes: u64,
-    /// And went with answers.
+    /// Chunk data sent with replies.
     sent_bytes: u64,
-    /// Of these, what the process itself did not touch.
+    /// The share of it sent zero-copy.
     shortcut_bytes: u64,
-    /// By the name of the request.
+    /// Metrics by request name.
     pub(crate) requests: BTreeMap<String, Passed>,
 }
 
-/// The requests of one kind.
+/// The metrics of one request kind.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Passed {
-    /// That have come.
+    /// Requests received.
     requests: u64,
-    /// That were not done: the sum of the next three.
+    /// The sum of the next three.
     errors: u64,
-    /// For good.
+    /// Refused permanently.
     refused: u64,
-    /// Not now, or not there.
+    /// Failed temporarily, or on that node only.
     failed: u64,
-    /// Their connections ended before the answer.
+    /// The connection ended before the reply.
     lost: u64,
     total_us: u64,
     max_us: u64,
@@ -73,7 +73,7 @@ impl From<&Requests> for Passed {
     }
 }
 
-/// A later release may know kinds that this one does not; they must not hide each other.
+/// Names a request kind. Kinds from a later release include their number so that they stay distinct.
 fn name(row: &Requests) -> String {
     match row.name() {
         "unknown" if row.kind != 0 => format!("unknown {:#06x}", row.kind),

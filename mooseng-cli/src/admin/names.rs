@@ -1,4 +1,4 @@
-//! The names of files, by inode. The leader reads all directory entries for them, beside what it does.
+//! Looks up file names by inode. The leader scans all directory entries for this in the background.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,24 +9,24 @@ use serde::Serialize;
 use super::{Masters, ask_leader_within};
 use crate::output;
 
-/// As many as the leader takes at once.
+/// The leader's limit per request.
 const INODES_MAX: usize = 10_000;
-/// It reads all entries once, and may have another scan to end before.
+/// The timeout: the leader scans all entries, possibly after finishing another scan.
 const LIMIT: Duration = Duration::from_secs(3600);
 
-/// By which names a file is found.
+/// The names of a file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub(crate) struct File {
-    /// The first of them, from the root on; in the trash: its last.
+    /// Its first paths from the root; for a file in the trash, its last path.
     pub(crate) paths: Vec<String>,
-    /// How many it has; 0: it was deleted, and is still open, in the trash or gone.
+    /// The link count; 0 if it was deleted and is still open, in the trash or gone.
     pub(crate) links: u32,
     /// It was deleted since its chunk was listed.
     pub(crate) gone: bool,
 }
 
 impl File {
-    /// For people: one name, and what there is to know beside.
+    /// Formats one name, with any qualifier, for display.
     pub(crate) fn describe(&self) -> String {
         match &self.paths[..] {
             _ if self.gone => "deleted just now".into(),
@@ -39,7 +39,7 @@ impl File {
     }
 }
 
-/// The names of these objects, each asked for once.
+/// Looks up the names of these inodes, without duplicates.
 pub(crate) fn find_names(
     masters: &Masters,
     inodes: impl Iterator<Item = u64>,
@@ -51,7 +51,7 @@ pub(crate) fn find_names(
         let asked = left.iter().copied().take(INODES_MAX).collect();
         let reply = ask_leader_within(masters, &pb::FindNamesRequest { inodes: asked }, LIMIT)?;
         anyhow::ensure!(!reply.objects.is_empty(), "the leader has told no names");
-        // The last ones are left out where the answer would be too long.
+        // The leader omits the last ones if the reply would be too long.
         left = left.get(reply.objects.len()..).unwrap_or_default();
         files.extend(reply.objects.into_iter().map(|it| (it.inode, file(&it))));
     }

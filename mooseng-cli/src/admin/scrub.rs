@@ -1,18 +1,18 @@
-//! How long ago all copies of a chunkserver were read and checked.
+//! The scrub status of a chunkserver.
 
 use std::time::Duration;
 
 use mooseng_protocol::pb;
 use serde::Serialize;
 
-/// By the disk that was left alone for longest.
+/// The status of the least recently scrubbed disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub(crate) struct Scrub {
-    /// The time of a pass; 0: there are none.
+    /// The scrub period; 0 if scrubbing is disabled.
     pub(crate) period_s: u64,
-    /// When the last pass ended; where none has, when the first began. 0: it has not.
+    /// When the last pass ended or, if none has, when the first began; 0 if none has begun.
     pub(crate) since_unix_s: u64,
-    /// Every disk has had a whole pass.
+    /// Whether every disk has completed a pass.
     pub(crate) complete: bool,
 }
 
@@ -23,12 +23,12 @@ impl From<pb::ScrubStatus> for Scrub {
 }
 
 impl Scrub {
-    /// How long ago that was; `None` where no pass has begun.
+    /// Returns the time since `since_unix_s`, or `None` if no pass has begun.
     pub(crate) fn age(&self, now_unix_s: u64) -> Option<Duration> {
         (self.since_unix_s > 0).then(|| Duration::from_secs(now_unix_s.saturating_sub(self.since_unix_s)))
     }
 
-    /// Two passes should have ended since.
+    /// Whether more than two periods have passed.
     pub(crate) fn is_overdue(&self, now_unix_s: u64) -> bool {
         let limit = Duration::from_secs(self.period_s.saturating_mul(2));
         self.period_s > 0 && self.age(now_unix_s).is_some_and(|age| age > limit)

@@ -1,7 +1,7 @@
-//! What the cluster looks like: one picture of the answers of all masters.
+//! Merges the replies of all masters into one cluster status.
 //!
-//! Masters whose addresses were not given are asked too, at the addresses that the others tell. What a master says of
-//! itself counts more than what another says of it; who is in the group, the leader of the latest epoch knows best.
+//! Masters discovered through others are queried too. A master's report about itself takes precedence; membership comes
+//! from the leader of the latest epoch.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use super::door::Door;
 use super::scrub::Scrub;
 use super::{Masters, learn};
 
-/// A master that does not answer at once is shown as unreachable: it is what one wants to know.
+/// The reply timeout, short so that a stalled master is shown as unreachable.
 const ANSWER: Duration = Duration::from_secs(5);
 
 /// The cluster, as status shows it.
@@ -23,13 +23,13 @@ const ANSWER: Duration = Duration::from_secs(5);
 pub(crate) struct ClusterStatus {
     pub(crate) cluster_id: String,
     pub(crate) epoch: u64,
-    /// Of the formats that are written.
+    /// The format level in use.
     pub(crate) level: u32,
     pub(crate) masters: Vec<Master>,
     pub(crate) joining: Vec<Joining>,
     pub(crate) voters: u64,
     pub(crate) voters_reachable: u64,
-    /// How many more voters may be lost before nothing goes on.
+    /// How many more voters can fail without losing the quorum.
     pub(crate) failures_survived: u64,
     pub(crate) servers: Vec<Server>,
     pub(crate) sessions: u64,
@@ -43,7 +43,7 @@ pub(crate) struct ClusterStatus {
     pub(crate) cells: Vec<Cell>,
 }
 
-/// What one kind of background work has done since the leader's process began.
+/// The counters of one kind of background work since the leader's process started.
 #[derive(Debug, Serialize)]
 pub(crate) struct Worker {
     pub(crate) name: String,
@@ -55,7 +55,7 @@ pub(crate) struct Worker {
     pub(crate) trouble: String,
 }
 
-/// A group, as the master that was believed sees it.
+/// A Raft group as seen by the most authoritative master.
 #[derive(Debug, Serialize)]
 pub(crate) struct Cell {
     pub(crate) cell: u32,
@@ -77,15 +77,15 @@ pub(crate) struct Master {
     pub(crate) term: u64,
     pub(crate) commit_index: u64,
     pub(crate) applied_index: u64,
-    /// Chunkservers that it hears; `None` if it does not answer.
+    /// Chunkservers that it sees as up; `None` if it does not reply.
     pub(crate) servers_up: Option<u64>,
-    /// What has passed its door; `None` if it does not answer, or is of a release that does not tell.
+    /// Its RPC metrics; `None` if it does not reply or its release does not report them.
     pub(crate) door: Option<Door>,
-    /// How its cache of metadata has done, by table; empty if it does not tell.
+    /// Its metadata cache statistics by table; empty if not reported.
     pub(crate) cache: Vec<CachedTable>,
 }
 
-/// How the rows of one table have done in a master's cache since its process began.
+/// Cache statistics of one table since the master started.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct CachedTable {
     pub(crate) table: String,
@@ -94,17 +94,17 @@ pub(crate) struct CachedTable {
     pub(crate) evictions: u64,
     pub(crate) bytes: u64,
     pub(crate) capacity_bytes: u64,
-    /// Of all misses together.
+    /// Total load time of all misses.
     pub(crate) load_us: u64,
 }
 
-/// A master that asks to be let in.
+/// A master with a pending join request.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Joining {
     pub(crate) id: u64,
     pub(crate) name: String,
     pub(crate) address: String,
-    /// It takes its own place again, without a command.
+    /// Whether it is a returning member, which is admitted automatically.
     pub(crate) returns: bool,
 }
 
@@ -119,28 +119,28 @@ pub(crate) struct Server {
     pub(crate) chunks: u64,
     pub(crate) disks: u64,
     pub(crate) disks_failed: u64,
-    /// What storage classes call it by.
+    /// The labels that storage classes match.
     pub(crate) labels: Vec<String>,
     pub(crate) region: String,
     pub(crate) rack: String,
-    /// What it is there for: normal, draining, maintenance.
+    /// Its mode: normal, draining or maintenance.
     pub(crate) mode: &'static str,
     pub(crate) maintenance_until_ns: i64,
-    /// No chunk counts a copy of its; `None` if the master cannot tell.
+    /// Whether no chunk counts a copy on it; `None` if the master does not know.
     pub(crate) empty: Option<bool>,
-    /// What has passed its door, as it told last.
+    /// Its last reported RPC metrics.
     pub(crate) door: Option<Door>,
-    /// When its copies were last checked; `None` if the master does not tell.
+    /// Its scrub status; `None` if the master does not report it.
     pub(crate) scrub: Option<Scrub>,
 }
 
 impl ClusterStatus {
-    /// Who leads.
+    /// Returns the leader.
     pub(crate) fn leader(&self) -> Option<&Master> {
         self.masters.iter().find(|master| master.role == "leader")
     }
 
-    /// The master of this name or number; while a life of it takes the place of another, the one that answers.
+    /// Finds a master by name or number. While one incarnation replaces another, prefers the reachable one.
     pub(crate) fn find(&self, master: &str) -> Option<&Master> {
         let named = |it: &&Master| is_called(it.id, &it.name, master) && it.role != "removed";
         let mut found: Vec<&Master> = self.masters.iter().filter(named).collect();
@@ -148,12 +148,12 @@ impl ClusterStatus {
         found.first().copied()
     }
 
-    /// The one of this name or number that asks to be let in.
+    /// Finds a joining master by name or number.
     pub(crate) fn find_joining(&self, master: &str) -> Option<&Joining> {
         self.joining.iter().find(|it| is_called(it.id, &it.name, master))
     }
 
-    /// The chunkserver of this name or number.
+    /// Finds a chunkserver by name or number.
     pub(crate) fn find_server(&self, word: &str) -> anyhow::Result<&Server> {
         let named: Vec<&Server> =
             self.servers.iter().filter(|it| is_called(it.id.into(), &it.name, word)).collect();
@@ -171,7 +171,7 @@ impl ClusterStatus {
         }
     }
 
-    /// The addresses of all masters in it.
+    /// Returns the addresses of all masters.
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.masters.iter().map(|master| master.address.clone()).collect()
     }
@@ -182,10 +182,10 @@ fn is_called(id: u64, name: &str, word: &str) -> bool {
     name == word || id.to_string() == word
 }
 
-/// One master's answer.
+/// One master's reply.
 struct Answer {
     reply: pb::ClusterStatusReply,
-    /// What it says of itself; `None` if it is reached by an address that it does not know.
+    /// Its own entry; `None` if it was reached at an address that it does not know.
     own: Option<pb::MasterStatus>,
 }
 
@@ -204,7 +204,7 @@ impl Answer {
         self.reply.servers.iter().filter(|server| server.state == "up").count() as u64
     }
 
-    /// How well it knows the group.
+    /// Ranks how authoritative its view of the group is.
     fn authority(&self) -> (bool, u64, bool, u64) {
         let own = self.own.as_ref();
         let inside = !self.reply.masters.is_empty() && !self.has_role("removed");
@@ -213,7 +213,7 @@ impl Answer {
     }
 }
 
-/// The cluster as the leader sees it, or else as any master does. Masters that do not answer are shown as such.
+/// Returns the leader's view of the cluster, or else any master's. Masters that do not reply are marked unreachable.
 pub(crate) fn cluster_status(masters: &Masters) -> anyhow::Result<ClusterStatus> {
     let mut addresses = masters.addresses.clone();
     let mut answers = Vec::new();
@@ -226,7 +226,7 @@ pub(crate) fn cluster_status(masters: &Masters) -> anyhow::Result<ClusterStatus>
                 reply.masters.iter().for_each(|told| learn(&mut addresses, &told.address));
                 answers.push(Answer::new(reply, &address));
             }
-            // Of several troubles, a refusal says most: that master runs.
+            // Keep a refusal over other errors, because it shows that the master is running.
             Err(_) if matches!(last, Some(CallError::Rejected { .. })) => {}
             Err(error) => last = Some(error),
         }
@@ -247,7 +247,7 @@ fn merge(answers: &[Answer]) -> Option<ClusterStatus> {
     let best = answers.iter().max_by_key(|answer| answer.authority())?;
     let mut masters: Vec<Master> =
         best.reply.masters.iter().map(|told| shown(told, answers, &best.reply)).collect();
-    // One that the group goes on without is still worth a line: somebody should stop it.
+    // List a removed master that still runs, so that the operator can stop it.
     for own in answers.iter().filter(|it| it.has_role("removed")).filter_map(|it| it.own.as_ref()) {
         if !masters.iter().any(|master| master.address == own.address) {
             masters.push(Master { voter: false, ..master(own, None) });
@@ -326,7 +326,7 @@ fn server(s: &pb::ServerStatus) -> Server {
     }
 }
 
-/// A master as told of in `status`; `own` is its own answer, if it has given one.
+/// Converts a master's `status`; `own` is its own reply, if any.
 fn master(status: &pb::MasterStatus, own: Option<&Answer>) -> Master {
     Master {
         id: status.id,
@@ -355,9 +355,9 @@ fn cached_table(it: &pb::CacheStatus) -> CachedTable {
     }
 }
 
-/// A member as it says itself that it is, or as `best` tells of it if it does not answer.
+/// Describes a member from its own reply, or from `best` if it did not reply.
 fn shown(told: &pb::MasterStatus, answers: &[Answer], best: &pb::ClusterStatusReply) -> Master {
-    // While one life of a master takes the place of another, both have its number and its address.
+    // While one incarnation replaces another, both have the same number and address.
     let twice = best.masters.iter().filter(|other| other.id == told.id).count() > 1;
     let named = |answer: &&Answer| {
         let own = answer.own.as_ref();

@@ -1,4 +1,4 @@
-//! `mooseng balance`: copies go from fuller chunkservers to emptier ones.
+//! `mooseng balance`: moves copies from fuller to emptier chunkservers.
 
 use std::process::ExitCode;
 
@@ -11,40 +11,40 @@ use super::config;
 use crate::Target;
 use crate::{admin, output};
 
-/// What can be done about balancing.
+/// Balancing subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BalanceCommand {
-    /// How full the chunkservers are, and what will go.
+    /// Show chunkserver usage and planned moves
     Status(StatusArgs),
-    /// Have copies go from fuller chunkservers to emptier ones.
+    /// Start moving copies from fuller to emptier chunkservers
     Start(StartArgs),
-    /// Let all copies stay where they are. Those on their way arrive.
+    /// Stop balancing; moves in progress still complete
     Stop(StopArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct StartArgs {
-    /// They go until no chunkserver is fuller than another by more percentage points than this [default: as it is set].
+    /// Balance until chunkserver usage differs by at most this many percentage points [default: the current setting]
     #[arg(long, value_name = "PERCENT")]
     percent: Option<String>,
-    /// Only say what would go.
+    /// Show what would move, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct StopArgs {
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }

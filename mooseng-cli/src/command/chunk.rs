@@ -10,16 +10,16 @@ use clap::Subcommand;
 
 use crate::Target;
 
-/// What can be seen of chunks.
+/// Chunk subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ChunkCommand {
-    /// How many chunks should have how many copies, and how many have them.
+    /// Count chunks by wanted and live copies
     Matrix(matrix::MatrixArgs),
-    /// All chunks in a condition, with their files and copies.
+    /// List the chunks in a condition, with their files and copies
     List(list::ListArgs),
-    /// One chunk, with its file and copies.
+    /// Show one chunk with its file and copies
     Show(list::ShowArgs),
-    /// Copies that were set aside and are kept for a while.
+    /// Manage quarantined copies
     #[command(subcommand)]
     Quarantine(quarantine::QuarantineCommand),
 }

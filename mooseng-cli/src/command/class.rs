@@ -1,4 +1,4 @@
-//! `mooseng class`: storage classes, what they want and whether it can be had.
+//! `mooseng class`: manages storage classes and checks whether they can be fulfilled.
 
 mod exchange;
 mod explain;
@@ -13,24 +13,24 @@ use clap::Subcommand;
 
 use crate::Target;
 
-/// What can be done with storage classes.
+/// Storage class subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClassCommand {
-    /// All classes, and whether the servers that are up can fulfil them.
+    /// List all classes and whether the online servers can fulfil them
     List(list::ListArgs),
-    /// One class, with what each of its states finds on the servers that are up.
+    /// Show one class and how the online servers meet each of its goals
     Show(list::ShowArgs),
-    /// Make a class.
+    /// Create a class
     Create(put::CreateArgs),
-    /// Change a class, for all objects that have it. What is not named stays.
+    /// Change a class for all objects that use it; omitted options keep their values
     Change(put::ChangeArgs),
-    /// Remove a class that no object has.
+    /// Remove an unused class
     Remove(remove::RemoveArgs),
-    /// Where a new chunk of a file, or of a new file in a directory, would go, and why.
+    /// Explain where a new chunk of a file, or of a new file in a directory, would be placed
     Explain(explain::ExplainArgs),
-    /// All classes, as a file for `import`.
+    /// Print all classes in the format that `import` reads
     Export(exchange::ExportArgs),
-    /// Make the classes of a file.
+    /// Create the classes defined in a file
     Import(exchange::ImportArgs),
 }
 

@@ -1,4 +1,4 @@
-//! `mooseng cluster`: what the cluster looks like, and changes of the masters' group.
+//! `mooseng cluster`: cluster status and membership changes of the master group.
 
 mod members;
 mod recover;
@@ -12,23 +12,23 @@ use clap::Subcommand;
 
 use crate::Target;
 
-/// What can be done with the cluster as a whole.
+/// Cluster subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Masters, chunkservers and totals. Exit code 3 if there is no leader.
+    /// Show masters, chunkservers and totals; exit with 3 if there is no leader
     Status(status::StatusArgs),
-    /// Let a master that asks to be let in into the group.
+    /// Admit a master that has requested to join the group
     AddMaster(members::AddArgs),
-    /// Take a master out of the group.
+    /// Remove a master from the group
     RemoveMaster(members::RemoveArgs),
-    /// Let another master lead.
+    /// Transfer leadership to another master
     TransferLeader(members::TransferArgs),
-    /// After all parts have a new release: write its formats from here on. Says who cannot read them yet.
+    /// Raise the format level after upgrading all nodes, or name those that do not support it yet
     Upgrade(upgrade::UpgradeArgs),
-    /// Where machines stand, by their addresses: for copies in different racks, and reads from the nearest.
+    /// Map addresses to regions and racks, for rack-aware placement and nearest-copy reads
     #[command(subcommand)]
     Topology(topology::TopologyCommand),
-    /// After a majority of the masters was lost for good: make the group anew from one stopped master's data directory.
+    /// Force-recover the group from one stopped master's data directory after a majority is permanently lost
     Recover(recover::RecoverArgs),
 }
 

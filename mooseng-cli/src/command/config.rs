@@ -1,4 +1,4 @@
-//! `mooseng config`: what holds for the whole cluster, and can be changed while it runs.
+//! `mooseng config`: cluster-wide settings that can be changed at run time.
 
 use std::process::ExitCode;
 
@@ -9,42 +9,42 @@ use serde::Serialize;
 use crate::Target;
 use crate::{admin, output};
 
-/// What can be done with settings.
+/// Settings subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// The value of a setting.
+    /// Print the value of a setting
     Get(GetArgs),
-    /// Give a setting a value. It holds within a second, and over restarts.
+    /// Change a setting; it takes effect within a second and persists across restarts
     Set(SetArgs),
-    /// The settings that do not have their default.
+    /// List the settings that differ from their defaults
     Diff(ListArgs),
-    /// All settings, and what each does.
+    /// List all settings with their descriptions
     List(ListArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct GetArgs {
-    /// Its name.
+    /// Setting name
     name: String,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct SetArgs {
-    /// Its name.
+    /// Setting name
     name: String,
-    /// As in `on`, `10%`, `64MiB` or `2h`; `default` for the default.
+    /// New value, such as `on`, `10%`, `64MiB` or `2h`; `default` resets it
     value: String,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -117,14 +117,14 @@ pub(crate) fn run(target: &Target, command: &ConfigCommand) -> anyhow::Result<Ex
     Ok(ExitCode::SUCCESS)
 }
 
-/// The setting with this name; all for none.
+/// Returns the named setting, or all for an empty name.
 fn ask(target: &Target, name: &str) -> anyhow::Result<Vec<Setting>> {
     let request = pb::ListSettingsRequest { name: name.to_owned() };
     let reply = admin::ask_leader(&admin::masters(target)?, &request)?;
     Ok(reply.settings.into_iter().map(Setting::from).collect())
 }
 
-/// Gives a setting a value; as it is then.
+/// Changes a setting and returns its new state.
 pub(super) fn change(target: &Target, name: &str, value: &str) -> anyhow::Result<Setting> {
     let value = Some(value.to_owned()).filter(|value| value != "default");
     let request = pb::ChangeSettingRequest { name: name.to_owned(), value };

@@ -1,4 +1,4 @@
-//! `mooseng disk`: the disks of chunkservers, and what they are there for. The servers themselves are asked.
+//! `mooseng disk`: lists chunkserver disks and changes their state. Requests go directly to the chunkservers.
 
 mod drain;
 mod list;
@@ -14,20 +14,20 @@ use serde::Serialize;
 use crate::Target;
 use crate::admin::{self, Masters, Server};
 
-/// What can be done with disks.
+/// Disk subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum DiskCommand {
-    /// All disks, and which of them can be pulled now.
+    /// List all disks and whether each is safe to pull
     List(list::ListArgs),
-    /// All that is known of one disk.
+    /// Show the details of one disk
     Show(list::ShowArgs),
-    /// Give a disk no new copies; those that it has are read and written.
+    /// Stop placing new copies on a disk; existing copies stay readable and writable
     Readonly(set::SetArgs),
-    /// Make all copies of a disk elsewhere, so that it can be pulled.
+    /// Move all copies off a disk so that it can be pulled
     Drain(drain::DrainArgs),
-    /// Have the server let go of a disk, so that it can be pulled.
+    /// Release a disk from its server so that it can be pulled
     Remove(set::RemoveArgs),
-    /// Take a disk into full use: one that was read-only, drained or removed, or a new one in the place of another.
+    /// Return a read-only, drained or removed disk to full service, or add its replacement
     Enable(set::SetArgs),
 }
 
@@ -42,16 +42,16 @@ pub(crate) fn run(target: &Target, command: &DiskCommand) -> anyhow::Result<Exit
     }
 }
 
-/// Which disk.
+/// Selects a disk.
 #[derive(Debug, Args)]
 pub(crate) struct Which {
-    /// The chunkserver: its name or number.
+    /// Name or number of the chunkserver
     server: String,
-    /// The disk: its directory, as `mooseng disk list` shows it.
+    /// Directory of the disk, as shown by `mooseng disk list`
     disk: String,
 }
 
-/// A disk, as its server tells of it.
+/// A disk as reported by its server.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Disk {
     server: u32,
@@ -61,14 +61,14 @@ pub(crate) struct Disk {
     state: &'static str,
     /// Why it has failed.
     reason: String,
-    /// It is drained, or removed: nothing that anybody needs is on it.
+    /// Whether it is drained or removed, and so holds no needed data.
     safe_to_pull: bool,
     copies: u64,
     free_bytes: u64,
     total_bytes: u64,
     quarantine_copies: u64,
     quarantine_bytes: u64,
-    /// Copies that passes have found damaged on it.
+    /// Damaged copies found by scrubbing.
     damaged_found: u64,
     last_scrub_unix_s: u64,
 }
@@ -99,7 +99,7 @@ impl Disk {
         }
     }
 
-    /// Its state, and what that means now.
+    /// Describes its state for display.
     fn words(&self) -> String {
         match self.state {
             "draining" if self.safe_to_pull => "draining: safe to pull now".into(),
@@ -116,7 +116,7 @@ fn disks(masters: &Masters, server: &Server) -> anyhow::Result<Vec<Disk>> {
     Ok(told.disks.into_iter().map(|told| Disk::new(server, told)).collect())
 }
 
-/// One of them.
+/// Finds one disk of a server.
 fn find(masters: &Masters, server: &Server, which: &Which) -> anyhow::Result<Disk> {
     let all = disks(masters, server)?;
     let named = |disk: &&Disk| disk.disk.trim_end_matches('/') == which.disk.trim_end_matches('/');
@@ -127,7 +127,7 @@ fn find(masters: &Masters, server: &Server, which: &Which) -> anyhow::Result<Dis
     Ok(disk.clone())
 }
 
-/// Whom to ask about a disk, and the disk as it is.
+/// Returns the masters, the cluster status and the selected disk.
 fn look_up(target: &Target, which: &Which) -> anyhow::Result<(Masters, admin::ClusterStatus, Disk)> {
     let masters = admin::masters(target)?;
     let status = admin::cluster_status(&masters)?;

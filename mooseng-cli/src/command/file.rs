@@ -1,4 +1,4 @@
-//! `mooseng file`: what holds for single files and directories of a mounted MooseNG.
+//! `mooseng file`: inspects and changes individual files and directories of a mounted MooseNG.
 
 mod chunks;
 mod class;
@@ -11,16 +11,16 @@ use clap::Subcommand;
 
 use crate::Target;
 
-/// What can be asked of files, and done with them.
+/// File subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum FileCommand {
-    /// The chunks of files, and where their copies are.
+    /// Show the chunks of files and the locations of their copies
     Info(chunks::ChunksArgs),
-    /// Whether all chunks of files are there, as often as they should be. Exit code 1 if not.
+    /// Check that all chunks of files are available and meet their goal; exit with 1 if not
     Check(chunks::ChunksArgs),
-    /// Have what is left of chunks count of which no copy is good; the rest is lost.
+    /// Recover a file whose chunks have no good copy; data missing from the remaining copies is lost
     Repair(repair::RepairArgs),
-    /// The storage class of files and directories, or another one for them.
+    /// Show or set the storage class of files and directories
     Class(class::ClassArgs),
 }
 

@@ -1,4 +1,4 @@
-//! `mooseng fsck`: the metadata checked against itself by the leader.
+//! `mooseng fsck`: has the leader check the consistency of the metadata.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use crate::Target;
 use crate::admin;
 use crate::output;
 
-/// It reads all of the metadata once.
+/// The timeout; the check reads all metadata once.
 const LIMIT: Duration = Duration::from_secs(3600);
 
-/// What fsck takes.
+/// Arguments of `fsck`.
 #[derive(Debug, Args)]
 pub(crate) struct FsckArgs {
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -29,7 +29,7 @@ struct Report {
     chunks: u64,
 }
 
-/// Exit code 0 if all is right, 1 if not.
+/// Exits with 0 if the metadata is consistent, otherwise 1.
 pub(crate) fn run(target: &Target, args: &FsckArgs) -> anyhow::Result<ExitCode> {
     let reply = admin::ask_leader_within(&admin::masters(target)?, &pb::CheckRequest {}, LIMIT)?;
     let report = Report { violations: reply.violations, inodes: reply.inodes, chunks: reply.chunks };

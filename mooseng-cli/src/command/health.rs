@@ -1,4 +1,4 @@
-//! `mooseng health`: what is wrong with the cluster, how bad that is, and what to do about it.
+//! `mooseng health`: reports cluster problems with their severity and remedy.
 
 mod standing;
 
@@ -11,17 +11,17 @@ use crate::Target;
 use crate::admin::{self, ChunkHealth, ClusterStatus, Server};
 use crate::output;
 
-/// What health takes.
+/// Arguments of `health`.
 #[derive(Debug, Args)]
 pub(crate) struct HealthArgs {
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 pub(super) use standing::standing;
 
-/// How bad a finding is.
+/// The severity of a finding.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Severity {
@@ -29,14 +29,14 @@ enum Severity {
     Error,
 }
 
-/// Something that is wrong.
+/// A problem found.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub(super) struct Finding {
-    /// For good: what monitoring goes by.
+    /// A stable identifier for monitoring.
     id: &'static str,
     severity: Severity,
     pub(super) what: String,
-    /// What to do.
+    /// The remedy.
     action: String,
 }
 
@@ -87,7 +87,7 @@ fn print(findings: &[Finding]) {
     }
 }
 
-/// Masters and chunkservers.
+/// Checks the masters and chunkservers.
 fn of_servers(status: &ClusterStatus) -> Vec<Finding> {
     let mut findings = Vec::new();
     let silent = status.masters.iter().filter(|master| master.voter && master.role == "unreachable");
@@ -119,7 +119,7 @@ fn of_servers(status: &ClusterStatus) -> Vec<Finding> {
     findings
 }
 
-/// Changes that clients had accepted and could not store as they were made.
+/// Reports changes that clients accepted but could not store as made.
 fn of_clients(health: &ChunkHealth) -> Vec<Finding> {
     let lost = health.losses.iter().map(|(client, count)| Finding {
         id: "WRITE_BACK_FAILED",
@@ -139,7 +139,7 @@ fn of_clients(health: &ChunkHealth) -> Vec<Finding> {
     lost.chain(kept).collect()
 }
 
-/// Chunks without all of their copies.
+/// Reports chunks that lack copies.
 fn of_chunks(health: &ChunkHealth) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut find = |count: u64, id, severity, what: &str, action: &str| {

@@ -1,4 +1,4 @@
-//! `mooseng key`: keys of those who are not to have the cluster's.
+//! `mooseng key`: derives keys for roles that must not have the cluster key.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -10,27 +10,27 @@ use mooseng_protocol::principal::{Keyring, Role};
 
 use crate::output;
 
-/// Who needs a key.
+/// The role of a derived key.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum For {
-    /// Mounts (client_key_file).
+    /// Key for mounts (client_key_file)
     Client,
-    /// This command line (--key-file).
+    /// Key for this command (--key-file)
     Admin,
 }
 
-/// What `key` takes.
+/// Arguments of `key`.
 #[derive(Debug, Args)]
 pub(crate) struct KeyArgs {
-    /// Whose key to make.
+    /// Role to derive the key for
     role: For,
-    /// The file with the cluster's key.
+    /// Read the cluster key from this file
     #[arg(long, value_name = "FILE", default_value = "/etc/mooseng/cluster.key")]
     from: PathBuf,
-    /// Where to write it, readable by its owner only.
+    /// Write the key to this file, readable only by its owner
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
-    /// Replace a file that holds something else, such as another key. The cluster's key is never replaced.
+    /// Overwrite a file with other content, such as another key, but never the cluster key
     #[arg(long)]
     force: bool,
 }

@@ -10,12 +10,12 @@ use serde::Serialize;
 
 use crate::output;
 
-/// What `sync` and `umount` take.
+/// Arguments of `sync` and `umount`.
 #[derive(Debug, Args)]
 pub(crate) struct MountArgs {
-    /// The mount point; for `sync`, also any path below it.
+    /// Mount point; for `sync`, also any path below it
     path: PathBuf,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }

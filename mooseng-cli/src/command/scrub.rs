@@ -1,4 +1,4 @@
-//! `mooseng scrub`: the passes in which chunkservers read and check all their copies.
+//! `mooseng scrub`: controls the passes in which chunkservers verify all their copies.
 
 use std::process::ExitCode;
 
@@ -10,25 +10,25 @@ use crate::Target;
 use crate::admin::{self, Server};
 use crate::output;
 
-/// What can be done with the passes.
+/// Scrub subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ScrubCommand {
-    /// Begin a new pass now, in place of the one that is under way.
+    /// Start a new scrub pass now, replacing any in progress
     Start(ScrubArgs),
-    /// Stop until it is resumed; a restart of the server changes nothing.
+    /// Pause scrubbing until it is resumed, even across restarts
     Pause(ScrubArgs),
-    /// Go on.
+    /// Resume scrubbing
     Resume(ScrubArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ScrubArgs {
-    /// Names or numbers of chunkservers [default: all].
+    /// Names or numbers of chunkservers [default: all]
     servers: Vec<String>,
-    /// Only this disk of theirs: its directory.
+    /// Apply only to the disk at this directory
     #[arg(long, value_name = "DIR")]
     disk: Option<String>,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }

@@ -1,4 +1,4 @@
-//! `mooseng server`: the chunkservers, and what they are there for.
+//! `mooseng server`: lists chunkservers and changes their mode.
 
 mod drain;
 mod forget;
@@ -11,16 +11,16 @@ use clap::Subcommand;
 
 use crate::Target;
 
-/// What can be done with chunkservers.
+/// Chunkserver subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServerCommand {
-    /// All chunkservers, and which of them can be taken away now.
+    /// List all chunkservers and whether each is safe to remove
     List(list::ListArgs),
-    /// Move all copies of a chunkserver to others, so that it can be taken away.
+    /// Move all copies off a chunkserver so that it can be removed
     Drain(drain::DrainArgs),
-    /// Let a chunkserver be away for a while without its copies being made again.
+    /// Let a chunkserver be offline for a while without re-replicating its copies
     Maintenance(maintenance::MaintenanceArgs),
-    /// Make a chunkserver unknown that is gone for good and of which no chunk counts a copy.
+    /// Unregister a permanently removed chunkserver on which no chunk has a copy
     Forget(forget::ForgetArgs),
 }
 

@@ -1,4 +1,4 @@
-//! `mooseng trash`: deleted files and directories that can still be had back.
+//! `mooseng trash`: manages deleted files and directories that can still be restored.
 
 mod contents;
 mod list;
@@ -11,14 +11,14 @@ use clap::Subcommand;
 
 use crate::Target;
 
-/// What can be done with deleted files and directories.
+/// Trash subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TrashCommand {
-    /// What was deleted, when, and until when it is kept.
+    /// List deleted files and directories with their deletion and expiry times
     List(list::ListArgs),
-    /// Have deleted files and directories back, with everything that was in them.
+    /// Restore deleted files, and directories with their contents
     Restore(restore::RestoreArgs),
-    /// Let go of them now, so that their space is free.
+    /// Delete files and directories from the trash now to free their space
     Purge(purge::PurgeArgs),
 }
 

@@ -1,4 +1,4 @@
-//! What a cluster on one machine consists of, kept in `DATA/cluster.toml`, and the configurations made from it.
+//! The layout of a single-machine cluster, stored in `DATA/cluster.toml`, and the configurations generated from it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,13 +12,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::output;
 
-/// A part with its address.
+/// A daemon and its address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Part {
     pub(crate) name: String,
     pub(crate) address: String,
-    /// Where a master serves gRPC; empty elsewhere.
+    /// A master's gRPC address; empty for other daemons.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) grpc_address: String,
 }
@@ -33,7 +33,7 @@ pub(crate) struct Layout {
     pub(crate) chunkservers: Vec<Part>,
 }
 
-/// What was asked for on the command line.
+/// The values given on the command line.
 #[derive(Debug)]
 pub(crate) struct Wanted {
     pub(crate) masters: Option<u64>,
@@ -46,7 +46,7 @@ const PORT_BASE: u16 = 9421;
 
 /// The file that describes the cluster.
 pub(super) const LAYOUT_FILE: &str = "cluster.toml";
-/// The cluster's key, in its directory; masters and chunkservers have it.
+/// The file with the cluster key, used by masters and chunkservers.
 pub(super) const CLUSTER_KEY: &str = "cluster.key";
 /// The key of mounts.
 const CLIENT_KEY: &str = "client.key";
@@ -64,8 +64,7 @@ impl Layout {
         }
     }
 
-    /// The cluster kept in `data`, or a new one as wanted. What is wanted otherwise than it is there is an error, not a
-    /// surprise.
+    /// Loads the cluster in `data`, or creates one. Options that contradict an existing cluster are an error.
     pub(crate) fn load_or_make(data: &Path, wanted: &Wanted) -> anyhow::Result<Self> {
         let Some(layout) = Self::load(data)? else {
             return Self::make(data, wanted);
@@ -117,17 +116,17 @@ impl Layout {
         if !fs::metadata(data.join(CLUSTER_KEY)).is_ok_and(|key| key.len() > 0) {
             save(&Secret::take(&mut nonce()), &data.join(CLUSTER_KEY))?;
         }
-        // Last, because it is what says that the cluster exists.
+        // Write this last, because it marks the cluster as existing.
         write(&data.join(LAYOUT_FILE), &toml::to_string(&layout)?)?;
         Ok(layout)
     }
 
-    /// The keys that follow from the cluster's.
+    /// Derives the keys from the cluster key.
     pub(crate) fn keys(&self, data: &Path) -> anyhow::Result<Keyring> {
         Ok(Keyring::derive(Secret::load(&data.join(CLUSTER_KEY), secret::REMEDY)?.bytes()))
     }
 
-    /// Writes the keys of clients and of the administrator, which are made from the cluster's. A file with another key is renamed.
+    /// Writes the client and administrator keys, derived from the cluster key. A file with another key is renamed.
     pub(crate) fn write_keys(&self, data: &Path) -> anyhow::Result<()> {
         let keys = self.keys(data)?;
         for (role, name) in [(Role::Client, CLIENT_KEY), (Role::Admin, ADMIN_KEY)] {
@@ -147,8 +146,8 @@ impl Layout {
         Ok(())
     }
 
-    /// Writes the configuration of each part that has none yet, and the mount's where the mount point has moved. One of a
-    /// release without keys is told where the mount's is.
+    /// Writes missing daemon configurations, and the mount's if the mount point has changed. A mount configuration from
+    /// a release without keys gets the key path added.
     pub(crate) fn write_configs(&self, data: &Path, mount: &Path) -> anyhow::Result<()> {
         for (number, part) in (1..).zip(&self.masters) {
             self.write_config(data, &part.name, &self.master_config(data, number, part)?)?;
@@ -229,7 +228,7 @@ impl Layout {
     }
 }
 
-/// Where a part's configuration is.
+/// Returns the path of a daemon's configuration.
 pub(crate) fn config_path(data: &Path, name: &str) -> PathBuf {
     data.join(name).join("config.toml")
 }
@@ -242,7 +241,7 @@ fn save(secret: &Secret, path: &Path) -> anyhow::Result<()> {
     secret.save(path).with_context(|| format!("write {}", path.display()))
 }
 
-/// What is looked for in a mount's configuration that is there.
+/// The keys read from an existing mount configuration.
 #[derive(Deserialize)]
 struct Kept {
     mount_point: PathBuf,

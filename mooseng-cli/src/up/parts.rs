@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use super::layout::{Layout, config_path};
 use super::system;
 
-/// How long a part may take to stop before it is killed.
+/// How long a daemon may take to stop before it is killed.
 const STOP_MAX: Duration = Duration::from_secs(15);
 /// The same for a mount that has detached, and so is not stuck. It tries for 60 s to save its dirty data.
 const MOUNT_STOP_MAX: Duration = Duration::from_secs(70);
@@ -27,7 +27,7 @@ struct Part {
     child: Option<Child>,
 }
 
-/// All parts, in the order in which they start: masters, chunkservers, mount. They stop the other way round.
+/// All daemons in start order: masters, chunkservers, mount. They stop in reverse order.
 #[derive(Debug)]
 pub(crate) struct Parts {
     data: PathBuf,
@@ -35,7 +35,7 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
-    /// The parts of `layout`, none started. Fails if some still run from another time.
+    /// Lists the daemons of `layout` without starting them. Fails if any still run from an earlier start.
     pub(crate) fn new(data: &Path, layout: &Layout) -> anyhow::Result<Self> {
         for dir in ["run", "log"] {
             fs::create_dir_all(data.join(dir))
@@ -57,11 +57,11 @@ impl Parts {
         Ok(parts)
     }
 
-    /// The pid of a part that an earlier `up` has left behind alive.
+    /// Returns the pid of a daemon that an earlier `up` left running.
     fn left_running(&self, name: &str) -> Option<String> {
         let pid: i32 = fs::read_to_string(self.pid_file(name)).ok()?.trim().parse().ok()?;
         test_kill_process(Pid::from_raw(pid)?).ok()?;
-        // The number may have gone to another program since.
+        // The pid may have been reused.
         let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let config = config_path(&self.data, name);
         let ours = command.split(|byte| *byte == 0).any(|arg| arg == config.as_os_str().as_encoded_bytes());
@@ -98,7 +98,7 @@ impl Parts {
         self.start("mount")
     }
 
-    /// Starts one part.
+    /// Starts one daemon.
     pub(crate) fn start(&mut self, name: &str) -> anyhow::Result<()> {
         let (pid_file, log_file) = (self.pid_file(name), self.log_file(name));
         let log = File::options().create(true).append(true).open(&log_file);
@@ -107,7 +107,7 @@ impl Parts {
         let child = Command::new(std::env::current_exe().context("find this program")?)
             .args(["daemon", part.kind, "--config"])
             .arg(config_path(&self.data, name))
-            // Out of the terminal's reach: Ctrl-C is for us, who stop the parts in order.
+            // A separate process group keeps Ctrl-C from the daemons, so that `up` stops them in order.
             .process_group(0)
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
@@ -120,7 +120,7 @@ impl Parts {
         Ok(())
     }
 
-    /// An error with the last line of its log if some part has died.
+    /// Fails with the last log line of a daemon that has died.
     pub(crate) fn all_alive(&mut self) -> anyhow::Result<()> {
         if let Some(name) = self.reap()?.first() {
             let last = last_line(&self.log_file(name)).unwrap_or_default();
@@ -129,7 +129,7 @@ impl Parts {
         Ok(())
     }
 
-    /// The parts that have died since the last call.
+    /// Returns the daemons that have died since the last call.
     pub(crate) fn reap(&mut self) -> anyhow::Result<Vec<String>> {
         let mut dead = Vec::new();
         for part in &mut self.parts {
@@ -143,21 +143,21 @@ impl Parts {
         Ok(dead)
     }
 
-    /// Stops all parts in order: the mount, so that everything is flushed, then chunkservers, then masters.
+    /// Stops all daemons in order: the mount, so that everything is flushed, then chunkservers, then masters.
     pub(crate) fn stop(&mut self, mount: &Path) -> anyhow::Result<()> {
         let mut failures = Vec::new();
         for kind in ["mount", "chunkserver", "master"] {
             failures.extend(self.stop_kind(kind, mount)?);
         }
         for part in &self.parts {
-            // A file that is not there is as good as removed.
+            // The file may already be gone.
             drop(fs::remove_file(self.pid_file(&part.name)));
         }
         ensure!(failures.is_empty(), "{}", failures.join("; "));
         Ok(())
     }
 
-    /// Returns a message for each part that had to be killed, and for a mount that lost data.
+    /// Stops the daemons of one kind. Returns a message for each that had to be killed, and for a mount that lost data.
     fn stop_kind(&mut self, kind: &str, mount: &Path) -> anyhow::Result<Vec<String>> {
         let clock = SystemClock::default();
         let is_mount = kind == "mount";
@@ -198,7 +198,7 @@ impl Parts {
 fn signal(child: &Child, signal: Signal) {
     let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
     if let Some(Err(error)) = pid.map(|pid| kill_process(pid, signal)) {
-        // It has ended meanwhile, and is reaped next.
+        // It has exited meanwhile and is reaped next.
         tracing::debug!(%error, "a part was not signalled");
     }
 }

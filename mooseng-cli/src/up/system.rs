@@ -1,5 +1,5 @@
-//! What the machine must have for a mount: `/dev/fuse`, `fusermount3`. What is missing is said with the command that
-//! mends it, and as root it is mended.
+//! Checks the prerequisites of a mount: `/dev/fuse` and `fusermount3`. As root, missing ones are fixed; otherwise the
+//! error gives the command to run.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,10 +13,10 @@ use rustix::mount::{UnmountFlags, unmount};
 
 use crate::output;
 
-/// Locked while what is missing is installed.
+/// The lock file held while installing packages.
 const INSTALLING: &str = "/run/lock/mooseng-installs";
 
-/// Looks for what a mount needs.
+/// Checks the prerequisites of a mount.
 pub(crate) fn check() -> anyhow::Result<()> {
     let root = rustix::process::geteuid().is_root();
     if !Path::new("/dev/fuse").exists() {
@@ -78,22 +78,22 @@ pub(crate) fn is_mounted(mount: &Path) -> anyhow::Result<bool> {
     Ok(table.lines().any(|line| is_ours(line, &mount)))
 }
 
-/// The path without symbolic links. Asks nothing of what is mounted there: a mount that is stuck would not answer.
+/// Resolves symbolic links without querying the mounted file system, which may be stuck.
 fn resolved(path: &Path) -> Option<PathBuf> {
     let place = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok()?;
     fs::read_link(format!("/proc/self/fd/{}", place.as_raw_fd())).ok()
 }
 
-/// Field 5 is the mount point with blanks as `\040`; the type stands behind the ` - ` (`proc(5)`).
+/// Field 5 is the mount point with blanks as `\040`; the type follows the ` - ` (`proc(5)`).
 fn is_ours(line: &str, mount: &Path) -> bool {
     let escaped = mount.to_string_lossy().replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011");
     let point = line.split(' ').nth(4) == Some(&escaped);
-    // Mounted by root without fusermount3 the type has no second part, and the source tells whose it is.
+    // A mount by root without fusermount3 has no subtype, so the source identifies it.
     let ours = |rest: &str| rest.starts_with("fuse.mooseng ") || rest.starts_with("fuse mooseng ");
     point && line.split_once(" - ").is_some_and(|(_, rest)| ours(rest))
 }
 
-/// Takes away the mount of ours whose process is gone, and says so; everything else is left as it is.
+/// Detaches a MooseNG mount whose process is gone and reports that. Other mounts are left alone.
 pub(crate) fn clear_dead_mount(mount: &Path) -> anyhow::Result<()> {
     if !is_mounted(mount)? || !mooseng_client::is_dead_mount(mount) {
         return Ok(());
@@ -104,7 +104,7 @@ pub(crate) fn clear_dead_mount(mount: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Lazily, because programs may still have files open there.
+/// Unmounts lazily, because programs may still have files open there.
 fn detach(mount: &Path) -> anyhow::Result<()> {
     if rustix::process::geteuid().is_root() {
         return Ok(unmount(mount, UnmountFlags::DETACH)?);

@@ -10,12 +10,12 @@ use crate::Target;
 use crate::admin::{self, Chunk, Copy};
 use crate::output;
 
-/// Which chunks are listed.
+/// Arguments of `chunk list`.
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
     #[command(flatten)]
     condition: Condition,
-    /// For programs: one object a line.
+    /// Print JSON, one object per line
     #[arg(long)]
     json: bool,
 }
@@ -23,32 +23,32 @@ pub(crate) struct ListArgs {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct Condition {
-    /// No copy can be read.
+    /// List chunks with no readable copy
     #[arg(long)]
     missing: bool,
-    /// One copy can be read, and more are wanted.
+    /// List chunks with one readable copy and a higher goal
     #[arg(long)]
     endangered: bool,
-    /// Fewer copies than are wanted.
+    /// List chunks with fewer copies than their goal
     #[arg(long)]
     undergoal: bool,
-    /// More copies than are wanted.
+    /// List chunks with more copies than their goal
     #[arg(long)]
     overgoal: bool,
-    /// A copy may lack what was written before its server stopped.
+    /// List chunks with a copy that may have lost writes when its server stopped
     #[arg(long)]
     in_doubt: bool,
-    /// A copy is to be on another server: its own is drained, or its storage class wants another.
+    /// List chunks with a copy that must move because of a drain or its storage class
     #[arg(long)]
     misplaced: bool,
 }
 
-/// Which chunk is shown.
+/// Arguments of `chunk show`.
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
-    /// Its number: decimal, or hexadecimal after 0x.
+    /// Chunk id, in decimal or in hexadecimal with 0x
     chunk: String,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -130,7 +130,7 @@ pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode>
     Ok(ExitCode::SUCCESS)
 }
 
-/// The number of a chunk, as it is shown.
+/// Parses a chunk id as it is displayed.
 pub(super) fn number(word: &str) -> anyhow::Result<u64> {
     let number = match word.strip_prefix("0x") {
         Some(digits) => u64::from_str_radix(digits, 16),

@@ -1,4 +1,4 @@
-//! `mooseng chunk matrix`: copies that should be against copies that are.
+//! `mooseng chunk matrix`: counts chunks by wanted and live copies.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -10,10 +10,10 @@ use crate::Target;
 use crate::admin::{self, ChunkHealth};
 use crate::output;
 
-/// What the matrix takes.
+/// Arguments of `chunk matrix`.
 #[derive(Debug, Args)]
 pub(crate) struct MatrixArgs {
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -49,7 +49,7 @@ pub(super) fn run(target: &Target, args: &MatrixArgs) -> anyhow::Result<ExitCode
     Ok(ExitCode::SUCCESS)
 }
 
-/// A row for each number of copies that is wanted, a column for each that there is.
+/// Builds a table with a row per goal and a column per number of live copies.
 fn table(health: &ChunkHealth) -> (Vec<String>, Vec<Vec<String>>) {
     let most = health.matrix.iter().map(|count| count.live).max().unwrap_or(0);
     let mut by_wanted: BTreeMap<u32, Vec<u64>> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! `mooseng chunk quarantine`: copies that were set aside, and having one back.
+//! `mooseng chunk quarantine`: lists and restores quarantined copies.
 
 use std::process::ExitCode;
 
@@ -13,39 +13,39 @@ use crate::Target;
 use crate::admin::{self, Masters, Server};
 use crate::output;
 
-/// What can be done with copies in quarantine.
+/// Quarantine subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuarantineCommand {
-    /// What was set aside, on which server, and until when it is kept.
+    /// List quarantined copies with their server and expiry time
     List(ListArgs),
-    /// Put a copy back into use, where no newer one of the same chunk is.
+    /// Restore a copy, unless its server has a newer one of the same chunk
     Restore(RestoreArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Only of this chunkserver: its name or number.
+    /// List only this chunkserver, by name or number
     #[arg(long, value_name = "SERVER")]
     server: Option<String>,
-    /// For programs: one object a line.
+    /// Print JSON, one object per line
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// The chunk: decimal, or hexadecimal after 0x.
+    /// Chunk id, in decimal or in hexadecimal with 0x
     chunk: String,
-    /// The chunkserver that has the copy: its name or number.
+    /// Name or number of the chunkserver that has the copy
     #[arg(long, value_name = "SERVER")]
     server: String,
-    /// Which version of it [default: the newest].
+    /// Restore this version [default: the newest]
     #[arg(long, value_name = "VERSION")]
     copy_version: Option<u32>,
-    /// Only say what would come back.
+    /// Show what would be restored, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -112,7 +112,7 @@ fn row(it: &Kept) -> Vec<String> {
     ]
 }
 
-/// All that a server has in quarantine.
+/// Lists a server's quarantined copies.
 fn kept(masters: &Masters, server: &Server) -> anyhow::Result<Vec<Kept>> {
     let (mut after, mut copies) = (None, Vec::new());
     loop {

@@ -19,23 +19,23 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {
-    /// For programs: JSON in place of TOML. `import` reads TOML.
+    /// Print JSON instead of TOML; `import` reads only TOML
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// What `export` has printed.
+    /// TOML file written by `export`
     file: PathBuf,
-    /// Also change classes that exist already and differ.
+    /// Also update existing classes that differ
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
     how: How,
 }
 
-/// A class as people write it.
+/// A class definition as written in the file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct Definition {
@@ -121,14 +121,14 @@ struct Classes {
     class: Vec<Definition>,
 }
 
-/// What an import has done, or would do.
+/// The result of an import or dry run.
 #[derive(Default, Serialize)]
 struct Imported {
     schema: u32,
     dry_run: bool,
     made: Vec<String>,
     changed: Vec<String>,
-    /// They are as the file says already.
+    /// Classes that already match the file.
     unchanged: Vec<String>,
 }
 

@@ -14,9 +14,9 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct ExplainArgs {
-    /// A file, or a directory for new files in it, on a mounted MooseNG.
+    /// File, or directory for new files, on a mounted MooseNG
     path: PathBuf,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -31,7 +31,7 @@ struct Explained {
     strictness: String,
     copies: Vec<Copy>,
     warnings: Vec<String>,
-    /// For right servers that have too much to do.
+    /// Whether a write must wait because the matching servers are overloaded.
     must_wait: bool,
 }
 

@@ -14,16 +14,16 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
-    /// Its name.
+    /// Class name
     name: String,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }

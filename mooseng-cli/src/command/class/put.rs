@@ -16,62 +16,62 @@ use crate::Target;
 use crate::admin::{self, Masters};
 use crate::output;
 
-/// What a class wants.
+/// Options that define a class.
 #[derive(Debug, Args)]
 struct Wanted {
-    /// Goal of content that is written for the first time; "" for none of its own.
+    /// Goal for newly written data; "" to use the keep goal
     #[arg(long, value_name = "GOAL")]
     create: Option<String>,
-    /// Goal of content that was not changed for long; "" for none of its own.
+    /// Goal for data unchanged for the archive delay; "" to use the keep goal
     #[arg(long, value_name = "GOAL")]
     archive: Option<String>,
-    /// Goal of content of deleted files; "" for none of its own.
+    /// Goal for the data of deleted files; "" to use the keep goal
     #[arg(long, value_name = "GOAL")]
     trash: Option<String>,
-    /// How long content is left unchanged before it is archived: 12h, 30d.
+    /// Archive data after this long without a change, such as 12h or 30d
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     archive_delay: Option<Duration>,
-    /// Files with fewer bytes are not archived.
+    /// Do not archive files smaller than this
     #[arg(long, value_name = "BYTES")]
     archive_length_min: Option<u64>,
-    /// How long deleted files and directories can be had back: 24h, 30d; 0s: not at all.
+    /// Keep deleted files and directories restorable for this long, such as 24h or 30d; 0s disables the trash
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     trash_retention: Option<Duration>,
-    /// Content of deleted files that are kept for less keeps its goal: 1h, 7d.
+    /// Do not apply the trash goal to files retained for less than this, such as 1h or 7d
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     trash_retention_min: Option<Duration>,
-    /// How strictly labels are taken where a goal does not say it.
+    /// How strictly labels must match where a goal does not specify it
     #[arg(long, value_parser = ["loose", "std", "strict"])]
     strictness: Option<String>,
-    /// Of several classes that want the same chunk the one with the highest has it: 0 to 255.
+    /// Priority from 0 to 255; the highest wins when several classes apply to a chunk
     #[arg(long)]
     priority: Option<u8>,
-    /// For people.
+    /// Free-text description
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
     #[command(flatten)]
     how: How,
 }
 
-/// How a class is put.
+/// Options shared by the commands that store a class.
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct How {
-    /// Take it though the servers that are up cannot fulfil it.
+    /// Accept the class even if the online servers cannot fulfil it
     #[arg(long)]
     pub(super) force: bool,
-    /// Only say what the servers that are up would make of it.
+    /// Show how the online servers would fulfil it, without changing anything
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     pub(super) json: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
-    /// Its name.
+    /// Class name
     name: String,
-    /// Goal of content in use, and of all other that has none of its own: `2`, `A,B`, `3[ssd+hdd]/[RACK]`.
+    /// Goal for data in use, and for any state without its own goal: `2`, `A,B`, `3[ssd+hdd]/[RACK]`
     #[arg(long, value_name = "GOAL")]
     keep: String,
     #[command(flatten)]
@@ -80,19 +80,19 @@ pub(crate) struct CreateArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct ChangeArgs {
-    /// Its name.
+    /// Class name
     name: String,
-    /// A new name.
+    /// Rename the class
     #[arg(long, value_name = "NAME")]
     rename: Option<String>,
-    /// Goal of content in use, and of all other that has none of its own.
+    /// Goal for data in use, and for any state without its own goal
     #[arg(long, value_name = "GOAL")]
     keep: Option<String>,
     #[command(flatten)]
     wanted: Wanted,
 }
 
-/// What was done.
+/// The JSON result.
 #[derive(Serialize)]
 struct Put {
     schema: u32,
@@ -101,7 +101,7 @@ struct Put {
 }
 
 impl Wanted {
-    /// Changes what is named.
+    /// Applies the options that were given.
     fn apply(&self, to: &mut Definition) -> anyhow::Result<()> {
         let goals =
             [(&self.create, &mut to.create), (&self.archive, &mut to.archive), (&self.trash, &mut to.trash)];
@@ -175,7 +175,7 @@ fn put(target: &Target, change: &str, definition: Definition, how: How) -> anyho
     Ok(ExitCode::SUCCESS)
 }
 
-/// Makes a class, or changes the one called `change`; as it then is, or would be.
+/// Creates a class, or changes the one named `change`. Returns the resulting class, also for a dry run.
 pub(super) fn send(
     masters: &Masters,
     change: &str,

@@ -12,12 +12,12 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
-    /// Its name.
+    /// Class name
     name: String,
-    /// Only say whether it can go.
+    /// Check whether the class can be removed, without removing it
     #[arg(long)]
     dry_run: bool,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }

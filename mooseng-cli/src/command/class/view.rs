@@ -1,4 +1,4 @@
-//! A class as it is shown: the same value for people and for programs.
+//! The display form of a class, for both tables and JSON.
 
 use mooseng_protocol::pb;
 use serde::Serialize;
@@ -12,13 +12,13 @@ pub(super) struct Class {
     pub(super) id: u32,
     #[serde(flatten)]
     pub(super) definition: Definition,
-    /// Objects that have it; `None` for the default class, of which nobody counts them.
+    /// Objects that use it; `None` for the default class, whose objects are not counted.
     pub(super) objects: Option<u64>,
-    /// What each state with a goal of its own finds.
+    /// The placement result of each state with its own goal.
     pub(super) states: Vec<State>,
 }
 
-/// What the goal of a state finds on the servers that are up.
+/// How the online servers meet the goal of one state.
 #[derive(Debug, Serialize)]
 pub(super) struct State {
     pub(super) state: String,
@@ -26,11 +26,11 @@ pub(super) struct State {
     pub(super) fulfilled: bool,
     /// Copies that it asks for.
     pub(super) copies: u32,
-    /// Those that find a right server.
+    /// Copies placed on a matching server.
     pub(super) placed: u32,
-    /// Others, that find another one.
+    /// Copies placed on a non-matching server.
     pub(super) substituted: u32,
-    /// Servers that are right for some copy.
+    /// Servers that match some copy.
     pub(super) matching: u32,
     pub(super) losses_survived: u32,
     pub(super) warnings: Vec<String>,
@@ -64,7 +64,7 @@ impl Class {
         self.states.iter().all(|state| state.fulfilled)
     }
 
-    /// In one line of a table.
+    /// Formats a table row.
     pub(super) fn row(&self) -> Vec<String> {
         let it = &self.definition;
         let goal = |goal: &Option<String>| goal.clone().unwrap_or_else(|| "-".into());
@@ -81,11 +81,11 @@ impl Class {
         ]
     }
 
-    /// The head of such a table.
+    /// The table header.
     pub(super) const HEAD: [&str; 8] =
         ["CLASS", "KEEP", "CREATE", "ARCHIVE", "TRASH", "OBJECTS", "LOSSES", "FULFILLED"];
 
-    /// What its states find, for people.
+    /// Prints the placement results of its states.
     pub(super) fn print_states(&self) {
         let row = |state: &State| {
             vec![

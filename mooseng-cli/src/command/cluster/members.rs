@@ -1,7 +1,7 @@
 //! `mooseng cluster add-master`, `remove-master` and `transfer-leader`.
 //!
-//! A change is made by one request to the leader. What follows takes its time (a new master gets all rows, another one
-//! takes over), so the commands look on until it has happened; that they stop looking changes nothing.
+//! Each change is one request to the leader. It takes effect over time (a new master copies all rows, or another takes
+//! over), so the commands poll until it is complete. Stopping them does not cancel the change.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -20,80 +20,80 @@ use crate::Target;
 use crate::admin::{self, ClusterStatus, Master, Masters};
 use crate::output;
 
-/// How often the cluster is looked at while something is waited for.
+/// The status polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// How often a hand-over is looked at: it takes some milliseconds.
+/// The polling interval for a leadership transfer, which takes milliseconds.
 const LOOK_OFTEN: Duration = Duration::from_millis(2);
-/// How often progress is told.
+/// The interval between progress messages.
 const TELL_EVERY: Duration = Duration::from_secs(1);
-/// How long a master that was just started may take until it asks to be let in.
+/// How long to wait for a newly started master's join request.
 const KNOCK_MAX: Duration = Duration::from_secs(10);
-/// How long a hand-over may take: longer than any election.
+/// The timeout for a leadership transfer; longer than any election.
 const TRANSFER_MAX: Duration = Duration::from_secs(10);
-/// How long a leader that has just taken over may take until it knows who answers it.
+/// How long a new leader may take to learn which masters are reachable.
 const SETTLE_MAX: Duration = Duration::from_secs(3);
-/// Entries that a learner may lack and still count as caught up: some are always on their way.
+/// Entries that a learner may lag and still count as caught up, since some are always in flight.
 const NEARLY: u64 = 64;
-/// The exit code of a program that Ctrl-C has ended.
+/// The exit code after Ctrl-C.
 const INTERRUPTED: u8 = 130;
 
 #[derive(Debug, Args)]
 pub(crate) struct AddArgs {
-    /// Its name, or its number.
+    /// Name or number of the master
     #[arg(value_name = "NAME|NUMBER")]
     name: String,
-    /// Keep it a learner for good: a copy of the metadata, without a vote.
+    /// Keep it a permanent learner, which replicates the metadata but does not vote
     #[arg(long)]
     learner: bool,
-    /// Only say what would be done.
+    /// Show what would be done, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Do not wait until it has caught up.
+    /// Do not wait for it to catch up
     #[arg(long)]
     no_wait: bool,
-    /// How long to wait: 90s, 10m or 2h.
+    /// Wait at most this long, such as 90s, 10m or 2h
     #[arg(long, default_value = "10m", value_parser = time::parse)]
     timeout: Duration,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
-    /// Its name, or its number.
+    /// Name or number of the master
     #[arg(value_name = "NAME|NUMBER")]
     name: String,
-    /// If it leads, let another master lead first.
+    /// If it is the leader, transfer leadership first
     #[arg(long)]
     transfer: bool,
-    /// Only say what would be done.
+    /// Show what would be done, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct TransferArgs {
-    /// Its name, or its number. Left out: the one that is best prepared.
+    /// Name or number of the new leader [default: the best candidate]
     #[arg(value_name = "NAME|NUMBER", default_value = "", hide_default_value = true)]
     name: String,
-    /// Only say what would be done.
+    /// Show what would be done, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
-/// What was done.
+/// The result of a change.
 #[derive(Debug, Serialize)]
 struct Done {
     done: String,
     dry_run: bool,
-    /// The master as it is afterwards, where it was waited for.
+    /// The master's final state, if the command waited.
     master: Option<Master>,
     took_ms: Option<u64>,
 }
@@ -116,7 +116,7 @@ fn millis(time: Duration) -> u64 {
 }
 
 pub(super) fn add(target: &Target, args: &AddArgs) -> anyhow::Result<ExitCode> {
-    // From the first moment on, so that Ctrl-C never ends the command between the change and its report.
+    // Register first, so that Ctrl-C never ends the command between the change and its report.
     let interrupted = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register(SIGINT, Arc::clone(&interrupted)).context("wait for Ctrl-C")?;
     let masters = admin::masters(target)?;
@@ -151,7 +151,8 @@ pub(super) fn add(target: &Target, args: &AddArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Whoever was started a moment ago has not asked yet. If nobody asks in time, the leader says what to do.
+/// Waits for a newly started master's join request. On timeout it returns anyway, and the leader's error gives the
+/// remedy.
 fn wait_for_knock(masters: &Masters, name: &str, stop: &AtomicBool) -> anyhow::Result<ClusterStatus> {
     let clock = SystemClock::default();
     let mut told = false;
@@ -168,7 +169,7 @@ fn wait_for_knock(masters: &Masters, name: &str, stop: &AtomicBool) -> anyhow::R
     }
 }
 
-/// A master on its way into the group.
+/// A master that is joining the group.
 struct Joining<'a> {
     masters: &'a Masters,
     args: &'a AddArgs,
@@ -176,12 +177,12 @@ struct Joining<'a> {
 }
 
 impl Joining<'_> {
-    /// The master as it is then and how long it took; `None` if nobody wants to wait any longer.
+    /// Waits until the master has caught up. Returns its state and the time taken, or `None` if interrupted.
     fn until_it_takes_part(&self) -> anyhow::Result<Option<(Master, Duration)>> {
         let clock = SystemClock::default();
         let mut last_told = None;
         loop {
-            // That nobody leads for a moment is no reason to give up.
+            // A brief period without a leader is not an error.
             let status = admin::cluster_status(self.masters).ok();
             let found = status.as_ref().and_then(|status| Some((status.find(&self.args.name)?, status)));
             if let Some((master, status)) = found {
@@ -260,7 +261,7 @@ pub(super) fn transfer(target: &Target, args: &TransferArgs) -> anyhow::Result<E
     Done { done, dry_run: false, master: None, took_ms: Some(took_ms) }.tell(args.json)
 }
 
-/// Lets `to` lead, or whoever is best prepared; returns who leads then and how long it took.
+/// Transfers leadership to `to` or the best candidate. Returns the new leader and the time taken.
 fn hand_over(masters: &Masters, to: &str, dry_run: bool) -> anyhow::Result<(String, Duration)> {
     let request = pb::TransferLeaderRequest { master: to.to_owned(), dry_run };
     let clock = SystemClock::default();

@@ -1,7 +1,7 @@
-//! `mooseng cluster recover`: the group made anew from one stopped master's data directory, after a majority of the
-//! masters was lost for good.
+//! `mooseng cluster recover`: force-recovers the group from one stopped master's data directory after a majority of the
+//! masters is permanently lost.
 //!
-//! What may be lost by it is said first, and the cluster's id has to be typed: nobody does this by mistake.
+//! To prevent accidents, the command first shows what may be lost and requires the cluster id to be typed.
 
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
@@ -17,26 +17,26 @@ use serde::Serialize;
 use crate::admin::{self, Masters};
 use crate::output;
 
-/// The exit code of a mistake in the configuration or on the command line.
+/// The exit code for a configuration or usage error.
 const MISTAKE: u8 = 2;
 
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {
-    /// The configuration of the stopped master.
+    /// Configuration file of the stopped master
     #[arg(long, value_name = "MASTER.toml")]
     config: PathBuf,
-    /// Do it; without this, only say what would be done.
+    /// Perform the recovery; without this flag, only show the plan
     #[arg(long = "unsafe")]
     really: bool,
-    /// The cluster's id, instead of typing it.
+    /// Confirm with this cluster id instead of being prompted
     #[arg(long, value_name = "ID")]
     cluster: Option<String>,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
-/// The plan, as it is shown.
+/// The recovery plan for display.
 #[derive(Debug, Serialize)]
 struct Shown {
     cluster_id: String,
@@ -165,7 +165,7 @@ pub(super) fn run(args: &RecoverArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A group that lives must not be made anew beside itself. A master of it that merely runs could make it live again.
+/// Refuses to recover while the old group has a leader or any running master, which could revive it.
 fn refuse_if_others_live(config: &Config, plan: &Plan) -> anyhow::Result<()> {
     let own = plan.id.number();
     let configured = config.peers.iter().filter(|peer| peer.id != own).map(|peer| peer.address.clone());

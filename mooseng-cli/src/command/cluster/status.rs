@@ -12,7 +12,7 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -98,7 +98,7 @@ fn print_masters(status: &ClusterStatus) {
     warnings(status).iter().for_each(|warning| output::line(&format!("warning: {warning}")));
 }
 
-/// What an administrator should mend.
+/// Returns the problems that an administrator should fix.
 fn warnings(status: &ClusterStatus) -> Vec<String> {
     let mut warnings = Vec::new();
     let voters = status.voters;
@@ -125,7 +125,7 @@ fn warnings(status: &ClusterStatus) -> Vec<String> {
             voters - 1
         ));
     }
-    // Whoever leads without them finds no place for new chunks.
+    // A leader cannot place new chunks on servers that it does not see.
     let heard = status.masters.iter().filter_map(|master| master.servers_up).max().unwrap_or(0);
     for master in status.masters.iter().filter(|master| master.voter) {
         if let Some(up) = master.servers_up.filter(|up| *up < heard) {

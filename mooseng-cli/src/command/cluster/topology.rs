@@ -1,4 +1,5 @@
-//! `mooseng cluster topology`: where machines stand that do not say it themselves, as a file that MooseFS reads too.
+//! `mooseng cluster topology`: locates machines that do not configure their own location, using the MooseFS topology
+//! file format.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,30 +15,30 @@ use crate::Target;
 use crate::admin;
 use crate::output;
 
-/// What can be done with the topology.
+/// Topology subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TopologyCommand {
-    /// What holds, as a file that `import` reads.
+    /// Print the current topology in the format that `import` reads
     Show(ShowArgs),
-    /// Take a file in place of all that was said before: a line `ADDRESSES region|rack` for each network, as in mfstopology.cfg.
+    /// Replace the topology with a file of `ADDRESSES region|rack` lines, one per network, as in mfstopology.cfg
     Import(ImportArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// An empty one takes everything back.
+    /// Topology file; an empty file clears the topology
     file: PathBuf,
-    /// Only check the file, and say where it puts the chunkservers.
+    /// Check the file and show where it locates the chunkservers, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -51,7 +52,7 @@ struct Shown {
     servers: Vec<Standing>,
 }
 
-/// Where a chunkserver stands, by its configuration or by the topology.
+/// A chunkserver's location, from its configuration or the topology.
 #[derive(Debug, Serialize)]
 struct Standing {
     name: String,

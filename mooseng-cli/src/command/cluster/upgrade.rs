@@ -1,4 +1,4 @@
-//! `mooseng cluster upgrade`: the formats of a release count once every part can read them.
+//! `mooseng cluster upgrade`: raises the format level once every node supports it.
 
 use std::process::ExitCode;
 
@@ -12,15 +12,15 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct UpgradeArgs {
-    /// Only say what would be done, and who cannot go along.
+    /// Show what would be done and which nodes lack support, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
-/// What was done.
+/// The JSON result.
 #[derive(Debug, Serialize)]
 struct Upgraded {
     level_before: u32,

@@ -15,20 +15,20 @@ use crate::Target;
 use crate::admin::{Masters, Server};
 use crate::output;
 
-/// How often the server is asked how far it is.
+/// The progress polling interval.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
     #[command(flatten)]
     which: Which,
-    /// Only say how many copies would go, and where.
+    /// Show how many copies would move and where, without changing anything
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
-    /// Wait until the disk can be pulled.
+    /// Wait until the disk can be pulled
     #[arg(long)]
     wait: bool,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -37,7 +37,7 @@ pub(crate) struct DrainArgs {
 struct Json<'a> {
     schema: u32,
     dry_run: bool,
-    /// Copies that the disk had when it began.
+    /// Copies on the disk when the drain began.
     copies: u64,
     disk: &'a Disk,
 }
@@ -83,7 +83,7 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
     Ok(ExitCode::SUCCESS)
 }
 
-/// Until nothing that anybody needs is on the disk.
+/// Waits until the disk is safe to pull.
 fn wait(masters: &Masters, server: &Server, which: &Which) -> anyhow::Result<Disk> {
     let clock = SystemClock::default();
     loop {

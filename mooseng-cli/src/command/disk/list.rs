@@ -13,9 +13,9 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Names or numbers of chunkservers [default: all].
+    /// Names or numbers of chunkservers [default: all]
     servers: Vec<String>,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -24,7 +24,7 @@ pub(crate) struct ListArgs {
 pub(crate) struct ShowArgs {
     #[command(flatten)]
     which: Which,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }

@@ -14,7 +14,7 @@ use crate::output;
 pub(crate) struct SetArgs {
     #[command(flatten)]
     which: Which,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -23,18 +23,18 @@ pub(crate) struct SetArgs {
 pub(crate) struct RemoveArgs {
     #[command(flatten)]
     which: Which,
-    /// Though it has copies that may be nowhere else: they are lost unless the disk comes back.
+    /// Remove the disk even if it may hold the only copies, which are lost unless it returns
     #[arg(long)]
     force: bool,
-    /// Only say what would be given up.
+    /// Show what would be lost, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
-/// The disk after it, or as it is if nothing was done.
+/// The disk's resulting state; its current state for a dry run.
 #[derive(Serialize)]
 struct Json<'a> {
     schema: u32,

@@ -1,4 +1,4 @@
-//! `mooseng file info` and `mooseng file check`: the chunks of files, with their copies, and whether all is well with them.
+//! `mooseng file info` and `mooseng file check`: show the chunks of files, their copies and their health.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,27 +14,27 @@ use crate::Target;
 use crate::admin::{self, Chunk, Masters};
 use crate::output;
 
-/// Which files are looked at.
+/// Arguments of `file info` and `file check`.
 #[derive(Debug, Args)]
 pub(crate) struct ChunksArgs {
-    /// Files of a mounted MooseNG.
+    /// Files on a mounted MooseNG
     #[arg(required = true)]
     paths: Vec<PathBuf>,
-    /// For programs: a JSON object a line.
+    /// Print JSON, one object per line
     #[arg(long)]
     json: bool,
 }
 
-/// A file, for programs.
+/// The JSON form of a file.
 #[derive(Debug, Serialize)]
 pub(super) struct File {
     schema: u32,
     pub(super) path: String,
     inode: u64,
     size_bytes: u64,
-    /// All its content can be read, and there are as many copies as there should be.
+    /// Whether all its data is readable and meets its goal.
     well: bool,
-    /// Without those that are holes. The content of a small file may live in the metadata.
+    /// Excludes holes. A small file may be stored inline in the metadata.
     pub(super) chunks: Vec<Chunk>,
 }
 
@@ -66,7 +66,7 @@ impl File {
     }
 }
 
-/// Shows the chunks. Exit code 0, whatever they are like.
+/// Shows the chunks. Exits with 0 regardless of their health.
 pub(super) fn info(target: &Target, args: &ChunksArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::masters(target)?;
     for path in &args.paths {

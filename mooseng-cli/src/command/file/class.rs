@@ -1,4 +1,4 @@
-//! `mooseng file class`: which storage class files and directories have, or another one for them.
+//! `mooseng file class`: shows or sets the storage class of files and directories.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -12,24 +12,24 @@ use crate::Target;
 use crate::admin::{self, Masters};
 use crate::output;
 
-/// Objects of one request: as many as a command takes.
+/// Maximum objects per request; the limit of one command.
 const OBJECTS_MAX: usize = 1024;
 
 #[derive(Debug, Args)]
 pub(crate) struct ClassArgs {
-    /// Files and directories of a mounted MooseNG.
+    /// Files and directories on a mounted MooseNG
     #[arg(required = true)]
     paths: Vec<PathBuf>,
-    /// Give them this class. New objects in a directory have its class from then on.
+    /// Set this class; new objects in a directory inherit its class
     #[arg(long, value_name = "CLASS")]
     set: Option<String>,
-    /// With everything below directories.
+    /// Include everything below directories
     #[arg(short, long)]
     recursive: bool,
-    /// Only say what would be changed.
+    /// Show what would change, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// For programs: a JSON object a line.
+    /// Print JSON, one object per line
     #[arg(long)]
     json: bool,
 }
@@ -46,7 +46,7 @@ struct Changed<'a> {
     schema: u32,
     class: &'a str,
     dry_run: bool,
-    /// Objects that were looked at.
+    /// Objects examined.
     objects: u64,
     /// Those that had another class.
     changed: u64,
@@ -107,7 +107,7 @@ fn take(
     }
     let reply = admin::ask_leader(masters, &pb::ExplainClassRequest { inodes })?;
     for ((path, inode), object) in objects.iter().zip(&reply.objects) {
-        // Removed meanwhile.
+        // The object was removed meanwhile.
         if object.class.is_empty() {
             continue;
         }

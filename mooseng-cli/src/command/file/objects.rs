@@ -1,4 +1,4 @@
-//! The objects behind paths of a mounted MooseNG: the number that a mount shows is that of the object.
+//! Resolves paths on a mounted MooseNG to inodes. A mount shows the masters' inode numbers.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -9,11 +9,11 @@ use anyhow::{Context as _, ensure};
 /// `FUSE_SUPER_MAGIC` of `statfs(2)`.
 const FUSE: u64 = 0x6573_5546;
 
-/// The object that a path leads to, or the symbolic link that it is. The masters know it: the mount asks them for the totals, and tells them before what was
-/// changed on it.
+/// Returns the inode of a path, without following a final symbolic link. The masters know it afterwards, because
+/// `statfs` makes the mount send its pending changes first.
 pub(crate) fn inode_of(path: &Path) -> anyhow::Result<u64> {
     let found = fs::symlink_metadata(path).with_context(|| path.display().to_string())?;
-    // Of a symbolic link that leads elsewhere the directory is what counts.
+    // A symbolic link may point elsewhere, so check its directory.
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let place = if found.is_symlink() { parent } else { path };
     let system = rustix::fs::statfs(place).with_context(|| path.display().to_string())?;
@@ -25,8 +25,8 @@ pub(crate) fn inode_of(path: &Path) -> anyhow::Result<u64> {
     Ok(found.ino())
 }
 
-/// A path and everything below it on the same file system, directories before what is in them. It goes down before it goes on, so
-/// that it remembers only what lies beside its way.
+/// Walks a path and everything below it on the same file system, parents first. The walk is depth-first, so it stores
+/// only the siblings along the current path.
 pub(super) struct Tree {
     device: u64,
     left: Vec<PathBuf>,
@@ -42,7 +42,7 @@ impl Tree {
         let found = match fs::symlink_metadata(&path) {
             Ok(found) if found.dev() == self.device => found,
             Ok(_) => return Ok(None),
-            // Removed meanwhile.
+            // The entry was removed meanwhile.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error).with_context(|| path.display().to_string()),
         };

@@ -1,4 +1,4 @@
-//! `mooseng file repair`: what is left of chunks of which no copy is good counts from now on.
+//! `mooseng file repair`: accepts a remaining copy of chunks that have no good one.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -13,29 +13,29 @@ use crate::{admin, output};
 
 #[derive(Debug, Args)]
 pub(crate) struct RepairArgs {
-    /// Files of a mounted MooseNG.
+    /// Files on a mounted MooseNG
     #[arg(required = true)]
     paths: Vec<PathBuf>,
-    /// Only say what would be done.
+    /// Show what would be done, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Also where a chunkserver is away that may have all of it.
+    /// Repair even if an offline chunkserver may have a complete copy
     #[arg(long)]
     force: bool,
-    /// For programs: a JSON object a line.
+    /// Print JSON, one object per line
     #[arg(long)]
     json: bool,
 }
 
-/// What was done about a chunk, for programs.
+/// The JSON result for one chunk.
 #[derive(Debug, Serialize)]
 struct Repaired<'a> {
     schema: u32,
     path: &'a str,
     chunk: u64,
-    /// Its place in the file.
+    /// Its index in the file.
     index: u32,
-    /// Whose copy counts; `None` if nothing was done.
+    /// The server whose copy was accepted; `None` if nothing was done.
     chunkserver: Option<&'a str>,
     /// What may be lost, or why nothing was done.
     message: String,

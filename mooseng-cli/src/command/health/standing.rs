@@ -1,5 +1,4 @@
-//! What is not right and stays so until somebody does something: storage classes that cannot be fulfilled, disks whose copies
-//! nobody has checked for long.
+//! Finds problems that persist until an administrator acts: unfulfillable storage classes and overdue scrubs.
 
 use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::pb;
@@ -8,7 +7,7 @@ use mooseng_types::Level;
 use super::{Finding, Severity};
 use crate::admin::{self, ClusterStatus, Masters, Server};
 
-/// Asks the leader for the classes; the rest the status tells.
+/// Queries the leader for the classes and takes the rest from the status.
 pub(in crate::command) fn standing(
     masters: &Masters,
     status: &ClusterStatus,
@@ -24,7 +23,7 @@ pub(in crate::command) fn standing(
     Ok(findings)
 }
 
-/// A class that no object has harms nobody.
+/// Checks one class. Unused classes are ignored.
 fn of_class(status: &pb::ClassStatus) -> Vec<Finding> {
     let name = status.class.as_ref().map_or("", |class| class.name.as_str());
     let missed = status.fits.iter().filter(|fit| !fit.is_met && status.objects != Some(0));

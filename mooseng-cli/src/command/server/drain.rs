@@ -14,26 +14,26 @@ use crate::Target;
 use crate::admin::{self, Masters};
 use crate::output;
 
-/// How often the masters are asked how far it is.
+/// The progress polling interval.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
-    /// Its name or number.
+    /// Name or number of the chunkserver
     server: String,
-    /// Stop it: the server gets copies again.
+    /// Cancel the drain so that the server receives copies again
     #[arg(long, conflicts_with_all = ["force", "wait"])]
     undo: bool,
-    /// Begin though some of its copies have nowhere to go.
+    /// Start even if some copies have no destination
     #[arg(long)]
     force: bool,
-    /// Only say what would be moved, and what is in the way.
+    /// Show what would move and what prevents it, without changing anything
     #[arg(long, conflicts_with_all = ["undo", "wait"])]
     dry_run: bool,
-    /// Wait until the server can be taken away.
+    /// Wait until the server can be removed
     #[arg(long)]
     wait: bool,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -44,10 +44,10 @@ struct Drained<'a> {
     server: &'a str,
     mode: &'static str,
     dry_run: bool,
-    /// Copies that the server had when it began.
+    /// Copies on the server when the drain began.
     copies: u64,
     warnings: Vec<String>,
-    /// No chunk counts a copy of its any more.
+    /// Whether no chunk counts a copy on it any more.
     safe_to_pull: bool,
 }
 
@@ -97,7 +97,7 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
     Ok(ExitCode::SUCCESS)
 }
 
-/// Until no chunk counts a copy of the server.
+/// Waits until no chunk counts a copy on the server.
 fn wait(masters: &Masters, id: u32) -> anyhow::Result<()> {
     let (clock, begun) = (SystemClock::default(), Instant::now());
     let mut first = None;
@@ -120,7 +120,7 @@ fn wait(masters: &Masters, id: u32) -> anyhow::Result<()> {
     }
 }
 
-/// How far it is, and when it will be done if it goes on as it did.
+/// Formats the progress and the estimated time remaining.
 fn progress(first: u64, left: u64, elapsed: Duration) -> String {
     let moved = first.saturating_sub(left);
     let rate = moved as f64 / elapsed.as_secs_f64().max(f64::EPSILON);

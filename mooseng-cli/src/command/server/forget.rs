@@ -11,9 +11,9 @@ use crate::{admin, output};
 
 #[derive(Debug, Args)]
 pub(crate) struct ForgetArgs {
-    /// Its name or number.
+    /// Name or number of the chunkserver
     server: String,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }

@@ -11,7 +11,7 @@ use crate::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }
@@ -47,7 +47,7 @@ fn row(it: &Server) -> Vec<String> {
     ]
 }
 
-/// What it is there for, and what that means now.
+/// Describes a server's mode for display.
 fn mode(it: &Server) -> String {
     match it.mode {
         "draining" if it.empty == Some(true) => "draining: safe to pull now".to_owned(),

@@ -13,15 +13,15 @@ use crate::{admin, output};
 
 #[derive(Debug, Args)]
 pub(crate) struct MaintenanceArgs {
-    /// Its name or number.
+    /// Name or number of the chunkserver
     server: String,
-    /// How long it may be away, as in 30m or 2h.
+    /// Allow it to be offline for this long, such as 30m or 2h
     #[arg(long = "for", value_name = "TIME", value_parser = time::parse, default_value = "1h", conflicts_with = "end")]
     length: Duration,
-    /// End it now.
+    /// End the maintenance now
     #[arg(long)]
     end: bool,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }

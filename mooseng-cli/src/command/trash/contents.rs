@@ -1,4 +1,4 @@
-//! What is in the trash, as the leader tells it.
+//! Queries the contents of the trash from the leader.
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -13,7 +13,7 @@ use crate::admin::{Masters, ask_leader_within};
 use crate::command::file::objects;
 use crate::output;
 
-/// The leader may have another scan of the metadata to end before.
+/// The timeout; the leader may have to finish another metadata scan first.
 const LIMIT: Duration = Duration::from_secs(3600);
 
 /// A deleted object.
@@ -23,27 +23,27 @@ pub(super) struct Deleted {
     pub(super) is_directory: bool,
     pub(super) length_bytes: u64,
     pub(super) uid: u32,
-    /// Its last name, from the root of the file system on.
+    /// Its last path, from the file system root.
     pub(super) path: Vec<u8>,
     pub(super) parent: u64,
-    /// Its directory has to come back before it.
+    /// Whether its directory must be restored first.
     pub(super) is_parent_deleted: bool,
     pub(super) deleted: TimeNs,
     pub(super) end: TimeNs,
 }
 
 impl Deleted {
-    /// The last name in its path.
+    /// Returns the last component of its path.
     pub(super) fn name(&self) -> &[u8] {
         self.path.rsplit(|byte| *byte == b'/').next().unwrap_or_default()
     }
 
-    /// For people.
+    /// Formats its path for display.
     pub(super) fn shown(&self) -> String {
         output::name(&String::from_utf8_lossy(&self.path))
     }
 
-    /// It had this path, or was somewhere below it.
+    /// Whether it was at or below `path`.
     pub(super) fn is_at_or_below(&self, path: &[u8]) -> bool {
         let below = self.path.strip_prefix(path.strip_suffix(b"/").unwrap_or(path));
         below.is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
@@ -66,7 +66,7 @@ impl From<pb::TrashedObject> for Deleted {
     }
 }
 
-/// All that is in the trash.
+/// Lists the whole trash.
 pub(super) fn of(masters: &Masters) -> anyhow::Result<Vec<Deleted>> {
     let (mut from, mut all) = (0, Vec::new());
     loop {
@@ -79,8 +79,8 @@ pub(super) fn of(masters: &Masters) -> anyhow::Result<Vec<Deleted>> {
     }
 }
 
-/// A path from the root of the file system on. What is below a mounted MooseNG is taken from its mount point on; any other path is
-/// one already.
+/// Converts a path to one from the file system root. A path on a mounted MooseNG is taken relative to its mount point;
+/// any other path is used as it is.
 pub(super) fn from_root(path: &Path) -> anyhow::Result<Vec<u8>> {
     let whole = std::path::absolute(path).with_context(|| path.display().to_string())?;
     let Some(there) = whole.ancestors().find(|above| above.symlink_metadata().is_ok()) else {

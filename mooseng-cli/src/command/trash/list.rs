@@ -11,9 +11,9 @@ use crate::{Target, admin, output};
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Only what was at or below this path, of a mount or from the root of the file system on.
+    /// List only entries at or below this path, on a mount or from the file system root
     path: Option<PathBuf>,
-    /// For programs: one object a line.
+    /// Print JSON, one object per line
     #[arg(long)]
     json: bool,
 }

@@ -10,21 +10,21 @@ use serde::Serialize;
 use super::contents;
 use crate::{Target, admin, output};
 
-/// As many as the leader takes at once.
+/// The leader's limit per request.
 const INODES_MAX: usize = 1024;
 
 #[derive(Debug, Args)]
 pub(crate) struct PurgeArgs {
-    /// What was at or below these paths, of a mount or from the root of the file system on.
+    /// Purge entries at or below these paths, on a mount or from the file system root
     #[arg(required_unless_present = "all")]
     paths: Vec<PathBuf>,
-    /// Everything.
+    /// Purge the whole trash
     #[arg(long, conflicts_with = "paths")]
     all: bool,
-    /// Only say what would go.
+    /// Show what would be purged, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// For programs.
+    /// Print JSON
     #[arg(long)]
     json: bool,
 }

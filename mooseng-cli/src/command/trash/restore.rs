@@ -15,25 +15,25 @@ use crate::admin::{self, Masters};
 use crate::command::file::objects;
 use crate::{Target, output};
 
-/// Files that come back at the same time. Each waits for the disks of a majority of masters, which they share.
+/// Files restored concurrently, so that they share the disk syncs on a majority of masters.
 const AT_ONCE: usize = 16;
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// What was there, with everything below it: paths of a mount, or from the root of the file system on. Of several files
-    /// that had the same path the one that was deleted last comes back.
+    /// Restore entries at or below these paths, on a mount or from the file system root; of several files with the same
+    /// path, the one deleted last
     #[arg(required_unless_present = "inode")]
     paths: Vec<PathBuf>,
-    /// This one, by the number that `mooseng trash list` shows.
+    /// Restore the entry with this inode number, as shown by `mooseng trash list`
     #[arg(long, conflicts_with = "paths")]
     inode: Option<u64>,
-    /// Into this directory of a mount, instead of where it was.
+    /// Restore into this directory on a mount instead of the original location
     #[arg(long, value_name = "DIR")]
     to: Option<PathBuf>,
-    /// Only say what would come back.
+    /// Show what would be restored, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// For programs: one object a line.
+    /// Print JSON, one object per line
     #[arg(long)]
     json: bool,
 }
@@ -78,7 +78,7 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCod
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// What was at these paths or below, of each path the last.
+/// Returns the most recently deleted entry for each path at or below `paths`.
 fn newest<'a>(all: &'a [Deleted], paths: &[Vec<u8>]) -> Vec<&'a Deleted> {
     let mut newest: BTreeMap<&[u8], &Deleted> = BTreeMap::new();
     for it in all.iter().filter(|it| paths.iter().any(|path| it.is_at_or_below(path))) {
@@ -87,25 +87,25 @@ fn newest<'a>(all: &'a [Deleted], paths: &[Vec<u8>]) -> Vec<&'a Deleted> {
             *last = it;
         }
     }
-    // In the order of paths, so a directory comes before what was in it.
+    // Path order puts a directory before its contents.
     newest.into_values().collect()
 }
 
-/// Objects that come back, each after its directory.
+/// Restores objects, each after its directory.
 struct Restoring<'a> {
     masters: &'a Masters,
-    /// All that are in the trash.
+    /// All directories in the trash.
     directories: BTreeMap<u64, &'a Deleted>,
     to: Option<u64>,
     dry_run: bool,
-    /// What has taken the place of each directory that was to come back.
+    /// Maps each restored directory to the inode that now has its name.
     back: BTreeMap<u64, u64>,
 }
 
 impl Restoring<'_> {
-    /// Gives all of these their names back: the directories one after the other, then what is in them. What became of each.
+    /// Restores the directories in order, then the files. Returns the result for each.
     fn restore_all(&mut self, wanted: &[&Deleted]) -> Vec<anyhow::Result<()>> {
-        // The directory that each file comes back in; a directory is back by then.
+        // Find each file's target directory; directories are restored in this loop.
         let mut places: Vec<(&Deleted, anyhow::Result<Option<u64>>)> = Vec::with_capacity(wanted.len());
         for it in wanted {
             let place =
@@ -129,7 +129,7 @@ impl Restoring<'_> {
         places.into_iter().map(|(_, place)| place.map(drop)).collect()
     }
 
-    /// Gives a directory its name back, after those above it; which directory has that name now.
+    /// Restores a directory after its ancestors. Returns the inode that now has its name.
     fn directory(&mut self, it: &Deleted) -> anyhow::Result<u64> {
         if let Some(there) = self.back.get(&it.inode) {
             return Ok(*there);
@@ -140,11 +140,11 @@ impl Restoring<'_> {
         Ok(there)
     }
 
-    /// Where an object comes back. Its directory does so before it.
+    /// Returns an object's target directory, restoring that first if needed.
     fn parent(&mut self, it: &Deleted) -> anyhow::Result<u64> {
         let above = self.directories.get(&it.parent).copied().filter(|_| it.is_parent_deleted);
         match (above, self.to) {
-            // What came back elsewhere takes along what was in it.
+            // The contents of a directory restored elsewhere follow it.
             (Some(above), to) if to.is_none() || self.back.contains_key(&above.inode) => {
                 self.directory(above)
             }
@@ -154,7 +154,7 @@ impl Restoring<'_> {
         }
     }
 
-    /// Gives an object its name in this directory; which object has that name now.
+    /// Restores an object into `parent`. Returns the inode that now has its name.
     fn restore(&self, it: &Deleted, parent: u64) -> anyhow::Result<u64> {
         if self.dry_run {
             return Ok(it.inode);
