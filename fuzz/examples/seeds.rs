@@ -1,5 +1,5 @@
-//! Writes the seed corpus: a few valid inputs for each target, from which the fuzzer goes on. Run by
-//! `cargo xtask fuzz --write-seeds`, when a format or a target's way to read its input has changed.
+//! Writes the seed corpus: a few valid inputs per target for the fuzzer to start from. Run
+//! `cargo xtask fuzz --write-seeds` after changing a format or the way a target reads its input.
 
 use std::fs;
 use std::io;
@@ -45,7 +45,7 @@ fn write(corpus: &Path, target: &str, seeds: Vec<(&str, Vec<u8>)>) -> io::Result
     Ok(())
 }
 
-/// The bytes of a target's selectors, then those of a format.
+/// Concatenates a target's selector bytes and the encoded data.
 fn input(selectors: &[u8], bytes: &[u8]) -> Vec<u8> {
     [selectors, bytes].concat()
 }
@@ -155,7 +155,7 @@ fn append(term: u64, index: u64, entries: u64) -> pb::RaftMessage {
     pb::RaftMessage { kind, to, from, term, log_term, index, entries, commit: index, ..Default::default() }
 }
 
-/// A step of the raft target: a message.
+/// Encodes a message as one step of the raft target.
 fn said(message: &pb::RaftMessage) -> Vec<u8> {
     let bytes = message.encode_to_vec();
     input(&[11, u8::try_from(bytes.len()).unwrap_or(u8::MAX)], &bytes)
@@ -194,17 +194,17 @@ fn raft_messages() -> Vec<(&'static str, Vec<u8>)> {
         ("small_numbers", small.to_vec()),
         ("small_numbers_elected", elected.to_vec()),
         ("leader", leader),
-        // A snapshot, a change of the group behind it, and purging.
+        // A snapshot, then a membership change, then a purge.
         ("installs", [&[0, 10, 7, 2, 3, 3, 9, 0, 0, 0, 130, 3, 0, 4, 0][..], &changed, &[0, 4, 9]].concat()),
         ("alone", vec![1, 2, 0, 3, 0, 241, 3, 0, 4]),
     ]
 }
 
-/// Steps of a whole master, as its target reads them: 0 log durable, 1 time, 2 and 3 the store, 5 a message of small
-/// numbers, 7 a wish to be let in, 8 a view of the group, 9 a hash, 10 a snapshot, 11 an administrator, 14 quick disks.
+/// Steps for the `peers` target: 0 log durable, 1 time, 2 and 3 the store, 5 a compact message, 7 a join request, 8 a
+/// membership view, 9 a state hash, 10 a snapshot, 11 an admin request, 14 complete all disk I/O.
 fn peers() -> Vec<(&'static str, Vec<u8>)> {
     let (outside, three, alone) = (0, 1, 2);
-    // Kind, from, term, log term, index, commit, entries, their term, flags, hint, who, request.
+    // Kind, from, term, log term, index, commit, entries, their term, flags, hint, member, request.
     let append = |index: u8, commit: u8, flags: u8, change: u8, who: u8| {
         [5, 3, 2, 2, if index == 1 { 1 } else { 2 }, index, commit, 1, 2, flags, change, who, 0]
     };
@@ -277,7 +277,7 @@ fn snapshots() -> Vec<(&'static str, Vec<u8>)> {
         framed(1, &pb::SnapshotRows { rows }),
         framed(2, &end),
     ];
-    // Kind of the change, row, place, byte; then rows.
+    // Mutation kind, row, position, byte; then rows.
     let with = |edit: [u8; 4]| input(&[[5].as_slice(), &edit].concat(), b"\x03\x05keyvalue\x01\x00k");
     vec![
         ("frames", whole.concat()),
@@ -345,7 +345,7 @@ fn log_entries() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// What the log itself writes: two segments, taken off the disk.
+/// Returns seeds built from two segments written by the real log.
 fn log_segments() -> io::Result<Vec<(&'static str, Vec<u8>)>> {
     let disk = MemoryDisk::new(1 << 24);
     let dir = PathBuf::from("/log");

@@ -1,4 +1,4 @@
-//! The sidecar of a chunk's copy: what decodes encodes to the same header, and only known flags and fields are kept.
+//! Fuzzes sidecar decoding. A decoded header must round-trip, and only known flags and fields are kept.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -7,7 +7,7 @@ use mooseng_chunkserver::sidecar::{BadSidecar, Header, decode_table, encode_tabl
 const SECTOR: usize = 512;
 const CRC_AT: usize = SECTOR - 4;
 
-/// The input's bytes as a sector; with `sealed`, one whose magic and checksum are right.
+/// Builds a sector from the input; with `sealed`, its magic and checksum are valid.
 fn sector(bytes: &[u8], sealed: bool) -> [u8; SECTOR] {
     let mut out = [0; SECTOR];
     let length = bytes.len().min(SECTOR);

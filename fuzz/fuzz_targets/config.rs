@@ -1,5 +1,5 @@
-//! The configuration files of master, chunkserver and mount: any text is taken or refused in words, and what a key
-//! checks holds afterwards.
+//! Fuzzes the master, chunkserver and mount configuration parsers. Any text is either rejected with a message or yields
+//! a configuration that passes validation.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

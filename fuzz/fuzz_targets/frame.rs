@@ -1,11 +1,11 @@
-//! Frames, however the bytes arrive: what decodes is what was sent, and the cuts between reads change nothing.
+//! Fuzzes frame decoding. Decoded frames must match the bytes sent, however those are split across reads.
 #![no_main]
 
 use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
 use mooseng_protocol::frame::{self, Frame, FrameError};
 
-/// Decodes frames until the bytes end or are wrong; the payload is taken as a connection takes it.
+/// Decodes frames until the input ends or is invalid, consuming payloads as a connection does.
 fn decode_all(pieces: &[&[u8]]) -> (Vec<Frame>, Option<FrameError>) {
     let (mut input, mut frames, mut payload) = (BytesMut::new(), Vec::new(), 0);
     for piece in pieces {
@@ -35,7 +35,7 @@ fn decode_all(pieces: &[&[u8]]) -> (Vec<Frame>, Option<FrameError>) {
     (frames, None)
 }
 
-/// Makes the first frame's checksum right, so that what lies behind it is reached.
+/// Fixes the first frame's checksum so that the fuzzer reaches the code after the check.
 fn repair(bytes: &mut [u8]) {
     if bytes.len() < frame::HEADER_SIZE {
         return;

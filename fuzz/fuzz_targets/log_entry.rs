@@ -1,5 +1,5 @@
-//! Entries of the masters' log and the answers kept for repeated requests: one value has one form, so what decodes
-//! encodes to the very bytes it came from.
+//! Fuzzes log entries and the replies cached for retried requests. The encoding is canonical, so a decoded value must
+//! encode to the same bytes.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -14,7 +14,7 @@ fuzz_target!(|data: &[u8]| {
         return;
     }
     match Response::decode(bytes) {
-        // A refusal of a later release is read as an I/O error, so the number may change once.
+        // An error code from a later release decodes as an I/O error, so the number may change once.
         Ok(refused @ Response::Refused(_)) => {
             assert_eq!(Response::decode(&refused.encode()), Ok(refused));
         }

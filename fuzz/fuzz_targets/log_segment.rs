@@ -1,5 +1,5 @@
-//! The masters' log on disk: whatever bytes a segment holds, the log opens or is refused; what opens reads back the same
-//! after it is opened again and appended to.
+//! Fuzzes the masters' on-disk log. With any segment contents the log either opens or is rejected; a log that opens
+//! must read back the same after a reopen and an append.
 #![no_main]
 
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ fn open(disk: &MemoryDisk) -> Result<(Segments, BTreeMap<CellId, Recovered>), Lo
     Segments::open(Arc::new(disk.clone()), options)
 }
 
-/// A valid header of segment `number`, as `docs/formats` draws it.
+/// Builds a valid header for segment `number`, as specified in `docs/formats`.
 fn header(number: u64, chain: u32) -> [u8; HEADER] {
     let mut out = [0; HEADER];
     out[..8].copy_from_slice(b"MNGRLOG1");
@@ -41,7 +41,8 @@ fn header(number: u64, chain: u32) -> [u8; HEADER] {
     out
 }
 
-/// Gives every record its place in the chain and a right checksum, as far as the lengths lead; returns the last chain.
+/// Fixes the chain value and checksum of every record reachable through the length fields. Returns the last chain
+/// value.
 fn seal(records: &mut [u8], segment: u64, mut chain: u32) -> u32 {
     let mut at = 0;
     while let Some(head) = records.get(at..at + RECORD_HEAD) {
@@ -75,7 +76,7 @@ fuzz_target!(|data: &[u8]| {
     match mode % 3 {
         0 => write(&disk, 1, bytes),
         1 => write(&disk, 1, &[&header(1, 0), bytes].concat()),
-        // Two segments, or one, of records whose checksums and chain are right.
+        // One or two segments whose records have valid checksums and chain values.
         _ => {
             let mut bytes = bytes.to_vec();
             let border =
@@ -94,14 +95,14 @@ fuzz_target!(|data: &[u8]| {
     let (mut log, again) = open(&disk).expect("what opened once opens again");
     assert_eq!(again, recovered);
 
-    // One of the groups in it goes on, or one that was not in it.
+    // Append to one of the recovered groups, or to a new one.
     let cell = recovered.keys().nth(usize::from(split) % 3).copied().unwrap_or(CellId::ROOT);
     let before = recovered.get(&cell).cloned().unwrap_or_default();
     let index = before.entries.last().map_or(before.purged.0, |entry| entry.index).saturating_add(1);
     let entry = LogEntry { term: 9, index, kind: 0, data: Bytes::from_static(b"appended") };
     let hard_state = HardState { term: 9, vote: 1, commit: 0 };
     let batch = Persist { number: 1, snapshot: None, entries: vec![entry.clone()], hard_state };
-    // Refused only behind a batch number after which there is none.
+    // An append may fail only when batch numbers are exhausted.
     if let Err(error) = log.append(&[(cell, batch)]) {
         assert!(error.to_string().contains("batch numbers"), "{error}");
         return;

@@ -1,5 +1,4 @@
-//! Every request and its reply by the number on the wire, and the conversions of what they carry: what decodes encodes
-//! to something that decodes to the same.
+//! Fuzzes every request and reply by wire kind, and the conversions of their fields. A decoded message must round-trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -10,7 +9,7 @@ use mooseng_protocol::rpc::{self, Rpc};
 use mooseng_types::{Attr, SetAttr};
 use prost::Message;
 
-/// Decodes and encodes; fields that are not known may be lost the first time, and nothing after that.
+/// Checks the round trip. Only the first pass may lose data, and only unknown fields.
 fn survives<M: Message + Default>(bytes: &[u8]) -> Option<M> {
     let message = M::decode(bytes).ok()?;
     let encoded = message.encode_to_vec();

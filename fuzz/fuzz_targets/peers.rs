@@ -1,8 +1,8 @@
-//! What peers say to a whole master: beside consensus messages the wish to be let in, views of the group, hashes of
-//! states, snapshots with their rows; and what an administrator asks for. Any sequence of them, with disks that answer
-//! late, leaves it alive, and it never goes back to an older entry.
+//! Fuzzes a complete master with Raft messages, join requests, membership views, state hashes, snapshots with their
+//! rows and admin requests. Under any sequence, with delayed disk I/O, the master must not crash and its applied index
+//! must not decrease.
 //!
-//! Left out are snapshots that contradict what is committed.
+//! Snapshots that contradict committed entries are excluded.
 #![no_main]
 
 use std::sync::Arc;
@@ -61,7 +61,7 @@ impl<'a> Input<'a> {
     }
 }
 
-/// Of few masters, in few lives.
+/// Maps a byte to one of a few node numbers and incarnations.
 fn id(byte: u8) -> MasterId {
     MasterId::new(u16::from(byte % 6), u32::from(byte / 6 % 3))
 }
@@ -71,7 +71,7 @@ fn member(id: MasterId, voter: bool) -> Member {
     Member { id, address: format!("{name}:1"), name, voter, wants_vote: true }
 }
 
-/// Masters 1 to 5 as bits say: voters, learners.
+/// Builds a membership of masters 1 to 5 from bitmasks of voters and learners.
 fn group(voters: u8, learners: u8) -> Membership {
     let mut group = Membership { epoch: 1, members: Vec::new() };
     for number in 1..=5 {
@@ -83,7 +83,7 @@ fn group(voters: u8, learners: u8) -> Membership {
     group
 }
 
-/// A store as of an entry.
+/// Builds a store as of the given log entry.
 fn store_at(index: u64, term: u64, group: Membership) -> Arc<MemoryStore> {
     let store = Arc::new(MemoryStore::new());
     let shared: Arc<dyn MetaStore> = Arc::<MemoryStore>::clone(&store);
@@ -107,7 +107,7 @@ struct World {
 }
 
 impl World {
-    /// In no group, in a group of three that has just been founded, or alone.
+    /// Creates a master that is in no group, in a newly bootstrapped group of three, or alone.
     fn new(kind: u8) -> Self {
         let peer = |id| Peer { id, name: format!("m{id}"), address: format!("m{id}:1") };
         let config = CoreConfig {
@@ -167,7 +167,7 @@ impl World {
         assert!(applied >= self.applied, "from {} back to {applied}", self.applied);
         self.applied = applied;
         let commit = self.core.node().commit_index();
-        // A founder begins its log once its store has the group.
+        // A bootstrapping master starts its log only after its store holds the membership.
         assert!(commit >= applied || commit == 0, "what is applied is committed");
     }
 
@@ -184,7 +184,7 @@ impl World {
         }
     }
 
-    /// Whether the message speaks of a snapshot that is not of this log.
+    /// Whether the message carries a snapshot that conflicts with this log.
     fn contradicts(&self, message: &pb::RaftMessage) -> bool {
         let node = self.core.node();
         let other = |index, term| index <= node.commit_index() && node.term_of(index) != Some(term);
@@ -197,7 +197,7 @@ impl World {
         }
     }
 
-    /// Messages of a peer, but for those that would end the process.
+    /// Delivers a peer's messages, except those that would terminate the process.
     fn hear(&mut self, mut messages: pb::RaftMessages) {
         let all = std::mem::take(&mut messages.messages);
         let mut first = messages;
@@ -216,7 +216,7 @@ impl World {
         }
     }
 
-    /// A snapshot with its rows, which may be of another entry or group than it says.
+    /// Delivers a snapshot whose rows may not match the index or membership it declares.
     fn snapshot(&mut self, bytes: &[u8; COMPACT]) {
         let mut message = compact(bytes);
         let [_, _, _, term, index, .., flags, voters, _, learners] = *bytes;
@@ -256,7 +256,7 @@ impl World {
     }
 }
 
-/// A message of small numbers; 255 stands for a huge one.
+/// Builds a message from one byte per field; 255 stands for a huge number.
 fn compact(bytes: &[u8; COMPACT]) -> pb::RaftMessage {
     let [kind, from, term, log_term, index, commit, entries, entry_term, flags, hint, who, request] = *bytes;
     let number = |byte: u8| if byte == u8::MAX { u64::MAX } else { u64::from(byte) };
@@ -324,7 +324,7 @@ fn view(bytes: &[u8; 4]) -> pb::RaftMessages {
     pb::RaftMessages { group, ..Default::default() }
 }
 
-/// A heartbeat's answer with a hash; or the order to leave.
+/// Builds a heartbeat reply with a state hash, or the command to leave the group.
 fn digest(bytes: &[u8; 4]) -> pb::RaftMessages {
     let [from, index, digest, flags] = *bytes;
     let number = u64::from(digest);
@@ -374,7 +374,7 @@ fn step(world: &mut World, action: u8, input: &mut Input) -> Option<()> {
             }
         }
         _ => {
-            // What a disk that is quick makes of everything so far.
+            // Complete all pending I/O, as a fast disk would.
             world.settle();
             world.persisted();
             world.settle();
@@ -393,7 +393,7 @@ fuzz_target!(|data: &[u8]| {
         if step(&mut world, action, &mut input).is_none() {
             break;
         }
-        // Events that come together are settled together.
+        // Events that arrive together are processed as one batch.
         if action & 128 == 0 {
             world.settle();
         }

@@ -1,9 +1,9 @@
-//! What peers say to a consensus core: any sequence of messages, with time passing and disks answering in between,
-//! leaves it alive, and what it has committed it never takes back.
+//! Fuzzes the Raft core with peer messages, interleaved with clock ticks and disk completions. The core must not crash
+//! or revoke a committed entry.
 //!
-//! Changes of the group are among what gets committed, and snapshots arrive and are asked for.
+//! Committed entries include membership changes, and snapshots are both received and requested.
 //!
-//! Left out are snapshots that contradict what is committed: their rows come on a way of their own.
+//! Snapshots that contradict committed entries are excluded; snapshot rows use a separate channel.
 #![no_main]
 
 use std::sync::Arc;
@@ -18,9 +18,9 @@ use mooseng_types::MasterId;
 use prost::Message;
 
 const MSG_SNAPSHOT: u32 = 7;
-/// Bytes of commands that are kept for whoever lags.
+/// Bytes of commands retained for lagging peers.
 const KEEP_BYTES: usize = 16;
-/// Bytes of a message of small numbers.
+/// Size of a compact message in bytes.
 const COMPACT: usize = 12;
 const STEPS_MAX: usize = 200;
 
@@ -33,13 +33,13 @@ impl Entropy for Zeros {
     }
 }
 
-/// A core with the log that has been committed, which must only grow.
+/// A Raft core and its committed log, which must only grow.
 struct World {
     node: Node,
     now: Duration,
     committed: Vec<(u64, u64)>,
     waiting: Vec<u64>,
-    /// Peers that a snapshot is on its way to.
+    /// Peers with a snapshot transfer in progress.
     receivers: Vec<MasterId>,
 }
 
@@ -58,7 +58,7 @@ impl World {
         Self { node, now: Duration::ZERO, committed: Vec::new(), waiting: Vec::new(), receivers: Vec::new() }
     }
 
-    /// Whether the message speaks of a snapshot that is not of this log.
+    /// Whether the message carries a snapshot that conflicts with this log.
     fn contradicts(&self, message: &pb::RaftMessage) -> bool {
         match message.kind {
             MSG_SNAPSHOT => message.snapshot.as_ref().is_some_and(|snapshot| {
@@ -91,7 +91,7 @@ impl World {
                 let last = self.committed.last().map_or(0, |(index, _)| *index);
                 assert_eq!(entry.index, last + 1, "committed entries follow each other");
                 self.committed.push((entry.index, entry.term));
-                // One that cannot be read ends the process on purpose.
+                // An undecodable change deliberately terminates the process.
                 if let Some((change, _)) = MembershipChange::of_entry(&entry).filter(|_| entry.kind == 1) {
                     self.node.apply_change(entry.index, change);
                 }
@@ -109,7 +109,7 @@ impl World {
     }
 }
 
-/// A message of small numbers, one byte to a field, which a mutation changes one at a time; 255 stands for a huge number.
+/// Builds a message from one byte per field, so that a mutation changes a single field; 255 stands for a huge number.
 fn compact(bytes: &[u8; COMPACT]) -> pb::RaftMessage {
     let [kind, from, term, log_term, index, commit, entries, entry_term, flags, hint, priority, request] =
         bytes.map(|byte| if byte == u8::MAX { u64::MAX } else { u64::from(byte) });
@@ -202,7 +202,7 @@ fuzz_target!(|data: &[u8]| {
                 world.step(message);
             }
             _ => {
-                // A length, then a message as it comes off the wire.
+                // A length, then a message in wire format.
                 let Some((&length, after)) = rest.split_first() else { break };
                 let (bytes, after) = after.split_at(usize::from(length).min(after.len()));
                 rest = after;

@@ -1,5 +1,5 @@
-//! What a sender of a snapshot says: any frames leave the receiver alive, and whatever it takes in is the store that was
-//! meant. Two ways in: frames as they come off the wire, and a true snapshot with one thing about it changed.
+//! Fuzzes the snapshot receiver. It must survive any frames, and a snapshot it accepts must equal the sender's store.
+//! The input is either raw wire frames or a valid snapshot with one mutation.
 #![no_main]
 
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ fn rows_of(view: &dyn StoreView) -> Rows {
     rows
 }
 
-/// Gives the frames to a receiver; the store, if it takes them all in.
+/// Feeds the frames to a receiver. Returns the store if all are accepted.
 fn receive(frames: impl IntoIterator<Item = SnapshotFrame>) -> Option<MemoryStore> {
     let mut receiving: Option<Receiving<MemorySink>> = None;
     for frame in frames {
@@ -57,7 +57,7 @@ fn receive(frames: impl IntoIterator<Item = SnapshotFrame>) -> Option<MemoryStor
     None
 }
 
-/// Frames: one byte for the kind, two for the length, the message.
+/// Parses frames: one byte of kind, two of length, then the message.
 fn read_frames(mut rest: &[u8]) -> Vec<SnapshotFrame> {
     let mut frames = Vec::new();
     while let Some((&[kind, low, high], after)) = rest.split_first_chunk() {
@@ -74,7 +74,8 @@ fn read_frames(mut rest: &[u8]) -> Vec<SnapshotFrame> {
     frames
 }
 
-/// A store as of entry 70, with rows of `data` besides: one byte for the key's length, one for the value's, both.
+/// Builds a store as of entry 70 with extra rows from `data`: one byte of key length, one of value length, then key and
+/// value.
 fn store(mut data: &[u8]) -> MemoryStore {
     let empty: Arc<dyn MetaStore> = Arc::new(MemoryStore::new());
     let Ok(mut state) = MetaState::open(empty, CellId::ROOT) else { unreachable!("an empty store") };
@@ -86,7 +87,7 @@ fn store(mut data: &[u8]) -> MemoryStore {
         let (key, after) = after.split_at(usize::from(key % 32).min(after.len()));
         let (value, after) = after.split_at(usize::from(value).min(after.len()));
         data = after;
-        // In no table, so that it means nothing.
+        // The prefix belongs to no table, so the row is never interpreted.
         batch.rows.insert([b"~", key].concat(), Some(Bytes::copy_from_slice(value)));
     }
     let store = MemoryStore::new();
@@ -106,7 +107,7 @@ fn true_frames(store: &MemoryStore) -> Vec<SnapshotFrame> {
     all
 }
 
-/// Changes one thing about the rows.
+/// Applies one mutation to the rows.
 fn change(rows: &mut Vec<(Bytes, Bytes)>, [kind, at, to, byte]: [u8; 4]) {
     let (at, to) = (usize::from(at) % rows.len(), usize::from(to) % rows.len());
     let altered = |bytes: &Bytes| {

@@ -1,4 +1,4 @@
-//! Chunk tokens: without the key none is accepted; with the key, every token says the same after it is signed again.
+//! Fuzzes chunk tokens. No token made without the key is accepted; a validly signed token must round-trip.
 #![no_main]
 
 use hmac::{Hmac, Mac};
@@ -9,7 +9,7 @@ use sha2::Sha256;
 const SECRET: [u8; 32] = [7; 32];
 const SIGNED: usize = 40;
 
-/// What somebody who has the key could send.
+/// Signs arbitrary bytes, as a holder of the key could.
 fn signed(bytes: &[u8; SIGNED]) -> [u8; TOKEN_SIZE] {
     let mut out = [0; TOKEN_SIZE];
     out[..SIGNED].copy_from_slice(bytes);

@@ -1,4 +1,4 @@
-//! A client: speaks the protocol, and tells the oracle what it was answered.
+//! A simulated client, which speaks the protocol and reports its replies to the oracle.
 
 mod audit;
 mod background;
@@ -37,31 +37,31 @@ use crate::oracle::{Model, NodeId, Op, Oracle, Private};
 use crate::plant::Plant;
 use crate::task::Port;
 
-/// Nodes of a client's directory beyond which it makes no more.
+/// Maximum number of nodes that a client creates in its directory.
 const NODES_MAX: usize = 14;
 /// The longest file, in bytes: a few blocks.
 const FILE_MAX: u64 = 150_000;
 
-/// What an operation that could not go on means: the session is gone.
+/// An operation could not continue because the session is gone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Expired;
 
-/// One life of a client.
+/// One incarnation of a client.
 #[derive(Debug)]
 pub(crate) struct Client {
     call: Caller,
     oracle: Rc<RefCell<Oracle>>,
-    /// Which client, and which of the private directories is its own.
+    /// The client number, and the index of its private directory.
     number: usize,
     life: usize,
-    /// The shared directory and the shared file, as found last.
+    /// The shared directory and file, as last found.
     directory: shared::Found,
     file: shared::Found,
-    /// A directory in which it makes names by itself, and its path.
+    /// A directory for its delegated creates, and its path.
     drawer: Option<(u64, Vec<String>)>,
 }
 
-/// Runs a client until the world ends it or its session expires.
+/// Runs a client until the simulation ends it or its session expires.
 pub(crate) async fn run(
     port: Port,
     oracle: Rc<RefCell<Oracle>>,
@@ -96,7 +96,7 @@ pub(crate) async fn run(
         file: shared::Found::default(),
         drawer: None,
     };
-    // What leaves it open what was done ends this life; the world begins another.
+    // An unknown outcome ends this incarnation; the simulation starts another.
     let program = async move {
         let Expired = client.live().await;
     };
@@ -147,9 +147,9 @@ impl Client {
             oracle.private[self.life].founded = true;
             oracle.private[self.life].model.set_inode(0, inode);
         }
-        // Some only look: they stay with a master as long as it answers.
+        // Some clients mostly read, so they stay with a master as long as it replies.
         let looks = self.call.port.rng(|rng| rng.chance(350));
-        // Some make files all the time that are gone when they are closed.
+        // Some clients keep creating files that are deleted on close.
         let opens = self.call.port.rng(|rng| rng.chance(150));
         loop {
             let draw = self.call.port.rng(|rng| match (opens && rng.chance(800), looks) {
@@ -197,13 +197,13 @@ impl Client {
         self.oracle.borrow().private[self.life].model.clone()
     }
 
-    /// Any change in the client's own directory.
+    /// Makes a random change in the client's own directory.
     async fn change(&mut self) -> Result<(), Expired> {
         let Some(op) = self.choose(&self.model()) else { return Ok(()) };
         self.change_by(op).await
     }
 
-    /// Writes one of its files anew, and then into the midst of it.
+    /// Rewrites one of its files, then overwrites its middle.
     async fn overwrite(&mut self) -> Result<(), Expired> {
         let port = self.call.port.clone();
         let Some(node) = port.rng(|rng| rng.pick(&self.model().files()).copied()) else {
@@ -217,7 +217,7 @@ impl Client {
         Ok(())
     }
 
-    /// One change in the client's own directory, which must be answered just as the model says.
+    /// Makes one change in the client's own directory; the reply must match the model.
     async fn change_by(&mut self, op: Op) -> Result<(), Expired> {
         let mut model = self.model();
         self.oracle.borrow_mut().private[self.life].pending = Some(op.clone());
@@ -257,7 +257,7 @@ impl Client {
         Ok(())
     }
 
-    /// A write was told lost: what the file holds is not known until it is cut to nothing.
+    /// Handles a write reported as lost: the file's content is unknown until it is truncated to zero.
     async fn start_over(&mut self, mut model: Model, node: NodeId) -> Result<(), Expired> {
         model.lose(node);
         {
@@ -271,7 +271,7 @@ impl Client {
         Ok(())
     }
 
-    /// A change that makes sense, or nearly.
+    /// Chooses a valid or nearly valid change.
     fn choose(&self, model: &Model) -> Option<Op> {
         const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
         let port = &self.call.port;
@@ -299,7 +299,8 @@ impl Client {
                 Op::Rename { dir, name: name(), new_dir, new_name: name() }
             }
             9 => Op::Rename { dir: 0, name: "s".into(), new_dir: 0, new_name: "t".into() },
-            // Into the metadata past the file's core, as another client would; where it may have a chunk that is refused.
+            // This inline write bypasses the file core, as another client would. It is refused if the file may have a
+            // chunk.
             10..=11 if file.is_some_and(|file| model.file(file).is_some_and(|file| !file.2)) => {
                 Op::WriteInline { node: file?, offset: below(3000), data: bytes(1500) }
             }
@@ -355,5 +356,5 @@ fn none(answer: Refusable<()>) -> Refusable<Option<call::Attr>> {
     answer.map(|()| None)
 }
 
-/// Between two tries when nothing else can be done.
+/// Delay between attempts when there is no alternative to waiting.
 const RETRY: Duration = Duration::from_millis(60);

@@ -1,4 +1,4 @@
-//! A machine's clocks: none of them right, none of them wrong in the same way.
+//! Simulated machine clocks, each with its own offset and drift.
 
 use std::time::Duration;
 
@@ -9,18 +9,18 @@ use crate::entropy::Rng;
 
 /// Clocks run at most this much too fast or too slow, in millionths. The masters' leases allow for a tenth.
 const DRIFT_MAX: u64 = 40_000;
-/// When the world begins, in seconds since 1970.
+/// The simulation's start time, in seconds since 1970.
 pub(crate) const EPOCH: i64 = 1_700_000_000;
 
 /// The clocks of one machine.
 #[derive(Clone, Debug)]
 pub(crate) struct MachineClock {
-    /// Millionths of a second that pass here in a second.
+    /// Local microseconds per simulated second.
     rate: u64,
     offset: Duration,
-    /// Of the wall clock only.
+    /// Offset of the wall clock only.
     wall_offset_ms: i64,
-    /// What of that somebody has set it to.
+    /// The portion of that offset caused by clock jumps.
     set_by_ms: i64,
 }
 
@@ -35,30 +35,30 @@ impl MachineClock {
         }
     }
 
-    /// From now on it runs far slower than any clock may.
+    /// Slows the clock far beyond the permitted drift.
     pub(crate) fn slow_down(&mut self, time: Duration) {
         let shown = self.now(time).mono;
         self.rate /= 20;
         self.offset += shown.saturating_sub(self.now(time).mono);
     }
 
-    /// The wall clock is set to another time, later or earlier; the monotonic one knows nothing of it.
+    /// Steps the wall clock forward or back. The monotonic clock is unaffected.
     pub(crate) fn jump(&mut self, ms: i64) {
         self.wall_offset_ms += ms;
         self.set_by_ms += ms;
     }
 
-    /// Whether somebody has set the wall clock wrong.
+    /// Whether the wall clock has been stepped.
     pub(crate) fn is_set(&self) -> bool {
         self.set_by_ms != 0
     }
 
-    /// The wall clock shows again what it would show if nobody had touched it.
+    /// Undoes all wall clock steps.
     pub(crate) fn set_right(&mut self) {
         self.wall_offset_ms -= std::mem::take(&mut self.set_by_ms);
     }
 
-    /// What the machine's clocks show at `time` of the world.
+    /// Returns the machine's clocks at simulation time `time`.
     pub(crate) fn now(&self, time: Duration) -> Now {
         let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX) / 1000 * self.rate / 1000;
         let wall = TimeNs::from_raw(TimeNs::from_timespec(EPOCH, 0).raw() + self.wall_offset_ms * 1_000_000);

@@ -1,4 +1,5 @@
-//! The disks of a machine, which can lose power between any two operations: one `MemoryDisk` or two behind a fuse.
+//! Simulated disks that can lose power between any two operations: one or two `MemoryDisk`s behind an operation
+//! countdown, the fuse.
 
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -15,27 +16,27 @@ use crate::server::ROOTS;
 
 /// Where a chunkserver keeps copies that it has found damaged, below its root.
 const DAMAGED: &str = "damaged";
-/// Where it keeps copies that the leader has given up.
+/// The quarantine directory.
 const QUARANTINE: &str = "quarantine";
-/// Where it notes which copies it is making.
+/// The create-intent log.
 const BIRTHS: &str = "incoming/births";
-/// The fuse holds.
+/// The value of a disarmed fuse.
 const HOLDS: i64 = i64::MAX;
 
-/// What a copy holds, without zeros, which it reads as behind its end too: where each piece begins, and its bytes.
+/// A copy's non-zero content, as offsets and bytes. Everything else, also beyond its end, reads as zero.
 pub(crate) type Held = Vec<(usize, Vec<u8>)>;
 
-/// Disks in memory that stop in the midst of their work when the machine's fuse blows. Clones are the same disks.
+/// In-memory disks that stop mid-operation when the machine's fuse blows. Clones share the disks.
 #[derive(Clone, Debug)]
 pub(crate) struct FusedDisk {
     memory: MemoryDisk,
-    /// What lies in the second of a chunkserver's directories, if that is another disk.
+    /// The disk of a chunkserver's second directory, if it is separate.
     second: Option<MemoryDisk>,
-    /// Operations that change something and are still let through.
+    /// Modifying operations allowed before the power cut.
     fuse: Arc<AtomicI64>,
     full: Arc<AtomicBool>,
     capacity: u64,
-    /// Of a planted bug: nothing is ever said to be lost.
+    /// For an injected bug: losses are never reported.
     hides_losses: Arc<AtomicBool>,
 }
 
@@ -46,7 +47,7 @@ impl FusedDisk {
         Self { memory: MemoryDisk::new(capacity), second: None, fuse, full, capacity, hides_losses }
     }
 
-    /// The same with an empty second disk, in the place of the one before.
+    /// Returns these disks with a new, empty second disk.
     pub(crate) fn with_second(&self) -> Self {
         let second = MemoryDisk::new(self.capacity);
         second.set_device(2);
@@ -67,7 +68,7 @@ impl FusedDisk {
         &ROOTS[..self.all().count()]
     }
 
-    /// Lets `operations` changes through and none after. A blown fuse stays blown, also if nobody has noticed yet.
+    /// Allows `operations` more changes. A blown fuse stays blown, even if not yet noticed.
     pub(crate) fn arm(&self, operations: u64) {
         if !self.blown() {
             self.fuse.store(i64::try_from(operations).unwrap_or(HOLDS), Ordering::Relaxed);
@@ -78,7 +79,7 @@ impl FusedDisk {
         self.fuse.load(Ordering::Relaxed) < 0
     }
 
-    /// The power is gone: what was not synced survives in part, at most `permille` of its sectors.
+    /// Simulates a power cut: at most `permille` of the unsynced sectors survive.
     pub(crate) fn power_cut(&self, rng: &mut Rng, permille: u64) {
         self.all().for_each(|disk| disk.power_cut(|| rng.chance(permille)));
         self.mend();
@@ -89,7 +90,7 @@ impl FusedDisk {
         self.all().for_each(|disk| disk.fail_writebacks(|| rng.chance(permille)));
     }
 
-    /// Of a planted bug: whoever asks whether something was lost hears that all is there.
+    /// For an injected bug: makes loss checks report no loss.
     pub(crate) fn hide_losses(&self) {
         self.hides_losses.store(true, Ordering::Relaxed);
     }
@@ -98,7 +99,7 @@ impl FusedDisk {
         self.fuse.store(HOLDS, Ordering::Relaxed);
     }
 
-    /// From now on there is no room for anything new, or there is again.
+    /// Makes the disks full, or restores their capacity.
     pub(crate) fn set_full(&self, full: bool) {
         self.full.store(full, Ordering::Relaxed);
         self.all().for_each(|disk| disk.set_capacity(if full { 0 } else { self.capacity }));
@@ -123,7 +124,7 @@ impl FusedDisk {
         Some((file, Header::decode(&sector).ok()?))
     }
 
-    /// The copies that no process has changed since it stored what they are, with what they hold.
+    /// Returns the clean copies with their content.
     pub(crate) fn contents(&self) -> Vec<(Header, Held)> {
         let content = |sidecar: &PathBuf| {
             let (_, header) = self.header(sidecar).filter(|(_, header)| !header.dirty)?;
@@ -135,7 +136,7 @@ impl FusedDisk {
         in_use.filter_map(|sidecar| content(&sidecar)).collect()
     }
 
-    /// Of a planted bug: every copy looks as if it was being written when its server stopped.
+    /// For an injected bug: marks every copy as being written when its server stopped.
     pub(crate) fn make_all_dirty(&self) {
         for (file, header) in self.sidecars().iter().filter_map(|path| self.header(path)) {
             let done = file.write_all_at(&Header { dirty: true, ..header }.encode(), 0);
@@ -143,7 +144,7 @@ impl FusedDisk {
         }
     }
 
-    /// Of a planted bug: what tells of copies that were moved aside is gone.
+    /// For an injected bug: removes the records of copies that were moved aside.
     pub(crate) fn forget_damage(&self) {
         let damaged = self.roots().iter().map(|root| Path::new(root).join(DAMAGED));
         for path in damaged.flat_map(|directory| self.list(&directory).unwrap_or_default()) {
@@ -151,15 +152,15 @@ impl FusedDisk {
         }
     }
 
-    /// Of a planted bug: what tells of copies that were being made is gone.
+    /// For an injected bug: removes the create-intent log.
     pub(crate) fn forget_births(&self) {
         for path in self.roots().iter().map(|root| Path::new(root).join(BIRTHS)) {
             self.of(&path).remove(&path).unwrap_or_default();
         }
     }
 
-    /// A bit of a chunkserver's clean copy turns, in its data or its sidecar, for good. Says where; nowhere, if a copy drawn
-    /// is being written, or there is none.
+    /// Permanently flips a bit in the data or sidecar of a clean copy. Returns its location, or `None` if the chosen
+    /// copy is being written or there is no copy.
     pub(crate) fn rot(&self, rng: &mut Rng) -> Option<String> {
         let sidecars = self.sidecars();
         let sidecar = rng.pick(&sidecars)?;

@@ -1,11 +1,11 @@
-//! The one source of chance: SplitMix64, seeded.
+//! The only source of randomness: seeded SplitMix64.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use mooseng_env::Entropy;
 
-/// A stream of numbers that follows from its seed.
+/// A deterministic random number generator.
 #[derive(Clone, Debug)]
 pub(crate) struct Rng(u64);
 
@@ -62,7 +62,7 @@ impl Rng {
     }
 }
 
-/// The stream behind the door through which the cores get their randomness.
+/// Adapts the generator to the cores' entropy interface.
 #[derive(Debug)]
 pub(crate) struct SeededEntropy(Mutex<Rng>);
 

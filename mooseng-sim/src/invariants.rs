@@ -1,4 +1,4 @@
-//! The promises, one per file, each with its source.
+//! The invariants, one per file, each with its source.
 
 mod accepted_is_stored;
 mod acked_is_durable;

@@ -1,9 +1,9 @@
-//! A seeded, single-threaded world with faults that drives the real cores: masters on their real log, the real chunk
-//! store, clients that speak the protocol. Equal seeds give equal runs, to the last event.
+//! A seeded, single-threaded cluster simulator with fault injection. It drives the real cores: masters with their real
+//! log, the real chunk store, and clients that speak the protocol. Equal seeds give identical runs.
 //!
 //! In reading order: [`world`] is the event loop and owns everything; `master` and `server` are machines that can
-//! crash; `link` is between them; `client` is what people run; [`oracle`] knows what each answer implies; [`invariants`] are the promises, one
-//! per file; [`plant`] is how we know that they can be broken at all.
+//! crash; `link` connects them; `client` is the workload; [`oracle`] tracks what each reply implies; [`invariants`] has
+//! one invariant per file; [`plant`] injects bugs to show that violations are detected.
 
 mod client;
 mod clock;

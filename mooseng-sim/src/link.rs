@@ -1,5 +1,5 @@
-//! A chunkserver's link to a master: it says what the product's [`Talk`] has it say, and does what is ordered. What it did
-//! with copies it tells the world as well, which watches that by the rules of healing.
+//! A chunkserver's link to a master: sends the messages that the production [`Talk`] produces and executes the master's
+//! commands. It also reports its actions on copies to the simulator, which checks them against the repair invariants.
 
 mod mischief;
 
@@ -25,7 +25,7 @@ use crate::task::{ChunkRequest, Port};
 const HEARTBEAT: Duration = Duration::from_millis(300);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a link to a master needs to know of its server.
+/// The chunkserver state that a link to a master needs.
 #[derive(Clone, Debug)]
 pub(crate) struct Link {
     pub(crate) port: Port,
@@ -33,14 +33,14 @@ pub(crate) struct Link {
     pub(crate) clock: Rc<RefCell<MachineClock>>,
     pub(crate) master: u64,
     pub(crate) plant: Option<Plant>,
-    /// Of a planted bug: which master was the first to order a copy of a chunk. All servers share it.
+    /// For an injected bug: the first master that requested a copy of each chunk. Shared by all servers.
     pub(crate) ordered: Rc<RefCell<BTreeMap<ChunkId, u64>>>,
-    /// Parts that some server has made wrongly, each once. All servers share it.
+    /// Shards that a server has encoded incorrectly, each at most once. Shared by all servers.
     pub(crate) miscut: Rc<RefCell<BTreeSet<Part>>>,
 }
 
 impl Link {
-    /// Says what is to be said and does what is ordered, for ever.
+    /// Sends pending messages and executes commands, forever.
     pub(crate) async fn run(self) {
         let mut talk = Talk::default();
         let mut server = ServerId::from_raw(0);
@@ -87,7 +87,7 @@ impl Link {
         }
     }
 
-    /// Does what a master has ordered.
+    /// Executes a command from a master.
     fn obey(&self, server: ServerId, kind: u16, body: &Bytes) -> Option<Fetch> {
         let time = now(&self.clock, self.port.now());
         let quarantine = (kind == pb::QuarantineChunks::KIND)
@@ -113,7 +113,7 @@ impl Link {
         fetch
     }
 
-    /// The copies that are kept until this second at least.
+    /// Returns the copies that stay in quarantine at least until this second.
     fn in_quarantine(&self, until_unix_s: u64) -> Vec<(Part, ChunkVersion)> {
         let time = now(&self.clock, self.port.now());
         let mut request = pb::ListQuarantineRequest::default();
@@ -137,7 +137,7 @@ impl Link {
         }
     }
 
-    /// Fetches a copy. One that does not come is ordered again.
+    /// Fetches a copy. If the fetch fails, the master requests it again.
     async fn fetch(&self, mut fetch: Fetch) {
         let stale = self.find_stale_source(&fetch).await;
         let is_miscut = self.miscuts(&fetch);
@@ -151,7 +151,7 @@ impl Link {
             if is_miscut {
                 request.made_length = request.made_length.min(1 << 20);
             }
-            // The part that it is taken for.
+            // The shard that the fetched one is mistaken for.
             let taken_for =
                 (self.plant == Some(Plant::OtherIndex) && request.data_parts > 0 && request.part == 1)
                     .then(|| Part::new(ChunkId::from_raw(request.chunk), 1))
@@ -200,7 +200,7 @@ impl Link {
     }
 }
 
-/// The copies that a report calls verified.
+/// Returns the copies that a report marks as verified.
 fn verified(report: &pb::ChunkReportRequest) -> Vec<(Part, ChunkVersion)> {
     let verified = report.chunks.iter().filter(|copy| copy.verified);
     let copy = |copy: &pb::CopyStatus| {

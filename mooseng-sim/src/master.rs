@@ -1,4 +1,4 @@
-//! A machine that runs a master: the real core on its real log, over a disk that can lose power and a store that has
+//! A simulated master machine: the real core and the real log, on a disk that can lose power and a store that holds
 //! only what was written to it.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -29,10 +29,10 @@ use crate::rows::Rows;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId::from_bytes([3; 16]);
 pub(crate) const SECRET: [u8; 32] = [7; 32];
-/// Small, so that a run turns over many segments.
+/// Small, so that a run rotates through many segments.
 const SEGMENT_BYTES: u64 = 4 << 10;
 const LOG_DIR: &str = "/log";
-/// Impatient, so that servers which are away for a moment are given up now and then.
+/// Short timeouts, so that briefly absent servers are sometimes declared lost.
 pub(crate) const REPAIR: Limits = Limits {
     tuning: Tuning {
         repair_delay: Duration::from_millis(1200),
@@ -50,14 +50,14 @@ pub(crate) const REPAIR: Limits = Limits {
     quarantine_unknown_s: 60,
 };
 const ELECTION: Duration = Duration::from_millis(250);
-/// Copies of a chunk that are wanted.
+/// The goal: copies per chunk.
 pub(crate) const COPIES: usize = 2;
 
-/// Work of the log's writer for a group, in order.
+/// A job of the log writer for one group. Jobs run in order.
 #[derive(Debug)]
 enum Work {
     Append(Persist),
-    /// A snapshot's store takes the place of the one before, then the log begins anew behind it.
+    /// Replaces the store with a snapshot's, then restarts the log after the snapshot.
     Install(Arc<MemoryStore>, Persist),
     Purge {
         index: u64,
@@ -65,24 +65,24 @@ enum Work {
     },
 }
 
-/// Full segments beyond which the oldest is to be let go of.
+/// Number of full segments beyond which the oldest must be released.
 const FULL_MAX: usize = 6;
 /// The stores of a machine, by cell.
 pub(crate) type Stores = BTreeMap<CellId, Rows>;
 
-/// The process.
+/// The master process.
 #[derive(Debug)]
 pub(crate) struct Running {
     pub(crate) core: MasterCore,
     segments: Segments,
     waiting: VecDeque<(CellId, Work)>,
     writing: Vec<(CellId, Work)>,
-    /// What batches that are not durable yet bring, by their number.
+    /// The entries of batches that are not durable yet, by batch number.
     appended: BTreeMap<CellId, VecDeque<(u64, Vec<Appended>)>>,
     flushing: BTreeMap<CellId, (Arc<dyn MetaStore>, Arc<Batch>)>,
-    /// The stores of snapshots that have come.
+    /// The stores of received snapshots.
     pub(crate) incoming: BTreeMap<CellId, Arc<MemoryStore>>,
-    /// The rows are those of a snapshot, and the log does not begin behind it yet.
+    /// Whether the rows come from a snapshot and the log has not yet been restarted after it.
     switched: bool,
 }
 
@@ -90,59 +90,59 @@ pub(crate) struct Running {
 #[derive(Debug)]
 pub(crate) struct Master {
     pub(crate) number: u64,
-    /// Of how many disks this is the last.
+    /// The member's incarnation: the number of times its disk was replaced.
     life: u32,
     pub(crate) clock: MachineClock,
     pub(crate) disk: FusedDisk,
     pub(crate) rows: Stores,
-    /// Rises with every start, so that what was meant for a former process is told from what is meant for this one.
+    /// Increases with every start, to distinguish events for an earlier process from events for this one.
     pub(crate) incarnation: u64,
     pub(crate) running: Option<Running>,
     pub(crate) rng: Rng,
-    /// Of the release that the process runs; the next one has its own.
+    /// The format levels of the running release; the next process may have others.
     pub(crate) levels: Levels,
-    /// Until then, each write of the log that begins takes long.
+    /// Log writes that begin before this time are slow.
     pub(crate) stalled_until: Duration,
     /// How long a lapsed session is kept.
     pub(crate) session_reclaim: Duration,
-    /// The process before ended between the rows of a snapshot and its log.
+    /// Whether the previous process ended between installing a snapshot's rows and restarting its log.
     cut: bool,
-    /// So often has a start mended that.
+    /// Number of starts that have repaired that state.
     pub(crate) cuts_mended: u64,
     masters: u64,
     plant: Option<Plant>,
 }
 
-/// What the edge would do at once.
+/// The outcome of a log write, which the runtime would act on immediately.
 #[derive(Debug)]
 pub(crate) enum Done {
-    /// These are on its disk now.
+    /// These entries are durable.
     Written(Vec<(CellId, Appended)>),
-    /// The disk refused its service: the process has ended.
+    /// The disk failed and the process has ended.
     Died,
 }
 
-/// What a step of the core leads to, besides work for its disks.
+/// The effects of a step of the core, other than disk work.
 #[derive(Debug, Default)]
 pub(crate) struct Performed {
     pub(crate) effects: Vec<Effect>,
-    /// The log's writer, the store's have to start.
+    /// Whether the log writer must start.
     pub(crate) write: bool,
-    /// Of these cells.
+    /// The cells whose store writers must start.
     pub(crate) flush: Vec<CellId>,
-    /// A snapshot takes the place of what is there.
+    /// Whether a snapshot replaces the existing state.
     pub(crate) installs: bool,
 }
 
-/// How a start came out.
+/// The outcome of a start.
 #[derive(Debug)]
 pub(crate) enum Started {
     Running,
-    /// The power went while it was starting.
+    /// The machine lost power during startup.
     Dark,
-    /// The disk is full: to be started again.
+    /// The disk is full; the start must be retried.
     NoRoom,
-    /// What is on the disk has a level that the release does not know.
+    /// The disk has a format level that this release does not support.
     TooOld,
 }
 
@@ -151,7 +151,7 @@ pub(crate) fn address(id: u64) -> String {
 }
 
 impl Master {
-    /// A machine whose disk is new, or that is already in a group of all masters.
+    /// Creates a machine with an empty disk or, if `founded`, as a member of a group of all masters.
     pub(crate) fn new(
         number: u64,
         masters: u64,
@@ -183,12 +183,12 @@ impl Master {
         }
     }
 
-    /// Its number and life.
+    /// Returns the member id: node number and incarnation.
     pub(crate) fn id(&self) -> MasterId {
         id_of(self.number, self.life)
     }
 
-    /// All that it had is lost; the process does not run.
+    /// Erases all of the machine's data. The process must not be running.
     pub(crate) fn wipe(&mut self) {
         self.life += 1;
         self.cut = false;
@@ -223,8 +223,8 @@ impl Master {
         }
     }
 
-    /// Starts a process of a release that knows these levels. An error is a broken promise: a log that a power cut made
-    /// unreadable.
+    /// Starts a process of a release that supports these format levels. An error is an invariant violation: a power cut
+    /// made the log unreadable.
     pub(crate) fn start(&mut self, time: Duration, levels: Levels) -> Result<Started, String> {
         self.incarnation += 1;
         self.levels = levels;
@@ -293,7 +293,7 @@ impl Master {
         Ok(Started::Running)
     }
 
-    /// The process ends at once, in the midst of whatever its disks are doing. Returns whether there was one.
+    /// Kills the process in the middle of any disk I/O. Returns whether it was running.
     pub(crate) fn stop(&mut self) -> bool {
         let Some(mut running) = self.running.take() else { return false };
         for (cell, (store, batch)) in std::mem::take(&mut running.flushing) {
@@ -308,7 +308,7 @@ impl Master {
         };
         self.disk.arm(operations);
         if !running.writing.is_empty() {
-            // What has not come to the disk before the end is lost; nobody was told of it.
+            // Data that has not reached the disk is lost; it was never acknowledged.
             drop(running.write(&mut self.rows, self.plant));
         }
         self.cut |= running.switched;
@@ -316,19 +316,19 @@ impl Master {
         true
     }
 
-    /// The last entry whose rows are in the store of a cell.
+    /// Returns the index of the last entry whose rows are in a cell's store.
     pub(crate) fn store_index(&self, cell: CellId) -> u64 {
         let state = self.rows.get(&cell).and_then(|rows| rows.open().ok());
         state.map_or(0, |state| state.applied_index())
     }
 
-    /// Who votes in each cell, as far as the stores know; `None` while it is not running.
+    /// Returns the voters of each cell according to the stores, or `None` if the process is not running.
     pub(crate) fn stored_voters(&self) -> Option<Vec<Vec<MasterId>>> {
         self.running.as_ref()?;
         self.rows.values().map(|rows| Some(rows.open().ok()?.membership().voters())).collect()
     }
 
-    /// The store of a cell has written what it was given.
+    /// Completes the pending write to a cell's store.
     pub(crate) fn flushed(&mut self, now: Now, cell: CellId) {
         let (Some(running), Some(rows)) = (self.running.as_mut(), self.rows.get_mut(&cell)) else { return };
         if let Some((store, batch)) = running.flushing.remove(&cell) {
@@ -348,7 +348,7 @@ impl Master {
 }
 
 impl Running {
-    /// Takes what concerns the disks.
+    /// Takes the core's effects and handles those that concern the disks.
     pub(crate) fn perform(&mut self, now: Now, plant: Option<Plant>) -> Performed {
         let mut done = Performed::default();
         loop {
@@ -414,7 +414,7 @@ impl Running {
         Appended { index, term, before, checksum, counts: command.and_then(counts), reshapes, happening }
     }
 
-    /// One turn of the log's writer; the numbers of the last batches that are durable now, by cell.
+    /// Runs one round of the log writer. Returns the number of the last durable batch of each cell.
     fn write(&mut self, stores: &mut Stores, plant: Option<Plant>) -> std::io::Result<BTreeMap<CellId, u64>> {
         let (mut batches, mut purge, mut last) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
         for (cell, work) in self.writing.drain(..) {
@@ -446,7 +446,7 @@ impl Running {
         Ok(last)
     }
 
-    /// The log's writer is done with what it had in hand.
+    /// Completes the log writer's current round.
     pub(crate) fn written(&mut self, now: Now, stores: &mut Stores, plant: Option<Plant>) -> Done {
         let Ok(last) = self.write(stores, plant) else { return Done::Died };
         let mut durable = Vec::new();
@@ -464,7 +464,7 @@ impl Running {
     }
 }
 
-/// The further copy that an entry has a row count, if it is one that does.
+/// Returns the additional copy that a command records in a chunk's row, if any.
 fn counts(command: Command) -> Option<(ServerId, ChunkId, ChunkVersion)> {
     match command {
         Command::Repair(RepairCommand::AddReplica { chunk, version, server }) => {
@@ -484,12 +484,12 @@ fn id_of(number: u64, life: u32) -> MasterId {
 
 fn new_disk() -> FusedDisk {
     let disk = FusedDisk::new(1 << 30);
-    // An empty directory cannot fail to be made in memory.
+    // Creating an empty directory in memory cannot fail.
     drop(mooseng_env::Disk::create_dir_all(&disk, &PathBuf::from(LOG_DIR)));
     disk
 }
 
-/// Writes what a group of all masters begins with.
+/// Writes the initial state of a group of all masters.
 fn found(rows: &Rows, masters: u64) {
     let Ok(mut state) = rows.open() else { return };
     let member = |number| Member {

@@ -1,5 +1,5 @@
-//! The network: how long a message takes, and whether it arrives. Masters talk in messages that may be lost, doubled
-//! and overtaken; everybody else over connections, which keep the order and break as a whole.
+//! The simulated network: message latency and loss. Masters exchange messages that may be lost, duplicated and
+//! reordered. All other nodes use connections, which preserve order and fail as a whole.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +15,7 @@ pub(crate) enum Place {
 }
 
 impl Place {
-    /// A number for each, for the hash of a run.
+    /// Returns a unique number, for the run's hash.
     pub(crate) fn number(self) -> u64 {
         match self {
             Self::Master(id) => id,
@@ -30,18 +30,18 @@ impl Place {
 pub(crate) struct Net {
     rng: Rng,
     cut: BTreeSet<(Place, Place)>,
-    /// Of a thousand messages, so many are lost, and so many doubled.
+    /// Messages lost, and messages duplicated, per thousand.
     pub(crate) loss: u64,
     pub(crate) doubling: u64,
-    /// And so many come far too late: behind many that were sent after them.
+    /// Messages per thousand that are delayed behind many later ones.
     pub(crate) straying: u64,
-    /// The longest a message takes.
+    /// The maximum latency of a message.
     pub(crate) slowest: Duration,
     last_arrival: BTreeMap<(Place, Place), Duration>,
 }
 
 const FASTEST: Duration = Duration::from_micros(100);
-/// The longest that a message goes astray.
+/// The maximum latency of a delayed message.
 const STRAYS: Duration = Duration::from_secs(2);
 
 impl Net {
@@ -58,17 +58,17 @@ impl Net {
         }
     }
 
-    /// Nothing passes from `from` to `to` from now on.
+    /// Blocks all traffic from `from` to `to`.
     pub(crate) fn cut(&mut self, from: Place, to: Place) {
         self.cut.insert((from, to));
     }
 
-    /// Whether anybody is cut off from anybody.
+    /// Whether any link is cut.
     pub(crate) fn is_cut(&self) -> bool {
         !self.cut.is_empty()
     }
 
-    /// Everything is as it should be again.
+    /// Clears all network faults.
     pub(crate) fn heal(&mut self) {
         self.cut.clear();
         self.loss = 0;
@@ -77,7 +77,7 @@ impl Net {
         self.slowest = Duration::from_millis(3);
     }
 
-    /// When copies of a message that is sent now arrive: none, one or two.
+    /// Returns the arrival times of a message sent at `now`: none, one or two.
     pub(crate) fn message(&mut self, now: Duration, from: Place, to: Place) -> Vec<Duration> {
         if self.cut.contains(&(from, to)) || self.rng.chance(self.loss) {
             return Vec::new();
@@ -91,7 +91,8 @@ impl Net {
         arrivals
     }
 
-    /// When bytes sent now over the connection arrive, behind all sent before; `None` if the connection breaks.
+    /// Returns when bytes sent over the connection at `now` arrive, after all earlier bytes, or `None` if the
+    /// connection breaks.
     pub(crate) fn stream(&mut self, now: Duration, from: Place, to: Place) -> Option<Duration> {
         if self.cut.contains(&(from, to)) || self.rng.chance(self.loss / 4) {
             return None;

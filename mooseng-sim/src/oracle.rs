@@ -1,6 +1,6 @@
-//! What the answers imply. Every client has a directory of its own, whose content follows exactly from what it was
-//! answered; and all share names, a directory and a file, for which only a linear history will do. A client that died in the midst of an
-//! operation leaves two possible worlds: with it and without.
+//! The oracle: the state that the replies imply. Each client has a private directory, whose content follows exactly
+//! from the replies it received. All clients share some names, a directory and a file, whose histories must be
+//! linearizable. A client that dies during an operation leaves two possible states: with and without that operation.
 
 mod journal;
 mod letters;
@@ -17,75 +17,77 @@ pub(crate) use letters::Letters;
 pub(crate) use model::{Model, NodeId, Op};
 pub(crate) use slates::{CELL, CELLS, Look, Made, SLATES, Slates};
 
-/// What a client has done in its own directory.
+/// A client's operations in its private directory.
 #[derive(Clone, Debug)]
 pub(crate) struct Private {
     /// The directory's name, below the root.
     pub(crate) name: String,
-    /// Making the directory itself was answered.
+    /// Whether the creation of the directory was acknowledged.
     pub(crate) founded: bool,
-    /// After everything that was answered.
+    /// The state after all acknowledged operations.
     pub(crate) model: Model,
-    /// What came before changes that the masters may not know of: with such a change all later ones are lost. By the number of the change.
+    /// The state before each change that may not have reached the masters, by change number. If such a change is lost,
+    /// so are all later ones.
     pub(crate) earlier: Vec<(u64, Model)>,
-    /// Asked for and not answered yet.
+    /// The operation that awaits a reply.
     pub(crate) pending: Option<Op>,
 }
 
-/// Everything that is known.
+/// The oracle's state.
 #[derive(Debug, Default)]
 pub struct Oracle {
-    /// Clients take read leases. Where they do, a client that dies keeps the others waiting, and less happens.
+    /// Whether clients take read leases. If they do, a dead client blocks the others and the run does less work.
     pub(crate) read_leases: bool,
     pub(crate) private: Vec<Private>,
-    /// Clients often write a file from its start and then into its midst: that makes parts, patches and merges.
+    /// Whether clients often write a file sequentially and then overwrite its middle, which produces shards, patches
+    /// and merges.
     pub(crate) overwrites: bool,
-    /// Clients often keep a file open and write to it without a sync.
+    /// Whether clients often keep a file open and write to it without a sync.
     pub(crate) records: bool,
-    /// Nothing happens that justifies losing data of a file that one client writes alone, unless that client's session ends.
+    /// Whether no fault justifies losing data of a single-writer file, unless the writer's session ends.
     pub(crate) losses_are_faults: bool,
-    /// Such files that were whole after their writer had reclaimed its session.
+    /// Number of such files that were intact after their writer reclaimed its session.
     pub(crate) reclaimed: u64,
-    /// By shared name.
+    /// The history of each shared name.
     pub(crate) names: Vec<History<Name>>,
-    /// Of the directories that all clients use, one after the other.
+    /// The history of the successive directories that all clients use.
     pub(crate) directory: History<Directory>,
-    /// Of the files whose attributes all clients set, one after the other.
+    /// The history of the successive files whose attributes all clients set.
     pub(crate) file: History<File>,
-    /// Writes of the files that all clients write.
+    /// The writes to the files that all clients write.
     pub(crate) slates: Slates,
     /// Small files that were closed before the masters had their content.
     pub(crate) letters: Letters,
-    /// What all clients append to.
+    /// The file that all clients append to.
     pub(crate) journal: Journal,
-    /// When a server has lost power last; zero: none has.
+    /// When a server last lost power, or zero if none has.
     pub(crate) power_lost: Duration,
-    /// When a server had lost power last before a copy in doubt was settled on: what was closed by then and not synced may be gone from all
-    /// copies.
+    /// The last power loss of a server before a copy in doubt was reconciled. Data closed but not synced by then may be
+    /// missing from all copies.
     pub(crate) settled_in_doubt: Option<Duration>,
-    /// The address of a server on whose disk bits have rotted: copies there may be damaged, and say so.
+    /// The address of a server with bit rot. Its copies may be damaged and reported as such.
     pub(crate) damaged: Option<String>,
-    /// That server has crashed since: what has rotted in a copy that was written meanwhile may pass for what was written.
+    /// Whether that server has crashed since. Bit rot in a copy that was being written may then pass as valid data.
     pub(crate) rot_may_pass: bool,
-    /// A server has lost its disk: what it had is not made again everywhere yet.
+    /// Whether a server has lost its disk and its copies are not all re-replicated yet.
     pub(crate) copies_may_be_missing: bool,
-    /// A server was full below the level from which rows say that this has left copies different.
+    /// Whether a server was full at a format level too low for rows to record that this left copies unequal.
     pub(crate) uneven_unsaid: bool,
-    /// Addresses of servers that some fault has touched: a client may want to do without them. The others it must not blame.
+    /// Addresses of servers affected by a fault, which a client may exclude. It must not blame any other server.
     pub(crate) touched: BTreeSet<String>,
-    /// Clients that do nothing for a while, with bytes that they have not sent, or not synced.
+    /// Clients that idle for a while with unsent or unsynced data.
     pub(crate) idlers: BTreeSet<usize>,
-    /// Those of them that have sent all: servers have what nobody has synced.
+    /// The idle clients that have sent everything, so that servers hold unsynced data.
     pub(crate) at_risk: BTreeSet<usize>,
-    /// Operations answered, in all.
+    /// Total completed operations.
     pub(crate) answered: u64,
-    /// By client: operations answered.
+    /// Completed operations by client.
     pub(crate) progress: Vec<u64>,
-    /// What broke a promise.
+    /// The invariant violations found.
     pub(crate) violations: Vec<String>,
 }
 
-/// Names that all clients use.
+/// Number of names that all clients use.
 pub(crate) const SHARED_NAMES: usize = 3;
 
 impl Oracle {
@@ -94,31 +96,31 @@ impl Oracle {
         Self { names, ..Self::default() }
     }
 
-    /// What is wrong with the histories of what is shared.
+    /// Returns the violations in the histories of shared objects.
     pub(crate) fn histories(&self) -> Vec<String> {
         let names = self.names.iter().flat_map(History::problems);
         names.chain(self.directory.problems()).chain(self.file.problems()).collect()
     }
 
-    /// A server has lost power.
+    /// Records that a server lost power.
     pub(crate) fn power_was_lost(&mut self, now: Duration) {
         self.power_lost = now;
         self.journal.power_was_lost(now);
     }
 
-    /// Whether who reads may see what has rotted: of a copy in doubt, or of one that was settled on.
+    /// Whether a reader may see bit rot: in a copy in doubt, or in a reconciled one.
     pub(crate) fn rot_may_show(&self, in_doubt: bool) -> bool {
         self.rot_may_pass && (in_doubt || self.settled_in_doubt.is_some())
     }
 
-    /// A client has died, or its session has ended: what it wrote and nothing covers will never be.
+    /// Records that a client died or its session ended. No close or sync will cover its outstanding writes.
     pub(crate) fn life_ended(&mut self, life: usize, now: Duration) {
         self.slates.life_ended(life, now);
         self.letters.life_ended(life);
         self.journal.made(life, now, now, Made::Lost);
     }
 
-    /// A promise is broken.
+    /// Records an invariant violation.
     pub(crate) fn accuse(&mut self, what: String) {
         self.violations.push(what);
     }

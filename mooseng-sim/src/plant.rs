@@ -1,117 +1,120 @@
-//! Bugs that a test may plant at the seams the world controls, to see that the invariants find them. The product knows
-//! nothing of them.
+//! Bugs that a test can inject at the interfaces that the simulator controls, to prove that the invariants detect them.
+//! Production code does not know about them.
 
-/// A planted bug.
+/// An injected bug.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Plant {
-    /// A master's log tells that a batch is durable before it has written it.
+    /// A master's log reports a batch as durable before writing it.
     AckBeforeSync,
-    /// A master's log leaves out the voter's state: its term and its vote.
+    /// A master's log omits the Raft hard state: term and vote.
     ForgetVote,
     /// A restarted master finds its log without the last entry.
     TruncateTail,
-    /// A master's store says that it has rows before it wrote them.
+    /// A master's store acknowledges rows before writing them.
     FlushBeforeWrite,
-    /// A chunkserver answers a sync without having synced.
+    /// A chunkserver acknowledges a sync without syncing.
     SkipDataSync,
-    /// A client sends a request again under a new number.
+    /// A client retries a request under a new number.
     FreshNumbers,
-    /// The clock of a leader that is cut off runs at a twentieth of its speed: it takes its lease for valid too long.
+    /// A partitioned leader's clock runs at a twentieth of normal speed, so it trusts its lease for too long.
     SlowClock,
-    /// A restarted master votes at once, while the leader from before may count on its silence.
+    /// A restarted master votes immediately, while the previous leader may still rely on it not voting.
     VoteAtOnce,
-    /// A restarted master finds that it has applied less than its store has, and the requests' numbers are gone: it does
-    /// not know again what it applies again.
+    /// A restarted master finds an applied index that lags its store, and the request numbers are lost, so it cannot
+    /// detect that it applies entries twice.
     DoubleApply,
-    /// A restarted master has forgotten the answers it gave.
+    /// A restarted master has lost its stored replies.
     ForgetAnswers,
-    /// A snapshot has the rows of the time before the store was written to last, and says that they are those of now.
+    /// A snapshot holds the rows from before the last store write but claims to be current.
     StaleSnapshot,
-    /// A snapshot leaves out the answers that were given.
+    /// A snapshot omits the stored replies.
     SnapshotWithoutAnswers,
-    /// The group changes by a list that a master goes by from its next start on: of five, the last two are left out at
-    /// once. Whoever has not started again goes by the group of before.
+    /// Membership changes through a list that each master adopts at its next start: the last two of five are removed at
+    /// once. Masters that have not restarted use the old membership.
     ReplaceAtOnce,
-    /// A client does not tell the chunkservers that it counts on bytes that no sync has covered: a copy that has lost
-    /// them takes part as if nothing had happened.
+    /// A client does not notify the chunkservers that it relies on unsynced data, so a copy that has lost the data
+    /// continues unnoticed.
     CountOnNothing,
-    /// A client takes a sync for done without asking the chunkservers.
+    /// A client completes a sync without contacting the chunkservers.
     SkipSync,
-    /// A client takes every chunk of a file for a hole whose first bytes live in the metadata.
+    /// A client treats every chunk of a file with inline data as a hole.
     InlineHidesChunks,
     /// A client commits a version that no copy has adopted.
     AdoptNothing,
-    /// A chunkserver that starts forgets which copies it has moved aside: the lease makes them again, of zeros.
+    /// A starting chunkserver loses track of the copies that it moved aside, so the lease recreates them filled with
+    /// zeros.
     CreateAgain,
-    /// A client does not cut off what an earlier writer has left behind the end.
+    /// A client does not truncate data that an earlier writer left beyond the end.
     SkipCut,
-    /// A client that has asked once where the chunks of a file are believes it for ever.
+    /// A client caches a file's chunk locations forever.
     OldPlaces,
-    /// A client that opens a file believes what it knew of it before.
+    /// A client that opens a file uses its previously cached attributes.
     OldAttributes,
-    /// A client tells an error of writing in the background to a write, and to no sync.
+    /// A client reports a write-back error to a write but to no sync.
     SwallowErrors,
-    /// A client writes under its new session what it was told under the old one.
+    /// A client writes data accepted under its old session under the new one.
     OutliveSession,
     /// A client drops dirty data when an outage lasts longer than a timer.
     GiveUpOnTimer,
     /// A client opens a new session instead of reclaiming the one that has lapsed.
     NeverReclaim,
-    /// A chunkserver that starts forgets which copies it was making: what went with the power as a whole is made anew, without what it had.
+    /// A starting chunkserver loses its create-intent log, so a copy lost entirely in a power cut is recreated without
+    /// its data.
     ForgetBirths,
-    /// A chunkserver that starts takes every copy for one that was being written: it believes the data, not the
-    /// checksums.
+    /// A starting chunkserver treats every copy as dirty, trusting the data instead of the checksums.
     TrustDamage,
-    /// A client appends where it takes the end of the file to be.
+    /// A client appends at what it assumes to be the end of the file.
     AppendWhereItSeems,
-    /// A client reads a copy in doubt as any other.
+    /// A client reads a copy in doubt like any other.
     ReadInDoubt,
-    /// A client reads what lies in a copy behind what was committed.
+    /// A client reads a copy beyond the committed length.
     ReadBehindTheEnd,
-    /// A client that tells what it has open claims to know of opens that are under way.
+    /// A client's list of open files claims to cover opens that are still in flight.
     ListTooMuch,
-    /// A client waits for a chain less long than its servers wait for each other, and blames the first of them.
+    /// A client's timeout for a write chain is shorter than that between its servers, so it blames the first server.
     BlameTheFirst,
-    /// A client that closes a file does not ask the chunkservers whether they still have what it sent before.
+    /// A client closes a file without checking that the chunkservers still have the data it sent.
     CloseUnasked,
-    /// A client does not tell the chunkservers that their copies have something: one that was lost is made anew, of zeros.
+    /// A client does not notify the chunkservers that their copies hold data, so a lost copy is recreated filled with
+    /// zeros.
     MakeCopiesAnew,
-    /// A client confirms that it has forgotten what others have changed, and goes on believing it.
+    /// A client acknowledges an invalidation but keeps serving the entry from its cache.
     ConfirmUnforgotten,
-    /// A client does not say that a file is open which it has opened without a word, when somebody else takes the file's name.
+    /// A client does not report a locally opened file as open when another client removes the file's name.
     OpenInSecret,
-    /// A client confirms that it has forgotten a new file before the masters have what it has closed there.
+    /// A client acknowledges the recall of a new file before the masters have the content that it closed.
     ConfirmHeldBack,
-    /// A client does not tell a new leader whose content it holds back.
+    /// A client does not report its files with dirty content to a new leader.
     ForgetHeldBack,
-    /// A client confirms that it has forgotten a directory before the masters know what it has made there.
+    /// A client acknowledges the recall of a directory before the masters have the entries that it created there.
     ConfirmUntold,
-    /// A master leaves the connections of parts open that do not know its level.
+    /// A master keeps connections open to nodes that do not support its format level.
     LeaveConnected,
-    /// A chunkserver that is to verify a copy says that it has, and reads nothing: copies are taken away that are needed.
+    /// A chunkserver reports a copy as verified without reading it, so needed copies are removed.
     VouchUnread,
-    /// A chunkserver says that it has a copy, whole and verified, when it begins to fetch it.
+    /// A chunkserver reports a copy as complete and verified when it begins to fetch it.
     CountUnfetched,
-    /// A chunkserver that fetches a copy takes the oldest that anybody has.
+    /// A chunkserver fetches the oldest available copy.
     FetchStale,
-    /// What one leader has ordered to be fetched, no other goes on with.
+    /// No leader resumes a fetch that another leader requested.
     ForgetJobs,
-    /// A chunkserver deletes at once what it is to put into quarantine.
+    /// A chunkserver deletes a copy instead of quarantining it.
     SkipQuarantine,
-    /// A chunkserver takes every end for one that its machine has outlived: it believes that what was not synced is there.
+    /// A chunkserver assumes that its machine survived every process exit, and so trusts unsynced data.
     HideLosses,
-    /// A chunkserver makes a part as if the chunk had ended earlier, and its leader does not compare parts.
+    /// A chunkserver encodes a shard as if the chunk were shorter, and the leader does not compare shards.
     CutShort,
-    /// A chunkserver takes the next part of a chunk for the one that it was to fetch, and its leader does not compare parts.
+    /// A chunkserver fetches the next shard of a chunk instead of the requested one, and the leader does not compare
+    /// shards.
     OtherIndex,
-    /// A client writes new data beside the parity of something else.
+    /// A client writes new data with the parity of other data.
     OldParity,
-    /// A chunkserver makes a whole copy of parts, and forgets what was written over them since.
+    /// A chunkserver decodes shards into a full copy without applying the patch.
     ForgetPatch,
 }
 
 impl Plant {
-    /// All of them.
+    /// All injected bugs.
     pub const ALL: [Self; 50] = [
         Self::AckBeforeSync,
         Self::ForgetVote,
@@ -165,7 +168,7 @@ impl Plant {
         Self::ForgetPatch,
     ];
 
-    /// Its name on the command line.
+    /// Returns the bug's command-line name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

@@ -1,4 +1,4 @@
-//! A master's store: rows in memory that survive everything, and have only what was written to them.
+//! A simulated master's store: in-memory rows that survive every fault and hold only what was written to them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,13 +8,13 @@ use mooseng_master::raft::Recovered;
 use mooseng_meta::{Batch, Entry, FormatError, Membership, MemoryStore, MetaState, MetaStore, StoreView};
 use mooseng_types::{CellId, MasterId};
 
-/// Keys as `docs/formats/metadata-rows.md` draws them: the applied index, the masters' group, and what rows about the
-/// store and answers begin with.
+/// Keys from `docs/formats/metadata-rows.md`: the applied index, the master group, and the prefixes of store metadata
+/// and stored replies.
 const APPLIED: &[u8] = b"ma";
 const GROUP: &[u8] = b"mm";
 const ABOUT: &[u8] = b"m";
 const ANSWERS: &[u8] = b"r";
-/// Of so many masters, two of the first three and the last two with one more are majorities without a common master.
+/// The group size at which two of the first three masters, and the last two plus one more, form disjoint majorities.
 const LARGE: usize = 5;
 
 /// The store.
@@ -22,9 +22,9 @@ const LARGE: usize = 5;
 pub(crate) struct Rows {
     cell: CellId,
     store: Arc<MemoryStore>,
-    /// The row of the applied index, as each batch had it.
+    /// The applied-index row of each batch.
     marks: BTreeMap<u64, Bytes>,
-    /// All rows as they were once, where a planted bug needs them.
+    /// An earlier copy of all rows, if an injected bug needs it.
     older: Option<MemoryStore>,
 }
 
@@ -33,23 +33,23 @@ impl Rows {
         &self.store
     }
 
-    /// The namespace in it.
+    /// Opens the namespace in the store.
     pub(crate) fn open(&self) -> Result<MetaState, FormatError> {
         let store: Arc<dyn MetaStore> = Arc::<MemoryStore>::clone(&self.store);
         MetaState::open(store, self.cell)
     }
 
-    /// An empty store of a cell.
+    /// Creates an empty store for a cell.
     pub(crate) fn new(cell: CellId) -> Self {
         Self::of(cell, Arc::default())
     }
 
-    /// The rows of a snapshot.
+    /// Wraps the rows of a snapshot.
     pub(crate) fn of(cell: CellId, store: Arc<MemoryStore>) -> Self {
         Self { cell, store, marks: BTreeMap::new(), older: None }
     }
 
-    /// Writes to `store`, which is this one, or the one that is about to take its place.
+    /// Writes to `store`, which is this store or the one about to replace it.
     pub(crate) fn write(&mut self, store: &dyn MetaStore, batch: &Batch) {
         store.write(batch);
         if let Some(Some(mark)) = batch.rows.get(APPLIED) {
@@ -57,25 +57,25 @@ impl Rows {
         }
     }
 
-    /// Planted: what is in the store now may later be sent for what is in it then.
+    /// Injected bug: saves the current rows, to be sent later in place of newer ones.
     pub(crate) fn keep_older(&mut self) {
         self.older = Some(copy(&*self.store.view(), |_| true));
     }
 
-    /// Planted: rows of before under the index, the hash and the group of `view`.
+    /// Injected bug: returns the saved rows with the index, hash and membership of `view`.
     pub(crate) fn older(&self, view: &dyn StoreView) -> Option<MemoryStore> {
         let older = copy(&*self.older.as_ref()?.view(), |key| !key.starts_with(ABOUT));
         add(&older, view, |key| key.starts_with(ABOUT));
         Some(older)
     }
 
-    /// Planted: the rows of `view` without the answers.
+    /// Injected bug: returns the rows of `view` without the stored replies.
     pub(crate) fn without_answers(view: &dyn StoreView) -> MemoryStore {
         copy(view, |key| !key.starts_with(ANSWERS))
     }
 
-    /// Planted: for the process that opens it, the last two of a large group are out at once, unless it is one of them.
-    /// The rows stay as they are.
+    /// Injected bug: opens the store with the last two members of a large group removed at once, unless `own` is one of
+    /// them. The rows are unchanged.
     pub(crate) fn open_replaced(&self, own: MasterId) -> Result<MetaState, FormatError> {
         let mut group = self.open()?.membership().clone();
         let row = self.store.get(GROUP);
@@ -96,7 +96,7 @@ impl Rows {
         self.store.write(&Batch { applied_index: 0, rows: BTreeMap::from([(GROUP.to_vec(), row)]) });
     }
 
-    /// Planted: the answers to requests are not there any more.
+    /// Injected bug: deletes the stored replies.
     pub(crate) fn forget_answers(&self) {
         let mut rows = BTreeMap::new();
         self.store.scan(ANSWERS, &[], &mut |key, _| {
@@ -106,8 +106,8 @@ impl Rows {
         self.store.write(&Batch { applied_index: 0, rows });
     }
 
-    /// Planted: the store says that it has less than it has, as far as the log reaches back, and the log has lost the
-    /// requests' numbers of what will be applied again.
+    /// Injected bug: rolls the store's applied index back, within the range of the log, and strips the request numbers
+    /// from the entries that will be applied again.
     pub(crate) fn go_back(&self, recovered: &mut Recovered) {
         let applied = self.open().map_or(0, |state| state.applied_index());
         let Some((&back, mark)) = self.marks.range(recovered.purged.0..applied).next_back() else { return };
@@ -123,7 +123,7 @@ impl Rows {
     }
 }
 
-/// The row of a group, as a store of its own has it.
+/// Returns the membership row for `group`, encoded by a scratch store.
 fn group_row(cell: CellId, group: Membership) -> Option<Bytes> {
     let mut state = MetaState::open(Arc::new(MemoryStore::new()), cell).ok()?;
     state.found(1, 1, group);

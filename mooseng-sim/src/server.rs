@@ -1,5 +1,5 @@
-//! A machine that runs a chunkserver: the product's decisions and its chunk store, on a disk that can lose power. Its
-//! sockets and threads are edges and stay outside; their part, carrying requests and answers, is played here.
+//! A simulated chunkserver machine: the production logic and chunk store, on a disk that can lose power. Sockets and
+//! threads belong to the runtime and are left out; this module carries requests and replies in their place.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -22,21 +22,21 @@ use crate::master::{CLUSTER, SECRET};
 use crate::plant::Plant;
 use crate::task::ChunkRequest;
 
-/// Room of a server's disk while it is not full.
+/// Capacity of a server's disk, unless a fault fills it.
 const CAPACITY: u64 = 4 << 30;
-/// Its directories, as many as it has disks.
+/// The data directories, one per disk.
 pub(crate) const ROOTS: [&str; 2] = ["/chunks", "/more"];
-/// A dirty copy that was not written for this long is made clean.
+/// Idle time after which a dirty copy is made clean.
 const IDLE: Duration = Duration::from_millis(700);
 
-/// Where an answer goes.
+/// The recipient of a reply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Asker {
     Task { task: u64, call: u64 },
     Server { index: u32, incarnation: u64, call: u64 },
 }
 
-/// A request of which the server behind this one has its part.
+/// A request that was forwarded to the next server in the chain.
 #[derive(Debug)]
 pub(crate) struct Forwarded {
     pub(crate) asker: Asker,
@@ -48,10 +48,10 @@ pub(crate) struct Forwarded {
 #[derive(Debug)]
 pub(crate) struct Server {
     pub(crate) index: u32,
-    /// Shared with what runs on the machine.
+    /// Shared with the machine's tasks.
     pub(crate) clock: Rc<RefCell<MachineClock>>,
     pub(crate) disk: FusedDisk,
-    /// The copies of its second disk are to go to others.
+    /// Whether the second disk is being drained.
     drains_disk: bool,
     pub(crate) incarnation: u64,
     pub(crate) engine: Option<Rc<ChunkEngine>>,
@@ -59,14 +59,14 @@ pub(crate) struct Server {
     /// Tasks that end with the process.
     pub(crate) links: Vec<u64>,
     pub(crate) rng: Rng,
-    /// Until then it turns requests away.
+    /// The server rejects requests until this time.
     pub(crate) busy_until: Duration,
     tokens: RefCell<Tokens>,
-    /// What it had when it was killed, while nothing else has happened to its machine.
+    /// The copies that it held when it was killed, as long as no other fault has hit the machine.
     had: Option<Vec<CopyOnDisk>>,
-    /// Bits have rotted on its disk.
+    /// Whether its disk has bit rot.
     pub(crate) is_rotten: bool,
-    /// Its disk had room for a note when the process began.
+    /// Whether its disk had space for a note when the process started.
     had_room: bool,
     plant: Option<Plant>,
 }
@@ -79,7 +79,7 @@ pub(crate) fn index_of(address: &str) -> Option<u32> {
     address.strip_prefix('s')?.parse().ok()
 }
 
-/// What a machine's clocks say.
+/// Reads a machine's clocks.
 pub(crate) fn now(clock: &RefCell<MachineClock>, time: Duration) -> Now {
     let clock = clock.borrow();
     Now { mono: clock.now(time).mono, unix_s: clock.unix_seconds(time) }
@@ -107,7 +107,7 @@ impl Server {
         }
     }
 
-    /// Starts the process. `Ok(false)`: the power went while it was starting.
+    /// Starts the process. Returns `Ok(false)` if the machine lost power during startup.
     pub(crate) fn start(&mut self) -> Result<bool, String> {
         self.incarnation += 1;
         let disk: Arc<dyn mooseng_env::Disk> = Arc::new(self.disk.clone());
@@ -144,7 +144,7 @@ impl Server {
         }
     }
 
-    /// There are other disks in the place of its own, empty ones; or one in the place of its second.
+    /// Replaces all disks, or only the second, with empty ones.
     pub(crate) fn lose_disks(&mut self, only_second: bool) {
         let two = self.disk.roots().len() > 1;
         let first = if two && only_second { self.disk.clone() } else { FusedDisk::new(CAPACITY) };
@@ -152,7 +152,8 @@ impl Server {
         (self.had, self.drains_disk) = (None, false);
     }
 
-    /// An operator has its second disk drained, or takes that back. Whether it is drained now; `None` if it has none.
+    /// Starts or cancels draining the second disk, as an operator would. Returns whether it is draining, or `None` if
+    /// there is no second disk.
     pub(crate) fn drain_disk(&mut self) -> Option<bool> {
         let engine = self.engine.as_ref().filter(|_| self.disk.roots().len() > 1)?;
         self.drains_disk = !self.drains_disk;
@@ -160,13 +161,13 @@ impl Server {
         Some(self.drains_disk)
     }
 
-    /// Copies on a disk that is drained.
+    /// Returns the number of copies on a draining disk.
     pub(crate) fn left_to_drain(&self) -> u64 {
         let engine = self.engine.as_ref().filter(|_| self.drains_disk);
         engine.map_or(0, |engine| engine.copies_on_disk(1))
     }
 
-    /// An operator stops it; [`Self::stop`] comes next.
+    /// Shuts the engine down cleanly; [`Self::stop`] must follow.
     pub(crate) fn close(&self, time: Duration) {
         if let Some(engine) = &self.engine {
             engine.close(now(&self.clock, time));
@@ -181,21 +182,21 @@ impl Server {
         true
     }
 
-    /// What the last kill has cost.
+    /// Returns the losses caused by the last kill.
     pub(crate) fn losses(&mut self) -> Vec<String> {
-        // Bits may have rotted since.
+        // Bit rot may have damaged copies since the kill.
         let (had, engine) = (self.had.take().filter(|_| !self.is_rotten), self.engine.as_ref());
         had.zip(engine).map(|(had, engine)| outlives(&had, &engine.copies())).unwrap_or_default()
     }
 
-    /// Looks after the disk and makes idle copies clean.
+    /// Runs disk housekeeping and makes idle copies clean.
     pub(crate) fn keep_house(&self, time: Duration) {
         if let Some(engine) = &self.engine {
             engine.keep_house(now(&self.clock, time), IDLE);
         }
     }
 
-    /// Does what is asked, on this server only; `None` if there is no process.
+    /// Serves a request on this server only. Returns `None` if the process is not running.
     pub(crate) fn serve(
         &self,
         time: Duration,

@@ -1,5 +1,5 @@
-//! What runs in steps of its own: clients, and the links of chunkservers to masters. Written as straight async code and
-//! driven by the world: a task is polled when something has arrived for it or its time has come, and never otherwise.
+//! Simulated tasks: clients, and the links from chunkservers to masters. They are plain async code driven by the
+//! simulator, which polls a task only when a message arrives for it or its timer expires.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -18,21 +18,21 @@ use prost::Message as _;
 use crate::entropy::Rng;
 use crate::invariants::Deed;
 
-/// What is asked of a chunkserver.
+/// A request to a chunkserver.
 #[derive(Clone, Debug)]
 pub(crate) struct ChunkRequest {
     pub(crate) what: Request,
-    /// Of a write or a delivery.
+    /// The data of a write or a delivery.
     pub(crate) payload: Bytes,
 }
 
 impl ChunkRequest {
-    /// One without a payload.
+    /// Creates a request without a payload.
     pub(crate) fn new(what: Request) -> Self {
         Self { what, payload: Bytes::new() }
     }
 
-    /// For people.
+    /// Returns a human-readable summary.
     pub(crate) fn brief(&self) -> String {
         match &self.what {
             Request::Write(it) => {
@@ -47,7 +47,7 @@ impl ChunkRequest {
     }
 }
 
-/// What has come for a task.
+/// A reply to a task.
 #[derive(Debug)]
 pub(crate) enum Answer {
     /// The body of a master's reply.
@@ -56,7 +56,7 @@ pub(crate) enum Answer {
     Server(Option<BytesRead>),
 }
 
-/// What a task wants done.
+/// A task's request to the simulator.
 #[derive(Debug)]
 pub(crate) enum Order {
     ToMaster {
@@ -72,9 +72,9 @@ pub(crate) enum Order {
     },
     HangUp(u64),
     WakeAt(Duration),
-    /// A line for people who look at one world in detail.
+    /// A line for the detailed trace of a run.
     Note(String),
-    /// What a chunkserver has done with copies.
+    /// A chunkserver's action on copies.
     Deed(Deed),
 }
 
@@ -82,17 +82,17 @@ pub(crate) enum Order {
 struct Mail {
     now: Duration,
     rng: Rng,
-    /// Somebody reads the notes.
+    /// Whether the detailed trace is enabled.
     detail: bool,
     next_call: u64,
     answers: BTreeMap<u64, Result<Answer, CallError>>,
     orders: Vec<Order>,
-    /// What masters have pushed, and which.
+    /// Messages pushed by masters, each with its sender.
     pushes: VecDeque<(u64, u16, Bytes)>,
     last_failure: String,
 }
 
-/// A task's way to the world. Clones are the same.
+/// A task's handle to the simulator. Clones share their state.
 #[derive(Clone, Debug)]
 pub(crate) struct Port(Rc<RefCell<Mail>>);
 
@@ -138,7 +138,7 @@ impl Port {
         self.0.borrow_mut().orders.push(order);
     }
 
-    /// Why the last call that had no result had none, for people.
+    /// Returns a human-readable reason for the last failed call.
     pub(crate) fn last_failure(&self) -> String {
         self.0.borrow().last_failure.clone()
     }
@@ -149,19 +149,19 @@ impl Port {
         mail.next_call
     }
 
-    /// Says what a client does, for people who look at one world in detail.
+    /// Adds a line about a client's activity to the detailed trace.
     pub(crate) fn note(&self, line: impl FnOnce() -> String) {
         if self.0.borrow().detail {
             self.order(Order::Note(line()));
         }
     }
 
-    /// Has the world look at what a chunkserver has done with copies.
+    /// Reports a chunkserver's action on copies for the simulator to check.
     pub(crate) fn tell_deed(&self, deed: Deed) {
         self.order(Order::Deed(deed));
     }
 
-    /// Gives up the connection to a master.
+    /// Closes the connection to a master.
     pub(crate) fn hang_up(&self, master: u64) {
         self.order(Order::HangUp(master));
     }
@@ -172,7 +172,7 @@ impl Port {
         std::future::poll_fn(|_| if self.now() >= until { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
-    /// What the first of these comes to, which is taken out; `None` if none comes to anything within `wait`.
+    /// Removes the first of `tasks` to finish and returns its result, or `None` if none finishes within `wait`.
     pub(crate) async fn first_of<T>(
         &self,
         tasks: &mut Vec<Pin<Box<impl Future<Output = T>>>>,
@@ -216,7 +216,7 @@ impl Port {
         .await
     }
 
-    /// Tells a master something, and waits for no answer.
+    /// Sends a request to a master without waiting for the reply.
     pub(crate) fn tell_master<R: Rpc>(&self, master: u64, request: &R) {
         let call = self.new_call();
         self.order(Order::ToMaster { call, master, kind: R::KIND, body: request.encode_to_vec() });
@@ -269,7 +269,7 @@ impl Task {
         Self { port, body: Box::pin(body) }
     }
 
-    /// Goes on as far as possible; `true` at the end.
+    /// Runs the task until it blocks. Returns `true` if it has finished.
     pub(crate) fn poll(&mut self, now: Duration) -> bool {
         self.port.0.borrow_mut().now = now;
         self.body.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready()

@@ -1,7 +1,7 @@
-//! The world: one queue of events in the order of their time, and everything that they happen to. First comes a time
-//! of faults, in which nothing that was promised may break; then a time without, in which everything must go on.
+//! The simulated cluster: a time-ordered event queue and the machines that it drives. A run has a fault phase, in which
+//! all invariants must hold, then a fault-free phase, in which the cluster must make progress.
 //!
-//! Long because every kind of event has its place in the one queue here; what comes of each is in modules of its own.
+//! This file is long because it dispatches every kind of event; the handlers are in submodules.
 
 mod counts;
 mod deeds;
@@ -49,18 +49,18 @@ pub use counts::{Counts, Happening};
 pub(crate) use outages::SESSION_RECLAIM;
 pub use shape::Shape;
 
-/// What became of a world.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// Promises broken; empty if all is well.
+    /// The invariant violations; empty on success.
     pub violations: Vec<String>,
-    /// A hash over every event: equal seeds give equal ones.
+    /// A hash of all events; equal seeds give equal hashes.
     pub trace: u64,
-    /// Time that passed in the world.
+    /// Simulated time elapsed.
     pub simulated: Duration,
-    /// Operations of clients that were answered.
+    /// Completed client operations.
     pub answered: u64,
-    /// What happened, beside faults.
+    /// Counts of events other than faults.
     pub counts: Counts,
     /// The faults, and what they hit.
     pub log: Vec<String>,
@@ -68,7 +68,7 @@ pub struct Outcome {
 
 const TICK: Duration = Duration::from_millis(10);
 const CLEAN_ROUND: Duration = Duration::from_millis(250);
-/// The longest a disk takes where nothing is wrong with it.
+/// The maximum latency of a healthy disk.
 const DISK: Duration = Duration::from_millis(4);
 
 #[derive(Debug)]
@@ -112,17 +112,17 @@ enum Event {
 struct Conn {
     task: u64,
     master: u64,
-    /// Of the master, as of the first frame that arrived.
+    /// The master's incarnation when the first frame arrived.
     incarnation: Option<u64>,
     place: Place,
-    /// Of the process at the other end, which says them first.
+    /// The format levels of the connecting process, which it sends first.
     levels: Levels,
-    /// It has, and was let in.
+    /// Whether it has sent them and was admitted.
     greeted: bool,
     broken: bool,
 }
 
-/// What the masters of a cell's group must keep.
+/// The invariants of a cell's Raft group.
 #[derive(Debug, Default)]
 struct Promises {
     elections: Elections,
@@ -135,11 +135,11 @@ struct Promises {
 struct Slot {
     task: Task,
     place: Place,
-    /// Of the release that its process runs.
+    /// The format levels of the release that its process runs.
     levels: Levels,
 }
 
-/// Everything there is.
+/// The state of the simulated cluster.
 #[derive(Debug)]
 pub(crate) struct World {
     seed: u64,
@@ -151,54 +151,54 @@ pub(crate) struct World {
     rng: Rng,
     net: Net,
     masters: BTreeMap<u64, Master>,
-    /// Masters that are taken out of the group, in the life that leaves it, and let in again.
+    /// Masters being removed and readmitted, each with its outgoing member id.
     replacing: BTreeMap<u64, MasterId>,
     servers: BTreeMap<u32, Server>,
     tasks: BTreeMap<u64, Slot>,
-    /// The task of each client that lives.
+    /// The task of each live client.
     clients: BTreeMap<usize, u64>,
     next_task: u64,
     conns: BTreeMap<u64, Conn>,
     links: BTreeMap<(u64, u64), u64>,
     next_conn: u64,
     peers: hello::Peers,
-    /// The levels of the release that each machine has; a process has those of its start.
+    /// The format levels of each machine's installed release. A process keeps those that it started with.
     releases: BTreeMap<Place, Levels>,
     rolling: rolling::Rolling,
-    /// Processes that are stopped and not dead, and what waits for them.
+    /// Suspended processes and their queued events.
     frozen: BTreeMap<Place, Frozen>,
-    /// What the clients of each cell were answered.
+    /// The oracle of each cell.
     oracles: BTreeMap<CellId, Rc<RefCell<Oracle>>>,
-    /// What each cell's group has promised.
+    /// The invariants of each cell's group.
     promises: BTreeMap<CellId, Promises>,
     level: LevelIsKnown,
-    /// What chunkservers have verified.
+    /// The copies that chunkservers have verified.
     verified: Verified,
-    /// The versions under which chunks got another layout.
+    /// The versions at which chunks changed layout.
     reshaped: Vec<(ChunkId, ChunkVersion)>,
-    /// Of a planted bug.
+    /// State of an injected bug.
     ordered: Rc<RefCell<BTreeMap<ChunkId, u64>>>,
-    /// Parts that some server has made wrongly.
+    /// Shards that a server has encoded incorrectly.
     miscut: Rc<RefCell<BTreeSet<Part>>>,
     counting: Counting,
     faults_until: Duration,
-    /// Until then nobody mends the network.
+    /// The network stays partitioned until this time.
     parted_until: Duration,
-    /// The longest a disk takes.
+    /// The maximum disk latency.
     slowest_disk: Duration,
     trace: u64,
     log: Vec<String>,
-    /// Also what is nobody's fault goes into the log.
+    /// Whether events other than faults are logged too.
     detail: bool,
 }
 
-/// Runs the world of a seed to its end, or to the first broken promise.
+/// Runs a seed to the end, or to the first invariant violation.
 #[must_use]
 pub fn run(seed: u64, shape: Shape, plant: Option<Plant>) -> Outcome {
     World::new(seed, shape, plant).run()
 }
 
-/// As [`run`], with every request of a chunkserver in the log.
+/// Like [`run`], but logs every chunkserver request.
 #[must_use]
 pub fn run_in_detail(seed: u64, shape: Shape, plant: Option<Plant>) -> Outcome {
     let mut world = World::new(seed, shape, plant);
@@ -346,7 +346,7 @@ impl World {
         }
     }
 
-    /// Lets time pass until `until`, a broken promise, or until `enough` says so.
+    /// Advances time until `until`, an invariant violation, or `enough` returns true.
     fn pass(&mut self, until: Duration, mut enough: impl FnMut(&Self) -> bool) {
         while !self.broken() {
             let Some(((time, number), event)) = self.queue.pop_first() else { return };
@@ -470,7 +470,7 @@ impl World {
         }
     }
 
-    /// Something that the clients of all cells have to reckon with.
+    /// Applies `tell` to the oracle of every cell.
     fn tell_oracles(&self, tell: impl Fn(&mut Oracle, Duration)) {
         for oracle in self.oracles.values() {
             tell(&mut oracle.borrow_mut(), self.time);

@@ -1,8 +1,8 @@
-//! `bench`: a mdtest-like load against any directory, against a cluster of ours, or against a peer, interleaved.
+//! `bench`: runs an mdtest-like load, interleaved, against any directory, a MooseNG cluster or a peer.
 //!
-//! A figure counts only beside another of the same machine and the same minutes: the targets take turns in each round, in
-//! one order and then in the other (A B, B A, …), because who is first pays for what a quiet machine has to warm up.
-//! Medians and spread are reported, and each side's durability is printed beside its numbers.
+//! Figures are comparable only from the same machine and the same minutes. The targets alternate order in each round (A
+//! B, B A, …), because the first pays for warming up an idle machine. The report gives medians, spread and each side's
+//! durability.
 
 pub(crate) mod counts;
 mod empty;
@@ -36,34 +36,35 @@ use self::usage::{Memory, Snapshot};
 use crate::cluster::{Cluster, Options};
 use crate::{test, wait};
 
-/// A VM that gives free memory back to its host pays for the first touch of each page: as much as the largest phase needs.
+/// Memory to pre-fault, as much as the largest phase needs. A VM that returns free memory to its host pays for the
+/// first touch of each page.
 const TOUCH_BYTES: usize = 2560 << 20;
 
-/// From the end of the load until it is looked what memory each process still has: longer than leases, copies that are
-/// being written and idle connections are kept.
+/// Delay between the end of the load and measuring each process's memory; longer than leases, dirty copies and idle
+/// connections are kept.
 const IDLE: Duration = Duration::from_secs(15);
 
 /// Chunkservers of a peer.
 const PEER_CHUNKSERVERS: u16 = 3;
 
-/// From the start of a cluster until it is at rest.
+/// Time for a new cluster to become idle.
 const SETTLE: Duration = Duration::from_secs(8);
 
 #[derive(Args, Debug)]
 pub(crate) struct BenchArgs {
-    /// Something else than the load of a file system; most other options do not count then.
+    /// Run a special suite instead of the file system load; most other options are then ignored.
     #[arg(long, value_enum)]
     suite: Option<Special>,
-    /// Count what each operation needs, and measure no time: requests, round trips, system calls, syncs, switches.
+    /// Count requests, round trips, system calls, syncs and context switches per operation instead of measuring time.
     #[arg(long, conflicts_with_all = ["suite", "dir", "peer"])]
     counts: bool,
-    /// How often the suites `failover` and `servers` have each kind of fault.
+    /// Repetitions of each fault in the `failover` and `servers` suites.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
-    /// How many files the suite `million` makes, and how many copies of chunks `start`.
+    /// Number of files in the `million` suite, and of chunk copies in `start`.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1000..=10_000_000))]
     files: u64,
-    /// MiB of files in the suite `rebuild`; the disk takes about two and a half times as much.
+    /// MiB of files in the `rebuild` suite; needs about 2.5 times as much disk space.
     #[arg(long, default_value_t = 4096, value_parser = clap::value_parser!(u64).range(64..=1_000_000))]
     stored: u64,
     /// Measure this directory instead of starting a cluster.
@@ -81,25 +82,25 @@ pub(crate) struct BenchArgs {
     /// Another build of `mooseng` (a release binary, perhaps of an earlier commit) to measure in the same rounds.
     #[arg(long, conflicts_with = "dir")]
     against: Option<PathBuf>,
-    /// Leave ours out and measure the peers alone.
+    /// Measure only the peers, not MooseNG.
     #[arg(long, requires = "peer")]
     peer_only: bool,
-    /// The storage class of all that this build writes, such as `EC4+2`; `--against` and peers keep theirs.
+    /// Storage class for everything that this build writes, such as `EC4+2`; `--against` and peers keep theirs.
     #[arg(long, conflicts_with = "dir")]
     class: Option<String>,
-    /// What our mount's fsync waits for.
+    /// What fsync waits for on the MooseNG mount.
     #[arg(long, value_enum, default_value = "disk")]
     fsync_mode: FsyncMode,
     /// Where clusters keep their data (default: the directory for temporary files). Same disk for all sides.
     #[arg(long)]
     scratch: Option<PathBuf>,
-    /// Writes all samples there, after every round.
+    /// Write all samples to this file after every round.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// A hundredth of the load: to see that it works, not to learn anything.
+    /// Run a hundredth of the load, as a smoke test.
     #[arg(long)]
     tiny: bool,
-    /// The first port of our cluster on 127.0.0.0/8.
+    /// First port of the MooseNG cluster on 127.0.0.0/8.
     #[arg(long, default_value_t = 24_000)]
     port_base: u16,
 }
@@ -110,30 +111,30 @@ pub(crate) enum Group {
     Small,
     Seq,
     Rand,
-    /// What people do with trees of files. Only when asked for: a round would take more than half as long again with it.
+    /// Common operations on file trees. Not run by default, since it lengthens a round by more than half.
     Tree,
 }
 
 impl Group {
-    /// What is measured unless something else is asked for.
+    /// The default groups.
     const USUAL: [Group; 4] = [Group::Meta, Group::Small, Group::Seq, Group::Rand];
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Special {
-    /// How long a mount stands still when the leader goes.
+    /// How long a mount stalls when the leader fails.
     Failover,
-    /// Durable creates of many callers without a mount.
+    /// Durable creates by many callers without a mount.
     Wire,
-    /// The same over several groups, and masters with many groups at rest.
+    /// Durable creates across several groups, and masters with many idle groups.
     Groups,
-    /// Masters with a million files: how soon they serve again, and what a snapshot of it costs writers.
+    /// Masters with a million files: restart time, and the cost of a snapshot to writers.
     Million,
     /// Reads and synced writes while a chunkserver freezes or dies.
     Servers,
-    /// How soon the copies of a chunkserver that is lost are made again, and what clients notice of it.
+    /// Time to re-replicate a lost chunkserver's copies, and the impact on clients.
     Rebuild,
-    /// How soon a chunkserver serves that has a million small copies on one disk, and what memory it needs.
+    /// Startup time and memory of a chunkserver with a million small copies on one disk.
     Start,
 }
 
@@ -141,9 +142,9 @@ pub(crate) enum Special {
 pub(crate) enum Peer {
     /// MooseFS as it is installed from Debian's packages (needs root): it syncs neither metadata nor data.
     Moosefs,
-    /// MooseFS told to sync what it can.
+    /// MooseFS configured to sync what it can.
     MoosefsDurable,
-    /// A FUSE server that answers at once from memory: what FUSE itself costs.
+    /// A FUSE server that replies immediately from memory, to show the cost of FUSE itself.
     Empty,
     /// The file system that holds the data of all others.
     Local,
@@ -160,7 +161,7 @@ impl Peer {
         matches!(self, Self::MoosefsDurable)
     }
 
-    /// Of its target; one name can be measured once in a run.
+    /// Returns the target's name, which must be unique in a run.
     fn name(self) -> &'static str {
         match self {
             Self::Moosefs => "moosefs",
@@ -178,16 +179,16 @@ impl Peer {
 pub(crate) enum FsyncMode {
     /// Durable on the disks of all live copies.
     Disk,
-    /// Answered from memory, as MooseFS does by default.
+    /// Acknowledged from memory, as MooseFS does by default.
     Memory,
 }
 
-/// What a phase did.
+/// The result of a phase.
 pub(crate) struct Done {
     pub(crate) operations: u64,
     pub(crate) bytes: u64,
     pub(crate) time: Duration,
-    /// Of one operation, in microseconds; sorted by the report.
+    /// Per-operation latencies in microseconds; sorted by the report.
     pub(crate) latencies_us: Vec<f64>,
 }
 
@@ -208,7 +209,7 @@ impl Runner<'_> {
         Ok(place)
     }
 
-    /// Fewer in a tiny run.
+    /// Scales a count down in a tiny run.
     pub(crate) fn scaled(&self, count: u64) -> u64 {
         if self.tiny { (count / 100).max(1) } else { count }
     }
@@ -224,8 +225,8 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// Nothing of what is read next is in any cache: written out, dropped, remounted, dropped. A tiny run only remounts, and
-    /// leaves the caches of the machine alone.
+    /// Empties all caches: syncs, drops the page cache, remounts and drops it again. A tiny run only remounts and
+    /// leaves the machine's caches alone.
     pub(crate) fn cold(&mut self) -> Result<()> {
         if !self.tiny {
             rustix::fs::sync();

@@ -1,4 +1,4 @@
-//! How the chunks of a cluster of ours are, as its leader says.
+//! Queries the leader for the chunk health of a cluster.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::shell;
 
 const ASK_LIMIT: Duration = Duration::from_secs(30);
 
-/// What `mooseng chunk matrix --json` says.
+/// The output of `mooseng chunk matrix --json`.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Chunks {
     matrix: Vec<Count>,
@@ -44,12 +44,12 @@ impl Chunks {
         self.matrix.iter().map(|count| count.chunks).sum()
     }
 
-    /// Chunks of which so many copies or parts are wanted.
+    /// Returns the number of chunks whose goal is this many copies or shards.
     pub(crate) fn wanted(&self, count: u32) -> u64 {
         self.matrix.iter().filter(|it| it.wanted == count).map(|it| it.chunks).sum()
     }
 
-    /// The leader has looked at all, and no row has changed so lately that servers have yet to tell of its copies.
+    /// Whether the leader has checked all chunks, and no recently changed row still awaits server reports.
     pub(crate) fn is_settled(&self) -> bool {
         self.complete && self.marked == 0
     }
@@ -58,13 +58,14 @@ impl Chunks {
         self.is_settled() && self.matrix.iter().all(|count| count.live >= count.wanted)
     }
 
-    /// Chunks that lack a copy, as `mooseng health` counts them; `None` while the leader has not looked at all.
+    /// Returns the chunks that lack a copy, as `mooseng health` counts them, or `None` until the leader has checked
+    /// all.
     pub(crate) fn lacking(&self) -> Option<u64> {
         let lacking = ["missing", "endangered", "undergoal"].map(|condition| self.count(condition));
         self.complete.then(|| lacking.iter().sum())
     }
 
-    /// Nothing is missing, and nothing is too much.
+    /// Whether no copy is missing or surplus.
     pub(crate) fn is_healed(&self) -> bool {
         let troubled: u64 = self.conditions.iter().map(|it| it.chunks).sum();
         self.is_at_goal() && troubled == 0 && self.unknown == 0 && self.todo == 0

@@ -1,5 +1,5 @@
-//! A whole cluster of real processes on this machine: started by `mooseng up`, killed by pid, and gone when the guard is
-//! dropped, whatever happened in between.
+//! A local cluster of real processes: started by `mooseng up`, killed by pid, and always torn down when the guard is
+//! dropped.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,7 +18,7 @@ const READY_LIMIT: Duration = Duration::from_secs(60);
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 const MOUNT_LIMIT: Duration = Duration::from_secs(30);
 
-/// What `mooseng up` is asked for.
+/// The options for `mooseng up`.
 #[derive(Debug, Clone)]
 pub(crate) struct Options {
     pub(crate) binary: PathBuf,
@@ -33,9 +33,9 @@ pub(crate) struct Options {
 pub(crate) struct Cluster {
     options: Options,
     up: Option<Child>,
-    /// The mount daemon, once it was restarted by us.
+    /// The mount daemon, once the harness has restarted it.
     mount: Option<Child>,
-    /// Servers that were killed and started again by us.
+    /// Servers that the harness killed and restarted.
     restarted: BTreeMap<String, Child>,
 }
 
@@ -51,7 +51,7 @@ impl Cluster {
     /// Starts all processes again, after `stop` or `kill_all`.
     pub(crate) fn launch(&mut self) -> Result<()> {
         let o = &self.options;
-        // On a dead mount nothing can be made, and nothing needs to be.
+        // A directory cannot be created on a dead mount, and need not be.
         if !mounts::is_mounted(&o.mount) {
             fs::create_dir_all(&o.mount)?;
         }
@@ -115,7 +115,7 @@ impl Cluster {
         command
     }
 
-    /// The pids of the cluster's parts by name: `master-1`, `chunkserver-2`, `mount`; only living processes of ours.
+    /// Returns the pids of the cluster's live daemons by name: `master-1`, `chunkserver-2`, `mount`.
     pub(crate) fn pids(&self) -> BTreeMap<String, u32> {
         let mut pids = recorded_pids(&self.options.data);
         if let Some(mount) = &self.mount {
@@ -129,30 +129,30 @@ impl Cluster {
         self.pids().get(name).copied().with_context(|| format!("{name} is not running"))
     }
 
-    /// `kill -9` of one part.
+    /// Kills one daemon with `kill -9`.
     pub(crate) fn kill(&self, name: &str) -> Result<()> {
         let pid = self.pid(name)?;
         shell::signal(pid, Signal::KILL);
         wait::until(STOP_LIMIT, &format!("{name} to die"), || Ok(!shell::is_alive(pid)))
     }
 
-    /// An orderly stop of one part.
+    /// Stops one daemon cleanly.
     pub(crate) fn stop_one(&self, name: &str) -> Result<()> {
         let pid = self.pid(name)?;
         shell::signal(pid, Signal::TERM);
         wait::until(STOP_LIMIT, &format!("{name} to stop"), || Ok(!shell::is_alive(pid)))
     }
 
-    /// Where the configuration of a part is.
+    /// Returns the path of a daemon's configuration.
     pub(crate) fn config(&self, name: &str) -> PathBuf {
         self.options.data.join(name).join("config.toml")
     }
 
-    /// Stops a server in order, does something, and starts it anew.
+    /// Stops a server cleanly, runs `meanwhile`, and restarts it.
     ///
-    /// The new process waits as a shell before the old one goes. What is started while files of a mount are open here closes
-    /// them first, which writes what they have: it would wait for the very server that it is to become. The shell says when
-    /// it is past that; to have been started is not enough.
+    /// The new process waits as a shell before the old one stops. A process spawned while this one has files of a mount
+    /// open closes them first, which flushes them, so it would wait for the very server that it is to become. The shell
+    /// reports when it is past that point; a successful spawn is not enough.
     pub(crate) fn replace(&mut self, name: &str, meanwhile: impl FnOnce(&Self) -> Result<()>) -> Result<()> {
         let daemon = self.daemon(kind_of(name), &self.config(name));
         let mut command = Command::new("sh");
@@ -173,7 +173,7 @@ impl Cluster {
                 Ok(writeln!(go)?)
             }
             Err(error) => {
-                // It has lost its input by now, and ends.
+                // The shell has lost its input and exits.
                 child.wait()?;
                 Err(error)
             }
@@ -189,7 +189,7 @@ impl Cluster {
         self.record(name, child)
     }
 
-    /// What a server has said last.
+    /// Returns the last line of a server's log.
     pub(crate) fn last_line(&self, name: &str) -> String {
         let text = fs::read_to_string(self.log(name)).unwrap_or_default();
         text.lines().last().unwrap_or_default().to_owned()
@@ -199,7 +199,7 @@ impl Cluster {
         self.options.data.join("log").join(format!("{name}.log"))
     }
 
-    /// A process of ours is this server from now on.
+    /// Records a child process as this server.
     fn record(&mut self, name: &str, child: Child) -> Result<()> {
         fs::write(self.options.data.join("run").join(format!("{name}.pid")), child.id().to_string())?;
         if let Some(mut old) = self.restarted.insert(name.to_owned(), child) {
@@ -208,7 +208,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// `kill -9` of everything at once, and the dead mount is taken away.
+    /// Kills everything at once with `kill -9` and removes the dead mount.
     pub(crate) fn kill_all(&mut self) {
         self.crash();
         mounts::unmount(&self.options.mount);
@@ -219,7 +219,7 @@ impl Cluster {
         self.crash_but(&[]);
     }
 
-    /// The same, but these go on.
+    /// Like `crash`, but spares the named daemons.
     pub(crate) fn crash_but(&mut self, spared: &[&str]) {
         let mut pids = self.pids();
         pids.retain(|name, _| !spared.contains(&name.as_str()));
@@ -233,7 +233,7 @@ impl Cluster {
         wait::quietly(STOP_LIMIT, || pids.values().all(|pid| !shell::is_alive(*pid)));
     }
 
-    /// An orderly stop: SIGTERM to `up`; an error when something is left after the limit.
+    /// Stops the cluster cleanly with SIGTERM to `up`. Fails if anything is left after the limit.
     pub(crate) fn stop(&mut self) -> Result<()> {
         let pids = self.pids();
         if let Some(mount) = &self.mount {
@@ -261,7 +261,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Mounts anew with a key of the mount's configuration set to this value, which is TOML.
+    /// Remounts with a configuration key set to this TOML value.
     pub(crate) fn remount_with(&mut self, key: &str, value: &str) -> Result<()> {
         let config = self.config("mount");
         let text = fs::read_to_string(&config).with_context(|| format!("read {}", config.display()))?;
@@ -269,7 +269,7 @@ impl Cluster {
         self.remount()
     }
 
-    /// Ends the mount daemon and starts another, so that no cache of the old one answers.
+    /// Restarts the mount daemon, to empty its caches.
     pub(crate) fn remount(&mut self) -> Result<()> {
         let pid = self.pid("mount")?;
         shell::signal(pid, Signal::TERM);
@@ -296,7 +296,7 @@ impl Cluster {
         .map_err(|error| error.context(self.last_words()))
     }
 
-    /// The ends of all logs: what one wants to read when something went wrong.
+    /// Returns the tails of all logs, for failure reports.
     pub(crate) fn last_words(&self) -> String {
         let logs = fs::read_dir(self.options.data.join("log"))
             .into_iter()
@@ -313,7 +313,7 @@ impl Cluster {
         words
     }
 
-    /// What `up` has said since it was last started.
+    /// Returns the output of `up` since its last start.
     pub(crate) fn said(&self) -> Result<String> {
         Ok(fs::read_to_string(self.beside("up.log"))?)
     }
@@ -350,7 +350,7 @@ impl Drop for Cluster {
     }
 }
 
-/// A configuration with a key of the top level set, so it stands before the first table.
+/// Returns the configuration with a top-level key set, placed before the first table.
 fn with_key(text: &str, key: &str, value: &str) -> String {
     let is_other = |line: &&str| line.split('=').next().is_none_or(|other| other.trim() != key);
     format!("{key} = {value}\n{}\n", text.lines().filter(is_other).collect::<Vec<_>>().join("\n"))
@@ -394,7 +394,7 @@ fn recorded_pids(data: &Path) -> BTreeMap<String, u32> {
         .collect()
 }
 
-/// A pid file outlives its process, and the kernel gives pids out again: only a living `mooseng` is ours.
+/// Whether a pid is a live `mooseng` process. Pid files outlive their processes, and the kernel reuses pids.
 fn is_ours(pid: u32) -> bool {
     shell::is_alive(pid) && shell::command_line(pid).contains("mooseng")
 }

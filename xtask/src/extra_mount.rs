@@ -1,4 +1,4 @@
-//! One more mount of a running cluster, with settings of its own, gone when its guard is dropped.
+//! An additional mount of a running cluster, with its own settings, unmounted when its guard is dropped.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
@@ -15,12 +15,12 @@ use crate::{mounts, shell, wait};
 const MOUNT_LIMIT: Duration = Duration::from_secs(30);
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 
-/// Settings of a mount whose kernel asks about names and attributes each time.
+/// Settings that disable kernel caching of names and attributes.
 pub(crate) const EXACT: &str = "kernel_leases = false";
-/// Settings of a mount whose kernel gathers writes.
+/// Settings that let the kernel batch writes.
 pub(crate) const EXCLUSIVE: &str = "exclusive = true";
 
-/// A mount daemon of ours and where it mounts.
+/// A mount daemon and its mount point.
 pub(crate) struct ExtraMount {
     child: Child,
     point: PathBuf,
@@ -43,7 +43,7 @@ impl ExtraMount {
         let mut command = cluster.daemon("mount", &config);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
         let child = command.spawn().with_context(|| format!("start {name}"))?;
-        // Where a sweep finds it when we are killed.
+        // The pid file lets a sweep find the daemon if this process is killed.
         let pid_file = data.join("run").join(format!("{name}.pid"));
         fs::write(&pid_file, child.id().to_string())?;
         let mut mount = ExtraMount { child, point, pid_file };
@@ -66,7 +66,7 @@ impl ExtraMount {
         shell::signal(self.child.id(), signal);
     }
 
-    /// Stops it in order: what was written is saved.
+    /// Stops the daemon cleanly, saving all written data.
     pub(crate) fn stop(mut self) -> Result<()> {
         shell::signal(self.child.id(), Signal::TERM);
         self.wait().map(drop)
@@ -89,7 +89,7 @@ impl Drop for ExtraMount {
     }
 }
 
-/// The cluster's own configuration of a mount with another name and place, and with settings more.
+/// Returns the cluster's mount configuration with another name and mount point, and extra settings.
 fn configuration(own: &str, name: &str, point: &Path, settings: &str) -> String {
     let replaced = |line: &&str| {
         let key = line.split('=').next().unwrap_or_default().trim();

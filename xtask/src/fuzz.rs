@@ -1,4 +1,5 @@
-//! `fuzz`: builds the targets of `fuzz/` and runs each for a while; a crash fails the run and says how to repeat it.
+//! `fuzz`: builds the targets in `fuzz/` and runs each for a while. A crash fails the run and prints how to reproduce
+//! it.
 //!
 //! No cargo-fuzz: libFuzzer comes with the `libfuzzer-sys` crate, and all that the compiler has to add is coverage
 //! counters (stable flags) and AddressSanitizer, whose runtime ships with the stable toolchain but whose flag needs
@@ -23,24 +24,24 @@ const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
 /// For one input; a decoder that takes longer hangs.
 const INPUT_LIMIT_S: u64 = 10;
 const MEMORY_LIMIT_MB: u64 = 2048;
-/// For start and end of a run, on top of its seconds.
+/// Extra time for a run's startup and shutdown.
 const RUN_SLACK: Duration = Duration::from_secs(60);
 
 #[derive(Args, Debug)]
 pub(crate) struct FuzzArgs {
-    /// Only these targets (default: all).
+    /// Run only these targets (default: all).
     targets: Vec<String>,
-    /// How long each target runs.
+    /// Seconds to run each target.
     #[arg(long, default_value_t = 20)]
     seconds: u64,
-    /// Writes the seeds anew and ends.
+    /// Regenerate the seed corpus and exit.
     #[arg(long)]
     write_seeds: bool,
 }
 
 pub(crate) fn run(root: &Path, args: &FuzzArgs) -> Result<()> {
     if args.seconds == 0 {
-        // libFuzzer would take it for "for ever".
+        // libFuzzer treats 0 as unlimited.
         bail!("--seconds must be at least 1");
     }
     let triple = host()?;
@@ -127,7 +128,7 @@ fn targets(root: &Path) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// Those of `all` that are wanted, or all.
+/// Returns the wanted targets, or all if none is named.
 fn chosen(all: Vec<String>, wanted: &[String]) -> Result<Vec<String>> {
     if wanted.is_empty() {
         return Ok(all);

@@ -42,45 +42,45 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Format, clippy, tidy and docs; never writes.
+    /// Check formatting, clippy, tidy and docs without changing files.
     Verify,
-    /// Formats, and lets clippy repair what it can.
+    /// Format the code and apply clippy's fixes.
     Fix,
-    /// The rules about files alone.
+    /// Check only the repository's file rules.
     Tidy,
-    /// Unit tests, doc tests, fresh worlds of the simulator, and the end-to-end suites on a mounted cluster.
+    /// Run unit tests, doc tests, fresh simulator seeds, and the end-to-end suites on a mounted cluster.
     Test(TestArgs),
-    /// Measures ours, a directory, or a peer beside ours.
+    /// Benchmark MooseNG, a directory, or a peer alongside MooseNG.
     Bench(bench::BenchArgs),
-    /// Feeds made-up bytes to every decoder.
+    /// Fuzz every decoder.
     Fuzz(fuzz::FuzzArgs),
-    /// Writes the data fixture of an earlier release with that release's binary.
+    /// Write the data fixture of an earlier release with that release's binary.
     Fixture {
         /// The commit of the release.
         #[arg(value_parser = release::ALL)]
         release: String,
     },
-    /// One suite in this process (what `test` starts).
+    /// Run one suite in this process (used by `test`).
     #[command(hide = true)]
     Suite(SuiteArgs),
 }
 
 #[derive(Args)]
 struct TestArgs {
-    /// Smaller loads.
+    /// Use smaller loads.
     #[arg(long)]
     quick: bool,
-    /// Adds the long suites: rolling_upgrade, which builds the previous release.
+    /// Add the long suites: rolling_upgrade, which builds the previous release.
     #[arg(long)]
     full: bool,
     /// Only this suite (may be repeated): unit, doc, explore (only when named), smoke, kill_all, …
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// How often kill_all and cuts cut the power [default: 3], how often failover has each of its faults [default: 1], and
-    /// how many thousand operations two_mounts does [default: 1].
+    /// Number of power cuts in kill_all and cuts [default: 3], repetitions of each fault in failover [default: 1], and
+    /// thousands of operations in two_mounts [default: 1].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: Option<u32>,
-    /// Does again what a suite did that printed this seed (as far as chance alone decides it).
+    /// Repeat the random choices of the suite run that printed this seed.
     #[arg(long)]
     seed: Option<u64>,
     /// The first port on 127.0.0.0/8; each suite takes the next 100.

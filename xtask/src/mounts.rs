@@ -1,4 +1,4 @@
-//! What is mounted where, and taking it down.
+//! Lists and unmounts mount points.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -30,14 +30,14 @@ pub(crate) fn is_mounted(point: &Path) -> bool {
     below(point).iter().any(|path| path == point)
 }
 
-/// Unmounts one point: politely, then lazily, so that a dead daemon or a busy file does not keep it.
+/// Unmounts one point: normally, then lazily, so that a dead daemon or a busy file cannot block it.
 pub(crate) fn unmount(point: &Path) {
     let attempts: [(&str, &[&str]); 3] = [("fusermount3", &["-u"]), ("umount", &[]), ("umount", &["-l"])];
     for (program, flags) in attempts {
         if !is_mounted(point) {
             return;
         }
-        // What one of them says about a mount of the other's kind is of no interest.
+        // Each tool fails on the other's kind of mount, so errors are ignored.
         drop(shell::clean_up(Command::new(program).args(flags).arg(point), UNMOUNT_LIMIT));
         if wait::quietly(Duration::from_millis(200), || !is_mounted(point)) {
             return;

@@ -1,6 +1,6 @@
-//! Repeatable noise for test data (SplitMix64): no secrets, only seeds.
+//! A seeded, non-cryptographic generator for test data (SplitMix64).
 
-/// A stream of numbers that depends on its seed alone.
+/// A pseudo-random sequence determined by its seed.
 #[derive(Debug, Clone)]
 pub(crate) struct Random(u64);
 
@@ -9,7 +9,7 @@ impl Random {
         Random(seed)
     }
 
-    /// A seed nobody chose, to be printed so that it can be used again.
+    /// Returns a fresh seed, to be printed for reuse.
     pub(crate) fn fresh_seed() -> u64 {
         let time = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
         u64::from(time.subsec_nanos()) ^ time.as_secs().rotate_left(32)

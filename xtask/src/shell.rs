@@ -1,4 +1,4 @@
-//! Running other programs: with a limit on their time, and with what they said when they fail.
+//! Runs other programs with a time limit, and reports their output on failure.
 
 use std::fs::File;
 use std::io::{IsTerminal as _, Read as _, Seek as _, Write as _};
@@ -13,12 +13,12 @@ use rustix::process::{Pid, Signal};
 
 use crate::wait;
 
-/// Enough for any tool that is called without a limit of its own.
+/// The default time limit for a program.
 const DEFAULT_LIMIT: Duration = Duration::from_secs(300);
-/// What is shown of a failed program's words.
+/// Bytes of a failed program's output to show.
 const TAIL_BYTES: usize = 4000;
 
-/// What a program left behind.
+/// A finished program's status and output.
 pub(crate) struct Finished {
     pub(crate) status: ExitStatus,
     pub(crate) stdout: String,
@@ -47,7 +47,7 @@ pub(crate) fn finish(command: &mut Command, limit: Duration) -> Result<Finished>
     Ok(Finished { status, stdout, stderr })
 }
 
-/// Runs a step of a clean-up, which goes on after a signal; answers what the program said, if it succeeded.
+/// Runs a clean-up step, even after a signal. Returns the program's output if it succeeded.
 pub(crate) fn clean_up(command: &mut Command, limit: Duration) -> Option<String> {
     let mut out = tempfile::tempfile().ok()?;
     command.stdin(Stdio::null()).stdout(out.try_clone().ok()?).stderr(Stdio::null()).process_group(0);
@@ -70,7 +70,7 @@ pub(crate) fn make_keys(mooseng: &Path, directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Runs a program that must succeed and answers its standard output.
+/// Runs a program that must succeed and returns its standard output.
 pub(crate) fn stdout(command: &mut Command) -> Result<String> {
     stdout_within(command, DEFAULT_LIMIT)
 }
@@ -83,7 +83,7 @@ pub(crate) fn stdout_within(command: &mut Command, limit: Duration) -> Result<St
     Ok(done.stdout)
 }
 
-/// Runs a step whose output the caller of xtask wants to see as it comes; when it fails, the error has the end of that output again.
+/// Runs a step and streams its output. On failure, the error repeats the tail of that output.
 pub(crate) fn visible(command: &mut Command, limit: Duration) -> Result<()> {
     let name = describe(command);
     println!("+ {name}");
@@ -109,25 +109,25 @@ pub(crate) fn visible(command: &mut Command, limit: Duration) -> Result<()> {
     }
 }
 
-/// What a child says: shown as it comes, and kept, so that the end of it can be shown again.
+/// A child's output, streamed to the terminal and kept so that its tail can be shown again.
 pub(crate) struct Output {
     file: File,
     shown: u64,
 }
 
 impl Output {
-    /// Takes what the command will say.
+    /// Captures the command's output.
     pub(crate) fn of(command: &mut Command) -> Result<Output> {
         let file = tempfile::tempfile()?;
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file.try_clone()?);
         Ok(Output { file, shown: 0 })
     }
 
-    /// Shows what is new.
+    /// Prints any new output.
     pub(crate) fn show(&mut self) -> Result<()> {
         let mut bytes = [0; 16 << 10];
         loop {
-            // The offset of the file is the child's.
+            // The file offset belongs to the child.
             let count = self.file.read_at(&mut bytes, self.shown)?;
             if count == 0 {
                 return Ok(());
@@ -137,7 +137,7 @@ impl Output {
         }
     }
 
-    /// The end of it without the lines of any daemon's log, which are many and say little of why it failed.
+    /// Returns the tail without daemon log lines, which are numerous and rarely explain a failure.
     pub(crate) fn tail(&mut self) -> Result<String> {
         let all = all_of(&mut self.file)?;
         let own: Vec<&str> = all.lines().filter(|line| !is_logged(line)).collect();

@@ -1,4 +1,4 @@
-//! What `mooseng cluster status --json` says of the masters, and waiting until they are all there again.
+//! Parses `mooseng cluster status --json` and waits for the masters to be in sync.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -9,16 +9,16 @@ use serde::Deserialize;
 
 use crate::{shell, wait};
 
-/// A master that is not reached costs the tool some seconds each.
+/// Each unreachable master delays the command by several seconds.
 const ASK_LIMIT: Duration = Duration::from_secs(20);
 /// Entries that a follower may be behind while the load goes on.
 const BEHIND_MAX: u64 = 200;
 
-/// The masters, as the leader sees them, or as any of them does.
+/// The status of the masters, as the leader or any other master sees it.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Status {
     pub(crate) leader: Option<String>,
-    /// Of the formats that are written; builds from before there were levels do not say it.
+    /// The format level; builds without format levels omit it.
     #[serde(default)]
     pub(crate) level: u32,
     pub(crate) masters: Vec<Master>,
@@ -29,7 +29,7 @@ pub(crate) struct Status {
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct Cell {
-    /// Builds from before it was said do not say it.
+    /// Older builds omit this.
     #[serde(default)]
     pub(crate) voters: usize,
 }
@@ -39,10 +39,10 @@ pub(crate) struct Master {
     pub(crate) name: String,
     pub(crate) role: String,
     pub(crate) applied_index: u64,
-    /// Chunkservers that it hears; `None` if it does not answer.
+    /// Chunkservers that it sees as up; `None` if it does not respond.
     #[serde(default)]
     pub(crate) servers_up: Option<u64>,
-    /// What has passed its door; `None` if it does not answer.
+    /// Its RPC metrics; `None` if it does not respond.
     #[serde(default)]
     pub(crate) door: Option<Door>,
     /// Its cache of metadata, by table.
@@ -55,7 +55,7 @@ pub(crate) struct CachedTable {
     pub(crate) table: String,
     pub(crate) hits: u64,
     pub(crate) misses: u64,
-    /// Of all misses together.
+    /// Total load time of all misses.
     pub(crate) load_us: u64,
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct Passed {
 }
 
 impl Status {
-    /// Asks by way of `command`, which is `mooseng` with the words that name the cluster.
+    /// Queries the status with `command`: `mooseng` with the arguments that select the cluster.
     pub(crate) fn ask(mut command: Command) -> Result<Status> {
         command.args(["cluster", "status", "--json"]);
         // Without a leader there is a status too; only the exit code differs.
@@ -84,7 +84,7 @@ impl Status {
         self.masters.iter().map(|master| master.applied_index).max().unwrap_or(0)
     }
 
-    /// A leader, and every master within `BEHIND_MAX` entries of it.
+    /// Whether there is a leader, and every master is within `BEHIND_MAX` entries of it.
     pub(crate) fn in_sync(&self) -> bool {
         let most = self.applied();
         let reached = |role: &str| role == "leader" || role == "follower";
@@ -101,7 +101,7 @@ impl Status {
     }
 }
 
-/// Waits until all masters are there and have what the leader has; answers the last status.
+/// Waits until all masters are up and in sync with the leader, and returns the last status.
 pub(crate) fn wait_in_sync(limit: Duration, command: impl Fn() -> Command) -> Result<Status> {
     let mut last = None;
     let waited = wait::until(limit, "all masters to be in sync", || {
@@ -114,7 +114,7 @@ pub(crate) fn wait_in_sync(limit: Duration, command: impl Fn() -> Command) -> Re
     last.context("no status")
 }
 
-/// Waits until all masters vote in each of so many groups: one that comes in gets a snapshot of each.
+/// Waits until all masters vote in each of `groups` groups. A joining master receives a snapshot of each.
 pub(crate) fn wait_for_groups(limit: Duration, groups: usize, command: impl Fn() -> Command) -> Result<()> {
     let mut last = None;
     let waited = wait::until(limit, "all masters to vote in all groups", || {
@@ -135,7 +135,7 @@ pub(crate) fn can_transfer(mut mooseng: Command) -> bool {
     help.is_ok_and(|done| done.status.success())
 }
 
-/// The leader hands over to whichever follower it chooses.
+/// Transfers leadership to a follower of the leader's choice.
 pub(crate) fn transfer(mut mooseng: Command) -> Result<()> {
     shell::stdout_within(mooseng.args(["cluster", "transfer-leader"]), ASK_LIMIT).map(drop)
 }

@@ -42,17 +42,17 @@ use anyhow::Result;
 use crate::cluster::{Cluster, Options};
 use crate::random::Random;
 
-/// The exit code of a suite that could not run here, as test harnesses have it.
+/// The conventional exit code of a skipped test.
 pub(crate) const SKIPPED: u8 = 77;
 
-/// How a suite ended that did not fail.
+/// The result of a suite that did not fail.
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Passed,
     Skipped(String),
 }
 
-/// What a suite is given.
+/// A suite's parameters.
 #[derive(Debug)]
 pub(crate) struct Context {
     pub(crate) root: PathBuf,
@@ -62,9 +62,9 @@ pub(crate) struct Context {
     /// The first of a hundred ports that no other suite uses.
     pub(crate) port_base: u16,
     pub(crate) quick: bool,
-    /// How often a suite does what it does, if the caller said so.
+    /// The number of rounds, if the caller set it.
     pub(crate) rounds: Option<u32>,
-    /// What chance is made of, if the caller said so.
+    /// The random seed, if the caller set it.
     pub(crate) seed: Option<u64>,
 }
 
@@ -77,7 +77,7 @@ impl Context {
         self.seed.unwrap_or_else(Random::fresh_seed)
     }
 
-    /// The cluster most suites use: three of each.
+    /// Returns the options of the default cluster: three masters and three chunkservers.
     fn options(&self) -> Options {
         self.options_for(0)
     }
@@ -113,7 +113,7 @@ impl Context {
 /// One suite.
 pub(crate) struct Suite {
     pub(crate) name: &'static str,
-    /// It measures times or memory, or changes what the whole machine has: no other suite runs beside it.
+    /// Whether it must run alone, because it measures time or memory or changes machine-wide state.
     pub(crate) is_alone: bool,
     pub(crate) limit: fn(&Context) -> Duration,
     pub(crate) run: fn(&Context) -> Result<Outcome>,

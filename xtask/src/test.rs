@@ -1,8 +1,8 @@
-//! `test`: the tests of the crates, simulated clusters among them, then the end-to-end suites, each in a process of its own with a
-//! limit on its time.
+//! `test`: runs the crates' tests, including the simulator's, then the end-to-end suites, each in its own process with
+//! a time limit.
 //!
-//! A process of its own, because a file system that hangs takes the caller with it: the parent can always kill the suite
-//! and sweep up the cluster it had started.
+//! A hung file system blocks its caller, so each suite is a separate process that the parent can kill before cleaning
+//! up its cluster.
 
 use std::fs;
 use std::os::unix::process::CommandExt as _;
@@ -20,23 +20,23 @@ use crate::{shell, verify, wait};
 
 const UNIT_LIMIT: Duration = Duration::from_secs(35 * 60);
 const BUILD_LIMIT: Duration = Duration::from_secs(20 * 60);
-/// A suite that is told to end gets this long to stop its cluster.
+/// Time for a terminated suite to stop its cluster.
 const GRACE: Duration = Duration::from_secs(60);
-/// How long simulated clusters of seeds that nobody has seen are run when asked for (`--only explore`). The tests of the simulator run
-/// fixed ones: a run of all tests ends the same for the same code.
+/// How long `--only explore` simulates fresh seeds. The simulator's tests use fixed seeds, so a full test run is
+/// deterministic.
 const EXPLORE_TIME: &str = "300s";
 const EXPLORE_LIMIT: Duration = Duration::from_secs(10 * 60);
 /// Suites that run only with `--full`, or when they are named.
 const LONG_SUITES: [&str; 1] = ["rolling_upgrade"];
 const PORTS_PER_SUITE: u16 = 100;
-/// Suites that run at the same time: they wait more than they work.
+/// Number of concurrent suites; they mostly wait.
 const LANES: usize = 2;
-/// This very program, also when its file has been replaced: building the tests may do that.
+/// The running executable, even if building the tests has replaced its file.
 const THIS_PROGRAM: &str = "/proc/self/exe";
 /// Where a failed suite's data and logs are kept until the next run.
 const KEPT: &str = "target/xtask-test";
 
-/// What the caller asked for.
+/// The caller's options.
 #[derive(Debug)]
 pub(crate) struct Wanted {
     pub(crate) quick: bool,
@@ -52,7 +52,7 @@ pub(crate) struct Wanted {
 #[derive(Debug, Default)]
 struct Tally {
     passed: Vec<String>,
-    /// With why.
+    /// Failed suites, each with its reason.
     failed: Vec<(String, String)>,
     skipped: Vec<String>,
 }
@@ -139,7 +139,7 @@ impl Tally {
         }
     }
 
-    /// Last of all why each failure was one: whoever sees only the end of a long log needs no more.
+    /// Prints the failure reasons last, so that the end of a long log is enough.
     fn summary(&self) -> Result<()> {
         for (name, why) in &self.failed {
             println!("=== {name}: FAILED: {why}");
@@ -169,15 +169,15 @@ fn doc(root: &Path) -> Result<()> {
     shell::visible(&mut verify::command(root, &["test", "--workspace", "--doc", "--quiet"]), UNIT_LIMIT)
 }
 
-/// Says which seed it begins with, and how to repeat what failed.
+/// Runs the simulator on fresh seeds. It prints the first seed and how to reproduce a failure.
 fn explore(root: &Path) -> Result<()> {
     build_all(root)?;
     let mut explore = Command::new(target(root).join("debug/explore"));
     shell::visible(explore.args(["--for", EXPLORE_TIME, "--quiet"]), EXPLORE_LIMIT)
 }
 
-/// Builds what the unit tests need, and the programs with it. If each were built for itself, other features of the same dependencies
-/// would be asked for, and those built again.
+/// Builds the unit tests and the programs together. Separate builds would select different features and rebuild the
+/// dependencies.
 fn build_all(root: &Path) -> Result<()> {
     shell::visible(&mut verify::command(root, &["build", "--workspace", "--bins", "--tests"]), BUILD_LIMIT)
 }
@@ -186,7 +186,7 @@ fn target(root: &Path) -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), |path| root.join(path))
 }
 
-/// Builds `mooseng` and answers where it is.
+/// Builds `mooseng` and returns its path.
 pub(crate) fn build(root: &Path, release: bool) -> Result<PathBuf> {
     if release {
         let words = ["build", "--package", "mooseng-cli", "--bin", "mooseng", "--release"];
@@ -197,7 +197,7 @@ pub(crate) fn build(root: &Path, release: bool) -> Result<PathBuf> {
     Ok(target(root).join(if release { "release" } else { "debug" }).join("mooseng"))
 }
 
-/// Runs one suite as a child, ends it at its limit, and sweeps up in every case.
+/// Runs one suite as a child process, ends it at its limit, and always cleans up.
 fn one(root: &Path, wanted: &Wanted, binary: &Path, port_base: u16, suite: &Suite) -> Result<Outcome> {
     println!("=== {}", suite.name);
     let start = Instant::now();
@@ -252,7 +252,7 @@ fn one(root: &Path, wanted: &Wanted, binary: &Path, port_base: u16, suite: &Suit
     }
 }
 
-/// SIGTERM lets the suite stop its own cluster. If it hangs in the mount, killing the mount daemon sets it free to die.
+/// Ends a suite. SIGTERM lets it stop its own cluster; if it hangs in the mount, killing the mount daemon unblocks it.
 fn end(child: &mut Child, context: &Context) {
     shell::signal(child.id(), Signal::TERM);
     if !wait::quietly(GRACE, || !matches!(child.try_wait(), Ok(None))) {
@@ -261,7 +261,7 @@ fn end(child: &mut Child, context: &Context) {
     }
 }
 
-/// Moves the logs and journals of a failed suite to where the next reader finds them.
+/// Preserves the logs and journals of a failed suite for inspection.
 fn keep(root: &Path, name: &str, scratch: tempfile::TempDir) -> Result<PathBuf> {
     let place = root.join(KEPT).join(name);
     if place.exists() {

@@ -1,6 +1,6 @@
-//! Rules about files that no compiler checks: one rule per file, each with tests that show it biting.
+//! File rules that no compiler checks: one rule per file, each with tests that trigger it.
 //!
-//! A rule sees the whole tree of tracked text as values and answers with findings, so that its tests need no disk.
+//! A rule takes the tracked text as values and returns findings, so its tests need no disk.
 
 mod borders;
 mod header;

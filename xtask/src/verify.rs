@@ -1,4 +1,4 @@
-//! `verify` checks everything that is quick and never writes; `fix` writes what can be repaired by a tool.
+//! `verify` runs all quick checks without changing files; `fix` applies automatic fixes.
 
 use std::path::Path;
 use std::process::Command;
@@ -24,8 +24,8 @@ pub(crate) fn verify(root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// They are a workspace of their own, which nothing else builds but `fuzz`. They are not linked here, so what they are
-/// linked with, which takes a C++ compiler, need not be there.
+/// Checks the fuzz targets, a separate workspace that only `fuzz` builds. They are not linked here, so no C++ compiler
+/// is needed.
 fn fuzz_targets(root: &Path) -> Result<()> {
     let words = [
         "check",

@@ -1,7 +1,7 @@
-//! Waiting for other processes: with a limit, and ending at once when somebody presses ctrl-c.
+//! Waits for other processes, with a time limit and an immediate exit on ctrl-c.
 //!
-//! Another process tells nothing that one could block on, so this asks again every few milliseconds. All polling of this
-//! program is in this file.
+//! Other processes offer nothing to block on, so this module polls every few milliseconds. It contains all polling in
+//! this program.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,7 +32,7 @@ pub(crate) fn check_interrupt() -> Result<()> {
     if interrupted() { bail!("interrupted") } else { Ok(()) }
 }
 
-/// Asks `done` until it says yes; an error after `limit`, or when a signal comes.
+/// Polls `done` until it returns true. Fails after `limit` or on a signal.
 pub(crate) fn until(limit: Duration, what: &str, mut done: impl FnMut() -> Result<bool>) -> Result<()> {
     let deadline = Instant::now() + limit;
     while !done()? {
@@ -45,7 +45,7 @@ pub(crate) fn until(limit: Duration, what: &str, mut done: impl FnMut() -> Resul
     Ok(())
 }
 
-/// The same for clean-up, which goes on after a signal; says whether it was done in time.
+/// Polls during clean-up, ignoring signals. Returns whether `done` became true in time.
 pub(crate) fn quietly(limit: Duration, mut done: impl FnMut() -> bool) -> bool {
     let deadline = Instant::now() + limit;
     while !done() {
@@ -57,7 +57,7 @@ pub(crate) fn quietly(limit: Duration, mut done: impl FnMut() -> bool) -> bool {
     true
 }
 
-/// Lets the load run for a while: the one thing here that is about time itself.
+/// Sleeps while the load runs; the only wait here for time itself.
 pub(crate) fn let_run(time: Duration) -> Result<()> {
     let deadline = Instant::now() + time;
     while Instant::now() < deadline {

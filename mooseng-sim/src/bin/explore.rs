@@ -1,4 +1,5 @@
-//! Runs worlds of fresh seeds until told to stop, or those asked for; prints how to repeat what failed, and goes on.
+//! Runs simulations with the given seeds, or with fresh ones until stopped. It prints how to reproduce each failure and
+//! continues.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -13,39 +14,39 @@ use mooseng_env::{Clock as _, Entropy as _, SystemClock, SystemEntropy, Threads}
 use mooseng_sim::{Happening, Outcome, Plant, Shape, run, run_in_detail};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-/// How often it tells how far it is.
+/// Interval between progress reports.
 const MINUTE: Duration = Duration::from_secs(60);
-/// How long a stop order may go unnoticed.
+/// Maximum delay in noticing a stop request.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// Runs simulated clusters with faults and looks for broken promises. Ends with 1 if one was found.
+/// Runs simulated clusters with faults and checks invariants. Exits with 1 on a violation.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Run this seed only, and print everything that happened in its world
+    /// Run only this seed, and print all its events
     #[arg(long)]
     seed: Option<u64>,
     /// Run these seeds: A..B
     #[arg(long, value_name = "A..B", conflicts_with = "seed")]
     seeds: Option<String>,
-    /// Run for so long: 300s, 10m, 2h; else until the seeds are used up, or until told to stop
+    /// Run for this long: 300s, 10m, 2h; by default until the seeds run out or a signal arrives
     #[arg(long = "for", value_name = "TIME", value_parser = parse_time)]
     limit: Option<Duration>,
-    /// Worlds that run at the same time; one for each processor by default
+    /// Concurrent simulations; one per processor by default
     #[arg(long)]
     jobs: Option<usize>,
     /// "one", "three" or "five" masters; all in turn by default
     #[arg(long, value_parser = parse_shape)]
     world: Option<Shape>,
-    /// Plant a bug, to see it found
+    /// Inject a bug to check that it is detected
     #[arg(long, value_parser = parse_plant)]
     plant: Option<Plant>,
-    /// End at the first failure
+    /// Stop at the first failure
     #[arg(long)]
     first: bool,
-    /// Print the first seed, failures and the sum only
+    /// Print only the first seed, failures and the summary
     #[arg(long)]
     quiet: bool,
-    /// Count what happened in the worlds, and print it at the end
+    /// Count simulation events and print them at the end
     #[arg(long)]
     stats: bool,
 }
@@ -75,14 +76,14 @@ fn parse_plant(text: &str) -> Result<Plant, String> {
     Plant::ALL.into_iter().find(|plant| plant.name() == text).ok_or_else(|| format!("one of {known:?}"))
 }
 
-/// What was run.
+/// Totals of a run.
 #[derive(Debug, Default)]
 struct Sum {
     worlds: u64,
     failed: u64,
     simulated: Duration,
     answered: u64,
-    /// How often each has happened, and in how many worlds.
+    /// Per event: its count, and the number of simulations in which it occurred.
     happened: [(u64, u64); Happening::ALL.len()],
 }
 
@@ -104,7 +105,7 @@ impl Sum {
     }
 }
 
-/// Where the threads that run worlds take their seeds from.
+/// The shared seed source of the simulation threads.
 #[derive(Debug)]
 struct Seeds {
     next: AtomicU64,
@@ -135,7 +136,7 @@ fn main() -> ExitCode {
     let mut out = std::io::stdout();
     match explore(&arguments, &mut out) {
         Ok(sum) => {
-            // Without a reader of the output there is nobody to tell.
+            // A write error means that the output has no reader.
             drop(writeln!(out, "{sum}"));
             if arguments.stats {
                 drop(sum.tell_happenings(&mut out));
@@ -153,12 +154,12 @@ fn explore(arguments: &Arguments, out: &mut impl std::io::Write) -> anyhow::Resu
     let (first, end) = range(arguments)?;
     let told_to_stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
-        // The first one ends the run with its sum, a second one at once.
+        // The first signal ends the run with a summary; a second exits immediately.
         signal_hook::flag::register_conditional_default(signal, Arc::clone(&told_to_stop))?;
         signal_hook::flag::register(signal, Arc::clone(&told_to_stop))?;
     }
     if arguments.seed.is_none() {
-        // A core that panics is told of as a broken promise, with its seed.
+        // A panic in a core is reported as an invariant violation, with its seed.
         std::panic::set_hook(Box::new(|_| {}));
     }
     writeln!(out, "seeds from {first} on")?;
@@ -186,13 +187,13 @@ fn explore(arguments: &Arguments, out: &mut impl std::io::Write) -> anyhow::Resu
     drop(sender);
     let collected = collect(arguments, out, &seeds, &outcomes);
     seeds.stop.store(true, Ordering::Relaxed);
-    // Whoever still has an outcome finds nobody to take it, and ends.
+    // Dropping the receiver ends threads that still have an outcome to send.
     drop(outcomes);
     threads.join();
     collected
 }
 
-/// The first seed, and the one behind the last.
+/// Returns the half-open range of seeds.
 fn range(arguments: &Arguments) -> anyhow::Result<(u64, u64)> {
     match (arguments.seed, arguments.seeds.as_deref()) {
         (Some(seed), _) => Ok((seed, seed.saturating_add(1))),
@@ -200,7 +201,7 @@ fn range(arguments: &Arguments) -> anyhow::Result<(u64, u64)> {
             let (from, to) = range.split_once("..").with_context(|| format!("--seeds: A..B, not {range}"))?;
             Ok((from.parse()?, to.parse()?))
         }
-        // Short enough to be typed.
+        // The shift keeps the seed short enough to type.
         (None, None) => Ok((SystemEntropy.next_u64() >> 24, u64::MAX)),
     }
 }

@@ -1,5 +1,4 @@
-//! The look back at the end: a fresh client walks every directory that ever was, and what it finds must follow from
-//! what was answered.
+//! Final audit: a fresh client walks every directory ever created and checks its contents against the recorded replies.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,10 +16,10 @@ use crate::invariants::judge;
 use crate::oracle::{Oracle, SLATES};
 use crate::task::Port;
 
-/// What is there, by path; `None` for a directory.
+/// The contents found, by path; `None` for a directory.
 type Tree = BTreeMap<String, Option<Content>>;
 
-/// Compares everything that is there with everything that was answered.
+/// Compares the whole namespace with the recorded replies.
 pub(crate) async fn audit(port: Port, oracle: Rc<RefCell<Oracle>>, cell: CellId, masters: u64) {
     let process = Process::new(port, Rc::clone(&oracle), cell, masters, None);
     let mut call = Caller::new(process.clone());
@@ -57,7 +56,7 @@ pub(crate) async fn audit(port: Port, oracle: Rc<RefCell<Oracle>>, cell: CellId,
     }
 }
 
-/// What the journal that all have appended to must hold by now.
+/// Checks the final contents of the shared journal.
 async fn audit_journal(process: &Process, oracle: &RefCell<Oracle>, inode: InodeId) {
     let seen = records_of(process, inode).await;
     let mut oracle = oracle.borrow_mut();
@@ -69,7 +68,7 @@ async fn audit_journal(process: &Process, oracle: &RefCell<Oracle>, inode: Inode
     problems.into_iter().for_each(|problem| oracle.accuse(format!("appends_are_whole: {problem}")));
 }
 
-/// What every reader of a shared file must see by now.
+/// Checks the final contents of a shared file.
 async fn audit_slate(process: &Process, oracle: &RefCell<Oracle>, which: usize, inode: InodeId) {
     let accuse = |what: String| {
         oracle.borrow_mut().accuse(format!("content_is_current: slate {which} at the end: {what}"));
@@ -79,7 +78,7 @@ async fn audit_slate(process: &Process, oracle: &RefCell<Oracle>, which: usize, 
         return accuse(format!("it cannot be opened: {error}"));
     }
     let Some((seen, look)) = cells_of(process, inode, from).await else {
-        // The only copy of a chunk may have rotted.
+        // The only copy of a chunk may be corrupted.
         if oracle.borrow().damaged.is_none() {
             accuse("it cannot be read".into());
         }
@@ -99,7 +98,7 @@ impl Caller {
         Ok(entries.into_iter().map(|(name, inode, _)| (name, inode)).collect())
     }
 
-    /// A directory's entries out of one reply.
+    /// Lists a directory in a single reply.
     pub(super) async fn list_in_one(
         &self,
         inode: u64,
@@ -114,7 +113,7 @@ impl Caller {
         Ok(reply.entries.iter().map(|entry| (name_of(entry), entry.inode)).collect())
     }
 
-    /// A directory's names, page by page, as they came.
+    /// Lists a directory's names page by page, in the order received.
     pub(super) async fn names_in_pages(&self, inode: u64, entries_max: u32) -> Result<Vec<String>, FsError> {
         let entries = self.pages(inode, entries_max).await?;
         Ok(entries.into_iter().map(|(name, ..)| name).collect())

@@ -1,5 +1,5 @@
-//! What a client process does beside its program: it keeps the session alive, tells what is open, serves recalls, gives
-//! idle leases back and closed files too.
+//! Background tasks of a client process: session keep-alive, open-file reports, recalls, and release of idle leases and
+//! closed files.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -44,7 +44,7 @@ impl Future for Together {
 }
 
 impl Process {
-    /// Tells whoever leads that the session lives, and what is open, for ever.
+    /// Sends keep-alives and the open-file list to the leader, indefinitely.
     pub(super) async fn keep_session(self) {
         loop {
             self.port.sleep(KEEP).await;
@@ -97,7 +97,7 @@ impl Process {
                     }
                 }
                 Err(CallError::Refused(FsError::SessionExpired)) => {
-                    // Without one the next request tries again.
+                    // If renewal fails, the next request retries it.
                     drop(self.renew(session, renewals).await);
                 }
                 Err(CallError::NotLeader { leader: Some(address) }) => {
@@ -108,7 +108,7 @@ impl Process {
         }
     }
 
-    /// Takes in what is recalled or to be forgotten, for ever, and acknowledges it.
+    /// Receives and acknowledges recalls and invalidations, indefinitely.
     pub(super) async fn hear_recalls(self) {
         loop {
             self.port.sleep(LOOK).await;
@@ -131,8 +131,8 @@ impl Process {
         }
     }
 
-    /// Gives back what is recalled, for ever. Apart from the rest: another client waits for it, and must not wait for
-    /// what this one waits for.
+    /// Serves recalls indefinitely. This is a separate task, so that the waiting client is not blocked by this client's
+    /// other work.
     pub(super) async fn serve_recalls(self) {
         loop {
             self.port.sleep(LOOK).await;
@@ -152,12 +152,12 @@ impl Process {
         self.memory().recalls.next(self.port.now())
     }
 
-    /// Gives back now and then what is idle, and closes what no program has open.
+    /// Periodically releases idle leases and files that no program has open.
     pub(super) async fn tidy(self) {
         let mut until_idle = self.port.rng(|rng| rng.ms(300, 2500));
         loop {
             self.port.sleep(LOOK).await;
-            // An error is told to the programs that have written.
+            // Errors are reported to the programs that wrote.
             drop(self.tell_closed().await);
             until_idle = until_idle.saturating_sub(LOOK);
             if until_idle.is_zero() {
@@ -185,7 +185,7 @@ impl Process {
         }
     }
 
-    /// `false` if it cannot be given back yet.
+    /// Serves a recall. Returns `false` if the lease cannot be released yet.
     async fn recalled(&self, what: Recalled) -> bool {
         let Recalled::Chunk { inode, index } = what;
         let now = self.port.now();

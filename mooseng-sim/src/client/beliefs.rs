@@ -1,4 +1,5 @@
-//! What a client process goes by without asking: the product's cache of names and attributes, filled from its answers and emptied by the masters.
+//! The client's metadata cache: the production name and attribute cache, filled from replies and invalidated by the
+//! masters.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use super::call::Attr;
 use super::process::Process;
 use crate::plant::Plant;
 
-/// An answer, and whether nobody was asked for it.
+/// A result, and whether it came from the cache.
 pub(super) type Believed<T> = (Result<T, FsError>, bool);
 
 pub(super) fn told(reply: &pb::AttrReply) -> Option<ToldAttr> {
@@ -25,7 +26,7 @@ fn name_in(directory: u64, name: &str, inode: Option<u64>) -> Name {
 }
 
 impl Process {
-    /// Something is about to be asked for, or changed.
+    /// Returns the timestamp to take before a query or change.
     pub(super) fn ask(&self) -> Asked {
         Asked { stamp: self.stamp(), at: self.port.now() }
     }
@@ -51,7 +52,7 @@ impl Process {
         }
     }
 
-    /// The masters have said what a name leads to.
+    /// Caches the result of a lookup.
     pub(super) fn learn_name(
         &self,
         directory: u64,
@@ -69,14 +70,15 @@ impl Process {
         self.memory().cache.learn_name(name, leased, asked, now.stamp, now.at);
     }
 
-    /// It has changed an object, or tried to.
+    /// Updates the cache after an attempted change to an object.
     pub(super) fn changed(&self, inode: u64, reply: Option<&pb::AttrReply>, begun: Asked) {
         let now = self.ask();
         let told = reply.and_then(told);
         self.memory().cache.changed(InodeId::from_raw(inode), told.as_ref(), begun, now.stamp, now.at);
     }
 
-    /// It has changed names, and may have made an object, or given one a further name. What is not known of them is forgotten.
+    /// Updates the cache after a name change, which may have created or linked an object. Unknown results are
+    /// invalidated.
     pub(super) fn names_changed(
         &self,
         names: &[(u64, &str, Option<u64>)],
@@ -104,12 +106,12 @@ impl Process {
         memory.cache.names_changed(names, &left, made.and_then(told).as_ref(), begun, now.stamp, now.at);
     }
 
-    /// A directory that it has just made is known as a whole.
+    /// Marks a newly created directory as fully cached.
     pub(super) fn made_empty(&self, directory: u64) {
         self.memory().cache.made_empty(InodeId::from_raw(directory));
     }
 
-    /// Opens a file without a word to the masters, if a read lease allows it.
+    /// Opens a file without notifying the masters, if a read lease allows it.
     pub(super) fn open_believed(&self, inode: u64) -> bool {
         let (inode, now) = (InodeId::from_raw(inode), self.port.now());
         let mut memory = self.memory();
@@ -122,7 +124,7 @@ impl Process {
         may
     }
 
-    /// A name goes that is believed to lead to this object: the masters hear of what was opened without a word.
+    /// Reports locally opened files to the masters before removing a name that is cached as referring to this object.
     pub(super) async fn begin_removal(&self, of: Option<u64>) {
         let untold = self.memory().opens.begin_removal(of.map(InodeId::from_raw));
         for inode in untold {
@@ -141,7 +143,7 @@ impl Process {
         self.memory().opens.end_removal();
     }
 
-    /// The masters say what is to be forgotten.
+    /// Processes an invalidation from the masters.
     pub(super) fn forget(&self, master: u64, it: &pb::Forget) {
         self.port.note(|| format!("from master {master}: {it:?}"));
         if self.plant != Some(Plant::ConfirmUnforgotten) {
@@ -169,7 +171,7 @@ impl Process {
         self.confirm(master, &it.inodes, request);
     }
 
-    /// A resume that was sent then was answered. Returns whether the masters are to hear of the next epoch.
+    /// Processes the reply to a resume sent at `sent`. Returns whether the next epoch must be reported to the masters.
     pub(super) fn resumed(&self, epoch: u64, sent: Duration, reply: &pb::ResumeSessionReply) -> bool {
         let counts_for = reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into()));
         self.memory().touch.resumed(sent);

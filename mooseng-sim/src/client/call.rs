@@ -1,5 +1,5 @@
-//! Calls of the masters as the workload makes them, through the product's sessions: with the same number to whichever
-//! master answers.
+//! The workload's calls to the masters, made through the production session code. Retries to any master use the same
+//! request number.
 
 use std::cell::Cell;
 
@@ -18,16 +18,16 @@ use crate::task::Port;
 
 pub(crate) type Attr = pb::Attr;
 
-/// Who calls.
+/// The workload's handle for calls.
 #[derive(Debug)]
 pub(crate) struct Caller {
     pub(crate) port: Port,
     pub(crate) process: Process,
-    /// What it changes by itself may be lost when it dies.
+    /// Whether its delegated operations may be lost if it dies.
     pub(super) may_lose: Cell<bool>,
 }
 
-/// A refusal is an answer; anything else leaves it open whether the request was done, and ends the life.
+/// Treats a refusal as a reply. Any other error leaves the outcome unknown and ends the incarnation.
 pub(super) fn answered<T>(
     result: Result<T>,
 ) -> std::result::Result<std::result::Result<T, FsError>, Expired> {
@@ -45,7 +45,7 @@ impl Caller {
         Self { port: process.port.clone(), process, may_lose: Cell::new(false) }
     }
 
-    /// The directory that everything of its cell lies in.
+    /// Returns the root directory of its cell.
     pub(crate) fn root(&self) -> u64 {
         self.process.cell.root().raw()
     }
@@ -54,7 +54,7 @@ impl Caller {
         self.process.renew(0, 0).await.map_err(|_| Expired)
     }
 
-    /// Asks until somebody answers.
+    /// Retries a query until a master replies.
     pub(crate) async fn ask<R: Rpc>(
         &self,
         request: impl Fn(u64) -> R,
@@ -69,7 +69,7 @@ impl Caller {
         answered(self.process.change(Kind::Change, "change", request).await)
     }
 
-    /// A request that makes a name.
+    /// Sends a request that creates a name.
     async fn make<R: Rpc<Reply = pb::AttrReply>>(
         &self,
         (parent, name): (u64, &str),
@@ -97,7 +97,7 @@ impl Caller {
         Ok(answer.map(|reply| reply.attr.unwrap_or_default()))
     }
 
-    /// A request that removes or moves names, after which they lead there.
+    /// Sends a request that removes or moves names; `names` gives their resulting targets.
     async fn change_names<R: Rpc<Reply = pb::NamesReply>>(
         &self,
         names: &[(u64, &str, Option<u64>)],
@@ -112,7 +112,7 @@ impl Caller {
         Ok(answer.map(drop))
     }
 
-    /// A change was made here. The masters hear of it at once, unless it may be lost.
+    /// Completes a delegated operation, sending it immediately unless it may be lost.
     async fn changed_late<T>(&self, answer: T) -> Answered<T> {
         if !self.may_lose.get() {
             self.process.tell_changes().await.map_err(|_| Expired)?;
@@ -149,7 +149,7 @@ impl Caller {
         Ok(made)
     }
 
-    /// Makes a file that the session has open from then on.
+    /// Creates a file and opens it for the session.
     pub(crate) async fn create_open(&self, parent: u64, name: &str, number: u64) -> Answered<Attr> {
         let place = (parent, name);
         let name = Bytes::copy_from_slice(name.as_bytes());
@@ -168,7 +168,7 @@ impl Caller {
         .await
     }
 
-    /// What a name is believed to lead to.
+    /// Returns a name's cached target.
     fn leads_to(&self, parent: u64, name: &str) -> Option<u64> {
         Some(self.process.known_name(parent, name)?.ok()?.inode)
     }
@@ -291,7 +291,7 @@ impl Caller {
         Ok(reply.attr.unwrap_or_default())
     }
 
-    /// The same, from memory if a read lease allows it.
+    /// Like `getattr`, served from the cache if a read lease allows it.
     pub(super) async fn believed_attr(&self, inode: u64) -> Believed<Attr> {
         match self.process.known_attr(inode) {
             Some(attr) => (Ok(attr), true),
@@ -311,7 +311,7 @@ impl Caller {
         Ok(reply.attr.unwrap_or_default())
     }
 
-    /// The same, from memory if read leases allow it.
+    /// Like `lookup`, served from the cache if read leases allow it.
     pub(super) async fn believed_lookup(&self, parent: u64, name: &str) -> Believed<Attr> {
         match self.process.known_name(parent, name) {
             Some(answer) => (answer, true),

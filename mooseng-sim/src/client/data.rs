@@ -1,4 +1,4 @@
-//! File data through the product's file cores, and the read for the audits that looks at every copy and believes nothing.
+//! File data access through the production file cores, and an uncached audit read of every copy.
 
 use std::time::Duration;
 
@@ -16,11 +16,11 @@ use crate::task::ChunkRequest;
 
 const TIMEOUT: Duration = Duration::from_millis(1600);
 
-/// What came of a write that was synced.
+/// The result of a synced write.
 pub(crate) enum Written {
-    /// It is on the disks.
+    /// The data is durable.
     Yes(Attr),
-    /// An error was told: any part of it may be there.
+    /// An error was reported; any subset of the data may be stored.
     Lost,
 }
 
@@ -29,15 +29,15 @@ pub(crate) enum Written {
 pub(crate) struct Content {
     pub(crate) size: u64,
     pub(crate) links: u32,
-    /// The bytes as each copy has them; one without a server's name if they are in the metadata or a hole.
+    /// The bytes of each copy. Inline data or a hole is a single entry without a server name.
     pub(crate) copies: Vec<(String, Vec<u8>)>,
-    /// Copies that should be there and are not, though their server answers.
+    /// Expected copies that are missing although their server replies.
     pub(crate) missing: Vec<String>,
 }
 
 impl Content {
-    /// Copies on a server where bits have rotted may be missing, as long as it says so, and so may any that a lost disk had, until
-    /// they have been made again.
+    /// Tolerates copies that a server with bit rot reports as missing, and copies of a lost disk until they are
+    /// re-replicated.
     pub(crate) fn excuse(mut self, oracle: &Oracle) -> Self {
         let damaged = oracle.damaged.as_ref();
         self.missing.retain(|missing| damaged.is_none_or(|server| !missing.starts_with(server.as_str())));
@@ -77,7 +77,7 @@ impl Caller {
         }
     }
 
-    /// Cuts or extends a file, with the leases given back first.
+    /// Truncates or extends a file, releasing the leases first.
     pub(crate) async fn truncate(&self, inode: u64, size: usize) -> Result<Result<Attr, FsError>, Expired> {
         let (process, inode) = (&self.process, InodeId::from_raw(inode));
         if process.open(inode).await.is_err() {
@@ -98,7 +98,7 @@ impl Caller {
         }
     }
 
-    /// A file as all its copies have it; waits until one answers. `None` if the file is gone.
+    /// Reads every copy of a file, waiting until one replies. Returns `None` if the file is gone.
     pub(crate) async fn read_file(&self, inode: u64) -> Option<Content> {
         loop {
             let request = move |session| pb::LocateRequest { session, inode, first_index: 0, count: 1 };
@@ -114,7 +114,7 @@ impl Caller {
                 return Some(content);
             };
             if location.data_parts > 0 || location.below.is_some() {
-                // No copy has all of it.
+                // No single server has all the data.
                 match self.as_a_program_reads(InodeId::from_raw(inode), attr.size).await {
                     Ok(bytes) => content.copies.push((String::new(), bytes)),
                     Err(error) => content.missing.push(format!("{}: {error}", location.chunk)),
@@ -124,7 +124,7 @@ impl Caller {
             for server in &location.servers {
                 match self.copy_of(server, location, size).await {
                     Ok(bytes) => content.copies.push((server.address.clone(), bytes)),
-                    // By a clock that is ahead, or with its hands full: it has what it has.
+                    // A fast clock or an overloaded server says nothing about the copy.
                     Err(CallError::Chunk { cause: ChunkCause::TokenExpired | ChunkCause::Busy, .. }) => {}
                     Err(error @ CallError::Chunk { .. }) => {
                         content.missing.push(format!("{} says {error}", server.address));
@@ -133,7 +133,7 @@ impl Caller {
                     Err(_) => {}
                 }
             }
-            // While it waited for another server, the masters may have decided to do without that copy.
+            // The masters may have dropped that copy while the client waited for another server.
             let has_moved = !content.missing.is_empty()
                 && self.ask(request).await.ok()?.chunks.first().map(|now| &now.servers)
                     != Some(&location.servers);
@@ -166,7 +166,7 @@ impl Caller {
             length,
             verify: false,
             intact: false,
-            // Where bits have rotted, a server that crashed while a copy was written believes the bytes.
+            // A server that crashed during a write trusts the copy's bytes, even if they are corrupted.
             whole: self.process.oracle.borrow().damaged.as_ref() == Some(&server.address),
             ..Default::default()
         };

@@ -1,4 +1,4 @@
-//! Carries out what the cores ask for: requests of the masters and of chunkservers, as the product's edge makes them.
+//! Executes the cores' actions as requests to masters and chunkservers, like the production runtime.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use super::process::{Process, Result};
 use crate::plant::Plant;
 use crate::task::ChunkRequest;
 
-/// How long a chain has; a hop has less, see the world's.
+/// Timeout of a whole chain. The simulated cluster uses a shorter one per hop.
 const TIMEOUT: Duration = Duration::from_millis(2600);
 const READ_TIMEOUT: Duration = Duration::from_millis(800);
 const READ_PATIENCE: Duration = Duration::from_secs(120);
@@ -131,7 +131,7 @@ impl Process {
         Ok(granted)
     }
 
-    /// Nothing is wrong with a server that no fault has touched, unless it says so itself.
+    /// Checks that a server untouched by faults is blamed only if it reported an error itself.
     fn check_blame(&self, failed: &[ServerId]) {
         let mut oracle = self.oracle.borrow_mut();
         let blamed: Vec<ServerId> =
@@ -208,7 +208,7 @@ impl Process {
         Ok(())
     }
 
-    /// Keeps in mind who has said that it has no copy.
+    /// Records servers that report having no copy.
     fn heard(&self, fault: Fault, first: ServerId) -> Fault {
         if fault.cause == ChunkCause::NoCopy {
             self.memory().without_copy.insert(fault.server.unwrap_or(first));
@@ -242,7 +242,7 @@ impl Process {
         })
     }
 
-    /// Lets time pass before a request now and then: time for a server to be gone and back.
+    /// Occasionally delays a request, long enough for a server to go down and return.
     async fn dawdle(&self) {
         if self.port.rng(|rng| rng.chance(60)) {
             let pause = self.port.rng(|rng| rng.ms(0, 700));

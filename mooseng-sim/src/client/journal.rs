@@ -1,4 +1,4 @@
-//! Appending to one file, as all clients do at once (`O_APPEND`).
+//! Workload in which all clients append to one file concurrently (`O_APPEND`).
 
 use mooseng_client::ClientError;
 use mooseng_client::file::{Append, Flush, Occasion};
@@ -9,7 +9,7 @@ use super::{Client, Expired};
 use crate::oracle::{Made, RECORD};
 use crate::plant::Plant;
 
-/// Its name.
+/// The file's name.
 pub(super) const JOURNAL: &str = "journal";
 
 impl Client {

@@ -1,4 +1,4 @@
-//! New small files that are closed before the masters have their content (RFC 0017), and clients that look at them.
+//! Workload of small new files that are closed before write-back and read by other clients (see docs/design/leases.md).
 
 use std::time::Duration;
 
@@ -11,12 +11,12 @@ use super::process::Process;
 use super::{Client, Expired};
 use crate::plant::Plant;
 
-/// How often it is looked whether something is due.
+/// Polling interval for due work.
 const LOOK: Duration = Duration::from_millis(5);
 /// Read leases of a client that was silent for longer may have ended.
 const SILENCE: Duration = Duration::from_millis(1500);
 
-/// Since when a client has been in touch with the masters, and when it was last.
+/// The start of a client's continuous contact with the masters, and its latest contact.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Touch {
     since: Duration,
@@ -24,7 +24,7 @@ pub(super) struct Touch {
 }
 
 impl Touch {
-    /// A resume that was sent then was answered.
+    /// Records the reply to a resume sent at `sent`.
     pub(super) fn resumed(&mut self, sent: Duration) {
         if sent.saturating_sub(self.last) > SILENCE {
             self.since = sent;
@@ -42,7 +42,7 @@ impl Touch {
     }
 }
 
-/// A file that a client holds back.
+/// A closed file awaiting write-back.
 #[derive(Clone, Debug)]
 pub(super) struct Unsaved {
     number: usize,
@@ -107,7 +107,8 @@ impl Client {
         Ok(())
     }
 
-    /// Where its letters lie: in a directory of its own, now and then a new one, which may lie in the last one; or among those of all.
+    /// Chooses the directory for its files: usually its own, sometimes a new one that may be nested in the last, or the
+    /// shared root.
     async fn drawer(&mut self) -> Result<(u64, Vec<String>), Expired> {
         let root = (self.call.root(), Vec::new());
         let draw = self.call.port.rng(|rng| rng.below(10));
@@ -134,7 +135,7 @@ impl Client {
         }
     }
 
-    /// Goes from directory to directory, as another client has to.
+    /// Resolves a path one component at a time, as another client must.
     async fn find(&self, path: &[String]) -> Result<Attr, FsError> {
         let mut found = self.call.getattr(self.call.root()).await?;
         for name in path {
@@ -143,7 +144,7 @@ impl Client {
         Ok(found)
     }
 
-    /// Looks at a letter of another client.
+    /// Reads a file written by another client.
     pub(super) async fn read_letter(&mut self) -> Result<(), Expired> {
         let letters = self.oracle.borrow().letters.latest();
         let others: Vec<_> = letters.into_iter().filter(|(_, letter)| letter.life != self.life).collect();
@@ -167,7 +168,7 @@ impl Client {
 }
 
 impl Process {
-    /// Holds back what was written into a new file that is being closed, as the product does.
+    /// Defers the write-back of a new file that is being closed, as the production client does.
     fn hold_back(&self, inode: InodeId) -> bool {
         let now = self.port.now();
         let is_untold = self.with(inode, |file| file.is_untold());
@@ -178,7 +179,7 @@ impl Process {
             && memory.cache.is_delegated(inode, now)
     }
 
-    /// The masters want to hear that nothing of these files is known here any more.
+    /// Acknowledges an invalidation once these files are written back.
     pub(super) fn confirm(&self, master: u64, inodes: &[u64], request: pb::AcknowledgeForgetRequest) {
         if self.plant == Some(Plant::ConfirmHeldBack) {
             return self.port.tell_master(master, &request);
@@ -193,7 +194,7 @@ impl Process {
         confirmed.into_iter().for_each(|(master, request)| self.confirm_told(master, request));
     }
 
-    /// What it holds back, for a new leader.
+    /// Returns the files awaiting write-back, for a new leader.
     pub(super) fn held_back(&self) -> Vec<u64> {
         if self.plant == Some(Plant::ForgetHeldBack) {
             return Vec::new();
@@ -201,7 +202,7 @@ impl Process {
         self.memory().held.iter().map(|inode| inode.raw()).collect()
     }
 
-    /// Saves what is held back, for ever.
+    /// Writes back closed files, indefinitely.
     pub(super) async fn save_held_back(self) {
         loop {
             self.port.sleep(LOOK).await;

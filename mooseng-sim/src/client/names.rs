@@ -1,4 +1,4 @@
-//! What a client looks at: its own directory, its own files, the names that all share.
+//! Checks of a client's own directory, its own files and the shared names.
 
 use mooseng_history::NameOp;
 use mooseng_types::FsError;
@@ -37,7 +37,7 @@ impl Client {
         Ok(())
     }
 
-    /// Lists one of its directories: exactly what was put there.
+    /// Lists one of its directories and checks it against the model.
     pub(super) async fn list(&mut self) -> Result<(), Expired> {
         let model = self.model();
         let dirs = model.dirs();
@@ -51,7 +51,7 @@ impl Client {
         Ok(())
     }
 
-    /// Reads one of its files from every copy: exactly what was written.
+    /// Reads every copy of one of its files and checks it against the model.
     pub(super) async fn read_back(&mut self) -> Result<(), Expired> {
         let model = self.model();
         let files = model.files();

@@ -1,4 +1,4 @@
-//! What a client changes by itself, in directories that the masters have left to it (RFC 0019).
+//! Delegated operations of a client (see docs/design/leases.md).
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use super::process::{Process, Result};
 use crate::clock::EPOCH;
 use crate::plant::Plant;
 
-/// What the masters are to hear, and which of them.
+/// An acknowledgement and the master to send it to.
 type Confirm = (u64, pb::AcknowledgeForgetRequest);
 
-/// How often it is looked whether something is due.
+/// Polling interval for due work.
 const LOOK: Duration = Duration::from_millis(5);
 
 fn place_of((directory, name): (u64, &str)) -> Option<Place> {
@@ -27,7 +27,7 @@ fn place_of((directory, name): (u64, &str)) -> Option<Place> {
 }
 
 impl Process {
-    /// Makes an object without a word to the masters, if they have left the directory to this client.
+    /// Creates an object locally, if the directory is delegated to this client.
     pub(super) fn make_late(
         &self,
         place: (u64, &str),
@@ -45,7 +45,7 @@ impl Process {
         })
     }
 
-    /// The same for removing a name.
+    /// Removes a name locally under a delegation.
     pub(super) fn remove_late(&self, place: (u64, &str), is_directory: bool) -> Option<()> {
         let place = place_of(place)?;
         self.change_late(|cache, _, when| {
@@ -54,7 +54,7 @@ impl Process {
         })
     }
 
-    /// The same for moving one.
+    /// Moves a name locally under a delegation.
     pub(super) fn move_late(&self, from: (u64, &str), to: (u64, &str)) -> Option<()> {
         let (from, to) = (place_of(from)?, place_of(to)?);
         self.change_late(|cache, _, when| {
@@ -64,7 +64,7 @@ impl Process {
         })
     }
 
-    /// The same for attributes.
+    /// Changes attributes locally under a delegation.
     pub(super) fn set_late(&self, object: InodeId, change: SetAttr) -> Option<Attr> {
         self.change_late(|cache, _, when| {
             let (attr, takes_rights_away) = cache.set_attributes(object, &change, when)?;
@@ -73,7 +73,7 @@ impl Process {
         })
     }
 
-    /// Has the masters leave a file or directory to this client, if they do.
+    /// Requests the delegation of a file or directory.
     pub(super) async fn ask_to_own(&self, object: InodeId) -> Result<bool> {
         let asked = self.ask();
         {
@@ -103,12 +103,12 @@ impl Process {
         Some(result)
     }
 
-    /// How many changes it has made by itself.
+    /// Returns the number of delegated operations performed.
     pub(super) fn changes(&self) -> u64 {
         self.memory().own.count()
     }
 
-    /// Whether the masters know of so many.
+    /// Whether the masters have the first `count` operations.
     pub(super) fn is_told(&self, count: u64) -> bool {
         self.memory().own.is_told(count)
     }
@@ -119,7 +119,7 @@ impl Process {
             .plus_ms(u64::try_from(self.port.now().as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// When this returns the masters know of everything that was changed here before.
+    /// Sends all earlier delegated operations to the masters and waits for completion.
     pub(super) async fn tell_changes(&self) -> Result<()> {
         let count = self.memory().own.count();
         while !self.memory().own.is_told(count) {
@@ -151,7 +151,7 @@ impl Process {
             memory.own.answered(&mut memory.cache, answers, begun, now)
         };
         if let Some(RefusedChange { change, error, .. }) = refused {
-            // Only who was cut off finds that somebody else has changed something there.
+            // Only a client that lost contact can conflict with another client's change.
             self.port.note(|| format!("{change:?} was refused: {error}"));
             if self.memory().touch.lasts_since(Duration::ZERO, now.at) {
                 self.oracle
@@ -162,7 +162,7 @@ impl Process {
         self.say_told();
     }
 
-    /// The masters are to hear this when they know of everything that was changed here.
+    /// Sends this acknowledgement once the masters have all delegated operations.
     pub(super) fn confirm_told(&self, master: u64, request: pb::AcknowledgeForgetRequest) {
         if self.plant == Some(Plant::ConfirmUntold) {
             return self.port.tell_master(master, &request);
@@ -176,12 +176,12 @@ impl Process {
         confirmed.into_iter().for_each(|(master, request)| self.port.tell_master(master, &request));
     }
 
-    /// Directories in which the masters lack changes, for a new leader.
+    /// Returns the directories with unsent operations, for a new leader.
     pub(super) fn untold_directories(&self) -> Vec<u64> {
         self.memory().own.directories().iter().map(|inode| inode.raw()).collect()
     }
 
-    /// Tells the masters what has waited long enough, and has numbers reserved, for ever.
+    /// Sends due operations and reserves inode numbers, indefinitely.
     pub(super) async fn keep_telling(self) {
         loop {
             self.port.sleep(LOOK).await;
@@ -193,7 +193,7 @@ impl Process {
             }
             let now = self.port.now();
             if self.memory().own.due().is_some_and(|due| due <= now) {
-                // What could not be told is told again.
+                // Operations that failed to send are retried.
                 drop(self.tell_changes().await);
             }
         }

@@ -1,5 +1,5 @@
-//! A client process: the product's cores of sessions and files, and what carries their actions out in this world. Nothing
-//! here decides; where the product has threads and sockets, this has futures and the world's ports.
+//! A simulated client process: the production session and file cores, and a runtime for their actions. It makes no
+//! decisions, and uses futures and simulated ports in place of threads and sockets.
 
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,14 +24,14 @@ use crate::oracle::Oracle;
 use crate::plant::Plant;
 use crate::task::Port;
 
-/// How long the planted soft mount tries.
+/// Retry limit of the injected soft-mount bug.
 const SOFT_PATIENCE: Duration = Duration::from_secs(20);
-/// Waiting futures look again after so long, if nothing wakes them before.
+/// Polling interval of waiting futures that are not woken earlier.
 const LOOK: Duration = Duration::from_millis(10);
 
 pub(crate) type Result<T> = std::result::Result<T, ClientError>;
 
-/// What the process has in memory.
+/// The process's in-memory state.
 #[derive(Debug)]
 pub(super) struct Memory {
     pub(super) belief: Belief,
@@ -39,52 +39,52 @@ pub(super) struct Memory {
     pub(super) session: u64,
     sessions_lost: u64,
     client_id: Vec<u8>,
-    /// How often it has heard that its session timed out, and how often it has reclaimed or replaced it since.
+    /// Counts of session timeouts noticed, and of subsequent reclaims or replacements.
     pub(super) lapses: u64,
     pub(super) renewals: u64,
     /// How long it had been out of touch when it last lost a session.
     lost_after: Duration,
-    /// When it got the session in place of the last one that was lost.
+    /// When the last lost session was replaced.
     renewed: Duration,
-    /// By file: pieces that were sent, now and when the last session was lost.
+    /// Pieces sent per file, currently and as of the last session loss.
     pub(super) sent: BTreeMap<InodeId, u64>,
     sent_before: BTreeMap<InodeId, u64>,
     renewing: bool,
     pub(super) opens: OpenFiles,
     pub(super) cache: MetaCache,
     pub(super) recalls: Recalls,
-    /// Closed files whose content the masters do not have, and what they want to hear of them; with the master that asks.
+    /// Closed files awaiting write-back, and pending acknowledgements with their masters.
     pub(super) held: HeldFiles<(u64, pb::AcknowledgeForgetRequest)>,
-    /// What it has changed by itself and the masters do not know; and as above.
+    /// Unsent delegated operations, and pending acknowledgements with their masters.
     pub(super) own: OwnChanges<(u64, pb::AcknowledgeForgetRequest)>,
     pub(super) unsaved: BTreeMap<InodeId, Unsaved>,
     pub(super) touch: Touch,
     files: BTreeMap<InodeId, File>,
     kept_losses: KeptLosses,
     stamp: u64,
-    /// Under which leader (by term of the belief), session and epoch of read leases the open files were told.
+    /// The leader hint's term, session and read-lease epoch under which the open files were reported.
     pub(super) told: Option<(u64, u64, u64)>,
-    /// Of a planted bug: what it was told first of a file's chunks.
+    /// For an injected bug: the first locations received for a file's chunks.
     pub(super) places: BTreeMap<(InodeId, ChunkIndex), Vec<Located>>,
-    /// Of a planted bug: versions under which something was written.
+    /// For an injected bug: versions that have been written.
     pub(super) written: BTreeSet<(ChunkId, ChunkVersion)>,
     /// Addresses of the servers of its leases.
     pub(super) addresses: BTreeMap<ServerId, String>,
-    /// Those that have said that they have no copy: the masters may have had it deleted after this client's session.
+    /// Servers that reported having no copy. The masters may have deleted it after this client's session ended.
     pub(super) without_copy: BTreeSet<ServerId>,
     /// Reads of copies in doubt, as no other was left.
     pub(super) doubtful_reads: u64,
-    /// How soon chunkservers answer, and whom reads avoid.
+    /// Chunkserver latencies, and the servers that reads avoid.
     pub(super) pace: Pace,
 }
 
-/// The process. Clones are the same.
+/// The process. Clones share its state.
 #[derive(Clone, Debug)]
 pub(crate) struct Process {
     pub(crate) port: Port,
     memory: Rc<RefCell<Memory>>,
     pub(super) oracle: Rc<RefCell<Oracle>>,
-    /// The cell whose files it is for.
+    /// The cell that it accesses.
     pub(super) cell: CellId,
     pub(super) plant: Option<Plant>,
 }
@@ -119,7 +119,7 @@ impl Process {
             sent_before: BTreeMap::new(),
             renewing: false,
             opens: OpenFiles::default(),
-            // Nothing but read leases counts.
+            // Only read leases make cache entries valid.
             cache: MetaCache::new(Duration::ZERO),
             recalls: Recalls::default(),
             held: HeldFiles::new(port.rng(|rng| rng.ms(1, 1000))),
@@ -140,7 +140,7 @@ impl Process {
         Self { port, memory: Rc::new(RefCell::new(memory)), oracle, cell, plant }
     }
 
-    /// Whether something was read from a copy in doubt since there were so many reads of such.
+    /// Whether a copy in doubt was read since the count was `doubtful_reads`.
     pub(super) fn has_doubted_since(&self, doubtful_reads: u64) -> bool {
         self.memory().doubtful_reads != doubtful_reads
     }
@@ -158,12 +158,12 @@ impl Process {
         self.memory().sessions_lost
     }
 
-    /// Whether the masters had a right to end the session that it lost last.
+    /// Whether the masters were entitled to end its last lost session.
     pub(super) fn was_away_beyond_reclaim(&self) -> bool {
         self.memory().lost_after >= crate::world::SESSION_RECLAIM
     }
 
-    /// How long something is tried: for ever, as on a default mount.
+    /// Returns the retry limit: unlimited, as on a default mount.
     fn patience(&self) -> Duration {
         match self.plant {
             Some(Plant::GiveUpOnTimer) => SOFT_PATIENCE,
@@ -171,12 +171,12 @@ impl Process {
         }
     }
 
-    /// Whether it has heard that its session is over and has no other yet.
+    /// Whether its session has ended and is not yet replaced.
     pub(crate) fn is_renewing(&self) -> bool {
         self.memory().renewing
     }
 
-    /// Since when it has the present session: the one before had ended by then.
+    /// Returns when the current session began; the previous one had ended by then.
     pub(crate) fn renewed(&self) -> Duration {
         self.memory().renewed
     }
@@ -186,7 +186,7 @@ impl Process {
         self.memory().sent.get(&inode).copied().unwrap_or(0)
     }
 
-    /// The same as of the end of the last session that was lost.
+    /// Like `sent`, as of the end of the last lost session.
     pub(crate) fn sent_before_renewal(&self, inode: InodeId) -> u64 {
         self.memory().sent_before.get(&inode).copied().unwrap_or(0)
     }
@@ -207,7 +207,7 @@ impl Process {
         self.query_now(what, make).await
     }
 
-    /// The same, though there is more that the masters do not know yet.
+    /// Like `query`, without first sending pending delegated operations.
     pub(super) async fn query_now<R: Rpc>(
         &self,
         what: &'static str,
@@ -222,7 +222,7 @@ impl Process {
         }
     }
 
-    /// A request that changes something: every try bears the same number.
+    /// Sends a modifying request; every attempt uses the same number.
     pub(crate) async fn change<R: Rpc>(
         &self,
         kind: Kind,
@@ -233,7 +233,7 @@ impl Process {
         self.numbered(kind, what, make).await
     }
 
-    /// The same, though there is more that the masters do not know yet.
+    /// Like `change`, without first sending pending delegated operations.
     pub(super) async fn numbered<R: Rpc>(
         &self,
         kind: Kind,
@@ -358,7 +358,7 @@ impl Process {
         Ok(())
     }
 
-    /// Something of a file's core. What a lost session took is lost from here on.
+    /// Runs `what` on a file's core, after informing it of lapsed and lost sessions.
     pub(super) fn with<T>(&self, inode: InodeId, what: impl FnOnce(&mut File) -> T) -> T {
         let mut memory = self.memory();
         let (lapses, lost, stamp) = (memory.lapses, memory.sessions_lost, memory.stamp);
@@ -414,7 +414,7 @@ impl Process {
         self.with(inode, |file| file.happened(event, at))
     }
 
-    /// Opens a file. What an error of writing in the background is told with comes back.
+    /// Opens a file. Returns the handle through which write-back errors are reported.
     pub(crate) async fn open(&self, inode: InodeId) -> Result<Told> {
         let number = self.memory().opens.begin(inode);
         let asked = self.stamp();
@@ -438,13 +438,12 @@ impl Process {
         }))
     }
 
-    /// Closes a file.
-    /// Begins to make a file that is open from then on; the number of it.
+    /// Starts creating an open file and returns its open number.
     pub(crate) fn begin_create(&self) -> u64 {
         self.memory().opens.begin_create()
     }
 
-    /// The file has been made, or not.
+    /// Records the result of the create.
     pub(crate) fn end_create(&self, number: u64, made: Option<&pb::Attr>) {
         self.memory().opens.end_create(number, made.map(|attr| InodeId::from_raw(attr.inode)));
     }
@@ -453,13 +452,13 @@ impl Process {
         self.memory().opens.closed(inode);
     }
 
-    /// Tells the masters which files are closed, and forgets those that hold nothing any more.
+    /// Reports closed files to the masters, and drops those without remaining state.
     pub(super) async fn tell_closed(&self) -> Result<()> {
         let taken = {
             let memory = &mut *self.memory();
             let (cache, files) = (RefCell::new(&mut memory.cache), &memory.files);
             memory.opens.take_closed(|inode| {
-                // Before the look at it: what is closed from here on is not held back any more.
+                // The delegation is dropped before the check, so that later closes do not defer write-back.
                 cache.borrow_mut().undelegate(inode);
                 files.get(&inode).is_none_or(File::may_be_forgotten)
             })
@@ -489,7 +488,7 @@ impl Process {
         self.read_plan(inode, &plan).await
     }
 
-    /// Learns what others have changed, if the masters have said that they did.
+    /// Refreshes a file's attributes if the masters reported a change by another client.
     async fn look_again(&self, inode: InodeId) {
         let changes = self.memory().opens.changes(inode);
         let (Some(changes), asked) = (changes, self.ask()) else { return };

@@ -1,5 +1,5 @@
-//! What all clients use at once: a directory in which they make, remove, rename and list, and a file whose attributes
-//! they set. The oracle keeps the histories, and the end tells whether they fit one order.
+//! Workload on shared objects: a directory in which all clients create, remove, rename and list, and a file whose
+//! attributes they set. The oracle records the histories and checks at the end that they fit a single order.
 
 use mooseng_history::{Attributes, DirAnswer, DirOp, FILE_MODE, FileOp};
 use mooseng_types::FsError;
@@ -7,7 +7,7 @@ use mooseng_types::FsError;
 use super::{Client, Expired};
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
-/// More than a shared directory ever holds: its listing is one reply.
+/// More entries than a shared directory ever holds, so its listing is one reply.
 const WHOLE: u32 = 100;
 
 /// A shared object that this client has found.
@@ -18,7 +18,7 @@ pub(super) struct Found {
 }
 
 impl Client {
-    /// Something in the shared directory; only a look at it, if `looks`.
+    /// Runs an operation in the shared directory; read-only if `looks`.
     pub(super) async fn shared_directory(&mut self, looks: bool) -> Result<(), Expired> {
         let op = self.choose_in_directory(looks);
         let generation = self.oracle.borrow_mut().directory.generation();
@@ -71,7 +71,7 @@ impl Client {
         })
     }
 
-    /// Several pages are no single look, but they come to an end, and no name comes twice: pages go by the names' hashes.
+    /// Checks that a paged listing, although not atomic, terminates without duplicates, since pages follow name hashes.
     async fn list_in_pages(&mut self, inode: u64) {
         match self.call.names_in_pages(inode, 2).await {
             Ok(mut names) => {
@@ -114,7 +114,7 @@ impl Client {
         Ok(())
     }
 
-    /// The shared object of this generation, made by whoever comes first.
+    /// Returns the shared object of this generation, which the first client creates.
     async fn find_shared(
         &mut self,
         known: Found,

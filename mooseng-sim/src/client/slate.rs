@@ -1,5 +1,5 @@
-//! The files that all clients write and read at once, through the product's file cores: cells on both sides of the border
-//! between two chunks, and in the first bytes of the file, which live in the metadata at first.
+//! Workload on files that all clients write and read concurrently through the production file cores. Cells lie on both
+//! sides of a chunk boundary and in the file's first bytes, which are initially inline.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use super::{Client, Expired};
 use crate::oracle::{CELL, CELLS, Look, Made, SLATES};
 use crate::plant::Plant;
 
-/// Cells of which a third is at the beginning of the file, the rest around the border of its first two chunks.
+/// Cells at the start of the file, a third of the total. The rest surround the first chunk boundary.
 const AT_START: usize = 8;
 
-/// Where a cell lies.
+/// Returns a cell's offset.
 fn offset_of(cell: usize) -> u64 {
     let bytes = (cell * CELL) as u64;
     if cell < AT_START {
@@ -36,7 +36,7 @@ pub(super) struct OpenSlate {
 }
 
 impl Client {
-    /// Something with one of the shared files.
+    /// Runs random operations on a shared file.
     pub(super) async fn slate(&mut self) -> Result<(), Expired> {
         let which = self.call.port.rng(|rng| usize::try_from(rng.below(SLATES as u64)).unwrap_or(0));
         let Some(mut slate) = self.open_slate(which).await? else { return Ok(()) };
@@ -58,7 +58,7 @@ impl Client {
         Ok(())
     }
 
-    /// Only looks at one of them.
+    /// Reads a shared file without modifying it.
     pub(super) async fn peek(&mut self) -> Result<(), Expired> {
         let which = self.call.port.rng(|rng| usize::try_from(rng.below(SLATES as u64)).unwrap_or(0));
         let Some(mut slate) = self.open_slate(which).await? else { return Ok(()) };
@@ -107,7 +107,7 @@ impl Client {
         });
         if self.call.port.rng(|rng| rng.chance(400)) {
             let send = self.call.process.with(slate.inode, |file| Flush::only_send(file, now));
-            // What could not be sent is told by the next sync.
+            // The next sync reports send failures.
             drop(self.call.process.run(slate.inode, send).await);
             if self.call.process.plant == Some(Plant::SwallowErrors) {
                 drop(self.call.process.with(slate.inode, |file| file.tell(&mut slate.told, Occasion::Sync)));
@@ -118,14 +118,14 @@ impl Client {
                 self.oracle.borrow_mut().at_risk.remove(&self.number);
             }
         } else if slate.written.len() == 1 && self.call.port.rng(|rng| rng.chance(500)) {
-            // Some programs keep for a while what they wrote first.
+            // Some programs hold their first write for a while.
             let longest = if self.call.port.rng(|rng| rng.chance(300)) { 8000 } else { 1500 };
             self.idle(longest).await;
         }
         Ok(())
     }
 
-    /// Does nothing for a while, with something to lose.
+    /// Idles while holding unsynced data.
     async fn idle(&self, longest_ms: u64) {
         let pause = self.call.port.rng(|rng| rng.ms(100, longest_ms));
         self.oracle.borrow_mut().idlers.insert(self.number);
@@ -133,7 +133,7 @@ impl Client {
         self.oracle.borrow_mut().idlers.remove(&self.number);
     }
 
-    /// Cuts the file off where a cell begins, or makes it longer.
+    /// Truncates or extends the file to a cell boundary.
     async fn truncate_slate(&mut self, which: usize, slate: &mut OpenSlate) -> Result<(), Expired> {
         self.look_at_session(which, slate);
         let cell = self.call.port.rng(|rng| usize::try_from(rng.below(CELLS as u64 + 1)).unwrap_or(0));
@@ -147,13 +147,13 @@ impl Client {
         let slates = &mut self.oracle.borrow_mut().slates;
         match outcome {
             Ok(()) => slates.cut(which, number, done),
-            // What it was to cut off was not sent.
+            // The data that it would have truncated was not sent.
             Err(_) => slates.made(which, life, now, done, Made::Lost),
         }
         Ok(())
     }
 
-    /// What was written is over with the session under which it was written.
+    /// Records that pending writes ended with their lost session.
     fn look_at_session(&mut self, which: usize, slate: &mut OpenSlate) {
         let lost = self.call.process.sessions_lost();
         if std::mem::replace(&mut slate.lost, lost) != lost {
@@ -166,7 +166,7 @@ impl Client {
         }
     }
 
-    /// Closes or syncs. An error that is told means that what was not synced may be lost.
+    /// Closes or syncs. A reported error means that unsynced data may be lost.
     async fn make_last(&mut self, which: usize, slate: &mut OpenSlate, what: Made) -> Result<bool, Expired> {
         let begun = self.call.port.now();
         let inode = slate.inode;
@@ -181,16 +181,16 @@ impl Client {
     }
 
     async fn read_slate(&mut self, which: usize, slate: &mut OpenSlate) -> Result<(), Expired> {
-        // What others have closed is seen from an open on.
+        // Data that other clients have closed is visible after an open.
         self.call.process.close(slate.inode);
         let from = self.call.port.now();
         let Some(again) = self.open_slate(which).await? else { return Ok(()) };
-        // What was told to nobody so far is told to whoever opens the file next.
+        // An unreported error goes to the next opener of the file.
         (slate.inode, slate.told) = (again.inode, again.told);
         let Some((seen, look)) = cells_of(&self.call.process, slate.inode, from).await else { return Ok(()) };
         let mut problem = self.problem(which, &seen, None, look);
         let own = || self.problem(which, &seen, Some(self.life), look);
-        // It may be that a loss of what this client has not closed has yet to be told.
+        // A loss of this client's unclosed writes may not have been reported yet.
         if problem.is_none() && own().is_some() {
             if !self.make_last(which, slate, Made::Synced).await? {
                 return Ok(());
@@ -204,7 +204,7 @@ impl Client {
         Ok(())
     }
 
-    /// What one reader has seen no later reader may miss.
+    /// Records the values seen, which no later reader may miss.
     fn remember(&self, which: usize, seen: &[Vec<u64>], look: Look) {
         for (cell, number) in seen.iter().enumerate().filter_map(|(cell, all)| match all.as_slice() {
             [number] => Some((cell, *number)),
@@ -226,8 +226,8 @@ impl Client {
     }
 }
 
-/// What each cell shows (one number, or several where a power cut has torn a write that was not synced), and how that was
-/// read: the file was opened at `from` or later. `None` if the file could not be read now.
+/// Returns each cell's numbers (several if a power cut tore an unsynced write) and the circumstances of the read; the
+/// file was opened at `from` or later. Returns `None` if the file is currently unreadable.
 pub(super) async fn cells_of(
     process: &Process,
     inode: InodeId,

@@ -1,4 +1,4 @@
-//! A file that a program has open and that has no name any more: it is there until it is closed (`unlink(2)`).
+//! Checks that an open, unlinked file remains accessible until it is closed (`unlink(2)`).
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use mooseng_types::InodeId;
 use super::data::Written;
 use super::{Client, Expired};
 
-/// A client hears of the end of its session within this time, if it can reach the masters; and a session lives longer than
-/// this, if its client is silent.
+/// A client that can reach the masters notices the end of its session within this time. A silent client's session lasts
+/// longer than this.
 const NOTICED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Client {
@@ -48,7 +48,7 @@ impl Client {
         Ok(())
     }
 
-    /// Opens without a word a file that is known under a read lease, and finds it there whoever takes its name.
+    /// Opens a file locally under a read lease, and checks that it survives an unlink by any client.
     pub(super) async fn open_in_silence(&mut self, inode: u64) {
         let process = self.call.process.clone();
         let lost = process.sessions_lost();
@@ -58,7 +58,7 @@ impl Client {
         }
     }
 
-    /// Reads an open file now and then, with pauses of at most so many milliseconds.
+    /// Reads an open file repeatedly, pausing up to `pause_max_ms`.
     async fn stays_open(&self, inode: InodeId, data: &[u8], pause_max_ms: u64, lost: u64) {
         let process = &self.call.process;
         let looks = if data.is_empty() { 1 } else { 3 };
@@ -81,7 +81,7 @@ impl Client {
     }
 
     async fn is_not_there(&self, inode: InodeId, data: &[u8]) -> Option<String> {
-        // The masters are asked, whatever the client has of it.
+        // The check bypasses the client's cache.
         if let Err(error) = self.call.getattr(inode.raw()).await {
             return Some(error.to_string());
         }
@@ -90,7 +90,7 @@ impl Client {
         let read = process.read(inode, 0, data.len() as u64).await;
         match read {
             Ok(read) if read == data => None,
-            // What has rotted in a copy in doubt passes for what was written.
+            // Corruption in a copy in doubt is indistinguishable from written data.
             Ok(_) if self.oracle.borrow().rot_may_show(process.has_doubted_since(doubtful_reads)) => None,
             Ok(read) => Some(format!("{} bytes that are others", read.len())),
             Err(_) if self.oracle.borrow().damaged.is_some() => None,

@@ -1,6 +1,6 @@
 //! Accepted data is stored, or its loss is reported; and an outage or a pause alone loses nothing.
 
-/// What became of a file that one client wrote without a sync, and closed.
+/// The outcome of a file that one client wrote without a sync, and closed.
 #[derive(Debug)]
 pub(crate) struct Recording<'a> {
     /// What `write` accepted.
@@ -13,7 +13,7 @@ pub(crate) struct Recording<'a> {
     pub(crate) may_lose: bool,
 }
 
-/// What is wrong with it.
+/// Returns the violation, if any.
 pub(crate) fn accepted_is_stored(recording: &Recording<'_>) -> Option<String> {
     let Recording { accepted, reported, stored, may_lose } = recording;
     let problem = match reported {

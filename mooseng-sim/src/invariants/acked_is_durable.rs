@@ -1,14 +1,14 @@
-//! *What was acknowledged is there after any crash of any or all machines*: every answered operation, and every byte
-//! that was synced on all copies and committed, on each copy (DESIGN §1, promises 1 and 4). Of what was never answered,
-//! all or nothing is there; a write that was never committed may have reached any of its bytes. Of the changes of names that a client has made by itself, the
-//! last ones may be lost with it: what is left is as it was before one of them.
+//! *Acknowledged changes survive a crash of any or all machines*: every acknowledged operation, and on each copy every
+//! byte that was synced on all copies and committed (DESIGN §1, guarantees 1 and 4). An unacknowledged operation is
+//! atomic; an uncommitted write may have stored any of its bytes. A client's latest delegated name changes may be lost
+//! with it, leaving the state as it was before one of them.
 
 use std::collections::BTreeMap;
 
 use crate::client::Content;
 use crate::oracle::{Model, Op, Private};
 
-/// What is wrong with a client's directory, whose objects were found by path (`None`: a directory).
+/// Returns the violations in a client's directory, given its objects by path (`None`: a directory).
 pub(crate) fn judge(life: &Private, tree: &BTreeMap<String, Option<Content>>) -> Vec<String> {
     let without = differences(&life.model, tree, None);
     if life.earlier.iter().any(|(_, model)| differences(model, tree, None).is_empty()) {
@@ -20,7 +20,7 @@ pub(crate) fn judge(life: &Private, tree: &BTreeMap<String, Option<Content>>) ->
         return without;
     }
     let with_it = differences(&with, tree, None);
-    // The length may have been committed before a sync covered the bytes, by a flush that did not ask for the disks.
+    // A flush without a sync may have committed the length before the data was durable.
     let torn_is_fine = |length: &Model, other: &Model| differences(length, tree, Some(other)).is_empty();
     let torn = matches!(pending, Op::Write { .. })
         && (torn_is_fine(&life.model, &with) || torn_is_fine(&with, &life.model));
@@ -47,7 +47,7 @@ fn differences(model: &Model, tree: &BTreeMap<String, Option<Content>>, torn: Op
     problems
 }
 
-/// What is wrong with a file. Where `torn` is given, each byte may also be as it is there.
+/// Returns the violations in a file. If `torn` is given, each byte may also match it.
 pub(crate) fn compare(found: &Content, content: &[u8], links: u32, torn: Option<&[u8]>) -> Vec<String> {
     let length = content.len();
     if found.size != length as u64 || found.links != links {

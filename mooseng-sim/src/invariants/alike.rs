@@ -1,5 +1,5 @@
-//! *Good copies of a chunk that nobody writes are alike*: a reader may take any of them. *The parity of a chunk in parts is that of its data*.
-//! Looked at on the disks.
+//! *Good copies of an unleased chunk are identical*, so a reader may use any of them. *The parity of an erasure-coded
+//! chunk matches its data*. Both are checked on the disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,11 @@ use mooseng_types::{BLOCK_SIZE, ChunkId, Code, Level, Part, ServerId};
 
 use crate::disk::Held;
 
-/// The clean copies that servers have, with what they hold.
+/// Each server's clean copies, with their content.
 pub(crate) type Contents = BTreeMap<ServerId, Vec<(Header, Held)>>;
 
-/// What is wrong with the copies that the rows count. At lower levels, a row does not say that a full server left them uneven.
+/// Returns the violations among the copies listed in the rows. At lower format levels, a row does not record that a
+/// full server left them different.
 pub(crate) fn alike(state: &MetaState, contents: &Contents) -> Vec<String> {
     let mut problems = Vec::new();
     if state.level() < Level::UPKEEP {
@@ -47,7 +48,7 @@ pub(crate) fn alike(state: &MetaState, contents: &Contents) -> Vec<String> {
     problems
 }
 
-/// Whether two copies differ in bytes that count. Those made before and after a truncation may differ behind it.
+/// Whether two copies differ in their valid bytes. Copies made before and after a truncation may differ beyond it.
 fn differ(one: &Held, other: &Held, valid_length: usize) -> bool {
     one.iter().chain(other.iter()).any(|(from, bytes)| {
         let length = bytes.len().min(valid_length.saturating_sub(*from));
@@ -55,7 +56,7 @@ fn differ(one: &Held, other: &Held, valid_length: usize) -> bool {
     })
 }
 
-/// The parts of a row that are on the disks in its committed version, each with its place in the stripe.
+/// Returns a row's shards that are on disk at the committed version, with their stripe positions.
 pub(super) fn committed_parts<'a>(
     chunk: ChunkId,
     row: &ChunkRow,
@@ -70,7 +71,7 @@ pub(super) fn committed_parts<'a>(
     row.layout.parts(chunk).enumerate().filter_map(held).collect()
 }
 
-/// Whether the first parts that are enough give all the others, looked at where any part has more than zeros.
+/// Whether the first k shards reproduce all others, checked wherever any shard is non-zero.
 pub(super) fn parity_matches(code: Code, parts: &[(usize, &Held)]) -> bool {
     let length = BLOCK_SIZE as usize;
     let rows = parts
@@ -90,7 +91,7 @@ pub(super) fn parity_matches(code: Code, parts: &[(usize, &Held)]) -> bool {
     })
 }
 
-/// So many bytes of a part from there on.
+/// Returns `length` bytes of a shard, starting at `from`.
 fn block(held: &Held, from: usize, length: usize) -> Vec<u8> {
     let mut block = vec![0; length];
     for (at, bytes) in held {

@@ -1,12 +1,13 @@
-//! *A retried operation happens once* (DESIGN §1, promise 3): however often a request was sent and whoever answered it,
-//! the answer is that of one execution: no `EEXIST` for one's own create, no second name counted.
+//! *A retried operation executes exactly once* (DESIGN §1, guarantee 3). However often a request is sent and whichever
+//! master replies, the reply is that of one execution: no `EEXIST` for the client's own create, and no link counted
+//! twice.
 
 use mooseng_protocol::pb;
 use mooseng_types::FsError;
 
 use crate::oracle::{Model, NodeId, Op};
 
-/// What is wrong with the answer to `op`, which `expected` the model to answer, and left it at `after`.
+/// Compares the reply to `op` with the model's `expected` result and resulting state `after`.
 pub(crate) fn same_answer(
     op: &Op,
     answer: &Result<Option<pb::Attr>, FsError>,

@@ -1,8 +1,8 @@
-//! *The tables of the metadata agree with each other*, on every master: the promise of a file system check (`fsck(8)`).
+//! *The metadata tables are consistent* on every master, as a file system check verifies (`fsck(8)`).
 
 use mooseng_meta::MetaState;
 
-/// What the check finds on a master.
+/// Returns the violations that the check finds on a master.
 pub(crate) fn consistent(master: u64, state: &MetaState) -> Vec<String> {
     mooseng_meta::check(state).iter().map(|found| format!("consistent: master {master}: {found}")).collect()
 }

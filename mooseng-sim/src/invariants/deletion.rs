@@ -1,33 +1,33 @@
-//! *A copy is taken away only while as many as are wanted stand, verified, and it can be had back for a while; and a row counts no
-//! copy that was not verified* (RFC 0012). Watched on the chunkservers, whatever the masters are told.
+//! *A copy is removed only while enough verified copies meet the goal, and stays restorable for a while; a row lists no
+//! unverified copy* (see docs/design/repair.md). This is observed on the chunkservers, independently of their reports.
 
 use std::collections::BTreeMap;
 
 use mooseng_types::{ChunkVersion, Part, ServerId};
 
-/// What a chunkserver has done with copies.
+/// A chunkserver's action on copies.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Deed {
-    /// It has read every block of these, and all matched.
+    /// It verified every block of these copies.
     Verified(ServerId, Vec<(Part, ChunkVersion)>),
-    /// It has taken some out of use.
+    /// It quarantined copies.
     PutAway(PutAway),
-    /// One that was in doubt is what its chunk holds from now on.
+    /// A copy in doubt became the chunk's authoritative content.
     SettledInDoubt,
 }
 
-/// Copies taken out of use on an order that says how long they are to be kept.
+/// Copies quarantined by a command that specifies their retention.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct PutAway {
     pub(crate) server: ServerId,
     pub(crate) copies: Vec<(Part, ChunkVersion)>,
     pub(crate) keep_s: u64,
-    /// What the server keeps for as long.
+    /// The copies that the server retains for that long.
     pub(crate) kept: Vec<(Part, ChunkVersion)>,
 }
 
-/// What was verified, by part and server: the newest version of each. It only grows, so that an order which comes late is
-/// judged by no less than the leader knew when it gave it.
+/// The newest verified version per copy or shard and server. It only grows, so a delayed command is judged with at
+/// least the knowledge that the leader had.
 #[derive(Debug, Default)]
 pub(crate) struct Verified(BTreeMap<Part, BTreeMap<ServerId, ChunkVersion>>);
 
@@ -45,7 +45,7 @@ impl Verified {
         of_part.filter(move |(_, verified)| **verified >= version).map(|(server, _)| *server)
     }
 
-    /// What is wrong with a row that counts a further copy.
+    /// Checks that a copy added to a row was verified.
     pub(crate) fn counted(&self, server: ServerId, part: Part, version: ChunkVersion) -> Option<String> {
         let is_verified = self.has(part, version).any(|verified| verified == server);
         (!is_verified).then(|| {
@@ -55,7 +55,7 @@ impl Verified {
         })
     }
 
-    /// What is wrong with copies that were taken out of use; `wanted` must stand elsewhere, `None` where no row tells of them.
+    /// Checks quarantined copies. `wanted` copies must exist elsewhere; it is `None` if no row refers to them.
     pub(crate) fn put_away(&self, deed: &PutAway, wanted: Option<usize>) -> Vec<String> {
         let PutAway { server, copies, keep_s, kept } = deed;
         let mut problems = Vec::new();

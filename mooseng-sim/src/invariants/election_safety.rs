@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-/// Who has led in which term.
+/// The leader of each term.
 #[derive(Debug, Default)]
 pub(crate) struct Elections(BTreeMap<u64, u64>);
 
 impl Elections {
-    /// The highest term in which anybody has led.
+    /// Returns the highest term that had a leader.
     pub(crate) fn latest(&self) -> u64 {
         self.0.last_key_value().map_or(0, |(term, _)| *term)
     }

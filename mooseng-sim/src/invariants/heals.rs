@@ -1,5 +1,5 @@
-//! *Every chunk comes to its goal by itself, and nothing else stays behind*: what the rows say and what is on the disks of the
-//! chunkservers, looked at from outside.
+//! *Every chunk reaches its goal automatically, and no stray copies remain*. This compares the rows with the
+//! chunkservers' disks.
 
 use std::collections::BTreeMap;
 
@@ -8,21 +8,21 @@ use mooseng_types::{ChunkId, ChunkVersion, Level, Part, ServerId, TimeNs};
 
 use super::CopyOnDisk;
 
-/// What servers have.
+/// Each server's copies and shards.
 pub(crate) type CopiesOnDisk = BTreeMap<ServerId, Vec<CopyOnDisk>>;
 
 fn copy(on_disk: &CopiesOnDisk, server: ServerId, chunk: ChunkId) -> Option<(ChunkVersion, bool)> {
     piece(on_disk, server, Part::whole(chunk))
 }
 
-/// A copy or a part that a server has.
+/// Returns a server's copy or shard.
 fn piece(on_disk: &CopiesOnDisk, server: ServerId, wanted: Part) -> Option<(ChunkVersion, bool)> {
     let copies = on_disk.get(&server)?;
     let (_, version, in_doubt) = copies.iter().find(|(part, ..)| *part == wanted)?;
     Some((*version, *in_doubt))
 }
 
-/// The parts of a chunk that are good, with their servers.
+/// Returns the servers that hold good shards of a chunk.
 fn good_parts(on_disk: &CopiesOnDisk, chunk: ChunkId, row: &ChunkRow) -> Vec<ServerId> {
     let is_good = |(server, part): &(ServerId, Part)| {
         piece(on_disk, *server, *part)
@@ -35,7 +35,7 @@ fn counted(row: &ChunkRow) -> &[ServerId] {
     row.layout.copies().unwrap_or_default()
 }
 
-/// Whether every chunk that a server has is on another as well, as new and whole.
+/// Whether each of a server's chunks is also available elsewhere, intact and equally new.
 pub(crate) fn can_do_without(state: &MetaState, on_disk: &CopiesOnDisk, server: ServerId) -> bool {
     state.chunks(ChunkId::from_raw(0), usize::MAX).into_iter().all(|(chunk, row)| {
         if let Some(code) = row.layout.code() {
@@ -54,8 +54,9 @@ pub(crate) fn can_do_without(state: &MetaState, on_disk: &CopiesOnDisk, server: 
     })
 }
 
-/// Every chunk that nobody writes has as many copies as are wanted, if one of them is good, and none on a server that is drained. None
-/// stays in doubt, if the level has entries that settle it. `now` is the leader's: old content may be wanted on more servers.
+/// Checks that every unleased chunk with a good copy meets its goal and has no copy on a draining server. No chunk may
+/// stay in doubt if the format level supports reconciliation. `now` is the leader's time, since old content may need
+/// more copies.
 pub(crate) fn heals(state: &MetaState, on_disk: &CopiesOnDisk, now: TimeNs) -> Vec<String> {
     let drained: Vec<ServerId> = state
         .servers()
@@ -102,15 +103,15 @@ pub(crate) fn heals(state: &MetaState, on_disk: &CopiesOnDisk, now: TimeNs) -> V
     problems
 }
 
-/// Whether every copy that a row counts is there. Some are not for good: where no copy is without doubt, and where copies may differ and
-/// the cluster's level has nothing to settle that.
+/// Whether every copy listed in a row exists. Some may be missing permanently: if all copies are in doubt, or if copies
+/// may differ and the format level lacks reconciliation.
 pub(crate) fn all_are_there(state: &MetaState, on_disk: &CopiesOnDisk) -> bool {
     let rows = state.chunks(ChunkId::from_raw(0), usize::MAX);
     let is_there = |(server, part): (ServerId, Part)| piece(on_disk, server, part).is_some();
     rows.iter().all(|(chunk, row)| row.layout.parts(*chunk).all(is_there))
 }
 
-/// No server has a copy that is neither counted nor about to be deleted.
+/// Checks that every copy on a server is listed in a row or pending deletion.
 pub(crate) fn no_orphan_chunk(state: &MetaState, on_disk: &CopiesOnDisk) -> Vec<String> {
     let mut problems = Vec::new();
     for (server, copies) in on_disk {
@@ -119,11 +120,11 @@ pub(crate) fn no_orphan_chunk(state: &MetaState, on_disk: &CopiesOnDisk) -> Vec<
         {
             let chunk = part.chunk();
             let is_counted = match state.chunk(chunk) {
-                // Nothing is taken away while too few stand, or while somebody writes.
+                // Nothing is removed while too few copies exist or a write is in progress.
                 Some(row) if row.layout.code().is_some() => {
                     row.layout.parts(chunk).any(|counted| counted == (*server, *part))
                         || good_parts(on_disk, chunk, &row).len() < row.layout.parts(chunk).count()
-                        // Somebody wants to write it.
+                        // A client is waiting to write it.
                         || row.committed != row.granted
                 }
                 Some(row) => {
@@ -147,7 +148,7 @@ pub(crate) fn no_orphan_chunk(state: &MetaState, on_disk: &CopiesOnDisk) -> Vec<
     problems
 }
 
-/// A counted copy that is not good stays in the way of whatever is beside.
+/// Whether a listed copy is not good, which blocks the removal of unlisted ones.
 fn has_doubt(on_disk: &CopiesOnDisk, row: &ChunkRow, chunk: ChunkId) -> bool {
     let bad = |server: &ServerId| {
         copy(on_disk, *server, chunk).is_none_or(|(version, in_doubt)| in_doubt || version < row.committed)

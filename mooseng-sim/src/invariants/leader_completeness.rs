@@ -1,6 +1,6 @@
-//! *An entry that is committed is in the log of every leader of a later term* (Ongaro, figure 3.2, Leader
-//! Completeness). Known to be committed is what some master says so of; it was committed in that master's term or
-//! before, so every leader of that term or a later one must have it.
+//! *A committed entry is in the log of every leader of a later term* (Ongaro, figure 3.2, Leader Completeness). An
+//! entry counts as committed once any master reports it so. It was committed in or before that master's term, so every
+//! leader from that term on must have it.
 
 use std::collections::BTreeMap;
 
@@ -8,23 +8,23 @@ use std::collections::BTreeMap;
 struct Committed {
     index: u64,
     term: u64,
-    /// The term in which it was known first.
+    /// The term in which it was first observed as committed.
     known_in: u64,
 }
 
-/// What is known to be committed, and how far each leader was compared with it.
+/// The known committed entries, and how far each leader was compared with them.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderCompleteness {
-    /// In the order in which it became known.
+    /// In order of observation.
     committed: Vec<Committed>,
     highest: u64,
-    /// By term and leader: so many of the list were found in its log.
+    /// By term and leader: the number of entries found in its log.
     compared: BTreeMap<(u64, u64), usize>,
 }
 
 impl LeaderCompleteness {
-    /// In `term`, some master knows that everything up to `commit` is committed. Its log has a term for each index
-    /// behind what is purged, and 0 or `None` for what it does not have.
+    /// Records that a master in `term` has commit index `commit`. `term_of` returns the term of each unpurged entry,
+    /// and 0 or `None` for missing ones.
     pub(crate) fn committed(&mut self, term: u64, commit: u64, term_of: impl Fn(u64) -> Option<u64>) {
         for index in self.highest + 1..=commit {
             let Some(of_entry) = term_of(index).filter(|term| *term > 0) else { continue };

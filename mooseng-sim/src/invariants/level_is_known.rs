@@ -1,5 +1,5 @@
-//! *What may be written in a cluster can be read by all of it* (RFC 0008): the level rises when all parts know the higher
-//! one, and then no part of a lower one serves or is served.
+//! *Every node can read all formats that the cluster may write* (see docs/design/masters.md). The format level rises
+//! once all nodes support it; after that, no node without it serves or is served.
 
 use mooseng_types::{Level, Levels};
 
@@ -14,7 +14,7 @@ impl Default for LevelIsKnown {
 }
 
 impl LevelIsKnown {
-    /// A master has this level. `true` if none has had it before.
+    /// Records a master's format level. Returns `true` if it is a new maximum.
     pub(crate) fn rises_to(&mut self, level: Level) -> bool {
         let rises = level > self.0;
         self.0 = self.0.max(level);
@@ -26,7 +26,7 @@ impl LevelIsKnown {
         self.0
     }
 
-    /// `master`, which knows these levels, may answer reads.
+    /// Checks a `master` that supports `levels` and may serve reads.
     pub(crate) fn serves(&self, master: u64, levels: Levels) -> Option<String> {
         let level = self.0;
         (!levels.has(level)).then(|| {
@@ -35,13 +35,13 @@ impl LevelIsKnown {
     }
 }
 
-/// The level has risen while a part of the cluster knows these levels.
+/// Checks that a node supports a newly raised format level.
 pub(crate) fn can_go_along(part: &str, levels: Levels, level: Level) -> Option<String> {
     (!levels.has(level))
         .then(|| format!("level_is_known: the cluster rises to level {level}, and {part} knows {levels}"))
 }
 
-/// A master of this level lets a part go on that knows these levels.
+/// Checks that a node served by a master supports the master's format level.
 pub(crate) fn is_served(part: &str, levels: Levels, level: Level) -> Option<String> {
     (!levels.has(level))
         .then(|| format!("level_is_known: {part} knows {levels} and is served by a master of level {level}"))

@@ -1,6 +1,6 @@
 //! *If two logs hold an entry with the same index and term, they are identical up to it* (Ongaro, figure 3.2, Log
-//! Matching). Looked at as entries come to the disks: index and term name the content of an entry and the term of the one
-//! before it, and so, step by step, everything before it.
+//! Matching). This is checked as entries reach the disks: index and term determine an entry's content and the previous
+//! entry's term, and by induction all earlier entries.
 
 use std::collections::BTreeMap;
 
@@ -8,19 +8,19 @@ use mooseng_types::{ChunkId, ChunkVersion, ServerId};
 
 use crate::world::Happening;
 
-/// An entry that has come to a log.
+/// An entry appended to a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Appended {
     pub(crate) index: u64,
     pub(crate) term: u64,
-    /// Of the entry before it; `None` if that is purged.
+    /// The previous entry's term; `None` if it is purged.
     pub(crate) before: Option<u64>,
     pub(crate) checksum: u32,
-    /// It has a row count this further copy.
+    /// The copy that the entry adds to a row.
     pub(crate) counts: Option<(ServerId, ChunkId, ChunkVersion)>,
-    /// It gives this chunk another layout, in this version.
+    /// The chunk whose layout the entry changes, and the version.
     pub(crate) reshapes: Option<(ChunkId, ChunkVersion)>,
-    /// What is counted of it.
+    /// The event to count for it.
     pub(crate) happening: Option<Happening>,
 }
 

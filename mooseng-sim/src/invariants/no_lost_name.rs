@@ -1,11 +1,11 @@
-//! *Every acknowledged name is there until its removal is acknowledged*, under the inode it was given; and no other
-//! (DESIGN §1, promise 2).
+//! *Every acknowledged name exists, with its assigned inode, until its removal is acknowledged*, and no other name
+//! exists (DESIGN §1, guarantee 2).
 
 use std::collections::BTreeMap;
 
 use crate::oracle::{Model, NodeId};
 
-/// What is wrong with the listing of a directory.
+/// Compares a directory listing with the model.
 pub(crate) fn same_entries(found: &BTreeMap<String, u64>, model: &Model, dir: NodeId) -> Option<String> {
     let expected: BTreeMap<_, _> =
         model.entries(dir).into_iter().map(|(name, node)| (name, model.inode(node))).collect();

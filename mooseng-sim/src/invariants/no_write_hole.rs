@@ -1,12 +1,12 @@
-//! *No crash leaves a stripe half written*: right after it, the parts that a row counts give the same bytes, whichever of them a reader takes.
-//! Looked at on the disks, before anything has healed.
+//! *No crash leaves a stripe half written*: immediately afterwards, any choice of a row's shards decodes to the same
+//! bytes. This is checked on the disks, before repair.
 
 use mooseng_meta::MetaState;
 use mooseng_types::ChunkId;
 
 use super::alike::{Contents, committed_parts, parity_matches};
 
-/// The chunks whose parts contradict each other.
+/// Returns the chunks with inconsistent shards.
 pub(crate) fn no_write_hole(state: &MetaState, contents: &Contents) -> Vec<String> {
     let torn = state.chunks(ChunkId::from_raw(0), usize::MAX).into_iter().filter(|(chunk, row)| {
         let code = row.layout.code().filter(|_| !row.is_uncommitted());

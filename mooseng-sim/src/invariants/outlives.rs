@@ -1,12 +1,12 @@
-//! *A kill costs no copy*: a chunkserver that was killed while its machine ran on has every copy that it had, and none is in doubt
-//! that was not before.
+//! *Killing a chunkserver loses no copy*: if its machine kept running, it retains every copy, and none is newly in
+//! doubt.
 
 use mooseng_types::{ChunkVersion, Part};
 
-/// What a server has: of what, in which version, and whether in doubt.
+/// A copy or shard on a server, its version, and whether it is in doubt.
 pub(crate) type CopyOnDisk = (Part, ChunkVersion, bool);
 
-/// What a kill has cost.
+/// Returns the copies that a kill lost or changed.
 pub(crate) fn outlives(before: &[CopyOnDisk], after: &[CopyOnDisk]) -> Vec<String> {
     let lost = before.iter().filter(|copy| !after.contains(copy));
     lost.map(|(part, version, in_doubt)| {

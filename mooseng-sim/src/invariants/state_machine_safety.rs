@@ -1,6 +1,6 @@
-//! *What one master has applied at an index, no other applies differently, and none goes back* (Ongaro, figure 3.2,
-//! State Machine Safety): index and term name an entry, so comparing terms is enough. And *equal logs make equal rows*:
-//! all masters, having applied the same, hold the same bytes (DESIGN §3: deterministic).
+//! *All masters apply the same entry at each index, and none goes back* (Ongaro, figure 3.2, State Machine Safety).
+//! Index and term identify an entry, so comparing terms suffices. Also, *equal logs produce equal rows*: masters that
+//! have applied the same entries hold the same bytes (DESIGN §3: deterministic).
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ impl Applied {
                 "state_machine_safety: master {master} went from {before} back to {applied}"
             ));
         }
-        // Of what a start found in the store, some may be purged from the log.
+        // Entries found in the store at startup may already be purged from the log.
         for index in before + 1..=applied {
             let Some(term) = term_of(index).filter(|term| *term > 0) else { continue };
             let known = *self.terms.entry(index).or_insert(term);
@@ -50,7 +50,7 @@ impl Applied {
 fn rows(store: &MemoryStore) -> BTreeMap<Vec<u8>, Bytes> {
     let mut rows = BTreeMap::new();
     store.scan(&[], &[], &mut |key, value| {
-        // With what a store began is its own affair.
+        // The base row is local to each store.
         if key == BASE {
             return true;
         }

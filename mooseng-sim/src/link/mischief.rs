@@ -1,5 +1,5 @@
-//! Planted bugs of healing: a chunkserver that takes an order for another one, or says that it has done what it has not. Seen
-//! from outside, that is a planner that leaves out a step.
+//! Injected repair bugs: a chunkserver mistakes one command for another, or reports work that it has not done.
+//! Externally, this looks like a planner that skips a step.
 
 use bytes::Bytes;
 use mooseng_chunkserver::{Fetch, Request};
@@ -15,11 +15,11 @@ use crate::plant::Plant;
 use crate::server;
 use crate::task::ChunkRequest;
 
-/// Servers that a stale copy is looked for on.
+/// Number of servers searched for a stale copy.
 const SERVERS: u32 = 6;
 
 impl Link {
-    /// What the server takes an order for; `None`: for nothing that it has to do.
+    /// Returns the command as the server interprets it, or `None` if the server ignores it.
     pub(super) fn misunderstand(&self, server: ServerId, kind: u16, body: &Bytes) -> Option<(u16, Bytes)> {
         match self.plant {
             Some(Plant::VouchUnread) if kind == pb::VerifyChunks::KIND => {
@@ -56,7 +56,7 @@ impl Link {
         }
     }
 
-    /// Tells the master that these copies are here, whole, and verified.
+    /// Reports these copies to the master as present, complete and verified.
     fn claim(&self, server: ServerId, copies: Vec<(Part, ChunkVersion)>) {
         let status = |(part, version): (Part, ChunkVersion)| pb::CopyStatus {
             chunk: part.chunk().raw(),
@@ -72,8 +72,8 @@ impl Link {
         self.port.tell_master(self.master, &report);
     }
 
-    /// Whether this part is made as if the chunk had ended earlier: by a planted bug, or once because a processor computes wrongly now and
-    /// then. The leader must find that by the other parts.
+    /// Whether this shard is encoded as if the chunk were shorter, either by an injected bug or once to model a
+    /// sporadic CPU error. The leader must detect this by comparing it with the other shards.
     pub(super) fn miscuts(&self, fetch: &Fetch) -> bool {
         let request = fetch.request();
         let is_odd = request.data_parts > 0 && request.part % 2 == 1;
@@ -82,14 +82,14 @@ impl Link {
         is_odd && (self.plant == Some(Plant::CutShort) || is_first())
     }
 
-    /// Of planted bugs that the leader would find: it is not told what stands for a part.
+    /// Omits shard sketches from a report, for injected bugs that the leader would otherwise detect.
     pub(super) fn hide_sketches(&self, report: &mut pb::ChunkReportRequest) {
         if matches!(self.plant, Some(Plant::CutShort | Plant::OtherIndex | Plant::OldParity)) {
             report.chunks.iter_mut().for_each(|copy| copy.sketch = None);
         }
     }
 
-    /// Of a planted bug: the server with the oldest copy of what is to be fetched, and a token that lets it be read.
+    /// For an injected bug: returns the server with the oldest copy of the chunk to fetch, and a read token for it.
     pub(super) async fn find_stale_source(&self, fetch: &Fetch) -> Option<(String, Bytes)> {
         if self.plant != Some(Plant::FetchStale) {
             return None;

@@ -1,12 +1,12 @@
-//! The file that all clients append to: each record is there once, whole, and in the order of those that were done before
-//! the next began.
+//! Checks the file that all clients append to. Each record must appear once, intact, and after all records that
+//! completed before it began.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Made;
 
-/// Bytes of a record: its number, again and again.
+/// Size of a record in bytes. Its content is its number, repeated.
 pub(crate) const RECORD: usize = 256;
 
 /// One record.
@@ -17,11 +17,11 @@ struct Record {
     /// When a close or a sync that covers it returned.
     done: Option<Duration>,
     synced: bool,
-    /// It was told lost, or its client or session ended.
+    /// Whether its loss was reported, or its client or session ended.
     ended: bool,
 }
 
-/// All records, whose numbers are their places plus 1.
+/// All records. A record's number is its index plus 1.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Journal {
     records: Vec<Record>,
@@ -29,13 +29,13 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    /// An append begins; its number.
+    /// Begins an append and returns its number.
     pub(crate) fn begin(&mut self, life: usize, now: Duration) -> u64 {
         self.records.push(Record { life, invoked: now, done: None, synced: false, ended: false });
         self.records.len() as u64
     }
 
-    /// Something has become of all that a client appended before `begun`.
+    /// Records the outcome of all appends that a client made before `begun`.
     pub(crate) fn made(&mut self, life: usize, begun: Duration, now: Duration, what: Made) {
         for record in &mut self.records {
             if record.life != life || record.invoked > begun || record.ended || record.synced {
@@ -51,12 +51,13 @@ impl Journal {
         }
     }
 
-    /// A server has lost power.
+    /// Records that a server lost power.
     pub(crate) fn power_was_lost(&mut self, now: Duration) {
         self.power_lost = Some(now);
     }
 
-    /// What is wrong with the records that were read at the end, in their order in the file; each as the numbers in it.
+    /// Returns the violations in the records read at the end. `seen` lists them in file order, each as the numbers that
+    /// it contains.
     pub(crate) fn check(&self, seen: &[Vec<u64>]) -> Vec<String> {
         let mut problems = Vec::new();
         let mut places = BTreeMap::new();
@@ -74,7 +75,7 @@ impl Journal {
                 }
             }
         }
-        // The latest beginning of those that lie before.
+        // A record must follow every record that completed before it began.
         for (number, record) in (1u64..).zip(&self.records) {
             let Some(place) = places.get(&number) else {
                 if self.must_be_there(record) {

@@ -1,4 +1,4 @@
-//! A client's directory as it has to be: a tree in memory, simple enough to be right.
+//! The reference model of a client's directory: an in-memory tree, simple enough to be obviously correct.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,7 +7,7 @@ use mooseng_types::{FsError, INLINE_MAX};
 
 pub(crate) type NodeId = usize;
 
-/// An operation in a client's own directory.
+/// An operation in a client's private directory.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Op {
     Mkdir { dir: NodeId, name: String },
@@ -27,9 +27,9 @@ pub(crate) enum Kind {
     File {
         content: Vec<u8>,
         links: u32,
-        /// It may have a first chunk, so its content may not be in the metadata any more.
+        /// Whether it may have a first chunk, so that its content may not be inline.
         chunked: bool,
-        /// An error was told: nobody knows what it holds, until it is cut to nothing.
+        /// Whether an error was reported. The content is unknown until the file is truncated to zero.
         unsure: bool,
     },
 }
@@ -37,7 +37,7 @@ pub(crate) enum Kind {
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     pub(crate) kind: Kind,
-    /// Known once the answer has come.
+    /// The inode number, known once the reply has arrived.
     pub(crate) inode: Option<u64>,
 }
 
@@ -71,7 +71,7 @@ impl fmt::Debug for Op {
 }
 
 impl Op {
-    /// The existing object that it changes, where the answer has its attributes.
+    /// Returns the existing object that the operation changes, if the reply carries its attributes.
     pub(crate) fn target(&self) -> Option<NodeId> {
         match self {
             Self::Link { node, .. }
@@ -122,12 +122,12 @@ impl Model {
         }
     }
 
-    /// Whether nobody knows what a file holds.
+    /// Whether a file's content is unknown.
     pub(crate) fn is_unsure(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|node| matches!(node.kind, Kind::File { unsure: true, .. }))
     }
 
-    /// A write was told lost: any part of it may be there.
+    /// Records that a write was reported lost; any part of it may be present.
     pub(crate) fn lose(&mut self, node: NodeId) {
         if let Some(Node { kind: Kind::File { unsure, chunked, .. }, .. }) = self.nodes.get_mut(&node) {
             (*unsure, *chunked) = (true, true);
@@ -142,7 +142,7 @@ impl Model {
         self.nodes.keys().copied().filter(|node| self.file(*node).is_some()).collect()
     }
 
-    /// Everything by path.
+    /// Returns all nodes by path.
     pub(crate) fn paths(&self) -> BTreeMap<String, NodeId> {
         let mut paths = BTreeMap::new();
         let mut left = vec![(String::new(), 0)];
@@ -158,7 +158,7 @@ impl Model {
         paths
     }
 
-    /// Does what `op` says, or says why not; a new object's node is returned.
+    /// Applies `op` or returns its error. Returns the node of a newly created object.
     pub(crate) fn apply(&mut self, op: &Op) -> Result<Option<NodeId>, FsError> {
         match op {
             Op::Mkdir { dir, name } => self.make(*dir, name, Kind::Dir(BTreeMap::new())).map(Some),

@@ -1,20 +1,21 @@
-//! Files that several clients write and read at once, cell by cell: what any reader may see.
+//! Checks slates: files that several clients write and read concurrently, cell by cell. Defines what a reader may see.
 //!
-//! Every write fills some cells of a file with its own number. A cell that is read shows the number of a write, or none.
-//! A write *must be seen* by whoever begins to read after a close or a sync that covers it has returned (but if it was only
-//! closed, and a server has lost power since the close began, not by whoever reaches a copy in doubt only). It is *over*
-//! when that happened, or when its client was told of a loss, lost its session or died. A read may show a write only if no
-//! write that must be seen began after that one was over. A truncation is a write of nothing to all cells behind the new
-//! end, which lasts from when it has returned; one that failed may be done at any time.
+//! Every write fills some cells of a file with its own number, so a cell shows the number of a write, or none. A write
+//! *must be seen* by any read that begins after a close or sync covering it has returned. The exception is a read that
+//! reaches only a copy in doubt, if the write was only closed and a server has lost power since the close began. A
+//! write is *over* once that close or sync has returned, or its client was notified of a loss, lost its session or
+//! died. A read may show a write only if no write that must be seen began after that one was over. A truncation is an
+//! empty write to all cells beyond the new end and is durable once it returns; a failed truncation may take effect at
+//! any time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Cells of a slate.
+/// Cells per slate.
 pub(crate) const CELLS: usize = 24;
-/// Bytes of a cell.
+/// Bytes per cell.
 pub(crate) const CELL: usize = 512;
-/// How many slates there are.
+/// Number of slates.
 pub(crate) const SLATES: usize = 3;
 
 /// One write.
@@ -28,25 +29,25 @@ pub(crate) struct Write {
     closing: Duration,
     /// When a sync that covers it returned.
     synced: Option<Duration>,
-    /// When it was told lost, or its client or session ended.
+    /// When its loss was reported, or its client or session ended.
     ended: Option<Duration>,
-    /// Its session ended before any of it was sent: nobody may ever see it.
+    /// Whether its session ended before any of it was sent. No reader may ever see it.
     void: bool,
-    /// Since when its session is known to be over. Whoever has not seen it by then never will.
+    /// When its session was known to have ended. If the write is not visible by then, it must never appear.
     dead: Option<Duration>,
-    /// It is a truncation.
+    /// Whether it is a truncation.
     cut: bool,
 }
 
-/// One slate: its writes, whose numbers are their places plus 1.
+/// One slate. A write's number is its index plus 1.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Slate {
     writes: Vec<Write>,
-    /// By cell: what was read there last, and how.
+    /// The last value read from each cell, and the read that saw it.
     last: BTreeMap<usize, (u64, Look)>,
 }
 
-/// All of them.
+/// All slates.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Slates {
     slates: [Slate; SLATES],
@@ -59,29 +60,29 @@ pub(crate) struct Look {
     pub(crate) from: Duration,
     /// When it ended.
     pub(crate) to: Duration,
-    /// No copy was reached of something but one in doubt, and a server had lost power last by then.
+    /// If the read reached only a copy in doubt for some data: the time of the last server power loss.
     pub(crate) in_doubt: Option<Duration>,
-    /// Copies in doubt were settled on before, and a server had lost power last by then.
+    /// If copies in doubt were reconciled earlier: the last server power loss before that.
     pub(crate) settled: Option<Duration>,
-    /// And bits may have rotted in it: a server that crashed while it was written believes the bytes, not the checksums.
+    /// Whether the read may see bit rot: a server that crashed while writing a copy trusts its data, not its checksums.
     pub(crate) rotten: bool,
 }
 
-/// What a client has done to make its writes last.
+/// The outcome of a client's writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Made {
     /// A close returned.
     Closed,
     /// A sync returned.
     Synced,
-    /// An error was told, or the client died.
+    /// An error was reported, or the client died.
     Lost,
     /// The session ended.
     Dead,
 }
 
 impl Slates {
-    /// A write begins; its number.
+    /// Begins a write and returns its number.
     pub(crate) fn begin(
         &mut self,
         slate: usize,
@@ -105,7 +106,7 @@ impl Slates {
         writes.len() as u64
     }
 
-    /// A truncation to where `cell` begins has begun; its number.
+    /// Begins a truncation to the start of `cell` and returns its number.
     pub(crate) fn begin_cut(&mut self, slate: usize, life: usize, cell: usize, now: Duration) -> u64 {
         let number = self.begin(slate, life, cell..CELLS, now);
         if let Some(write) = self.slates[slate].writes.last_mut() {
@@ -114,14 +115,14 @@ impl Slates {
         number
     }
 
-    /// A truncation is done.
+    /// Completes a truncation.
     pub(crate) fn cut(&mut self, slate: usize, number: u64, now: Duration) {
         if let Some(write) = self.slates[slate].write_mut(number) {
             (write.closed, write.closing, write.synced) = (Some(now), now, Some(now));
         }
     }
 
-    /// Something has become of all that a client wrote to a slate before `begun`.
+    /// Records the outcome of all writes that a client made to a slate before `begun`.
     pub(crate) fn made(&mut self, slate: usize, life: usize, begun: Duration, now: Duration, what: Made) {
         for write in &mut self.slates[slate].writes {
             let mine = write.life == life && write.invoked <= begun && write.ended.is_none();
@@ -140,22 +141,22 @@ impl Slates {
         }
     }
 
-    /// The session of a write has ended before any of it was sent.
+    /// Records that a write's session ended before any of it was sent.
     pub(crate) fn void(&mut self, slate: usize, number: u64) {
         if let Some(write) = self.slates[slate].write_mut(number) {
             write.void = true;
         }
     }
 
-    /// A client has died, or its session has ended.
+    /// Records that a client died or its session ended.
     pub(crate) fn life_ended(&mut self, life: usize, now: Duration) {
         for slate in 0..SLATES {
             self.made(slate, life, now, now, Made::Lost);
         }
     }
 
-    /// What is wrong with what `reader` has read of a cell; 0 for nothing written there. What it was told itself counts too:
-    /// its own writes must be seen as soon as they have returned.
+    /// Returns the violation, if any, in what `reader` read from a cell; `seen` is 0 for an unwritten cell. A reader
+    /// must also see its own writes as soon as they have returned.
     pub(crate) fn check(
         &self,
         slate: usize,
@@ -205,8 +206,8 @@ impl Slates {
         Some(format!("cell {cell} shows {seen}, though {} must be seen: {write:?}", at + 1))
     }
 
-    /// Notes what a cell showed, and tells if a write is back in the place of a closed one that was seen before, or is there
-    /// that was not when its session was over.
+    /// Records what a cell showed. Returns a violation if an older write reappears in place of a closed one seen
+    /// earlier, or if a write appears that was absent after its session ended.
     pub(crate) fn saw(&mut self, slate: usize, cell: usize, seen: u64, look: Look) -> Option<String> {
         let slate = self.slates.get_mut(slate)?;
         if look.in_doubt.is_some() {
@@ -220,8 +221,9 @@ impl Slates {
         let back = slate.write(seen);
         if before == 0 {
             let back = back.filter(|back| back.dead.is_some_and(|dead| dead < then.from))?;
-            // Within the length, what a dead writer left uncommitted may differ between copies (docs/consistency.md): who
-            // reads while the first server is away sees the other's. Only what lies behind the end is void for good.
+            // Within the file length, a dead writer's uncommitted data may differ between copies (docs/consistency.md),
+            // and a reader sees the second copy while the first server is down. Only data beyond the end is permanently
+            // void.
             if slate.reaches_behind(cell, back) {
                 return None;
             }
@@ -248,7 +250,7 @@ impl Slate {
         self.writes.get(usize::try_from(number).ok()?.checked_sub(1)?)
     }
 
-    /// Whether the file reached behind this cell when `dead` was written, and was never cut to less.
+    /// Whether the file extended beyond this cell when `dead` was written, and was never truncated below that.
     fn reaches_behind(&self, cell: usize, dead: &Write) -> bool {
         let over = |at: Option<Duration>| at.is_some_and(|at| at < dead.invoked);
         let longer = |write: &Write| {
@@ -263,7 +265,7 @@ impl Slate {
     }
 }
 
-/// What was closed and not synced may be gone with the power.
+/// Whether a power loss may have destroyed a write that was closed but not synced.
 fn may_be_lost(write: &Write, look: Look) -> bool {
     look.in_doubt.max(look.settled).is_some_and(|power_lost| power_lost >= write.closing)
 }

@@ -1,4 +1,4 @@
-//! How often a world did what promises are easily broken by. That none was broken means little where none was in danger.
+//! Counts the events that put invariants at risk. A run without violations means little if no invariant was at risk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,45 +6,44 @@ use mooseng_master::raft::{Node, Role};
 use mooseng_meta::Membership;
 use mooseng_types::MasterId;
 
-/// What happened in a world, beside faults.
+/// A counted event other than a fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Happening {
-    /// A master took a snapshot in the place of its rows and its log.
+    /// A master replaced its rows and log with a snapshot.
     Snapshot,
-    /// One did while another was down or stopped, or the network was cut.
+    /// A master installed a snapshot while another was down or suspended, or the network was partitioned.
     SnapshotAmidFaults,
-    /// A process ended when the rows of a snapshot were in place and the log did not begin behind it yet; the next start
-    /// mended that.
+    /// A process ended after installing a snapshot's rows but before restarting its log; the next start repaired that.
     SnapshotCut,
-    /// The administrator has taken a master out of the group and let it in again.
+    /// The administrator removed a master from the group and readmitted it.
     Replacement,
     /// A learner has become a voter.
     Promotion,
-    /// Whom a leader asked to take over leads.
+    /// A leadership transfer succeeded.
     HandOver,
-    /// Nobody took over in time.
+    /// A leadership transfer timed out.
     HandOverInVain,
     /// A term had a leader.
     Election,
-    /// The cluster's level has risen, while there were faults.
+    /// The cluster's format level rose during the fault phase.
     Rise,
-    /// A master has cut off a part that did not know its level.
+    /// A master disconnected a node that did not support its format level.
     Cut,
-    /// A part that did not know the cluster's level was refused, or has refused what it found on its disk.
+    /// A node that did not support the cluster's format level was refused, or refused the data on its own disk.
     Refusal,
     /// A server came back with an empty disk.
     LostDisk,
-    /// An operator had a server drained.
+    /// An operator drained a server.
     Drain,
-    /// He had a single disk drained.
+    /// An operator drained a single disk.
     DiskDrain,
-    /// He said that old content is to have more copies.
+    /// An operator raised the goal of old content.
     Archive,
-    /// A chunk was cut into parts, or made whole of them.
+    /// A chunk was erasure-coded, or decoded into full copies.
     Reshape,
-    /// A chunk was begun in parts.
+    /// A chunk was written directly as shards.
     Direct,
-    /// A server got the last piece of a part that another one had rebuilt.
+    /// A server received the last piece of a shard that another server had rebuilt.
     Delivery,
     /// All chunkservers or all masters were away for more than a minute.
     LongOutage,
@@ -55,7 +54,7 @@ pub enum Happening {
 }
 
 impl Happening {
-    /// All of them.
+    /// All counted events.
     pub const ALL: [Self; 21] = [
         Self::Snapshot,
         Self::SnapshotAmidFaults,
@@ -79,20 +78,20 @@ impl Happening {
         Self::LongPause,
         Self::Reclaim,
     ];
-    /// What happens only where outages are long.
+    /// Events that need long outages.
     pub const OF_OUTAGES: [Self; 3] = [Self::LongOutage, Self::LongPause, Self::Reclaim];
-    /// What happens only where servers are away for long and lose their disks.
+    /// Events that need long server absences and lost disks.
     pub const OF_HEALING: [Self; 2] = [Self::LostDisk, Self::Drain];
-    /// What happens only where servers have two disks.
+    /// Events that need servers with two disks.
     pub const OF_DISKS: [Self; 2] = [Self::DiskDrain, Self::Archive];
-    /// What happens only where old content is cut into parts.
+    /// Events that need erasure coding.
     pub const OF_PARTS: [Self; 2] = [Self::Reshape, Self::Direct];
-    /// What happens only where several parts of a chunk are lost.
+    /// Events that need the loss of several shards of a chunk.
     pub const OF_PAIRS: [Self; 1] = [Self::Delivery];
-    /// What happens only where not all parts are of one release.
+    /// Events that need nodes of different releases.
     pub const OF_RELEASES: [Self; 3] = [Self::Rise, Self::Cut, Self::Refusal];
 
-    /// Its name in a table.
+    /// Returns the event's name for tables.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -121,12 +120,12 @@ impl Happening {
     }
 }
 
-/// How often each has happened.
+/// The count of each event.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Counts([u64; Happening::ALL.len()]);
 
 impl Counts {
-    /// How often this has happened.
+    /// Returns the count of an event.
     #[must_use]
     pub fn of(&self, what: Happening) -> u64 {
         self.0[what as usize]
@@ -137,12 +136,12 @@ impl Counts {
     }
 }
 
-/// Sees from what masters are that something has happened.
+/// Derives events from the masters' state.
 #[derive(Debug, Default)]
 pub(super) struct Counting {
     pub(super) counts: Counts,
     latest: u64,
-    /// Masters that hand over, and in which term.
+    /// Masters that are transferring leadership, and in which term.
     handing: BTreeMap<u64, u64>,
     learners: BTreeSet<MasterId>,
 }

@@ -1,4 +1,4 @@
-//! What arrives, and what follows from it.
+//! Delivers messages and performs their effects.
 
 use std::time::Duration;
 
@@ -24,11 +24,11 @@ use crate::task::{Answer, ChunkRequest, Order};
 
 /// How long a chunkserver waits for the next one of a chain.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same, for each server behind that: the one in front of the silent one speaks first.
+/// Extra timeout per further server in the chain, so that the predecessor of an unresponsive server reports first.
 const FORWARD_TIMEOUT_BEHIND: Duration = Duration::from_millis(250);
 
 impl World {
-    /// Lets something happen to a master's core, if its process runs, and does what follows.
+    /// Runs `happen` on a master's core, if its process is running, and performs the effects.
     pub(super) fn with_core(&mut self, id: u64, happen: impl FnOnce(&mut MasterCore, Now)) {
         if self.is_frozen(Place::Master(id)) {
             return;
@@ -70,7 +70,7 @@ impl World {
                 Effect::Group(cell, effect) => self.perform_for_group(id, cell, effect),
                 Effect::Desk(effect) => self.perform_for_desk(id, effect),
                 Effect::Send(to, said) => self.send(id, to.number(), said),
-                // Every address is known here.
+                // The simulator knows every address.
                 Effect::Link(_) => {}
             }
         }
@@ -82,7 +82,7 @@ impl World {
             group::Effect::OutOfService(why) => {
                 self.accuse(format!("state_machine_safety: master {id}, {cell}: {why}"));
             }
-            // The disks are performed for elsewhere, and the core has gathered what is said.
+            // Disk effects are handled elsewhere, and the core has batched the messages.
             group::Effect::LeftBehind(_)
             | group::Effect::LostLog(_)
             | group::Effect::Relink
@@ -98,12 +98,12 @@ impl World {
             desk::Effect::Frame(conn, bytes) => self.send_frame(id, conn, bytes),
             desk::Effect::Scan(..) => self.accuse(format!("nobody has asked master {id} for a scan")),
             desk::Effect::Cut(conn) => self.cut_off(id, conn),
-            // The client here finds a new leader by asking.
+            // The simulated client finds a new leader by asking.
             desk::Effect::Announce(_) => {}
         }
     }
 
-    /// In the frames that go over the wire, each of which may be lost or come twice.
+    /// Sends messages as wire frames, each of which may be lost or duplicated.
     fn send(&mut self, from: u64, to: u64, said: Vec<PeerMessages>) {
         let Some((conn, open)) = self.connection_to_peer(from, to) else { return };
         for frame in wire::frames(said) {
@@ -113,7 +113,7 @@ impl World {
         }
     }
 
-    /// Messages of another master have arrived.
+    /// Delivers messages from another master.
     pub(super) fn hear(&mut self, to: u64, conn: u64, frame: pb::RaftFrame) {
         if self.peers.is_shut(conn) {
             return;
@@ -165,7 +165,7 @@ impl World {
                 self.appended(id, &entries);
                 self.with_core(id, |_, _| {});
             }
-            // A full disk ends the process only, a blown fuse the machine.
+            // A full disk ends only the process; a blown fuse cuts the machine's power.
             Done::Died => {
                 let power = self.disk(Place::Master(id)).is_none_or(crate::disk::FusedDisk::blown);
                 self.crash_master(id, power);
@@ -176,7 +176,7 @@ impl World {
     pub(super) fn flushed(&mut self, id: u64, incarnation: u64, cell: CellId) {
         let Some(master) = self.masters.get_mut(&id).filter(|m| m.incarnation == incarnation) else { return };
         if master.disk.is_full() && master.rng.chance(700) {
-            // What the store makes of it: rows that are not there end the process.
+            // As with the real store, a failed write of rows ends the process.
             return self.crash_master(id, false);
         }
         let now = master.now(self.time);
@@ -196,7 +196,7 @@ impl World {
         let Some(master) = self.masters.get(&id) else { return };
         let here = *known.incarnation.get_or_insert(master.incarnation);
         if master.running.is_none() || here != master.incarnation {
-            // Either a machine that says so, or one that says nothing.
+            // The machine either refuses the connection or does not respond.
             if self.rng.chance(500) {
                 let delay = self.rng.ms(1, 5);
                 let why = CallError::Unavailable { message: "connection refused".into() };
@@ -302,7 +302,7 @@ impl World {
     pub(super) fn hang_up(&mut self, task: u64, place: Place, master: u64) {
         let Some(conn) = self.links.remove(&(task, master)) else { return };
         let Some(known) = self.conns.get_mut(&conn) else { return };
-        // What is on its way still arrives, answers do not.
+        // Requests in flight still arrive; replies do not.
         known.broken = true;
         if let Some(incarnation) = known.incarnation
             && let Some(time) = self.net.stream(self.time, place, Place::Master(master))
@@ -340,7 +340,7 @@ impl World {
         self.next_conn += 1;
         let call = self.next_conn;
         let mut completion = Completion::new(true);
-        // Not the last part: there is one behind.
+        // The request is not complete: the next server must reply too.
         drop(completion.here(result.map(drop)));
         let forwarded = Forwarded { asker, completion, next: next.server };
         if let Some(server) = self.servers.get_mut(&index) {
@@ -394,7 +394,7 @@ impl World {
     }
 }
 
-/// A connection, as the core knows it.
+/// Returns the core's id for a connection.
 pub(super) fn framed(conn: u64) -> ConnId {
     ConnId::Framed(usize::try_from(conn).unwrap_or(usize::MAX))
 }

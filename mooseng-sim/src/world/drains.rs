@@ -1,4 +1,5 @@
-//! An operator drains chunkservers and single disks, lets servers be away for a while, has old content archived, and changes his mind.
+//! A simulated operator who drains chunkservers and disks, starts maintenance, archives old content, and reverts these
+//! decisions.
 
 use mooseng_meta::{MetaState, ServerMode};
 use mooseng_protocol::pb;
@@ -7,11 +8,11 @@ use mooseng_types::CellId;
 use super::{Event, Happening, Shape, World};
 use crate::server::Server;
 
-/// Servers that are drained at a time, so that the others are enough.
+/// Maximum number of draining servers, so that enough others remain.
 const DRAINING_MAX: usize = 2;
 
 impl World {
-    /// The operator says what one more server is there for, goes by what the masters know, and comes again.
+    /// Changes the mode of one server, based on the masters' state, and schedules the next action.
     pub(super) fn drain(&mut self) {
         let again = self.rng.ms(500, 4000);
         self.after(again, Event::Drain);
@@ -61,7 +62,7 @@ impl World {
         ));
     }
 
-    /// What nobody changes for a moment is to be cut into parts, by this code or by that, or no longer.
+    /// Changes the default class to encode briefly idle content with a random code, or to stop encoding.
     fn change_code(&mut self) {
         let copies =
             self.state_of(CellId::ROOT).and_then(MetaState::settings).map(|settings| settings.copies);
@@ -78,7 +79,7 @@ impl World {
         self.admin(&soon);
     }
 
-    /// What nobody changes for a while is to have a copy more, or no longer.
+    /// Changes the default class to give idle content one more copy, or reverts that.
     fn change_class(&mut self) {
         let copies =
             self.state_of(CellId::ROOT).and_then(MetaState::settings).map(|settings| settings.copies);

@@ -1,5 +1,5 @@
-//! What goes wrong: machines lose power or are killed, alone or all at once; the network loses, doubles, delays and
-//! parts; disks stop in the midst of their work, fill up, become slow; clients die.
+//! Fault injection: machines lose power or are killed, singly or all at once; the network loses, duplicates, delays and
+//! partitions; disks stop mid-operation, fill up or slow down; clients die.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::net::Place;
 use crate::server;
 
 impl World {
-    /// One fault, drawn; and the next.
+    /// Injects a random fault and schedules the next.
     pub(super) fn fault(&mut self) {
         if self.time >= self.faults_until {
             return;
@@ -144,14 +144,14 @@ impl World {
         self.crash_server_until(index, power, down);
     }
 
-    /// The same, and it is back after `down`.
+    /// Crashes a server and restarts it after `down`.
     fn crash_server_for(&mut self, index: u32, power: bool, down: Duration) {
         self.crash_server_until(index, power, |_| down);
     }
 
     fn crash_server_until(&mut self, index: u32, power: bool, down: impl FnOnce(&mut Self) -> Duration) {
         let Some(server) = self.servers.get_mut(&index) else { return };
-        // The disk of a killed server may fail behind its back.
+        // The disk of a killed server may fail its write-back unnoticed.
         let loses = power || server.rng.chance(100);
         if !server.stop(!loses) {
             return;
@@ -215,7 +215,7 @@ impl World {
                 self.note(format!("server {index} loses power while it starts"));
                 self.after(Duration::from_millis(50), Event::StartServer { index });
             }
-            // An empty disk is marked first.
+            // An empty disk must be marked first, which needs space.
             Err(_) if server.disk.is_full() => {
                 self.note(format!("server {index} finds no room to start"));
                 self.after(Duration::from_millis(100), Event::StartServer { index });
@@ -252,7 +252,7 @@ impl World {
         self.restart_client(number, back);
     }
 
-    /// A client dies, if it lives, and another takes its place.
+    /// Kills a client, if it is alive, and starts a replacement.
     pub(super) fn restart_client(&mut self, client: u64, back: Duration) {
         let number = usize::try_from(client).unwrap_or(0);
         let Some(task) = self.clients.remove(&number) else { return };
@@ -280,7 +280,7 @@ impl World {
         self.after(until, Event::DiskFull { place, full: false });
     }
 
-    /// The next writes of a master's log take long, and end well.
+    /// Makes a master's next log writes slow but successful.
     fn stall_disk(&mut self, id: u64) {
         let span = self.rng.ms(200, 2000);
         let until = self.time + span;
@@ -299,14 +299,14 @@ impl World {
             5..=7 => Place::Client(client),
             _ => Place::Server(index),
         };
-        // A server may sleep for longer than a client waits.
+        // A server may be suspended for longer than a client's timeout.
         let longest = if matches!(place, Place::Server(_)) { 5000 } else { 3000 };
         let span = self.rng.ms(50, longest);
         self.touch(place);
         self.freeze(place, span);
     }
 
-    /// A client sleeps for longer than its session lives: one that has something to lose by it, if there is one.
+    /// Suspends a client for longer than its session timeout, preferring one with data to lose.
     fn oversleep(&mut self) {
         let any = self.rng.below(self.shape.clients() as u64);
         let idler = self.oracles.values().find_map(|oracle| oracle.borrow().idlers.first().copied());
@@ -315,7 +315,7 @@ impl World {
         self.freeze(Place::Client(client), span);
     }
 
-    /// All servers lose power as soon as they have what a client has not synced, if they soon do.
+    /// Cuts power to all servers once they hold a client's unsynced data, if that happens soon.
     pub(super) fn cut_power_when_it_costs(&mut self, tries: u32) {
         if self.oracles.values().any(|oracle| !oracle.borrow().at_risk.is_empty()) {
             (0..self.shape.servers()).for_each(|index| self.crash_server(index, true));
@@ -326,7 +326,7 @@ impl World {
         }
     }
 
-    /// A fault concerns this place: whoever wants to do without it may have a reason.
+    /// Records that a fault affected this machine, so that a client may exclude it.
     pub(super) fn touch(&self, place: Place) {
         if let Place::Server(index) = place {
             self.tell_oracles(|oracle, _| {
@@ -335,7 +335,7 @@ impl World {
         }
     }
 
-    /// An operator stops it, and starts it again.
+    /// Stops a server cleanly and restarts it.
     pub(super) fn restart_server(&mut self, index: u32) {
         if let Some(server) = self.servers.get(&index) {
             server.close(self.time);
@@ -343,7 +343,7 @@ impl World {
         self.crash_server(index, false);
     }
 
-    /// An operator stops it for this long.
+    /// Stops a server cleanly for `down`.
     pub(super) fn shut_down_server_for(&mut self, index: u32, down: Duration) {
         if let Some(server) = self.servers.get(&index) {
             server.close(self.time);
@@ -351,7 +351,7 @@ impl World {
         self.crash_server_for(index, false, down);
     }
 
-    /// As an operator does who brings in a new release: each server is stopped and is back before the next one goes.
+    /// Restarts the servers one at a time, as in a rolling upgrade.
     fn restart_servers_in_turn(&mut self) {
         let mut at = self.time;
         for index in 0..self.shape.servers() {
@@ -360,7 +360,7 @@ impl World {
         }
     }
 
-    /// A server has its hands full for a while and says so to whoever asks.
+    /// Makes a server reject requests as busy for a while.
     fn busy_server(&mut self, index: u32) {
         let span = self.rng.ms(100, 2500);
         let until = self.time + span;
@@ -371,7 +371,7 @@ impl World {
         }
     }
 
-    /// A server's clock is so far ahead for a while that every token has expired by it.
+    /// Sets a server's clock so far ahead, for a while, that every token appears expired.
     fn put_server_ahead(&mut self, index: u32) {
         const MS: i64 = 26 * 3600 * 1000;
         if let Some(server) = self.servers.get_mut(&index).filter(|server| !server.clock.borrow().is_set()) {
@@ -383,7 +383,8 @@ impl World {
         }
     }
 
-    /// Whether every chunk that a server has is on another as well. Without a leader nobody knows: what is in the logs may not be applied anywhere.
+    /// Whether every chunk on a server also exists on another. Returns `false` without a leader, since logged entries
+    /// may not be applied anywhere yet.
     fn can_do_without(&self, index: u32) -> bool {
         let state = self.leader().and_then(|_| self.state_of(CellId::ROOT));
         state.is_some_and(|state| {
@@ -393,14 +394,14 @@ impl World {
         })
     }
 
-    /// A server is away for longer than anybody waits for it, or has lost its disk when it is back.
+    /// Takes a server down for longer than the repair delay, or brings it back with its disk lost.
     fn lose_server(&mut self) {
         let index = u32::try_from(self.rng.below(self.shape.servers().into())).unwrap_or(0);
         let (wipe, down) = (self.rng.chance(500), self.rng.ms(500, 4000));
         if self.servers.get(&index).is_none_or(|server| server.engine.is_none()) {
             return;
         }
-        // What nobody else has would be lost, and rightly so.
+        // Wiping the only copy would be a legitimate data loss.
         let wipe = wipe && self.can_do_without(index);
         self.crash_server_for(index, wipe, down);
         let only_second = self.shape == Shape::Disks && self.rng.chance(400);
@@ -413,8 +414,8 @@ impl World {
         }
     }
 
-    /// Bits rot on one server's disk, in copies that nobody writes at the time, and the server starts again. Late: of the two
-    /// copies there are, only one may be lost.
+    /// Injects bit rot into idle copies on one server and restarts it. This happens late in a run, because only one of
+    /// the two copies may be lost.
     pub(super) fn rot(&mut self) {
         let index = u32::try_from(self.rng.below(self.shape.servers().into())).unwrap_or(0);
         let count = 1 + self.rng.below(3);
@@ -432,7 +433,7 @@ impl World {
         self.tell_oracles(|oracle, _| oracle.damaged = Some(server::address(index)));
     }
 
-    /// Somebody sets a master's clock, or a leap of its time source does.
+    /// Makes a master's wall clock jump.
     fn jump_clock(&mut self, id: u64) {
         let ms = i64::try_from(self.rng.below(600_000)).unwrap_or(0) - 300_000;
         if let Some(master) = self.masters.get_mut(&id) {

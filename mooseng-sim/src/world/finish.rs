@@ -1,4 +1,4 @@
-//! The end: faults stop, everything must go on within a time, and then everything is looked at.
+//! The end of a run: faults stop, the cluster must make progress within a deadline, and the final state is checked.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,15 +15,15 @@ use crate::oracle::Oracle;
 use crate::server;
 use crate::task::Task;
 
-/// Without faults, the world makes progress within this time.
+/// Deadline for progress once faults have stopped.
 const HEALS_WITHIN: Duration = Duration::from_secs(20);
-/// The same where bits have rotted: each writer of a chunk whose only copy is damaged waits for another for a while.
+/// The deadline after bit rot: each writer of a chunk whose only copy is damaged waits a while for another copy.
 const HEALS_WITH_DAMAGE: Duration = Duration::from_secs(30);
 /// Operations of each client that count as progress.
 const PROGRESS: u64 = 5;
-/// The longest that something on its way takes without faults.
+/// The longest that a message stays in flight without faults.
 const DRAIN: Duration = Duration::from_millis(300);
-/// The sessions of the clients have ended, what they have left is settled, and every chunk is at its goal.
+/// Deadline for client sessions to end, their leftovers to be reconciled, and every chunk to reach its goal.
 const HEALS_CHUNKS_WITHIN: Duration = Duration::from_secs(60);
 const AUDIT_WITHIN: Duration = Duration::from_secs(60);
 
@@ -63,7 +63,7 @@ impl World {
             self.end_task(task);
         }
         self.queue.retain(|_, event| !matches!(event, Event::StartClient { .. }));
-        // What they asked for last comes about before anybody looks, or never.
+        // The clients' last requests take effect before the audit, or never.
         self.pass(self.time + DRAIN, |_| false);
         self.bring_to_goal();
         if self.broken() {
@@ -77,13 +77,13 @@ impl World {
         }
     }
 
-    /// Operations of a client that were answered.
+    /// Returns a client's number of completed operations.
     fn progress(&self, client: usize) -> u64 {
         let oracle = self.oracles.get(&self.shape.cell_of(client));
         oracle.and_then(|oracle| oracle.borrow().progress.get(client).copied()).unwrap_or(0)
     }
 
-    /// Writes down what everybody is doing.
+    /// Logs the state of every node.
     fn describe(&mut self) {
         let mut lines = Vec::new();
         for (id, master) in &self.masters {
@@ -149,7 +149,7 @@ impl World {
             self.after(Duration::ZERO, Event::StartMaster { master });
         }
         for index in 0..self.shape.servers() {
-            // The power may have gone in the midst of a deletion, which nobody waits for.
+            // Power may have failed during a deletion, which no caller waits for.
             if self.servers.get(&index).is_some_and(|server| server.disk.blown()) {
                 self.crash_server(index, true);
             }
@@ -169,7 +169,8 @@ impl World {
         }
     }
 
-    /// Every chunk comes to its goal, and nothing is left over. What servers have done lately the leader hears a little later.
+    /// Waits until every chunk meets its goal and no orphans remain. The leader learns of recent server actions with a
+    /// delay.
     fn bring_to_goal(&mut self) {
         let until = self.time + HEALS_CHUNKS_WITHIN;
         loop {
@@ -193,12 +194,12 @@ impl World {
         }
     }
 
-    /// What is still to be done about chunks.
+    /// Returns the outstanding repair work.
     fn unhealed(&self) -> Vec<String> {
         if !self.has_healed() {
             return vec!["heals: something is still to be done about chunks".into()];
         }
-        // Below that level, copies of which nothing was committed stay where they are.
+        // Below that format level, copies without committed data are not moved.
         let drains = self.state_of(CellId::ROOT).is_some_and(|state| state.level() >= Level::DIRECT);
         let left = self.servers.values().filter(|server| drains && server.left_to_drain() > 0);
         let left = left.map(|server| format!("heals: server {} has copies on a drained disk", server.index));
@@ -223,16 +224,16 @@ impl World {
         self.shape.cells().into_iter().all(told)
     }
 
-    /// The rows of a cell's group, as far as any master has applied them.
+    /// Returns the most up-to-date state of a cell that any master has applied.
     pub(super) fn state_of(&self, cell: CellId) -> Option<&MetaState> {
         let running = self.masters.values().filter_map(|master| master.running.as_ref());
         let groups = running.filter_map(|running| running.core.groups().get(cell));
         groups.map(Group::state).max_by_key(|state| state.applied_index())
     }
 
-    /// What the servers that run have.
+    /// Returns the copies on the running servers.
     pub(super) fn copies_on_disk(&self) -> CopiesOnDisk {
-        // The root's group makes servers known.
+        // Servers register with the root cell's group.
         let servers = self.state_of(CellId::ROOT).map(MetaState::servers).unwrap_or_default();
         let known = servers.into_iter().filter_map(|row| {
             let server = self.servers.get(&server::index_of(&row.address)?)?;
@@ -241,7 +242,7 @@ impl World {
         known.collect()
     }
 
-    /// What an invariant finds wrong with the bytes on the disks. Where bits have rotted, they are wrong until somebody reads them.
+    /// Checks an invariant against the bytes on disk. Skipped after bit rot, which persists until the data is read.
     pub(super) fn judge_contents(
         &self,
         invariant: fn(&MetaState, &invariants::Contents) -> Vec<String>,
@@ -279,7 +280,7 @@ impl World {
         }
     }
 
-    /// Waits until all masters have applied the same, and compares their rows.
+    /// Waits until all masters have applied the same entries, then compares their rows.
     fn compare_masters(&mut self) {
         const ROUNDS: u32 = 40;
         for _ in 0..ROUNDS {
@@ -298,7 +299,7 @@ impl World {
         self.accuse("heals: the masters do not come to the same index".into());
     }
 
-    /// Whether a group has one leader, and all masters have applied and stored the same.
+    /// Whether a group has one leader, and all masters have applied and stored the same index.
     fn is_settled(&self, cell: CellId) -> bool {
         let running = self.masters.values().filter_map(|master| master.running.as_ref());
         let groups: Vec<_> = running.filter_map(|running| running.core.groups().get(cell)).collect();

@@ -1,6 +1,5 @@
-//! Processes that are stopped for a while and not dead (`SIGSTOP`, a suspended machine, a long pause of a hypervisor):
-//! nothing of theirs happens, while their clocks, the network and their disks go on. What is meant for them waits, in
-//! order, and is there all at once when they go on.
+//! Suspended processes (`SIGSTOP`, a suspended machine, a long hypervisor pause). The process does not run, but its
+//! clocks, disks and the network do. Its events queue in order and arrive together when it resumes.
 
 use std::time::Duration;
 
@@ -8,10 +7,10 @@ use super::{Event, World};
 use crate::net::Place;
 use crate::server::Asker;
 
-/// What waits for a process that is stopped.
+/// The events queued for a suspended process.
 #[derive(Debug, Default)]
 pub(super) struct Frozen {
-    /// Which stop it is: the word to go on is for this one only.
+    /// Identifies the suspension, so that a resume event applies only to this one.
     number: u64,
     waiting: Vec<Event>,
 }
@@ -21,7 +20,7 @@ impl World {
         self.frozen.contains_key(&place)
     }
 
-    /// Stops the process for `span`, unless it is stopped already.
+    /// Suspends the process for `span`, unless it is already suspended.
     pub(super) fn freeze(&mut self, place: Place, span: Duration) {
         if self.is_frozen(place) {
             return;
@@ -33,7 +32,7 @@ impl World {
         self.after(span, Event::Thaw { place, number });
     }
 
-    /// The process goes on, or ends: what has waited for it comes to it now. Without a `number`, whichever stop it is.
+    /// Delivers the queued events when the process resumes or ends. Without a `number`, ends any suspension.
     pub(super) fn thaw(&mut self, place: Place, number: Option<u64>) {
         if number.is_some_and(|number| self.frozen.get(&place).is_none_or(|f| f.number != number)) {
             return;
@@ -44,13 +43,13 @@ impl World {
         }
     }
 
-    /// Everybody goes on.
+    /// Resumes all processes.
     pub(super) fn thaw_all(&mut self) {
         let places: Vec<_> = self.frozen.keys().copied().collect();
         places.into_iter().for_each(|place| self.thaw(place, None));
     }
 
-    /// The event, unless it is for a process that is stopped.
+    /// Returns the event, or queues it if its process is suspended.
     pub(super) fn unless_frozen(&mut self, event: Event) -> Option<Event> {
         if self.frozen.is_empty() {
             return Some(event);
@@ -65,7 +64,7 @@ impl World {
         }
     }
 
-    /// The process that takes part in the event; `None` if it happens to machines, or to the world.
+    /// Returns the process that handles the event, or `None` for machine and simulator events.
     fn whose(&self, event: &Event) -> Option<Place> {
         let of_task = |task: &u64| self.tasks.get(task).map(|slot| slot.place);
         match event {

@@ -1,5 +1,4 @@
-//! Masters come and go: snapshots on their way, disks that are lost for good, members that are replaced, leadership that
-//! is handed over.
+//! Changes to the master group: snapshot transfers, permanent disk loss, member replacement and leadership transfer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,12 +19,12 @@ use crate::net::Place;
 use crate::plant::Plant;
 use crate::rows::Rows;
 
-/// The administrator's connection. What has to happen is asked for until it has; of the answers, only those about the level
-/// are listened to.
+/// The administrator's connection. Requests are repeated until they take effect; only replies about the format level
+/// are read.
 pub(super) const ADMIN: ConnId = ConnId::Framed(1 << 60);
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
-/// A snapshot on its way.
+/// A snapshot in flight.
 #[derive(Debug)]
 pub(super) struct Transfer {
     cell: CellId,
@@ -33,14 +32,14 @@ pub(super) struct Transfer {
     from_incarnation: u64,
     to: u64,
     to_incarnation: u64,
-    /// As the receiver's core knows itself and as the sender's knows it.
+    /// The receiver's member id, as both cores know it.
     peer: MasterId,
     message: Message,
     store: Arc<MemoryStore>,
 }
 
 impl World {
-    /// The leader's store as of now, row by row as it goes over the wire; it arrives later, or not.
+    /// Sends the leader's current store row by row, as on the wire. It arrives later, or is lost.
     pub(super) fn send_snapshot(&mut self, from: u64, cell: CellId, peer: MasterId, message: Message) {
         let Some(master) = self.masters.get(&from) else { return };
         let from_incarnation = master.incarnation;
@@ -133,7 +132,7 @@ impl World {
         }
     }
 
-    /// A master takes a snapshot for its rows and its log; often its power goes while it does.
+    /// Counts a snapshot installation, and often cuts the master's power during it.
     pub(super) fn installs(&mut self, id: u64) {
         let operations = self.rng.below(4);
         if self.time < self.faults_until
@@ -149,8 +148,9 @@ impl World {
         counts.add(Happening::SnapshotAmidFaults, u64::from(stopped || down || self.net.is_cut()));
     }
 
-    /// Whether all masters, perhaps but one, are voters of every group in the life that they have, and each of them has that in its store:
-    /// one may then be lost for good. While the others could forget that a change counts, it is one of the old group.
+    /// Whether all masters, except `one`, are voters of every group in their current incarnation, and each has stored
+    /// that. One master may then be lost permanently. Until the change is stored, the others could fall back to the old
+    /// membership.
     fn vote_all_but(&self, one: Option<u64>) -> bool {
         let others = || self.masters.values().filter(|master| Some(master.number) != one);
         others().all(|master| {
@@ -159,7 +159,7 @@ impl World {
         })
     }
 
-    /// A master loses its disk for good.
+    /// Destroys a master's disk.
     pub(super) fn wipe_master(&mut self, id: u64) {
         if self.masters.len() < 3 || !self.replacing.is_empty() || !self.vote_all_but(None) {
             return;
@@ -171,7 +171,7 @@ impl World {
         self.note(format!("master {id} has lost its disk"));
     }
 
-    /// The administrator takes a master out of the group, and lets it in again with a new disk.
+    /// Removes a master from the group and readmits it with a new disk.
     pub(super) fn replace_master(&mut self, id: u64) {
         let Some(old) = self.masters.get(&id).map(crate::master::Master::id) else { return };
         if self.masters.len() < 3 || !self.replacing.is_empty() {
@@ -182,7 +182,7 @@ impl World {
         self.after(Duration::ZERO, Event::Replace { master: id });
     }
 
-    /// Goes on with it, as far as the group has agreed.
+    /// Advances a replacement according to the group's current membership.
     pub(super) fn replace(&mut self, id: u64) {
         let Some(old) = self.replacing.get(&id).copied() else { return };
         let Some(own) = self.masters.get(&id).map(crate::master::Master::id) else { return };
@@ -219,14 +219,14 @@ impl World {
         if let Some(leader) = self.leader()
             && self.rng.chance(200)
         {
-            // The word to take over may be the last that passes, or not even that.
+            // The transfer request may be the last message to get through, or be lost itself.
             self.net.cut(Place::Master(leader), Place::Master(to));
             self.heal_later();
         }
         self.admin(&pb::TransferLeaderRequest { master: to.to_string(), dry_run: false });
     }
 
-    /// A request of the administrator reaches the leader.
+    /// Delivers an administrator's request to the leader.
     pub(super) fn admin<R: Rpc>(&mut self, request: &R) {
         let Some(leader) = self.leader() else { return };
         let body: Bytes = request.encode_to_vec().into();

@@ -1,5 +1,5 @@
-//! What the two ends of a connection to a master say first: the product's Hello, with the levels that a part knows. A part
-//! that is refused finds its connection closed, as does one that a master cuts off; both try again.
+//! The handshake on connections to a master: the production Hello, with a node's format levels. A node that is refused
+//! or disconnected finds its connection closed and retries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,10 +15,10 @@ use super::{Event, Happening, World};
 use crate::master::{CLUSTER, address};
 use crate::net::Place;
 
-/// Time between two tries of a master to reach another.
+/// Interval between a master's attempts to reach another.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// A master's Hello to another, on its way.
+/// A Hello in flight between masters.
 #[derive(Debug)]
 pub(super) struct Hello {
     pub(super) from: u64,
@@ -32,22 +32,22 @@ pub(super) struct Hello {
 #[derive(Clone, Copy, Debug)]
 struct Link {
     conn: u64,
-    /// Of both ends.
+    /// The incarnations of both ends.
     incarnations: (u64, u64),
-    /// When the Hello arrives; what is sent comes behind it.
+    /// When the Hello arrives; messages follow it.
     open: Duration,
 }
 
 /// The connections between masters.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
-    /// By the numbers of who sends and who receives.
+    /// Keyed by the numbers of sender and receiver.
     links: BTreeMap<(u64, u64), Link>,
     /// When to try again.
     try_again: BTreeMap<(u64, u64), Duration>,
-    /// What the receiver takes for the connection of the sender, and in which of its processes.
+    /// The sender's connection as the receiver knows it, with the receiver's incarnation.
     heard: BTreeMap<(u64, u64), (u64, u64)>,
-    /// Connections that the receiver has closed: what comes over them reaches nobody.
+    /// Connections that the receiver has closed; their messages are dropped.
     shut: BTreeSet<u64>,
 }
 
@@ -63,13 +63,13 @@ impl Peers {
 }
 
 impl World {
-    /// The levels of the release that a machine has.
+    /// Returns the format levels of a machine's installed release.
     pub(super) fn release(&self, place: Place) -> Levels {
         self.releases.get(&place).copied().unwrap_or(SUPPORTED)
     }
 
-    /// The connection by which `from` sends to `to`, and when it is open; a new one if there is none. `None` if `to` cannot
-    /// be reached: what was to be sent is lost.
+    /// Returns the connection from `from` to `to` and the time it opens, creating it if needed. Returns `None` if `to`
+    /// is unreachable; the message is then lost.
     pub(super) fn connection_to_peer(&mut self, from: u64, to: u64) -> Option<(u64, Duration)> {
         let sender = self.masters.get(&from)?;
         let receiver = self.masters.get(&to)?;
@@ -96,14 +96,14 @@ impl World {
         Some((conn, open))
     }
 
-    /// A master's Hello has arrived at another.
+    /// Delivers a master's Hello to another.
     pub(super) fn peer_says_hello(&mut self, hello: Hello) {
         let Hello { from, to, to_incarnation, conn, said } = hello;
         if self.masters.get(&to).is_none_or(|m| m.running.is_none() || m.incarnation != to_incarnation) {
             self.peers.shut.insert(conn);
             return;
         }
-        // Whoever calls again has lost its connection of before.
+        // A peer that reconnects has lost its previous connection.
         if let Some((older, incarnation)) = self.peers.heard.insert((from, to), (conn, to_incarnation)) {
             self.peers.shut.insert(older);
             self.after(Duration::ZERO, Event::Closed { conn: older, master: to, incarnation });
@@ -128,7 +128,7 @@ impl World {
         }
     }
 
-    /// A master has lost its connection to another, which hears of that if it can.
+    /// Closes a master's connection to a peer, which notices if it is reachable.
     pub(super) fn hang_up_on_peer(&mut self, from: u64, to: u64) {
         let Some(link) = self.peers.links.remove(&(from, to)) else { return };
         let (conn, incarnation) = (link.conn, link.incarnations.1);
@@ -137,7 +137,7 @@ impl World {
         }
     }
 
-    /// Whether the part at the other end of a connection may go on. It says Hello with the first that it sends.
+    /// Admits or refuses the node on a connection. Its Hello accompanies its first request.
     pub(super) fn let_in(&mut self, conn: u64) -> Result<(), CallError> {
         let Some(known) = self.conns.get(&conn).copied().filter(|known| !known.greeted) else {
             return Ok(());
@@ -153,7 +153,7 @@ impl World {
         Ok(())
     }
 
-    /// A master does not let in whoever has sent this request: it says why and closes the connection.
+    /// Refuses the sender of a request: replies with the reason and closes the connection.
     pub(super) fn refuse(&mut self, conn: u64, call: u64, why: CallError) {
         let Some(known) = self.forget(conn) else { return };
         self.counting.counts.add(Happening::Refusal, 1);
@@ -163,7 +163,7 @@ impl World {
         }
     }
 
-    /// A connection that is closed; the next request of its task opens another.
+    /// Removes a closed connection; its task's next request opens another.
     fn forget(&mut self, conn: u64) -> Option<super::Conn> {
         let known = self.conns.remove(&conn)?;
         if self.links.get(&(known.task, known.master)) == Some(&conn) {
@@ -172,7 +172,7 @@ impl World {
         Some(known)
     }
 
-    /// A master closes a connection of its own accord.
+    /// Closes a connection on the master's initiative.
     pub(super) fn cut(&mut self, master: u64, conn: u64) {
         self.note(format!("master {master} cuts off connection {conn}"));
         if self.forget(conn).is_none() {
@@ -183,7 +183,7 @@ impl World {
     }
 }
 
-/// Who speaks from a machine. What is proved in a handshake is a matter of keys, which the world does not have.
+/// Returns a machine's principal. The simulator has no keys and so skips authentication.
 pub(super) fn principal(place: Place) -> Principal {
     let (role, name) = match place {
         Place::Master(number) => (Role::Master, address(number)),

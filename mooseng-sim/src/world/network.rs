@@ -1,5 +1,5 @@
-//! What goes wrong on the way between machines: cuts, in both directions or in one; weather; connections that break
-//! while both ends live.
+//! Network faults: one-way and two-way partitions, unreliable links, and connections that break while both ends are
+//! alive.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::net::Place;
 use crate::plant::Plant;
 
 impl World {
-    /// Cuts masters off from each other: two of them, one from all, one half from the other, or here and there.
+    /// Partitions the masters: one pair, one from all, two halves, or random links.
     pub(super) fn part_masters(&mut self) {
         let count = self.shape.masters();
         let (a, b) = (1 + self.rng.below(count), 1 + self.rng.below(count));
@@ -39,8 +39,8 @@ impl World {
         self.heal_later();
     }
 
-    /// As many masters as can be spared are killed, come back, and are cut off from the others together, for so long that
-    /// both sides look for a leader.
+    /// Restarts the largest minority of masters and partitions it from the rest, long enough for both sides to seek a
+    /// leader.
     pub(super) fn part_minority(&mut self) {
         let count = self.shape.masters();
         let first = self.rng.below(count);
@@ -60,7 +60,7 @@ impl World {
         self.after(span, Event::Heal);
     }
 
-    /// The network is mended, unless it is to stay apart for longer.
+    /// Heals the network, unless the partition must last longer.
     pub(super) fn heal(&mut self) {
         if self.time < self.parted_until {
             return self.at(self.parted_until, Event::Heal);
@@ -78,8 +78,8 @@ impl World {
         running.is_some_and(|running| running.core.leads())
     }
 
-    /// The leader goes on alone, reachable for clients. One of those who follow it may crash and come back at once, and
-    /// the others may notice that they lost it.
+    /// Isolates the leader from the other masters but not from clients. A follower may crash and restart immediately,
+    /// and the others may notice the lost connection.
     pub(super) fn isolate_leader(&mut self) {
         let Some(leader) = self.leader() else { return };
         let count = self.shape.masters();
@@ -109,10 +109,10 @@ impl World {
         self.heal_later();
     }
 
-    /// The leader is left by degrees: first by as many as are not needed for its lease. When what they have promised it is
-    /// over, one of those who keep it in office dies, is back at once, and is cut off from it too: its silence is all
-    /// that is left. Clients ask for nothing meanwhile, or those who stand would lack what was written, and not be
-    /// elected for that reason.
+    /// Isolates the leader in steps, first from the followers that its lease does not need. Once their lease promises
+    /// expire, a remaining follower crashes, restarts immediately and is partitioned too, so that only its refusal to
+    /// vote protects the lease. Clients are suspended meanwhile; otherwise candidates would lack new entries and lose
+    /// the election for that reason.
     pub(super) fn leave_leader_by_degrees(&mut self) {
         let Some(leader) = self.leader() else { return };
         for number in 0..self.shape.clients() {
@@ -125,7 +125,7 @@ impl World {
         self.after(then + Duration::from_secs(1), Event::Heal);
     }
 
-    /// Those who leave first, or the others.
+    /// Partitions the first or the last set of followers from the leader.
     pub(super) fn leave(&mut self, leader: u64, last: bool) {
         if self.time >= self.faults_until {
             return;
@@ -150,8 +150,8 @@ impl World {
         }
     }
 
-    /// The leader's connections to several others break at about the same time. It may be dead, cut off, or as well as
-    /// before.
+    /// Breaks several of the leader's connections at about the same time. The leader may be dead, partitioned or
+    /// healthy.
     pub(super) fn lose_leader(&mut self) {
         let Some(leader) = self.leader() else { return };
         let others: Vec<u64> = (1..=self.shape.masters()).filter(|other| *other != leader).collect();

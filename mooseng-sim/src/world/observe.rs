@@ -1,4 +1,4 @@
-//! What is looked at after every step of a master, whatever the step was.
+//! Invariant checks that run after every step of a master.
 
 use mooseng_master::raft::Role;
 use mooseng_types::CellId;
@@ -33,14 +33,14 @@ impl World {
         problems.extend(self.observe_level(id));
         problems.extend(self.shape.cells().into_iter().filter_map(|cell| self.lease(id, cell)));
         for cell in elected {
-            // A new leader: nobody else may still answer.
+            // Once a new leader is elected, no other master may still serve reads.
             let others = (1..=self.shape.masters()).filter(|other| *other != id);
             problems.extend(others.filter_map(|other| self.lease(other, cell)));
         }
         problems.into_iter().for_each(|problem| self.accuse(problem));
     }
 
-    /// What is wrong with the lease of a master. One that is stopped answers nothing until it has looked at its clock.
+    /// Returns any violation by a master's leader lease. A suspended master serves nothing until it has read its clock.
     fn lease(&self, id: u64, cell: CellId) -> Option<String> {
         let master = self.masters.get(&id)?;
         let node = master.running.as_ref()?.core.groups().get(cell)?.node();
@@ -52,7 +52,7 @@ impl World {
         exclusive.or_else(|| self.level.serves(id, master.levels))
     }
 
-    /// A request over this connection is about to be served.
+    /// Checks a connection whose request is about to be served.
     pub(super) fn observe_served(&mut self, conn: u64) {
         let Some(known) = self.conns.get(&conn) else { return };
         let Some(running) = self.masters.get(&known.master).and_then(|master| master.running.as_ref()) else {
@@ -63,7 +63,7 @@ impl World {
         problem.into_iter().for_each(|problem| self.accuse(problem));
     }
 
-    /// Log matching, as a master's entries come to its disk.
+    /// Checks log matching as a master's entries reach its disk.
     pub(super) fn appended(&mut self, id: u64, entries: &[(CellId, Appended)]) {
         self.counted(entries);
         for (cell, entry) in entries {

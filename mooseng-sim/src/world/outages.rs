@@ -5,18 +5,19 @@ use std::time::Duration;
 use super::{Event, Happening, World};
 use crate::net::Place;
 
-/// How long a client may reclaim its session in these worlds. Some pauses are longer.
+/// How long a client may reclaim its session in these runs. Some pauses are longer.
 pub(crate) const SESSION_RECLAIM: Duration = Duration::from_secs(30);
 
 impl World {
-    /// Starts one outage, and schedules the next for after its end. A world has outages of servers or of clients, or of both in turn.
+    /// Starts one outage and schedules the next for after its end. A run has outages of servers, of clients, or of both
+    /// in turn.
     pub(super) fn outage(&mut self) {
         let clients = match self.seed % 3 {
             0 => false,
             1 => true,
             _ => self.rng.chance(500),
         };
-        // Repair revokes the leases of a lapsed session, so only a world with both kinds may report a loss.
+        // Repair revokes the leases of a lapsed session, so only a run with both kinds may report a loss.
         self.tell_oracles(|oracle, _| oracle.losses_are_faults = self.seed % 3 < 2);
         let span = if clients { self.pause_client() } else { self.stop_servers() };
         let calm = self.rng.ms(1000, 5000);

@@ -1,6 +1,6 @@
-//! A cluster is upgraded while it runs, as an operator does it: all parts know the first level only, are started anew one
-//! by one with a release that knows the next, and the operator asks for the next level until it is taken. A client of the
-//! old release comes at the worst moment; later, masters and chunkservers of the old release are started by mistake.
+//! Simulates a rolling upgrade. All nodes start with support for only the first format level and restart one by one
+//! with a newer release; the operator requests the next level until it is accepted. A client of the old release
+//! connects at the worst moment; later, masters and chunkservers of the old release are started by mistake.
 
 use std::time::Duration;
 
@@ -19,35 +19,35 @@ use crate::invariants::can_go_along;
 use crate::net::Place;
 use crate::server;
 
-/// What the operator does next.
+/// The operator's next step.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
-    /// Upgrades one more part.
+    /// Upgrades one more node.
     Part,
     /// Asks whether the level can rise.
     Ask,
-    /// Has it raised.
+    /// Raises the level.
     Raise,
-    /// Takes back the old release that a part was started with.
+    /// Upgrades a node that was started with the old release.
     Renew(Place),
 }
 
-/// How far the upgrade is.
+/// The progress of the upgrade.
 #[derive(Debug, Default)]
 pub(super) struct Rolling {
-    /// Parts that still have the old release.
+    /// Nodes that still run the old release.
     left: Vec<Place>,
-    /// The leader says that all can go along.
+    /// Whether the leader reports that all nodes support the new level.
     ready: bool,
 }
 
-/// The release from before: it knows the first level only.
+/// Returns the old release's levels: only the first.
 fn old() -> Levels {
     Levels::new(Level::FIRST, Level::FIRST).unwrap_or(SUPPORTED)
 }
 
 impl World {
-    /// All parts have the old release, and will not keep it.
+    /// Gives all nodes the old release and schedules their upgrade.
     pub(super) fn begin_rolling(&mut self) {
         let masters = (1..=self.shape.masters()).map(Place::Master);
         let servers = (0..self.shape.servers()).map(Place::Server);
@@ -75,14 +75,14 @@ impl World {
             }
             Step::Ask => self.ask_for_level(),
             Step::Raise => self.admin(&pb::UpgradeRequest { dry_run: false }),
-            // At the end of the faults it may have been renewed with all others. Bits may have rotted since then, and a server
-            // that dies with a dirty copy takes them for its content.
+            // The node may have been upgraded at the end of the fault phase. Bit rot may have occurred since, and a
+            // server that dies with a dirty copy would accept it as content.
             Step::Renew(place) if self.release(place) == SUPPORTED => {}
             Step::Renew(place) => self.install(place, SUPPORTED),
         }
     }
 
-    /// A part is stopped and started with another release.
+    /// Restarts a node with another release.
     fn install(&mut self, place: Place, levels: Levels) {
         self.note(format!("{place:?} is started anew by a release that knows {levels}"));
         self.releases.insert(place, levels);
@@ -90,7 +90,7 @@ impl World {
         match place {
             Place::Master(master) => {
                 self.crash_master(master, false);
-                // One that has refused its directory does not run.
+                // A master that refused its directory is not running.
                 self.after(soon, Event::StartMaster { master });
             }
             Place::Server(index) => self.crash_server(index, false),
@@ -98,7 +98,7 @@ impl World {
         }
     }
 
-    /// A client that is in none of the operator's lists.
+    /// Returns a client that the operator does not know about.
     fn straggler(&self) -> Place {
         Place::Client(self.shape.clients() as u64 + 1)
     }
@@ -125,7 +125,7 @@ impl World {
         self.after(again, Event::Rolling(Step::Ask));
     }
 
-    /// A part that was upgraded is started with the old release for a while: nobody may take it in.
+    /// Runs an upgraded node with the old release for a while; no master may admit it.
     fn make_a_mistake(&mut self) {
         if self.rng.chance(700) {
             return;
@@ -142,7 +142,7 @@ impl World {
         }
     }
 
-    /// The end of the faults: whatever has the old release gets the new one.
+    /// Upgrades all remaining nodes at the end of the fault phase.
     pub(super) fn roll_to_the_end(&mut self) {
         self.rolling.left.clear();
         let behind: Vec<Place> = self
@@ -162,7 +162,7 @@ impl World {
         })
     }
 
-    /// What the leader has answered to the operator.
+    /// Handles the leader's reply to the operator.
     pub(super) fn told_operator(&mut self, bytes: &[u8]) {
         let Ok(Some(frame)) = frame::decode(&mut BytesMut::from(bytes)) else { return };
         if frame.header.kind != pb::UpgradeRequest::KIND {
@@ -177,7 +177,7 @@ impl World {
         }
     }
 
-    /// Looks whether a master is the first of its level, and then whether all can go along.
+    /// If a master is the first to reach its format level, checks that all nodes support it.
     pub(super) fn observe_level(&mut self, id: u64) -> Vec<String> {
         let Some(running) = self.masters.get(&id).and_then(|master| master.running.as_ref()) else {
             return Vec::new();
@@ -187,7 +187,7 @@ impl World {
             return Vec::new();
         }
         let state = running.core.state();
-        // A machine that is being replaced may be let in between the survey and the entry; it is cut off.
+        // A machine being replaced may be admitted between the survey and the log entry; it is then disconnected.
         let voters = state.membership().members.iter().filter(|member| member.voter);
         let voters = voters.map(|member| member.id.number()).filter(|id| !self.replacing.contains_key(id));
         let servers = state.servers().into_iter().filter_map(|row| server::index_of(&row.address));
@@ -200,7 +200,7 @@ impl World {
         parts.into_iter().filter_map(behind).collect()
     }
 
-    /// A connection that a master cuts off.
+    /// Handles a master's request to close a connection.
     pub(super) fn cut_off(&mut self, master: u64, conn: ConnId) {
         self.counting.counts.add(Happening::Cut, 1);
         if self.plant != Some(crate::plant::Plant::LeaveConnected) {

@@ -1,4 +1,4 @@
-//! How large a world is.
+//! Shapes of simulated clusters.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use mooseng_types::CellId;
 
 use crate::entropy::Rng;
 
-/// How large the world is, and of what releases.
+/// The size and releases of a simulated cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Shape {
     /// One master, two chunkservers, one client.
@@ -15,7 +15,7 @@ pub enum Shape {
     Three,
     /// Five masters, two chunkservers, three clients.
     Five,
-    /// As three, of an old release: each part is started anew with the next one while the world goes on.
+    /// Like `Three`, with a rolling upgrade from an old release.
     Mixed,
     /// Three groups on three masters, two chunkservers, a client or two for each.
     ThreeCells,
@@ -23,21 +23,21 @@ pub enum Shape {
     FiveCells,
     /// Three masters, six chunkservers, two clients; servers are away for long and lose their disks.
     Healing,
-    /// The same with two disks for each server. Single ones are lost and drained, and old content is archived.
+    /// Like `Healing`, with two disks per server. Single disks are lost and drained, and old content is archived.
     Disks,
-    /// As healing, and old content is cut into parts.
+    /// Like `Healing`, and old content is erasure-coded.
     Parts,
-    /// The same with the code 2+2 only, and servers go away two at a time.
+    /// Like `Parts`, with only the 2+2 code, and servers fail two at a time.
     Pairs,
     /// Three masters, two chunkservers, two clients; outages and client pauses last minutes, and no disk loses anything.
     Outages,
 }
 
-/// Cells of the worlds with several, beside the root's.
+/// The cells other than the root in multi-cell shapes.
 const OTHER_CELLS: [u16; 2] = [1, 0x1234];
 
 impl Shape {
-    /// All of them.
+    /// All shapes.
     pub const ALL: [Self; 11] = [
         Self::One,
         Self::Three,
@@ -52,7 +52,7 @@ impl Shape {
         Self::Outages,
     ];
 
-    /// Whether it is about servers that are lost.
+    /// Whether the shape tests server loss.
     pub(super) fn loses_servers(self) -> bool {
         matches!(self, Self::Healing | Self::Disks | Self::Parts | Self::Pairs)
     }
@@ -107,7 +107,7 @@ impl Shape {
             Self::Healing | Self::Disks | Self::Parts => rng.ms(6000, 15_000),
             Self::Pairs => rng.ms(15_000, 25_000),
             Self::Outages => rng.ms(90_000, 130_000),
-            // An upgrade takes its time, as a session of a client that died keeps it waiting.
+            // An upgrade is slow, because a dead client's session blocks it.
             Self::Mixed => rng.ms(15_000, 30_000),
         }
     }
@@ -115,9 +115,9 @@ impl Shape {
     /// Time between two faults.
     pub(super) fn until_next_fault(self, rng: &mut Rng) -> Duration {
         match self {
-            // Quiet for so long that the sessions of clients that died come to their end.
+            // A pause long enough for dead clients' sessions to expire.
             Self::Mixed if rng.chance(120) => rng.ms(2500, 5000),
-            // Quiet for so long that chunks get their parts.
+            // A pause long enough for chunks to be encoded.
             Self::Pairs if rng.chance(300) => rng.ms(1500, 3000),
             _ => rng.ms(20, 500),
         }

@@ -1,14 +1,16 @@
-//! All schedules of a few operations of two clients on two directories, through the product's own cores of read leases and changes of names.
+//! Model-checks all schedules of a few operations by two clients on two directories, using the production cores for
+//! read leases and delegated namespace operations.
 //!
-//! Nothing is left to chance here: [`explorer`] tries everything that may happen next, in every state, and comes to no state twice. The masters' core runs as
-//! it is ([`master`]), as do the cores of the clients' sessions ([`client`]). After each step [`judge`] says whether every answer is right, and every
-//! one that a client would give without asking. What fails is told step by step; the next run comes to it again.
+//! The search is exhaustive: [`explorer`] tries every possible step in every state and visits no state twice. The
+//! masters' core runs unmodified ([`master`]), as do the clients' session cores ([`client`]). After each step [`judge`]
+//! checks every result, and every result that a client would serve from its cache. A failure is printed step by step
+//! and is reproducible.
 //!
-//! Left out: content and open files, hard links, directories in directories, the kernel's cache, and a leader that does not know yet that another one
-//! leads. Answers reach a client in the order in which they were given; what it is to forget may overtake them, or come later.
+//! Not covered: content and open files, hard links, nested directories, the kernel's cache, and a deposed leader that
+//! still acts as leader. Replies reach a client in order; invalidations may arrive earlier or later.
 //!
-//! The bounds are those of a minute. With `MOOSENG_SCHEDULES=all` there are all operations on both directories beside each fault, which takes far longer and
-//! some gigabytes of memory.
+//! The default bounds take about a minute. `MOOSENG_SCHEDULES=all` combines all operations on both directories with
+//! each fault, which takes far longer and several gigabytes of memory.
 #![expect(clippy::unwrap_used, reason = "a test's panic is its verdict")]
 
 mod client;
@@ -27,22 +29,22 @@ use self::explorer::Explorer;
 use self::operation::Scope;
 
 const DIRECTORIES: [InodeId; 2] = [InodeId::from_raw(2), InodeId::from_raw(3)];
-/// The name that each of them may have.
+/// The one name that each directory may contain.
 const NAME: &[u8] = b"f";
 const FIRST_MODE: u16 = 0o700;
-/// What each client sets. Neither has all rights of the other.
+/// The mode that each client sets. Neither includes all permissions of the other.
 const MODES: [u16; 2] = [0o750, 0o705];
 const TERM: Duration = Duration::from_secs(2);
 
-/// How much may happen.
+/// The bounds of a search.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 struct Bounds {
-    /// Both clients know both directories in the beginning.
+    /// Whether both clients start with both directories cached.
     are_both_known: bool,
-    /// What keeps sessions alive is answered at once.
+    /// Whether session renewals are answered immediately.
     is_prompt: bool,
     scope: Scope,
-    /// So many of each client.
+    /// Operations per client.
     operations: [u8; 2],
     pauses: u8,
     cuts: u8,
@@ -50,27 +52,27 @@ struct Bounds {
     crashes: u8,
 }
 
-/// A bug to be found.
+/// An injected bug.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Plant {
-    /// A client confirms that it has forgotten what others have changed, and goes on believing it.
+    /// A client acknowledges an invalidation but keeps serving the entry from its cache.
     ConfirmUnforgotten,
-    /// A client goes by its read leases though the masters say that they are over.
+    /// A client uses its read leases after the masters report them expired.
     KeepExpired,
-    /// A client does not tell a new leader in which directories it has changed something.
+    /// A client does not report the directories that it has changed to a new leader.
     ForgetRight,
-    /// A client tells its changes in the wrong order.
+    /// A client sends its changes in the wrong order.
     TellBackwards,
     /// A client applies a pushed change to the wrong name.
     PushMisplaced,
 }
 
-/// The time of day, when this time has passed since the beginning.
+/// Returns the wall-clock time at `now` after the start.
 fn wall(now: Duration) -> TimeNs {
     TimeNs::from_timespec(1_700_000_000, 0).plus_ms(u64::try_from(now.as_millis()).unwrap())
 }
 
-/// Looks at everything that can happen within these bounds, whatever the clients know in the beginning.
+/// Explores all schedules within these bounds, for both initial cache states.
 #[expect(clippy::print_stdout, reason = "how much that was is of interest")]
 fn explore(plant: Option<Plant>, bounds: Bounds) -> Result<(), String> {
     let is_long = std::env::var_os("MOOSENG_SCHEDULES").is_some_and(|value| value == "all");
@@ -123,7 +125,7 @@ fn who_was_silent_goes_by_nothing_that_others_have_changed_meanwhile() {
     holds(Bounds { operations: [1, 1], scope: Scope::Few, is_prompt: true, pauses: 1, ..Bounds::default() });
 }
 
-/// A bug is found, by what it breaks.
+/// Asserts that an injected bug causes the expected violation.
 fn is_found(plant: Plant, bounds: Bounds, broken: &str) {
     let found = explore(Some(plant), Bounds { scope: Scope::First, is_prompt: true, ..bounds });
     assert!(found.as_ref().is_err_and(|found| found.contains(broken)), "{plant:?}: {found:?}");

@@ -1,5 +1,5 @@
-//! Worlds of fixed seeds: nothing that was promised may break, equal seeds must run alike, and a planted bug must be
-//! found.
+//! Simulations with fixed seeds: all invariants must hold, equal seeds must give equal runs, and every injected bug
+//! must be found.
 
 mod leases;
 mod own_changes;

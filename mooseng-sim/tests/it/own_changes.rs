@@ -1,4 +1,4 @@
-//! What a client makes of its own changes of names is what the masters make of them.
+//! Checks that a delegated namespace operation has the same result on the client and on the masters.
 #![expect(clippy::unwrap_used, reason = "a test's panic is its verdict")]
 
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use proptest::prelude::*;
 const TERM: Duration = Duration::from_secs(2);
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
-/// The masters' state beside what a client knows, to whom they have left a directory.
+/// The masters' state and the cache of a client that holds a directory delegation.
 struct Both {
     state: MetaState,
     cache: MetaCache,
@@ -129,7 +129,7 @@ impl Both {
         true
     }
 
-    /// Everything that the client knows is so.
+    /// Asserts that the client's cache matches the masters' state.
     fn compare(&mut self) {
         let now = Duration::from_millis(1);
         for directory in self.directories.clone() {

@@ -1,28 +1,28 @@
-//! Planted bugs: each must be found within a bounded number of seeds.
+//! Injected bugs: each must be found within a bounded number of seeds.
 
 use mooseng_sim::{Plant, Shape, run};
 
 /// Seeds within which a bug of the masters must be found.
 const SEEDS: u64 = 300;
-/// Worlds within which a bug of the data path must be found: those of half a minute.
+/// Runs within which a data path bug must be found; about half a minute's worth.
 const WORLDS: u64 = 1500;
-/// Worlds within which a bug of healing must be found.
+/// Runs within which a repair bug must be found.
 const HEALING: u64 = 100;
-/// Promises about what files hold.
+/// Invariants about file content.
 const CONTENT: [&str; 4] = ["acked_is_durable", "content_is_current", "appends_are_whole", "open_is_kept"];
 
-/// Found, by one of the promises that it breaks.
+/// Asserts that any invariant detects the bug.
 fn is_found(plant: Plant) {
     is_found_by(plant, &[""]);
 }
 
-/// Found, by one of these promises.
+/// Asserts that one of these invariants detects the bug.
 fn is_found_by(plant: Plant, promises: &[&str]) {
     let shape = |seed: u64| if seed.is_multiple_of(3) { Shape::Five } else { Shape::Three };
     assert!((1..=SEEDS).any(|seed| breaks(plant, promises, seed, shape(seed))), "{}", plant.name());
 }
 
-/// Found in worlds of all shapes, because a file does not hold what it must.
+/// Asserts that a content invariant detects the bug, trying several shapes.
 fn loses_data(plant: Plant) {
     let shapes = [Shape::One, Shape::Three, Shape::Five];
     let mut worlds = (1..=WORLDS).map(|number| (number.div_ceil(3), shapes[(number % 3) as usize]));
@@ -146,7 +146,7 @@ fn old_places_of_chunks_believed_after_others_have_written_are_found() {
 
 #[test]
 fn old_attributes_believed_at_an_open_are_found() {
-    // First the world in which it was found last.
+    // Try the seed that last found the bug first.
     if !breaks(Plant::OldAttributes, &CONTENT, 350, Shape::Five) {
         loses_data(Plant::OldAttributes);
     }
@@ -165,7 +165,7 @@ fn bytes_that_outlive_their_session_are_found() {
 
 #[test]
 fn a_client_that_drops_dirty_data_after_a_timeout_is_found() {
-    // Every third world has outages of servers alone.
+    // Every third seed has only server outages.
     assert!((1..=20).any(|third| breaks(
         Plant::GiveUpOnTimer,
         &["accepted_is_stored"],
@@ -212,7 +212,7 @@ fn a_list_of_open_files_that_claims_to_know_of_opens_under_way_is_found() {
 
 #[test]
 fn a_close_that_does_not_ask_for_what_was_sent_before_it_is_found() {
-    // It takes a power cut of all copies between a close and the next sync, and nobody who writes the chunk again.
+    // The bug needs a power cut of all copies between a close and the next sync, and no later write to the chunk.
     let found = |seed| breaks(Plant::CloseUnasked, &CONTENT, seed, Shape::Mixed);
     assert!((1..=WORLDS).any(found), "{}", Plant::CloseUnasked.name());
 }
@@ -244,21 +244,21 @@ fn a_client_that_lets_a_copy_be_made_anew_which_a_lost_disk_had_is_found() {
     is_seldom_found(Plant::MakeCopiesAnew, 230);
 }
 
-/// Found where clients take read leases: in every other world. Begins with one in which it was found.
+/// Asserts that the bug is found in runs with read leases (every other seed), starting with a seed that found it.
 fn read_leases_are_watched(plant: Plant, promise: &str, first: u64) {
     let shapes = [Shape::ThreeCells, Shape::Three, Shape::Five];
     let mut worlds = (0..WORLDS).flat_map(|number| shapes.map(|shape| (first + 2 * number, shape)));
     assert!(worlds.any(|(seed, shape)| breaks(plant, &[promise], seed, shape)), "{}", plant.name());
 }
 
-/// Found in one of some hundred worlds in which servers are away for long and lose their disks, because copies differ or a file does not hold what it
-/// must. Begins with the world in which it was found last: what happens in each changes with the code.
+/// Asserts that differing copies or wrong content reveal the bug, in runs with long server absences and lost disks.
+/// About one run in several hundred finds it. Starts with the seed that last did, since runs change with the code.
 fn is_seldom_found(plant: Plant, last: u64) {
     let found = |seed| breaks(plant, &["alike", CONTENT[0], CONTENT[1], CONTENT[2]], seed, Shape::Healing);
     assert!(found(last) || (1..=WORLDS).any(found), "{}", plant.name());
 }
 
-/// Found among servers that are away for long and lose their disks, by one of these promises.
+/// Asserts that one of these invariants detects the bug in runs with long server absences and lost disks.
 fn healing_is_watched(plant: Plant, promises: &[&str]) {
     let found = |seed| breaks(plant, promises, seed, Shape::Healing);
     assert!((1..=HEALING).any(found), "{}", plant.name());
@@ -277,7 +277,7 @@ fn a_client_that_confirms_before_the_masters_know_its_changes_is_found() {
 
 #[test]
 fn a_client_that_does_not_tell_a_new_leader_what_it_holds_back_is_found() {
-    // The leader must change in the moment between a close and the word that the masters have the content.
+    // The leader must change between a close and the acknowledgement that the masters have the content.
     let found = |seed| breaks(Plant::ForgetHeldBack, &CONTENT, seed, Shape::Parts);
     assert!((1..=WORLDS).any(found), "{}", Plant::ForgetHeldBack.name());
 }
@@ -307,7 +307,7 @@ fn a_deletion_without_quarantine_is_found() {
     healing_is_watched(Plant::SkipQuarantine, &["deletion"]);
 }
 
-/// Found where chunks are cut into parts.
+/// Asserts that the bug is found in runs with erasure coding.
 fn parts_are_watched(plant: Plant, promises: &[&str]) {
     let found = |seed| breaks(plant, promises, seed, Shape::Parts);
     assert!((1..=HEALING).any(found), "{}", plant.name());
@@ -330,7 +330,7 @@ fn parity_of_something_else_beside_new_data_is_found() {
 
 #[test]
 fn a_patch_that_is_forgotten_when_its_chunk_is_made_whole_is_found() {
-    // Somebody must write into parts, and read there once they are whole copies.
+    // A client must write to an erasure-coded chunk and read that range after it is decoded.
     assert!((1..=SEEDS).any(|seed| breaks(Plant::ForgetPatch, &CONTENT, seed, Shape::Parts)));
 }
 

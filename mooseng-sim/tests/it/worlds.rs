@@ -1,4 +1,4 @@
-//! Worlds without planted bugs: all promises hold.
+//! Runs without injected bugs: all invariants must hold.
 
 use std::time::Duration;
 
@@ -6,26 +6,26 @@ use mooseng_sim::{Happening, Outcome, Shape, run};
 
 use crate::seeds::KEPT;
 
-/// Seeds of worlds of a few seconds.
+/// Seeds for runs of a few seconds.
 const SEEDS: u64 = 200;
-/// Seeds of worlds whose servers have two disks.
+/// Seeds for runs with two disks per server.
 const SEEDS_OF_DISKS: u64 = 100;
-/// Seeds of worlds in which chunks are cut into parts.
+/// Seeds for runs with erasure coding.
 const SEEDS_OF_PARTS: u64 = 60;
-/// Seeds of worlds whose servers go away in pairs.
+/// Seeds for runs in which servers fail in pairs.
 const SEEDS_OF_PAIRS: u64 = 25;
-/// Seeds of worlds with outages of minutes.
+/// Seeds for runs with outages of minutes.
 const SEEDS_OF_OUTAGES: u64 = 24;
-/// Seeds of worlds with several cells, which take longer to simulate.
+/// Seeds for runs with several cells, which take longer to simulate.
 const SEEDS_OF_CELLS: u64 = 60;
-/// Seeds of worlds with an upgrade, which together last more than an hour.
+/// Seeds for runs with an upgrade, which together last more than an hour.
 const SEEDS_OF_UPGRADES: u64 = 130;
 
-/// What happens often enough in few worlds with several cells.
+/// Events frequent enough to occur in a few multi-cell runs.
 const OF_CELLS: [Happening; 3] =
     [Happening::SnapshotAmidFaults, Happening::Replacement, Happening::Promotion];
 
-/// All promises hold in these worlds.
+/// Asserts that all invariants held in these runs.
 fn none_is_broken(worlds: &[(u64, Shape, Outcome)]) {
     let mut failures = Vec::new();
     for (seed, shape, outcome) in worlds.iter().filter(|(.., outcome)| !outcome.violations.is_empty()) {
@@ -37,8 +37,8 @@ fn none_is_broken(worlds: &[(u64, Shape, Outcome)]) {
     assert!(worlds.iter().any(|(.., outcome)| outcome.answered > 0), "nothing happened in these worlds");
 }
 
-/// All promises hold in the worlds of these seeds, and each of these things happens in some of them: else the promises would be kept
-/// because nothing endangers them. Answers how much time passed in these worlds.
+/// Asserts that all invariants hold for these seeds and that each event occurs in some run; otherwise the invariants
+/// would hold vacuously. Returns the total simulated time.
 fn promises_hold_amid(happenings: &[Happening], shape: Shape, seeds: u64) -> Duration {
     let worlds: Vec<_> = (1..=seeds).map(|seed| (seed, shape, run(seed, shape, None))).collect();
     none_is_broken(&worlds);
@@ -49,7 +49,7 @@ fn promises_hold_amid(happenings: &[Happening], shape: Shape, seeds: u64) -> Dur
     worlds.iter().map(|(.., outcome)| outcome.simulated).sum()
 }
 
-/// What happens to masters wherever there are several.
+/// Returns the events expected in any shape with several masters.
 fn of_masters() -> Vec<Happening> {
     let others = [
         &Happening::OF_HEALING[..],

@@ -1,8 +1,8 @@
-//! `bench --counts`: what one operation costs in requests of the kernel, round trips, log records, system calls, syncs, context switches and
-//! processor time.
+//! `bench --counts`: measures the cost of one operation in FUSE requests, round trips, log records, system calls,
+//! syncs, context switches and CPU time.
 //!
-//! Requests and round trips are the same on every machine, so there is a limit for each: an operation that comes to need more is
-//! noticed whatever else the machine does. Switches, futex calls and processor time have limits only in a full run of a release build.
+//! Request and round-trip counts are machine-independent, so each has a limit that catches regressions regardless of
+//! load. Context switches, futex calls and CPU time have limits only in a full run of a release build.
 
 mod bulk;
 mod costs;
@@ -21,24 +21,24 @@ use super::metadata::{Load, Operation};
 use crate::cluster::Cluster;
 use crate::{shell, wait};
 
-/// The work at rest is measured for so long.
+/// How long background activity is measured.
 const AT_REST: Duration = Duration::from_secs(2);
-/// Longer than the kernel believes anything by time.
+/// Longer than any kernel cache timeout.
 const BELIEVED: Duration = Duration::from_millis(1100);
 const TREE_LIMIT: Duration = Duration::from_secs(300);
-/// What is asked once in a hundred operations: for the directory, for a lease that is given back.
+/// Allowance for occasional requests, such as for the directory or to release a lease.
 const SLACK: f64 = 0.1;
 
-/// How much of it there is.
+/// The size of the workload.
 #[derive(Clone, Copy)]
 pub(crate) struct Amount {
     pub(crate) operations: u64,
     pub(crate) mib: u64,
-    /// Enough to judge what depends on the machine, too.
+    /// Whether it is large enough to check machine-dependent limits too.
     is_full: bool,
 }
 
-/// The most that an operation may need: requests of the kernel, and round trips to the masters.
+/// An operation's limits on FUSE requests and round trips to the masters.
 struct Limit {
     name: &'static str,
     fuse: f64,
@@ -73,12 +73,12 @@ const fn limit(name: &'static str, fuse: f64, round_trips: f64) -> Limit {
     Limit { name, fuse: fuse + SLACK, round_trips: round_trips + SLACK }
 }
 
-/// A small amount, of which the counts are as exact.
+/// A small workload, whose counts are just as exact.
 pub(crate) const LITTLE: Amount = Amount { operations: 100, mib: 64, is_full: false };
 /// The amount of a full run.
 pub(crate) const MUCH: Amount = Amount { operations: 1000, mib: 1024, is_full: true };
 
-/// Counts on a cluster that does nothing else; fails where an operation needs more than its limit.
+/// Counts on an otherwise idle cluster. Fails if an operation exceeds its limit.
 pub(crate) fn run(cluster: &mut Cluster, scratch: &Path, amount: Amount) -> Result<()> {
     let place = scratch.join("counts");
     fs::create_dir(&place)?;
@@ -102,12 +102,12 @@ struct Table<'a> {
     counter: Counter<'a>,
     at_rest: Costs,
     is_full: bool,
-    /// What needs more than it may.
+    /// The operations that exceed their limits.
     over: Vec<String>,
 }
 
 impl Table<'_> {
-    /// Counts while `work` is done, which says how many operations it was.
+    /// Counts during `work`, which returns its number of operations.
     fn count(&mut self, name: &str, cluster: &Cluster, work: impl FnOnce() -> Result<u64>) -> Result<Costs> {
         let (operations, costs) = self.counter.during(cluster, work).with_context(|| name.to_owned())?;
         let costs = costs.of_each(operations, &self.at_rest);
@@ -183,7 +183,7 @@ fn names(table: &mut Table<'_>, cluster: &mut Cluster, operations: u64) -> Resul
     Ok(())
 }
 
-/// Over the files of 4 KiB: their names alone, with attributes, and both again when nothing is believed any more.
+/// Lists the 4 KiB files without and with attributes, then again with cold caches.
 fn lists(table: &mut Table<'_>, cluster: &mut Cluster, operations: u64) -> Result<()> {
     let place = cluster.mount_point().join("names/t0");
     let list = |with_attributes: bool| {
@@ -206,7 +206,7 @@ fn lists(table: &mut Table<'_>, cluster: &mut Cluster, operations: u64) -> Resul
     table.count("find again", cluster, || list(true)).map(drop)
 }
 
-/// A tree of small files, as `tar` unpacks it and `rm` removes it.
+/// Measures unpacking a tree of small files with `tar` and removing it with `rm`.
 fn tree(table: &mut Table<'_>, cluster: &Cluster, scratch: &Path, operations: u64) -> Result<()> {
     let (source, archive) = (scratch.join("tree"), scratch.join("tree.tar"));
     fs::create_dir(&source)?;

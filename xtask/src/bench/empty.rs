@@ -1,5 +1,5 @@
-//! A peer that does nothing but answer: `examples/empty.rs` of the client, a file system in memory with one thread. Nothing on
-//! FUSE can be faster, so it shows which part of a figure is FUSE itself.
+//! A baseline peer: the client's `examples/empty.rs`, a single-threaded in-memory file system. Nothing on FUSE can be
+//! faster, so it shows the share of FUSE itself in a figure.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -16,7 +16,7 @@ use crate::{mounts, shell, wait};
 
 const START_LIMIT: Duration = Duration::from_secs(20);
 const STOP_LIMIT: Duration = Duration::from_secs(20);
-/// What our mount has the kernel read ahead, in KiB.
+/// The kernel read-ahead of a MooseNG mount, in KiB.
 const READ_AHEAD_KB: &str = "2048";
 
 pub(crate) struct Empty {
@@ -43,7 +43,7 @@ pub(crate) fn start(root: &Path, base: &Path) -> Result<Empty> {
     Ok(empty)
 }
 
-/// Only root may, and the rest of the figures does not need it.
+/// Sets the read-ahead. This needs root, and the other figures do not depend on it.
 fn read_ahead(mount: &Path) -> Result<()> {
     let device = fs::metadata(mount).context("look at the empty file system")?.dev();
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
@@ -68,7 +68,8 @@ impl Target for Empty {
         Pids { servers: Vec::new(), clients: vec![self.server.id()] }
     }
 
-    /// It would lose its files. The kernel's caches are dropped by the caller, and it has no others.
+    /// Does nothing, since a remount would lose the files. The caller drops the kernel's caches, and there are no
+    /// others.
     fn remount(&mut self) -> Result<()> {
         Ok(())
     }
@@ -77,7 +78,7 @@ impl Target for Empty {
 impl Drop for Empty {
     fn drop(&mut self) {
         mounts::unmount(&self.mount);
-        // It ends when it is unmounted.
+        // The server exits when it is unmounted.
         if !wait::quietly(STOP_LIMIT, || !matches!(self.server.try_wait(), Ok(None))) {
             self.server.kill().ok();
             self.server.wait().ok();

@@ -1,7 +1,8 @@
-//! `bench --suite failover`: how long programs on a mount stand still when the leader dies, freezes or hands over.
+//! `bench --suite failover`: measures how long programs on a mount stall when the leader dies, freezes or transfers
+//! leadership.
 //!
-//! Two threads work back to back, one creates and removes a file, one stats files that nobody has cached. The stall of a
-//! round is the longest time between two completed operations of a thread, from before the fault until after its end.
+//! Two threads run continuously: one creates and removes a file, the other stats uncached files. A round's stall is the
+//! longest gap between two completed operations of a thread, from before the fault until after it ends.
 
 use std::fs::{self, File};
 use std::io;
@@ -20,18 +21,18 @@ use crate::status::{self, Status};
 use crate::{shell, test, wait};
 
 const SYNC_LIMIT: Duration = Duration::from_secs(60);
-/// Longer than a client tries before it gives up.
+/// Longer than a client's retry limit.
 const PROGRESS_LIMIT: Duration = Duration::from_secs(90);
-/// A master that was started again gives no vote for half a second; a cluster in peace has none such.
+/// A restarted master does not vote for half a second; this waits until no master is in that state.
 const BEFORE: Duration = Duration::from_millis(800);
 const AFTER: Duration = Duration::from_millis(700);
 const FROZEN: Duration = Duration::from_secs(3);
-/// Files that are asked for in turn.
+/// Number of files that are statted in turn.
 const FILES: usize = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// Nothing happens: what the machine itself costs.
+    /// No fault: the machine's baseline.
     Nothing,
     Kill,
     Freeze,
@@ -48,7 +49,7 @@ const KINDS: [(Kind, &str); 5] = [
     (Kind::Transfer, "planned transfer"),
 ];
 
-/// What the threads do, in the order of their numbers.
+/// The load of each thread, by thread number.
 const LOADS: [&str; 2] = ["create", "stat"];
 
 pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
@@ -80,7 +81,7 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     lanes.into_iter().try_for_each(Lane::stop)
 }
 
-/// A cluster whose mount lets the kernel keep nothing, so that every stat asks the masters.
+/// Starts a cluster whose mount disables kernel caching, so that every stat reaches the masters.
 fn start(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<Cluster> {
     let binary = test::build(root, true)?;
     let (data, mount) = (scratch.join("data"), scratch.join("mnt"));
@@ -93,7 +94,7 @@ fn start(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// One fault under load; answers the longest gap of each lane.
+/// Injects one fault under load and returns the longest gap of each lane.
 fn round_of(kind: Kind, cluster: &mut Cluster, lanes: &[Lane; 2]) -> Result<[Duration; 2]> {
     let status = in_sync(cluster)?;
     let leader = status.leader.as_deref().context("no leader")?;
@@ -145,7 +146,7 @@ fn summary(kind: &str, load: &str, stalls: &mut [Duration]) -> String {
     )
 }
 
-/// One thread's work, and how long it stood still.
+/// One load thread and its longest stall.
 struct Lane {
     shared: Arc<Shared>,
     thread: JoinHandle<Result<()>>,
@@ -170,7 +171,7 @@ impl Lane {
         Ok(Lane { shared, thread })
     }
 
-    /// From now on only new gaps count; one that has begun counts from its begin.
+    /// Resets the longest gap. A gap in progress counts from its start.
     fn forget(&self) {
         self.shared.longest_us.store(0, Ordering::SeqCst);
     }

@@ -1,5 +1,5 @@
-//! `bench --suite groups`: many groups in the same masters. What durable creates cost where the callers are spread over 1, 2
-//! and 4 groups, and what masters with 1, 16 and 256 groups cost at rest.
+//! `bench --suite groups`: measures many groups in the same masters: the cost of durable creates spread over 1, 2 and 4
+//! groups, and the idle cost of 1, 16 and 256 groups.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,12 +18,12 @@ use crate::{shell, status, test, wait};
 const LOADED: [u16; 3] = [1, 2, 4];
 const AT_REST: [u16; 3] = [1, 16, 256];
 const CALLERS: [u32; 3] = [1, 16, 64];
-/// How long the masters may take until they are all in all groups.
+/// Deadline for all masters to join all groups.
 const GROUPS_LIMIT: Duration = Duration::from_secs(180);
 const REST_SECONDS: u64 = 10;
 /// Ports of one cluster.
 const PORTS: u16 = 200;
-/// What a master's loop calls for each write to a socket.
+/// The system calls that a master's loop uses to write to a socket.
 const WRITES: &str = "syscalls:sys_enter_write,syscalls:sys_enter_sendto,syscalls:sys_enter_writev";
 
 pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
@@ -34,7 +34,7 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     at_rest(&binary, args, scratch, counts)
 }
 
-/// All clusters are up at once, and the loads take turns.
+/// Measures creates under load. All clusters run at once, and the loads take turns.
 fn loaded(binary: &Path, caller: &Path, args: &BenchArgs, scratch: &Path, counts: Counts) -> Result<()> {
     let mut clusters = Vec::new();
     for (at, cells) in (0..).zip(LOADED) {
@@ -71,7 +71,7 @@ fn at_rest(binary: &Path, args: &BenchArgs, scratch: &Path, counts: Counts) -> R
     println!(" groups   memory MiB    CPU %   writes/s");
     for cells in AT_REST {
         wait::check_interrupt()?;
-        // The ports, and with them the directories, behind those of the clusters before.
+        // Ports, and so directories, follow those of the earlier clusters.
         let cluster = start(binary, scratch, args.port_base + LOADED.len() as u16 * PORTS, cells)?;
         wait::let_run(SETTLE)?;
         let masters = masters_of(&cluster);
@@ -102,7 +102,7 @@ fn at_rest(binary: &Path, args: &BenchArgs, scratch: &Path, counts: Counts) -> R
     Ok(())
 }
 
-/// A cluster whose masters host so many groups.
+/// Starts a cluster whose masters host `cells` groups.
 fn start(binary: &Path, scratch: &Path, port_base: u16, cells: u16) -> Result<Cluster> {
     let place = |kind: &str| -> PathBuf { scratch.join(format!("{kind}-{port_base}-{cells}")) };
     let (data, mount) = (place("data"), place("mnt"));

@@ -1,4 +1,4 @@
-//! The loads: threads that read at random places, or one that writes and syncs; each operation is timed.
+//! Timed loads: threads that read at random offsets, or one that writes and syncs.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
@@ -15,7 +15,7 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use crate::random::Random;
 use crate::wait;
 
-/// Enough that every server has a part in some.
+/// Enough files that every server stores some.
 const FILES: usize = 24;
 const FILE_BYTES: usize = 4 << 20;
 const READ_BYTES: usize = 4096;
@@ -45,16 +45,16 @@ struct Shared {
     times: Mutex<Vec<Duration>>,
 }
 
-/// Threads at work.
+/// A running load.
 pub(super) struct Load {
     shared: Arc<Shared>,
-    /// How many operations each thread has done, and how many when it was last looked.
+    /// Each thread's operation count, current and at the last check.
     done: Vec<(Arc<AtomicU64>, AtomicU64)>,
     threads: Vec<JoinHandle<Result<()>>>,
 }
 
 impl Load {
-    /// Makes the files of the load anew, and begins. Each thread rests for `rest` after each operation.
+    /// Recreates the load's files and starts it. Each thread sleeps for `rest` after each operation.
     pub(super) fn start(kind: Kind, place: &Path, rest: Duration) -> Result<Load> {
         if place.exists() {
             fs::remove_dir_all(place).with_context(|| format!("remove {}", place.display()))?;
@@ -89,7 +89,7 @@ impl Load {
         Ok(load)
     }
 
-    /// Whether every thread has done something since it was last asked and found so. An error if one has ended.
+    /// Whether every thread has made progress since this last returned true. Fails if a thread has ended.
     pub(super) fn has_gone_on(&self) -> Result<bool> {
         if self.threads.iter().any(JoinHandle::is_finished) {
             bail!("a thread of the load has ended: an operation failed");
@@ -107,7 +107,7 @@ impl Load {
         std::mem::take(&mut wait::lock(&self.shared.times))
     }
 
-    /// Ends the load; the times of all operations since they were last taken.
+    /// Stops the load and returns the latencies not yet taken.
     pub(super) fn stop(self) -> Result<Vec<Duration>> {
         self.shared.stop.store(true, Ordering::SeqCst);
         for thread in self.threads {
@@ -117,13 +117,13 @@ impl Load {
     }
 }
 
-/// The time within which so many of a hundred operations were done, in milliseconds. `times` is sorted.
+/// Returns a percentile of the sorted `times`, in milliseconds.
 pub(super) fn percentile(times: &[Duration], part: usize) -> f64 {
     let index = (times.len() * part).div_ceil(100).max(1) - 1;
     times.get(index).map_or(0.0, |time| time.as_secs_f64() * 1e3)
 }
 
-/// A file with this content, open past the kernel's cache where the file system allows it.
+/// Creates a file with this content, opened for direct I/O where the file system allows it.
 fn file(place: &Path, number: usize, content: &[u8]) -> Result<File> {
     let path = place.join(number.to_string());
     let mut file = File::create(&path)?;
@@ -137,7 +137,7 @@ fn file(place: &Path, number: usize, content: &[u8]) -> Result<File> {
         .context("open a file of the load")
 }
 
-/// Bytes at an address from which a file can be written, and to which it can be read, past the kernel's cache.
+/// A buffer aligned for direct I/O.
 struct Aligned {
     memory: Vec<u8>,
     at: Range<usize>,

@@ -1,4 +1,4 @@
-//! Names and small files, as mdtest loads them: every thread in a directory of its own, one kind of operation at a time.
+//! mdtest-style metadata and small-file loads: one directory per thread, one kind of operation at a time.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _, Write as _};
@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, bail};
 use super::{Done, Runner};
 use crate::wait;
 
-/// Threads, and operations of each of them.
+/// Thread counts, each with its operations per thread.
 const LOADS: [(usize, u64); 2] = [(1, 3000), (8, 1000)];
 const SMALL_LOADS: [(usize, u64); 2] = [(1, 3000), (8, 600)];
 /// A slow target does fewer operations, not longer phases.
@@ -70,14 +70,14 @@ pub(super) fn small_files(runner: &mut Runner<'_>) -> Result<()> {
         runner.measure(&format!("small4k_write_{threads}t"), || load.run(Operation::WriteSmall))?;
         runner.cold()?;
         runner.measure(&format!("small4k_read_cold_{threads}t"), || load.run(Operation::ReadSmall))?;
-        // The kernel asks once more for the attributes of what it has just read.
+        // The kernel requests the attributes of a file again after reading it.
         load.run(Operation::ReadSmall)?;
         runner.measure(&format!("small4k_read_warm_{threads}t"), || load.run(Operation::ReadSmall))?;
     }
     Ok(())
 }
 
-/// Another mode for files that were made before.
+/// Changes the mode of existing files.
 pub(super) fn modes(runner: &mut Runner<'_>) -> Result<()> {
     for (threads, count) in LOADS {
         let place = runner.place(&format!("modes-{threads}"))?;
@@ -99,7 +99,7 @@ struct Lane {
     made: u64,
 }
 
-/// What one thread did.
+/// One thread's results.
 struct Ran {
     begin: Instant,
     end: Instant,
@@ -117,7 +117,7 @@ impl Load {
         Ok(Load { lanes: lanes.collect::<io::Result<_>>()?, most })
     }
 
-    /// Does an operation that changes nothing again and again, until it has taken so long.
+    /// Repeats a read-only operation for at least this long.
     fn run_for(&mut self, operation: Operation, at_least: Duration) -> Result<Done> {
         let mut all = self.run(operation)?;
         while all.time < at_least {
@@ -157,7 +157,7 @@ impl Load {
     }
 }
 
-/// From the first thread's begin to the last one's end.
+/// Sums the results, timed from the first thread's start to the last one's end.
 fn sum(operation: Operation, ran: Vec<Ran>) -> Result<Done> {
     let begin = ran.iter().map(|ran| ran.begin).min().context("no thread")?;
     let end = ran.iter().map(|ran| ran.end).max().context("no thread")?;

@@ -1,5 +1,5 @@
-//! `bench --suite million`: three masters with a million files: how soon they answer questions about them, how soon they serve again after a
-//! stop and after a kill, and what writers notice of an fsck, and of a snapshot on its way to a master that has lost its disk.
+//! `bench --suite million`: measures three masters with a million files: lookup latency, restart time after a stop and
+//! after a kill, and the impact on writers of an fsck and of a snapshot sent to a master that lost its disk.
 //!
 //! All masters share this machine's processors and, but for the round that says otherwise, one disk.
 
@@ -28,15 +28,15 @@ const REPLAYED: u64 = 50_000;
 const PROBE_SECONDS: u64 = 60;
 const PROBE_LIMIT: Duration = Duration::from_secs(90);
 const WRITERS: u32 = 4;
-/// How long the writers write, and how long of it before the empty master is started.
+/// How long the writers run, and how long before the empty master starts.
 const WRITING: Duration = Duration::from_secs(45);
 const BEFORE: Duration = Duration::from_secs(12);
-/// The same for fsck.
+/// The corresponding durations for fsck.
 const CHECKED: Duration = Duration::from_secs(30);
 const BEFORE_CHECK: Duration = Duration::from_secs(5);
 const MEMORY: &str = "/dev/shm";
 
-/// Where the first file of a load is: its directory's number, and its name.
+/// A load's first file: its directory's number and its name.
 type FirstFile = (String, String);
 
 pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
@@ -50,7 +50,7 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     println!("3 masters (release build) with their data in {}", scratch.display());
     let file = fill(&masters, &load, args.files)?;
     peaks(&masters, "after filling");
-    // The files come behind the directories of all callers.
+    // The files' inode numbers follow those of all callers' directories.
     let first = file.0.parse::<u64>().context("a directory without a number")? + u64::from(FILL_CALLERS);
     lookups::measure(&masters, &questions, first, args.files)?;
     peaks(&masters, "after the questions");
@@ -85,7 +85,7 @@ fn fill(masters: &Masters, load: &Path, files: u64) -> Result<FirstFile> {
     word("directory=").zip(word("name=")).context("the load does not say where its files are")
 }
 
-/// Ends all masters, empties the page cache, starts them, and tells when they answer.
+/// Stops all masters, empties the page cache, restarts them and prints when they serve.
 fn cold_start(
     masters: &mut Masters,
     probe: &Path,
@@ -139,7 +139,7 @@ fn cold_start(
     masters.in_sync(SYNC_LIMIT).map(drop)
 }
 
-/// Starts all masters once the probe runs, waits until it has ended, and answers when each was started.
+/// Starts all masters once the probe runs, waits for the probe to end, and returns each master's start time.
 fn probed(masters: &mut Masters, said: &Path, probing: &mut std::process::Child) -> Result<[u64; COUNT]> {
     wait::until(PROBE_LIMIT, "the probe", || Ok(fs::read_to_string(said)?.starts_with("probing")))?;
     let mut begun = [0; COUNT];
@@ -150,7 +150,7 @@ fn probed(masters: &mut Masters, said: &Path, probing: &mut std::process::Child)
     Ok(begun)
 }
 
-/// A follower comes back with an empty directory in `place` while writers write.
+/// Measures a snapshot transfer: a follower rejoins with an empty directory in `place` during a write load.
 fn snapshot(masters: &mut Masters, load: &Path, place: &Path, what: &str) -> Result<()> {
     let status = masters.in_sync(SYNC_LIMIT)?;
     let number = (0..COUNT).find(|number| status.leader != Some(name(*number))).context("no follower")?;
@@ -185,7 +185,7 @@ fn snapshot(masters: &mut Masters, load: &Path, place: &Path, what: &str) -> Res
     Ok(())
 }
 
-/// The leader checks everything while writers write.
+/// Measures an fsck by the leader during a write load.
 fn check(masters: &Masters, load: &Path) -> Result<()> {
     let leader = masters.in_sync(SYNC_LIMIT)?.leader;
     let (creates, begun, (asked, said, answered)) =
@@ -205,7 +205,7 @@ fn check(masters: &Masters, load: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Does something while writers write; answers their creates, when they began, and what was done.
+/// Runs `meanwhile` during a write load. Returns the creates, their start time and the result.
 fn beside_writers<T>(
     (key, addresses): (&Path, &str),
     load: &Path,
@@ -233,7 +233,7 @@ fn say_noticed(creates: &[Create], parts: &[(&str, u64, u64)]) {
     }
 }
 
-/// Instants in microseconds since 1970, and what the sender said of the snapshot.
+/// Timestamps in microseconds since 1970, and the sender's log line about the snapshot.
 struct Timeline {
     started: u64,
     arrived: u64,
@@ -254,7 +254,7 @@ fn rejoin(masters: &mut Masters, number: usize, before: usize) -> Result<Timelin
     Ok(Timeline { started, arrived, voter: now()?, said: said.unwrap_or_default() })
 }
 
-/// What senders have logged of snapshots that have arrived.
+/// Returns the senders' log lines about completed snapshots.
 fn arrivals(masters: &Masters) -> Vec<String> {
     let logs = masters.logs();
     let lines = logs.iter().flat_map(|log| log.lines());
@@ -267,7 +267,7 @@ fn peaks(masters: &Masters, when: &str) {
     println!("peak memory {when}: {}", words.join(", "));
 }
 
-/// What a process has had the disk read, its own program included.
+/// Returns the MiB that a process has read from disk, including its executable.
 fn read_mib(pid: u32) -> f64 {
     let io = fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
     wire::value(&io.replace(": ", ":"), "read_bytes:").unwrap_or_default() / f64::from(1 << 20)

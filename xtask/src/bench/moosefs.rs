@@ -28,7 +28,7 @@ pub(crate) struct MooseFs {
     base: PathBuf,
     mount: PathBuf,
     chunkservers: u16,
-    /// Metadata and data are synced, as far as it can.
+    /// Whether metadata and data are synced, as far as MooseFS supports it.
     syncs: bool,
 }
 
@@ -113,7 +113,7 @@ impl MooseFs {
             );
             fs::write(place.join("mfschunkserver.cfg"), text)?;
         }
-        // The daemons give up root: every directory above must let them pass.
+        // The daemons drop root, so every parent directory must be searchable.
         let above = self.base.ancestors().take(3).map(|path| path.display().to_string()).collect::<Vec<_>>();
         shell::stdout(Command::new("chmod").arg("755").args(above))?;
         shell::stdout(Command::new("chown").args(["-R", user]).arg(base.to_string())).map(drop)
@@ -123,14 +123,14 @@ impl MooseFs {
         format!("mooseng-bench-{}", self.name())
     }
 
-    /// How it writes its log: 2 is synced.
+    /// Returns the changelog mode: 2 is synced.
     fn changelog(&self) -> u8 {
         if self.syncs { 2 } else { 0 }
     }
 
     fn launch(&self) -> Result<()> {
         let net = |words: &[&str]| shell::finish(Command::new("ip").args(words), STOP_LIMIT);
-        // Each of these may be there from a run that was killed.
+        // A killed run may have left any of these behind.
         for words in [
             &["netns", "add", &self.namespace()][..],
             &["-n", &self.namespace(), "link", "set", "lo", "up"],
@@ -153,7 +153,7 @@ impl MooseFs {
         self.mount_it()?;
         self.inside("mfssetgoal", |command| command.args(["-r", COPIES]).arg(&self.mount))?;
         self.inside("mfssettrashtime", |command| command.args(["-r", "0"]).arg(&self.mount))?;
-        // A connection is not yet a registration: the first write that works is.
+        // A connected chunkserver may not be registered yet; a successful write proves that it is.
         let probe = self.mount.join("probe");
         wait::until(START_LIMIT, "a first write on the peer", || Ok(fs::write(&probe, "x").is_ok()))?;
         Ok(fs::remove_file(&probe)?)
@@ -161,13 +161,13 @@ impl MooseFs {
 
     fn mount_it(&self) -> Result<()> {
         let options = format!("mfsmaster={ADDRESS},mfsport={}", PORT + 2);
-        // A master that syncs each change answers nobody for a while after a load.
+        // A master that syncs each change is unresponsive for a while after a load.
         let mount = || self.inside("mfsmount", |command| command.arg(&self.mount).args(["-o", &options]));
         (1..MOUNT_TRIES).fold(mount(), |mounted, _| mounted.or_else(|_| mount()))?;
         wait::until(START_LIMIT, "the peer's mount", || Ok(mounts::is_mounted(&self.mount)))
     }
 
-    /// Runs a program in the network namespace; mounts and pids are shared with everybody.
+    /// Runs a program in the network namespace; mounts and pids are shared with the host.
     fn inside(&self, program: &str, arguments: impl FnOnce(&mut Command) -> &mut Command) -> Result<String> {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{}", self.namespace())).arg(program);
@@ -192,7 +192,7 @@ impl MooseFs {
         wait::until(STOP_LIMIT, "the peer's chunkserver to die", || Ok(!shell::is_alive(pid)))
     }
 
-    /// Chunks with fewer copies than they should have, by the master's own matrix.
+    /// Returns the number of undergoal chunks, from the master's chunk matrix.
     pub(crate) fn lacking(&self) -> Result<u64> {
         let port = (PORT + 2).to_string();
         let said = self.inside("mfscli", |command| command.args(["-H", ADDRESS, "-P", &port, "-SIC"]))?;
@@ -230,7 +230,7 @@ impl MooseFs {
     }
 }
 
-/// Waits for processes that were told to end, and kills them if they do not.
+/// Waits for signalled processes to exit, and kills those that do not.
 fn end(pids: &[u32]) {
     let gone = || pids.iter().all(|pid| !shell::is_alive(*pid));
     if !wait::quietly(STOP_LIMIT, gone) {
@@ -241,7 +241,7 @@ fn end(pids: &[u32]) {
     }
 }
 
-/// From the matrix that `mfscli -SIC` prints.
+/// Parses the undergoal count from the matrix that `mfscli -SIC` prints.
 fn lacking(said: &str) -> Option<u64> {
     let class = |name: &str| {
         let line = said.lines().find(|line| line.contains(&format!("chunkclass {name}:")))?;

@@ -1,4 +1,4 @@
-//! Our side of a comparison: a release-built cluster of six chunkservers.
+//! The MooseNG side of a comparison: a release-built cluster of six chunkservers.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::{shell, wait};
 pub(super) const PORTS: u16 = 100;
 /// The erasure code that six chunkservers can hold.
 pub(super) const CODED: &str = "EC4+2";
-/// As many as it can do without.
+/// As many servers as that code can lose.
 const SPARE: [&str; 2] = ["chunkserver-1", "chunkserver-2"];
 const LIMIT: Duration = Duration::from_secs(20);
 
@@ -34,7 +34,7 @@ pub(super) struct Setup {
     pub(super) masters: u32,
     /// The storage class of all that is written, if not the default.
     pub(super) class: Option<String>,
-    /// The mount reads copies from their files.
+    /// Whether the mount uses short-circuit reads.
     pub(super) local_reads: bool,
 }
 

@@ -1,9 +1,8 @@
-//! `bench --suite rebuild`: one of six chunkservers is killed for good. How soon its copies are made again beside what the disk
-//! can do, and what clients notice meanwhile; the same with a peer, one after the other.
+//! `bench --suite rebuild`: kills one of six chunkservers permanently, and measures re-replication speed against disk
+//! speed and the impact on clients. A peer is measured the same way, in sequence.
 //!
-//! All servers share one disk, which reads and writes each copy that is made again, as it does for the copy of files that is
-//! measured for comparison. Clients read and write a little all the time, and rest after each operation: the suite is not about
-//! how much a machine can do at once.
+//! All servers share one disk, which reads and writes each new copy, as it does for the baseline file copy. Clients run
+//! a light load and pause after each operation, since the suite does not measure peak throughput.
 
 mod copies;
 mod side;
@@ -22,36 +21,37 @@ use crate::{test, wait};
 
 /// One file for each chunk.
 const FILE_BYTES_MAX: u64 = 64 << 20;
-/// Enough that every server has some.
+/// Enough files that every server stores some.
 const FILES_MIN: u64 = 32;
 const TINY_BYTES: u64 = 64 << 20;
-/// Each thread of the load rests for so long after each operation.
+/// Each load thread's pause after an operation.
 const REST: Duration = Duration::from_millis(5);
-/// Connections, leases and caches of the load come about before it is measured.
+/// Time for the load to set up connections, leases and caches before measuring.
 const WARM_UP: Duration = Duration::from_secs(2);
 const AT_REST: Duration = Duration::from_secs(20);
 const AT_REST_TINY: Duration = Duration::from_secs(4);
-/// A peer waits for minutes before it makes copies again.
+/// A peer waits for minutes before it re-replicates.
 const BEGIN_LIMIT: Duration = Duration::from_secs(600);
 const END_LIMIT: Duration = Duration::from_secs(3600);
-/// To ask costs processor time, which clients and servers share.
+/// Polling costs CPU time, which clients and servers share.
 const ASK_EVERY: Duration = Duration::from_millis(500);
-/// Nothing lacks a copy when it has been so for this long: what a server had is not counted all at once.
+/// Repair counts as complete after this long without missing copies, since a server's copies are not counted all at
+/// once.
 const SETTLED: Duration = Duration::from_secs(2);
 
-/// What was measured.
+/// The results of a rebuild.
 struct Rebuilt {
-    /// Length of all copies that were made again.
+    /// Total length of the re-replicated copies.
     bytes: u64,
     /// From `kill -9` until the first copy was begun.
     patience: Duration,
-    /// From then until nothing lacked a copy.
+    /// From then until no copy was missing.
     time: Duration,
-    /// Until the last byte of a copy was there: what is left is bookkeeping, and chunks that are being written.
+    /// Until the last byte was copied; the rest is bookkeeping and chunks being written.
     copying: Duration,
     /// The same number of bytes, read from the disk and written with fsync.
     plain: Duration,
-    /// Of each load, sorted: at rest and meanwhile.
+    /// Each load's sorted latencies, without and during the rebuild.
     times: Vec<[Vec<Duration>; 2]>,
 }
 
@@ -111,7 +111,7 @@ fn measure(side: &mut dyn Side, args: &BenchArgs, scratch: &Path) -> Result<Rebu
     Ok(Rebuilt { bytes, patience, time, copying, plain, times })
 }
 
-/// Files of a chunk each, synced.
+/// Writes and syncs files of one chunk each.
 fn fill(place: &Path, stored: u64) -> Result<()> {
     std::fs::create_dir(place).with_context(|| format!("make {}", place.display()))?;
     let length = (stored / FILES_MIN).clamp(1 << 20, FILE_BYTES_MAX);
@@ -121,7 +121,7 @@ fn fill(place: &Path, stored: u64) -> Result<()> {
     Ok(())
 }
 
-/// The server that has most.
+/// Returns the server with the most data.
 fn fullest(side: &dyn Side) -> Result<u16> {
     let mut best = (0, 1);
     for number in 1..=SERVERS {
@@ -130,8 +130,8 @@ fn fullest(side: &dyn Side) -> Result<u16> {
     Ok(best.1)
 }
 
-/// How long it took until nothing lacked a copy, until the last byte of a copy was there, and how many there were. What is moved after
-/// that, to make all servers as full, does not count.
+/// Returns the time until no copy was missing, the time until the last byte was copied, and the byte count. Later
+/// rebalancing does not count.
 fn until_whole(side: &dyn Side, copies: &Copies, begun: Instant) -> Result<(Duration, Duration, u64)> {
     let (mut whole, mut copied) = (None, (Duration::ZERO, 0));
     while whole.is_none_or(|since| begun.elapsed() < since + SETTLED) {
@@ -159,7 +159,7 @@ fn sorted(mut times: Vec<Duration>) -> Vec<Duration> {
     times
 }
 
-/// What is read next comes from the disk.
+/// Empties the page cache.
 fn cold() {
     rustix::fs::sync();
     super::drop_caches();

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::Done;
 use super::usage::Used;
 
-/// How the names of figures begin that count files, and not calls.
+/// Name prefixes of figures that count files rather than calls.
 const OF_FILES: [&str; 7] = ["untar", "find", "ls_l", "git_", "rm_rf", "readdir_", "chmod_"];
 
 /// One measured phase.
@@ -28,7 +28,7 @@ struct Sample {
 #[derive(Debug, Default)]
 struct Series(Vec<Sample>);
 
-/// Everything a run found out.
+/// The results of a run.
 #[derive(Debug)]
 pub(crate) struct Report {
     /// Name and durability, in the order of the rounds.
@@ -76,12 +76,12 @@ impl Report {
         self.memory.insert(target.to_owned(), (servers_mib, clients_mib));
     }
 
-    /// The most memory that each process of a target had.
+    /// Records the peak memory of each process of a target.
     pub(crate) fn peaks(&mut self, target: &str, peaks: Vec<(String, f64)>) {
         self.peaks.insert(target.to_owned(), peaks);
     }
 
-    /// What each process of a target keeps when it has been idle for a while.
+    /// Records the idle memory of each process of a target.
     pub(crate) fn idle(&mut self, target: &str, idle: Vec<(String, f64)>) {
         self.idle.insert(target.to_owned(), idle);
     }
@@ -148,7 +148,7 @@ impl Report {
         line
     }
 
-    /// The first target's value by the other's of the same round, sorted.
+    /// Returns the per-round ratios of the first target to `other`, sorted.
     fn ratios(&self, figure: &str, other: &str) -> Vec<f64> {
         let first = self.targets.first().and_then(|(first, _)| self.series(figure, first));
         let (Some(first), Some(other)) = (first, self.series(figure, other)) else { return Vec::new() };

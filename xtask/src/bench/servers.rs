@@ -1,7 +1,7 @@
-//! `bench --suite servers`: what a program on a mount notices when one of six chunkservers freezes or dies.
+//! `bench --suite servers`: measures the impact on a mount when one of six chunkservers freezes or dies.
 //!
-//! Two threads read 4 KiB at random places, past every cache; then one thread writes and syncs files in turn. Each of
-//! these loads runs while nothing happens, while a server is frozen, and from before a `kill -9` until after it.
+//! Two threads read 4 KiB at random offsets, bypassing all caches; then one thread writes and syncs files in turn. Each
+//! load runs without a fault, with a frozen server, and across a `kill -9`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use crate::status::Status;
 use crate::{shell, test, wait};
 
 const SERVERS: u32 = 6;
-/// From the begin of the load until the fault.
+/// From the start of the load until the fault.
 const BEFORE: Duration = Duration::from_millis(500);
 /// From the fault until the figures are taken.
 const DURING: Duration = Duration::from_secs(4);
-/// Longer than a client waits for a server that does not answer.
+/// Longer than a client waits for an unresponsive server.
 const PROGRESS_LIMIT: Duration = Duration::from_secs(90);
 /// From the return of a server until the masters use it again.
 const RETURN_LIMIT: Duration = Duration::from_secs(60);
@@ -68,7 +68,7 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     Ok(())
 }
 
-/// One fault under load; how long each operation took that ended meanwhile.
+/// Injects one fault under load and returns the latencies of the operations that completed.
 fn round_of(kind: load::Kind, fault: Fault, cluster: &mut Cluster, server: &str) -> Result<Vec<Duration>> {
     let load = Load::start(kind, &cluster.mount_point().join("load"), Duration::ZERO)?;
     wait::until(PROGRESS_LIMIT, "the load to begin", || load.has_gone_on())?;
@@ -85,7 +85,7 @@ fn round_of(kind: load::Kind, fault: Fault, cluster: &mut Cluster, server: &str)
         shell::signal(pid, Signal::CONT);
     }
     waited?;
-    // What has begun under the fault counts, however long it takes.
+    // An operation started during the fault counts, however long it takes.
     wait::until(PROGRESS_LIMIT, "the load to go on", || load.has_gone_on())?;
     let times = load.stop()?;
     if fault == Fault::Kill {

@@ -1,7 +1,7 @@
-//! `bench --suite start`: a chunkserver starts that has many small copies on one disk. How soon it serves, and what memory it needs.
+//! `bench --suite start`: measures the startup time and memory of a chunkserver with many small copies on one disk.
 //!
-//! The copies are made without it: sidecars as `docs/formats/chunk-file.md` draws them, and data files that are holes. No master is
-//! there, which would give up copies of chunks that it does not know.
+//! The copies are generated directly: sidecars as in `docs/formats/chunk-file.md`, and sparse data files. No master
+//! runs, since it would discard copies of unknown chunks.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -18,7 +18,7 @@ use crate::{shell, test, wait};
 
 const START_LIMIT: Duration = Duration::from_secs(1800);
 const STOP_LIMIT: Duration = Duration::from_secs(60);
-/// What the server says when it has looked through its disks.
+/// The server's log message after it has scanned its disks.
 const SERVING: &str = "serving";
 /// Not secret: the server lives for one run on 127.0.0.1.
 const KEY: &str = "5ca1ab1e5ca1ab1e5ca1ab1e5ca1ab1e5ca1ab1e5ca1ab1e5ca1ab1e5ca1ab1e";
@@ -27,7 +27,7 @@ const COPY_BYTES: u32 = 8192;
 const HEADER_BYTES: usize = 512;
 const SIDECAR_BYTES: u64 = 8192;
 
-/// A chunkserver of its own, gone when this is dropped.
+/// A standalone chunkserver, stopped on drop.
 struct Server {
     binary: PathBuf,
     scratch: PathBuf,
@@ -48,7 +48,7 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     (1..=copies).try_for_each(|chunk| make(&server.disk(), chunk))?;
     rustix::fs::sync();
     println!("{copies} copies of {COPY_BYTES} bytes made in {:.0} s", begun.elapsed().as_secs_f64());
-    // Until it has looked at the copies once, it has no list of them.
+    // The server has no chunk catalogue until its first scan.
     let first = server.start()?;
     server.end(Signal::TERM)?;
     println!("the first time it serves after {:.2} s", first.as_secs_f64());
@@ -99,7 +99,7 @@ impl Server {
         fs::write(self.scratch.join("config.toml"), text).context("write a configuration")
     }
 
-    /// How long it takes until it serves.
+    /// Starts the server and returns the time until it serves.
     fn start(&mut self) -> Result<Duration> {
         let log = File::create(self.log())?;
         let mut command = Command::new(&self.binary);
@@ -136,7 +136,7 @@ impl Drop for Server {
     }
 }
 
-/// Both files of a whole copy.
+/// Creates both files of a full copy.
 fn make(disk: &Path, chunk: u64) -> Result<()> {
     wait::check_interrupt()?;
     let path = disk.join(format!("{:02x}/{chunk:016x}", chunk & 0xff));
@@ -146,7 +146,7 @@ fn make(disk: &Path, chunk: u64) -> Result<()> {
     Ok(File::create(path.with_extension("data"))?.set_len(COPY_BYTES.into())?)
 }
 
-/// The first sector of the sidecar of a whole, clean copy.
+/// Returns the first sector of the sidecar of a clean full copy.
 fn header(chunk: u64) -> [u8; HEADER_BYTES] {
     let mut sector = [0; HEADER_BYTES];
     let mut put = |at: usize, bytes: &[u8]| sector[at..at + bytes.len()].copy_from_slice(bytes);

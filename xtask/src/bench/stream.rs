@@ -28,7 +28,7 @@ pub(super) fn sequential(runner: &mut Runner<'_>) -> Result<()> {
     runner.touch();
     runner.measure("seq_read_cold_1g", || read(&path, bytes))?;
     if runner.target.is_coded() {
-        // Another file: what is read twice within a minute goes another way.
+        // Use another file, since data read twice within a minute takes a different path.
         write(&path, bytes)?;
         runner.target.degrade()?;
         runner.cold()?;

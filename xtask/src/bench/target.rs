@@ -1,4 +1,4 @@
-//! What is measured: a directory, the processes behind it, and how to make its caches cold.
+//! Benchmark targets: a directory, the processes behind it, and a way to empty its caches.
 
 use std::path::{Path, PathBuf};
 
@@ -15,9 +15,9 @@ pub(crate) struct Pids {
 pub(crate) trait Target {
     fn name(&self) -> &str;
     fn directory(&self) -> &Path;
-    /// What has reached a disk when fsync, or a create, has returned.
+    /// Describes what is durable when an fsync or a create returns.
     fn durability(&self) -> String;
-    /// Asked before and after each phase: a remount changes them.
+    /// Called before and after each phase, since a remount changes the pids.
     fn pids(&self) -> Pids;
     /// Unmounts and mounts again, so that the client has nothing cached.
     fn remount(&mut self) -> Result<()>;
@@ -25,7 +25,7 @@ pub(crate) trait Target {
     fn is_coded(&self) -> bool {
         false
     }
-    /// Kills as many chunkservers as that code can do without.
+    /// Kills as many chunkservers as the code can lose.
     fn degrade(&mut self) -> Result<()> {
         Ok(())
     }
@@ -35,7 +35,7 @@ pub(crate) trait Target {
     }
 }
 
-/// Any directory; its file system is not ours to restart, so only the kernel's caches can be dropped.
+/// An arbitrary directory. Its file system cannot be restarted, so only the kernel's caches can be dropped.
 #[derive(Debug)]
 pub(crate) struct Plain {
     name: String,
@@ -48,7 +48,7 @@ impl Plain {
         Ok(Plain { name: directory.display().to_string(), directory })
     }
 
-    /// A new directory, under another name than its path.
+    /// Creates a new directory as a target with the given name.
     pub(crate) fn create(name: &str, directory: PathBuf) -> Result<Plain> {
         std::fs::create_dir(&directory).with_context(|| format!("make {}", directory.display()))?;
         Ok(Plain { name: name.to_owned(), directory })

@@ -1,4 +1,4 @@
-//! Trees of files, as people use them: unpacked, walked, cloned, listed and removed, by the programs that people use for it.
+//! File tree workloads with standard tools: unpack, walk, clone, list and remove.
 //!
 //! All figures are files per second. The tree is that of a middling source repository: many small directories, most files below
 //! 4 KiB. It is made once, outside the targets.
@@ -20,14 +20,14 @@ const FILES: u64 = 10_000;
 const FILES_PER_DIRECTORY: u64 = 14;
 const SMALL_BYTES_MAX: usize = 4 << 10;
 const LARGE_BYTES_MAX: usize = 64 << 10;
-/// Every so many files one is large.
+/// One file in this many is large.
 const LARGE_EVERY: u64 = 20;
 /// One reading of a directory whose names are known is too short to be measured.
 const WARM_READINGS: u32 = 10;
-/// Git reads the content of files again that are as young as its index, by the second.
+/// Git rereads files modified in the same second as its index.
 const GIT_TRUSTS_AFTER: Duration = Duration::from_millis(1100);
 
-/// Everything of this group.
+/// Runs all phases of this group.
 pub(super) fn trees(runner: &mut Runner<'_>) -> Result<()> {
     let source = Source::prepare(runner.scratch, runner.scaled(FILES))?;
     unpacked(runner, &source)?;
@@ -36,7 +36,7 @@ pub(super) fn trees(runner: &mut Runner<'_>) -> Result<()> {
     one_directory(runner)
 }
 
-/// What is unpacked and cloned.
+/// The source tree to unpack and clone.
 struct Source {
     files: u64,
     archive: PathBuf,
@@ -44,7 +44,7 @@ struct Source {
 }
 
 impl Source {
-    /// Made by the first round on the first target.
+    /// Creates the source on first use.
     fn prepare(scratch: &Path, files: u64) -> Result<Source> {
         let place = scratch.join("tree");
         let source = Source { files, archive: place.join("tree.tar"), repository: place.join("repository") };
@@ -68,7 +68,7 @@ impl Source {
         steps.iter().try_for_each(|step| run(git(&self.repository).args(author).args(*step)).map(drop))
     }
 
-    /// Reads what the targets are filled from: it is not its disk that is measured.
+    /// Reads the source into the page cache, so that its disk is not measured.
     fn warm(&self) -> Result<()> {
         let packs = fs::read_dir(self.repository.join(".git/objects/pack"))?;
         let packs = packs.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
@@ -131,7 +131,7 @@ fn cloned(runner: &mut Runner<'_>, source: &Source) -> Result<()> {
     runner.measure("rm_rf", || timed(program("rm").arg("-rf").arg(&clone), source.files))
 }
 
-/// `git status` of a clone that nobody has changed.
+/// Runs `git status` on an unmodified clone.
 fn status(clone: &Path) -> Result<()> {
     let changes = run(git(clone).args(["status", "--porcelain"]))?;
     if !changes.is_empty() {
@@ -168,7 +168,7 @@ fn read_names(place: &Path, files: u64, readings: u32) -> Result<Done> {
     Ok(done(files * u64::from(readings), start))
 }
 
-/// A program without the settings of whoever runs this.
+/// Returns a command that ignores the user's settings.
 fn program(name: &str) -> Command {
     let mut command = Command::new(name);
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default()).env("LC_ALL", "C");
@@ -181,8 +181,8 @@ fn git(place: &Path) -> Command {
     command
 }
 
-/// Runs a program that must succeed and answers what it printed. It is waited for, not asked for every few milliseconds: some
-/// figures are not much longer.
+/// Runs a program that must succeed and returns its output. Blocks instead of polling, because some phases last only a
+/// few milliseconds.
 fn run(command: &mut Command) -> Result<String> {
     let name = shell::describe(command);
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("start {name}"))?;

@@ -9,7 +9,7 @@ use super::target::Pids;
 
 /// `USER_HZ`: Linux shows times to programs in hundredths of a second on every machine.
 const TICKS_PER_SECOND: f64 = 100.0;
-/// Strangers may use this part of a phase's wall time before it is called noisy.
+/// Fraction of a phase's wall time that unrelated processes may use before it counts as noisy.
 const NOISE_PART_MAX: f64 = 0.1;
 const NOISE_SECONDS_MIN: f64 = 0.05;
 
@@ -18,7 +18,7 @@ const NOISE_SECONDS_MIN: f64 = 0.05;
 pub(crate) struct Used {
     pub(crate) server_s: f64,
     pub(crate) client_s: f64,
-    /// Of processes that are neither ours nor the target's.
+    /// CPU seconds of processes other than xtask and the target.
     pub(crate) foreign_s: f64,
     pub(crate) noisy: bool,
 }
@@ -32,14 +32,14 @@ pub(crate) struct Snapshot {
 impl Snapshot {
     pub(crate) fn take(pids: &Pids) -> Snapshot {
         let mut times: BTreeMap<u32, f64> = every_process();
-        // A process of the target that cannot be read counts nothing, rather than everything it ever used.
+        // An unreadable target process counts as zero, rather than with its lifetime total.
         for pid in pids.servers.iter().chain(&pids.clients) {
             times.entry(*pid).or_default();
         }
         Snapshot { times }
     }
 
-    /// What was used since; a process that was not there before counts from its start.
+    /// Returns the usage since this snapshot. A new process counts from its start.
     pub(crate) fn until_now(&self, pids: &Pids, wall: Duration) -> Used {
         let now = every_process();
         let since = |pid: u32| {
@@ -92,13 +92,13 @@ pub(crate) fn rss_mib(pids: &[u32]) -> f64 {
 /// A figure of a process's memory, as `/proc/PID/status` has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Memory {
-    /// The most it ever had resident.
+    /// Peak resident size.
     Most,
-    /// What it has resident now.
+    /// Current resident size.
     Now,
 }
 
-/// The memory of each process in MiB, by its name: of ours the part's, else the program's.
+/// Returns each process's memory in MiB, by daemon name for MooseNG and by program name otherwise.
 pub(crate) fn each_mib(pids: &[u32], memory: Memory) -> Vec<(String, f64)> {
     let field = match memory {
         Memory::Most => "VmHWM:",

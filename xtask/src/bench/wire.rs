@@ -26,7 +26,7 @@ pub(super) struct Sample {
     per_second: f64,
     p50_us: f64,
     p99_us: f64,
-    /// Of all masters, for each create.
+    /// Syncs of all masters per create.
     syncs: f64,
     cpu_us: f64,
 }
@@ -62,7 +62,7 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Builds an example of the client and says where it is.
+/// Builds an example of the client and returns its path.
 pub(super) fn build_example(root: &Path, name: &str) -> Result<PathBuf> {
     let words = ["build", "--release", "--package", "mooseng-client", "--example", name];
     shell::visible(&mut verify::command(root, &words), BUILD_LIMIT)?;
@@ -155,13 +155,13 @@ pub(super) fn value(text: &str, key: &str) -> Result<f64> {
     word.and_then(|word| word.parse().ok()).with_context(|| format!("no {key} in {text:?}"))
 }
 
-/// All counts in what `perf stat -x,` says; one that was never hit is `<not counted>`.
+/// Sums the counts in `perf stat -x,` output; an event that never fired is `<not counted>`.
 pub(super) fn perf_sum(text: &str) -> f64 {
     let count = |line: &str| line.split(',').next()?.parse::<f64>().ok();
     text.lines().filter(|line| line.contains("sys_enter_")).filter_map(count).sum()
 }
 
-/// Flushes of all disks since the machine started: the sixteenth figure behind the name.
+/// Returns the flushes of all disks since boot: the sixteenth field after the name.
 fn disk_flushes() -> f64 {
     flushes(&std::fs::read_to_string("/proc/diskstats").unwrap_or_default())
 }

@@ -1,4 +1,4 @@
-//! Starts that cannot work end soon, with an exit code and one line that says why; nothing else is harmed by them.
+//! Checks that an impossible start fails quickly, with an exit code and a one-line reason, and harms nothing else.
 
 use std::fs;
 use std::net::TcpListener;
@@ -12,7 +12,7 @@ use super::{Context, Outcome};
 use crate::cluster::Cluster;
 use crate::shell;
 
-/// A daemon that cannot start has to say so within this time; reaching for masters takes the longest.
+/// Deadline for a daemon to fail its start; contacting the masters takes the longest.
 const REFUSAL_LIMIT: Duration = Duration::from_secs(90);
 const LINE_CHARS_MAX: usize = 600;
 
@@ -65,7 +65,7 @@ fn loopback_addresses(text: &str) -> Vec<String> {
     found
 }
 
-/// Puts the contents of `from` in place of `target`'s, all but the configuration; answers the configuration's path.
+/// Replaces the contents of `target`, except the configuration, with those of `from`. Returns the configuration's path.
 fn swap_contents(target: &Path, from: &Path) -> Result<PathBuf> {
     let config = target.join("config.toml");
     let text = fs::read(&config)?;
@@ -75,7 +75,7 @@ fn swap_contents(target: &Path, from: &Path) -> Result<PathBuf> {
     Ok(config)
 }
 
-/// Runs a daemon that must end by itself with an error; answers the line it said.
+/// Runs a daemon that must exit with an error, and returns its error line.
 fn refused(what: &str, command: &mut Command) -> Result<String> {
     let done = shell::finish(command, REFUSAL_LIMIT)
         .with_context(|| format!("{what}: it should have ended with an error"))?;
@@ -92,7 +92,7 @@ fn refused(what: &str, command: &mut Command) -> Result<String> {
     }
 }
 
-/// What is left of standard error without the lines of the log.
+/// Returns the lines of standard error that are not log lines.
 fn error_lines(stderr: &str) -> Vec<&str> {
     const LEVELS: [&str; 5] = [" INFO ", " WARN ", " ERROR ", " DEBUG ", " TRACE "];
     stderr

@@ -1,5 +1,5 @@
-//! Labels, racks and storage classes come to a cluster that is in use: nothing is missing for a moment, copies go where they belong, and
-//! content that nobody changes is archived and comes back when somebody does.
+//! Adds labels, racks and storage classes to a cluster in use. No chunk may ever be missing, copies must move to the
+//! right servers, and idle content must be archived and return when modified.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,7 +20,7 @@ const LIMIT: Duration = Duration::from_secs(90);
 const PLACES: [(&str, &str); 4] = [("A", "left"), ("B", "right"), ("C", "left"), ("D", "right")];
 const ARCHIVE_DELAY: &str = "6s";
 
-/// What `mooseng server list --json` says.
+/// The output of `mooseng server list --json`.
 #[derive(Debug, Deserialize)]
 struct Servers {
     servers: Vec<Server>,
@@ -32,7 +32,7 @@ struct Server {
     rack: String,
 }
 
-/// What `mooseng file info --json` says of a file.
+/// The output of `mooseng file info --json`.
 #[derive(Debug, Deserialize)]
 struct File {
     well: bool,
@@ -95,7 +95,8 @@ fn stands_in(cluster: &Cluster, server: &str, rack: &str) -> Result<bool> {
     Ok(told.servers.iter().any(|it| it.name == server && it.rack == rack))
 }
 
-/// Waits until every chunk is as it should be; meanwhile none may be missing. Of one that was written a moment ago its servers have yet to tell.
+/// Waits until every chunk is healthy; none may be missing meanwhile. Servers may not have reported a just-written
+/// chunk yet.
 fn wait_healed(cluster: &Cluster) -> Result<()> {
     wait::until(LIMIT, "all chunks to be well", || {
         let now = Chunks::ask(cluster)?;

@@ -1,5 +1,6 @@
-//! Any m of k+m chunkservers are killed in the midst of a write and a read: no error, the right bytes, and then every part again. Every pair
-//! for 4+2, random ones for the other predefined codes. With one more dead, a read fails in time, and works again when one is back.
+//! Kills any m of k+m chunkservers during a write and a read: there must be no error, the data must be right, and every
+//! shard must be rebuilt. Tries every pair for 4+2 and random sets for the other predefined codes. With one more server
+//! dead, a read must fail in time, and work again when one returns.
 
 mod costs;
 
@@ -19,12 +20,12 @@ use crate::{shell, wait};
 
 const LIMIT: Duration = Duration::from_secs(90);
 const CODES: [(u32, u32); 4] = [(4, 2), (8, 3), (8, 4), (16, 4)];
-/// More than is read ahead, and it ends in the midst of a stripe.
+/// Larger than the read-ahead, and ends mid-stripe.
 const LENGTH: usize = 9_000_001;
-/// The servers die when so much is written and read.
+/// Bytes written and read before the servers are killed.
 const BEFORE: usize = 2 << 20;
 
-/// A cluster with a server for each part of its code, and what all files there hold.
+/// A cluster with one server per shard, and the content of all its files.
 struct Coded {
     cluster: Cluster,
     code: (u32, u32),
@@ -72,7 +73,7 @@ fn name(index: u32) -> String {
 }
 
 impl Coded {
-    /// With the file `0`. Nothing is cut into parts later, so what is in parts was written so.
+    /// Starts the cluster and writes the file `0`. Nothing is encoded later, so all shards were written directly.
     fn start(options: &Options, code: (u32, u32), content: Vec<u8>) -> Result<Self> {
         let cluster = Cluster::start(options)?;
         let class = format!("EC{}+{}", code.0, code.1);
@@ -84,7 +85,7 @@ impl Coded {
         Ok(coded)
     }
 
-    /// Kills servers while the file of the last round is read, whose lost parts were made again, and the next one is written.
+    /// Kills servers while the next file is written and the last round's file, whose lost shards were rebuilt, is read.
     fn lose(&mut self, round: usize, dead: &[String]) -> Result<()> {
         let [old, new] = [round, round + 1].map(|number| self.cluster.mount_point().join(number.to_string()));
         let disk = self.cluster.data().join(&dead[0]).join("disk");

@@ -1,5 +1,4 @@
-//! What each operation needs in requests of the kernel and in round trips, which is the same on every machine: an operation that comes to need
-//! more is noticed here.
+//! Checks each operation's FUSE requests and round trips, which are machine-independent, against their limits.
 
 use anyhow::Result;
 

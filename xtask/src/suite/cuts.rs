@@ -1,5 +1,6 @@
-//! The power of some chunkservers, or of all, is cut under load: what an fsync has covered is there, or its writer was
-//! told; nobody reads what was never written; and what was read once is read again. Files in copies and files in parts.
+//! Cuts power to some or all chunkservers under load, with replicated and erasure-coded files. Fsynced data must
+//! survive or its writer must get an error; no reader may see data that was never written; and data read once must be
+//! readable again.
 //!
 //! Each chunkserver has a disk of its own that loses what was not synced ([`disks`]). Masters and mounts go on.
 
@@ -34,9 +35,9 @@ const AFTER_MS: (u64, u64) = (500, 3000);
 /// From the restart of the last server until fsck finds everything in order.
 const FSCK_LIMIT: Duration = Duration::from_secs(60);
 const SHOWN_MAX: usize = 12;
-/// The files of so many rounds stay, so that later cuts meet idle leases; more would fill the disks.
+/// Files are kept for this many rounds, so that later cuts hit idle leases; more would fill the disks.
 const ROUNDS_KEPT: u32 = 5;
-/// Calls fail soon enough for a round to end.
+/// A retry limit short enough for a round to end.
 const SETTINGS: &str = "retry_ms = 20000";
 
 pub(super) fn rounds(context: &Context) -> u32 {
@@ -88,7 +89,7 @@ fn place_of(round: u32) -> String {
     format!("round-{round}")
 }
 
-/// A load, a cut in its midst, an audit. Each has files of its own.
+/// One round, with its own files: a load, a power cut during it, and an audit.
 struct Round<'a> {
     number: u32,
     points: [&'a Path; 2],
@@ -96,7 +97,7 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
-    /// Answers whether everything was right; an error is one of the suite's own, or a cluster that does not come back.
+    /// Returns whether all checks passed. An error means that the suite itself failed or the cluster did not recover.
     fn run(&mut self, context: &Context, cluster: &mut Cluster, disks: &Disks) -> Result<bool> {
         let begun = Instant::now();
         let place = place_of(self.number);
@@ -140,7 +141,7 @@ impl Round<'_> {
         Duration::from_millis(least + self.random.below(most - least))
     }
 
-    /// One, some or all.
+    /// Chooses one, some or all servers.
     fn victims(&mut self) -> Vec<u32> {
         let mut servers: Vec<u32> = (1..=CHUNKSERVERS).collect();
         for index in (1..servers.len()).rev() {
@@ -155,7 +156,7 @@ impl Round<'_> {
         servers
     }
 
-    /// Kills the servers, takes from their disks what was not synced, and starts them again after a while.
+    /// Kills the servers, discards their unsynced data, and restarts them after a while.
     fn cut(&mut self, cluster: &mut Cluster, disks: &Disks, load: &Load, victims: &[u32]) -> Result<String> {
         let name = |number: &u32| format!("chunkserver-{number}");
         load.shared.trouble.store(true, Ordering::SeqCst);
@@ -178,7 +179,7 @@ impl Round<'_> {
         Ok(format!("power of {} cut at {at} ms for {} ms", how.join(", "), down.as_millis()))
     }
 
-    /// Reads everything through a mount that has never seen it, and once more through another.
+    /// Reads everything through a fresh mount, then again through another.
     fn audit(&self, cluster: &Cluster, load: &Load, streams: &Written) -> Result<Vec<String>> {
         let mut wrong = Vec::new();
         let mut last = Err(anyhow::anyhow!("fsck was not asked"));

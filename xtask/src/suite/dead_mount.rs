@@ -1,5 +1,5 @@
-//! A mount that is stuck or dies leaves no dead mount point behind, and one that was left behind is taken away at the next
-//! start; and what options a mount has, the kernel knows.
+//! Checks that a stuck or dying mount leaves no dead mount point, that the next start removes a leftover one, and that
+//! mount options reach the kernel.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -21,11 +21,11 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     options(&cluster)?;
     let mut file = File::create(cluster.mount_point().join("file"))?;
     file.write_all(b"content")?;
-    // What is only closed may die with the mount.
+    // Data that is only closed may be lost with the mount.
     file.sync_all()?;
     drop(file);
 
-    // `up` has to kill it. That nothing is mounted afterwards is a part of an orderly stop.
+    // `up` must kill the mount, and a clean stop must leave nothing mounted.
     shell::signal(cluster.pid("mount")?, Signal::STOP);
     cluster.stop().context("with a stuck mount")?;
     ensure!(cluster.said()?.contains(TAKEN_AWAY), "after a stuck mount `up` said: {}", cluster.said()?);
@@ -53,13 +53,13 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-/// A mount that does not answer when `up` asks whether it lives, and dies over the question, is dead.
+/// Checks that `up` treats a mount as dead if it dies while not answering the liveness probe.
 fn dies_when_asked(cluster: &mut Cluster) -> Result<()> {
     let mount = cluster.pid("mount")?;
     cluster.crash_but(&["mount"]);
-    // Only now: a group of processes that has lost its leader and holds a stopped one is ended by the kernel.
+    // Stop it only after the crash, since the kernel ends an orphaned process group that has a stopped member.
     shell::signal(mount, Signal::STOP);
-    // One that is being killed is no running part any more for `up`, but its connection to the kernel may still be there.
+    // `up` does not count a dying mount as running, but its kernel connection may still exist.
     fs::remove_file(cluster.data().join("run/mount.pid"))?;
     let pid_file = cluster.up_pid_file();
     fs::remove_file(&pid_file)?;
@@ -83,7 +83,7 @@ fn dies_when_asked(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A second `up` does not take the mount of the first one for its own.
+/// Checks that a second `up` does not mistake the first one's mount for its own.
 fn second_up(cluster: &Cluster) -> Result<()> {
     let data = cluster.data().with_file_name("second");
     let words = ["up", "--masters", "1", "--chunkservers", "1", "--mount"];

@@ -1,7 +1,8 @@
-//! Masters that die, freeze, are cut off or have no room left, while clients work: a client notices a stall and no
-//! error, and everything that was acknowledged is there exactly once.
+//! Kills, freezes and partitions masters, and fills their disks, under load. Clients may stall but must see no error,
+//! and every acknowledged operation must take effect exactly once.
 //!
-//! Three masters run in network namespaces of their own, so that one can be cut off as a machine is: without a reset.
+//! The three masters run in separate network namespaces, so that one can be partitioned like a real machine, without a
+//! connection reset.
 
 mod fault;
 mod load;
@@ -25,18 +26,18 @@ use crate::{shell, status, wait};
 
 const WORKERS: usize = 8;
 const MOUNTS: usize = 4;
-/// Mounts on which several use the same files at once, and ask about each: what one has seen the other must not miss.
+/// Uncached mounts that use the same files concurrently; each must see what the other has seen.
 const EXACT_MOUNTS: usize = 2;
 const MASTERS: u8 = 3;
 /// Load before the fault, and after its end.
 const BEFORE: Duration = Duration::from_millis(700);
 const AFTER: Duration = Duration::from_millis(1500);
-/// A stall above this is a failure, whatever the fault; so is one that only the end of the fault ends.
+/// A longer stall is a failure for any fault, as is a stall that lasts until the fault ends.
 const STALL_MAX: Duration = Duration::from_secs(5);
 const SYNC_LIMIT: Duration = Duration::from_secs(60);
 const FSCK_LIMIT: Duration = Duration::from_secs(60);
 const SHOWN_MAX: usize = 20;
-/// The mount through which the audit looks, made anew for each.
+/// The mount used for audits, recreated for each.
 const AUDIT: &str = "mount-audit";
 
 /// How long the suite may take: a start, and for each round ten faults.
@@ -95,7 +96,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-/// Where the load is.
+/// The mounts that the load runs on.
 struct Places {
     mounts: Vec<PathBuf>,
     exact: Vec<PathBuf>,
@@ -110,7 +111,7 @@ struct Round {
 }
 
 impl Round {
-    /// Answers the longest stall, and how many operations there were on what all share.
+    /// Returns the longest stall and the number of operations on shared objects.
     fn run(&self, spread: &mut Spread, on: &Places) -> Result<(Duration, u64)> {
         let status = spread.wait_in_sync(SYNC_LIMIT)?;
         let victim = self.victim.choose(&status, self.number as usize)?;
@@ -125,7 +126,7 @@ impl Round {
         wait::let_run(self.fault.lasts())?;
         let said = self.fault.end(spread, &victim)?;
         wait::let_run(AFTER)?;
-        // It may have met the end of its disk just before there was room again.
+        // The master may have hit the full disk just before space was freed.
         self.fault.start_again(spread, &victim)?;
         let promises = load.stop().map_err(|error| error.context(spread.last_words()))?;
         let shared = shared.stop().map_err(|error| error.context(spread.last_words()))?;
@@ -163,7 +164,7 @@ impl Round {
         format!("round-{}-{:?}-{:?}/worker-{worker}", self.number, self.fault, self.victim)
     }
 
-    /// Looks at everything through a mount that has never seen any of it.
+    /// Verifies everything through a fresh mount.
     fn audit(&self, spread: &mut Spread, promises: &[Promises]) -> Result<()> {
         let point = spread.mount(AUDIT, "")?;
         let mut wrong = Vec::new();

@@ -1,5 +1,5 @@
-//! fsx: random reads, writes, truncations and mapped accesses of one file, each read checked against a copy in memory. Once more where files
-//! are cut into parts, with pauses in which that happens, and once where the kernel gathers writes.
+//! Runs fsx: random reads, writes, truncations and mapped accesses of one file, each read checked against an in-memory
+//! copy. It also runs on an erasure-coded file, with pauses for encoding, and on a mount whose kernel batches writes.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -21,14 +21,15 @@ const SEED_EXCLUSIVE: u32 = 5;
 /// for each operation on a quiet machine, and several where disks are slow.
 const OPERATIONS: u32 = 10_000;
 const SEED_IN_PARTS: u32 = 4;
-/// It is stopped until its file was in parts so often. Half a minute after a write has had a chunk made whole, it is cut again.
+/// fsx is paused until its file has been encoded this many times. A chunk that a write decoded is re-encoded half a
+/// minute later.
 const CUTS: u32 = 2;
-/// Where little is before a hole, a chunk stays whole, and the pause was for nothing.
+/// A chunk with little data before a hole stays in full copies, which wastes the pause.
 const PAUSES_MAX: u32 = 6;
 const PAUSE_MAX: Duration = Duration::from_secs(50);
 /// How long it works between two pauses.
 const AT_WORK: Duration = Duration::from_secs(2);
-/// For a program that hangs; one that is slow gets its time.
+/// Catches a hung program while leaving time for a slow one.
 const SEED_LIMIT: Duration = Duration::from_secs(480);
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
@@ -43,7 +44,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         fsx
     };
     thread::scope(|scope| {
-        // It stands still most of the time.
+        // This run is paused most of the time.
         let paused = scope.spawn(|| in_parts(&cluster, |file| fsx(SEED_IN_PARTS, operations, file)));
         let usual = SEEDS.map(|seed| (seed, cluster.mount_point()));
         for (seed, point) in usual.into_iter().chain([(SEED_EXCLUSIVE, exclusive.point())]) {
@@ -66,7 +67,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-/// Stops fsx a few times until its file is in parts. What it does next reads those, or has the chunk made whole.
+/// Pauses fsx a few times until its file is erasure-coded. Its next operations then read the shards or have the chunk
+/// decoded.
 fn in_parts(cluster: &Cluster, fsx: impl Fn(&Path) -> Command) -> Result<()> {
     let dir = cluster.mount_point().join("coded");
     fs::create_dir(&dir)?;
@@ -87,7 +89,7 @@ fn in_parts(cluster: &Cluster, fsx: impl Fn(&Path) -> Command) -> Result<()> {
     Ok(())
 }
 
-/// Waits for the end of fsx; how it ended, and how often its file was in parts.
+/// Waits for fsx to exit. Returns its status and how often its file was erasure-coded.
 fn pause(cluster: &Cluster, file: &Path, child: &mut Child) -> Result<(ExitStatus, u32)> {
     let mut cut = 0;
     for _ in 0..PAUSES_MAX {

@@ -1,4 +1,4 @@
-//! Every disk full: the writer is told so, soon; what was there stays; deleting makes room again.
+//! Fills every disk. The writer must get an error promptly, existing data must survive, and deleting must free space.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -15,11 +15,11 @@ use crate::cluster::Cluster;
 use crate::random::Random;
 use crate::{shell, wait};
 
-/// Each of the three disks; all of them together are what the writer could fill at most.
+/// The size of each of the three disks; their sum bounds what the writer can fill.
 const DISK_MIB: usize = 128;
 const DISKS: usize = 3;
-/// The length of files that are copied while there is nearly no room, until so many were refused. One server may have room for all of a few: the large file
-/// can lie on the two others.
+/// The length of the files copied on nearly full disks, until this many are refused. A few may fit entirely on one
+/// server, since the large file can be on the other two.
 const SMALL_BYTES: usize = 600_000;
 const REFUSALS: usize = 50;
 /// More of them than the disks could hold.
@@ -83,8 +83,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-/// Copies a small file many times while the disks are full, by a program that looks at what `close(2)` says. Those copies of which it was told no
-/// error.
+/// Copies a small file many times onto full disks, with a program that checks `close(2)`. Returns the copies that
+/// reported no error.
 fn copies(small: &Path, mount: &Path) -> Result<Vec<PathBuf>> {
     let directory = mount.join("many");
     fs::create_dir(&directory)?;
@@ -103,8 +103,8 @@ fn copies(small: &Path, mount: &Path) -> Result<Vec<PathBuf>> {
     Ok(closed)
 }
 
-/// Writes until it is refused; answers how much was written and the refusal. In a thread, because a call that never comes
-/// back is exactly what is looked for.
+/// Writes until an error occurs, and returns the bytes written and the error. Runs in a thread, because the test looks
+/// for calls that hang.
 fn fill(path: &Path) -> Result<(usize, io::Error)> {
     let (sender, receiver) = mpsc::sync_channel(1);
     let path: PathBuf = path.to_owned();

@@ -1,5 +1,5 @@
-//! Chunkservers lose their disks one after the other, one comes back with what it had, a disk is drained and replaced, and a server is drained
-//! and taken away: every chunk gets its copies again by itself, and no byte is lost.
+//! Checks automatic repair: chunkservers lose their disks in turn, one returns with its data, a disk is drained and
+//! replaced, and a server is drained and removed. Every chunk must regain its copies, and no data may be lost.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -20,11 +20,11 @@ use crate::random::Random;
 use crate::{shell, wait};
 
 const SERVERS: u32 = 6;
-/// From the loss of a server to the last copy that is made again, and from its return to the last that is taken away.
+/// Deadline for re-replication after a server's loss, and for removing surplus copies after its return.
 const HEAL_LIMIT: Duration = Duration::from_secs(180);
-/// It is taken away for good in the end.
+/// The server that is permanently removed at the end.
 const DRAINED: &str = "chunkserver-2";
-/// One of its disks is replaced while it runs.
+/// The server that has a disk replaced while it runs.
 const REPLACED: &str = "chunkserver-3";
 const ASK_LIMIT: Duration = Duration::from_secs(30);
 /// Files that are written without a pause.
@@ -40,7 +40,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     tree::generate(&files, if context.quick { 150 } else { 1500 }, 4)?;
     shell::stdout(Command::new("sync").arg("-f").arg(&files))?;
     let written = tree::digest(&files)?;
-    // Leases end with the mount, so that every chunk is at rest.
+    // Leases end with the mount, which quiesces every chunk.
     cluster.remount()?;
     let chunks = wait_until(&cluster, "all chunks to have their copies", Chunks::is_healed)?.total();
     ensure!(chunks > 0, "the files have no chunks");
@@ -66,7 +66,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     cluster.remount()?;
     tree::expect_equal("files whose copies were all lost once", &written, &tree::digest(&files)?)?;
 
-    // One that was given up comes back with all that it had. The first has got much of what the others lost.
+    // A server declared lost returns with all its data. The first server has received much of what the others lost.
     let server = "chunkserver-1".to_owned();
     cluster.kill(&server)?;
     wait_until(&cluster, "the loss to be seen", |now| now.count("endangered") > 0)?;
@@ -100,7 +100,7 @@ fn disk(cluster: &Cluster, server: &str) -> PathBuf {
     cluster.data().join(server).join("disk")
 }
 
-/// Does something while files are written and synced without a pause. Returns what they hold in the end.
+/// Runs `act` while files are continuously written and synced. Returns their final content.
 fn while_written(dir: &Path, act: impl FnOnce() -> Result<()>) -> Result<Vec<Vec<u8>>> {
     let over = AtomicBool::new(false);
     let (begun, has_begun) = mpsc::sync_channel(1);
@@ -139,7 +139,7 @@ fn while_written(dir: &Path, act: impl FnOnce() -> Result<()>) -> Result<Vec<Vec
     })
 }
 
-/// What `mooseng chunk list --json` says of a chunk.
+/// A chunk in the output of `mooseng chunk list --json`.
 #[derive(Debug, Deserialize)]
 struct Listed {
     paths: Vec<PathBuf>,
@@ -186,14 +186,14 @@ fn give_second_disk(cluster: &mut Cluster) -> Result<()> {
     wait_until(cluster, "the server with a second disk", Chunks::is_healed).map(drop)
 }
 
-/// Says something of a disk of the server that has two.
+/// Runs a disk command on the server that has two disks.
 fn say_of_disk(cluster: &Cluster, verb: &str, more: &[&str]) -> Result<String> {
     let root = disk(cluster, REPLACED).display().to_string();
     let words = [&["disk", verb, REPLACED, &root], more].concat();
     shell::stdout_within(&mut cluster.mooseng(&words), HEAL_LIMIT)
 }
 
-/// A disk is drained and pulled, and another one comes into its place, while a server is drained. Nothing is restarted.
+/// Drains, removes and replaces a disk while a server is being drained, without any restart.
 fn drain_both(cluster: &Cluster) -> Result<()> {
     let begun = Instant::now();
     ensure!(say_of_disk(cluster, "remove", &[]).is_err(), "a disk that has copies was removed");
@@ -214,7 +214,7 @@ fn drain_both(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// A server's copies go elsewhere.
+/// Drains a server.
 fn drain(cluster: &Cluster) -> Result<()> {
     let begun = Instant::now();
     let command = |words: &[&str]| cluster.mooseng(words);
@@ -226,11 +226,11 @@ fn drain(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// The server that was drained is stopped and forgotten.
+/// Stops the drained server and unregisters it.
 fn forget(cluster: &mut Cluster) -> Result<()> {
     cluster.kill(DRAINED)?;
     fs::remove_dir_all(disk(cluster, DRAINED))?;
-    // It is up until it has been silent for a while.
+    // The server counts as up until it has been silent for a while.
     wait::until(ASK_LIMIT, "the drained server to be forgotten", || {
         let done = shell::finish(&mut cluster.mooseng(&["server", "forget", DRAINED]), ASK_LIMIT)?;
         Ok(done.status.success())
@@ -245,7 +245,7 @@ fn aside(cluster: &Cluster) -> usize {
     (1..=SERVERS).map(|number| of(number).map_or(0, Iterator::count)).sum()
 }
 
-/// Asks until it is so; what was said last.
+/// Polls until `done` holds and returns the last result.
 fn wait_until(cluster: &Cluster, what: &str, done: impl Fn(&Chunks) -> bool) -> Result<Chunks> {
     let mut last = None;
     let waited = wait::until(HEAL_LIMIT, what, || {

@@ -1,4 +1,4 @@
-//! One thread's load, and what it may rely on: every acknowledged operation, and the one that was in flight at the cut.
+//! One thread's load and its expected state: every acknowledged operation, and the one in flight at the crash.
 //!
 //! The journal on the local disk has a line before each operation and a line after its acknowledgement, synced, so that a
 //! failed audit can be read afterwards in the order in which things happened.
@@ -117,8 +117,8 @@ impl Journal {
         }
     }
 
-    /// Compares the directory with what was acknowledged; answers what is wrong. Afterwards the file that was in flight is
-    /// removed and forgotten, so that the journal can go on.
+    /// Compares the directory with what was acknowledged and returns the differences. Then removes the in-flight file
+    /// from both, so that the journal can continue.
     pub(super) fn audit(&mut self) -> io::Result<Vec<String>> {
         let mut wrong = Vec::new();
         let mut found = BTreeMap::new();
@@ -174,7 +174,8 @@ impl Journal {
         wrong
     }
 
-    /// The operation that nobody answered may have happened, wholly, partly or not at all; it must not have harmed anything.
+    /// Checks the unacknowledged operation, which may have taken effect fully, partly or not at all, but must not have
+    /// damaged anything.
     fn compare_in_flight(&self, found: &BTreeMap<String, Vec<u8>>) -> Option<String> {
         let old_or_new = |name: &str, old: &[u8], new: &[u8]| {
             let Some(have) = found.get(name) else {

@@ -1,5 +1,5 @@
-//! One chunkserver dies in the middle of a long write, another in the middle of a long read: neither caller sees an error, and
-//! none waits until a time-out is over.
+//! Kills one chunkserver during a long write and another during a long read. Neither caller may see an error or wait
+//! for a timeout.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, bail};
 use super::stream::{self, Streamed};
 use super::{Context, Outcome};
 
-/// No call takes longer. Usually it is a fraction of a second, but this machine may be busy; time-outs are longer.
+/// The limit for any call. Calls usually take a fraction of a second, but the machine may be busy; timeouts are longer.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
@@ -21,7 +21,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     cluster.remount()?;
     let back = stream::read(&first, mib, || Ok(())).with_context(|| cluster.last_words())?;
     expect_hash("the file written while a chunkserver died", &written, &back)?;
-    // With all three back, a second file has all its copies when the next one dies. The first file's may be fewer: it is gone.
+    // With all three servers back, a second file has all its copies when the next one dies. The first file may have
+    // fewer, so it is deleted.
     std::fs::remove_file(&first)?;
     cluster.stop()?;
     cluster.launch()?;

@@ -1,5 +1,5 @@
-//! Mounts that are killed or freeze while they use the same files as others: what any of them was told fits one order, with all that was synced through the
-//! killed ones.
+//! Kills and freezes mounts that share files with others. All results must be linearizable, including everything synced
+//! through the killed mounts.
 
 use std::fs;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use crate::extra_mount::{EXACT, ExtraMount};
 use crate::{shell, wait};
 
 const PLACE: &str = "shared";
-/// Between two faults, so long.
+/// The pause between two faults.
 const CALM: Duration = Duration::from_millis(400);
-/// A mount that freezes is waited for, or given up by the masters: read leases are over after 2.5 s.
+/// The masters either wait for a frozen mount or give up on it; read leases expire after 2.5 s.
 const FROZEN: [Duration; 2] = [Duration::from_millis(600), Duration::from_millis(3500)];
-/// Fewer would say nothing.
+/// Fewer operations would prove nothing.
 const OPERATIONS_MIN: u64 = 100;
 
 /// Rounds of four faults each.
@@ -52,7 +52,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     }
     let operations = shared.stop().with_context(|| format!("seed {seed}\n{}", cluster.last_words()))?;
     ensure!(operations >= OPERATIONS_MIN, "only {operations} operations");
-    // A mount that had died by itself would have ended its thread like one that was killed.
+    // A mount that crashed on its own would have ended its thread just like a killed one.
     fs::metadata(frozen.point().join(PLACE)).context("on the mount that froze")?;
     println!("killed_mounts: {operations} operations and {faults} faults fit one order");
     shell::stdout(&mut cluster.mooseng(&["fsck"])).context("after all")?;

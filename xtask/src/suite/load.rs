@@ -66,14 +66,14 @@ impl Load {
         *wait::lock(&self.longest)
     }
 
-    /// Lets something happen while no operation is under way below `point`; elsewhere the load goes on.
+    /// Runs `act` while no operation is in progress below `point`; the load continues elsewhere.
     pub(super) fn without<T>(&self, point: &Path, act: impl FnOnce() -> Result<T>) -> Result<T> {
         let here = |journal: &MutexGuard<'_, Journal>| journal.place.starts_with(point);
         let _held: Vec<_> = self.journals.iter().map(|it| wait::lock(it)).filter(here).collect();
         act()
     }
 
-    /// An error if a thread has met one.
+    /// Fails if a thread has hit an error.
     pub(super) fn check(&mut self) -> Result<()> {
         match self.threads.iter().position(JoinHandle::is_finished) {
             Some(ended) => {

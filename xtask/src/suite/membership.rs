@@ -1,5 +1,5 @@
-//! The group of masters changes under a mounted file system in use, by the commands of `docs/operations.md`; nobody who
-//! uses the file system sees an error. At the end two of three masters are destroyed, and the third goes on.
+//! Changes the master group under a mounted file system in use, with the commands of `docs/masters.md`; no program may
+//! see an error. Finally two of three masters are destroyed and the third continues.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ const COMMAND_LIMIT: Duration = Duration::from_secs(60);
 const STATE_LIMIT: Duration = Duration::from_secs(30);
 const THREADS: u64 = 2;
 const CHUNKSERVERS: u32 = 2;
-/// Ports above the first one, of the masters that `up` does not start.
+/// The port offset for masters that `up` does not start.
 const OWN_PORTS: u16 = 40;
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
@@ -52,7 +52,7 @@ fn story(context: &Context, cluster: &Cluster, masters: &mut Masters) -> Result<
     step("one master grows to three", &mut load, || {
         masters.let_in(2, &[])?;
         masters.let_in(3, &[])?;
-        // From its next start on the first one knows where to look for the others.
+        // From its next start, the first master knows the others' addresses.
         masters.write_config(1)
     })?;
     step("a learner joins and leaves", &mut load, || {
@@ -95,7 +95,7 @@ fn story(context: &Context, cluster: &Cluster, masters: &mut Masters) -> Result<
     recover(masters, &journals)
 }
 
-/// Two of three are destroyed; the third becomes the group.
+/// Destroys two of three masters and force-recovers the group from the third.
 fn recover(masters: &mut Masters, journals: &[Arc<Mutex<Journal>>]) -> Result<()> {
     let begun = Instant::now();
     masters.wait_until_all_vote(3)?;
@@ -120,7 +120,7 @@ fn recover(masters: &mut Masters, journals: &[Arc<Mutex<Journal>>]) -> Result<()
         let wrong = wait::lock(journal).audit()?;
         ensure!(wrong.is_empty(), "after the recovery: {}", wrong.join("\n"));
     }
-    // One that was left behind hears of it; a new one is let in.
+    // A former member learns that it was removed; a new one is admitted.
     masters.start(3)?;
     masters.wait_for_role(3, "removed")?;
     masters.let_in(2, &[])?;
@@ -171,7 +171,7 @@ impl Masters {
         self.data(number).join("config.toml")
     }
 
-    /// Lists the addresses of all masters that there will be in the mount's configuration.
+    /// Lists the addresses of all future masters in the mount's configuration.
     fn tell_mount(&self) -> Result<()> {
         let path = self.options.data.join("mount/config.toml");
         let text = fs::read_to_string(&path)?;
@@ -181,7 +181,7 @@ impl Masters {
         Ok(fs::write(&path, text.join("\n"))?)
     }
 
-    /// The configuration of a master: what all share is master 1's; number, name, place and address are its own.
+    /// Writes a master's configuration: master 1's shared settings, with its own number, name, directory and address.
     fn write_config(&self, number: u64) -> Result<()> {
         let first = fs::read_to_string(self.config(1))?;
         let kept =
@@ -212,7 +212,7 @@ impl Masters {
         command.args(["daemon", "master", "--config"]).arg(self.config(number));
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let child = command.spawn().with_context(|| format!("start master {number}"))?;
-        // So that whoever sweeps up after this suite finds it too.
+        // The pid file lets the suite's clean-up find this master too.
         let pid_file = self.options.data.join("run").join(format!("{}.pid", Self::name(number)));
         fs::write(pid_file, child.id().to_string())?;
         self.children.push((number, child));
@@ -260,13 +260,13 @@ impl Masters {
         self.start(number)
     }
 
-    /// All that it has but its configuration.
+    /// Deletes everything but a master's configuration.
     fn wipe(&self, number: u64) -> Result<()> {
         fs::remove_dir_all(self.data(number))?;
         self.write_config(number)
     }
 
-    /// Starts a new master and lets it in.
+    /// Starts a new master and admits it.
     fn let_in(&mut self, number: u64, flags: &[&str]) -> Result<()> {
         self.write_config(number)?;
         self.start(number)?;
@@ -294,7 +294,7 @@ impl Masters {
         Ok(())
     }
 
-    /// Name and role of each master and whether it votes and hears all chunkservers.
+    /// Returns each master's name and role, and whether it votes and sees all chunkservers.
     fn status(&self) -> Result<Vec<(String, String, bool)>> {
         let done = shell::finish(&mut self.command(&["cluster", "status", "--json"]), COMMAND_LIMIT)?;
         let status: serde_json::Value = serde_json::from_str(&done.stdout).unwrap_or_default();
@@ -302,7 +302,7 @@ impl Masters {
         let text = |master: &serde_json::Value, key: &str| {
             master.get(key).and_then(|text| text.as_str()).unwrap_or_default().to_owned()
         };
-        // A leader that does not hear them finds no place for new chunks, and says that there is no space.
+        // A leader that does not see them cannot place new chunks and reports no space.
         let voter = |master: &serde_json::Value| {
             let hears = master.get("servers_up").and_then(|up| up.as_u64()) == Some(CHUNKSERVERS.into());
             hears && master.get("voter").and_then(|voter| voter.as_bool()).unwrap_or(false)
@@ -332,7 +332,7 @@ impl Masters {
         })
     }
 
-    /// There are so many voters and all answer, and one leads.
+    /// Waits until there are `count` voters, all respond, and one leads.
     fn wait_until_all_vote(&self, count: usize) -> Result<()> {
         self.wait_for(&format!("{count} voters"), |status| {
             let voters: Vec<&str> =

@@ -1,5 +1,5 @@
-//! Files in parts: whichever two of six chunkservers are killed, every byte is read. A third one that is missing is waited for, and what is
-//! written into such a file is there.
+//! Erasure-coded files: every byte must be readable with any two of six chunkservers killed. Reads wait for a third
+//! missing server, and writes to such a file must persist.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read as _, Write as _};
@@ -20,15 +20,15 @@ use crate::{shell, wait};
 const LIMIT: Duration = Duration::from_secs(60);
 const SERVERS: u32 = 6;
 const CHUNK: usize = 64 << 20;
-/// Each is more than one row of four blocks, and ends in the midst of one.
+/// Each is longer than one row of four blocks and ends mid-row.
 const LENGTHS: [usize; 3] = [300_000, 1_234_567, 5_000_001];
-/// How often everything is killed while files are cut, and how many then are.
+/// Number of full crashes during encoding, and of files being encoded in each.
 const CRASHES: u32 = 2;
 const FILES_PER_CRASH: u32 = 12;
 /// Pairs of servers that are killed in a quick run.
 const PAIRS_QUICK: usize = 4;
 
-/// What `mooseng file info --json` says of a file.
+/// The output of `mooseng file info --json`.
 #[derive(Debug, Deserialize)]
 pub(super) struct Info {
     well: bool,
@@ -36,12 +36,12 @@ pub(super) struct Info {
 }
 
 impl Info {
-    /// All of it is, and no part is missing.
+    /// Whether the whole file is encoded as 4+2, with no shard missing.
     pub(super) fn is_in_parts(&self) -> bool {
         self.is_coded(4, 2)
     }
 
-    /// The same of a code with so many data and parity parts.
+    /// Whether the whole file is encoded with these shard counts, with no shard missing.
     pub(super) fn is_coded(&self, data: u32, parity: u32) -> bool {
         let is_cut = |chunk: &Chunk| chunk.data_parts == data && chunk.live == data + parity;
         self.well && !self.chunks.is_empty() && self.chunks.iter().all(is_cut)
@@ -54,7 +54,7 @@ struct Chunk {
     data_parts: u32,
 }
 
-/// A file and what it holds.
+/// A file and its expected content.
 struct Known {
     path: PathBuf,
     content: Vec<u8>,
@@ -109,7 +109,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     [1, 3].into_iter().try_for_each(|number| cluster.restart(&format!("chunkserver-{number}")))?;
     println!("parts: with three missing, readers waited until one was back");
 
-    // Who writes does not have to wait for a server that may never come back.
+    // A writer need not wait for a server that may never return.
     cluster.kill("chunkserver-4")?;
     for known in &mut files {
         let at = known.content.len() / 2;
@@ -132,7 +132,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-/// What is written from its start to its end is in parts at once, though a server dies meanwhile; and a sync covers all of it.
+/// Checks that sequential writes are erasure-coded directly, even if a server dies meanwhile, and that a sync covers
+/// them all.
 fn written_in_parts(cluster: &mut Cluster, dir: &Path, random: &mut Random) -> Result<Vec<Known>> {
     shell::stdout(&mut cluster.mooseng(&["config", "set", "parts_delay", "1h"]))?;
     let known = |name: &str, content| Known { path: dir.join(name), content };
@@ -172,7 +173,7 @@ pub(super) fn stored(disk: &Path) -> Result<usize> {
     Ok(count)
 }
 
-/// Ends every process at once when the first of some new files is in parts, and others are in the midst of it.
+/// Kills all processes when the first of some new files is encoded and others are still being encoded.
 fn crash_while_cut(
     cluster: &mut Cluster,
     dir: &Path,
@@ -207,7 +208,7 @@ fn crash_while_cut(
     Ok(())
 }
 
-/// What is in the directory is cut into 4+2 parts as soon as nobody has changed it for a second.
+/// Makes the directory's files encode as 4+2 after one second without changes.
 pub(super) fn keep_in_parts(cluster: &Cluster, dir: &Path) -> Result<()> {
     shell::stdout(&mut cluster.mooseng(&["config", "set", "parts_delay", "1s"]))?;
     let dir = dir.display().to_string();
@@ -218,13 +219,13 @@ fn wait_for_all(cluster: &Cluster, files: &[Known]) -> Result<()> {
     files.iter().try_for_each(|Known { path, .. }| wait_for_parts(cluster, path))
 }
 
-/// Waits until all chunks of a file are in parts, and none is missing.
+/// Waits until all chunks of a file are erasure-coded, with no shard missing.
 fn wait_for_parts(cluster: &Cluster, path: &Path) -> Result<()> {
     let waited = wait::until(LIMIT, "a file to be in parts", || Ok(info(cluster, path)?.is_in_parts()));
     waited.with_context(|| format!("{}: {:?}", path.display(), info(cluster, path)))
 }
 
-/// How a file is.
+/// Returns a file's layout and health.
 pub(super) fn info(cluster: &Cluster, path: &Path) -> Result<Info> {
     let told = shell::stdout(&mut cluster.mooseng(&["file", "info", "--json", &path.display().to_string()]))?;
     serde_json::from_str(&told).with_context(|| told.clone())
@@ -238,7 +239,7 @@ fn expect_all(files: &[Known]) -> Result<()> {
     })
 }
 
-/// What the chunkservers have, not what the kernel remembers.
+/// Reads a file from the chunkservers, bypassing the kernel's cache.
 pub(super) fn read_past_cache(path: &Path) -> Result<Vec<u8>> {
     let flags = i32::try_from(OFlags::DIRECT.bits())?;
     let mut file: File = OpenOptions::new().read(true).custom_flags(flags).open(path)?;

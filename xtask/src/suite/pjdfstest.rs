@@ -44,8 +44,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let config = context.scratch.join("pjdfstest.toml");
     fs::write(&config, CONFIG)?;
     let cluster = context.cluster()?;
-    // The dummy users must be able to pass through.
-    // A short name: the path of a socket has room for 107 bytes, and the names of the tests take most of it.
+    // The dummy users need search permission. The name is short because a socket path is limited to 107 bytes, most of
+    // which the test names take.
     let place = cluster.mount_point().join("p");
     fs::create_dir(&place)?;
     fs::set_permissions(cluster.mount_point(), fs::Permissions::from_mode(0o755))?;

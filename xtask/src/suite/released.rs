@@ -1,4 +1,5 @@
-//! The data of every earlier release opens whole, accepts changes, and rises to the current level ([`crate::fixture`]).
+//! Checks that the data of every earlier release opens intact, accepts changes, and upgrades to the current format
+//! level ([`crate::fixture`]).
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! What a chunkserver has on its disk rots, and servers die by the pair: a bit is flipped in every kind of file, and two of six servers
-//! are killed in turn under load with three copies. Every byte that was acknowledged is there, and everything comes back to its goal.
+//! Flips a bit in every kind of chunkserver file, and kills two of six servers at a time under load with three copies.
+//! Every acknowledged byte must survive, and every chunk must return to its goal.
 
 mod reads;
 
@@ -23,11 +23,11 @@ use crate::{shell, wait};
 const SERVERS: u32 = 6;
 const THREADS: usize = 3;
 const LIMIT: Duration = Duration::from_secs(120);
-/// Of one operation of the load. Usually it is half a second, but this machine may be busy.
+/// The limit for one operation. It usually takes half a second, but the machine may be busy.
 const STALL_MAX: Duration = Duration::from_secs(5);
 /// Acknowledged operations of the load while two servers are dead.
 const OPERATIONS: u64 = 60;
-/// Not what the server has written, or empty.
+/// Files that the server did not write, or that are empty.
 const NOT_ITS_OWN: [&str; 2] = ["config.toml", "lock"];
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
@@ -119,7 +119,7 @@ fn flip_all(cluster: &mut Cluster, random: &mut Random, files: &Path, written: &
     Ok(())
 }
 
-/// Files that the server has written something into, by kind.
+/// Collects the server's non-empty files by kind.
 fn list(top: &Path, dir: &Path, kinds: &mut BTreeMap<String, Vec<PathBuf>>) -> Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
@@ -132,7 +132,7 @@ fn list(top: &Path, dir: &Path, kinds: &mut BTreeMap<String, Vec<PathBuf>>) -> R
     Ok(())
 }
 
-/// The path, where only the extension is left of a copy's name and nothing of its directory's.
+/// Returns the path with a copy's name reduced to its extension and its directory's name removed.
 fn kind_of(path: &Path) -> String {
     let word = |part: &OsStr| match part.to_string_lossy() {
         part if part.starts_with("0000") => part.rsplit_once('.').map(|(_, extension)| extension.to_owned()),
@@ -141,7 +141,7 @@ fn kind_of(path: &Path) -> String {
     path.iter().filter_map(word).collect::<Vec<_>>().join("/")
 }
 
-/// Of chunks that somebody writes, servers have always yet to tell.
+/// Waits until all chunks meet their goal. Chunks being written always await server reports.
 fn wait_at_goal(cluster: &Cluster, after: &str, is_in_use: bool) -> Result<()> {
     let mut last = None;
     let waited = wait::until(LIMIT, &format!("all copies to be there again after {after}"), || {

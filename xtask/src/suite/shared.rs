@@ -1,8 +1,8 @@
-//! What several mounts use at once while masters or mounts fail: names, a directory and the content of a small file. Whatever each program has seen must
-//! fit one order (Herlihy and Wing, 1990).
+//! Objects that several mounts use concurrently while masters or mounts fail: names, a directory and a small file's
+//! content. All observations must be linearizable (Herlihy and Wing, 1990).
 //!
-//! While a change is under way one mount may show it and another not yet. So each look is judged by itself, with all changes; and so is each refusal,
-//! for the kernel looks before it asks for a change.
+//! During a change, one mount may show it before another. Each read is therefore checked on its own against all
+//! changes. So is each failed change, because the kernel does a lookup before it requests a change.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,17 +21,17 @@ use super::syscall;
 use crate::random::Random;
 use crate::wait;
 
-/// Threads on a mount that lives.
+/// Threads per mount that is not killed.
 const THREADS: u64 = 2;
-/// What a program is told whose mount was killed.
+/// The errors that a program gets when its mount was killed.
 const GONE: [i32; 2] = [libc::ENOTCONN, libc::ECONNABORTED];
-/// Between two operations of a thread: the other load wants to work too.
+/// The pause between a thread's operations, which leaves time for the other load.
 const PAUSE: Duration = Duration::from_millis(1);
-/// Longer than a client tries before it gives up.
+/// Longer than a client's retry limit.
 const END_LIMIT: Duration = Duration::from_secs(90);
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// What was seen of each kind of object.
+/// The history of each kind of object.
 #[derive(Debug, Default)]
 struct Seen {
     name: Mutex<History<Name>>,
@@ -39,7 +39,7 @@ struct Seen {
     content: Mutex<History<Register>>,
 }
 
-/// Threads at work.
+/// The running threads.
 pub(super) struct Shared {
     stop: Arc<AtomicBool>,
     seen: Arc<Seen>,
@@ -49,18 +49,19 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Nobody is at work yet.
+    /// Creates the load without any threads.
     pub(super) fn new(seed: u64) -> Shared {
         let (stop, seen) = (Arc::new(AtomicBool::new(false)), Arc::new(Seen::default()));
         Shared { stop, seen, begun: Instant::now(), random: Random::seeded(seed), threads: Vec::new() }
     }
 
-    /// Threads begin to use `place` through a mount that stays.
+    /// Starts threads on `place` through a mount that is not killed.
     pub(super) fn join(&mut self, mount: &Path, place: &str) -> Result<()> {
         (0..THREADS).try_for_each(|_| self.start(mount, place, false))
     }
 
-    /// The same through one that may be killed. Nobody counts there on what is not synced, and there is one thread: another one would see what may be lost.
+    /// Starts one thread through a mount that may be killed. It relies only on synced changes; a second thread would
+    /// see changes that may be lost.
     pub(super) fn join_mortal(&mut self, mount: &Path, place: &str) -> Result<()> {
         self.start(mount, place, true)
     }
@@ -76,7 +77,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Waits for the operations that have begun, and judges all. Answers how many there were.
+    /// Waits for operations in progress, checks all histories, and returns the number of operations.
     pub(super) fn stop(mut self) -> Result<u64> {
         self.stop.store(true, Ordering::SeqCst);
         wait::until(END_LIMIT, "the last operations on what all share", || {
@@ -132,8 +133,8 @@ impl Player {
         Ok(done)
     }
 
-    /// Carries out an operation on the object that is in use, and notes what was seen. Returns `false` if the mount was killed: what became of the
-    /// operation nobody knows.
+    /// Runs an operation on the current object and records the result. Returns `false` if the mount was killed, leaving
+    /// the outcome unknown.
     fn note<O: Object>(
         &self,
         history: &Mutex<History<O>>,
@@ -157,7 +158,7 @@ impl Player {
         Ok(true)
     }
 
-    /// Makes a change of names in a directory durable before anybody counts on it, if its mount may be killed.
+    /// Syncs a namespace change before it is relied on, if the mount may be killed.
     fn settle<T>(&self, directory: &Path, changed: T) -> io::Result<T> {
         if self.is_mortal {
             File::open(directory)?.sync_all()?;
@@ -197,9 +198,10 @@ impl Player {
         let op = match self.random.below(6) {
             0 | 1 => DirOp::Create(one),
             2 => DirOp::Unlink(one),
-            // A kernel that finds the same file under both names, because another mount is moving it, has nothing to do. Nor has it where they are one.
+            // The kernel skips a rename if both names are equal, or if they refer to the same file because another
+            // mount is moving it.
             3 if one != other && self.number < THREADS => DirOp::Rename(one, other),
-            // No lists: one takes several requests, and POSIX leaves open what it shows of changes meanwhile.
+            // No listings: one takes several requests, and POSIX does not define which concurrent changes it shows.
             _ => DirOp::Lookup(one),
         };
         self.note(&self.seen.directory, &op, |generation| {

@@ -1,4 +1,4 @@
-//! What people do on the first day: copy trees, git, databases, rsync, compile; and all of it still there after a restart.
+//! Everyday workloads: copying trees, git, databases, rsync and compiling. All data must survive a restart.
 
 mod directories;
 mod trash;

@@ -1,5 +1,5 @@
-//! The same work again and again: no process needs more memory, descriptors or threads for it in the end than after the first rounds, and
-//! none is busy when there is nothing to do. Then all of them share little memory with a program that writes much.
+//! Repeats one workload and checks for leaks: no process may end with more memory, descriptors or threads than after
+//! the first rounds, or be busy when idle. Then all processes share a small memory limit with a heavy writer.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,17 +16,18 @@ use crate::{shell, wait};
 
 /// Rounds after which caches, pools and logs are as large as they get. The heaps of the mount's threads need some twenty.
 const WARM_UP: u32 = 24;
-/// The same of what is open. Chunkservers close files a while after their last use, so later rounds show more than is kept.
+/// Warm-up rounds for open descriptors. Chunkservers close files a while after their last use, so later rounds show
+/// more than is kept.
 const WARM_UP_OPEN: u32 = 4;
 const FILES: usize = 60;
-/// What memory may grow by after that, beside a quarter: allocators do not give all back.
+/// Allowed memory growth after warm-up, on top of 25%; allocators do not return everything.
 const GROWTH_MIB: f64 = 24.0;
-/// The same of threads: those that flush come and go.
+/// Allowed growth in threads; flush threads come and go.
 const GROWTH_THREADS: usize = 12;
-/// And of descriptors: a mount keeps up to 32 idle connections to each server.
+/// Allowed growth in descriptors; a mount keeps up to 32 idle connections to each server.
 const GROWTH_DESCRIPTORS: usize = 48;
 const QUIET: Duration = Duration::from_secs(4);
-/// Of one processor, that a process may use when there is nothing to do.
+/// The fraction of one CPU that an idle process may use.
 const IDLE_PART_MAX: f64 = 0.15;
 const IDLE_LIMIT: Duration = Duration::from_secs(60);
 
@@ -35,7 +36,7 @@ const SHARED_MIB: u64 = 1024;
 const WRITTEN_MIB: u64 = 1536;
 const WRITE_LIMIT: Duration = Duration::from_secs(180);
 
-/// What a process has.
+/// A process's resource usage.
 #[derive(Debug, Clone, Copy, Default)]
 struct Has {
     memory_mib: f64,
@@ -44,7 +45,7 @@ struct Has {
 }
 
 impl Has {
-    /// Whether a process has no more than before, but for what comes and goes.
+    /// Whether usage is within the allowed growth over `before`.
     fn is_like(&self, before: &Self) -> bool {
         self.memory_mib <= before.memory_mib * 1.25 + GROWTH_MIB
             && self.descriptors <= before.descriptors + GROWTH_DESCRIPTORS
@@ -71,7 +72,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     }
     let seconds = begun.elapsed().as_secs();
     println!("soak: {rounds} rounds with {FILES} files each after {WARM_UP} to warm up, {seconds} s");
-    // What was deleted last is still being taken away.
+    // The last deletions are still in progress.
     let mut now = BTreeMap::new();
     let grown = wait::until(IDLE_LIMIT, "all processes to need no more than before", || {
         now = all(&cluster)?;
@@ -116,7 +117,7 @@ fn all(cluster: &Cluster) -> Result<BTreeMap<String, Has>> {
     cluster.pids().into_iter().map(has).collect()
 }
 
-/// Copies are checked and made clean for a while; then nobody has anything to do.
+/// Checks that all processes become idle once copies have been verified and made clean.
 fn is_idle(cluster: &Cluster) -> Result<()> {
     let pids = cluster.pids();
     let mut busy = Vec::new();
@@ -130,7 +131,7 @@ fn is_idle(cluster: &Cluster) -> Result<()> {
     idle.with_context(|| format!("processor seconds in {} s: {busy:?}", QUIET.as_secs()))
 }
 
-/// Much is written where the page cache of servers and writer and all that they allocate have little room: nobody hangs or dies.
+/// Writes heavily under a small memory limit for servers and writer, including page cache. No process may hang or die.
 fn share(cluster: &Cluster, group: &Group) -> Result<()> {
     let pids = cluster.pids();
     pids.values().try_for_each(|pid| group.take(*pid))?;
@@ -152,14 +153,14 @@ fn share(cluster: &Cluster, group: &Group) -> Result<()> {
     Ok(())
 }
 
-/// A control group that bounds the memory of its members; gone when it is dropped, its members are let go.
+/// A control group that limits its members' memory. Dropping it releases the members and removes it.
 struct Group {
     directory: PathBuf,
     parent: PathBuf,
 }
 
 impl Group {
-    /// `None` where there are none.
+    /// Returns `None` if control groups are unavailable.
     fn new(limit_mib: u64) -> Result<Option<Group>> {
         let (old, new) = (Path::new("/sys/fs/cgroup/memory"), Path::new("/sys/fs/cgroup"));
         let (parent, limit) = match () {

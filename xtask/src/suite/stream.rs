@@ -15,8 +15,8 @@ use crate::wait;
 
 pub(super) const MIB: usize = 1 << 20;
 
-/// What a file holds from `start` on, `most` bytes of it at most, read in calls as large as there is room: the length that
-/// the kernel believes is asked of nobody first.
+/// Reads at most `most` bytes from `start`, in calls as large as the buffer allows, without first querying the kernel's
+/// cached length.
 pub(super) fn read_window(file: &File, start: u64, most: usize) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; most];
     let mut done = 0;
@@ -30,7 +30,7 @@ pub(super) fn read_window(file: &File, start: u64, most: usize) -> io::Result<Ve
     Ok(bytes)
 }
 
-/// How a stream went.
+/// The result of a stream.
 pub(super) struct Streamed {
     /// SHA-256 in hexadecimal.
     pub(super) hash: String,

@@ -1,5 +1,5 @@
-//! System calls that have no safe wrapper: a `close(2)` whose answer counts, shared mappings, and threads with
-//! descriptors of their own.
+//! System calls without a safe wrapper: a checked `close(2)`, shared mappings, and threads with private descriptor
+//! tables.
 #![expect(
     unsafe_code,
     reason = "five system calls without a safe wrapper, each used as its manual page has it"
@@ -10,14 +10,14 @@ use std::io;
 use std::os::fd::{AsRawFd as _, IntoRawFd as _};
 use std::thread::JoinHandle;
 
-/// Closes a file and answers what `close(2)` did: the last chance to hear of an error. Dropping a `File` says nothing.
+/// Closes a file and returns the result of `close(2)`, the last chance to see an error. Dropping a `File` ignores it.
 pub(super) fn close(file: File) -> io::Result<()> {
     let descriptor = file.into_raw_fd();
     // SAFETY: `into_raw_fd` has made us the only owner, and the number is not used again.
     answer(unsafe { libc::close(descriptor) })
 }
 
-/// A part of a file in memory, shared with everybody who has the file.
+/// A shared mapping of a file range.
 #[derive(Debug)]
 pub(super) struct Mapping {
     start: *mut libc::c_void,
@@ -25,8 +25,8 @@ pub(super) struct Mapping {
 }
 
 impl Mapping {
-    /// Maps `length` bytes from `offset`, a multiple of the page size. The file must reach that far, and must not be cut
-    /// meanwhile: a page beyond the end of a file is a SIGBUS.
+    /// Maps `length` bytes from `offset`, a multiple of the page size. The file must cover that range and must not be
+    /// truncated meanwhile: accessing a page beyond its end raises SIGBUS.
     pub(super) fn shared(file: &File, offset: u64, length: usize) -> io::Result<Mapping> {
         let offset = libc::off_t::try_from(offset).map_err(io::Error::other)?;
         let access = libc::PROT_READ | libc::PROT_WRITE;
@@ -40,7 +40,7 @@ impl Mapping {
         Ok(Mapping { start, length })
     }
 
-    /// Stores `bytes` at `at`; what does not fit is left out.
+    /// Stores `bytes` at `at`, dropping any that do not fit.
     pub(super) fn store(&mut self, at: usize, bytes: &[u8]) {
         let at = at.min(self.length);
         let count = bytes.len().min(self.length - at);
@@ -49,7 +49,7 @@ impl Mapping {
         unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), to, count) };
     }
 
-    /// `msync(2)`: returns when what was stored is in the file.
+    /// `msync(2)`: returns when the stored data is in the file.
     pub(super) fn sync(&self) -> io::Result<()> {
         // SAFETY: start and length are those of a mapping of ours.
         answer(unsafe { libc::msync(self.start, self.length, libc::MS_SYNC) })
@@ -58,22 +58,22 @@ impl Mapping {
 
 impl Drop for Mapping {
     fn drop(&mut self) {
-        // SAFETY: start and length are those of a mapping of ours, and nobody has a pointer into it.
+        // SAFETY: start and length are those of our own mapping, and no pointer into it remains.
         unsafe { libc::munmap(self.start, self.length) };
     }
 }
 
 /// Starts a thread with a table of descriptors of its own (`unshare(2)`, `CLONE_FILES`).
 ///
-/// Every program that a process starts begins as a copy of the process, open files included, and the kernel flushes each
-/// of them when the copy gives it up. Where the files' servers are down, that takes as long as a `close` would, and
-/// nothing starts meanwhile. What such a thread opens is in no copy that another thread makes.
+/// A spawned program starts as a copy of the process, open files included, and the kernel flushes each file when the
+/// copy closes it. If the files' servers are down, that blocks as long as a `close` would, and delays the spawn. Files
+/// that such a thread opens are not inherited by programs that other threads spawn.
 ///
-/// The number of a descriptor means another file in another thread, or none: `work` takes no file along and hands none
-/// out.
+/// A descriptor number means a different file, or none, in another thread, so `work` must not capture or hand out
+/// files.
 pub(super) fn spawn_with_own_descriptors(work: impl FnOnce() + Send + 'static) -> JoinHandle<io::Result<()>> {
     std::thread::spawn(|| {
-        // SAFETY: the call touches no memory; the thread has just begun, and neither takes files along nor hands any out.
+        // SAFETY: the call touches no memory; the thread has just started, and neither captures nor hands out files.
         answer(unsafe { libc::unshare(libc::CLONE_FILES) })?;
         work();
         Ok(())

@@ -1,4 +1,4 @@
-//! A generated tree of small files, and what is in a tree, for comparing.
+//! Generates trees of small files and computes digests to compare trees.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -16,7 +16,7 @@ const FILES_PER_DIRECTORY: usize = 50;
 const SMALL_BYTES_MAX: u64 = 8 << 10;
 const LARGE_BYTES_MAX: u64 = 256 << 10;
 
-/// Path from the top of the tree, and what is there: mode and contents, told apart by kind.
+/// Maps each relative path to its kind, mode and content.
 pub(crate) type Digest = BTreeMap<String, String>;
 
 /// Fills `top` with `count` files that depend on the seed alone.
@@ -42,7 +42,7 @@ pub(crate) fn generate(top: &Path, count: usize, seed: u64) -> Result<()> {
     Ok(())
 }
 
-/// What is below `top`.
+/// Returns the digest of the tree below `top`.
 pub(crate) fn digest(top: &Path) -> Result<Digest> {
     let mut found = Digest::new();
     let mut directories = vec![top.to_path_buf()];

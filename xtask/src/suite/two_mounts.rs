@@ -1,9 +1,8 @@
-//! Two mounts of one cluster at once: what one closes, the other opens.
+//! Checks close-to-open consistency between two mounts of one cluster.
 //!
-//! Operations in turn from a seed, against a model in memory: no operation begins before the one before has ended, so
-//! there is one right answer to each. Before them, loads at the same time: writers and readers of neighbouring blocks on one
-//! mount, records appended through both, stores through mappings of closed files, and files that are changed or replaced while the
-//! other mount still believes what it has seen, or has them open.
+//! Seeded operations run sequentially against an in-memory model, so each has one correct result. Concurrent loads run
+//! first: writers and readers of neighbouring blocks on one mount, appends through both, stores through mappings of
+//! closed files, and files changed or replaced while the other mount has them cached or open.
 
 mod closed;
 mod content;
@@ -31,11 +30,11 @@ use crate::cluster::{Cluster, Options};
 use crate::extra_mount::{EXACT, ExtraMount};
 use crate::{shell, wait};
 
-/// Operations in turn of one round.
+/// Sequential operations per round.
 const OPERATIONS: u32 = 1000;
-/// The longest until content at rest is cut.
+/// Deadline for idle content to be encoded.
 const PARTS_LIMIT: Duration = Duration::from_secs(180);
-/// Of mounts that believe for a second what they have no read lease on.
+/// Settings for mounts that cache entries without a read lease for one second.
 const BELIEVING: &str = "attr_timeout_ms = 1000\nentry_timeout_ms = 1000";
 
 pub(super) fn rounds(context: &Context) -> u32 {
@@ -70,7 +69,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("exclusive", &|| exclusive::exclusive(&cluster, points[0])),
         ("in turn", &|| in_turn(context, &cluster, points, seed)),
     ];
-    // Each tells something that the others do not: all are run.
+    // Each case covers something different, so all run even after a failure.
     for (name, part) in parts {
         wait::check_interrupt()?;
         if let Err(error) = part() {
@@ -85,7 +84,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-/// On mounts that believe names, too, without a read lease: nothing is asked before an open.
+/// Runs on mounts that also cache names without a read lease, so that no request precedes an open.
 fn on_believing_mounts(cluster: &Cluster, rounds: u32) -> Result<()> {
     let a = ExtraMount::start(cluster, "mount-c", BELIEVING)?;
     let b = ExtraMount::start(cluster, "mount-d", BELIEVING)?;
@@ -96,7 +95,7 @@ fn on_believing_mounts(cluster: &Cluster, rounds: u32) -> Result<()> {
     b.stop()
 }
 
-/// On mounts whose kernel asks each time.
+/// Runs on mounts without kernel caching.
 fn on_exact_mounts(cluster: &Cluster) -> Result<()> {
     let a = ExtraMount::start(cluster, "mount-g", EXACT)?;
     let b = ExtraMount::start(cluster, "mount-h", EXACT)?;
@@ -105,7 +104,7 @@ fn on_exact_mounts(cluster: &Cluster) -> Result<()> {
     b.stop()
 }
 
-/// Files whose content rests for a moment are cut into parts meanwhile, and become whole again when they are written.
+/// Runs the sequential operations. Briefly idle files are erasure-coded meanwhile, and decoded when written.
 fn in_turn(context: &Context, cluster: &Cluster, points: [&Path; 2], seed: u64) -> Result<()> {
     parts::keep_in_parts(cluster, cluster.mount_point())?;
     let log = context.scratch.join("operations.log");

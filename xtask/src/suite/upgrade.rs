@@ -1,5 +1,5 @@
-//! A cluster of the level before is upgraded under load, as `docs/operations.md` says: part by part, then the level. The
-//! parts that are behind are named until none is; a part that comes late is told what to upgrade.
+//! Upgrades a cluster from an older format level under load, as `docs/upgrading.md` describes: daemon by daemon, then
+//! the level. Outdated daemons must be listed until none remains, and a late one must learn what to upgrade.
 
 use std::fs;
 use std::path::PathBuf;
@@ -24,11 +24,11 @@ const AFTER: Duration = Duration::from_secs(1);
 const THREADS: u32 = 2;
 /// The mount beside the cluster's own.
 const SECOND: &str = "mount-b";
-/// A part with this line behaves as one of the first release.
+/// A daemon with this line behaves like the first release.
 const OLD: &str = "level_max = 1";
 const NEW_LEVEL: u32 = SUPPORTED.highest().raw() as u32;
 
-/// What `cluster upgrade` prints of the rise, before and after it.
+/// Returns the text about the level change that `cluster upgrade` prints before and after it.
 fn rises() -> String {
     format!("from 1 to {NEW_LEVEL}")
 }
@@ -42,8 +42,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-/// The cluster that `up` has made begins again with parts of the old release and nothing but its configuration: a new
-/// cluster would have the new level.
+/// Bootstraps the cluster again from only its configuration, with old-release daemons; a new cluster would have the new
+/// level.
 fn found_anew(cluster: &mut Cluster) -> Result<()> {
     let fresh = Status::ask(cluster.mooseng(&[]))?.level;
     ensure!(fresh == NEW_LEVEL, "a new cluster has level {fresh}");
@@ -125,8 +125,7 @@ fn story(context: &Context, cluster: &mut Cluster) -> Result<()> {
     cluster.stop_one("mount")
 }
 
-/// Waits until all masters have what the leader has, and hear all chunkservers: a master that leads without them finds no
-/// room for new chunks.
+/// Waits until all masters are in sync and see all chunkservers; a leader without them finds no space for new chunks.
 pub(super) fn wait_until_all_hear(cluster: &Cluster) -> Result<()> {
     let hears = |master: &Master| master.servers_up == Some(cluster.chunkservers().into());
     wait::until(STATE_LIMIT, "all masters to hear all chunkservers", || {
@@ -139,7 +138,7 @@ fn ask(cluster: &Cluster, words: &[&str]) -> Result<Finished> {
     shell::finish(&mut cluster.mooseng(&[&["cluster", "upgrade"], words].concat()), COMMAND_LIMIT)
 }
 
-/// From its next start on, a part behaves as one of the new release.
+/// Makes a daemon behave like the new release from its next start.
 fn renew(cluster: &Cluster, name: &str) -> Result<()> {
     let config = cluster.config(name);
     let text = fs::read_to_string(&config)?;
@@ -147,7 +146,7 @@ fn renew(cluster: &Cluster, name: &str) -> Result<()> {
     Ok(fs::write(&config, kept.join("\n"))?)
 }
 
-/// From its next start on, a part behaves as one of the old release.
+/// Makes a daemon behave like the old release from its next start.
 fn hold_back(cluster: &Cluster, name: &str) -> Result<()> {
     let config = cluster.config(name);
     let text = fs::read_to_string(&config)?;
@@ -155,7 +154,7 @@ fn hold_back(cluster: &Cluster, name: &str) -> Result<()> {
     Ok(fs::write(&config, format!("{OLD}\n{text}"))?)
 }
 
-/// Waits until a dry run names these as behind, and no others; until it says that all can go along, if there are none.
+/// Waits until a dry run lists exactly these daemons as outdated or, if there are none, reports that all are ready.
 fn expect_left(cluster: &Cluster, left: &[String]) -> Result<()> {
     let mut said = String::new();
     let mounts = left.iter().filter(|name| name.starts_with("mount")).count();
@@ -170,7 +169,7 @@ fn expect_left(cluster: &Cluster, left: &[String]) -> Result<()> {
         let refused = !done.status.success();
         Ok(match () {
             () if left.is_empty() => !refused && said.contains(&rises()),
-            // It does not know that there is more.
+            // An old leader does not know of a higher level.
             () if left.contains(&leader) => refused && said.contains("the highest that this release knows"),
             () => refused && said.contains("upgrade ") && are_named(&said),
         })
@@ -178,7 +177,7 @@ fn expect_left(cluster: &Cluster, left: &[String]) -> Result<()> {
     waited.with_context(|| format!("left are {left:?}, and it says: {said}"))
 }
 
-/// Ends the load and looks at what it has written through the mounts by which it was written, and through the others.
+/// Stops the load and verifies its data through the writing mounts and the others.
 pub(super) fn audit(cluster: &Cluster, load: Load, points: &[PathBuf; 2]) -> Result<()> {
     let [first, second] = points;
     let mut operations = 0;
@@ -196,7 +195,7 @@ pub(super) fn audit(cluster: &Cluster, load: Load, points: &[PathBuf; 2]) -> Res
     shell::stdout_within(&mut cluster.mooseng(&["fsck"]), COMMAND_LIMIT).map(drop)
 }
 
-/// Parts of the old release that come after the level has risen.
+/// Checks old-release daemons that connect after the level has risen.
 fn latecomers(cluster: &mut Cluster) -> Result<()> {
     let status = Status::ask(cluster.mooseng(&[]))?;
     let master = status.follower(0).context("there is no follower")?.to_owned();
@@ -229,7 +228,7 @@ fn latecomers(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Whether the log of a part says that its name was refused, by whom and why.
+/// Whether a daemon's log records that it was refused, by whom and why.
 fn is_told(cluster: &Cluster, part: &str, name: &str) -> Result<bool> {
     let log = fs::read_to_string(cluster.data().join("log").join(format!("{part}.log")))?;
     Ok(log.contains(&format!("the cluster has level {NEW_LEVEL}, and {name} knows level 1: upgrade {name}")))

@@ -1,18 +1,18 @@
-//! The master's modules are borders (`docs/rfcs/0009-groups.md`), and so are the files of a chunkserver's store: imports run
-//! one way. Tests may reach up: they drive the whole.
+//! Checks that imports run one way between the master's modules (`docs/design/masters.md`) and between the files of the
+//! chunk store. Tests are exempt, since they drive the whole.
 
 use super::Finding;
 use super::source::{Tree, is_test_file};
 
-/// Modules beside each other, of which each has a place in an order.
+/// An ordered set of sibling modules.
 struct Territory {
     /// Where their files are.
     directory: &'static str,
-    /// What one of them writes before the name of another.
+    /// The path prefixes by which they refer to each other.
     beside: &'static [&'static str],
-    /// What to do about one that is not there.
+    /// The advice for an unlisted module.
     add_it: &'static str,
-    /// Each of them, from below, with those that it may import.
+    /// The modules from the lowest layer up, each with its allowed imports.
     borders: &'static [(&'static str, &'static [&'static str])],
 }
 
@@ -139,7 +139,7 @@ impl Territory {
     }
 }
 
-/// What a line names behind `beside`.
+/// Returns the modules that a line names after `beside`.
 fn imports<'a>(code: &'a str, beside: &str) -> Vec<&'a str> {
     let mut found = Vec::new();
     for after in code.split(beside).skip(1) {

@@ -1,9 +1,9 @@
-//! Every Rust file opens by saying what it is for.
+//! Checks that every Rust file starts with a header comment.
 
 use super::Finding;
 use super::source::Tree;
 
-/// A header shorter than this says nothing.
+/// The minimum length of a useful header.
 const HEADER_CHARS_MIN: usize = 10;
 
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {

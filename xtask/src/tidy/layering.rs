@@ -1,5 +1,5 @@
-//! Who may import whom (DESIGN.md §2), read from the manifests. Dev-dependencies may differ, except that nobody ever
-//! imports the simulator.
+//! Checks the allowed dependencies between crates (DESIGN.md §2) in the manifests. Dev-dependencies may differ, but no
+//! crate may import the simulator.
 
 use super::Finding;
 use super::source::{Tree, directory};
@@ -25,7 +25,7 @@ const LAYERS: [(&str, &[&str]); 12] = [
     ("xtask", &["types", "history"]),
 ];
 
-/// Test harnesses outside the layers: they may import anything, and nobody imports them.
+/// Test harnesses outside the layers: they may import anything, and no crate imports them.
 const OUTSIDE: [&str; 1] = ["fuzz"];
 
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {

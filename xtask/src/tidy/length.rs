@@ -1,4 +1,4 @@
-//! Files stay small enough to be read in one sitting: product lines and inline tests each have a limit.
+//! Checks file length: production code and inline tests each have a line limit.
 
 use super::Finding;
 use super::source::{Tree, is_test_file};

@@ -1,4 +1,4 @@
-//! Relative links in Markdown lead somewhere.
+//! Checks that relative links in Markdown resolve.
 
 use super::Finding;
 use super::source::{Tree, directory};

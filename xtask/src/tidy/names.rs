@@ -1,4 +1,4 @@
-//! Names of files say what a file is, not how often it was written: no second generation beside a first, no `mod.rs`.
+//! Checks that file names describe content: no version suffixes and no `mod.rs`.
 
 use super::Finding;
 use super::source::{Tree, file_name};
@@ -6,7 +6,7 @@ use super::source::{Tree, file_name};
 const SUFFIXES: [&str; 8] =
     ["_v2", "_new", "_old", "_improved", "_optimized", "_final", "_simple", "_enhanced"];
 
-/// Named by the first description of the system, which fixed this path; and what is in it.
+/// A path fixed by the system's first description; it and its contents are exempt.
 const EXCEPTION: &str = "mooseng-master/src/cache_enhanced";
 
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {

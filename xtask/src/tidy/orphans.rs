@@ -1,4 +1,4 @@
-//! Every Rust file is reached from a crate root: a file that no `mod` names is compiled by nobody and tested by nobody.
+//! Checks that every Rust file is reachable from a crate root; a file that no `mod` names is never compiled or tested.
 
 use super::Finding;
 use super::source::{Tree, directory, file_name};
@@ -46,7 +46,7 @@ fn crate_directory(tree: &Tree, path: &str) -> Option<String> {
 fn is_named(tree: &Tree, path: &str) -> bool {
     let name = file_name(path).trim_end_matches(".rs");
     let place = directory(path);
-    // `foo/mod.rs` stands for `foo`; the names rule has its own word about that.
+    // `foo/mod.rs` stands for `foo`; the names rule reports it separately.
     let (name, place) = if name == "mod" { (file_name(place), directory(place)) } else { (name, place) };
     tree.rust()
         .filter(|(parent, _)| *parent != path)

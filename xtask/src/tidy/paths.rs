@@ -1,9 +1,9 @@
-//! Tracked text names no place that exists on one machine only, and no host of a package registry.
+//! Checks that tracked text names no machine-specific path and no package registry host.
 
 use super::Finding;
 use super::source::Tree;
 
-/// This file has to write down what it looks for.
+/// Exempt, because it contains the patterns.
 const SELF: &str = "xtask/src/tidy/paths.rs";
 const MACHINE_PATHS: [&str; 3] = ["/work", "/home", "/Users"];
 const HOSTS: [&str; 3] = ["static.crates.io", "index.crates.io", "proxy.golang.org"];

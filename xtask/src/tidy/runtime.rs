@@ -1,4 +1,4 @@
-//! The vocabulary and the namespace are plain values: no async runtime, no clock, no disk, no network in them.
+//! Checks that the types and metadata crates use no async runtime, clock, disk or network.
 
 use super::Finding;
 use super::source::{Tree, has_word};

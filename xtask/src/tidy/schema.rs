@@ -1,4 +1,5 @@
-//! The generated messages (`pb::`) stay at the edges: cores and stores know only our own types.
+//! Checks that generated messages (`pb::`) stay in the runtime layers; cores and stores use only the project's own
+//! types.
 
 use super::Finding;
 use super::source::{Tree, has_word, is_test_file};
@@ -7,7 +8,7 @@ use super::source::{Tree, has_word, is_test_file};
 const EDGES: [&str; 12] = [
     "mooseng-protocol/",
     "mooseng-master/src/server",
-    // Requests are decoded and answered here; below the desk there are no exemptions.
+    // Requests are decoded and answered here; nothing below the service layer is exempt.
     "mooseng-master/src/desk",
     "mooseng-master/src/core",
     "mooseng-master/src/wire",

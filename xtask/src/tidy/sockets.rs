@@ -1,5 +1,5 @@
-//! Every connection is a `transport::Socket`: only its own file names what the operating system gives. Tests may: they play
-//! the other side.
+//! Checks that every connection is a `transport::Socket`, and that only its file names operating system sockets. Tests
+//! are exempt, since they play the peer.
 
 use super::Finding;
 use super::source::{Tree, has_word, is_test_file};

@@ -1,4 +1,4 @@
-//! The tracked text of the repository as values: what every rule looks at.
+//! The repository's tracked text, loaded as the input of every rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 
 use crate::shell;
 
-/// Files above this size are data, not text anybody wrote.
+/// Larger files are treated as data, not text.
 const TEXT_BYTES_MAX: u64 = 4 << 20;
 
 /// All tracked (and not yet added) files: path from the root, and the text of those that are text.
@@ -100,7 +100,7 @@ pub(crate) fn is_test_file(path: &str) -> bool {
     file_name(path) == "tests.rs" || path.split('/').any(|part| part == "tests" || part == "benches")
 }
 
-/// Where `word` stands in `text` as a word of its own.
+/// Whether `word` occurs in `text` as a whole word.
 pub(crate) fn has_word(text: &str, word: &str) -> bool {
     let part_of_word = |c: char| c.is_alphanumeric() || c == '_';
     text.match_indices(word).any(|(at, _)| {

@@ -1,9 +1,9 @@
-//! Words that promise work instead of doing it, and pictures where words belong.
+//! Rejects markers of unfinished work, and emoji.
 
 use super::Finding;
 use super::source::Tree;
 
-/// This file has to write down what it looks for.
+/// Exempt, because it contains the patterns.
 const SELF: &str = "xtask/src/tidy/words.rs";
 
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {

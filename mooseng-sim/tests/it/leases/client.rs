@@ -1,4 +1,5 @@
-//! A client as a party: the product's cores, and in one thread what the mount does in several. Nothing here decides.
+//! The client party: the production cores, driven by one thread where the mount uses several. It has no policy of its
+//! own.
 
 mod programs;
 mod session;
@@ -24,32 +25,32 @@ use super::party::Party;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Event {
-    /// A program asks for something.
+    /// A program starts an operation.
     Begin(Op),
-    /// What was changed here is told.
+    /// The client sends its delegated operations.
     Tell,
-    /// The masters are to hear that the session lives.
+    /// The client renews its session.
     Renew,
-    /// A frame of the masters.
+    /// A frame from the masters.
     Frame(Bytes),
-    /// The connection has ended, and there is another one; to another leader.
+    /// The client reconnected, to a different leader if `is_other`.
     Connected { is_other: bool },
     /// So many milliseconds pass.
     Passed(u32),
 }
 
-/// What a client says and shows.
+/// A client's output and observable state.
 #[derive(PartialEq, Default, Debug)]
 pub(super) struct Seen {
-    /// To the masters.
+    /// Frames for the masters.
     pub(super) said: Vec<Bytes>,
-    /// What its program has been answered. `None`: it may have been done or not.
+    /// The result returned to its program. `None` means that the outcome is unknown.
     pub(super) done: Option<Option<Answer>>,
     pub(super) wants_to_tell: bool,
     pub(super) wants_renewal: bool,
-    /// What it would answer now without asking.
+    /// The results that it would serve from its cache.
     pub(super) beliefs: Vec<(Op, Answer)>,
-    /// Changes that it has made by itself, and of how many of these the masters know.
+    /// The number of its delegated operations, and how many of them the masters have.
     pub(super) made: u64,
     pub(super) told: u64,
 }
@@ -67,7 +68,7 @@ pub(super) enum What {
 type Under = (u64, u64, u64);
 type Make = Rc<dyn Fn(pb::RequestMeta) -> Vec<u8>>;
 
-/// A request that is not answered yet.
+/// A request that awaits its reply.
 #[derive(Clone)]
 pub(super) struct Call {
     pub(super) what: What,
@@ -79,7 +80,7 @@ pub(super) struct Call {
     seq: u64,
     /// It was sent more than once.
     in_doubt: bool,
-    /// It is sent again when time has passed.
+    /// Whether it is resent after time has passed.
     waits: bool,
 }
 
@@ -94,16 +95,16 @@ pub(super) struct Client {
     pub(super) own: OwnChanges<pb::AcknowledgeForgetRequest>,
     calls: BTreeMap<u64, Call>,
     calls_made: u64,
-    /// It waits until the masters know of all that was changed here before.
+    /// An operation that waits until the masters have all earlier delegated operations.
     op: Option<(Op, Asked)>,
-    /// What the file that is being moved was when that began.
+    /// The inode of the file being renamed, as of the start of the rename.
     pub(super) moved: Option<InodeId>,
-    /// Refused because the session had ended: they wait for the next one.
+    /// Calls refused because the session had ended; they wait for the next session.
     homeless: Vec<Call>,
     must_resume: bool,
     /// Rises with each new leader.
     term: u64,
-    /// Under which leader, session and epoch the masters were told where changes are under way.
+    /// The leader, session and epoch under which the delegations were last reported.
     told: Option<Under>,
     seen: Seen,
 }
@@ -117,7 +118,7 @@ impl Client {
             stamp: 0,
             session: 0,
             ids: RequestIds::default(),
-            // Nothing but read leases counts.
+            // Only read leases make cache entries valid.
             cache: MetaCache::new(Duration::ZERO),
             own: OwnChanges::new(Duration::from_millis(20)),
             calls: BTreeMap::new(),
@@ -147,7 +148,7 @@ impl Client {
         self.send_anew(Call { what, asked, kind, make, session, seq, in_doubt: false, waits: false });
     }
 
-    /// Under a new number of the present session.
+    /// Sends a call under a new number of the current session.
     fn send_anew(&mut self, call: Call) {
         self.calls_made += 1;
         let call = Call { session: self.session, seq: self.ids.begin(), in_doubt: false, ..call };
@@ -164,7 +165,7 @@ impl Client {
         self.seen.said.push(frame::encode(header, &body, 0).unwrap().into());
     }
 
-    /// Asks for what the program wants, once the masters know of all that was changed here.
+    /// Sends the program's request once the masters have all delegated operations.
     fn go_on(&mut self) {
         let Some((op, begun)) = self.op else { return };
         if self.own.is_told(self.own.count()) {
@@ -241,7 +242,7 @@ impl Client {
         }
     }
 
-    /// The masters say what is to be forgotten.
+    /// Handles an invalidation from the masters.
     fn forget(&mut self, mut it: pb::Forget) {
         if self.plant == Some(Plant::PushMisplaced) {
             it.changed.iter_mut().for_each(|changed| changed.names = vec!["another".into()]);

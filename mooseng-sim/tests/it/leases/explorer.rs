@@ -1,4 +1,4 @@
-//! Walks through all schedules, depth first, and through no state twice.
+//! Explores all schedules depth first, visiting no state twice.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
@@ -8,21 +8,22 @@ use super::operation::Op;
 use super::world::{Choice, Parties, World};
 use super::{Bounds, Plant};
 
-/// So often nothing but time may pass while a program waits.
+/// Maximum number of idle waits while a program is blocked.
 const WAITS_MAX: usize = 12;
 
-/// After the first, read leases are over for a client, and the masters still wait for it. After the second they do not, and its session has ended.
+/// After the first pause, a client's read leases have expired but the masters still wait for it. After the second, they
+/// have stopped waiting and its session has ended.
 const PAUSES_MS: [u32; 2] = [2200, 3300];
 
-/// What was looked at.
+/// Search statistics.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sum {
     pub(super) states: usize,
-    /// Ends that were reached.
+    /// Complete schedules.
     pub(super) schedules: usize,
-    /// The most that has happened before one.
+    /// The length of the longest schedule.
     pub(super) depth: usize,
-    /// Different histories that the masters have lived through.
+    /// Distinct histories of the masters.
     pub(super) masters: usize,
 }
 
@@ -46,7 +47,7 @@ impl Explorer {
         Self { parties: Parties::new(plant), seen, judged, path: Vec::new(), sum: Sum::default() }
     }
 
-    /// Every state within these bounds. An error is a broken promise, and how it came to that.
+    /// Explores every state within these bounds. An error describes a violation and the steps that led to it.
     pub(super) fn run(&mut self, bounds: Bounds) -> Result<Sum, String> {
         let world = self.begin(bounds);
         self.sum = Sum::default();
@@ -59,7 +60,7 @@ impl Explorer {
         result.map(|()| self.sum).map_err(|broken| format!("{broken}\n{}", self.tell(bounds, &path)))
     }
 
-    /// What has happened, and what was said.
+    /// Describes the steps and messages of a path.
     fn tell(&mut self, bounds: Bounds, path: &[Choice]) -> String {
         let mut world = self.begin(bounds);
         let mut told = format!("within {bounds:?}:\n");
@@ -71,7 +72,8 @@ impl Explorer {
         told
     }
 
-    /// Each client has a directory that the masters have left to it; or both know both directories. There is a file in the first one.
+    /// Builds the initial state: each client has one directory delegated to it, or both have both directories cached.
+    /// The first directory contains a file.
     fn begin(&mut self, bounds: Bounds) -> World {
         let mut world = World::new(bounds.is_prompt);
         for client in 0..2 {
@@ -92,7 +94,7 @@ impl Explorer {
         world
     }
 
-    /// These things happen, and then everything that follows from them.
+    /// Applies these steps and all that follow from them.
     fn settle(&mut self, world: &mut World, choices: &[Choice]) {
         choices.iter().for_each(|choice| world.step(&mut self.parties, *choice));
         while let Some(choice) = world.moves(&self.parties).first().copied() {
@@ -124,7 +126,7 @@ impl Explorer {
         Ok(())
     }
 
-    /// What may happen next, and what may happen after it.
+    /// Returns the possible next steps, each with the remaining bounds.
     fn choices(&self, world: &World, bounds: Bounds) -> Vec<(Choice, Bounds)> {
         let moves = world.moves(&self.parties);
         let mut choices: Vec<(Choice, Bounds)> = moves.into_iter().map(|choice| (choice, bounds)).collect();
@@ -137,7 +139,7 @@ impl Explorer {
                 choices.extend(operations.map(|op| (Choice::Begin(client, op), after)));
             }
         }
-        // Faults of a world in which nothing more happens show nothing.
+        // A fault in a final state reveals nothing.
         if choices.is_empty() {
             return choices;
         }
@@ -156,7 +158,7 @@ impl Explorer {
         choices
     }
 
-    /// Whether every answer is right so far, and every one that a client would give now.
+    /// Checks every result so far, and every result that a client would serve from its cache.
     fn check(&mut self, world: &World) -> Result<(), String> {
         self.must_fit(world, world.told, "a program was told what is not so any more")?;
         for client in (0..2).filter(|client| !world.seats[*client].is_gone) {

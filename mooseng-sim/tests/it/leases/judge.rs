@@ -1,12 +1,12 @@
-//! Whether what programs were told is right. All changes have one order, and each had the answer that it must have there. Who asks is told of every change that
-//! was answered before; one that is still under way he may be told of, or not yet.
+//! Checks the results returned to programs. All changes must have one total order that explains their results. A query
+//! must see every change that completed earlier, and may or may not see one in progress.
 
 use super::operation::{Answer, Op};
 
-/// What is there.
+/// The actual namespace state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Truth {
-    /// What the name leads to in each directory.
+    /// The inode that the name refers to in each directory.
     pub(super) names: [Option<u64>; 2],
     pub(super) modes: [u16; 2],
 }
@@ -15,36 +15,36 @@ pub(super) struct Truth {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Change {
     pub(super) op: Op,
-    /// `None`: it is not answered, or nobody knows whether it was made.
+    /// `None` if the change is pending or its outcome is unknown.
     pub(super) answer: Option<Answer>,
     /// How many changes of each client had ended when it began.
     pub(super) after: [usize; 2],
-    /// Its client had made so many changes by itself when it was answered.
+    /// The client's count of delegated operations when the change completed.
     pub(super) made: u64,
-    /// It may be lost, or made later: its client was silent for too long after it.
+    /// Whether it may be lost or applied late, because its client was then silent for too long.
     pub(super) is_loose: bool,
 }
 
-/// What the programs of both clients have changed.
+/// The changes made by both clients' programs.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Story {
     pub(super) begin: Truth,
     pub(super) changes: [Vec<Change>; 2],
-    /// A client has died: from this change on all may be lost, but none without those that follow it.
+    /// For a dead client, the first change that may be lost. If a change is lost, so are all later ones.
     pub(super) lost_from: [Option<usize>; 2],
 }
 
-/// What has to be so beside the answers to the changes.
+/// A condition to satisfy in addition to the results of the changes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Claim {
     Nothing,
-    /// A question has this answer; so many changes of each client had ended when it began.
+    /// A query with its result, and the number of each client's changes completed when it began.
     Told(Op, Answer, [usize; 2]),
-    /// In the end this is there.
+    /// The final state.
     End(Truth),
 }
 
-/// An inode that nobody was told.
+/// An inode whose number no program received.
 const SOME: u64 = 0;
 /// Changes of one client, at most.
 const CHANGES_MAX: usize = 8;
@@ -66,7 +66,7 @@ impl Truth {
         }
     }
 
-    /// Makes a change, if it can have this answer.
+    /// Applies a change, if it can have this result.
     fn after(mut self, op: Op, answer: Option<Answer>) -> Option<Self> {
         let is_refused = match op {
             Op::Create(which) => self.names[which].is_some(),
@@ -96,19 +96,19 @@ impl Truth {
 }
 
 impl Story {
-    /// Whether there is such an order in which the claim is right too.
+    /// Whether a valid order exists that also satisfies the claim.
     pub(super) fn fits(&self, claim: Claim) -> bool {
         self.go_on(self.begin, &[[false; CHANGES_MAX]; 2], claim)
     }
 
-    /// Whether a change has to have its place in the order.
+    /// Whether a change must appear in the order.
     fn must(&self, client: usize, at: usize) -> bool {
         let change = &self.changes[client][at];
         let is_lost = self.lost_from[client].is_some_and(|from| at >= from);
         change.answer.is_some() && !change.is_loose && !is_lost
     }
 
-    /// Whether the first changes of each client that count have their place.
+    /// Whether each client's first relevant changes are already ordered.
     fn has_all(&self, done: &Done, counts: [usize; 2], counted: impl Fn(&Change) -> bool) -> bool {
         (0..2).all(|client| {
             (0..counts[client])
@@ -139,10 +139,10 @@ impl Story {
         })
     }
 
-    /// What is there if this change comes next.
+    /// Returns the state if this change comes next.
     fn go_on_with(&self, truth: Truth, done: &Done, (client, at): (usize, usize)) -> Option<(Truth, Done)> {
         let change = &self.changes[client][at];
-        // After a crash nothing follows what is lost.
+        // After a crash, no change may follow a lost one.
         let may_skip = |before: &Change| before.answer.is_none() || before.is_loose;
         let is_next = !done[client][at]
             && (0..at).all(|before| done[client][before] || may_skip(&self.changes[client][before]))

@@ -1,5 +1,5 @@
-//! The masters as one party: the product's own core, with a group of one and a disk that is done at once. The next leader is a new core that has the
-//! log, and nothing of what the last one had in memory.
+//! The masters as one party: the production core, with a one-member group and an instantaneous disk. The next leader is
+//! a new core with the log but none of its predecessor's memory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,14 +27,14 @@ use super::{DIRECTORIES, FIRST_MODE, NAME, wall};
 /// Silent sessions end after this time: later than read leases do.
 const SESSION: Duration = Duration::from_secs(3);
 const TICK: Duration = Duration::from_millis(100);
-/// Over which connection the directories are made, before there are clients.
+/// The connection that creates the directories before there are clients.
 const FOUNDER: usize = 2;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Event {
-    /// A frame of this client.
+    /// A frame from this client.
     Request(usize, Bytes),
-    /// Its connection has ended; it may make another one.
+    /// The client's connection closed; it may open another.
     Closed(usize),
     /// Another master leads.
     Elected,
@@ -42,15 +42,15 @@ pub(super) enum Event {
     Passed(u32),
 }
 
-/// What the masters say and know.
+/// The masters' output and state.
 #[derive(PartialEq, Debug)]
 pub(super) struct Seen {
-    /// To which client.
+    /// Frames, each with its recipient.
     pub(super) said: Vec<(usize, Bytes)>,
     pub(super) truth: Truth,
 }
 
-/// The numbers of a test are all alike.
+/// A constant entropy source.
 #[derive(Debug)]
 struct NoChance;
 
@@ -65,7 +65,7 @@ pub(super) struct Master {
     store: Arc<dyn MetaStore>,
     log: Recovered,
     now: Duration,
-    /// Its store takes what it is given. Else all rows stay in memory, and the next leader has the whole log.
+    /// Whether rows are written to the store. Otherwise they stay in memory and the next leader replays the whole log.
     writes_rows: bool,
     /// The numbers of the clients' connections rise by [`CONNS`] with each new one.
     conns: [usize; 3],
@@ -95,7 +95,7 @@ fn lead(store: &Arc<dyn MetaStore>, log: &Recovered, now: Duration) -> MasterCor
     MasterCore::new(&config, TokenKey::new(&[0; 32]), (state, log.clone()), Vec::new(), now, &entropy)
 }
 
-/// What a master begins with: a group of one, and two empty directories.
+/// A master's initial state: a one-member group and two empty directories.
 pub(super) struct Founded {
     store: Arc<dyn MetaStore>,
     log: Recovered,
@@ -122,7 +122,7 @@ impl Founded {
 }
 
 impl Master {
-    /// A leader of some seconds.
+    /// Returns a master that has led for a few seconds.
     pub(super) fn new(Founded { store, log }: &Founded) -> Self {
         let (core, now) = (lead(store, log, Duration::ZERO), Duration::ZERO);
         let (store, log) = (Arc::clone(store), log.clone());

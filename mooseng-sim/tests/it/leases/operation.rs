@@ -1,19 +1,19 @@
-//! What programs ask for, and what they are answered.
+//! Program operations and their results.
 
 use super::MODES;
 
 /// An operation on one of the two directories; each has at most one name.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub(super) enum Op {
-    /// What the name leads to.
+    /// Looks up the name.
     Look(usize),
-    /// The names.
+    /// Lists the directory.
     List(usize),
     /// The directory's attributes.
     Stat(usize),
     Create(usize),
     Unlink(usize),
-    /// Moves the file to the other directory, over what is there.
+    /// Moves the file to the other directory, replacing any file there.
     Rename(usize),
     /// Gives the directory this mode.
     Chmod(usize, u16),
@@ -21,7 +21,7 @@ pub(super) enum Op {
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Answer {
-    /// The name leads there.
+    /// The inode that the name refers to.
     Leads(Option<u64>),
     /// Mode and number of names.
     Attributes(u16, u64),
@@ -31,7 +31,7 @@ pub(super) enum Answer {
     Refused,
 }
 
-/// Which operations there are.
+/// The set of operations to explore.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) enum Scope {
     /// All, on both directories.
@@ -76,7 +76,7 @@ impl Op {
         }
     }
 
-    /// Whether it changes the directory that a question is about.
+    /// Whether it changes the directory that a query reads.
     pub(super) fn touches(self, question: Self) -> bool {
         self.directories().contains(&question.directories()[0])
     }

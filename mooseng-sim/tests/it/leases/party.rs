@@ -1,11 +1,11 @@
-//! Parties that are functions of what they hear. Each history is run once, however many schedules share it.
+//! Deterministic parties with memoized histories. Each history runs once, however many schedules share it.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::rc::Rc;
 
-/// Somebody who hears one event after the other, and says the same whenever it has heard the same.
+/// A deterministic state machine: equal event sequences produce equal output.
 pub(super) trait Party {
     type Event: Clone + Eq + Hash + Debug;
     type Seen: PartialEq + Debug;
@@ -13,7 +13,7 @@ pub(super) trait Party {
     fn hear(&mut self, event: &Self::Event) -> Self::Seen;
 }
 
-/// What a party has heard so far; two that are equal are the same state.
+/// The events that a party has received; equal histories are the same state.
 pub(super) type History = usize;
 
 struct Node<P: Party> {
@@ -22,7 +22,7 @@ struct Node<P: Party> {
     next: HashMap<P::Event, History>,
 }
 
-/// All histories of a party that were asked for.
+/// All explored histories of a party.
 pub(super) struct Histories<P: Party> {
     begin: Box<dyn Fn() -> P>,
     nodes: Vec<Node<P>>,
@@ -39,7 +39,7 @@ impl<P: Party> Histories<P> {
         Self { begin: Box::new(begin), nodes: vec![first], live }
     }
 
-    /// The history that goes on with this event.
+    /// Returns the history extended by this event.
     pub(super) fn hear(&mut self, at: History, event: P::Event) -> History {
         if let Some(next) = self.nodes[at].next.get(&event) {
             return *next;
@@ -53,7 +53,7 @@ impl<P: Party> Histories<P> {
         next
     }
 
-    /// What the party has said and shown after the last event of a history that is not empty.
+    /// Returns the party's output after the last event of a non-empty history.
     pub(super) fn seen(&self, at: History) -> Rc<P::Seen> {
         Rc::clone(self.nodes[at].seen.as_ref().unwrap())
     }

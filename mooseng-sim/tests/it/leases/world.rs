@@ -1,4 +1,4 @@
-//! One state of the world: what each party has heard, what is on its way, and what programs were told.
+//! One global state: each party's history, the messages in flight, and the results returned to programs.
 
 use std::collections::VecDeque;
 
@@ -14,32 +14,32 @@ use super::operation::{Answer, Op};
 use super::party::{Histories, History};
 use super::{FIRST_MODE, Plant};
 
-/// Read leases of a client that was silent for longer are over, and others may change what it has changed itself.
+/// After this much silence a client's read leases expire, and others may overwrite its delegated changes.
 const SILENT_MS: u32 = 2500;
 
-/// So much passes at a time when nothing else can happen. Clients renew their read leases in between.
+/// The time step when nothing else can happen. Clients renew their read leases between steps.
 const WAIT_MS: u32 = 700;
 
-/// What may happen next.
+/// A possible next step.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Choice {
-    /// A program of this client begins something.
+    /// A program of this client starts an operation.
     Begin(usize, Op),
-    /// The client tells what it has changed by itself.
+    /// The client sends its delegated operations.
     Tell(usize),
-    /// It says that it lives.
+    /// The client renews its session.
     Renew(usize),
-    /// The masters hear the next frame of this client.
+    /// The masters receive this client's next frame.
     Request(usize),
-    /// The client takes in the next answer.
+    /// The client receives its next reply.
     Answer(usize),
-    /// It takes in what it is to forget.
+    /// The client receives its next invalidation.
     Forget(usize),
     /// Nothing else happens for a while.
     Wait,
-    /// Everything that is on its way is late by so many milliseconds.
+    /// All messages in flight are delayed by this many milliseconds.
     Pause(u32),
-    /// The client's connection breaks, with all that is on its way. There is another one at once.
+    /// The client's connection breaks, losing all messages in flight, and is reopened immediately.
     Cut(usize),
     /// The client dies.
     Crash(usize),
@@ -47,30 +47,30 @@ pub(super) enum Choice {
     Elect,
 }
 
-/// A client, as the world sees it.
+/// A client's slot in the global state.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Seat {
     pub(super) at: History,
     pub(super) is_gone: bool,
-    /// Its program waits for the answer to this; so many changes of each client had ended when it began.
+    /// The operation that its program waits for, and the number of each client's changes completed when it began.
     pub(super) busy: Option<(Op, [usize; 2])>,
-    /// On their way to the masters, and from them.
+    /// Frames in flight to and from the masters.
     pub(super) requests: VecDeque<Bytes>,
     pub(super) answers: VecDeque<Bytes>,
     pub(super) forgets: VecDeque<Bytes>,
-    /// When the masters have heard last that it lives.
+    /// When the masters last received its renewal.
     heard: u32,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct World {
-    /// What keeps sessions alive is never on its way: it is answered in the same step.
+    /// Whether session renewals are answered in the same step instead of being queued.
     is_prompt: bool,
     time: u32,
     master: History,
     pub(super) seats: [Seat; 2],
     pub(super) story: Story,
-    /// What a program was answered by the last step.
+    /// The result that the last step returned to a program.
     pub(super) told: Claim,
 }
 
@@ -80,7 +80,7 @@ fn is_upkeep(frame: &[u8]) -> bool {
     kind.is_some_and(|kind| [pb::ResumeSessionRequest::KIND, pb::OpenSessionRequest::KIND].contains(&kind))
 }
 
-/// Everybody, in all states that were asked for.
+/// All parties, with all their explored states.
 pub(super) struct Parties {
     pub(super) master: Histories<Master>,
     pub(super) clients: [Histories<Client>; 2],
@@ -95,7 +95,7 @@ impl Parties {
 }
 
 impl World {
-    /// Before anybody has said anything.
+    /// Returns the state before any message.
     pub(super) fn new(is_prompt: bool) -> Self {
         let begin = Truth { names: [None; 2], modes: [FIRST_MODE; 2] };
         let story = Story { begin, changes: Default::default(), lost_from: [None; 2] };
@@ -109,7 +109,7 @@ impl World {
         }
     }
 
-    /// What has happened until now counts for nothing but what is there.
+    /// Discards the history so far and keeps only the resulting state.
     pub(super) fn begin_story(&mut self, parties: &Parties) {
         let begin = self.truth(parties);
         self.story = Story { begin, changes: Default::default(), lost_from: [None; 2] };
@@ -120,7 +120,7 @@ impl World {
         parties.master.seen(self.master).truth
     }
 
-    /// What can happen without a program or a fault.
+    /// Returns the steps possible without a new operation or a fault.
     pub(super) fn moves(&self, parties: &Parties) -> Vec<Choice> {
         let mut moves = Vec::new();
         for (client, seat) in self.seats.iter().enumerate().filter(|(_, seat)| !seat.is_gone) {
@@ -204,7 +204,7 @@ impl World {
         }
     }
 
-    /// What was sent and answered by a step, for people.
+    /// Describes the messages that a step sent.
     pub(super) fn said_since(&self, before: &Self) -> String {
         let mut said = String::new();
         for (client, (seat, old)) in self.seats.iter().zip(&before.seats).enumerate() {
@@ -294,7 +294,7 @@ impl World {
 }
 
 impl Seat {
-    /// What is on its way is lost.
+    /// Drops the frames in flight.
     fn lose(&mut self) {
         self.requests.clear();
         self.answers.clear();

@@ -1,7 +1,7 @@
-//! What a MiB costs that is written to two copies, or read.
+//! Measures the cost of writing a MiB to two copies, and of reading one.
 //!
-//! Copies in memory are summed up from what is measured: two for each pass through a socket and one for each fill of the page cache. To these come
-//! those that the code always makes: one across `/dev/fuse`, and for a write one into the piece.
+//! Memory copies are derived from measurements: two per pass through a socket and one per page cache fill. The fixed
+//! ones are added: one across `/dev/fuse` and, for a write, one into the piece.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -14,15 +14,15 @@ use crate::bench::{drop_caches, stream};
 use crate::cluster::Cluster;
 use crate::wait;
 
-/// What the rest of the machine may add to fills and copies: less than one more of either.
+/// Allowance for other activity on the machine: less than one extra fill or copy.
 const OTHERS: f64 = 0.5;
-/// Of the client, and of the chunkservers together, for a cold MiB.
+/// Futex call limit per cold MiB, for the client and for all chunkservers together.
 const FUTEXES_MAX: f64 = 4.0;
-/// Cold reads: whether copies are read from their files, the most copies in memory, and the most processor time in microseconds.
+/// Cold reads: whether short-circuit reads are on, the limit on memory copies, and the CPU limit in microseconds.
 const COLD: [(&str, &str, f64, f64); 2] =
     [("read 1 MiB remote", "false", 4.0, 600.0), ("read 1 MiB cold", "true", 2.0, 350.0)];
 const SMALL_WRITES: u64 = 200;
-/// So much is moved before anything is counted, so that memory and connections are there.
+/// Bytes transferred before counting, to allocate memory and open connections.
 const WARM_UP_BYTES: u64 = 192 << 20;
 
 pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster, mib: u64) -> Result<()> {
@@ -55,7 +55,7 @@ pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster, mib: u64) -> R
     stream::write(&paths[0], bytes)?;
     let costs = table.count("write 1 MiB", cluster, || Ok(stream::write(&paths[1], bytes)?.operations))?;
     copies(table, "write 1 MiB", &costs, 2.0, (0.0, 6.0));
-    // What was written a moment ago is read another way.
+    // Recently written data takes a different read path.
     wait::let_run(AT_REST)?;
     for ((name, local_reads, copies_max, cpu_max_us), path) in COLD.into_iter().zip(&paths) {
         cluster.remount_with("local_reads", local_reads)?;

@@ -1,4 +1,4 @@
-//! What a cluster has done between two instants: requests of the kernel, round trips, and what each part of it cost.
+//! Measures a cluster's activity over an interval: FUSE requests, round trips and each component's cost.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,10 +11,10 @@ use super::proc;
 use crate::cluster::Cluster;
 use crate::status::{Master, Status};
 
-/// The parts of a cluster.
+/// The components of a cluster.
 pub(super) const PARTS: [&str; 4] = ["client", "leader", "followers", "chunkservers"];
 
-/// Requests of the kernel by their numbers in `fuse.h`.
+/// FUSE requests by their opcodes in `fuse.h`.
 const FUSE: [(u32, &str); 24] = [
     (1, "LOOKUP"),
     (3, "GETATTR"),
@@ -41,9 +41,9 @@ const FUSE: [(u32, &str); 24] = [
     (44, "READDIRPLUS"),
     (46, "LSEEK"),
 ];
-/// Needs no answer, and comes when the kernel likes.
+/// Excludes requests that need no reply and that the kernel sends at arbitrary times.
 const NOT_COUNTED: &str = "opcode != 2 && opcode != 42";
-/// Requests to the masters that nobody's operation is the cause of.
+/// Requests to the masters that no operation causes.
 const BY_THEMSELVES: [&str; 8] = [
     "Hello",
     "Proof",
@@ -55,10 +55,10 @@ const BY_THEMSELVES: [&str; 8] = [
     "RegisterServerRequest",
 ];
 
-/// Requests that clients send when time has passed: nobody waits for them, and a slow machine sees more of them.
+/// Timer-driven client requests. No operation waits for them, and a slow machine sees more of them.
 const SENT_LATER: [&str; 2] = ["ReleaseRequest", "ReleaseLeaseRequest"];
 
-/// What processes have cost.
+/// The resource usage of some processes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cost {
     pub(super) syscalls: f64,
@@ -68,20 +68,20 @@ pub(super) struct Cost {
     pub(super) cpu_us: f64,
 }
 
-/// What was counted, in all or for each operation.
+/// The counts, in total or per operation.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Costs {
     pub(super) time: Duration,
-    /// By the name of the request; `None` where the kernel's events cannot be counted.
+    /// FUSE requests by name; `None` if kernel events cannot be counted.
     pub(super) fuse: Option<BTreeMap<&'static str, f64>>,
-    /// Requests that masters have answered, by name.
+    /// Requests served by masters, by name.
     pub(super) round_trips: BTreeMap<String, f64>,
     /// Entries of the masters' log.
     pub(super) records: f64,
-    /// MiB that came into the page cache, and that passed a socket; of the whole machine.
+    /// MiB that entered the page cache, and that passed through a socket, machine-wide.
     pub(super) cached_mib: f64,
     pub(super) looped_mib: f64,
-    /// Of [`PARTS`]. Without the kernel's events only switches and processor time.
+    /// The cost of each of [`PARTS`]. Without kernel events, only context switches and CPU time.
     pub(super) parts: [Cost; 4],
 }
 
@@ -112,7 +112,7 @@ impl Cost {
 }
 
 impl Costs {
-    /// What each of `operations` cost, without what the cluster does in that time anyway.
+    /// Returns the cost per operation, minus background activity.
     pub(super) fn of_each(mut self, operations: u64, at_rest: &Costs) -> Costs {
         let count = operations.max(1) as f64;
         let part = self.time.as_secs_f64() / at_rest.time.as_secs_f64().max(0.001);
@@ -127,24 +127,24 @@ impl Costs {
         self
     }
 
-    /// All requests of the kernel.
+    /// Returns the total of FUSE requests.
     pub(super) fn fuse_requests(&self) -> Option<f64> {
         self.fuse.as_ref().map(|by_name| by_name.values().fold(0.0, |sum, part| sum + part))
     }
 
-    /// All requests that masters have answered.
+    /// Returns the total of requests served by masters.
     pub(super) fn all_round_trips(&self) -> f64 {
         self.round_trips.values().fold(0.0, |sum, part| sum + part)
     }
 
-    /// Those that an operation waits for.
+    /// Returns the round trips that an operation waits for.
     pub(super) fn awaited_round_trips(&self) -> f64 {
         let awaited = self.round_trips.iter().filter(|(name, _)| !SENT_LATER.contains(&name.as_str()));
         awaited.fold(0.0, |sum, (_, part)| sum + part)
     }
 }
 
-/// Counts what a cluster does; its files lie in `place`.
+/// Counts a cluster's activity, keeping its files in `place`.
 pub(super) struct Counter<'a> {
     place: &'a Path,
     /// Whether the kernel's events can be counted.
@@ -161,7 +161,7 @@ impl<'a> Counter<'a> {
         self.has_events
     }
 
-    /// What the cluster does during `work`, and what that answers.
+    /// Runs `work` and returns its result with the cluster's costs.
     pub(super) fn during<T>(
         &self,
         cluster: &Cluster,
@@ -200,7 +200,7 @@ impl<'a> Counter<'a> {
         Ok((done?, costs))
     }
 
-    /// For the kernel's requests, then for each of [`PARTS`].
+    /// Starts counters for FUSE requests, then for each of [`PARTS`].
     fn counting(&self, cluster: &Cluster, pids: &[Vec<u32>; 4]) -> Result<Vec<Perf>> {
         let connection = rustix::fs::minor(rustix::fs::stat(cluster.mount_point())?.st_dev);
         let ours =
@@ -216,7 +216,7 @@ impl<'a> Counter<'a> {
     }
 }
 
-/// The processes of each of [`PARTS`].
+/// Returns the pids of each of [`PARTS`].
 fn pids_of_parts(cluster: &Cluster, status: &Status) -> Result<[Vec<u32>; 4]> {
     let pids = cluster.pids();
     let leader = status.leader.as_deref().context("nobody leads")?;
@@ -229,7 +229,7 @@ fn pids_of_parts(cluster: &Cluster, status: &Status) -> Result<[Vec<u32>; 4]> {
     Ok(PARTS.map(|part| pids.iter().filter(|(name, _)| part_of(name) == part).map(|(_, pid)| *pid).collect()))
 }
 
-/// The requests that have passed the masters' doors in between.
+/// Returns the requests that the masters' RPC metrics recorded between two statuses.
 fn passed_since(before: &Status, now: &Status) -> BTreeMap<String, f64> {
     let sum = |masters: &[Master]| {
         let mut sum: BTreeMap<String, u64> = BTreeMap::new();

@@ -16,17 +16,17 @@ use crate::{shell, wait};
 
 const ANSWER_LIMIT: Duration = Duration::from_secs(20);
 
-/// An event, and which of its occurrences count: empty for all.
+/// An event and its filter; an empty filter counts all occurrences.
 pub(super) type Event = (&'static str, String);
 
-/// Whose events count.
+/// The processes to count.
 #[derive(Clone, Copy)]
 pub(super) enum Of<'a> {
     Everybody,
     Processes(&'a [u32]),
 }
 
-/// A `perf stat` that waits for its orders.
+/// A `perf stat` process that waits for commands.
 pub(super) struct Perf {
     child: Child,
     orders: File,
@@ -34,7 +34,7 @@ pub(super) struct Perf {
     output: PathBuf,
 }
 
-/// Whether the events of this kind can be counted here: that takes the program and the right to it.
+/// Whether this event can be counted, which requires `perf` and permission.
 pub(super) fn can_count(event: &str) -> bool {
     let mut perf = Command::new("perf");
     perf.args(["stat", "-a", "-e", event, "true"]);
@@ -42,14 +42,14 @@ pub(super) fn can_count(event: &str) -> bool {
 }
 
 impl Perf {
-    /// Gets ready to count; its files lie in `place` under `name`.
+    /// Prepares counting, with files under `name` in `place`.
     pub(super) fn start(place: &Path, name: &str, events: &[Event], of: Of<'_>) -> Result<Perf> {
         let file = |end: &str| place.join(format!("{name}.{end}"));
         let [orders, answers, output] = ["orders", "answers", "counts"].map(file);
         let pipe = |path: &Path| {
             fs::remove_file(path).or_else(super::super::ignore_missing)?;
             mknodat(CWD, path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)?;
-            // Open for both, so that neither side waits for the other.
+            // Opened read-write, so that neither side blocks on the other.
             File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(path)
         };
         let mut perf = Command::new("perf");
@@ -78,12 +78,12 @@ impl Perf {
         Ok(Perf { child, orders, answers, output })
     }
 
-    /// From now on it counts.
+    /// Starts counting.
     pub(super) fn begin(&mut self) -> Result<()> {
         self.order("enable\n")
     }
 
-    /// It counts no more.
+    /// Stops counting.
     pub(super) fn end(&mut self) -> Result<()> {
         self.order("disable\n")
     }
@@ -93,12 +93,12 @@ impl Perf {
         let (child, answers) = (&mut self.child, &mut self.answers);
         wait::until(ANSWER_LIMIT, "perf to answer", || {
             ensure!(child.try_wait()?.is_none(), "perf has ended");
-            // A pipe in which there is nothing yet says so by an error.
+            // Reading an empty pipe returns an error.
             Ok(answers.read(&mut [0; 64]).is_ok_and(|read| read > 0))
         })
     }
 
-    /// How often each event was, in the order in which they were asked for.
+    /// Returns the count of each event, in the order requested.
     pub(super) fn counts(mut self) -> Result<Vec<f64>> {
         shell::signal(self.child.id(), Signal::INT);
         wait::until(ANSWER_LIMIT, "perf to end", || Ok(self.child.try_wait()?.is_some()))?;

@@ -1,4 +1,4 @@
-//! What `/proc` counts, on every machine and for everybody (`proc(5)`).
+//! Counters from `/proc`, available on every machine without privileges (`proc(5)`).
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result};
 
 const MIB: f64 = (1 << 20) as f64;
 
-/// The processor time in microseconds of all threads of these processes so far, and how often they were switched to.
+/// Returns the CPU time in microseconds and the context switches of all threads of these processes.
 pub(super) fn scheduled(pids: &[u32]) -> (f64, f64) {
     let threads =
         pids.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).ok()).flatten().flatten();

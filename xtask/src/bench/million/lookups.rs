@@ -1,4 +1,4 @@
-//! How soon the leader answers questions about objects: a working set that its cache holds, and all objects.
+//! Measures the leader's lookup latency, for a working set that fits its cache and for all objects.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,14 +13,14 @@ use crate::status::{CachedTable, Status};
 
 /// Each master's cache of metadata.
 const CACHE: &str = "256MiB";
-/// Objects whose attributes it can hold.
+/// Number of objects whose attributes fit in the cache.
 const WORKING_SET: u64 = 300_000;
 const CALLERS: [u32; 2] = [1, 16];
 /// Long enough for 16 callers to have the whole working set in memory, and then to be measured.
 const SECONDS: [u32; 2] = [20, 5];
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// Of so many objects, of which `first` is one of the first.
+/// Measures lookups over `objects` objects, of which `first` is among the first.
 pub(super) fn measure(masters: &Masters, load: &Path, first: u64, objects: u64) -> Result<()> {
     shell::stdout_within(masters.mooseng().args(["config", "set", "cache_bytes", CACHE]), LIMIT)?;
     println!("questions for attributes, {CACHE} of cache:");
@@ -59,7 +59,7 @@ fn ask(
     shell::stdout_within(&mut command, LIMIT).with_context(|| masters.last_words())
 }
 
-/// What the leader says of the attributes in its cache.
+/// Returns the leader's attribute cache statistics.
 fn attributes(masters: &Masters) -> Result<CachedTable> {
     let status = Status::ask(masters.mooseng())?;
     let leader = status.masters.into_iter().find(|master| master.role == "leader").context("nobody leads")?;

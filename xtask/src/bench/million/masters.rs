@@ -1,5 +1,5 @@
-//! Three masters on this machine without anything else: each a child with a directory and a configuration of its own, all
-//! gone when the guard is dropped.
+//! Three standalone local masters, each a child process with its own directory and configuration. Dropping the guard
+//! stops them.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
@@ -29,7 +29,7 @@ pub(super) struct Masters {
 }
 
 impl Masters {
-    /// Configured in `scratch`, not started yet.
+    /// Configures the masters in `scratch` without starting them.
     pub(super) fn new(binary: PathBuf, scratch: &Path, port_base: u16) -> Result<Masters> {
         let data = std::array::from_fn(|number| scratch.join(name(number)).join("data"));
         let running = [const { None }; COUNT];
@@ -51,7 +51,7 @@ impl Masters {
         format!("127.0.0.1:{}", usize::from(self.port_base) + number)
     }
 
-    /// Deletes the data of a master that does not run; from its next start on it keeps some in `data`.
+    /// Deletes a stopped master's data; its next start uses `data`.
     pub(super) fn wipe(&mut self, number: usize, data: &Path) -> Result<()> {
         if let Some(old) = self.data.get_mut(number) {
             fs::remove_dir_all(&*old).with_context(|| format!("delete {}", old.display()))?;
@@ -84,12 +84,12 @@ impl Masters {
         self.scratch.join("client.key")
     }
 
-    /// The master that listens there.
+    /// Returns the master that listens on this address.
     pub(super) fn at(&self, address: &str) -> Option<usize> {
         (0..COUNT).find(|number| self.address(*number) == address)
     }
 
-    /// Starts one and says when.
+    /// Starts a master and returns its start time.
     pub(super) fn start(&mut self, number: usize) -> Result<SystemTime> {
         let log = File::options().create(true).append(true).open(self.log(number))?;
         let mut command = Command::new(&self.binary);
@@ -128,14 +128,14 @@ impl Masters {
         command
     }
 
-    /// Waits until all are voters and have the same.
+    /// Waits until all masters are voters and in sync.
     pub(super) fn in_sync(&self, limit: Duration) -> Result<Status> {
         let mut synced = None;
         let waited = wait::until(limit, "all masters to be in sync", || {
-            // A group that is being founded, or that has let one go, has fewer.
+            // A group that is bootstrapping, or has removed a member, has fewer.
             synced = Status::ask(self.mooseng()).ok().filter(|it| it.masters.len() == COUNT && it.in_sync());
             if synced.is_none() {
-                // Each question costs the processors that the masters are on.
+                // Each poll takes CPU time from the masters.
                 wait::let_run(BETWEEN_QUESTIONS)?;
             }
             Ok(synced.is_some())
@@ -148,7 +148,7 @@ impl Masters {
         self.place(number).join("master.log")
     }
 
-    /// What all have logged.
+    /// Returns all masters' logs.
     pub(super) fn logs(&self) -> [String; COUNT] {
         std::array::from_fn(|number| fs::read_to_string(self.log(number)).unwrap_or_default())
     }

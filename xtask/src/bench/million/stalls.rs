@@ -1,11 +1,11 @@
-//! How long writers waited in each part of a run, from the times of all their creates.
+//! Derives writer stalls in each phase of a run from the latencies of all creates.
 
 use anyhow::{Context as _, Result};
 
-/// What no writer should wait while a snapshot is sent.
+/// The longest acceptable wait while a snapshot is sent.
 const STALL_US: u64 = 50_000;
 
-/// A create: when it began, in microseconds since 1970, and how many it took.
+/// A create: its start in microseconds since 1970, and its latency in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Create {
     pub(super) start_us: u64,
@@ -21,7 +21,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Create>> {
     text.lines().map(|line| create(line).with_context(|| format!("no times in {line:?}"))).collect()
 }
 
-/// A line about the creates that were under way between two instants; one that began before or ended after counts too.
+/// Summarizes the creates that overlap an interval.
 pub(super) fn summary(creates: &[Create], from_us: u64, to_us: u64) -> String {
     let under_way = |it: &&Create| it.start_us < to_us && it.start_us + it.took_us > from_us;
     let mut times: Vec<u64> = creates.iter().filter(under_way).map(|it| it.took_us).collect();

@@ -1,5 +1,4 @@
-//! The copies of chunks that lie on disks, by their files: ours and those of MooseFS both have the chunk's number in 16 hexadecimal
-//! digits in their names.
+//! Finds chunk copies on disk by file name. MooseNG and MooseFS both include the chunk id as 16 hexadecimal digits.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,13 +12,13 @@ use crate::wait;
 
 const DIGITS: usize = 16;
 const CALL_BYTES: usize = 1 << 20;
-/// The end of the names of files that say something about a copy of ours.
+/// The suffix of MooseNG's sidecar files.
 const SIDECAR: &str = ".meta";
 
 /// The length of each copy, by disk and chunk.
 type Lengths = BTreeMap<(usize, String), u64>;
 
-/// What was on some disks at one time.
+/// A snapshot of the copies on some disks.
 pub(super) struct Copies {
     disks: Vec<PathBuf>,
     before: Lengths,
@@ -35,19 +34,19 @@ impl Copies {
         self.before.values().sum()
     }
 
-    /// Whether a disk has, or is about to get, a copy of a chunk of which it had none.
+    /// Whether a disk has gained, or is receiving, a new copy.
     pub(super) fn has_more(&self) -> Result<bool> {
         Ok(look(&self.disks)?.keys().any(|copy| !self.before.contains_key(copy)))
     }
 
-    /// The length of all copies of chunks of which the disk had none.
+    /// Returns the total length of the new copies.
     pub(super) fn more(&self) -> Result<u64> {
         let now = look(&self.disks)?;
         Ok(now.iter().filter(|(copy, _)| !self.before.contains_key(*copy)).map(|(_, bytes)| bytes).sum())
     }
 }
 
-/// A file may be renamed or removed while it is looked at.
+/// Scans the disks. A file may be renamed or removed during the scan.
 fn look(disks: &[PathBuf]) -> Result<Lengths> {
     let mut lengths = Lengths::new();
     for (disk, root) in disks.iter().enumerate() {
@@ -80,14 +79,14 @@ fn files(root: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Of which chunk a file is a copy.
+/// Returns the chunk that a file is a copy of.
 fn chunk(path: &Path) -> Option<String> {
     let name = path.file_name()?.to_str().filter(|name| !name.ends_with(SIDECAR))?;
     let is_number = |word: &&str| word.len() == DIGITS && word.bytes().all(|digit| digit.is_ascii_hexdigit());
     name.split(['_', '.']).find(is_number).map(str::to_ascii_lowercase)
 }
 
-/// Copies so many bytes of a disk's files to a new directory, each synced, and removes them again. How long the first took.
+/// Copies `bytes` of a disk's files to a new directory, syncing each, then removes them. Returns the time of the copy.
 pub(super) fn copy_plainly(from: &Path, to: &Path, bytes: u64) -> Result<Duration> {
     fs::create_dir(to).with_context(|| to.display().to_string())?;
     let sources: Vec<PathBuf> = files(from)?.into_iter().filter(|path| chunk(path).is_some()).collect();

@@ -1,4 +1,4 @@
-//! What the suite asks of a file system with chunkservers, ours or a peer.
+//! The suite's interface to a file system with chunkservers: MooseNG or a peer.
 
 use std::path::{Path, PathBuf};
 
@@ -11,16 +11,16 @@ use crate::cluster::Cluster;
 
 pub(super) const SERVERS: u16 = 6;
 
-/// A cluster with so many chunkservers, numbered from 1 on, and two copies of everything.
+/// A cluster with chunkservers numbered from 1 and two copies of everything.
 pub(super) trait Side {
-    /// What it is, and what is on a disk when it says so.
+    /// Describes the system and its durability.
     fn describe(&self) -> String;
     fn mount(&self) -> &Path;
     /// Where a chunkserver has its chunks.
     fn disk(&self, number: u16) -> PathBuf;
     /// `kill -9` of a chunkserver, which is not started again.
     fn kill(&mut self, number: u16) -> Result<()>;
-    /// Chunks with fewer copies than they should have; `None` if that is not known now.
+    /// Returns the number of undergoal chunks, or `None` if it is currently unknown.
     fn lacking(&self) -> Result<Option<u64>>;
 }
 

@@ -1,4 +1,4 @@
-//! What EC4+2 costs, counted on real servers: bytes stored for each byte of a file, and bytes read to rebuild two lost parts.
+//! Measures EC4+2 on real servers: bytes stored per file byte, and bytes read to rebuild two lost shards.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -42,7 +42,7 @@ pub(super) fn costs(options: Options, random: &mut Random) -> Result<()> {
     Ok(fs::remove_dir_all(&options.data)?)
 }
 
-/// The room that the files below a directory take.
+/// Returns the disk space used below a directory.
 fn file_bytes(directory: &Path) -> io::Result<u64> {
     let bytes = |entry: io::Result<fs::DirEntry>| {
         let entry = entry?;
@@ -55,7 +55,7 @@ fn file_bytes(directory: &Path) -> io::Result<u64> {
     fs::read_dir(directory)?.map(bytes).sum()
 }
 
-/// What all chunkservers have answered to reads.
+/// Returns the bytes that all chunkservers have sent for reads.
 fn sent_bytes(cluster: &Cluster) -> Result<u64> {
     let said = shell::finish(&mut cluster.mooseng(&["cluster", "status", "--json"]), LIMIT)?.stdout;
     let status: Value = serde_json::from_str(&said)?;

@@ -1,8 +1,8 @@
 //! A small file system of its own for each chunkserver, whose power can be cut.
 //!
-//! Each is an ext4 in a file of the host. To cut its power it is shut down (`FS_IOC_SHUTDOWN`) and mounted again: what was
-//! synced, data and names, is there; what was not is gone, but for what happened to be written back. So nothing has to
-//! know what a server has synced when: it can lose what a power cut may take, and nothing else.
+//! Each is an ext4 image in a host file. A power cut shuts it down (`FS_IOC_SHUTDOWN`) and remounts it: synced data and
+//! names survive, and the rest is lost unless it happened to be written back. The suite thus need not track what a
+//! server has synced, and loses exactly what a real power cut could.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -58,7 +58,7 @@ impl Disks {
         shell::stdout_within(&mut mount, COMMAND_LIMIT).map(drop)
     }
 
-    /// Cuts the power of a disk whose server is dead, and mounts what is left of it. Says how it was cut.
+    /// Cuts power to a dead server's disk and remounts it. Returns a description of the cut.
     pub(super) fn cut(&self, number: u32, random: &mut Random) -> Result<&'static str> {
         let (how, last_words) = match random.below(3) {
             0 => ("some written back", LastWords::None),
@@ -75,8 +75,8 @@ impl Disks {
     fn lose(&self, number: u32, last_words: LastWords) -> Result<()> {
         let point = self.point(number);
         shut_down(&point, last_words).with_context(|| format!("shut {} down", point.display()))?;
-        // On a busy machine the kernel takes its time to let go of what the dead server had open, and mounts may have files of it for a second. If it
-        // were unmounted lazily meanwhile, the same dead file system would be mounted again.
+        // On a busy machine the kernel is slow to release the dead server's files, and mounts may hold some for a
+        // second. After a lazy unmount, the same dead file system would be mounted again.
         let is_unmounted = wait::quietly(UNMOUNTED_WITHIN, || {
             shell::clean_up(Command::new("umount").arg(&point), COMMAND_LIMIT).is_some()
         });
@@ -84,8 +84,8 @@ impl Disks {
         self.mount(number).with_context(|| format!("mount disk {number} again"))
     }
 
-    /// Cuts an unused disk's power and looks that it loses what was not synced, and nothing else: an imitation that loses
-    /// nothing would prove nothing.
+    /// Cuts power to an unused disk and checks that it loses exactly the unsynced data; a simulation that loses nothing
+    /// would prove nothing.
     pub(super) fn prove(&self, number: u32) -> Result<()> {
         let names = ["synced", "not-synced"].map(|name| self.point(number).join(name));
         let content = vec![7; 300_000];
@@ -112,7 +112,7 @@ impl Disks {
 fn write_back_some(point: &Path, random: &mut Random) -> Result<()> {
     const PART: u64 = 64 << 10;
     let directories = fs::read_dir(point)?.flatten().map(|entry| entry.path()).filter(|path| path.is_dir());
-    // Only root has a look into `lost+found`, and we are root.
+    // Reading `lost+found` needs root, which the suite has.
     for path in directories.filter_map(|path| fs::read_dir(path).ok()).flatten().flatten() {
         let path = path.path();
         if path.extension().is_none_or(|end| end != "data") {
@@ -121,7 +121,7 @@ fn write_back_some(point: &Path, random: &mut Random) -> Result<()> {
         let file = File::open(&path)?;
         for part in 0..file.metadata()?.len().div_ceil(PART) {
             if random.below(2) == 0 {
-                // To forget pages, the kernel begins to write the dirty ones.
+                // Dropping pages makes the kernel start writing the dirty ones.
                 rustix::fs::fadvise(&file, part * PART, NonZeroU64::new(PART), Advice::DontNeed)?;
             }
         }

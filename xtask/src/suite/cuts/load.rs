@@ -1,4 +1,4 @@
-//! Writers that are told what is durable, and readers that hold the file system to it.
+//! Writers that record what was acknowledged as durable, and readers that verify it.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,25 +21,25 @@ use crate::wait;
 const WRITERS: usize = 4;
 const FILES_EACH: usize = 3;
 const READERS: usize = 2;
-/// The part of a file that is written: small enough for the promise to be kept in memory.
+/// The written range of a file; small enough to keep its model in memory.
 const WINDOW_BYTES: usize = 1 << 20;
 /// A window that lies across the border of two chunks begins here.
 const BORDER: u64 = (64 << 20) - (300 << 10);
-/// From the order to stop until every call has come back: the longest that a mount tries, twice, and some.
+/// Deadline for all calls to return after a stop: twice a mount's retry limit, plus a margin.
 pub(super) const STOP_LIMIT: Duration = Duration::from_secs(150);
 /// Files of which a failed round shows the last calls, and how many calls.
 const HISTORIES_MAX: usize = 3;
 const LINES_MAX: usize = 30;
 
-/// A file and what was promised. Its only writer has the handle, in descriptors of its own.
+/// A file and its expected content. Its only writer holds the handle in a private descriptor table.
 pub(super) struct Known {
     /// Below the mount point.
     pub(super) name: String,
-    /// Where its window begins; before it is a hole.
+    /// The start of its window; a hole precedes it.
     start: u64,
     promise: Promise,
     renames: u32,
-    /// Every call with its answer.
+    /// Every call with its result.
     history: Vec<String>,
 }
 
@@ -52,14 +52,14 @@ struct Open {
 /// What the threads share.
 pub(super) struct Shared {
     pub(super) files: Vec<Mutex<Known>>,
-    /// Cuts of several servers that are over.
+    /// Completed power cuts of several servers.
     pub(super) heavy_cuts: AtomicU64,
     begun: Instant,
     /// From the cut on, reads may fail.
     pub(super) trouble: AtomicBool,
     stop: AtomicBool,
     acknowledged: AtomicU64,
-    /// Errors that writers were told.
+    /// Errors returned to writers.
     told: Mutex<Vec<String>>,
     wrong: Mutex<Vec<String>>,
 }
@@ -122,12 +122,12 @@ impl Load {
         Ok(())
     }
 
-    /// What writers were told, and what readers found wrong.
+    /// Returns the errors that writers received and the violations that readers found.
     pub(super) fn findings(&self) -> (Vec<String>, Vec<String>) {
         (wait::lock(&self.shared.told).clone(), wait::lock(&self.shared.wrong).clone())
     }
 
-    /// The last calls on the files that some finding speaks of: what is shown of a failure.
+    /// Returns the last calls on the files named in findings, for the failure report.
     pub(super) fn histories(&self, findings: &[String]) -> String {
         let mut text = String::new();
         let mut shown = 0;
@@ -157,7 +157,7 @@ impl Load {
         Ok(())
     }
 
-    /// Reads everything through a mount: what was read, by file, and what is wrong with it.
+    /// Reads all files through a mount. Returns their content and any violations.
     pub(super) fn audit(&self, point: &Path) -> (Vec<Vec<u8>>, Vec<String>) {
         let (mut all, mut wrong) = (Vec::new(), Vec::new());
         for known in &self.shared.files {
@@ -165,7 +165,7 @@ impl Load {
             known.promise.cut(self.shared.heavy_cuts.load(Ordering::SeqCst));
             let (bytes, problem) = match read(&point.join(&known.name), known.start) {
                 Ok(bytes) => (bytes.clone(), known.promise.check(&bytes)),
-                // Never made, because the making failed.
+                // The file's creation failed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound && known.promise.length_max() == 0 => {
                     (Vec::new(), None)
                 }
@@ -226,7 +226,7 @@ impl Worker {
         }
     }
 
-    /// Notes what the writer is told.
+    /// Records the result of a writer's call.
     fn told<T>(&self, known: &mut Known, what: &str, result: io::Result<T>) -> Option<T> {
         let ms = self.shared.begun.elapsed().as_millis();
         match result {
@@ -249,7 +249,7 @@ impl Worker {
         let length = 1 + self.random.index(most);
         if *append {
             if !self.append(known, file, length) {
-                // Where the next one would go is not known; the next open says it.
+                // The next offset is unknown until the file is reopened.
                 self.close(known, open);
             }
             return;
@@ -270,7 +270,7 @@ impl Worker {
         known.promise.wrote(offset, &bytes, done);
     }
 
-    /// Answers whether it was done. Where there is no room it is not tried.
+    /// Returns whether the append succeeded. It is skipped if the window is full.
     fn append(&mut self, known: &mut Known, mut file: &File, length: usize) -> bool {
         // A file that is shorter than its window would be appended to before it.
         let end = file.metadata().map_or(0, |metadata| metadata.len()).checked_sub(known.start);
@@ -299,7 +299,7 @@ impl Worker {
 
     fn close(&mut self, known: &mut Known, open: &mut Option<Open>) {
         let Some(Open { file, .. }) = open.take() else { return };
-        // Before the call: a cut in its midst may take what the call has just put there.
+        // Read the count before the call, since a cut during the call may destroy what it just wrote.
         let cuts = self.shared.heavy_cuts.load(Ordering::SeqCst);
         let done = self.told(known, "close", syscall::close(file)).is_some();
         known.promise.closed(done, cuts);
@@ -315,7 +315,7 @@ impl Worker {
         }
     }
 
-    /// Reads files that no call is at work on, and compares.
+    /// Reads and checks files that have no call in progress.
     fn read(mut self) {
         let shared = Arc::clone(&self.shared);
         while self.goes_on() {
@@ -324,7 +324,7 @@ impl Worker {
             let begun = Instant::now();
             let trouble = shared.trouble.load(Ordering::SeqCst);
             let read = read(&self.point.join(&known.name), known.start);
-            // Only now: a cut while it was read is a cut before what was read.
+            // Apply cuts only after the read, since a cut during it precedes the data read.
             known.promise.cut(shared.heavy_cuts.load(Ordering::SeqCst));
             let trouble = trouble || shared.trouble.load(Ordering::SeqCst);
             let problem = match read {

@@ -1,4 +1,4 @@
-//! What a reader of a file may see, byte by byte, after everything its only writer was told.
+//! Models what a reader of a file may see, byte by byte, given the results that its only writer received.
 
 /// A write at an offset into the file's window. A byte that is `None` stands for "none was there, or zero".
 #[derive(Debug, Clone)]
@@ -18,38 +18,38 @@ impl Write {
     }
 }
 
-/// One file with one writer. What was acknowledged and is covered by an fsync has to be there; by a close, too, unless the
-/// power of several servers was cut since; and everything else may be there or not.
+/// The model of a single-writer file. Acknowledged data must be present if an fsync covered it, or if a close did and
+/// no multi-server power cut followed. Other data may or may not be present.
 #[derive(Debug, Default)]
 pub(super) struct Promise {
-    /// What has to be there, or what `doubt` has instead.
+    /// The required content, unless `doubt` has an alternative.
     certain: Vec<u8>,
-    /// The file may end no earlier.
+    /// The minimum file length.
     length_min: usize,
-    /// Acknowledged since, and covered by nothing.
+    /// Acknowledged writes that no close or sync has covered.
     pending: Vec<Write>,
-    /// What was there before writes that a close has covered, and no sync: with the number of heavy cuts before.
+    /// The previous content under writes covered by a close but no sync, with the number of earlier heavy cuts.
     closed: Vec<(u64, usize, Write)>,
-    /// What may be there instead.
+    /// Alternative content.
     doubt: Vec<Write>,
-    /// Every write ever, for what is told of a finding.
+    /// All writes, for failure reports.
     all: Vec<Write>,
 }
 
-/// Wrong bytes that are told of a finding, run by run.
+/// Runs of wrong bytes shown per finding.
 const RUNS_SHOWN: usize = 4;
-/// Right bytes that a wrong run may have in between: some are right by chance.
+/// Correct bytes tolerated within a run of wrong ones, since some match by chance.
 const CHANCE: usize = 16;
 
 impl Promise {
-    /// A write was answered.
+    /// Records the result of a write.
     pub(super) fn wrote(&mut self, offset: usize, bytes: &[u8], acknowledged: bool) {
         let write = Write { offset, bytes: bytes.iter().copied().map(Some).collect() };
         self.all.push(write.clone());
         if acknowledged { self.pending.push(write) } else { self.doubt.push(write) }
     }
 
-    /// An fsync was answered: all of it is there, or the loss was told.
+    /// Records the result of an fsync: all data is durable, or a loss was reported.
     pub(super) fn synced(&mut self, done: bool) {
         if done {
             self.closed.clear();
@@ -61,13 +61,13 @@ impl Promise {
         }
     }
 
-    /// A loss was told: of what was pending, or of what only a close has covered. Nobody says what was lost.
+    /// Records a reported loss of pending or only-closed data. The error does not say which.
     fn lost(&mut self) {
         self.doubt.append(&mut self.pending);
         self.cut(u64::MAX);
     }
 
-    /// A close was answered, after so many heavy cuts.
+    /// Records the result of a close after `cuts` heavy cuts.
     pub(super) fn closed(&mut self, done: bool, cuts: u64) {
         if !done {
             return self.lost();
@@ -79,7 +79,7 @@ impl Promise {
         }
     }
 
-    /// After that many heavy cuts: what only a close has covered before the last may be lost.
+    /// Applies `cuts` heavy cuts: data covered only by a close before the last one may be lost.
     pub(super) fn cut(&mut self, cuts: u64) {
         let (lost, kept) =
             std::mem::take(&mut self.closed).into_iter().partition(|(then, _, _)| *then < cuts);
@@ -96,7 +96,7 @@ impl Promise {
             *old = new.unwrap_or(0);
         }
         self.length_min = self.length_min.max(write.end());
-        // What is certain now is in no doubt any more: there the doubt says what the promise says.
+        // Newly certain bytes are no longer in doubt, so the alternatives take the certain value there.
         for doubt in &mut self.doubt {
             for (at, value) in (doubt.offset..).zip(&mut doubt.bytes) {
                 if let Some(new) = at.checked_sub(write.offset).and_then(|index| write.bytes.get(index)) {
@@ -112,7 +112,7 @@ impl Promise {
         ends.fold(self.certain.len(), usize::max)
     }
 
-    /// What is wrong with what a reader has read.
+    /// Returns any violation in the data that a reader read.
     pub(super) fn check(&self, have: &[u8]) -> Option<String> {
         if have.len() < self.length_min || have.len() > self.length_max() {
             return Some(format!(
@@ -136,7 +136,7 @@ impl Promise {
         ))
     }
 
-    /// Where the wrong bytes lie, and of which write they are.
+    /// Describes where the wrong bytes are and which write they come from.
     fn runs(&self, have: &[u8]) -> String {
         let mut runs: Vec<(usize, usize)> = Vec::new();
         for (at, _) in have.iter().enumerate().filter(|(at, byte)| !self.allows(*at, **byte)) {

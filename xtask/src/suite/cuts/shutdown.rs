@@ -1,4 +1,4 @@
-//! The end of a file system as a power cut has it, by the one call for which there is no safe wrapper.
+//! Shuts a file system down as a power cut would, using an ioctl that has no safe wrapper.
 #![expect(unsafe_code, reason = "one system call without a safe wrapper")]
 
 use std::fs::File;
@@ -9,17 +9,17 @@ use std::path::Path;
 /// `FS_IOC_SHUTDOWN`, which ext4 and XFS have.
 const SHUTDOWN: libc::c_ulong = 0x8004_587D;
 
-/// What of its own log a file system still writes when it is shut down (`EXT4_GOING_FLAGS_*`).
+/// How much of its journal a file system writes at shutdown (`EXT4_GOING_FLAGS_*`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LastWords {
-    /// The log, and no data: names and lengths may be there without what they are names and lengths of.
+    /// The journal but no data: names and lengths may survive without their content.
     Log,
-    /// Nothing: what no sync has covered, and nobody has happened to write back, is gone.
+    /// Nothing: data that was neither synced nor written back is lost.
     None,
 }
 
-/// Ends the file system at `point`: what is in memory only will never reach the disk, and every call fails from here on.
-/// It can then be unmounted and mounted again. Only root may.
+/// Shuts down the file system at `point`: data that is only in memory never reaches the disk, and all further calls
+/// fail. It can then be remounted. Requires root.
 pub(super) fn shut_down(point: &Path, last_words: LastWords) -> io::Result<()> {
     let top = File::open(point)?;
     let flags: u32 = match last_words {

@@ -1,5 +1,5 @@
-//! Files that are written from their start to their end, and so are in parts from the first byte on. What a sync has covered is there after a
-//! cut; of the rest some may be missing, but nothing else is in its place.
+//! Sequentially written files, which are erasure-coded from the first byte. Synced data must survive a cut; other data
+//! may be missing but never wrong.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,7 +19,7 @@ use crate::wait;
 const FILES_MAX: usize = 6;
 const PIECE: usize = 1 << 20;
 const PIECES_MAX: u64 = 12;
-/// One piece in so many is synced at once.
+/// One piece in this many is synced immediately.
 const SYNCED_ONE_IN: u64 = 6;
 
 /// One writer, and its files one after the other.
@@ -50,7 +50,7 @@ impl Streams {
     pub(super) fn start(point: &Path, place: PathBuf, mut random: Random) -> Streams {
         let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::default());
         let (point, stopped, result) = (point.to_path_buf(), Arc::clone(&stop), Arc::clone(&written));
-        // A program that is started meanwhile would close its copies of our descriptors, and wait until all is written.
+        // A program spawned meanwhile would close its copies of the descriptors and wait for the flush.
         let thread = syscall::spawn_with_own_descriptors(move || {
             let mut written = Written::default();
             while written.streams.len() < FILES_MAX && !stopped.load(Ordering::SeqCst) {
@@ -80,7 +80,7 @@ impl Streams {
 }
 
 impl Written {
-    /// Reads all of it through a mount. What is wrong with it.
+    /// Reads all files through a mount and returns the violations.
     pub(super) fn audit(&self, point: &Path) -> Vec<String> {
         let wrong = self.streams.iter().filter_map(|stream| Some((stream, stream.check(point)?)));
         wrong.map(|(stream, problem)| format!("{}: {problem}", stream.name.display())).collect()

@@ -1,4 +1,4 @@
-//! What happens to a master, and how it is undone.
+//! Injects and reverts master faults.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -16,27 +16,26 @@ use crate::status::{self, Status};
 pub(super) enum Fault {
     /// `kill -9`.
     Kill,
-    /// SIGTERM: it may hand over first.
+    /// SIGTERM: the master may transfer leadership first.
     Stop,
-    /// The administrator has the leadership handed over.
+    /// The administrator transfers leadership.
     Transfer,
     /// SIGSTOP, later SIGCONT: a process that hangs, or a machine that swaps.
     Freeze,
-    /// The link goes down: nobody hears anything, no connection is reset.
+    /// The link goes down silently, without a connection reset.
     Cut,
-    /// Not a byte of room on its disk.
+    /// The master's disk is completely full.
     FullDisk,
 }
 
-/// To whom it happens.
+/// The target of a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Victim {
     Leader,
     Follower,
 }
 
-/// Every kind of round, in order. A leader dies right after the others were cut off from each other: they must have found
-/// each other again.
+/// All rounds, in order. A leader is killed right after the partitions, to prove that the others have reconnected.
 pub(super) const KINDS: [(Fault, Victim); 10] = [
     (Fault::Cut, Victim::Leader),
     (Fault::Cut, Victim::Follower),
@@ -53,7 +52,7 @@ pub(super) const KINDS: [(Fault, Victim); 10] = [
 const BALLAST: &str = "ballast";
 
 impl Fault {
-    /// How long it lasts.
+    /// Returns the fault's duration.
     pub(super) fn lasts(self) -> Duration {
         match self {
             Self::Kill | Self::Stop => Duration::from_secs(2),
@@ -80,7 +79,7 @@ impl Fault {
         }
     }
 
-    /// Ends it; says what there is to say of the victim.
+    /// Ends the fault and returns a remark about the victim.
     pub(super) fn end(self, spread: &mut Spread, victim: &str) -> Result<&'static str> {
         match self {
             Self::Kill | Self::Stop => spread.launch(victim)?,
@@ -96,7 +95,7 @@ impl Fault {
         Ok("")
     }
 
-    /// Starts a victim that has ended of itself, as it may on a full disk.
+    /// Restarts a victim that exited on its own, as it may on a full disk.
     pub(super) fn start_again(self, spread: &mut Spread, victim: &str) -> Result<bool> {
         let ended = self == Self::FullDisk && !spread.is_running(victim);
         if ended {
@@ -107,7 +106,7 @@ impl Fault {
 }
 
 impl Victim {
-    /// Its name; followers take turns.
+    /// Returns the victim's name; followers take turns.
     pub(super) fn choose(self, status: &Status, round: usize) -> Result<String> {
         let name = match self {
             Self::Leader => status.leader.as_deref(),

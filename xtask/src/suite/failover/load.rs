@@ -1,7 +1,7 @@
-//! The load: workers that create, rename and append, each in a directory of its own, and remember what was promised.
+//! The load: workers that create, rename and append, each in its own directory, and record what was acknowledged.
 //!
-//! No operation is ever left in doubt: an error ends the round as failed. So after a round the tree must hold exactly
-//! what the workers remember.
+//! No operation is left in doubt, since any error fails the round. After a round, the tree must match the workers'
+//! records exactly.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -16,16 +16,16 @@ use anyhow::{Context as _, Result, anyhow};
 
 use crate::wait;
 
-/// Between two operations of a worker, so that a round of a minute does not make a tree of a million.
+/// The pause between a worker's operations, so that a one-minute round does not create a million files.
 const PAUSE: Duration = Duration::from_millis(5);
-/// Longer than a client tries before it gives up.
+/// Longer than a client's retry limit.
 const END_LIMIT: Duration = Duration::from_secs(90);
-/// Every so many files one stays under its first name.
+/// One file in this many is not renamed.
 const UNMOVED_EVERY: u64 = 4;
 /// The file that a worker appends to.
 const LINES: &str = "lines";
 
-/// What a worker was promised.
+/// A worker's acknowledged operations.
 #[derive(Debug, Default)]
 pub(super) struct Promises {
     names: BTreeSet<String>,
@@ -35,7 +35,7 @@ pub(super) struct Promises {
     pub(super) stall: (Duration, String),
 }
 
-/// Workers at work.
+/// The running workers.
 pub(super) struct Load {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicU64>,
@@ -43,7 +43,7 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// One worker for each of `places`, which are made.
+    /// Creates each of `places` and starts a worker in it.
     pub(super) fn start(places: &[PathBuf]) -> Result<Load> {
         let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         places.iter().try_for_each(fs::create_dir_all).context("make the workers' directories")?;
@@ -60,7 +60,7 @@ impl Load {
         self.done.load(Ordering::Relaxed)
     }
 
-    /// Waits for the operations that have begun. The first error of a worker is the load's.
+    /// Waits for operations in progress and returns the first worker error, if any.
     pub(super) fn stop(mut self) -> Result<Vec<Promises>> {
         self.stop.store(true, Ordering::SeqCst);
         wait::until(END_LIMIT, "the workers' last operations", || {
@@ -128,7 +128,7 @@ impl Promises {
         })
     }
 
-    /// What of `place`, seen through another mount, is not as promised.
+    /// Returns the differences between `place`, seen through another mount, and the record.
     pub(super) fn audit(&self, place: &Path) -> Result<Vec<String>> {
         let mut wrong = Vec::new();
         let mut found = BTreeSet::new();

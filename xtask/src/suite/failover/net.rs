@@ -1,9 +1,9 @@
-//! A network of the suite's own: a bridge with an address on this machine, and for each master a namespace with one
-//! link to that bridge, which can be cut.
+//! A private network for the suite: a bridge with a local address, and one namespace per master with a link to the
+//! bridge that can be cut.
 //!
-//! Everything is named `mngfoX`, X being the third byte of the network's addresses. A locked file says that the network
-//! is in use, and where its cluster is; one whose lock is free was left behind by a run that was killed, and is taken
-//! down by the next.
+//! Everything is named `mngfoX`, where X is the third byte of the network's addresses. A locked file marks the network
+//! as in use and records its cluster's location. A network whose lock is free was left by a killed run, and the next
+//! run removes it.
 
 use std::fs::{self, File, TryLockError};
 use std::io::Write as _;
@@ -33,8 +33,8 @@ pub(super) struct Net {
 }
 
 impl Net {
-    /// Makes a network of `hosts` namespaces on addresses that are free, for a cluster with its data and its mounts in
-    /// these directories. An error where this may not be done.
+    /// Creates a network of `hosts` namespaces on free addresses, for a cluster with these data and mount directories.
+    /// Fails without the necessary privileges.
     pub(super) fn make(hosts: u8, data: &Path, mounts: &Path) -> Result<Net> {
         sweep_leftovers();
         let used = ip(&["-4", "-o", "addr", "show"])? + &ip(&["-4", "route", "show"])?;
@@ -117,7 +117,7 @@ fn lock_path(number: u8) -> PathBuf {
     std::env::temp_dir().join(format!("{PREFIX}{number}.lock"))
 }
 
-/// The lock of a network; `None` if somebody else has it.
+/// Locks a network, or returns `None` if another process holds the lock.
 fn take_lock(number: u8) -> Result<Option<File>> {
     let path = lock_path(number);
     let file = File::options().append(true).create(true).open(&path);
@@ -132,7 +132,7 @@ fn take_lock(number: u8) -> Result<Option<File>> {
 /// Takes down the networks of runs that are gone.
 pub(crate) fn sweep_leftovers() {
     for number in numbers(&names()) {
-        // A network that cannot be looked at is somebody else's.
+        // A network whose lock cannot be taken belongs to another run.
         if let Ok(Some(_lock)) = take_lock(number) {
             take_down(number);
         }
@@ -160,8 +160,7 @@ fn numbers(names: &[String]) -> Vec<u8> {
     found
 }
 
-/// Kills the cluster and whatever else runs in the namespaces, and removes them and the bridge. What is not there is no
-/// error.
+/// Kills the cluster and everything else in the namespaces, and removes them and the bridge. Missing items are ignored.
 fn take_down(number: u8) {
     let left = fs::read_to_string(lock_path(number)).unwrap_or_default();
     if let [data, mount] = left.lines().map(Path::new).collect::<Vec<_>>().as_slice() {

@@ -19,8 +19,8 @@ use crate::{mounts, shell, wait};
 const MASTER_PORT: u16 = 9421;
 const READY_LIMIT: Duration = Duration::from_secs(60);
 const STOP_LIMIT: Duration = Duration::from_secs(30);
-/// Each master's disk: in memory, so that it is small and can be filled. What a master must survive here is the loss of
-/// a process; power cuts are another suite's. Files are never deleted, and twenty rounds make hundreds of thousands.
+/// Each master's disk is in memory, so that it is small and can be filled. This suite tests process loss; another tests
+/// power cuts. Files are never deleted, and twenty rounds create hundreds of thousands.
 const MASTER_DISK_MIB: usize = 640;
 
 pub(super) struct Spread {
@@ -92,7 +92,7 @@ impl Spread {
         Ok(fs::write(self.data().join(name).join("config.toml"), text)?)
     }
 
-    /// What the configurations of all servers begin with.
+    /// Returns the common header of all server configurations.
     fn head(&self, name: &str) -> String {
         let (cluster_id, key) = (&self.cluster_id, self.data().join("cluster.key"));
         format!("name = {name:?}\ncluster_id = {cluster_id:?}\nkey_file = {key:?}\n")
@@ -124,7 +124,7 @@ impl Spread {
         self.write_config(&name, self.head(&name) + &own)
     }
 
-    /// Mounts the file system once more, with these settings besides, and answers where.
+    /// Adds a mount with these extra settings and returns its mount point.
     pub(super) fn mount(&mut self, name: &str, settings: &str) -> Result<PathBuf> {
         let point = self.options.mount.join(name);
         fs::create_dir_all(&point)?;
@@ -144,7 +144,7 @@ impl Spread {
         Ok(point)
     }
 
-    /// Stops a mount in order.
+    /// Stops a mount cleanly.
     pub(super) fn unmount(&mut self, name: &str) -> Result<()> {
         self.signal(name, Signal::TERM)?;
         self.wait_ended(name)?;
@@ -152,7 +152,7 @@ impl Spread {
         Ok(())
     }
 
-    /// Starts a part whose configuration is written.
+    /// Starts a daemon whose configuration exists.
     pub(super) fn launch(&mut self, name: &str) -> Result<()> {
         let kind = name.split('-').next().unwrap_or(name);
         let mut command = match host(name) {
@@ -164,7 +164,7 @@ impl Spread {
             .append(true)
             .open(self.data().join("log").join(format!("{name}.log")))?;
         command.args(["daemon", kind, "--config"]).arg(self.data().join(name).join("config.toml"));
-        // Out of reach of a signal that is meant for the suite, which stops the parts itself.
+        // A separate process group shields the daemon from signals sent to the suite, which stops daemons itself.
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let child = command.spawn().with_context(|| format!("start {name}"))?;
@@ -187,7 +187,7 @@ impl Spread {
         wait::until(STOP_LIMIT, &format!("{name} to end"), || Ok(!self.is_running(name)))
     }
 
-    /// A part that died without being told to.
+    /// Fails if a daemon has died unexpectedly.
     pub(super) fn check_alive(&mut self) -> Result<()> {
         let names: Vec<String> = self.running.keys().cloned().collect();
         for name in names.iter().filter(|name| *name != "mount-audit") {
@@ -198,7 +198,7 @@ impl Spread {
         Ok(())
     }
 
-    /// The ends of all logs.
+    /// Returns the tails of all logs.
     pub(super) fn last_words(&self) -> String {
         let logs = fs::read_dir(self.data().join("log")).into_iter().flatten().flatten();
         let mut words = String::new();

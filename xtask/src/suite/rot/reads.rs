@@ -109,8 +109,8 @@ fn recoded(cluster: &Cluster, other: &Path, content: &[u8]) -> Result<()> {
     check()
 }
 
-/// More replicas are damaged than the class tolerates, each in another block. A read succeeds and leads to a full repair. Where
-/// one block is bad everywhere, only that block is lost, and `file repair` says so.
+/// Damages more replicas than the class tolerates, each in a different block. A read must succeed and trigger a full
+/// repair. If one block is bad everywhere, only that block is lost, and `file repair` reports it.
 fn rotten(cluster: &Cluster, other: &Path, content: &[u8]) -> Result<()> {
     let cases: [(&str, &[usize]); 5] = [
         ("two/both", &[1, 2]),
@@ -234,7 +234,7 @@ fn data_file(cluster: &Cluster, chunk: &Chunk, replica: &Replica) -> PathBuf {
     cluster.data().join(&replica.name).join(name)
 }
 
-/// Whether every replica that the masters list for the file is in place. They may not have heard of the damage yet.
+/// Whether every replica that the masters list for the file is in place. They may not know of the damage yet.
 fn is_repaired(cluster: &Cluster, path: &Path) -> Result<bool> {
     let chunk = await_goal(cluster, path)?;
     Ok(chunk.copies.iter().all(|replica| data_file(cluster, &chunk, replica).exists()))

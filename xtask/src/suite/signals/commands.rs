@@ -1,4 +1,4 @@
-//! What `mooseng sync` and `mooseng umount` have covered survives the death of the mount's daemon.
+//! Checks that data covered by `mooseng sync` and `mooseng umount` survives the death of the mount daemon.
 
 use std::path::Path;
 use std::time::Duration;

@@ -55,7 +55,7 @@ impl Program {
 impl Drop for Program {
     fn drop(&mut self) {
         self.0.kill().ok();
-        // One that cannot be killed ends with the outage.
+        // A program that cannot be killed exits when the outage ends.
         self.0.try_wait().ok();
     }
 }

@@ -1,4 +1,4 @@
-//! Every change that may clear set-user-ID and set-group-ID does on a mount what it does on a local file system.
+//! Checks that every change that may clear set-user-ID and set-group-ID behaves on a mount as on a local file system.
 
 use std::fs::{self, File, Permissions};
 use std::io::Write as _;

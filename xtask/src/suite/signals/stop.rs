@@ -1,4 +1,4 @@
-//! `SIGTERM` to a mount that is in use: it detaches, saves what it has accepted, and its exit code says whether it could.
+//! Sends `SIGTERM` to a mount in use: it must detach, save accepted data, and report the result in its exit code.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};

@@ -1,5 +1,5 @@
-//! A directory's attributes after changes of its names: they come with the answer to the change, cost no further request, and are
-//! never those of before.
+//! Checks a directory's attributes after namespace changes: they arrive with the reply, cost no extra request, and are
+//! never stale.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -15,9 +15,9 @@ use crate::extra_mount::ExtraMount;
 use crate::shell;
 
 const NAMES: u64 = 100;
-/// Files of a listing: the kernel takes it in several bites, of which one fetch has more than the first.
+/// Files in a listing: the kernel reads it in several batches, and one fetch covers more than the first.
 const LISTED: u32 = 1500;
-/// Questions that have another reason: the kernel asks again for what it has known for a second.
+/// Allowance for unrelated requests: the kernel revalidates entries after a second.
 const OTHERS_MAX: u64 = 20;
 
 #[derive(Deserialize)]
@@ -40,7 +40,7 @@ struct Count {
     requests: u64,
 }
 
-/// How often the masters were asked for something.
+/// Returns how many requests of this kind the masters have served.
 fn asked(cluster: &Cluster, kind: &str) -> Result<u64> {
     let text = shell::stdout(&mut cluster.mooseng(&["cluster", "status", "--json"]))?;
     let status: Status = serde_json::from_str(&text)?;
@@ -71,8 +71,8 @@ pub(super) fn run(cluster: &Cluster, top: &Path) -> Result<()> {
     not_brought_back(cluster, &dir)
 }
 
-/// What a program changes while the directory is being listed stays changed, though the attributes that the listing tells were fetched before.
-/// On a mount of its own, whose kernel knows none of the files yet.
+/// Checks that a change made during a listing is not overwritten by the listing's older attributes. Uses a fresh mount,
+/// whose kernel has none of the files cached.
 fn not_brought_back(cluster: &Cluster, dir: &Path) -> Result<()> {
     let listed = dir.join("listed");
     fs::create_dir(&listed)?;
@@ -80,7 +80,7 @@ fn not_brought_back(cluster: &Cluster, dir: &Path) -> Result<()> {
     let mount = ExtraMount::start(cluster, "listing", "")?;
     let listed = mount.point().join(listed.strip_prefix(cluster.mount_point())?);
     let mut entries = fs::read_dir(&listed)?;
-    // Who looks at a file while it lists gets the attributes of the others along.
+    // A stat during a listing also fetches the attributes of the other entries.
     entries.next().context("an empty directory")??.metadata()?;
     let changed: Vec<_> = (0..LISTED).step_by(10).map(|number| listed.join(number.to_string())).collect();
     for path in &changed {
@@ -94,7 +94,7 @@ fn not_brought_back(cluster: &Cluster, dir: &Path) -> Result<()> {
     mount.stop()
 }
 
-/// What a program has changed about a directory it sees at once, whoever else changes names there.
+/// Checks that a program sees its own changes to a directory immediately, despite concurrent namespace changes.
 fn seen_at_once(dir: &Path) -> Result<()> {
     thread::scope(|scope| {
         let names = scope.spawn(|| -> Result<()> {

@@ -1,4 +1,4 @@
-//! A tree that was deleted by mistake comes back as it was; what is let go is gone.
+//! Checks that a deleted tree is restored intact from the trash, and that purged entries are gone.
 
 use std::fs;
 use std::path::Path;
@@ -18,7 +18,7 @@ struct Listed {
     is_directory: bool,
 }
 
-/// What is in the trash that was at or below this path.
+/// Returns the trash entries from this path or below.
 fn listed(cluster: &Cluster, path: &str) -> Result<Vec<Listed>> {
     let text = shell::stdout(&mut cluster.mooseng(&["trash", "list", "--json", path]))?;
     text.lines().map(|line| serde_json::from_str(line).context("a line of `trash list`")).collect()

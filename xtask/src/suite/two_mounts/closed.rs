@@ -1,5 +1,5 @@
-//! New small files that one mount has closed and the masters do not have yet (RFC 0017): the other mount sees them whole, also when another master
-//! leads by then; and what it writes into one is not replaced by what comes late.
+//! New small files that one mount has closed but not yet sent to the masters (docs/design/leases.md). The other mount
+//! must see them complete, even after a leader change, and a late write-back must not overwrite its writes.
 
 use std::fs;
 use std::path::Path;
@@ -14,9 +14,9 @@ use crate::{shell, status, wait};
 
 /// Files of one round.
 const FILES: usize = 60;
-/// In the metadata, and in a chunk.
+/// Lengths of inline files and of files in a chunk.
 const LENGTHS: [usize; 4] = [1, 4096, 5000, 200_000];
-/// How long the first mount holds contents back if nobody asks.
+/// The first mount's write-back delay, unless the content is recalled.
 const DELAY: Duration = Duration::from_millis(500);
 /// The masters wait for 2.5 s.
 const SILENCE: Duration = Duration::from_secs(4);
@@ -26,7 +26,7 @@ pub(super) fn closed(cluster: &Cluster, rounds: u32) -> Result<()> {
     let delay = format!("{EXACT}\nclose_delay_ms = {}", DELAY.as_millis());
     let b = ExtraMount::start(cluster, "mount-f", EXACT)?;
     for round in 0..rounds {
-        // A new one: each round ends with a loss, after which a mount holds nothing back for a while.
+        // Use a new mount: each round ends with a loss, after which a mount does not delay write-back for a while.
         let a = ExtraMount::start(cluster, "mount-e", &delay)?;
         let name = format!("closed-{round}");
         let [here, there] = [a.point(), b.point()].map(|point| point.join(&name));
@@ -53,7 +53,7 @@ fn is_whole(directory: &Path, name: &str, number: usize) -> Result<()> {
     Ok(())
 }
 
-/// Nobody waits until the content would have gone by itself.
+/// Checks that a reader does not wait for the write-back delay.
 fn opened_at_once(here: &Path, there: &Path) -> Result<()> {
     let begun = Instant::now();
     for number in 0..FILES {
@@ -80,7 +80,7 @@ fn listed_at_once(here: &Path, there: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The leader that knows whose the files are freezes before anybody has looked.
+/// Freezes the leader that knows the files' delegations before any reader accesses them.
 fn under_another_leader(cluster: &Cluster, here: &Path, there: &Path) -> Result<()> {
     for number in 0..FILES {
         fs::write(here.join(format!("kept-{number}")), content(number))?;
@@ -93,7 +93,8 @@ fn under_another_leader(cluster: &Cluster, here: &Path, there: &Path) -> Result<
     seen
 }
 
-/// Longer than the masters wait for a client that says nothing: this one lives, and cannot save the content yet.
+/// Delays write-back for longer than the masters wait for a silent client; this client is alive but cannot save the
+/// content yet.
 fn while_chunkservers_are_silent(cluster: &Cluster, here: &Path, there: &Path) -> Result<()> {
     let servers = (1..=cluster.chunkservers()).map(|number| cluster.pid(&format!("chunkserver-{number}")));
     let servers = servers.collect::<Result<Vec<_>>>()?;
@@ -113,7 +114,7 @@ fn while_chunkservers_are_silent(cluster: &Cluster, here: &Path, there: &Path) -
     seen
 }
 
-/// The mount that holds a content back freezes; somebody else writes meanwhile.
+/// Freezes the mount with dirty content while another mount writes.
 fn written_by_another(a: &ExtraMount, here: &Path, there: &Path) -> Result<()> {
     fs::write(here.join("contested"), "older")?;
     a.signal(Signal::STOP);
@@ -123,7 +124,7 @@ fn written_by_another(a: &ExtraMount, here: &Path, there: &Path) -> Result<()> {
     let seen = seen?;
     ensure!(["older", ""].contains(&&*seen), "{seen:?}");
     written?;
-    // What is closed after it is saved with it.
+    // A file closed later is saved together with it.
     fs::write(here.join("after"), "later")?;
     ensure!(fs::read_to_string(there.join("after"))? == "later");
     for place in [here, there] {

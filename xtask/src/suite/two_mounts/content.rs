@@ -1,13 +1,13 @@
-//! What a file should hold: a sparse file in memory.
+//! The expected content of a file: a sparse file in memory.
 
 use std::collections::BTreeMap;
 
 pub(super) const PAGE: u64 = 4096;
 pub(super) const CHUNK: u64 = 64 << 20;
-/// Zeros that are looked at beside each border of a chunk and at both ends of a hole.
+/// Bytes checked on each side of a chunk boundary and at both ends of a hole.
 const MARGIN: u64 = 2 * PAGE;
 
-/// Pages that were written, by number; what is missing is zeros.
+/// The written pages by number; missing pages are zeros.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Content {
     size: u64,
@@ -45,7 +45,7 @@ impl Content {
         self.size = size;
     }
 
-    /// What a read of `length` bytes at `offset` answers.
+    /// Returns the result of reading `length` bytes at `offset`.
     pub(super) fn read(&self, offset: u64, length: usize) -> Vec<u8> {
         let end = (offset + length as u64).min(self.size);
         let mut bytes = vec![0; to_index(end.saturating_sub(offset))];
@@ -87,7 +87,7 @@ pub(super) fn to_index(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// Where two runs of bytes part, in words.
+/// Describes the first difference between two byte strings.
 pub(super) fn difference(offset: u64, expected: &[u8], have: &[u8]) -> Option<String> {
     if expected.len() != have.len() {
         return Some(format!("{} bytes read at {offset}, {} expected", have.len(), expected.len()));

@@ -1,4 +1,5 @@
-//! A mount that says it is exclusive lets the kernel gather writes. What it closes, syncs or has open when it is stopped reaches the cluster.
+//! An exclusive mount lets the kernel batch writes. Data that it closes, syncs or has open when stopped must reach the
+//! cluster.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -17,7 +18,7 @@ pub(super) fn exclusive(cluster: &Cluster, other: &Path) -> Result<()> {
     let mount = ExtraMount::start(cluster, "mount-exclusive", EXCLUSIVE)?;
     let [ours, theirs] = [mount.point(), other].map(|point| point.join("exclusive"));
     let mut content = Random::seeded(1).bytes(300_000);
-    // Parts of pages that the kernel has to read first, through handles that cannot read.
+    // Partial pages that the kernel must read first, written through write-only handles.
     fs::write(&theirs, &content[..100_001])?;
     let writer = File::options().write(true).open(&ours)?;
     writer.write_all_at(&content[100_001..200_001], 100_001)?;

@@ -1,4 +1,5 @@
-//! Several write a new file at the same moment, through both mounts: none of them is refused, and one of their contents stays.
+//! Several writers write a new file simultaneously through both mounts. None may fail, and one writer's content must
+//! remain.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -27,7 +28,7 @@ pub(super) fn first(points: [&Path; 2], rounds: u32) -> Result<()> {
                 let mut failed = Vec::new();
                 for number in 0..files {
                     start.wait();
-                    // Whoever stopped at an error would keep the others waiting.
+                    // A writer that stopped at an error would block the others.
                     if let Err(error) = write(&point.join(format!("first-{number}")), writer) {
                         failed.push(format!("writer {writer}, file {number}: {error}"));
                     }

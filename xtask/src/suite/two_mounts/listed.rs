@@ -1,5 +1,5 @@
-//! Directories that both mounts have listed, and so need not ask for: what one of them changes the other lists at once, and extended
-//! attributes too.
+//! Directories whose listings both mounts have cached. Each mount must see the other's changes immediately, including
+//! extended attributes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -20,7 +20,7 @@ const LONG: usize = 5000;
 const LONG_CHANGES: usize = 60;
 const MARK: &str = "user.mark";
 
-/// Of each name, whether it has the mark.
+/// Whether each name has the mark.
 type Marks = BTreeMap<String, bool>;
 
 /// Changes one directory on either mount, and lists it on the other.
@@ -33,7 +33,7 @@ pub(super) fn listed(points: [&Path; 2], rounds: u32, seed: u64) -> Result<()> {
         wait::check_interrupt()?;
         let changing = random.index(2);
         change(&places[changing], &mut random, &mut marks)?;
-        // The one that has changed something last, too: it keeps what it knows.
+        // Also check the mount that made the last change, since it keeps its cache.
         for side in [1 - changing, changing] {
             let found = list(&places[side])?;
             ensure!(found == marks, "change {number}: mount {side} lists\n{found:?} instead of\n{marks:?}");
@@ -43,8 +43,8 @@ pub(super) fn listed(points: [&Path; 2], rounds: u32, seed: u64) -> Result<()> {
     Ok(())
 }
 
-/// Lists a long directory on one mount while the other makes and removes names there: what stays is in each list once, and what has changed before it
-/// began is so.
+/// Lists a long directory on one mount while the other creates and removes names. Each listing must show every
+/// permanent name once, and all changes made before it began.
 pub(super) fn long(points: [&Path; 2]) -> Result<()> {
     let places = points.map(|point| point.join("long"));
     fs::create_dir(&places[0])?;
@@ -80,7 +80,7 @@ pub(super) fn long(points: [&Path; 2]) -> Result<()> {
     Ok(())
 }
 
-/// Looks whether all that stays is there once, and so many others, if that is known.
+/// Checks that each permanent name appears once and, if known, the number of others.
 fn check_long(place: &Path, others: Option<usize>) -> Result<()> {
     let mut names = fs::read_dir(place)?.map(|entry| Ok(entry?.file_name())).collect::<Result<Vec<_>>>()?;
     let listed = names.len();

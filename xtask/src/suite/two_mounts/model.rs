@@ -1,4 +1,4 @@
-//! What the file system should look like through both mounts: names, files, and what each mount is bound to know.
+//! The expected state of the file system through both mounts: names, files, and what each mount must see.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -15,7 +15,7 @@ pub(super) fn other(side: Side) -> Side {
     1 - side
 }
 
-/// Sizes that a `stat` without an open may still answer: the kernel believes attributes for one second.
+/// How long a `stat` without an open may return an old size; the kernel caches attributes for one second.
 const BELIEVED: Duration = Duration::from_millis(1500);
 const SIZES_MAX: usize = 64;
 
@@ -23,9 +23,10 @@ const SIZES_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct Node {
     pub(super) content: Content,
-    /// Whether each mount has opened it since the other changed it: what it reads through a handle is certain then.
+    /// Whether each mount has opened the file since the other changed it, which makes reads through its handles
+    /// current.
     pub(super) knows: [bool; 2],
-    /// The handle that has written what no close and no sync has covered yet.
+    /// The handle with writes that no close or sync has covered yet.
     pub(super) unsaved: Option<u64>,
     sizes: VecDeque<(Instant, u64)>,
 }
@@ -42,7 +43,7 @@ impl Node {
         }
     }
 
-    /// Whether a `stat` may answer this size.
+    /// Whether a `stat` may return this size.
     pub(super) fn may_have_size(&self, size: u64) -> bool {
         size == self.content.size()
             || self.sizes.iter().any(|(until, old)| *old == size && until.elapsed() < BELIEVED)
@@ -56,7 +57,7 @@ pub(super) struct Handle {
     pub(super) side: Side,
     pub(super) file: FileNumber,
     pub(super) append: bool,
-    /// Shared only while an operation uses it: a copy of the descriptor would save when it is closed.
+    /// Shared only during an operation, since closing a duplicate descriptor would flush the file.
     pub(super) open: Arc<File>,
 }
 
@@ -69,7 +70,7 @@ pub(super) struct Model {
 }
 
 impl Model {
-    /// Forgets files that have neither a name nor a handle.
+    /// Drops files that have neither a name nor a handle.
     pub(super) fn forget(&mut self) {
         let (names, handles) = (&self.names, &self.handles);
         self.files.retain(|number, _| {

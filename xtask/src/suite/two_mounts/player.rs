@@ -1,7 +1,7 @@
-//! Plays random operations through two mounts, one at a time, and holds each answer against the model.
+//! Runs random operations through two mounts, one at a time, and checks each result against the model.
 //!
-//! What one mount has written and neither closed nor synced, the other need not see: before the other touches such a file,
-//! it is closed or synced where it was written. Everything else has one right answer.
+//! One mount need not see data that the other has neither closed nor synced, so such a file is closed or synced before
+//! the other mount uses it. Every other operation has one correct result.
 
 mod check;
 mod data;
@@ -30,7 +30,7 @@ const SIZE_MAX: u64 = 3 * CHUNK;
 const SHOWN_MAX: usize = 60;
 const SHOWN_LAST: usize = 10;
 
-/// What was done, and with which file.
+/// One line of history, and the file that it concerns.
 struct Line {
     file: Option<FileNumber>,
     text: String,
@@ -108,7 +108,7 @@ impl Player {
         self.next
     }
 
-    /// Notes what is about to be done.
+    /// Records the next operation.
     fn say(&mut self, file: Option<FileNumber>, side: Side, text: &str) -> Result<()> {
         let mount = if side == 0 { 'A' } else { 'B' };
         let text = format!("{:6} {mount} {text}", self.number());
@@ -142,7 +142,7 @@ impl Player {
         free.unwrap_or_else(|| format!("d{directory}/x{}", self.next))
     }
 
-    /// Mostly near the beginning, where files live with their names; near borders of blocks and chunks; near the end.
+    /// Picks an offset: mostly near the start, where data is inline; else near block and chunk boundaries or the end.
     fn offset(&mut self, size: u64) -> u64 {
         let near = |random: &mut Random, place: u64, spread: u64| {
             (place + random.below(2 * spread)).saturating_sub(spread)
@@ -173,7 +173,7 @@ impl Player {
         self.random.bytes(super::content::to_index(length))
     }
 
-    /// Makes what the other mount has written visible to `side`: closes or syncs it there.
+    /// Makes the other mount's writes visible to `side` by closing or syncing them.
     fn publish_for(&mut self, side: Side, file: FileNumber) -> Result<()> {
         let unsaved = self.model.node(file).unsaved;
         match unsaved.and_then(|number| self.model.handle(number)) {
@@ -229,7 +229,7 @@ impl Player {
         }
     }
 
-    /// Opens a file by a name; from here on this mount knows what the other has done to it.
+    /// Opens a file by name, after which this mount must see the other's changes.
     fn open(
         &mut self,
         side: Side,

@@ -1,5 +1,5 @@
-//! A file that a program has open and reads again and again: the next read shows what another mount has synced, also where the file is in
-//! parts.
+//! A file that a program keeps open and rereads. The next read must show what another mount has synced, also for
+//! erasure-coded files.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
@@ -17,7 +17,7 @@ use crate::{shell, wait};
 
 const LENGTH: usize = 3 << 20;
 const BLOCK: usize = 4096;
-/// So many reads in a row are taken for a sequence, and more is read ahead.
+/// This many consecutive reads count as sequential and increase read-ahead.
 const READS: u32 = 50;
 const CHANGES: u8 = 10;
 const SHOWN_WITHIN: Duration = Duration::from_secs(10);
@@ -58,7 +58,7 @@ pub(super) fn polled(cluster: &Cluster, points: [&Path; 2]) -> Result<()> {
     Ok(())
 }
 
-/// A mount that has lost its read leases learns what became of its open files, and hears of their changes again.
+/// Checks that a mount that lost its read leases revalidates its open files and receives invalidations again.
 pub(super) fn frozen(writes: &ExtraMount, reads: &ExtraMount) -> Result<()> {
     let [ours, theirs] = [writes, reads].map(|mount| mount.point().join("polled while frozen"));
     fs::write(&ours, [0; BLOCK])?;
@@ -74,7 +74,7 @@ pub(super) fn frozen(writes: &ExtraMount, reads: &ExtraMount) -> Result<()> {
     fs::metadata(reads.point().join("changed first"))?;
     ensure!(shows(0)?, "other bytes than were written");
     reads.signal(Signal::STOP);
-    // The first change waits until the masters give the reader up. Nobody tells it of the second.
+    // The first change waits until the masters give up on the reader. The reader is not notified of the second.
     let written = fs::remove_file(other).and_then(|()| write(1));
     reads.signal(Signal::CONT);
     written?;

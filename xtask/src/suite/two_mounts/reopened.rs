@@ -1,6 +1,5 @@
-//! Files that one mount has just looked at when the other changes them: an open that begins after the other's close shows
-//! all of it, also on a busy machine and while others look at the same files; and what it has shown, a handle from before
-//! shows too.
+//! Files that one mount has just accessed when the other changes them. An open after the other's close must show all
+//! changes, even under load and concurrent access, and older handles must then show them too.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -52,7 +51,7 @@ pub(super) fn reopened(points: [&Path; 2], rounds: u32) -> Result<()> {
     Ok(())
 }
 
-/// Asks for the attributes all the time: answers that are under way while a file changes.
+/// Stats the files continuously, so that replies are in flight while a file changes.
 fn look(point: &Path, names: &[Mutex<Option<String>>], done: &AtomicBool) -> Result<()> {
     while !done.load(Ordering::Relaxed) {
         wait::check_interrupt()?;
@@ -72,7 +71,7 @@ struct Pair<'a> {
     writes: &'a Path,
     reads: &'a Path,
     random: Random,
-    /// Of the file that there is now; others may look at it.
+    /// The current file's name, which other threads may stat.
     name: &'a Mutex<Option<String>>,
 }
 
@@ -86,7 +85,7 @@ impl Pair<'_> {
             wait::check_interrupt()?;
             let what = match self.random.below(if number == 1 { 1 } else { 6 }) {
                 0 => {
-                    // Another name each time: names are believed for a while.
+                    // Use a new name each time, since names are cached for a while.
                     name = format!("reopened-{}-{number}", self.number);
                     expected.clear();
                     kept = None;
@@ -132,7 +131,7 @@ impl Pair<'_> {
         Ok(wrong)
     }
 
-    /// Writes from the front, without cutting anything.
+    /// Writes from the start without truncating.
     fn write(&self, name: &str, bytes: &[u8]) -> Result<()> {
         let file = File::options().write(true).open(self.writes.join(name))?;
         file.write_all_at(bytes, 0)?;

@@ -1,5 +1,5 @@
-//! Files that one mount replaces (`rename(2)` over them) while the other still believes what their names lead to: an open that begins after the
-//! rename gets the new one, and none fails, however fast they are replaced.
+//! Files that one mount replaces (`rename(2)` over them) while the other has their names cached. An open after the
+//! rename must get the new file, and no open may fail, however fast the replacements.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -24,7 +24,7 @@ pub(super) fn replaced([writes, reads]: [&Path; 2], rounds: u32) -> Result<()> {
         let looked_at = format!("looked-at-{number}");
         replace(writes, &looked_at, 0)?;
         fs::metadata(reads.join(&looked_at))?;
-        // One that is gone altogether, and nothing of it stays for the next open.
+        // A deleted file must leave nothing cached for the next open.
         let gone = format!("gone-{number}");
         replace(writes, &gone, 0)?;
         fs::metadata(reads.join(&gone))?;
@@ -55,7 +55,7 @@ fn open(place: &Path, name: &str) -> Result<u32> {
     content.parse().with_context(|| format!("{name} holds {content:?}"))
 }
 
-/// One replaces the file, others look at it and open it.
+/// One thread replaces the file while others stat and open it.
 pub(super) fn contested([writes, reads]: [&Path; 2]) -> Result<()> {
     let name = "contested";
     replace(writes, name, 0)?;

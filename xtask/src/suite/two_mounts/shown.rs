@@ -1,5 +1,6 @@
-//! The kernel of a mount goes by what it knows of quiet files and directories for an hour; what another mount changes there is shown all the same, by the
-//! first look after the change has returned. A mount that was frozen meanwhile, so that the masters did not wait for it, shows it soon after it wakes.
+//! The kernel caches unchanged files and directories for an hour, yet another mount's change must be visible to the
+//! first access after it returns. A frozen mount, which the masters did not wait for, must show it soon after it
+//! resumes.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -13,9 +14,9 @@ use rustix::process::Signal;
 use crate::extra_mount::ExtraMount;
 use crate::wait;
 
-/// Directories of one file each: what was changed a moment ago is no quiet one.
+/// Directories with one file each, since a recently changed one is not cached for long.
 const PLACES: u32 = 60;
-/// A mount that wakes has told its kernel after so long.
+/// Deadline for a resumed mount to invalidate its kernel's cache.
 const LATEST: Duration = Duration::from_secs(2);
 const MODE: u32 = 0o600;
 
@@ -57,10 +58,10 @@ pub(super) fn shown(changes: &ExtraMount, looks: &ExtraMount) -> Result<()> {
     for number in 0..PLACES {
         fs::create_dir_all(place(&ours, number))?;
         fs::write(place(&ours, number).join("a"), "one")?;
-        // Only in an old directory does a kernel remember that a name is not there.
+        // The kernel caches negative entries only in an old directory.
         File::open(place(&ours, number))?.set_modified(UNIX_EPOCH)?;
     }
-    // The kernel learns everything.
+    // Fill the kernel's cache.
     let look = |number| -> Result<()> {
         ensure!(names(&place(&theirs, number))? == 1, "another list");
         ensure!(fs::metadata(place(&theirs, number).join("a"))?.len() == 3, "another length");

@@ -1,4 +1,5 @@
-//! Two mounts create files in one directory at once. Each kernel holds the directory's lock while its create waits for the other to forget.
+//! Two mounts create files in one directory concurrently. Each kernel holds the directory's lock while its create waits
+//! for the other's invalidation.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -10,7 +11,8 @@ const FILES: usize = 2000;
 /// New directories in which files are awaited, and the programs that create one in each.
 const PLACES: usize = 100;
 const CREATORS: usize = 6;
-/// A deadlock ends when a confirmation gives up waiting, after a second. Shorter stalls depend on the machine, and are printed.
+/// A deadlock ends when an acknowledgement times out, after a second. Shorter stalls depend on the machine and are only
+/// printed.
 const DEADLOCK: Duration = Duration::from_secs(1);
 
 pub(super) fn storm(points: [&Path; 2]) -> Result<()> {
@@ -18,7 +20,7 @@ pub(super) fn storm(points: [&Path; 2]) -> Result<()> {
     fs::create_dir(&places[0])?;
     let create = |mount: usize| -> Result<Vec<Duration>> {
         let timed = |number: usize| {
-            // So that this kernel has names to forget.
+            // Gives this kernel entries to invalidate.
             places[mount].join(format!("{}-{}", 1 - mount, number + 1)).try_exists()?;
             let begun = Instant::now();
             File::create_new(places[mount].join(format!("{mount}-{number}")))?;
@@ -36,7 +38,7 @@ pub(super) fn storm(points: [&Path; 2]) -> Result<()> {
         "two_mounts: storm: {} creates, median {median:.1?}, p99 {p99:.1?}, longest {longest:.1?}",
         times.len()
     );
-    // One of each mount may have met a disk that others keep busy.
+    // One create per mount may have been slowed by a busy disk.
     ensure!(times[times.len() - 3] < DEADLOCK, "creates have waited for each other");
     for place in &places {
         ensure!(fs::read_dir(place)?.count() == 2 * FILES, "{} lacks names", place.display());
@@ -44,7 +46,8 @@ pub(super) fn storm(points: [&Path; 2]) -> Result<()> {
     Ok(())
 }
 
-/// Both mounts have looked for files in a new directory before they create them. Each file is found through the other mount as soon as it is closed.
+/// Both mounts look up files in a new directory before creating them. Each file must be visible through the other mount
+/// as soon as it is closed.
 pub(super) fn awaited(points: [&Path; 2]) -> Result<()> {
     for number in 0..PLACES {
         let places = points.map(|point| point.join(format!("awaited-{number}")));

@@ -1,5 +1,5 @@
-//! Several at work at once: neighbouring blocks of one file on one mount, records appended through both mounts, and stores
-//! through a mapping whose file is closed.
+//! Concurrent loads: neighbouring blocks of one file on one mount, records appended through both mounts, and stores
+//! through a mapping of a closed file.
 
 use std::fs::{self, File};
 use std::io::Write as _;
@@ -20,20 +20,20 @@ const BLOCK: usize = 4096;
 const FILE_BLOCKS: usize = 256;
 const OWNERS: usize = 4;
 const READERS: usize = 4;
-/// Read-backs of each owner in one round: enough to meet what goes wrong once in two thousand.
+/// Read-backs per owner and round: enough to catch a failure that occurs once in two thousand.
 const READ_BACKS: u32 = 8000;
 /// Threads that append through each mount, and what each appends in one round.
 const APPENDERS: usize = 2;
 const RECORDS: u32 = 150;
-/// Not a part of a page, so that records lie across pages.
+/// Does not divide the page size, so that records span pages.
 const RECORD_BYTES: usize = 100;
 const SHOWN_MAX: usize = 10;
 /// Stores through mappings in one round, and the longest until the other mount shows what they have left, on a busy machine.
 const STORES: u32 = 10;
 const SHOWN_WITHIN: Duration = Duration::from_secs(10);
 
-/// Each owner writes its blocks (every fourth) and reads them back, while others read everything: nobody reads older
-/// bytes than it wrote.
+/// Each owner writes its blocks (every fourth) and reads them back while others read everything. No owner may read data
+/// older than its own write.
 pub(super) fn blocks(points: [&Path; 2], rounds: u32) -> Result<()> {
     let path = points[0].join("blocks");
     fs::write(&path, vec![0; FILE_BLOCKS * BLOCK])?;
@@ -105,7 +105,7 @@ fn read_all(path: &Path, done: &AtomicBool) -> Result<()> {
     Ok(())
 }
 
-/// Answers how often it read back, and what was stale.
+/// Returns the number of read-backs and the stale results.
 fn own_blocks(path: &Path, owner: usize, count: u32) -> Result<(u32, Vec<String>)> {
     let file = File::options().read(true).write(true).open(path)?;
     let mut random = Random::seeded(owner as u64);
@@ -168,7 +168,7 @@ fn append(path: &Path, thread: usize, count: u32) -> Result<()> {
     syscall::close(file).context("close after the appends")
 }
 
-/// Begins with who wrote it; the rest is made from that, so that a torn one shows.
+/// Returns a record that starts with its writer and derives the rest from that, so that tearing is detectable.
 fn record(thread: usize, number: u32) -> Vec<u8> {
     let mut random = Random::seeded(thread as u64 * 1_000_003 + u64::from(number));
     let mut bytes = format!("{thread:02} {number:08} ").into_bytes();

@@ -1,4 +1,4 @@
-//! How a client answers programs: by itself where its cores let it, else by what the masters say.
+//! Serves program operations: locally where the cores allow it, otherwise through the masters.
 
 use bytes::Bytes;
 use mooseng_client::session::{
@@ -55,7 +55,7 @@ fn page(reply: pb::ReaddirReply) -> DirPage {
 }
 
 impl Client {
-    /// Answers without asking, if it may.
+    /// Serves an operation locally, if allowed.
     pub(super) fn answer(&mut self, op: Op) -> Option<Answer> {
         let now = self.now;
         match op {
@@ -70,7 +70,7 @@ impl Client {
         }
     }
 
-    /// Makes a change without a word to the masters, if they have left the directory to this client.
+    /// Makes a change locally, if the directory is delegated to this client.
     fn change(&mut self, op: Op) -> Option<Answer> {
         let when = When { asked: self.ask(), wall: wall(self.now) };
         if !self.own.may_change(self.now) {
@@ -174,7 +174,7 @@ impl Client {
         }
     }
 
-    /// Takes in what the masters have answered, as the mount does.
+    /// Applies the masters' reply, as the mount does.
     pub(super) fn learn(&mut self, op: Op, begun: Asked, reply: Result<Bytes, FsError>) -> Answer {
         match op {
             Op::Look(which) => self.looked(DIRECTORIES[which], begun, reply),

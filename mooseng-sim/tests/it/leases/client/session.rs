@@ -1,4 +1,4 @@
-//! How a client keeps its session and its read leases, whoever leads.
+//! Maintains a client's session and read leases across leader changes.
 
 use std::time::Duration;
 
@@ -76,7 +76,7 @@ impl Client {
         numbers.into_iter().for_each(|number| self.transmit(number));
     }
 
-    /// The masters have answered what was sent under this leader, session and epoch.
+    /// Handles the reply to a renewal sent under this leader, session and epoch.
     pub(super) fn resumed(&mut self, under: Under, sent: Duration, reply: &pb::ResumeSessionReply) {
         let mut term = reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into()));
         if self.plant == Some(Plant::KeepExpired) {

@@ -1,4 +1,4 @@
-//! Looking: sizes, contents, lists of names.
+//! Checks of sizes, contents and listings.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -10,11 +10,11 @@ use super::super::content::{difference, to_index};
 use super::super::model::{FileNumber, Side};
 use super::{DIRECTORIES, Player};
 
-/// Files up to here are also read as a whole, holes and all.
+/// Files up to this size are also read in full, including holes.
 const WHOLE_MAX: u64 = 2 << 20;
 
 impl Player {
-    /// Opens a file and looks at its size and at what it holds; or looks for a name that is not there.
+    /// Opens a file and checks its size and content, or checks that a name is absent.
     pub(super) fn look(&mut self, side: Side) -> Result<()> {
         let name = self.target_name();
         let Some(file) = self.model.names.get(&name).copied() else {
@@ -35,14 +35,14 @@ impl Player {
         self.look_at(side, &name, file)
     }
 
-    /// Opens a file and reads it, whole or in the places where something is.
+    /// Opens a file and reads it in full or in its written ranges.
     pub(super) fn look_at(&mut self, side: Side, name: &str, file: FileNumber) -> Result<()> {
         self.say(Some(file), side, &format!("open {name} and read it"))?;
         let open = self.open(side, name, file, File::options().read(true))?;
         self.compare(&open, file)
     }
 
-    /// Often, but not always: what was not looked at is harder to get right.
+    /// Checks a file only sometimes, since an unread file is harder to get right.
     pub(super) fn maybe_look(&mut self, side: Side, name: &str, file: FileNumber) -> Result<()> {
         if self.random.below(2) == 0 {
             return Ok(());
@@ -64,7 +64,7 @@ impl Player {
                 bail!("{text}; the file has {} bytes", content.size());
             }
         }
-        // Behind the end there is nothing.
+        // A read beyond the end returns nothing.
         let size = content.size();
         ensure!(read(open, size, 100)?.is_empty(), "there are bytes behind the end, {size}");
         Ok(())
@@ -89,7 +89,7 @@ impl Player {
         Ok(())
     }
 
-    /// Saves everything and looks at everything from both sides.
+    /// Saves everything and checks it through both mounts.
     pub(in super::super) fn check_everything(&mut self) -> Result<()> {
         let numbers: Vec<u64> = self.model.handles.iter().map(|handle| handle.number).collect();
         numbers.into_iter().try_for_each(|number| self.close_handle(number))?;

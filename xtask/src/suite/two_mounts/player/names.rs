@@ -36,7 +36,7 @@ impl Player {
         self.maybe_look(other(side), &name, file)
     }
 
-    /// Onto a free name, or in the place of another file.
+    /// Renames a file to a free name or over another file.
     pub(super) fn rename(&mut self, side: Side) -> Result<()> {
         let Some((from, file)) = self.picked_name() else { return Ok(()) };
         let to = self.target_name();
