@@ -53,7 +53,7 @@ impl MetaState {
         Some(self.tables.windows.get(&session)?.acked_below)
     }
 
-    /// All chunkservers that ever registered.
+    /// All registered chunkservers.
     #[must_use]
     pub fn servers(&self) -> Vec<ServerRow> {
         self.tables.rows.collect(b"v", &[], usize::MAX, decode)

@@ -1,5 +1,5 @@
 //! *Acknowledged changes survive a crash of any or all machines*: every acknowledged operation, and on each copy every
-//! byte that was synced on all copies and committed (DESIGN §1, guarantees 1 and 4). An unacknowledged operation is
+//! byte that was synced on all copies and committed. An unacknowledged operation is
 //! atomic; an uncommitted write may have stored any of its bytes. A client's latest delegated name changes may be lost
 //! with it, leaving the state as it was before one of them.
 

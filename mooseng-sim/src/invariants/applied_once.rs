@@ -1,4 +1,4 @@
-//! *A retried operation executes exactly once* (DESIGN §1, guarantee 3). However often a request is sent and whichever
+//! *A retried operation executes exactly once*. However often a request is sent and whichever
 //! master replies, the reply is that of one execution: no `EEXIST` for the client's own create, and no link counted
 //! twice.
 

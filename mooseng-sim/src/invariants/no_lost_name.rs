@@ -1,5 +1,5 @@
 //! *Every acknowledged name exists, with its assigned inode, until its removal is acknowledged*, and no other name
-//! exists (DESIGN §1, guarantee 2).
+//! exists.
 
 use std::collections::BTreeMap;
 

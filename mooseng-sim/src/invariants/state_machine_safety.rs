@@ -1,6 +1,6 @@
 //! *All masters apply the same entry at each index, and none goes back* (Ongaro, figure 3.2, State Machine Safety).
 //! Index and term identify an entry, so comparing terms suffices. Also, *equal logs produce equal rows*: masters that
-//! have applied the same entries hold the same bytes (DESIGN §3: deterministic).
+//! have applied the same entries hold the same bytes.
 
 use std::collections::BTreeMap;
 

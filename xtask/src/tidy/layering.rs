@@ -1,4 +1,4 @@
-//! Checks the allowed dependencies between crates (DESIGN.md §2) in the manifests. Dev-dependencies may differ, but no
+//! Checks the allowed dependencies between crates (ARCHITECTURE.md) in the manifests. Dev-dependencies may differ, but no
 //! crate may import the simulator.
 
 use super::Finding;
@@ -38,7 +38,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
         let Some((_, allowed)) = LAYERS.iter().find(|(known, _)| *known == krate) else {
             findings.push(Finding::whole(
                 path,
-                "a crate that DESIGN.md §2 does not place: add it there and here",
+                "a crate that ARCHITECTURE.md does not place: add it there and here",
             ));
             continue;
         };
