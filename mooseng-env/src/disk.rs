@@ -18,7 +18,7 @@ mod file_writeback;
 mod memory;
 mod mounted;
 mod pages;
-mod past_cache;
+mod cache_bypass;
 
 use std::fmt::Debug;
 use std::io;
@@ -31,7 +31,7 @@ pub use contract::check_contract;
 pub use file::FsDisk;
 pub use file_cached::page_size;
 pub use memory::MemoryDisk;
-pub use past_cache::{PastCache, READ_MAX};
+pub use cache_bypass::{PastCache, READ_MAX};
 
 /// How a file is opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

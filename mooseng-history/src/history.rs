@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::order::{Call, Object, linearizable};
+use crate::linearizability::{Call, Object, linearizable};
 
 /// The number of operations started on an object before it is replaced.
 const OPERATIONS_MAX: usize = 60;

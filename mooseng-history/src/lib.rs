@@ -5,10 +5,10 @@
 
 mod history;
 mod objects;
-mod order;
+mod linearizability;
 
 pub use history::{History, Ticket};
 pub use objects::{
     Attributes, DirAnswer, DirOp, Directory, FILE_MODE, File, FileOp, Name, NameOp, Register, RegisterOp,
 };
-pub use order::{Call, Object, linearizable};
+pub use linearizability::{Call, Object, linearizable};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use mooseng_types::FsError;
 
-use crate::order::Object;
+use crate::linearizability::Object;
 
 /// Stands for an inode whose creator never learned its number.
 const UNKNOWN: u64 = 0;

@@ -15,8 +15,8 @@ use crate::key;
 use crate::settings::Totals;
 use crate::state::{FormatError, MetaState};
 use crate::store::{StoreView, Viewed};
-use crate::tables::decode;
-use crate::trash::TrashRow;
+use crate::codec::v1::row::decode;
+use crate::trash_row::TrashRow;
 
 /// A metadata inconsistency.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -5,8 +5,6 @@
 //! and never panic.
 
 mod field;
-pub mod legacy;
-mod probe;
 pub(crate) mod v1;
 
 use bytes::Bytes;

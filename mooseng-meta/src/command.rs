@@ -10,27 +10,31 @@ mod batch;
 mod class;
 mod cluster;
 mod content;
-mod late;
+mod deferred;
 mod name;
-mod own;
+mod delegated;
 mod repair;
 mod trash;
+mod entry;
 
 use mooseng_types::{FileName, FsError, InodeId, Level, RequestId, TimeNs};
 
-pub use self::attr::{AttrCommand, XattrMode};
+pub use self::attr::AttrCommand;
 pub use self::batch::{BATCH_MAX, CommandBatch};
 pub use self::class::{ClassCommand, SET_CLASS_MAX};
 pub use self::cluster::ClusterCommand;
-pub use self::content::{CommittedChunk, ContentCommand};
-pub use self::late::LateChange;
-pub use self::name::{NameCommand, RenameMode};
-pub use self::own::OwnChange;
+pub use self::content::ContentCommand;
+pub use self::deferred::LateChange;
+pub use self::name::NameCommand;
+pub use self::delegated::OwnChange;
 pub use self::repair::RepairCommand;
 pub use self::trash::{PURGE_MAX, TrashCommand};
 
+pub use crate::op::xattr::XattrMode;
+pub use crate::op::rename::RenameMode;
+pub use crate::op::commit::CommittedChunk;
 use crate::codec::{CodecError, Reader, Writer};
-use crate::query::LeaseInTheWay;
+use crate::lease_conflict::LeaseInTheWay;
 use crate::response::Response;
 use crate::tables::Tables;
 

@@ -14,8 +14,9 @@ mod counters;
 mod digest;
 mod inode;
 pub mod key;
-pub mod landmark;
+pub mod property;
 pub mod layout;
+mod lease_conflict;
 pub mod membership;
 #[cfg(test)]
 mod model;
@@ -36,6 +37,8 @@ mod testing;
 #[cfg(test)]
 mod tests;
 pub mod trash;
+mod trash_row;
+pub mod legacy;
 
 pub use check::{Checked, Violation, check, check_view};
 pub use chunk::{Below, ChunkRow};
@@ -46,7 +49,7 @@ pub use command::{
     RepairCommand, Request, SET_CLASS_MAX, TrashCommand, XattrMode,
 };
 pub use key::BASE;
-pub use landmark::{Landmark, base_row, landmark};
+pub use property::{Landmark, base_row, landmark};
 pub use layout::{Layout, Stripe};
 pub use membership::{Member, Membership};
 pub use names::{Names, names_in_view};

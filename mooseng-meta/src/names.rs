@@ -10,7 +10,7 @@ use crate::inode::Dentry;
 use crate::key;
 use crate::state::{FormatError, MetaState};
 use crate::store::{StoreView, Viewed};
-use crate::tables::decode;
+use crate::codec::v1::row::decode;
 
 /// Maximum number of names returned per object; the rest are only counted.
 pub const NAMES_MAX: usize = 8;

@@ -11,11 +11,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::codec::v1::row::RowValue;
+use crate::codec::v1::row::{RowValue, decode};
 use crate::digest::Rolling;
 use crate::row::Row;
 use crate::store::{Batch, MetaStore};
-use crate::tables::decode;
 
 /// Changed rows; `None` marks a deletion.
 type Rows = BTreeMap<Vec<u8>, Option<Bytes>>;

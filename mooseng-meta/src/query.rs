@@ -4,9 +4,10 @@ mod chunk;
 mod class;
 mod cluster;
 mod directory;
-mod held;
+mod replica_index;
 mod lease;
 mod object;
 
 pub use directory::{DirEntry, Listing};
-pub use lease::LeaseInTheWay;
+
+pub use crate::lease_conflict::LeaseInTheWay;

@@ -6,9 +6,8 @@ use bytes::Bytes;
 use mooseng_types::ChunkId;
 
 use crate::chunk::ChunkRow;
-use crate::codec::v1::row::RowValue as _;
+use crate::codec::v1::row::{RowValue as _, decode};
 use crate::inode::{Dentry, InodeRow};
-use crate::tables::decode;
 
 /// A row's value. A clone allocates nothing.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -5,6 +5,8 @@
 //! takes them with [`MetaState::freeze`], writes them to the store on another thread, and calls [`MetaState::flushed`].
 //! The batch includes the applied index, so a restart resumes there.
 
+mod probe;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -12,10 +12,9 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 
-use crate::codec::v1::row::Number;
+use crate::codec::v1::row::{Number, decode};
 use crate::key;
 use crate::row::Row;
-use crate::tables::decode;
 
 #[doc(hidden)]
 pub use contract::{CONTRACT, check_history, check_reopened};

@@ -9,7 +9,7 @@ use mooseng_types::{
 
 use crate::chunk::ChunkRow;
 use crate::codec::v1::row::chunk::DeadChunk;
-use crate::codec::v1::row::{Indexed, Number, RowValue};
+use crate::codec::v1::row::{Indexed, Number, RowValue, decode};
 use crate::counters::Counters;
 use crate::inode::{Dentry, InodeRow};
 use crate::key;
@@ -18,7 +18,7 @@ use crate::overlay::Overlay;
 use crate::row::Row;
 use crate::session::Window;
 use crate::settings::Settings;
-use crate::trash::TrashRow;
+use crate::trash_row::TrashRow;
 
 /// The value of a row whose presence alone is significant.
 const PRESENT: &[u8] = &[1];
@@ -51,14 +51,6 @@ pub struct Touched {
     pub names: Vec<(InodeId, FileName)>,
     /// Whether a request got its stored reply and changed nothing.
     pub again: bool,
-}
-
-/// Decodes a row. An invalid row stops the process, because continuing would make this replica diverge.
-pub(crate) fn decode<T: RowValue>(key: &[u8], value: &[u8]) -> T {
-    match T::decode(value) {
-        Ok(row) => row,
-        Err(error) => panic!("metadata row {} is damaged: {error}", key.escape_ascii()),
-    }
 }
 
 impl Tables {

@@ -2,30 +2,14 @@
 
 use std::sync::Arc;
 
-use mooseng_types::{Attr, CellId, FileName, InodeId, TimeNs};
+use mooseng_types::{Attr, CellId, InodeId, TimeNs};
 
+use crate::trash_row::TrashRow;
 use crate::key;
 use crate::names::{directories_above, path};
 use crate::state::{FormatError, MetaState};
 use crate::store::{StoreView, Viewed};
-use crate::tables::decode;
-
-/// A deleted object's last location and expiry time.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct TrashRow {
-    pub(crate) deleted: TimeNs,
-    pub(crate) end: TimeNs,
-    /// The directory of its last name.
-    pub(crate) parent: InodeId,
-    pub(crate) name: FileName,
-}
-
-impl TrashRow {
-    /// Returns the retention in seconds.
-    pub(crate) fn retention_s(&self) -> u64 {
-        self.end.seconds_since(self.deleted)
-    }
-}
+use crate::codec::v1::row::decode;
 
 impl MetaState {
     /// Returns up to `limit` deleted objects that expire by `time`, earliest first.

@@ -20,8 +20,8 @@
 //! This module only processes frames; its user provides sockets, clocks and random numbers. [`Caller`] starts the
 //! connecting side and [`Opening`] the accepting side.
 
-mod called;
-mod calling;
+mod acceptor;
+mod caller;
 #[cfg(test)]
 mod tests;
 
@@ -30,8 +30,8 @@ use std::time::Duration;
 use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
 
-pub use self::called::{Heard, Opening, Proven};
-pub use self::calling::{Asking, Caller, Proving};
+pub use self::acceptor::{Heard, Opening, Proven};
+pub use self::caller::{Asking, Caller, Proving};
 
 use crate::principal::PrincipalKey;
 

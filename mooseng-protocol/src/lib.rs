@@ -17,7 +17,7 @@
 
 pub mod checksum;
 pub mod convert;
-pub mod door;
+pub mod rpc_metrics;
 pub mod frame;
 pub mod group_entry;
 pub mod handshake;
@@ -25,6 +25,7 @@ mod hello;
 pub mod limits;
 pub mod principal;
 pub mod recall;
+mod role;
 pub mod rpc;
 pub mod status;
 pub mod token;

@@ -1,7 +1,7 @@
 //! Every request with its number on the wire, the roles that may send it, and its reply. Numbers are never reused.
 
 use crate::pb;
-use crate::principal::Role;
+use crate::role::Role;
 
 /// A request that travels as one frame.
 pub trait Rpc: prost::Message + Default {

@@ -5,7 +5,7 @@ use mooseng_types::{ChunkCause, FsError, ServerId};
 use crate::frame::FrameError;
 use crate::limits::MESSAGE_MAX;
 use crate::pb;
-use crate::principal::Role;
+use crate::role::Role;
 use crate::rpc;
 
 /// A failed call.

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::geometry::BLOCK_SIZE;
-use crate::part::Part;
+use crate::replica::Part;
 
 /// A code with data and parity shards. Any set of as many shards as there are data shards suffices to read a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -13,9 +13,9 @@ pub mod geometry;
 pub mod goal;
 pub mod id;
 pub mod label;
-pub mod level;
+pub mod format_version;
 pub mod name;
-pub mod part;
+pub mod replica;
 pub mod size;
 pub mod time;
 pub mod topology;
@@ -36,9 +36,9 @@ pub use id::{
     SessionId, UNACKED_MAX,
 };
 pub use label::{LABELS_MAX, Label, LabelError, Labels};
-pub use level::{Level, Levels};
+pub use format_version::{Level, Levels};
 pub use name::FileName;
-pub use part::Part;
+pub use replica::Part;
 pub use time::TimeNs;
 pub use topology::{Site, Topology, TopologyError};
 pub use tuning::{Setting, SettingError, Tuning};

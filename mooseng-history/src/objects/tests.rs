@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::order::{Call, linearizable};
+use crate::linearizability::{Call, linearizable};
 
 /// Returns a call with start and end times in milliseconds. An end of 0 means that it got no reply.
 fn call<O: Object>(span: (u64, u64), op: O::Op, answer: O::Answer) -> Call<O> {

@@ -6,10 +6,9 @@ use mooseng_types::{ChunkId, ChunkIndex, InodeId, Level, SessionId};
 
 use super::{Findings, each};
 use crate::chunk::{ChunkRow, FULL_LENGTH};
-use crate::codec::v1::row::Number;
+use crate::codec::v1::row::{Number, decode};
 use crate::key;
 use crate::layout::Layout;
-use crate::tables::decode;
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let rows = &findings.state.tables.rows;

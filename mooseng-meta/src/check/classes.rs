@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use mooseng_types::{ClassId, Level};
 
 use super::{Findings, Object};
-use crate::codec::v1::row::Number;
+use crate::codec::v1::row::{Number, decode};
 use crate::key;
-use crate::tables::decode;
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let tables = &findings.state.tables;

@@ -7,7 +7,7 @@ use mooseng_types::{FileKind, FileName, INLINE_MAX, InodeId};
 use super::{Findings, Object, each};
 use crate::inode::Dentry;
 use crate::key;
-use crate::tables::decode;
+use crate::codec::v1::row::decode;
 
 /// Link information derived from directory entries, for comparison with the inodes.
 #[derive(Default)]

@@ -1,10 +1,7 @@
 //! Format 1, with one module each for entries, replies and rows.
 
-pub(crate) mod entry;
 pub(crate) mod response;
 pub(crate) mod row;
-#[cfg(test)]
-pub(crate) mod samples;
 #[cfg(test)]
 mod tests;
 
@@ -15,7 +12,7 @@ use super::{CodecError, Reader, Writer};
 /// The first byte of every value of this format.
 pub(crate) const FORMAT: u8 = 1;
 
-fn open(bytes: &[u8]) -> Result<Reader<'_>, CodecError> {
+pub(crate) fn open(bytes: &[u8]) -> Result<Reader<'_>, CodecError> {
     match Reader::new(bytes)? {
         (FORMAT, reader) => Ok(reader),
         (other, _) => Err(CodecError::Format(other)),

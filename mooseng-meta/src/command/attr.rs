@@ -3,23 +3,13 @@
 use bytes::Bytes;
 use mooseng_types::{FsError, InodeId, SessionId, SetAttr, SetTime, TimeNs};
 
+use crate::op::xattr::XattrMode;
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::{attr, xattr};
-use crate::query::LeaseInTheWay;
+use crate::lease_conflict::LeaseInTheWay;
 use crate::response::Response;
 use crate::tables::Tables;
-
-/// Whether `setxattr(2)` may create or replace an attribute.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum XattrMode {
-    /// Create or replace.
-    Any,
-    /// Create only (`XATTR_CREATE`).
-    Create,
-    /// Replace only (`XATTR_REPLACE`).
-    Replace,
-}
 
 /// A change of attributes.
 #[derive(Clone, PartialEq, Eq, Debug)]

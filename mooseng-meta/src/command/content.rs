@@ -6,28 +6,14 @@ use mooseng_types::{
     TimeNs,
 };
 
+use crate::op::commit::CommittedChunk;
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::layout::Layout;
 use crate::op::{commit, grant, inline, lease};
-use crate::query::LeaseInTheWay;
+use crate::lease_conflict::LeaseInTheWay;
 use crate::response::Response;
 use crate::tables::Tables;
-
-/// A chunk that a session reports as written to every server of its grant.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct CommittedChunk {
-    /// The chunk's index in the file.
-    pub index: ChunkIndex,
-    /// The chunk, as granted.
-    pub chunk: ChunkId,
-    /// The version, as granted.
-    pub version: ChunkVersion,
-    /// Whether the commit also releases the lease.
-    pub release: bool,
-    /// For a patch, the ranges written since the last commit.
-    pub written: ByteRanges,
-}
 
 /// A change to a file's content or write leases.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -3,22 +3,12 @@
 use bytes::Bytes;
 use mooseng_types::{FileKind, FileName, FsError, InodeId, NewObject, TimeNs};
 
+use crate::op::rename::RenameMode;
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::{create, lost_found, rename, reserve, unlink};
 use crate::response::Response;
 use crate::tables::Tables;
-
-/// How `rename(2)` treats an existing target.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RenameMode {
-    /// Replace the target.
-    Replace,
-    /// Fail (`RENAME_NOREPLACE`).
-    NoReplace,
-    /// Swap the two entries (`RENAME_EXCHANGE`).
-    Exchange,
-}
 
 /// A change to directory entries.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -6,7 +6,7 @@ use mooseng_types::{
 
 use crate::chunk::ChunkRow;
 use crate::key;
-use crate::query::LeaseInTheWay;
+use crate::lease_conflict::LeaseInTheWay;
 use crate::response::Response;
 use crate::tables::Tables;
 

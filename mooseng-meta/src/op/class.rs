@@ -2,10 +2,10 @@
 
 use mooseng_types::{CLASSES_MAX, ClassId, ClassName, FsError, Goal, InodeId, Level, StorageClass, TimeNs};
 
-use crate::codec::v1::row::{self, Number};
+use crate::codec::v1::row::{self, Number, decode};
 use crate::key;
 use crate::response::Response;
-use crate::tables::{Tables, decode};
+use crate::tables::Tables;
 
 /// The class of a new cluster's root, and of all objects that predate classes.
 pub(crate) const DEFAULT: ClassId = ClassId::from_raw(0);

@@ -1,12 +1,26 @@
 //! Commits written data to a file.
 
-use mooseng_types::{FILE_SIZE_MAX, FsError, InodeId, SessionId, TimeNs};
+use mooseng_types::{ByteRanges, ChunkId, ChunkIndex, ChunkVersion, FILE_SIZE_MAX, FsError, InodeId, SessionId, TimeNs};
 
 use crate::chunk::{Below, ChunkRow};
-use crate::command::CommittedChunk;
 use crate::key;
 use crate::response::Response;
 use crate::tables::Tables;
+
+/// A chunk that a session reports as written to every server of its grant.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CommittedChunk {
+    /// The chunk's index in the file.
+    pub index: ChunkIndex,
+    /// The chunk, as granted.
+    pub chunk: ChunkId,
+    /// The version, as granted.
+    pub version: ChunkVersion,
+    /// Whether the commit also releases the lease.
+    pub release: bool,
+    /// For a patch, the ranges written since the last commit.
+    pub written: ByteRanges,
+}
 
 /// The file's new size and times.
 pub(crate) struct FileUpdate {

@@ -10,7 +10,7 @@ use mooseng_types::{
 
 use crate::chunk::{Below, ChunkRow, FULL_LENGTH};
 use crate::layout::Layout;
-use crate::query::LeaseInTheWay;
+use crate::lease_conflict::LeaseInTheWay;
 use crate::response::{Grant, Response};
 use crate::tables::Tables;
 

@@ -3,10 +3,10 @@
 use mooseng_types::{ChunkId, FsError, Level};
 
 use crate::chunk::ChunkRow;
-use crate::codec::v1::row::Indexed;
+use crate::codec::v1::row::{Indexed, decode};
 use crate::key;
 use crate::response::Response;
-use crate::tables::{Tables, decode};
+use crate::tables::Tables;
 
 /// Maximum chunks per command, which bounds the delay of other commands.
 pub const INDEX_MAX: u32 = 1024;

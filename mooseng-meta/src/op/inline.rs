@@ -5,7 +5,7 @@ use mooseng_types::{ChunkIndex, FsError, INLINE_MAX, InodeId, TimeNs};
 
 use crate::inode::InodeRow;
 use crate::key;
-use crate::query::LeaseInTheWay;
+use crate::lease_conflict::LeaseInTheWay;
 use crate::response::Response;
 use crate::tables::Tables;
 

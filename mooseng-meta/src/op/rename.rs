@@ -4,10 +4,20 @@ use mooseng_types::{FileKind, FileName, FsError, InodeId, TimeNs};
 
 use super::unlink::drop_name;
 use super::{DirChange, change_dir};
-use crate::command::RenameMode;
 use crate::inode::Dentry;
 use crate::response::Response;
 use crate::tables::Tables;
+
+/// How `rename(2)` treats an existing target.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RenameMode {
+    /// Replace the target.
+    Replace,
+    /// Fail (`RENAME_NOREPLACE`).
+    NoReplace,
+    /// Swap the two entries (`RENAME_EXCHANGE`).
+    Exchange,
+}
 
 /// A name in a directory.
 #[derive(Clone, Copy)]

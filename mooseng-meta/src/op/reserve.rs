@@ -2,7 +2,7 @@
 
 use mooseng_types::{FsError, InodeId, Level, TimeNs};
 
-use crate::codec::v1::row::Reserved;
+use crate::codec::v1::row::{Reserved, decode};
 use crate::key;
 use crate::response::Response;
 use crate::tables::Tables;
@@ -25,7 +25,7 @@ pub(crate) fn reserve(t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError
 
     t.counters.next_inode = count + RESERVED_INODES;
     let oldest = t.rows.collect(key::RESERVATIONS, &[], GIVEN_UP_MAX, |key, value| {
-        let Reserved { at, .. } = crate::tables::decode(key, value);
+        let Reserved { at, .. } = decode(key, value);
         (key.to_vec(), at)
     });
     let kept_ns = if t.level >= Level::RECLAIM { KEPT_FOR_RECLAIM_NS } else { KEPT_NS };

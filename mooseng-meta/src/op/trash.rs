@@ -9,7 +9,7 @@ use crate::inode::{Dentry, InodeRow};
 use crate::key;
 use crate::response::Response;
 use crate::tables::Tables;
-use crate::trash::TrashRow;
+use crate::trash_row::TrashRow;
 
 /// Moves an object that lost its last name to the trash, if its class has a trash retention.
 pub(super) fn take(t: &mut Tables, stamp: TimeNs, inode: InodeId, row: &InodeRow, name: Place<'_>) -> bool {

@@ -3,10 +3,20 @@
 use bytes::Bytes;
 use mooseng_types::{FsError, InodeId, NAME_MAX, TimeNs, XATTR_NAMES_MAX, XATTR_VALUE_MAX};
 
-use crate::command::XattrMode;
 use crate::key;
 use crate::response::Response;
 use crate::tables::Tables;
+
+/// Whether `setxattr(2)` may create or replace an attribute.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum XattrMode {
+    /// Create or replace.
+    Any,
+    /// Create only (`XATTR_CREATE`).
+    Create,
+    /// Replace only (`XATTR_REPLACE`).
+    Replace,
+}
 
 /// What to set.
 pub(crate) struct Value<'a> {

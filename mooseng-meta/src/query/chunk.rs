@@ -6,7 +6,7 @@ use crate::chunk::ChunkRow;
 use crate::codec::v1::row::chunk::DeadChunk;
 use crate::key;
 use crate::state::MetaState;
-use crate::tables::decode;
+use crate::codec::v1::row::decode;
 
 fn id(key: &[u8]) -> ChunkId {
     ChunkId::from_raw(key::number_at(key, 1))

@@ -9,7 +9,7 @@ use crate::session::{SessionRecord, SessionRow};
 use crate::settings::{Settings, Totals};
 use crate::state::MetaState;
 use crate::store::StoreCache;
-use crate::tables::decode;
+use crate::codec::v1::row::decode;
 
 impl MetaState {
     /// All sessions.

@@ -5,7 +5,7 @@ use mooseng_types::{FileKind, FileName, FsError, InodeId};
 use crate::inode::Dentry;
 use crate::key;
 use crate::state::MetaState;
-use crate::tables::decode;
+use crate::codec::v1::row::decode;
 
 /// One entry of a directory.
 #[derive(Clone, PartialEq, Eq, Debug)]

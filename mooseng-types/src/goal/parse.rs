@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::error::{GoalError, GoalProblem};
 use super::{COPIES_MAX, Code, DATA_PARTS, Distinguish, Goal, LabelExpression, NESTING_MAX, Strictness};
 use crate::label::Label;
-use crate::part::Part;
+use crate::replica::Part;
 
 /// Parses a complete goal.
 pub(super) fn goal(text: &str) -> Result<Goal, GoalError> {

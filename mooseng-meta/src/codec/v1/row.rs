@@ -39,6 +39,14 @@ pub(crate) trait RowValue: Sized {
     fn decode(bytes: &[u8]) -> Result<Self, CodecError>;
 }
 
+/// Decodes a row. An invalid row stops the process, because continuing would make this replica diverge.
+pub(crate) fn decode<T: RowValue>(key: &[u8], value: &[u8]) -> T {
+    match T::decode(value) {
+        Ok(row) => row,
+        Err(error) => panic!("metadata row {} is damaged: {error}", key.escape_ascii()),
+    }
+}
+
 fn put<const N: usize>(row: &mut [u8; INODE_WITH_CLASS_SIZE], at: usize, bytes: [u8; N]) {
     row[at..at + N].copy_from_slice(&bytes);
 }

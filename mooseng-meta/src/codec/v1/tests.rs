@@ -1,5 +1,8 @@
 //! Tests that values round-trip, invalid input is rejected without a panic, and the encoding never changes.
 
+mod samples;
+mod strategies;
+
 use bytes::Bytes;
 use mooseng_types::{
     ChunkId, ChunkIndex, ChunkVersion, ClassId, ClusterId, FileKind, FileName, FsError, InodeId, Level,
@@ -11,7 +14,6 @@ use proptest::prelude::*;
 use super::row::chunk::DeadChunk;
 use super::row::class::{TrashRetention, encode as class_row, encode_topology};
 use super::row::{Base, Digest, Indexed, Number, Reserved, RowValue};
-use super::samples;
 use crate::chunk::{Below, ChunkRow};
 use crate::codec::CodecError;
 use crate::command::Entry;
@@ -24,7 +26,7 @@ use crate::response::{Grant, Response};
 use crate::server::{ServerMode, ServerPlace, ServerRow};
 use crate::session::{SessionRecord, Window};
 use crate::settings::{NamedValues, Settings, Totals};
-use crate::trash::TrashRow;
+use crate::trash_row::TrashRow;
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -365,12 +367,12 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(512) })]
 
     #[test]
-    fn any_entry_is_read_back(entry in samples::entries()) {
+    fn any_entry_is_read_back(entry in strategies::entries()) {
         prop_assert_eq!(Entry::decode(&entry.encode()), Ok(entry));
     }
 
     #[test]
-    fn any_answer_is_read_back(response in samples::responses()) {
+    fn any_answer_is_read_back(response in strategies::responses()) {
         prop_assert_eq!(Response::decode(&response.encode()), Ok(response));
     }
 
@@ -381,7 +383,7 @@ proptest! {
     }
 
     #[test]
-    fn any_chunk_is_read_back(row in samples::chunk_rows(), level in samples::levels()) {
+    fn any_chunk_is_read_back(row in strategies::chunk_rows(), level in strategies::levels()) {
         let bytes = row.encode(level);
         let format = match (&row.below, &row.layout) {
             (Some(_), _) => 3,
@@ -395,8 +397,8 @@ proptest! {
     /// A row has exactly one encoding in each of its two formats.
     #[test]
     fn a_chunk_has_one_form(
-        row in samples::chunk_rows(),
-        level in samples::levels(),
+        row in strategies::chunk_rows(),
+        level in strategies::levels(),
         at in any::<prop::sample::Index>(),
         new: u8,
     ) {
@@ -410,17 +412,17 @@ proptest! {
     }
 
     #[test]
-    fn any_dead_chunk_is_read_back(row in samples::dead_chunks(), level in samples::levels()) {
+    fn any_dead_chunk_is_read_back(row in strategies::dead_chunks(), level in strategies::levels()) {
         prop_assert_eq!(DeadChunk::decode(&row.encode(level)), Ok(row));
     }
 
     #[test]
-    fn any_class_is_read_back(class in samples::classes()) {
+    fn any_class_is_read_back(class in strategies::classes()) {
         prop_assert_eq!(StorageClass::decode(&class_row(&class)), Ok(class));
     }
 
     #[test]
-    fn a_class_has_one_form(class in samples::classes(), at in any::<prop::sample::Index>(), new: u8) {
+    fn a_class_has_one_form(class in strategies::classes(), at in any::<prop::sample::Index>(), new: u8) {
         let mut bytes = class_row(&class).to_vec();
         let at = at.index(bytes.len());
         bytes[at] = new;
@@ -430,7 +432,7 @@ proptest! {
     }
 
     #[test]
-    fn any_membership_is_read_back(group in samples::memberships()) {
+    fn any_membership_is_read_back(group in strategies::memberships()) {
         prop_assert_eq!(Membership::decode(&group.encode()), Ok(group));
     }
 
@@ -450,7 +452,7 @@ proptest! {
     }
 
     #[test]
-    fn no_damage_makes_a_decoder_panic(entry in samples::entries(), at in any::<prop::sample::Index>(), new: u8) {
+    fn no_damage_makes_a_decoder_panic(entry in strategies::entries(), at in any::<prop::sample::Index>(), new: u8) {
         let mut bytes = entry.encode();
         let at = at.index(bytes.len());
         bytes[at] = new;
@@ -460,7 +462,7 @@ proptest! {
 
     /// A decoded value encodes to the same bytes, so each value has one encoding.
     #[test]
-    fn an_entry_has_one_form(entry in samples::entries(), at in any::<prop::sample::Index>(), new: u8) {
+    fn an_entry_has_one_form(entry in strategies::entries(), at in any::<prop::sample::Index>(), new: u8) {
         let mut bytes = entry.encode();
         let at = at.index(bytes.len());
         bytes[at] = new;

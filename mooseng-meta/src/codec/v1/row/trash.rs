@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{FORMAT, RowValue, open};
 use crate::codec::{CodecError, Writer};
-use crate::trash::TrashRow;
+use crate::trash_row::TrashRow;
 
 impl TrashRow {
     pub(crate) fn encode(&self) -> Bytes {

@@ -9,7 +9,7 @@ use crate::codec::CodecError;
 use crate::codec::v1::row::Number;
 use crate::command::{AttrCommand, ClusterCommand, Entry};
 use crate::key;
-use crate::landmark::{Landmark, landmark};
+use crate::property::{Landmark, landmark};
 use crate::state::{FormatError, MetaState};
 use crate::store::{Batch, MetaStore};
 use crate::testing::World;

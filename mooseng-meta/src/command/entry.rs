@@ -2,7 +2,7 @@
 
 use mooseng_types::RequestId;
 
-use super::{FORMAT, open};
+use crate::codec::v1::{FORMAT, open};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::command::{Command, Entry, Request};
 

@@ -77,7 +77,7 @@ mod tests {
     use prost::Message as _;
 
     use super::*;
-    use crate::door::{Door, Outcome};
+    use crate::rpc_metrics::{Door, Outcome};
     use crate::principal::Role;
     use crate::status::CallError;
 

@@ -13,7 +13,7 @@ use crate::server::ServerRow;
 use crate::session::SessionRecord;
 use crate::settings::NamedValues;
 use crate::state::{FormatError, MetaState};
-use crate::trash::TrashRow;
+use crate::trash_row::TrashRow;
 
 /// Rows decoded per table. Reading all rows would add minutes to the start of a large master.
 const SAMPLE_ROWS: usize = 1024;

@@ -6,8 +6,8 @@
 //! same for `enter` and `leave`.
 
 mod message;
-mod moved;
-mod refused;
+mod byte_counters;
+mod rejections;
 mod snapshot;
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -17,8 +17,8 @@ use crate::pb;
 use crate::rpc::KINDS;
 use crate::status::CallError;
 
-pub use self::moved::{Moved, MovedBytes};
-pub use self::refused::Refused;
+pub use self::byte_counters::{Moved, MovedBytes};
+pub use self::rejections::Refused;
 pub use self::snapshot::{Requests, Snapshot};
 
 /// Buckets of the histogram. The last one begins at 2^22 µs, about 4 s.
