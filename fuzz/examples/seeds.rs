@@ -18,7 +18,7 @@ use mooseng_protocol::token::{Token, TokenKey};
 use mooseng_protocol::{frame, pb};
 use mooseng_types::{
     Attr, CellId, ChunkId, ChunkIndex, ChunkVersion, ClusterId, FileKind, FileName, FsError, InodeId,
-    MasterId, Part, RequestId, ServerId, SessionId, SetAttr, SetTime, TimeNs,
+    MasterId, ReplicaId, RequestId, ServerId, SessionId, SetAttr, SetTime, TimeNs,
 };
 use prost::Message;
 
@@ -126,7 +126,7 @@ fn messages() -> Vec<(&'static str, Vec<u8>)> {
 
 fn tokens() -> Vec<(&'static str, Vec<u8>)> {
     let token = Token {
-        part: Part::whole(ChunkId::from_raw(7)),
+        part: ReplicaId::full_copy(ChunkId::from_raw(7)),
         base_version: ChunkVersion::from_raw(3),
         version: ChunkVersion::from_raw(4),
         read: true,
@@ -137,7 +137,7 @@ fn tokens() -> Vec<(&'static str, Vec<u8>)> {
     };
     let key = TokenKey::new(&[1; 32]);
     let bytes = key.sign(&token);
-    let part = Part::new(token.part.chunk(), 5).expect("a stripe has that many");
+    let part = ReplicaId::new(token.part.chunk(), 5).expect("a valid shard index");
     let of_part = key.sign(&Token { part, ..token });
     vec![
         ("part", input(&999u64.to_le_bytes(), &of_part)),
@@ -156,7 +156,7 @@ fn append(term: u64, index: u64, entries: u64) -> pb::RaftMessage {
 }
 
 /// Encodes a message as one step of the raft target.
-fn said(message: &pb::RaftMessage) -> Vec<u8> {
+fn encoded(message: &pb::RaftMessage) -> Vec<u8> {
     let bytes = message.encode_to_vec();
     input(&[11, u8::try_from(bytes.len()).unwrap_or(u8::MAX)], &bytes)
 }
@@ -172,17 +172,23 @@ fn raft_messages() -> Vec<(&'static str, Vec<u8>)> {
     let heartbeat = pb::RaftMessage { commit: 2, context: vec![0; 16].into(), ..reply(8, 2) };
     let matched = pb::RaftMessage { index: 1, ..reply(4, 1) };
     // Actions: 0 persist, 2 stand for election, 3 propose, 4 purge, 241 let much time pass.
-    let follower =
-        [vec![0], said(&append(2, 1, 2)), vec![0], said(&append(2, 3, 1)), vec![0], said(&heartbeat)]
-            .concat();
-    let voter = [vec![0], said(&vote(17)), said(&vote(5)), vec![0, 241]].concat();
+    let follower = [
+        vec![0],
+        encoded(&append(2, 1, 2)),
+        vec![0],
+        encoded(&append(2, 3, 1)),
+        vec![0],
+        encoded(&heartbeat),
+    ]
+    .concat();
+    let voter = [vec![0], encoded(&vote(17)), encoded(&vote(5)), vec![0, 241]].concat();
     let leader = [
         vec![0, 2],
-        said(&reply(18, 1)),
+        encoded(&reply(18, 1)),
         vec![0],
-        said(&reply(6, 1)),
+        encoded(&reply(6, 1)),
         vec![0],
-        said(&matched),
+        encoded(&matched),
         vec![3, 0, 241, 4],
     ]
     .concat();
@@ -190,7 +196,7 @@ fn raft_messages() -> Vec<(&'static str, Vec<u8>)> {
     vec![
         ("follower", follower),
         ("voter", voter),
-        ("priority", [vec![0], said(&priority)].concat()),
+        ("priority", [vec![0], encoded(&priority)].concat()),
         ("small_numbers", small.to_vec()),
         ("small_numbers_elected", elected.to_vec()),
         ("leader", leader),
@@ -205,8 +211,8 @@ fn raft_messages() -> Vec<(&'static str, Vec<u8>)> {
 fn peers() -> Vec<(&'static str, Vec<u8>)> {
     let (outside, three, alone) = (0, 1, 2);
     // Kind, from, term, log term, index, commit, entries, their term, flags, hint, member, request.
-    let append = |index: u8, commit: u8, flags: u8, change: u8, who: u8| {
-        [5, 3, 2, 2, if index == 1 { 1 } else { 2 }, index, commit, 1, 2, flags, change, who, 0]
+    let append = |index: u8, commit: u8, flags: u8, change: u8, member: u8| {
+        [5, 3, 2, 2, if index == 1 { 1 } else { 2 }, index, commit, 1, 2, flags, change, member, 0]
     };
     let reply =
         |kind: u8, from: u8, term: u8, index: u8| [5, kind, from, term, 0, index, 0, 0, 0, 2, 0, 0, 0];
@@ -215,7 +221,7 @@ fn peers() -> Vec<(&'static str, Vec<u8>)> {
     let installs = [&[three][..], &[1, 12], &snapshot(40, 3), &[0, 14], &append(40, 41, 4, 1, 3), &[14]];
     let joins =
         [&[outside][..], &[1, 2, 7, 2, 0, 7, 3, 0, 1, 3, 2, 14, 1, 20, 14, 7, 2, 0, 7, 3, 0, 1, 5, 14]];
-    let told = [&[outside][..], &[1, 2, 8, 1, 9, 0b110, 0, 1, 3], &snapshot(9, 2), &[14, 1, 3]];
+    let receives_view = [&[outside][..], &[1, 2, 8, 1, 9, 0b110, 0, 1, 3], &snapshot(9, 2), &[14, 1, 3]];
     let elected = [
         &[three][..],
         &[1, 20, 1, 20],
@@ -242,17 +248,17 @@ fn peers() -> Vec<(&'static str, Vec<u8>)> {
         ..Default::default()
     };
     let wire = wire.encode_to_vec();
-    let spoken = [&[three, 13, u8::try_from(wire.len()).unwrap_or(u8::MAX)][..], &wire, &[14]];
+    let wire_input = [&[three, 13, u8::try_from(wire.len()).unwrap_or(u8::MAX)][..], &wire, &[14]];
     vec![
         ("follower", follower),
         ("installs", installs.concat()),
         ("joins", joins.concat()),
-        ("told_of_a_group", told.concat()),
+        ("receives_group_view", receives_view.concat()),
         ("elected", elected.concat()),
         ("grows", grows.concat()),
-        ("wire", spoken.concat()),
+        ("wire", wire_input.concat()),
         ("two_snapshots_at_once", two.concat()),
-        ("told_to_leave", vec![three, 9, 2, 2, 7, 3, 14]),
+        ("removed_from_group", vec![three, 9, 2, 2, 7, 3, 14]),
     ]
 }
 
@@ -378,7 +384,7 @@ fn log_segments() -> io::Result<Vec<(&'static str, Vec<u8>)>> {
 
 fn sidecars() -> Vec<(&'static str, Vec<u8>)> {
     let header = sidecar::Header {
-        part: Part::whole(ChunkId::from_raw(7)),
+        part: ReplicaId::full_copy(ChunkId::from_raw(7)),
         version: ChunkVersion::from_raw(9),
         cluster: ClusterId::from_bytes([1; 16]),
         dirty: false,
@@ -387,7 +393,7 @@ fn sidecars() -> Vec<(&'static str, Vec<u8>)> {
         length: 65_537,
         table_crc: 0x1122_3344,
     };
-    let part = Part::new(header.part.chunk(), 5).expect("a stripe has that many");
+    let part = ReplicaId::new(header.part.chunk(), 5).expect("a valid shard index");
     let of_part = sidecar::Header { part, ..header };
     vec![
         ("valid", input(&[0], &header.encode())),

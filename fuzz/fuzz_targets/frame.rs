@@ -25,7 +25,7 @@ fn decode_all(pieces: &[&[u8]]) -> (Vec<Frame>, Option<FrameError>) {
                     frames.push(found);
                 }
                 Ok(None) => {
-                    assert_eq!(input.len(), before, "a frame that is not there yet takes nothing");
+                    assert_eq!(input.len(), before, "an incomplete frame consumes no input");
                     break;
                 }
                 Err(error) => return (frames, Some(error)),
@@ -57,12 +57,12 @@ fuzz_target!(|data: &[u8]| {
     let (head, tail) = bytes.split_at(usize::from(first).min(bytes.len()));
     let mut pieces = vec![head];
     pieces.extend(tail.chunks(usize::from(step) + 1));
-    assert_eq!(decode_all(&pieces), whole, "where the bytes are cut must not matter");
+    assert_eq!(decode_all(&pieces), whole, "decoding must not depend on how the input is split");
 
     let mut at = 0;
     for found in &whole.0 {
         let again = frame::encode(found.header, &found.body, found.payload_length)
-            .expect("what was decoded is within the limits");
+            .expect("a decoded frame is within the limits");
         assert_eq!(bytes[at..at + again.len()], again, "a frame is encoded as it arrived");
         at = (at + again.len() + found.payload_length).min(bytes.len());
     }

@@ -66,7 +66,7 @@ fn seal(records: &mut [u8], segment: u64, mut chain: u32) -> u32 {
 fn write(disk: &MemoryDisk, number: u64, bytes: &[u8]) {
     let path = Path::new("/log").join(format!("{number:016x}.log"));
     let file = disk.open(&path, OpenMode::CreateNew).expect("a new file");
-    file.write_all_at(bytes, 0).expect("there is room");
+    file.write_all_at(bytes, 0).expect("the disk has free space");
 }
 
 fuzz_target!(|data: &[u8]| {
@@ -92,7 +92,7 @@ fuzz_target!(|data: &[u8]| {
     }
     let Ok((log, recovered)) = open(&disk) else { return };
     drop(log);
-    let (mut log, again) = open(&disk).expect("what opened once opens again");
+    let (mut log, again) = open(&disk).expect("a valid log reopens");
     assert_eq!(again, recovered);
 
     // Append to one of the recovered groups, or to a new one.
@@ -111,7 +111,7 @@ fuzz_target!(|data: &[u8]| {
     let (_, after) = open(&disk).expect("an appended log opens");
     for (other, recovered) in &recovered {
         if *other != cell {
-            assert_eq!(after.get(other), Some(recovered), "the others' logs are as they were");
+            assert_eq!(after.get(other), Some(recovered), "other cells' logs are unchanged");
         }
     }
     let after = &after[&cell];

@@ -14,7 +14,7 @@ fn survives<M: Message + Default>(bytes: &[u8]) -> Option<M> {
     let message = M::decode(bytes).ok()?;
     let encoded = message.encode_to_vec();
     assert_eq!(encoded.len(), message.encoded_len());
-    let again = M::decode(&encoded[..]).expect("what was encoded decodes");
+    let again = M::decode(&encoded[..]).expect("an encoded message decodes");
     assert_eq!(again.encode_to_vec(), encoded);
     Some(message)
 }

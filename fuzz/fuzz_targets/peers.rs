@@ -88,7 +88,7 @@ fn store_at(index: u64, term: u64, group: Membership) -> Arc<MemoryStore> {
     let store = Arc::new(MemoryStore::new());
     let shared: Arc<dyn MetaStore> = Arc::<MemoryStore>::clone(&store);
     let mut state = MetaState::open(shared, CellId::ROOT).expect("an empty store");
-    state.found(index.max(1), term, group);
+    state.bootstrap(index.max(1), term, group);
     if let Some(batch) = state.freeze() {
         store.write(&batch);
     }
@@ -119,7 +119,7 @@ impl World {
                 heartbeat: Duration::from_millis(50),
                 election: Duration::from_millis(250),
                 log_keep_bytes: 64,
-                levels: mooseng_types::level::SUPPORTED,
+                levels: mooseng_types::format_version::SUPPORTED,
                 lost_group: false,
             },
             desk: DeskConfig {
@@ -138,7 +138,7 @@ impl World {
                 (store_at(1, 1, group(voters, 0)), recovered)
             }
         };
-        let state = MetaState::open(store, CellId::ROOT).expect("a store of ours");
+        let state = MetaState::open(store, CellId::ROOT).expect("a valid store");
         let (applied, key) = (state.applied_index(), TokenKey::new(&[0; 32]));
         let entropy: Arc<dyn Entropy> = Arc::new(Zeros);
         let core = MasterCore::new(&config, key, (state, recovered), Vec::new(), Duration::ZERO, &entropy);
@@ -150,7 +150,7 @@ impl World {
         Now { mono: self.mono, wall: TimeNs::from_raw(1_700_000_000_000_000_000) }
     }
 
-    fn settle(&mut self) {
+    fn drain_effects(&mut self) {
         self.core.end_turn(self.now());
         let effects = self.core.take_effects();
         for effect in effects {
@@ -158,7 +158,7 @@ impl World {
                 Effect::Group(_, group::Effect::Persist(batch)) => self.log.push(batch.number),
                 Effect::Group(_, group::Effect::Flush(store, batch)) => self.flushing = Some((store, batch)),
                 Effect::Group(_, group::Effect::SendSnapshot(to, _)) => self.receivers.push(to),
-                Effect::Send(to, _) => assert_ne!(to, OWN, "nobody writes to himself"),
+                Effect::Send(to, _) => assert_ne!(to, OWN, "a master never sends to itself"),
                 Effect::Group(_, group::Effect::OutOfService(_)) => self.over = true,
                 _ => {}
             }
@@ -168,7 +168,7 @@ impl World {
         self.applied = applied;
         let commit = self.core.node().commit_index();
         // A bootstrapping master starts its log only after its store holds the membership.
-        assert!(commit >= applied || commit == 0, "what is applied is committed");
+        assert!(commit >= applied || commit == 0, "applied entries are committed");
     }
 
     fn persisted(&mut self) {
@@ -198,21 +198,21 @@ impl World {
     }
 
     /// Delivers a peer's messages, except those that would terminate the process.
-    fn hear(&mut self, mut messages: pb::RaftMessages) {
+    fn deliver(&mut self, mut messages: pb::RaftMessages) {
         let all = std::mem::take(&mut messages.messages);
         let mut first = messages;
         for message in all {
             if !self.contradicts(&message) {
-                let so_far = std::mem::take(&mut first);
-                self.read(pb::RaftMessages { messages: vec![message], ..so_far });
+                let header = std::mem::take(&mut first);
+                self.read(pb::RaftMessages { messages: vec![message], ..header });
             }
         }
         self.read(first);
     }
 
     fn read(&mut self, frame: pb::RaftMessages) {
-        for said in wire::read(pb::RaftFrame { groups: vec![frame] }).unwrap_or_default() {
-            self.core.peer_messages(self.now(), said);
+        for message in wire::read(pb::RaftFrame { groups: vec![frame] }).unwrap_or_default() {
+            self.core.peer_messages(self.now(), message);
         }
     }
 
@@ -239,7 +239,7 @@ impl World {
         }
     }
 
-    fn ask<R: Rpc>(&mut self, request: &R) {
+    fn admin_request<R: Rpc>(&mut self, request: &R) {
         let header = Header { kind: R::KIND, ..Header::default() };
         let from = Principal { role: Role::Admin, name: "mooseng".into(), node: 0, client: None };
         self.core.request(self.now(), &from, ADMIN, header, request.encode_to_vec().into());
@@ -248,27 +248,28 @@ impl World {
     fn administer(&mut self, byte: u8) {
         let master = (byte / 4 % 6).to_string();
         match byte % 4 {
-            0 => self.ask(&pb::AddMasterRequest { master, learner: byte > 127, dry_run: false }),
-            1 => self.ask(&pb::RemoveMasterRequest { master, dry_run: false }),
-            2 => self.ask(&pb::TransferLeaderRequest { master, dry_run: false }),
-            _ => self.ask(&pb::ClusterStatusRequest::default()),
+            0 => self.admin_request(&pb::AddMasterRequest { master, learner: byte > 127, dry_run: false }),
+            1 => self.admin_request(&pb::RemoveMasterRequest { master, dry_run: false }),
+            2 => self.admin_request(&pb::TransferLeaderRequest { master, dry_run: false }),
+            _ => self.admin_request(&pb::ClusterStatusRequest::default()),
         }
     }
 }
 
 /// Builds a message from one byte per field; 255 stands for a huge number.
 fn compact(bytes: &[u8; COMPACT]) -> pb::RaftMessage {
-    let [kind, from, term, log_term, index, commit, entries, entry_term, flags, hint, who, request] = *bytes;
+    let [kind, from, term, log_term, index, commit, entries, entry_term, flags, hint, member_byte, request] =
+        *bytes;
     let number = |byte: u8| if byte == u8::MAX { u64::MAX } else { u64::from(byte) };
-    let told = member(id(who), true);
-    let context = pb::GroupMember { id: told.id.raw(), name: told.name, address: told.address, voter: true };
+    let peer = member(id(member_byte), true);
+    let context = pb::GroupMember { id: peer.id.raw(), name: peer.name, address: peer.address, voter: true };
     let change = pb::MembershipChange {
         kind: u32::from(hint % 3),
-        node: told.id.raw(),
+        node: peer.id.raw(),
         context: context.encode_to_vec().into(),
         ..Default::default()
     };
-    let uuid = [who; 16];
+    let uuid = [member_byte; 16];
     let command =
         ClusterCommand::RegisterServer { uuid, name: "s".into(), address: "s:1".into(), place: None }.into();
     let entry = Entry { stamp: TimeNs::from_raw(1), request: None, command };
@@ -313,13 +314,13 @@ fn join(bytes: &[u8; 2]) -> pb::RaftMessages {
 
 fn view(bytes: &[u8; 4]) -> pb::RaftMessages {
     let [epoch, index, voters, learners] = *bytes;
-    let told = |member: &Member| pb::GroupMember {
+    let peer = |member: &Member| pb::GroupMember {
         id: member.id.raw(),
         name: member.name.clone(),
         address: member.address.clone(),
         voter: member.voter,
     };
-    let members = group(voters, learners).members.iter().map(told).collect();
+    let members = group(voters, learners).members.iter().map(peer).collect();
     let group = Some(pb::GroupView { epoch: epoch.into(), index: index.into(), members });
     pb::RaftMessages { group, ..Default::default() }
 }
@@ -331,10 +332,10 @@ fn digest(bytes: &[u8; 4]) -> pb::RaftMessages {
     let index = u64::from(index) * 32;
     let member = if flags & 8 == 0 { OWN.raw() } else { id(from).raw() };
     let differs = (flags & 3 == 3).then_some(pb::DigestDiffers { index, yours: number, ours: 1, member });
-    let answer =
+    let reply =
         pb::RaftMessage { kind: 9, to: OWN.raw(), from: id(from).raw(), term: 1, ..Default::default() };
     let all_have = if flags & 4 == 0 { 0 } else { u64::from(flags) };
-    let (messages, digest_index, digest) = (vec![answer], index, number);
+    let (messages, digest_index, digest) = (vec![reply], index, number);
     pb::RaftMessages { messages, all_have, digest_index, digest, differs, ..Default::default() }
 }
 
@@ -355,11 +356,11 @@ fn step(world: &mut World, action: u8, input: &mut Input) -> Option<()> {
         }
         5 | 6 => {
             let messages = vec![compact(input.bytes()?)];
-            world.hear(pb::RaftMessages { messages, ..Default::default() });
+            world.deliver(pb::RaftMessages { messages, ..Default::default() });
         }
-        7 => world.hear(join(input.bytes()?)),
-        8 => world.hear(view(input.bytes()?)),
-        9 => world.hear(digest(input.bytes()?)),
+        7 => world.deliver(join(input.bytes()?)),
+        8 => world.deliver(view(input.bytes()?)),
+        9 => world.deliver(digest(input.bytes()?)),
         10 => world.snapshot(input.bytes()?),
         11 => world.administer(input.byte()?),
         12 => {
@@ -370,14 +371,14 @@ fn step(world: &mut World, action: u8, input: &mut Input) -> Option<()> {
         13 => {
             let length = usize::from(input.byte()?);
             if let Ok(messages) = pb::RaftMessages::decode(input.some(length)) {
-                world.hear(messages);
+                world.deliver(messages);
             }
         }
         _ => {
             // Complete all pending I/O, as a fast disk would.
-            world.settle();
+            world.drain_effects();
             world.persisted();
-            world.settle();
+            world.drain_effects();
             world.flushed();
         }
     }
@@ -395,13 +396,13 @@ fuzz_target!(|data: &[u8]| {
         }
         // Events that arrive together are processed as one batch.
         if action & 128 == 0 {
-            world.settle();
+            world.drain_effects();
         }
         if world.over {
             return;
         }
     }
-    world.settle();
+    world.drain_effects();
     world.persisted();
-    world.settle();
+    world.drain_effects();
 });

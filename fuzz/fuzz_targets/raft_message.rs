@@ -84,7 +84,7 @@ impl World {
             self.receivers.extend(snapshots.iter().map(|message| MasterId::from_raw(message.to)));
             if let Some(index) = install {
                 let last = self.committed.last().map_or(0, |(index, _)| *index);
-                assert!(index >= last, "a snapshot takes nothing back");
+                assert!(index >= last, "a snapshot never rolls back a commit");
                 self.committed = vec![(index, 0)];
             }
             for entry in committed {

@@ -15,7 +15,7 @@ use mooseng_meta::{
 };
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
-use mooseng_types::level::SUPPORTED;
+use mooseng_types::format_version::SUPPORTED;
 use mooseng_types::{CellId, MasterId};
 
 const INDEX: u64 = 70;
@@ -47,8 +47,8 @@ fn receive(frames: impl IntoIterator<Item = SnapshotFrame>) -> Option<MemoryStor
             }
             SnapshotFrame::End(end) => {
                 let received = receiving.take()?.end(end).ok()?;
-                let said = received.message.snapshot.map(|snapshot| snapshot.index);
-                assert_eq!(said, Some(applied_index_of(&*received.store.view())));
+                let declared = received.message.snapshot.map(|snapshot| snapshot.index);
+                assert_eq!(declared, Some(applied_index_of(&*received.store.view())));
                 assert_eq!(received.rows as usize, rows_of(&*received.store.view()).len() - 1);
                 return Some(received.store);
             }
@@ -81,8 +81,8 @@ fn store(mut data: &[u8]) -> MemoryStore {
     let Ok(mut state) = MetaState::open(empty, CellId::ROOT) else { unreachable!("an empty store") };
     let id = MasterId::new(1, 9);
     let member = Member { id, name: "m1".into(), address: "h:1".into(), voter: true, wants_vote: true };
-    state.found(INDEX, 1, Membership { epoch: 1, members: vec![member] });
-    let mut batch = Batch::clone(&state.freeze().expect("a founded state"));
+    state.bootstrap(INDEX, 1, Membership { epoch: 1, members: vec![member] });
+    let mut batch = Batch::clone(&state.freeze().expect("a bootstrapped state"));
     while let Some((&[key, value], after)) = data.split_first_chunk() {
         let (key, after) = after.split_at(usize::from(key % 32).min(after.len()));
         let (value, after) = after.split_at(usize::from(value).min(after.len()));
@@ -141,7 +141,7 @@ fuzz_target!(|data: &[u8]| {
     let mut wanted = rows_of(&*store.view());
     let (key, value) = base_row(INDEX, TERM);
     wanted.insert(key.to_vec(), value);
-    let received = receive(sent.iter().cloned()).expect("what is sent is received");
+    let received = receive(sent.iter().cloned()).expect("an intact snapshot is accepted");
     assert!(rows_of(&*received.view()) == wanted);
 
     let mut rows: Vec<(Bytes, Bytes)> = Vec::new();
@@ -154,6 +154,6 @@ fuzz_target!(|data: &[u8]| {
     let middle = rows.chunks(1 + usize::from(first >> 1)).map(|rows| SnapshotFrame::Rows(rows.to_vec()));
     let changed = sent[..1].iter().cloned().chain(middle).chain(sent[sent.len() - 1..].iter().cloned());
     if let Some(received) = receive(changed) {
-        assert!(rows_of(&*received.view()) == wanted, "another store than was sent is taken in");
+        assert!(rows_of(&*received.view()) == wanted, "the received store differs from the sent one");
     }
 });

@@ -39,7 +39,7 @@ fuzz_target!(|data: &[u8]| {
         }
         Err(TokenError::Malformed) => {
             let known = matches!(content[..4], [1, _, 0, 0] | [2, _, 1..=48, 0]);
-            assert!(!known, "only the format and the part may be wrong");
+            assert!(!known, "only the format or the shard index may be invalid");
         }
         Err(error) => {
             assert_eq!(error, TokenError::Expired);

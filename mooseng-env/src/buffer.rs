@@ -15,7 +15,7 @@ pub const LENGTH_MAX: usize = PIECE + (128 << 10);
 const CLASSES: [usize; 4] = [128 << 10, PIECE / 4, PIECE, LENGTH_MAX];
 
 /// The classes whose buffers are slices of huge pages.
-const OF_HUGE_PAGES: [usize; 2] = [1, 2];
+const HUGE_PAGE_CLASSES: [usize; 2] = [1, 2];
 const PIECE: usize = 1 << 20;
 
 /// A pool with a budget.
@@ -31,7 +31,7 @@ struct State {
     used_bytes: usize,
     free: [Vec<Pages>; CLASSES.len()],
     /// The minimum free count of each class since the last [`BufferPool::trim`].
-    never_used: [usize; CLASSES.len()],
+    idle_min: [usize; CLASSES.len()],
 }
 
 /// A buffer from a pool, page-aligned as direct I/O requires.
@@ -58,26 +58,26 @@ impl BufferPool {
         let size = CLASSES[class];
         let full = |state: &mut State| state.used_bytes + size > self.budget_bytes;
         let state = self.returned.wait_while(self.lock(), full).unwrap_or_else(PoisonError::into_inner);
-        self.loan(state, class, length)
+        self.check_out(state, class, length)
     }
 
     /// Like `take`, without waiting. Memory beyond the budget returns to the kernel after use.
-    pub fn lend(self: &Arc<Self>, length: usize) -> Buffer {
+    pub fn take_unbounded(self: &Arc<Self>, length: usize) -> Buffer {
         let (length, class) = class_of(length);
-        self.loan(self.lock(), class, length)
+        self.check_out(self.lock(), class, length)
     }
 
     /// Like `take`, but returns `None` if the budget is used up.
     pub fn try_take(self: &Arc<Self>, length: usize) -> Option<Buffer> {
         let (length, class) = class_of(length);
         let state = self.lock();
-        (state.used_bytes + CLASSES[class] <= self.budget_bytes).then(|| self.loan(state, class, length))
+        (state.used_bytes + CLASSES[class] <= self.budget_bytes).then(|| self.check_out(state, class, length))
     }
 
-    fn loan(self: &Arc<Self>, mut state: MutexGuard<'_, State>, class: usize, length: usize) -> Buffer {
+    fn check_out(self: &Arc<Self>, mut state: MutexGuard<'_, State>, class: usize, length: usize) -> Buffer {
         state.used_bytes += CLASSES[class];
         let reused = state.free[class].pop();
-        state.never_used[class] = state.never_used[class].min(state.free[class].len());
+        state.idle_min[class] = state.idle_min[class].min(state.free[class].len());
         drop(state);
         let pages = Some(reused.unwrap_or_else(|| self.fresh(class)));
         Buffer { pages, length, class, pool: Arc::clone(self) }
@@ -85,12 +85,12 @@ impl BufferPool {
 
     /// Allocates new memory. The rest of a huge page is kept for later buffers.
     fn fresh(&self, class: usize) -> Pages {
-        if !OF_HUGE_PAGES.contains(&class) {
+        if !HUGE_PAGE_CLASSES.contains(&class) {
             return Pages::new(CLASSES[class]);
         }
-        let (first, others) = Pages::shares(CLASSES[class]);
+        let (first, others) = Pages::split_huge_page(CLASSES[class]);
         for other in others {
-            let _too_much = self.keep(&mut self.lock(), class, other);
+            let _excess = self.keep(&mut self.lock(), class, other);
         }
         first
     }
@@ -111,9 +111,9 @@ impl BufferPool {
         let mut state = self.lock();
         let mut unused = Vec::new();
         for class in 0..CLASSES.len() {
-            let never_used = state.never_used[class];
-            unused.extend(state.free[class].drain(..never_used));
-            state.never_used[class] = state.free[class].len();
+            let idle_min = state.idle_min[class];
+            unused.extend(state.free[class].drain(..idle_min));
+            state.idle_min[class] = state.free[class].len();
         }
         // Unmapping is slow, so release the lock first.
         drop(state);
@@ -155,11 +155,11 @@ impl Drop for Buffer {
     fn drop(&mut self) {
         let mut state = self.pool.lock();
         state.used_bytes -= CLASSES[self.class];
-        let too_much = self.pages.take().and_then(|pages| self.pool.keep(&mut state, self.class, pages));
+        let excess = self.pages.take().and_then(|pages| self.pool.keep(&mut state, self.class, pages));
         drop(state);
         self.pool.returned.notify_all();
         // Unmapping is slow, so it happens outside the lock.
-        drop(too_much);
+        drop(excess);
     }
 }
 
@@ -170,7 +170,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn memory_is_used_again_and_never_exceeds_the_budget() {
+    fn pool_reuses_memory_within_budget() {
         let pool = BufferPool::new(2 * LENGTH_MAX);
         let first = pool.take(LENGTH_MAX);
         let place = first.as_ptr();
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn two_pieces_share_a_huge_page_where_the_budget_allows_both() {
+    fn two_pieces_share_a_huge_page_within_budget() {
         let pool = BufferPool::new(4 * PIECE);
         let (first, second) = (pool.take(PIECE), pool.take(PIECE));
         assert_eq!(first.as_ptr_range().end, second.as_ptr());
@@ -200,16 +200,16 @@ mod tests {
         let small = BufferPool::new(LENGTH_MAX);
         drop(small.take(PIECE));
         let kept = small.lock().free.iter().map(Vec::len).sum::<usize>();
-        assert_eq!(kept, 1, "there is no room for a second piece");
+        assert_eq!(kept, 1, "the budget has no space for a second piece");
     }
 
     #[test]
-    fn what_nobody_needs_between_two_looks_is_given_back() {
+    fn trim_frees_idle_buffers() {
         let pool = BufferPool::new(8 * LENGTH_MAX);
         let free = || pool.lock().free.iter().map(Vec::len).sum::<usize>();
         drop((0..6).map(|_| pool.take(LENGTH_MAX)).collect::<Vec<_>>());
         pool.trim();
-        assert_eq!(free(), 6, "they have just been in use");
+        assert_eq!(free(), 6, "recently used buffers are kept");
         drop((pool.take(LENGTH_MAX), pool.take(LENGTH_MAX)));
         pool.trim();
         assert_eq!(free(), 2);

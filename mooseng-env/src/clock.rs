@@ -58,7 +58,7 @@ impl Clock for SystemClock {
         }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the one place that may")]
+    #[expect(clippy::disallowed_methods, reason = "the only permitted call site")]
     fn sleep(&self, duration: Duration) {
         crate::waits::begin();
         std::thread::sleep(duration);

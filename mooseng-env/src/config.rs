@@ -5,9 +5,13 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use mooseng_types::level::SUPPORTED;
-use mooseng_types::{Level, Levels};
+use mooseng_types::format_version::SUPPORTED;
+use mooseng_types::{FormatVersion, FormatVersions};
 use serde::de::DeserializeOwned;
+
+#[expect(deprecated, reason = "re-exports deprecated names")]
+#[doc(hidden)]
+pub use crate::compat::levels;
 
 /// A one-line configuration error, which only an operator can fix.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -97,11 +101,11 @@ pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, ConfigError> {
 }
 
 /// Returns this release's format levels up to `level_max`, which a configuration may set to delay an upgrade.
-pub fn levels(level_max: Option<u16>) -> Result<Levels, ConfigError> {
+pub fn format_versions(level_max: Option<u16>) -> Result<FormatVersions, ConfigError> {
     let Some(highest) = level_max else { return Ok(SUPPORTED) };
     SUPPORTED
-        .up_to(Level::from_raw(highest))
-        .ok_or_else(|| ConfigError::value("level_max", format!("this release knows {SUPPORTED}")))
+        .up_to(FormatVersion::from_raw(highest))
+        .ok_or_else(|| ConfigError::value("level_max", format!("this release supports {SUPPORTED}")))
 }
 
 #[cfg(test)]
@@ -114,55 +118,55 @@ mod tests {
         copies: u8,
     }
 
-    fn said_of(bytes: &[u8]) -> String {
+    fn error_of(bytes: &[u8]) -> String {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("part.toml");
+        let path = dir.path().join("node.toml");
         std::fs::write(&path, bytes).unwrap();
-        let said = load(&path, parse::<Settings>).unwrap_err().to_string();
-        assert!(!said.contains('\n'), "{said}");
-        said.strip_prefix(&format!("{}: ", path.display())).expect("the file is named first").to_owned()
+        let message = load(&path, parse::<Settings>).unwrap_err().to_string();
+        assert!(!message.contains('\n'), "{message}");
+        message.strip_prefix(&format!("{}: ", path.display())).expect("the file is named first").to_owned()
     }
 
     #[test]
-    fn a_file_becomes_a_struct() {
+    fn file_parses_into_struct() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("part.toml");
+        let path = dir.path().join("node.toml");
         std::fs::write(&path, "# two\ncopies = 2\n").unwrap();
         assert_eq!(load(&path, parse::<Settings>).unwrap().copies, 2);
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_file_its_line_and_what_to_do() {
-        let unknown = said_of(b"copies = 2\n\nkopies = 3");
+    fn error_names_file_line_and_remedy() {
+        let unknown = error_of(b"copies = 2\n\nkopies = 3");
         assert!(unknown.starts_with("line 3: unknown field `kopies`"), "{unknown}");
         assert!(unknown.ends_with(": correct it or remove the key"), "{unknown}");
-        assert!(said_of(b"copies = 'two'").starts_with("line 1: invalid type"));
-        assert!(said_of(b"\0\0 = [").starts_with("line 1: "));
-        assert!(said_of(b"\xff\xfe").ends_with("UTF-8: name a readable file with --config"));
+        assert!(error_of(b"copies = 'two'").starts_with("line 1: invalid type"));
+        assert!(error_of(b"\0\0 = [").starts_with("line 1: "));
+        assert!(error_of(b"\xff\xfe").ends_with("UTF-8: name a readable file with --config"));
     }
 
     #[test]
-    fn a_file_that_cannot_be_read_is_named() {
+    fn unreadable_file_is_named() {
         let dir = tempfile::tempdir().unwrap();
         for path in [dir.path().to_owned(), dir.path().join("absent.toml")] {
-            let said = load(&path, parse::<Settings>).unwrap_err().to_string();
-            assert!(said.starts_with(&format!("{}: ", path.display())), "{said}");
-            assert!(said.ends_with("name a readable file with --config"), "{said}");
+            let message = load(&path, parse::<Settings>).unwrap_err().to_string();
+            assert!(message.starts_with(&format!("{}: ", path.display())), "{message}");
+            assert!(message.ends_with("name a readable file with --config"), "{message}");
         }
     }
 
     #[test]
-    fn a_file_inside_a_file_keeps_its_own_name() {
+    fn nested_file_error_keeps_inner_name() {
         let inner = ConfigError::value("copies", "give 1 to 9").in_file(Path::new("/inner"));
         let outer = inner.in_file(Path::new("/outer"));
         assert_eq!(outer.to_string(), "/inner: copies: give 1 to 9");
     }
 
     #[test]
-    fn a_part_may_be_held_at_a_lower_level_and_not_below_all_that_it_knows() {
-        assert_eq!(levels(None), Ok(SUPPORTED));
-        assert_eq!(levels(Some(1)).unwrap().highest(), Level::FIRST);
-        assert_eq!(levels(Some(SUPPORTED.highest().raw())), Ok(SUPPORTED));
-        assert!(levels(Some(0)).unwrap_err().to_string().contains("level_max"));
+    fn level_max_caps_supported_versions() {
+        assert_eq!(format_versions(None), Ok(SUPPORTED));
+        assert_eq!(format_versions(Some(1)).unwrap().highest(), FormatVersion::FIRST);
+        assert_eq!(format_versions(Some(SUPPORTED.highest().raw())), Ok(SUPPORTED));
+        assert!(format_versions(Some(0)).unwrap_err().to_string().contains("level_max"));
     }
 }

@@ -12,6 +12,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::disable_transparent_huge_pages;
 use tracing_subscriber::EnvFilter;
 
+#[expect(deprecated, reason = "re-exports deprecated names")]
+#[doc(hidden)]
+pub use crate::compat::keep_pages_small;
+
 /// Sends log lines to standard error: text for people at a terminal, JSON with `json`. `MOOSENG_LOG` sets the filter
 /// ("info", "mooseng_master=debug"), `info` by default. A second call changes nothing.
 pub fn start_logging(json: bool) {
@@ -26,13 +30,13 @@ pub fn start_logging(json: bool) {
 /// service manager asked for it.
 pub fn notify(state: &str) {
     let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return };
-    if let Err(error) = tell(&name, state) {
-        tracing::warn!(%error, "the service manager was not reached");
+    if let Err(error) = send_notification(&name, state) {
+        tracing::warn!(%error, "failed to notify the service manager; continuing");
     }
 }
 
 /// Sends the state. A name that begins with `@` is an abstract socket (`unix(7)`).
-fn tell(name: &OsStr, state: &str) -> io::Result<()> {
+fn send_notification(name: &OsStr, state: &str) -> io::Result<()> {
     let address = match name.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
         _ => SocketAddr::from_pathname(name)?,
@@ -47,12 +51,12 @@ const OPEN_FILES: u64 = 65_536;
 /// Raises the open file limit from the usual 1024, as far as the machine allows.
 pub fn raise_open_files() {
     let now = getrlimit(Resource::Nofile);
-    let most = now.maximum.unwrap_or(OPEN_FILES);
-    let wanted = Rlimit { current: Some(OPEN_FILES.min(most)), maximum: now.maximum };
+    let hard_limit = now.maximum.unwrap_or(OPEN_FILES);
+    let wanted = Rlimit { current: Some(OPEN_FILES.min(hard_limit)), maximum: now.maximum };
     if now.current.is_some_and(|current| current < OPEN_FILES)
         && let Err(error) = setrlimit(Resource::Nofile, wanted)
     {
-        tracing::warn!(%error, "the limit of open files was not raised");
+        tracing::warn!(%error, "failed to raise the open file limit; keeping the current limit");
     }
 }
 
@@ -64,9 +68,9 @@ pub fn open_files_limit() -> u64 {
 
 /// Disables transparent huge pages. With many mostly idle threads, each would otherwise keep 2 MiB resident instead of
 /// a few pages.
-pub fn keep_pages_small() {
+pub fn disable_huge_pages() {
     if let Err(error) = disable_transparent_huge_pages(true) {
-        tracing::warn!(%error, "huge pages were not turned off");
+        tracing::warn!(%error, "failed to disable transparent huge pages; continuing with them enabled");
     }
 }
 
@@ -93,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_many_files_may_be_open_as_the_machine_allows() {
+    fn open_file_limit_is_raised_to_hard_limit() {
         let before = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: Some(512), ..before }).unwrap();
         raise_open_files();
@@ -102,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_directory_has_one_owner_at_a_time() {
+    fn data_directory_lock_is_exclusive() {
         let dir = tempfile::tempdir().unwrap();
         let first = DirLock::take(dir.path()).unwrap();
         assert_eq!(DirLock::take(dir.path()).unwrap_err().kind(), io::ErrorKind::WouldBlock);
@@ -111,20 +115,20 @@ mod tests {
     }
 
     #[test]
-    fn the_service_manager_is_reached_by_a_path_and_by_an_abstract_name() {
+    fn notify_accepts_path_and_abstract_socket() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let name = format!("mooseng-notify-{}", dir.path().display());
         let by_path = UnixDatagram::bind(&path).unwrap();
         let by_name = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
         for (socket, address) in [(by_path, path.into_os_string()), (by_name, format!("@{name}").into())] {
-            tell(&address, "READY=1").unwrap();
+            send_notification(&address, "READY=1").unwrap();
             let mut word = [0; 32];
             let length = socket.recv(&mut word).unwrap();
             assert_eq!(&word[..length], b"READY=1");
         }
         assert_eq!(
-            tell(OsStr::new("@nobody is here"), "").unwrap_err().kind(),
+            send_notification(OsStr::new("@no such socket"), "").unwrap_err().kind(),
             io::ErrorKind::ConnectionRefused
         );
     }

@@ -11,6 +11,7 @@
 //! - Without a power cut, data is lost only if its write-back fails. [`Disk::kept_since`] and [`Disk::sync_all`]
 //!   together detect whether either has happened since another process wrote.
 
+mod cache_bypass;
 mod contract;
 mod file;
 mod file_cached;
@@ -18,7 +19,6 @@ mod file_writeback;
 mod memory;
 mod mounted;
 mod pages;
-mod cache_bypass;
 
 use std::fmt::Debug;
 use std::io;
@@ -26,12 +26,16 @@ use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+pub use cache_bypass::{CacheBypass, READ_MAX};
 #[doc(hidden)]
 pub use contract::check_contract;
 pub use file::FsDisk;
 pub use file_cached::page_size;
 pub use memory::MemoryDisk;
-pub use cache_bypass::{PastCache, READ_MAX};
+
+#[expect(deprecated, reason = "re-exports deprecated names")]
+#[doc(hidden)]
+pub use crate::compat::PastCache;
 
 /// How a file is opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -72,15 +76,15 @@ pub trait Disk: Send + Sync + Debug + 'static {
     /// Replaces the content of `path` with `bytes`, durably and atomically: writes a temporary file, syncs and renames
     /// it.
     fn write_whole(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let beside = path.with_extension("tmp");
-        match self.remove(&beside) {
+        let temporary = path.with_extension("tmp");
+        match self.remove(&temporary) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let file = self.open(&beside, OpenMode::CreateNew)?;
+        let file = self.open(&temporary, OpenMode::CreateNew)?;
         file.write_all_at(bytes, 0)?;
         file.sync_data()?;
-        self.rename(&beside, path)?;
+        self.rename(&temporary, path)?;
         self.sync_dir(path.parent().unwrap_or(Path::new(".")))
     }
 

@@ -24,7 +24,7 @@ impl Entropy for SystemEntropy {
     /// If the kernel provides no random bytes, since no safe fallback exists.
     fn fill(&self, into: &mut [u8]) {
         if let Err(error) = getrandom::fill(into) {
-            panic!("the kernel gives no random numbers: {error}");
+            panic!("failed to get random bytes from the kernel: {error}");
         }
     }
 }

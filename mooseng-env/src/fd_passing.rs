@@ -50,8 +50,8 @@ impl Mailbox {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
         let mut byte = [0];
-        let parts = &mut [IoSliceMut::new(&mut byte)];
-        rustix::net::recvmsg(&self.socket, parts, &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
+        let slices = &mut [IoSliceMut::new(&mut byte)];
+        rustix::net::recvmsg(&self.socket, slices, &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
         let files = ancillary.drain().filter_map(|message| match message {
             RecvAncillaryMessage::ScmRights(files) => Some(files),
             _ => None,
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_arrives_with_the_rights_that_it_was_opened_with() {
+    fn passed_file_keeps_its_access_mode() {
         let path = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(path.path(), b"content").unwrap();
         let mailbox = Mailbox::open().unwrap();
@@ -95,7 +95,7 @@ mod tests {
         let mut content = String::new();
         file.read_to_string(&mut content).unwrap();
         assert_eq!(content, "content");
-        assert!(file.write_all(b"x").is_err(), "it was opened to be read");
+        assert!(file.write_all(b"x").is_err(), "the file is read-only");
 
         let name = mailbox.name().to_vec();
         drop(mailbox);

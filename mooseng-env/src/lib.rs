@@ -5,6 +5,7 @@
 
 pub mod buffer;
 pub mod clock;
+mod compat;
 pub mod config;
 pub mod daemon;
 pub mod disk;
@@ -21,5 +22,9 @@ pub use clock::{Clock, SystemClock};
 pub use disk::{Disk, DiskFile, FsDisk, MemoryDisk};
 pub use entropy::{Entropy, SystemEntropy, nonce};
 pub use signal::Signal;
-pub use standby::StandIn;
+pub use standby::Standby;
 pub use threads::Threads;
+
+#[expect(deprecated, reason = "re-exports deprecated names")]
+#[doc(hidden)]
+pub use crate::compat::{StandIn, handover, stand_in};

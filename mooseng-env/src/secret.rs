@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_64_hexadecimal_digits() {
+    fn secret_is_64_hex_digits() {
         let bytes = |text: &str| Secret::parse(text).map(|secret| *secret.bytes());
         let counted: [u8; SIZE] = std::array::from_fn(|at| at as u8 * 7);
         let digits: String = counted.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_shown_to_nobody() {
+    fn debug_output_hides_secret() {
         assert_eq!(format!("{:?}", Secret::take(&mut [7; SIZE])), "Secret(..)");
         let mut bytes = [7; SIZE];
         let secret = Secret::take(&mut bytes);
@@ -117,22 +117,22 @@ mod tests {
     }
 
     #[test]
-    fn a_key_file_that_cannot_be_used_is_named_and_not_shown() {
+    fn key_file_error_names_path_and_hides_content() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("cluster.key");
-        let said = || Secret::load(&path, REMEDY).unwrap_err().to_string();
-        assert!(said().starts_with(&format!("{}: No such file", path.display())), "{}", said());
+        let message = || Secret::load(&path, REMEDY).unwrap_err().to_string();
+        assert!(message().starts_with(&format!("{}: No such file", path.display())), "{}", message());
         for wrong in ["", "abcd", &"5x".repeat(32)] {
             std::fs::write(&path, wrong).unwrap();
             let expected = format!("{}: not 64 hexadecimal digits: {REMEDY}", path.display());
-            assert_eq!(said(), expected);
+            assert_eq!(message(), expected);
         }
         std::fs::write(&path, format!("{}\n", "5a".repeat(32))).unwrap();
         assert_eq!(Secret::load(&path, REMEDY).unwrap().bytes(), &[0x5a; SIZE]);
     }
 
     #[test]
-    fn a_saved_secret_is_its_owners_alone_and_reads_back() {
+    fn saved_secret_is_owner_only_and_round_trips() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("client.key");
         std::fs::write(&path, "everybody's").unwrap();

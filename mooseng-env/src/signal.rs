@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_notice_is_lost_however_often_two_threads_wait_for_each_other() {
+    fn no_wakeup_is_lost() {
         let shared = Arc::new((Mutex::new(0_u32), Signal::default()));
         let turns = |parity: u32| {
             let shared = Arc::clone(&shared);

@@ -11,119 +11,119 @@ use std::time::Duration;
 use crate::{Signal, Threads};
 
 /// The number of idle polls after which the standby thread sleeps until a value is parked.
-const IDLE_LOOKS: u32 = 100;
+const IDLE_POLLS: u32 = 100;
 
 /// A handle to a standby thread for values of this type. Dropping it stops the thread.
 #[derive(Debug)]
-pub struct StandIn<T> {
+pub struct Standby<T> {
     shared: Arc<Shared<T>>,
 }
 
 #[derive(Debug)]
 struct Shared<T> {
-    place: Mutex<Place<T>>,
-    turn: Signal,
+    slot: Mutex<Slot<T>>,
+    changed: Signal,
     /// The owner wants its value back.
     wanted: AtomicBool,
 }
 
 #[derive(Debug)]
-struct Place<T> {
-    left: Option<T>,
+struct Slot<T> {
+    parked: Option<T>,
     /// How many times a value was parked.
-    times: u64,
+    park_count: u64,
     /// The value returned by the standby thread, which does not take it again however late the owner wakes up.
-    back: Option<T>,
+    returned: Option<T>,
     asleep: bool,
     ended: bool,
 }
 
 impl<T> Shared<T> {
-    fn lock(&self) -> MutexGuard<'_, Place<T>> {
-        self.place.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Slot<T>> {
+        self.slot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<T: Send + 'static> StandIn<T> {
-    /// Starts the thread. Once the owner has been blocked for one to two times `patience`, the thread calls
-    /// `look_after` on the value repeatedly until the owner returns.
+impl<T: Send + 'static> Standby<T> {
+    /// Starts the thread. Once the owner has been blocked for one to two times `takeover_delay`, the thread calls
+    /// `serve` on the value repeatedly until the owner returns.
     pub fn start(
         threads: &Threads,
         name: &str,
-        patience: Duration,
-        look_after: impl FnMut(&mut T) + Send + 'static,
+        takeover_delay: Duration,
+        serve: impl FnMut(&mut T) + Send + 'static,
     ) -> io::Result<Self> {
-        let place = Place { left: None, times: 0, back: None, asleep: false, ended: false };
+        let slot = Slot { parked: None, park_count: 0, returned: None, asleep: false, ended: false };
         let shared = Arc::new(Shared {
-            place: Mutex::new(place),
-            turn: Signal::default(),
+            slot: Mutex::new(slot),
+            changed: Signal::default(),
             wanted: AtomicBool::new(false),
         });
-        let its_own = Arc::clone(&shared);
-        threads.spawn(name, move || stand_by(&its_own, patience, look_after))?;
+        let for_thread = Arc::clone(&shared);
+        threads.spawn(name, move || run_standby(&for_thread, takeover_delay, serve))?;
         Ok(Self { shared })
     }
 
     /// Runs the blocking `work` and returns the value and the result. If the standby thread holds the value when the
-    /// work ends, `hurry` is called to make `look_after` return soon.
-    pub fn during<R>(&self, value: T, work: impl FnOnce() -> R, hurry: impl Fn()) -> (T, R) {
-        let mut place = self.shared.lock();
-        place.left = Some(value);
-        place.times += 1;
-        let asleep = std::mem::take(&mut place.asleep);
-        drop(place);
+    /// work ends, `interrupt` is called to make `serve` return soon.
+    pub fn during<R>(&self, value: T, work: impl FnOnce() -> R, interrupt: impl Fn()) -> (T, R) {
+        let mut slot = self.shared.lock();
+        slot.parked = Some(value);
+        slot.park_count += 1;
+        let asleep = std::mem::take(&mut slot.asleep);
+        drop(slot);
         if asleep {
-            self.shared.turn.notify_all();
+            self.shared.changed.notify_all();
         }
         let done = work();
         loop {
-            let mut place = self.shared.lock();
-            if let Some(value) = place.left.take().or_else(|| place.back.take()) {
+            let mut slot = self.shared.lock();
+            if let Some(value) = slot.parked.take().or_else(|| slot.returned.take()) {
                 return (value, done);
             }
-            drop(place);
+            drop(slot);
             self.shared.wanted.store(true, Ordering::Release);
-            hurry();
-            drop(self.shared.turn.wait_while(self.shared.lock(), |place| place.back.is_none()));
+            interrupt();
+            drop(self.shared.changed.wait_while(self.shared.lock(), |slot| slot.returned.is_none()));
         }
     }
 }
 
-impl<T> Drop for StandIn<T> {
+impl<T> Drop for Standby<T> {
     fn drop(&mut self) {
-        let mut place = self.shared.lock();
-        place.ended = true;
-        place.asleep = false;
-        drop(place);
-        self.shared.turn.notify_all();
+        let mut slot = self.shared.lock();
+        slot.ended = true;
+        slot.asleep = false;
+        drop(slot);
+        self.shared.changed.notify_all();
     }
 }
 
-fn stand_by<T>(shared: &Shared<T>, patience: Duration, mut look_after: impl FnMut(&mut T)) {
+fn run_standby<T>(shared: &Shared<T>, takeover_delay: Duration, mut serve: impl FnMut(&mut T)) {
     let (mut seen, mut idle) = (0, 0);
-    let mut place = shared.lock();
-    while !place.ended {
-        idle = if place.times == seen { idle + 1 } else { 0 };
-        seen = place.times;
-        if idle > IDLE_LOOKS {
-            place.asleep = true;
-            let waited = shared.turn.wait_while(place, |place| place.asleep);
-            place = waited.unwrap_or_else(PoisonError::into_inner);
+    let mut slot = shared.lock();
+    while !slot.ended {
+        idle = if slot.park_count == seen { idle + 1 } else { 0 };
+        seen = slot.park_count;
+        if idle > IDLE_POLLS {
+            slot.asleep = true;
+            let waited = shared.changed.wait_while(slot, |slot| slot.asleep);
+            slot = waited.unwrap_or_else(PoisonError::into_inner);
             continue;
         }
-        let waited = shared.turn.wait_timeout_while(place, patience, |place| !place.ended);
-        place = waited.unwrap_or_else(PoisonError::into_inner).0;
-        if place.times != seen {
+        let waited = shared.changed.wait_timeout_while(slot, takeover_delay, |slot| !slot.ended);
+        slot = waited.unwrap_or_else(PoisonError::into_inner).0;
+        if slot.park_count != seen {
             continue;
         }
-        let Some(mut value) = place.left.take() else { continue };
-        drop(place);
+        let Some(mut value) = slot.parked.take() else { continue };
+        drop(slot);
         while !shared.wanted.swap(false, Ordering::Acquire) {
-            look_after(&mut value);
+            serve(&mut value);
         }
-        place = shared.lock();
-        place.back = Some(value);
-        shared.turn.notify_all();
+        slot = shared.lock();
+        slot.returned = Some(value);
+        shared.changed.notify_all();
     }
 }
 
@@ -134,45 +134,45 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_looked_after_only_while_its_owner_is_away_for_long() {
+    fn standby_takes_over_only_during_long_block() {
         let threads = Threads::default();
-        let (tell, told) = mpsc::sync_channel(1);
-        let count = move |looks: &mut u32| {
-            *looks += 1;
+        let (sender, receiver) = mpsc::sync_channel(1);
+        let count = move |polls: &mut u32| {
+            *polls += 1;
             // A full channel still holds an unreceived message.
-            let _full = tell.try_send(*looks);
+            let _full = sender.try_send(*polls);
         };
-        let stand_in = StandIn::start(&threads, "stand-in", Duration::from_millis(200), count).unwrap();
-        let (mut looks, mut quick) = (0, 0);
+        let standby = Standby::start(&threads, "stand-in", Duration::from_millis(200), count).unwrap();
+        let (mut polls, mut quick) = (0, 0);
         for _ in 0..1000 {
-            let (value, done) = stand_in.during(looks, || 7, || {});
+            let (value, done) = standby.during(polls, || 7, || {});
             assert_eq!(done, 7);
-            quick += u32::from(value == looks);
-            looks = value;
+            quick += u32::from(value == polls);
+            polls = value;
         }
         assert!(quick > 990, "{quick}");
         // The work ends once the standby thread has advanced the value.
-        while told.try_recv().is_ok() {}
-        let (value, ()) = stand_in.during(looks, || while told.recv().unwrap() < looks + 3 {}, || {});
-        assert!(value >= looks + 3);
-        drop(stand_in);
+        while receiver.try_recv().is_ok() {}
+        let (value, ()) = standby.during(polls, || while receiver.recv().unwrap() < polls + 3 {}, || {});
+        assert!(value >= polls + 3);
+        drop(standby);
         threads.join();
     }
 
     #[test]
-    fn an_owner_that_is_slow_to_take_its_value_back_gets_it() {
+    fn slow_owner_gets_its_value_back() {
         let threads = Threads::default();
-        let (tell, told) = mpsc::sync_channel(1);
-        let look = move |_: &mut u32| {
-            let _full = tell.try_send(());
+        let (sender, receiver) = mpsc::sync_channel(1);
+        let poll = move |_: &mut u32| {
+            let _full = sender.try_send(());
         };
         // The standby thread polls again before the owner can wake up.
-        let stand_in = StandIn::start(&threads, "stand-in", Duration::ZERO, look).unwrap();
+        let standby = Standby::start(&threads, "stand-in", Duration::ZERO, poll).unwrap();
         let (done, ended) = mpsc::sync_channel(1);
         threads
             .spawn("owner", move || {
-                let away = |value, _| stand_in.during(value, || told.recv().unwrap(), || {}).0;
-                done.send((0..2000).fold(7, away)).unwrap();
+                let block = |value, _| standby.during(value, || receiver.recv().unwrap(), || {}).0;
+                done.send((0..2000).fold(7, block)).unwrap();
             })
             .unwrap();
         assert_eq!(ended.recv_timeout(Duration::from_secs(20)), Ok(7));

@@ -43,13 +43,13 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_has_said_so_before() {
+    fn hook_runs_before_each_wait() {
         begin();
         before_each(|_| CALLED.set(CALLED.get() + 1));
         let (signal, mutex) = (Signal::default(), Mutex::new(()));
         drop(signal.wait_while(mutex.lock().unwrap(), |()| false));
         drop(signal.wait_timeout_while(mutex.lock().unwrap(), Duration::ZERO, |()| false));
-        assert_eq!(CALLED.get(), 0, "there was nothing to wait for");
+        assert_eq!(CALLED.get(), 0, "the call did not block");
         drop(signal.wait_timeout(mutex.lock().unwrap(), Duration::ZERO));
         drop(signal.wait_timeout_while(mutex.lock().unwrap(), Duration::ZERO, |()| true));
         SystemClock::default().sleep(Duration::ZERO);

@@ -1,8 +1,8 @@
 //! Benchmarks encoding and reconstruction against two other libraries (`cargo bench -p mooseng-erasure`). The libraries
 //! alternate and the best of many rounds counts, because on a shared machine slower rounds measure other load.
 
-#![expect(clippy::print_stdout, reason = "a program that prints what it has measured")]
-#![expect(clippy::unwrap_used, reason = "a program for developers: a panic says what is wrong")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
+#![expect(clippy::unwrap_used, reason = "a benchmark may panic on failure")]
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -21,9 +21,9 @@ fn race<const N: usize>(mut runners: [&mut dyn FnMut(); N], times: usize) -> [Du
     let mut best = [Duration::MAX; N];
     for _ in 0..ROUNDS {
         for (runner, best) in runners.iter_mut().zip(&mut best) {
-            let begun = Instant::now();
+            let started = Instant::now();
             (0..times).for_each(|_| runner());
-            *best = begun.elapsed().min(*best);
+            *best = started.elapsed().min(*best);
         }
     }
     best
@@ -33,7 +33,7 @@ fn main() {
     println!("kernel: {:?}; GB of data per second and core, the best of {ROUNDS} rounds", Kernel::fastest());
     println!(
         "{:>5} {:>8} | {:>8} {:>8} {:>8} | {:>12}",
-        "code", "part", "mooseng", "rs-eras.", "rs-simd", "lost part"
+        "code", "shard", "mooseng", "rs-eras.", "rs-simd", "lost shard"
     );
     for (k, m) in SHAPES {
         for length in LENGTHS {
@@ -44,7 +44,7 @@ fn main() {
 
 fn line(k: usize, m: usize, length: usize) {
     let data: Vec<Vec<u8>> =
-        (0..k).map(|part| (0..length).map(|at| (at * 7 + part * 31) as u8).collect()).collect();
+        (0..k).map(|shard| (0..length).map(|at| (at * 7 + shard * 31) as u8).collect()).collect();
     let inputs: Vec<&[u8]> = data.iter().map(Vec::as_slice).collect();
     let [mut ours, mut theirs, mut rebuilt] = std::array::from_fn(|_| vec![vec![0_u8; length]; m]);
     let (coder, other) = (ErasureCoder::new(k, m).unwrap(), ReedSolomon::new(k, m).unwrap());
@@ -56,13 +56,14 @@ fn line(k: usize, m: usize, length: usize) {
     let mut two = || other.encode_sep(black_box(&inputs), &mut theirs).unwrap();
     let mut third = reed_solomon_simd::ReedSolomonEncoder::new(k, m, length).unwrap();
     let mut three = || {
-        inputs.iter().for_each(|part| third.add_original_shard(black_box(part)).unwrap());
+        inputs.iter().for_each(|shard| third.add_original_shard(black_box(shard)).unwrap());
         black_box(third.encode().unwrap().recovery_iter().count());
     };
     let mut lost = || {
         // The first data shard is lost and parity shard 1 replaces it, so this is not plain XOR.
-        let there: Vec<_> = (1..k).map(|part| (part, inputs[part])).chain([(k + 1, inputs[0])]).collect();
-        coder.rebuild(black_box(&there), &mut [(0, rebuilt[0].as_mut_slice())]).unwrap();
+        let available: Vec<_> =
+            (1..k).map(|shard| (shard, inputs[shard])).chain([(k + 1, inputs[0])]).collect();
+        coder.rebuild(black_box(&available), &mut [(0, rebuilt[0].as_mut_slice())]).unwrap();
     };
     let best = race([&mut one, &mut two, &mut three, &mut lost], times);
     let rates = best.map(|time| (times * k * length) as f64 / time.as_secs_f64() / 1e9);

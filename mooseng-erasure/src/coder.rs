@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use quick_cache::sync::Cache;
 
-use crate::kernel::{Kernel, Onto, Recipe};
+use crate::kernel::{Kernel, OutputMode, Recipe};
 use crate::matrix::Matrix;
 use crate::{DATA_MAX, PARITY_MAX};
 
@@ -18,7 +18,7 @@ const COMPARED: usize = 16 << 10;
 #[non_exhaustive]
 pub enum CodingError {
     /// The numbers of data and parity shards are unsupported.
-    #[error("no code has {k} data and {m} parity parts: 1 to 32 and 0 to 16 are known")]
+    #[error("unsupported code with {k} data and {m} parity shards: the limits are 1 to 32 and 0 to 16")]
     Shape {
         /// The number of data shards.
         k: usize,
@@ -26,7 +26,7 @@ pub enum CodingError {
         m: usize,
     },
     /// A call that needs all shards was given too few or too many.
-    #[error("{given} parts were given, {needed} are needed")]
+    #[error("got {given} shards, need {needed}")]
     Count {
         /// The number of shards given.
         given: usize,
@@ -34,13 +34,13 @@ pub enum CodingError {
         needed: usize,
     },
     /// A shard index is out of range or repeated.
-    #[error("part {index} does not exist or is named twice")]
+    #[error("shard {index} is out of range or duplicated")]
     Index {
         /// The zero-based index.
         index: usize,
     },
     /// The shards have different lengths.
-    #[error("parts have different lengths")]
+    #[error("shards have different lengths")]
     Length,
 }
 
@@ -82,7 +82,7 @@ impl ErasureCoder {
         if !(1..=DATA_MAX).contains(&k) || m > PARITY_MAX {
             return Err(CodingError::Shape { k, m });
         }
-        let kernel = if kernel.is_here() { kernel } else { Kernel::Scalar };
+        let kernel = if kernel.is_supported() { kernel } else { Kernel::Scalar };
         let generator = Matrix::generator(k, m);
         let rows: Vec<_> = (k..k + m).map(|row| generator.row(row)).collect();
         let parity = Recipe::new(&rows);
@@ -103,48 +103,51 @@ impl ErasureCoder {
 
     /// Computes all parity shards from all data shards.
     pub fn encode(&self, data: &[&[u8]], parity: &mut [&mut [u8]]) -> Result<(), CodingError> {
-        all_there(data.len(), self.k)?;
-        all_there(parity.len(), self.m)?;
-        alike(data.iter().map(|part| part.len()).chain(parity.iter().map(|part| part.len())))?;
-        self.parity.make(self.kernel, data, parity, Onto::Nothing);
+        check_count(data.len(), self.k)?;
+        check_count(parity.len(), self.m)?;
+        common_length(data.iter().map(|shard| shard.len()).chain(parity.iter().map(|shard| shard.len())))?;
+        self.parity.compute(self.kernel, data, parity, OutputMode::Overwrite);
         Ok(())
     }
 
     /// Rebuilds the `wanted` data or parity shards from `k` or more available ones, of which it uses the first `k`.
     pub fn rebuild(
         &self,
-        there: &[(usize, &[u8])],
+        available: &[(usize, &[u8])],
         wanted: &mut [(usize, &mut [u8])],
     ) -> Result<(), CodingError> {
-        let there = there.get(..self.k).ok_or(CodingError::Count { given: there.len(), needed: self.k })?;
-        let known = self.bits(there.iter().map(|(index, _)| *index))?;
+        let available =
+            available.get(..self.k).ok_or(CodingError::Count { given: available.len(), needed: self.k })?;
+        let known = self.bits(available.iter().map(|(index, _)| *index))?;
         let missing = self.bits(wanted.iter().map(|(index, _)| *index))?;
-        alike(there.iter().map(|(_, part)| part.len()).chain(wanted.iter().map(|(_, part)| part.len())))?;
+        common_length(
+            available.iter().map(|(_, shard)| shard.len()).chain(wanted.iter().map(|(_, shard)| shard.len())),
+        )?;
         // A recipe expects shards in index order.
-        let mut inputs: Vec<_> = there.to_vec();
+        let mut inputs: Vec<_> = available.to_vec();
         inputs.sort_unstable_by_key(|(index, _)| *index);
-        let inputs: Vec<_> = inputs.into_iter().map(|(_, part)| part).collect();
-        let mut outputs: Vec<_> = wanted.iter_mut().map(|(index, part)| (*index, &mut **part)).collect();
+        let inputs: Vec<_> = inputs.into_iter().map(|(_, shard)| shard).collect();
+        let mut outputs: Vec<_> = wanted.iter_mut().map(|(index, shard)| (*index, &mut **shard)).collect();
         outputs.sort_unstable_by_key(|(index, _)| *index);
-        let mut outputs: Vec<_> = outputs.into_iter().map(|(_, part)| part).collect();
-        self.recipe(known, missing)?.make(self.kernel, &inputs, &mut outputs, Onto::Nothing);
+        let mut outputs: Vec<_> = outputs.into_iter().map(|(_, shard)| shard).collect();
+        self.recipe(known, missing)?.compute(self.kernel, &inputs, &mut outputs, OutputMode::Overwrite);
         Ok(())
     }
 
-    /// Whether the parity shards match the data shards. `parts` holds all shards, in order.
-    pub fn verify(&self, parts: &[&[u8]]) -> Result<bool, CodingError> {
-        all_there(parts.len(), self.k + self.m)?;
-        alike(parts.iter().map(|part| part.len()))?;
-        let (data, parity) = parts.split_at(self.k);
-        let length = data.first().map_or(0, |part| part.len());
-        let mut made = vec![0; self.m * COMPARED.min(length)];
+    /// Whether the parity shards match the data shards. `shards` holds all shards, in order.
+    pub fn verify(&self, shards: &[&[u8]]) -> Result<bool, CodingError> {
+        check_count(shards.len(), self.k + self.m)?;
+        common_length(shards.iter().map(|shard| shard.len()))?;
+        let (data, parity) = shards.split_at(self.k);
+        let length = data.first().map_or(0, |shard| shard.len());
+        let mut computed = vec![0; self.m * COMPARED.min(length)];
         for from in (0..length).step_by(COMPARED) {
             let to = length.min(from + COMPARED);
-            let data: Vec<_> = data.iter().map(|part| &part[from..to]).collect();
-            let mut made: Vec<_> =
-                made.chunks_mut(COMPARED.min(length)).map(|part| &mut part[..to - from]).collect();
-            self.parity.make(self.kernel, &data, &mut made, Onto::Nothing);
-            if made.iter().zip(parity).any(|(made, part)| **made != part[from..to]) {
+            let data: Vec<_> = data.iter().map(|shard| &shard[from..to]).collect();
+            let mut computed: Vec<_> =
+                computed.chunks_mut(COMPARED.min(length)).map(|shard| &mut shard[..to - from]).collect();
+            self.parity.compute(self.kernel, &data, &mut computed, OutputMode::Overwrite);
+            if computed.iter().zip(parity).any(|(computed, shard)| **computed != shard[from..to]) {
                 return Ok(false);
             }
         }
@@ -156,11 +159,11 @@ impl ErasureCoder {
         if index >= self.k {
             return Err(CodingError::Index { index });
         }
-        all_there(parity.len(), self.m)?;
-        alike(parity.iter().map(|part| part.len()).chain([change.len()]))?;
+        check_count(parity.len(), self.m)?;
+        common_length(parity.iter().map(|shard| shard.len()).chain([change.len()]))?;
         let factors: Vec<_> =
             (self.k..self.k + self.m).map(|row| &self.generator.row(row)[index..=index]).collect();
-        Recipe::new(&factors).make(self.kernel, &[change], parity, Onto::Outputs);
+        Recipe::new(&factors).compute(self.kernel, &[change], parity, OutputMode::Accumulate);
         Ok(())
     }
 
@@ -177,11 +180,11 @@ impl ErasureCoder {
         Ok(bits)
     }
 
-    fn recipe(&self, there: u64, wanted: u64) -> Result<Arc<Recipe>, CodingError> {
-        self.lost.get_or_insert_with(&(there, wanted), || {
+    fn recipe(&self, available: u64, wanted: u64) -> Result<Arc<Recipe>, CodingError> {
+        self.lost.get_or_insert_with(&(available, wanted), || {
             let indexes = |bits: u64| (0..self.k + self.m).filter(move |index| bits >> index & 1 != 0);
             // Any k rows of the generator are independent.
-            let data = self.generator.select(indexes(there)).inverted();
+            let data = self.generator.select(indexes(available)).inverted();
             let data = data.ok_or(CodingError::Shape { k: self.k, m: self.m })?;
             let rows = self.generator.select(indexes(wanted)).times(&data);
             let rows: Vec<_> = (0..wanted.count_ones() as usize).map(|row| rows.row(row)).collect();
@@ -190,11 +193,11 @@ impl ErasureCoder {
     }
 }
 
-pub(crate) fn all_there(given: usize, needed: usize) -> Result<(), CodingError> {
+pub(crate) fn check_count(given: usize, needed: usize) -> Result<(), CodingError> {
     if given == needed { Ok(()) } else { Err(CodingError::Count { given, needed }) }
 }
 
-fn alike(mut lengths: impl Iterator<Item = usize>) -> Result<(), CodingError> {
+fn common_length(mut lengths: impl Iterator<Item = usize>) -> Result<(), CodingError> {
     let first = lengths.next();
     if lengths.all(|length| Some(length) == first) { Ok(()) } else { Err(CodingError::Length) }
 }

@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_and_bits_give_the_product() {
+    fn tables_and_bit_matrix_match_product() {
         for value in 0..=255 {
             let factor = Factor::new(value);
             for byte in 0..=255 {

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn products_and_inverses_are_those_of_an_independent_library() {
+    fn arithmetic_matches_independent_library() {
         for a in 0..=255 {
             for b in 0..=255 {
                 assert_eq!(multiply(a, b), galois_8::mul(a, b), "{a} times {b}");

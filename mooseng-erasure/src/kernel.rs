@@ -45,7 +45,7 @@ impl Kernel {
 
     /// Whether this machine supports the kernel.
     #[must_use]
-    pub fn is_here(self) -> bool {
+    pub fn is_supported(self) -> bool {
         match self {
             Self::Scalar => true,
             #[cfg(target_arch = "x86_64")]
@@ -69,7 +69,7 @@ impl Kernel {
     /// Returns the fastest kernel that this machine supports.
     #[must_use]
     pub fn fastest() -> Self {
-        Self::ALL.into_iter().rfind(|kernel| kernel.is_here()).unwrap_or(Self::Scalar)
+        Self::ALL.into_iter().rfind(|kernel| kernel.is_supported()).unwrap_or(Self::Scalar)
     }
 }
 
@@ -91,11 +91,11 @@ enum Group {
 
 /// How a pass treats the existing content of the outputs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Onto {
+pub(crate) enum OutputMode {
     /// The outputs are overwritten.
-    Nothing,
+    Overwrite,
     /// The sums are added to the outputs.
-    Outputs,
+    Accumulate,
 }
 
 impl Recipe {
@@ -112,22 +112,28 @@ impl Recipe {
     }
 
     /// Computes the outputs. All slices must have the same length, and their numbers must match the recipe.
-    pub(crate) fn make(&self, kernel: Kernel, inputs: &[&[u8]], outputs: &mut [&mut [u8]], onto: Onto) {
+    pub(crate) fn compute(
+        &self,
+        kernel: Kernel,
+        inputs: &[&[u8]],
+        outputs: &mut [&mut [u8]],
+        mode: OutputMode,
+    ) {
         let Some(length) = outputs.first().map(|output| output.len()) else { return };
         assert!(inputs.len() == self.inputs && inputs.len() <= DATA_MAX, "a slice for each input");
         let stretch = if self.groups.len() > 1 { STRETCH } else { length.max(1) };
         for from in (0..length).step_by(stretch) {
             let to = length.min(from + stretch);
-            let mut part = [&[][..]; DATA_MAX];
-            part.iter_mut().zip(inputs).for_each(|(part, input)| *part = &input[from..to]);
-            let inputs = &part[..inputs.len()];
+            let mut slices = [&[][..]; DATA_MAX];
+            slices.iter_mut().zip(inputs).for_each(|(slices, input)| *slices = &input[from..to]);
+            let inputs = &slices[..inputs.len()];
             let mut outputs = outputs.iter_mut().map(|output| &mut output[from..to]);
             for group in &self.groups {
                 match group {
-                    Group::One(factors) => pass(kernel, factors, inputs, take(&mut outputs), onto),
-                    Group::Two(factors) => pass(kernel, factors, inputs, take(&mut outputs), onto),
-                    Group::Three(factors) => pass(kernel, factors, inputs, take(&mut outputs), onto),
-                    Group::Four(factors) => pass(kernel, factors, inputs, take(&mut outputs), onto),
+                    Group::One(factors) => pass(kernel, factors, inputs, take(&mut outputs), mode),
+                    Group::Two(factors) => pass(kernel, factors, inputs, take(&mut outputs), mode),
+                    Group::Three(factors) => pass(kernel, factors, inputs, take(&mut outputs), mode),
+                    Group::Four(factors) => pass(kernel, factors, inputs, take(&mut outputs), mode),
                 }
             }
         }
@@ -148,30 +154,30 @@ fn pass<const ROWS: usize>(
     factors: &[[Factor; ROWS]],
     inputs: &[&[u8]],
     mut outputs: [&mut [u8]; ROWS],
-    onto: Onto,
+    mode: OutputMode,
 ) {
     let mut blocks = [&[][..]; DATA_MAX];
     blocks.iter_mut().zip(inputs).for_each(|(blocks, input)| *blocks = input.as_chunks::<BLOCK>().0);
     let blocks = &blocks[..inputs.len()];
-    let made = match kernel {
+    let computed = match kernel {
         Kernel::Scalar => 0,
         _ => blocks.first().map_or(0, |blocks| blocks.len()),
     };
-    let whole = outputs.each_mut().map(|output| output.as_chunks_mut::<BLOCK>().0);
+    let output_blocks = outputs.each_mut().map(|output| output.as_chunks_mut::<BLOCK>().0);
     // Only the first output can be a plain sum: when encoding, and when one shard is lost.
     let plain = factors.iter().all(|factors| factors[0] == Factor::ONE);
     match kernel {
         #[cfg(target_arch = "x86_64")]
-        Kernel::Avx2 => avx2::combine(factors, blocks, whole, plain, onto),
+        Kernel::Avx2 => avx2::combine(factors, blocks, output_blocks, plain, mode),
         #[cfg(target_arch = "x86_64")]
-        Kernel::Avx512 => avx512::combine(factors, blocks, whole, plain, onto),
+        Kernel::Avx512 => avx512::combine(factors, blocks, output_blocks, plain, mode),
         #[cfg(target_arch = "x86_64")]
-        Kernel::Gfni => gfni::combine(factors, blocks, whole, plain, onto),
+        Kernel::Gfni => gfni::combine(factors, blocks, output_blocks, plain, mode),
         #[cfg(target_arch = "aarch64")]
-        Kernel::Neon => neon::combine(factors, blocks, whole, plain, onto),
+        Kernel::Neon => neon::combine(factors, blocks, output_blocks, plain, mode),
         _ => {}
     }
-    scalar::combine(factors, inputs, &mut outputs, made * BLOCK, onto);
+    scalar::combine(factors, inputs, &mut outputs, computed * BLOCK, mode);
 }
 
 /// Generates the loop for one CPU type. `load`, `store`, `zero`, `add` and `multiply` come from the invoking module.
@@ -183,12 +189,12 @@ macro_rules! combine {
             factors: &[[Factor; ROWS]],
             inputs: &[&[Block]],
             outputs: [&mut [Block]; ROWS],
-            onto: Onto,
+            mode: OutputMode,
         ) {
             let mut outputs = outputs;
             for at in 0..outputs[0].len() {
                 let mut sums = [[zero(); BLOCK / $lanes]; ROWS];
-                if onto == Onto::Outputs {
+                if mode == OutputMode::Accumulate {
                     for (sums, output) in sums.iter_mut().zip(&outputs) {
                         for (sum, bytes) in sums.iter_mut().zip(output[at].as_chunks().0) {
                             *sum = load(bytes);
@@ -218,14 +224,14 @@ macro_rules! combine {
             inputs: &[&[Block]],
             outputs: [&mut [Block]; ROWS],
             plain: bool,
-            onto: Onto,
+            mode: OutputMode,
         ) {
             if plain {
-                // SAFETY: a kernel is used only where the machine has its instructions (`Kernel::is_here`).
-                unsafe { rows::<ROWS, true>(factors, inputs, outputs, onto) }
+                // SAFETY: a kernel is used only where the machine has its instructions (`Kernel::is_supported`).
+                unsafe { rows::<ROWS, true>(factors, inputs, outputs, mode) }
             } else {
                 // SAFETY: as above.
-                unsafe { rows::<ROWS, false>(factors, inputs, outputs, onto) }
+                unsafe { rows::<ROWS, false>(factors, inputs, outputs, mode) }
             }
         }
     };

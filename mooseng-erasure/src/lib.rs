@@ -6,6 +6,7 @@
 //! [`ErasureCoder`]. Golden vectors pin it (`tests/golden.rs`).
 
 mod coder;
+mod compat;
 mod factor;
 mod field;
 mod kernel;

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parity_part_0_is_plain_xor_and_no_factor_is_zero() {
+    fn first_parity_is_xor_and_factors_are_nonzero() {
         for (k, m) in [(1, 1), (4, 2), (8, 3), (8, 4), (16, 4), (32, 16)] {
             let generator = Matrix::generator(k, m);
             assert!(generator.row(k).iter().all(|factor| *factor == 1), "{k}+{m}");
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_matrix_times_its_inverse_changes_nothing_and_equal_rows_have_none() {
+    fn inverse_gives_identity_and_singular_matrix_has_none() {
         let generator = Matrix::generator(8, 4);
         let some = generator.select([11, 1, 10, 3, 8, 5, 9, 7]);
         assert_eq!(some.times(&some.inverted().unwrap()), Matrix::generator(8, 0));

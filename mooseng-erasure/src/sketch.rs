@@ -5,9 +5,9 @@
 
 use std::sync::LazyLock;
 
-use crate::coder::{CodingError, all_there};
+use crate::coder::{CodingError, check_count};
 use crate::field::multiply;
-use crate::kernel::{Kernel, Onto, Recipe};
+use crate::kernel::{Kernel, OutputMode, Recipe};
 use crate::matrix::Matrix;
 
 /// Bytes that are summed as one row.
@@ -52,7 +52,7 @@ impl Sketcher {
     pub fn add(&mut self, bytes: &[u8]) {
         for row in bytes.chunks(ROW) {
             if let Some(times) = TIMES.get(scramble(self.rows) as usize % TIMES.len()) {
-                times.make(self.kernel, &[row], &mut [&mut self.sum[..row.len()]], Onto::Outputs);
+                times.compute(self.kernel, &[row], &mut [&mut self.sum[..row.len()]], OutputMode::Accumulate);
             }
             self.rows += 1;
         }
@@ -76,29 +76,29 @@ impl Sketcher {
 /// shards, a single wrong shard is identified. Two swapped data shards would look like one wrong parity shard; their
 /// checksums distinguish that case.
 pub fn compare(k: usize, m: usize, sketches: &[Sketch]) -> Result<Agreement, CodingError> {
-    all_there(sketches.len(), k + m)?;
+    check_count(sketches.len(), k + m)?;
     let generator = Matrix::generator(k, m);
     let (data, parity) = sketches.split_at(k);
     let times = |factor: u8, sketch: [u8; LENGTH]| sketch.map(|byte| multiply(factor, byte));
     let add = |one: [u8; LENGTH], other: [u8; LENGTH]| std::array::from_fn(|at| one[at] ^ other[at]);
     // Compute the syndrome of each parity shard.
-    let excess = |(row, parity): (usize, &Sketch)| {
+    let syndromes = |(row, parity): (usize, &Sketch)| {
         generator
             .row(row)
             .iter()
             .zip(data)
             .fold(parity.0, |sum, (factor, data)| add(sum, times(*factor, data.0)))
     };
-    let excess: Vec<[u8; LENGTH]> = (k..).zip(parity).map(excess).collect();
-    let wrong: Vec<usize> = (0..m).filter(|row| excess[*row] != [0; LENGTH]).collect();
-    Ok(match wrong[..] {
+    let syndromes: Vec<[u8; LENGTH]> = (k..).zip(parity).map(syndromes).collect();
+    let mismatched: Vec<usize> = (0..m).filter(|row| syndromes[*row] != [0; LENGTH]).collect();
+    Ok(match mismatched[..] {
         [] => Agreement::All,
         _ if m < 2 => Agreement::None,
         [row] => Agreement::AllBut(k + row),
         // Parity shard 0 is the plain sum, so its syndrome equals the error of a wrong data shard.
         _ => {
-            let explains = |part: &usize| {
-                (0..m).all(|row| excess[row] == times(generator.row(k + row)[*part], excess[0]))
+            let explains = |shard: &usize| {
+                (0..m).all(|row| syndromes[row] == times(generator.row(k + row)[*shard], syndromes[0]))
             };
             (0..k).find(explains).map_or(Agreement::None, Agreement::AllBut)
         }

@@ -1,7 +1,7 @@
 //! Pins the bytes of parity shards, which are an on-disk format. The expected values come from another implementation,
 //! written from the definition with logarithm tables.
 
-#![expect(clippy::unwrap_used, reason = "a test: a panic is its verdict")]
+#![expect(clippy::unwrap_used, reason = "a test: a panic reports the failure")]
 
 use mooseng_erasure::ErasureCoder;
 
@@ -11,17 +11,17 @@ const LENGTH: usize = 4096;
 /// index.
 fn parity(k: usize, m: usize) -> Vec<u32> {
     let data: Vec<Vec<u8>> = (0..k)
-        .map(|part| (0..LENGTH).map(|at| (at * (2 * part + 1) + part + at / 256) as u8).collect())
+        .map(|shard| (0..LENGTH).map(|at| (at * (2 * shard + 1) + shard + at / 256) as u8).collect())
         .collect();
     let mut parity = vec![vec![0; LENGTH]; m];
     let inputs: Vec<_> = data.iter().map(Vec::as_slice).collect();
     let mut outputs: Vec<_> = parity.iter_mut().map(Vec::as_mut_slice).collect();
     ErasureCoder::new(k, m).unwrap().encode(&inputs, &mut outputs).unwrap();
-    parity.iter().map(|part| crc32c::crc32c(part)).collect()
+    parity.iter().map(|shard| crc32c::crc32c(shard)).collect()
 }
 
 #[test]
-fn parity_never_changes_and_is_what_the_definition_says() {
+fn parity_matches_golden_vectors_and_definition() {
     assert_eq!(parity(4, 2), [0xf1d8_5cf7, 0x7199_f280]);
     assert_eq!(parity(8, 3), [0x41ba_301f, 0xded8_8052, 0x2a60_885d]);
     assert_eq!(parity(8, 4), [0x41ba_301f, 0xded8_8052, 0x2a60_885d, 0xa3bf_ea12]);

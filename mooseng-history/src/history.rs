@@ -16,7 +16,7 @@ pub struct History<O: Object>(Vec<Vec<Call<O>>>);
 #[derive(Clone, Copy, Debug)]
 pub struct Ticket {
     generation: usize,
-    place: usize,
+    index: usize,
 }
 
 impl<O: Object> Default for History<O> {
@@ -37,18 +37,18 @@ impl<O: Object> History<O> {
     /// Records the start of an operation on the object of this generation.
     pub fn begin(&mut self, generation: usize, now: Duration, op: O::Op) -> Ticket {
         let calls = &mut self.0[generation];
-        calls.push(Call { invoked: now, op, answered: None, is_believed: false });
-        Ticket { generation, place: calls.len() - 1 }
+        calls.push(Call { invoked: now, op, replied: None, is_cached: false });
+        Ticket { generation, index: calls.len() - 1 }
     }
 
     /// Records the reply, which came from the masters or from the client's cache.
-    pub fn end(&mut self, ticket: Ticket, now: Duration, answer: O::Answer, is_believed: bool) {
-        let call = &mut self.0[ticket.generation][ticket.place];
-        (call.answered, call.is_believed) = (Some((now, answer)), is_believed);
+    pub fn end(&mut self, ticket: Ticket, now: Duration, reply: O::Reply, is_cached: bool) {
+        let call = &mut self.0[ticket.generation][ticket.index];
+        (call.replied, call.is_cached) = (Some((now, reply)), is_cached);
     }
 
     /// Returns the linearizability violations in the history.
-    pub fn problems(&self) -> Vec<String> {
+    pub fn violations(&self) -> Vec<String> {
         self.0.iter().filter_map(|calls| linearizable(calls)).collect()
     }
 }

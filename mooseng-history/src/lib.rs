@@ -4,11 +4,11 @@
 //! [`History`] records the start and end of operations and finds violations; [`Object`] models a shared object.
 
 mod history;
-mod objects;
 mod linearizability;
+mod objects;
 
 pub use history::{History, Ticket};
-pub use objects::{
-    Attributes, DirAnswer, DirOp, Directory, FILE_MODE, File, FileOp, Name, NameOp, Register, RegisterOp,
-};
 pub use linearizability::{Call, Object, linearizable};
+pub use objects::{
+    Attributes, DirOp, DirReply, Directory, FILE_MODE, File, FileOp, Name, NameOp, Register, RegisterOp,
+};

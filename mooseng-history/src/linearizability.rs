@@ -17,19 +17,19 @@ pub trait Object: Debug {
     /// An operation.
     type Op: Clone + Debug;
     /// A reply.
-    type Answer: Clone + Debug;
+    type Reply: Clone + Debug;
     /// The state between two operations. The default is the initial state.
     type State: Clone + Ord + Default + Debug;
 
     /// Whether the operation is read-only, and thus irrelevant if it got no reply.
-    fn only_looks(op: &Self::Op) -> bool;
+    fn is_read_only(op: &Self::Op) -> bool;
 
     /// Whether the reply reports that nothing was changed.
-    fn is_refusal(answer: &Self::Answer) -> bool;
+    fn is_refusal(reply: &Self::Reply) -> bool;
 
     /// Returns the state after an operation, or `None` if the reply is impossible in this state. Without a reply,
     /// returns the state after the operation took effect, or `None` if it has no effect.
-    fn step(state: &Self::State, op: &Self::Op, answer: Option<&Self::Answer>) -> Option<Self::State>;
+    fn step(state: &Self::State, op: &Self::Op, reply: Option<&Self::Reply>) -> Option<Self::State>;
 }
 
 /// One operation.
@@ -40,9 +40,9 @@ pub struct Call<O: Object> {
     /// The requested operation.
     pub op: O::Op,
     /// The time and content of the reply, or `None` if there was none.
-    pub answered: Option<(Duration, O::Answer)>,
+    pub replied: Option<(Duration, O::Reply)>,
     /// Whether the client served the call from its cache, under a read lease.
-    pub is_believed: bool,
+    pub is_cached: bool,
 }
 
 /// Returns a violation in the history of one object, if any. The calls must be in invocation order.
@@ -50,26 +50,25 @@ pub struct Call<O: Object> {
 /// While a change is in progress, a client with a read lease may serve the old state while another client already sees
 /// the new one. Each cached read is therefore checked separately, against all changes but no other reads.
 pub fn linearizable<O: Object>(calls: &[Call<O>]) -> Option<String> {
-    let is_refused =
-        |call: &&Call<O>| call.answered.as_ref().is_some_and(|(_, answer)| O::is_refusal(answer));
-    let changes = || calls.iter().filter(|call| !O::only_looks(&call.op) && !is_refused(call));
-    let believed = calls.iter().filter(|call| call.is_believed && call.answered.is_some());
-    let mut one_by_one = believed.filter_map(|look| {
+    let is_refused = |call: &&Call<O>| call.replied.as_ref().is_some_and(|(_, reply)| O::is_refusal(reply));
+    let changes = || calls.iter().filter(|call| !O::is_read_only(&call.op) && !is_refused(call));
+    let cached = calls.iter().filter(|call| call.is_cached && call.replied.is_some());
+    let mut cached_violations = cached.filter_map(|read| {
         let mut with = changes().collect::<Vec<_>>();
-        with.insert(with.partition_point(|call| call.invoked <= look.invoked), look);
-        fits_one_order(&with)
+        with.insert(with.partition_point(|call| call.invoked <= read.invoked), read);
+        check_order(&with)
     });
-    let asked = calls.iter().filter(|call| !call.is_believed);
-    let counts = |call: &&Call<O>| call.answered.is_some() || !O::only_looks(&call.op);
-    fits_one_order(&asked.filter(counts).collect::<Vec<_>>()).or_else(|| one_by_one.next())
+    let uncached = calls.iter().filter(|call| !call.is_cached);
+    let counts = |call: &&Call<O>| call.replied.is_some() || !O::is_read_only(&call.op);
+    check_order(&uncached.filter(counts).collect::<Vec<_>>()).or_else(|| cached_violations.next())
 }
 
-fn fits_one_order<O: Object>(calls: &[&Call<O>]) -> Option<String> {
+fn check_order<O: Object>(calls: &[&Call<O>]) -> Option<String> {
     let mut search = Search::<O> { calls, seen: BTreeSet::new() };
     match search.fits() {
         Some(true) => None,
-        Some(false) => Some(format!("linearizable: no order fits {calls:?}")),
-        None => Some(format!("linearizable: no end was found for {} operations", calls.len())),
+        Some(false) => Some(format!("linearizable: no valid order for {calls:?}")),
+        None => Some(format!("linearizable: search limit reached for {} operations", calls.len())),
     }
 }
 
@@ -88,11 +87,11 @@ fn is_done(done: &Done, at: usize) -> bool {
 impl<O: Object> Search<'_, O> {
     /// Whether a valid order exists; `None` if the search limit was reached.
     fn fits(&mut self) -> Option<bool> {
-        let mut left = vec![(vec![0; self.calls.len().div_ceil(64)], O::State::default())];
-        while let Some((done, state)) = left.pop() {
+        let mut stack = vec![(vec![0; self.calls.len().div_ceil(64)], O::State::default())];
+        while let Some((done, state)) = stack.pop() {
             let open = self.calls.iter().enumerate().filter(|(at, _)| !is_done(&done, *at));
-            let answers = open.filter_map(|(_, call)| call.answered.as_ref().map(|(time, _)| *time));
-            let Some(first_answer) = answers.min() else { return Some(true) };
+            let reply_times = open.filter_map(|(_, call)| call.replied.as_ref().map(|(time, _)| *time));
+            let Some(first_reply) = reply_times.min() else { return Some(true) };
             if !self.seen.insert((done.clone(), state.clone())) {
                 continue;
             }
@@ -100,16 +99,16 @@ impl<O: Object> Search<'_, O> {
                 return None;
             }
             for (at, call) in self.calls.iter().enumerate() {
-                if call.invoked > first_answer {
+                if call.invoked > first_reply {
                     break;
                 }
-                let answer = call.answered.as_ref().map(|(_, answer)| answer);
+                let reply = call.replied.as_ref().map(|(_, reply)| reply);
                 if !is_done(&done, at)
-                    && let Some(after) = O::step(&state, &call.op, answer)
+                    && let Some(after) = O::step(&state, &call.op, reply)
                 {
                     let mut with = done.clone();
                     with[at / 64] |= 1 << (at % 64);
-                    left.push((with, after));
+                    stack.push((with, after));
                 }
             }
         }

@@ -10,8 +10,8 @@ use crate::linearizability::Object;
 const UNKNOWN: u64 = 0;
 
 /// Whether an observed inode can be the current one. If so, its number is known from then on.
-fn is(there: u64, seen: u64) -> bool {
-    there == seen || there == UNKNOWN
+fn inode_matches(current: u64, seen: u64) -> bool {
+    current == seen || current == UNKNOWN
 }
 
 /// An operation on a shared name.
@@ -32,25 +32,25 @@ pub struct Name;
 
 impl Object for Name {
     type Op = NameOp;
-    type Answer = Option<u64>;
+    type Reply = Option<u64>;
     type State = Option<u64>;
 
-    fn only_looks(op: &NameOp) -> bool {
+    fn is_read_only(op: &NameOp) -> bool {
         *op == NameOp::Lookup
     }
 
-    fn is_refusal(answer: &Option<u64>) -> bool {
-        answer.is_none()
+    fn is_refusal(reply: &Option<u64>) -> bool {
+        reply.is_none()
     }
 
-    fn step(state: &Option<u64>, op: &NameOp, answer: Option<&Option<u64>>) -> Option<Option<u64>> {
-        match (op, answer.copied(), *state) {
+    fn step(state: &Option<u64>, op: &NameOp, reply: Option<&Option<u64>>) -> Option<Option<u64>> {
+        match (op, reply.copied(), *state) {
             (NameOp::Create, None, None) => Some(Some(UNKNOWN)),
             (NameOp::Create, Some(Some(inode)), None) => Some(Some(inode)),
             (NameOp::Create, Some(None), Some(_)) => Some(*state),
             (NameOp::Unlink, None | Some(Some(_)), Some(_))
             | (NameOp::Unlink | NameOp::Lookup, Some(None), None) => Some(None),
-            (NameOp::Lookup, Some(Some(seen)), Some(inode)) if is(inode, seen) => Some(Some(seen)),
+            (NameOp::Lookup, Some(Some(seen)), Some(inode)) if inode_matches(inode, seen) => Some(Some(seen)),
             _ => None,
         }
     }
@@ -73,7 +73,7 @@ pub enum DirOp {
 
 /// A reply to an operation on the shared directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum DirAnswer {
+pub enum DirReply {
     /// A removal or rename succeeded.
     Done,
     /// The inode that was created or found.
@@ -92,23 +92,23 @@ type Names = BTreeMap<String, u64>;
 
 impl Object for Directory {
     type Op = DirOp;
-    type Answer = DirAnswer;
+    type Reply = DirReply;
     type State = Names;
 
-    fn only_looks(op: &DirOp) -> bool {
+    fn is_read_only(op: &DirOp) -> bool {
         matches!(op, DirOp::Lookup(_) | DirOp::List)
     }
 
-    fn is_refusal(answer: &DirAnswer) -> bool {
-        matches!(answer, DirAnswer::Refused(_))
+    fn is_refusal(reply: &DirReply) -> bool {
+        matches!(reply, DirReply::Refused(_))
     }
 
-    fn step(state: &Names, op: &DirOp, answer: Option<&DirAnswer>) -> Option<Names> {
-        use DirAnswer::{Done, Inode, Names as Listed, Refused};
+    fn step(state: &Names, op: &DirOp, reply: Option<&DirReply>) -> Option<Names> {
+        use DirReply::{Done, Inode, Names as Listed, Refused};
         let mut after = state.clone();
-        match (op, answer) {
+        match (op, reply) {
             (DirOp::Create(name), None | Some(Inode(_))) => {
-                let inode = if let Some(Inode(inode)) = answer { *inode } else { UNKNOWN };
+                let inode = if let Some(Inode(inode)) = reply { *inode } else { UNKNOWN };
                 after.insert((*name).into(), inode).is_none().then_some(after)
             }
             (DirOp::Create(name), Some(Refused(FsError::Exists))) => {
@@ -126,12 +126,15 @@ impl Object for Directory {
             ) => (!state.contains_key(*name)).then_some(after),
             (DirOp::Lookup(name), Some(Inode(seen))) => {
                 let inode = after.get_mut(*name)?;
-                is(*inode, *seen).then(|| *inode = *seen)?;
+                inode_matches(*inode, *seen).then(|| *inode = *seen)?;
                 Some(after)
             }
             (DirOp::List, Some(Listed(seen))) => {
                 let same = state.len() == seen.len()
-                    && state.iter().zip(seen).all(|(there, seen)| there.0 == seen.0 && is(*there.1, *seen.1));
+                    && state
+                        .iter()
+                        .zip(seen)
+                        .all(|(current, seen)| current.0 == seen.0 && inode_matches(*current.1, *seen.1));
                 same.then(|| seen.clone())
             }
             _ => None,
@@ -178,10 +181,10 @@ pub struct File;
 
 impl Object for File {
     type Op = FileOp;
-    type Answer = Attributes;
+    type Reply = Attributes;
     type State = Attributes;
 
-    fn only_looks(op: &FileOp) -> bool {
+    fn is_read_only(op: &FileOp) -> bool {
         *op == FileOp::Get
     }
 
@@ -189,7 +192,7 @@ impl Object for File {
         false
     }
 
-    fn step(state: &Attributes, op: &FileOp, answer: Option<&Attributes>) -> Option<Attributes> {
+    fn step(state: &Attributes, op: &FileOp, reply: Option<&Attributes>) -> Option<Attributes> {
         let mut after = *state;
         match op {
             FileOp::SetMode(mode) => after.mode = *mode,
@@ -200,7 +203,7 @@ impl Object for File {
             FileOp::SetMtime(mtime) => after.mtime = Some(*mtime),
             FileOp::Get => {}
         }
-        let Some(seen) = answer else { return (after != *state).then_some(after) };
+        let Some(seen) = reply else { return (after != *state).then_some(after) };
         let same = (after.mode, after.size) == (seen.mode, seen.size)
             && (after.mtime.is_none() || after.mtime == seen.mtime);
         same.then_some(*seen)
@@ -222,10 +225,10 @@ pub struct Register;
 
 impl Object for Register {
     type Op = RegisterOp;
-    type Answer = u64;
+    type Reply = u64;
     type State = u64;
 
-    fn only_looks(op: &RegisterOp) -> bool {
+    fn is_read_only(op: &RegisterOp) -> bool {
         *op == RegisterOp::Get
     }
 
@@ -233,10 +236,10 @@ impl Object for Register {
         false
     }
 
-    fn step(state: &u64, op: &RegisterOp, answer: Option<&u64>) -> Option<u64> {
+    fn step(state: &u64, op: &RegisterOp, reply: Option<&u64>) -> Option<u64> {
         match op {
             RegisterOp::Set(value) => Some(*value),
-            RegisterOp::Get => answer.is_none_or(|seen| seen == state).then_some(*state),
+            RegisterOp::Get => reply.is_none_or(|seen| seen == state).then_some(*state),
         }
     }
 }

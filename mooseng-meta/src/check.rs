@@ -10,13 +10,17 @@ use std::sync::Arc;
 
 use mooseng_types::{CellId, ClassId, FileKind, InodeId};
 
+use crate::codec::v1::row::decode;
 use crate::inode::InodeRow;
 use crate::key;
 use crate::settings::Totals;
 use crate::state::{FormatError, MetaState};
-use crate::store::{StoreView, Viewed};
-use crate::codec::v1::row::decode;
+use crate::store::{StoreView, ViewStore};
 use crate::trash_row::TrashRow;
+
+#[expect(deprecated, reason = "re-exports deprecated names")]
+#[doc(hidden)]
+pub use crate::compat::Checked;
 
 /// A metadata inconsistency.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -66,7 +70,7 @@ struct Findings<'a> {
 }
 
 impl Findings<'_> {
-    fn demand(&mut self, holds: bool, otherwise: impl FnOnce() -> String) {
+    fn require(&mut self, holds: bool, otherwise: impl FnOnce() -> String) {
         if !holds {
             self.violations.push(Violation(otherwise()));
         }
@@ -83,7 +87,7 @@ impl Findings<'_> {
 
 /// The result of a check.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Checked {
+pub struct CheckReport {
     /// All inconsistencies; empty if there are none.
     pub violations: Vec<Violation>,
     /// The totals according to the counters.
@@ -92,9 +96,9 @@ pub struct Checked {
 
 /// Runs [`check`] on a point-in-time view of this cell's store. It is slow and needs no lock, so it should run on its
 /// own thread.
-pub fn check_view(view: Arc<dyn StoreView>, cell: CellId) -> Result<Checked, FormatError> {
-    let state = MetaState::open(Arc::new(Viewed(view)), cell)?;
-    Ok(Checked { violations: check(&state), totals: state.totals() })
+pub fn check_view(view: Arc<dyn StoreView>, cell: CellId) -> Result<CheckReport, FormatError> {
+    let state = MetaState::open(Arc::new(ViewStore(view)), cell)?;
+    Ok(CheckReport { violations: check(&state), totals: state.totals() })
 }
 
 /// Returns all inconsistencies in the metadata. Memory use is proportional to the namespace.
@@ -143,9 +147,9 @@ fn check_trash(findings: &mut Findings<'_>) {
         ends.insert(key.to_vec());
     });
     let other = wanted.symmetric_difference(&ends).next().map(|key| key::number_at(key, 9));
-    findings.demand(other.is_none(), || {
+    findings.require(other.is_none(), || {
         format!(
-            "{} ends in the trash and is not in it, or the other way round",
+            "{} has an expiry row without a trash row, or the reverse",
             InodeId::from_raw(other.unwrap_or(0))
         )
     });
@@ -156,17 +160,19 @@ fn check_totals(findings: &mut Findings<'_>) {
     let inodes = findings.inodes.len() as u64;
     let used: u64 = findings.inodes.values().filter(|row| row.is_file()).map(|row| row.size).sum();
     let totals = counters.totals;
-    findings
-        .demand(totals.inodes == inodes, || format!("{inodes} objects, the total says {}", totals.inodes));
-    findings.demand(totals.used_bytes == used, || {
-        format!("files have {used} bytes, the total says {}", totals.used_bytes)
+    findings.require(totals.inodes == inodes, || {
+        format!("found {inodes} objects, but the counter is {}", totals.inodes)
+    });
+    findings.require(totals.used_bytes == used, || {
+        format!("files have {used} bytes, but the counter is {}", totals.used_bytes)
     });
     let ends = [findings.inodes.first_key_value(), findings.inodes.last_key_value()];
     let cell = findings.state.cell();
     for inode in ends.map(|end| end.map(|(&inode, _)| inode)).into_iter().flatten() {
-        findings.demand(inode.cell() == cell, || format!("{inode} is of {}, not of {cell}", inode.cell()));
-        let given_out = inode.count() < counters.next_inode;
-        findings.demand(given_out, || format!("{inode} is given out again"));
+        findings
+            .require(inode.cell() == cell, || format!("{inode} belongs to {}, not to {cell}", inode.cell()));
+        let issued = inode.count() < counters.next_inode;
+        findings.require(issued, || format!("{inode} would be allocated again"));
     }
 }
 

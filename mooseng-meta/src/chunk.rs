@@ -6,12 +6,16 @@ use mooseng_types::{
 
 use crate::layout::Layout;
 
+#[expect(deprecated, reason = "re-exports deprecated names")]
+#[doc(hidden)]
+pub use crate::compat::Below;
+
 /// [`ChunkRow::valid_length`] of a chunk whose bytes are all valid.
 pub(crate) const FULL_LENGTH: u32 = CHUNK_SIZE as u32;
 
 /// The erasure-coded chunk underneath a patch (see docs/design/erasure-coding.md).
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Below {
+pub struct PatchBase {
     /// The erasure-coded chunk.
     pub chunk: ChunkId,
     /// The byte ranges stored in the patch; all other bytes are in the shards.
@@ -39,7 +43,7 @@ pub struct ChunkRow {
     /// All readers must then read the same copy.
     pub differs: bool,
     /// Set if this chunk is a patch: replicated data that overlays an erasure-coded chunk with later writes.
-    pub below: Option<Below>,
+    pub below: Option<PatchBase>,
 }
 
 impl ChunkRow {
@@ -63,10 +67,10 @@ impl ChunkRow {
         self.below.as_ref().is_some_and(|below| below.patched.len() >= PATCH_RANGES_MAX)
     }
 
-    /// Returns the lease holder, unless that is `asker`.
+    /// Returns the lease holder, unless that is `requester`.
     #[must_use]
-    pub fn held_by_another(&self, asker: Option<SessionId>) -> Option<SessionId> {
-        self.lease.filter(|holder| Some(*holder) != asker)
+    pub fn held_by_another(&self, requester: Option<SessionId>) -> Option<SessionId> {
+        self.lease.filter(|holder| Some(*holder) != requester)
     }
 
     /// Returns the number of the chunk's bytes before `file_size`.
@@ -88,7 +92,7 @@ impl ChunkRow {
 
     /// Limits the valid bytes to those before `file_size`, since copy data beyond it was never part of the file. An
     /// uncommitted chunk has no valid bytes.
-    pub(crate) fn void_beyond(&mut self, file_size: u64) {
+    pub(crate) fn invalidate_beyond(&mut self, file_size: u64) {
         let inside = if self.is_uncommitted() { 0 } else { self.inside(file_size) };
         self.valid_length = self.valid_length.min(inside);
         if let Some(below) = &mut self.below {

@@ -9,18 +9,21 @@ pub(crate) mod v1;
 
 use bytes::Bytes;
 
+#[doc(hidden)]
+pub use crate::compat::legacy;
+
 /// A decoding error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CodecError {
     /// The input is truncated.
-    #[error("the bytes end too early")]
+    #[error("truncated input")]
     Truncated,
     /// Bytes are left after the value.
-    #[error("{0} bytes are left after the value")]
+    #[error("{0} trailing bytes after the value")]
     Trailing(usize),
     /// The format belongs to a later release.
-    #[error("format {0} is not known")]
+    #[error("unknown format {0}")]
     Format(u8),
     /// A field has an invalid value.
     #[error("bad {0}")]

@@ -11,32 +11,36 @@ mod class;
 mod cluster;
 mod content;
 mod deferred;
-mod name;
 mod delegated;
+mod entry;
+mod name;
 mod repair;
 mod trash;
-mod entry;
 
-use mooseng_types::{FileName, FsError, InodeId, Level, RequestId, TimeNs};
+use mooseng_types::{FileName, FormatVersion, FsError, InodeId, RequestId, TimeNs};
 
 pub use self::attr::AttrCommand;
 pub use self::batch::{BATCH_MAX, CommandBatch};
 pub use self::class::{ClassCommand, SET_CLASS_MAX};
 pub use self::cluster::ClusterCommand;
 pub use self::content::ContentCommand;
-pub use self::deferred::LateChange;
+pub use self::deferred::DeferredChange;
+pub use self::delegated::DelegatedOp;
 pub use self::name::NameCommand;
-pub use self::delegated::OwnChange;
 pub use self::repair::RepairCommand;
 pub use self::trash::{PURGE_MAX, TrashCommand};
 
-pub use crate::op::xattr::XattrMode;
-pub use crate::op::rename::RenameMode;
-pub use crate::op::commit::CommittedChunk;
 use crate::codec::{CodecError, Reader, Writer};
-use crate::lease_conflict::LeaseInTheWay;
+use crate::lease_conflict::LeaseConflict;
+pub use crate::op::commit::CommittedChunk;
+pub use crate::op::rename::RenameMode;
+pub use crate::op::xattr::XattrMode;
 use crate::response::Response;
 use crate::tables::Tables;
+
+#[expect(deprecated, reason = "re-exports deprecated names")]
+#[doc(hidden)]
+pub use crate::compat::{LateChange, MovesLeases, OwnChange};
 
 /// Command tags. A tag is never reused.
 mod tag {
@@ -82,8 +86,8 @@ mod tag {
     pub(super) const MOVE_PART: u8 = 69;
     pub(super) const GRANT_PARTS: u8 = 70;
     pub(super) const COMMIT_PATCHES: u8 = 71;
-    pub(super) const LATE: u8 = 72;
-    pub(super) const OWN: u8 = 73;
+    pub(super) const DEFERRED: u8 = 72;
+    pub(super) const DELEGATED: u8 = 73;
     pub(super) const RESERVE_INODES: u8 = 74;
     pub(super) const LAPSE_SESSION: u8 = 75;
     pub(super) const REVOKE_LEASE: u8 = 76;
@@ -130,14 +134,14 @@ pub enum Command {
     /// Several changes to names, attributes and inline content.
     Batch(CommandBatch),
     /// A file change that a client writes back after a delay.
-    Late(LateChange),
+    Late(DeferredChange),
     /// A delegated operation that a client has already performed.
-    Own(OwnChange),
+    Own(DelegatedOp),
 }
 
 /// The files whose write leases may have changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum MovesLeases {
+pub enum LeaseChanges {
     /// No file.
     None,
     /// This file.
@@ -161,8 +165,8 @@ impl Command {
             Self::Content(command) => command.check(),
             Self::Class(command) => command.check(),
             Self::Batch(batch) => batch.check(),
-            Self::Late(late) => late.check(),
-            Self::Own(own) => own.check(),
+            Self::Late(deferred) => deferred.check(),
+            Self::Own(delegated) => delegated.check(),
             Self::Trash(command) => command.check(),
             Self::Repair(_) | Self::Cluster(_) => Ok(()),
         }
@@ -170,17 +174,17 @@ impl Command {
 
     /// Returns the lowest format level that allows the command in the log.
     #[must_use]
-    pub fn level(&self) -> Level {
+    pub fn format_version(&self) -> FormatVersion {
         match self {
-            Self::Class(command) => command.level(),
-            Self::Trash(_) => Level::UPKEEP,
-            Self::Batch(batch) => batch.level(),
-            Self::Late(late) => late.level(),
-            Self::Own(own) => own.level(),
-            Self::Cluster(command) => command.level(),
-            Self::Repair(command) => command.level(),
-            Self::Content(command) => command.level(),
-            Self::Name(_) | Self::Attr(_) => Level::FIRST,
+            Self::Class(command) => command.format_version(),
+            Self::Trash(_) => FormatVersion::ADMINISTRATION,
+            Self::Batch(batch) => batch.format_version(),
+            Self::Late(deferred) => deferred.format_version(),
+            Self::Own(delegated) => delegated.format_version(),
+            Self::Cluster(command) => command.format_version(),
+            Self::Repair(command) => command.format_version(),
+            Self::Content(command) => command.format_version(),
+            Self::Name(_) | Self::Attr(_) => FormatVersion::FIRST,
         }
     }
 
@@ -195,17 +199,17 @@ impl Command {
             Self::Class(command) => command.run(t, stamp),
             Self::Trash(command) => command.run(t, stamp),
             Self::Batch(batch) => batch.run(t, stamp),
-            Self::Late(late) => late.run(t),
-            Self::Own(own) => own.run(t),
+            Self::Late(deferred) => deferred.run(t),
+            Self::Own(delegated) => delegated.run(t),
         }
     }
 
     /// Returns another session's lease that would block the command. There is none for a batch, whose changes are
     /// refused individually, or for a write-back, whose sender holds the leases.
-    pub(crate) fn lease_in_the_way(&self, t: &Tables) -> Option<LeaseInTheWay> {
+    pub(crate) fn lease_conflict(&self, t: &Tables) -> Option<LeaseConflict> {
         match self {
-            Self::Content(command) => command.lease_in_the_way(t),
-            Self::Attr(command) => command.lease_in_the_way(t),
+            Self::Content(command) => command.lease_conflict(t),
+            Self::Attr(command) => command.lease_conflict(t),
             Self::Name(_)
             | Self::Repair(_)
             | Self::Cluster(_)
@@ -219,10 +223,10 @@ impl Command {
 
     /// Whether the command consists only of delegated operations.
     #[must_use]
-    pub fn is_own(&self) -> bool {
+    pub fn is_delegated(&self) -> bool {
         match self {
             Self::Own(_) => true,
-            Self::Batch(batch) => batch.changes().iter().all(Self::is_own),
+            Self::Batch(batch) => batch.changes().iter().all(Self::is_delegated),
             _ => false,
         }
     }
@@ -235,8 +239,8 @@ impl Command {
             Self::Attr(command) => with(command.inode()),
             Self::Content(command) => with(command.inode()),
             Self::Batch(batch) => batch.changes().iter().for_each(|change| change.each_object(with)),
-            Self::Late(late) => late.change().each_object(with),
-            Self::Own(own) => own.change().each_object(with),
+            Self::Late(deferred) => deferred.change().each_object(with),
+            Self::Own(delegated) => delegated.change().each_object(with),
             Self::Trash(TrashCommand::Restore { parent, .. }) => with(*parent),
             Self::Repair(_) | Self::Cluster(_) | Self::Class(_) | Self::Trash(_) => {}
         }
@@ -247,7 +251,7 @@ impl Command {
         match self {
             Self::Name(command) => command.each_name(with),
             Self::Batch(batch) => batch.changes().iter().for_each(|change| change.each_name(with)),
-            Self::Own(own) => own.change().each_name(with),
+            Self::Own(delegated) => delegated.change().each_name(with),
             Self::Attr(_)
             | Self::Content(_)
             | Self::Repair(_)
@@ -260,15 +264,15 @@ impl Command {
 
     /// Returns the files whose write leases may change when the command is applied.
     #[must_use]
-    pub fn moves_leases(&self) -> MovesLeases {
+    pub fn lease_changes(&self) -> LeaseChanges {
         match self {
-            Self::Content(command) => MovesLeases::Of(command.inode()),
-            Self::Attr(command) => command.shortened().map_or(MovesLeases::None, MovesLeases::Of),
-            Self::Cluster(command) => command.moves_leases(),
-            Self::Repair(command) => command.moves_leases(),
-            Self::Batch(batch) => batch.moves_leases(),
-            Self::Late(late) => late.moves_leases(),
-            Self::Name(_) | Self::Class(_) | Self::Trash(_) | Self::Own(_) => MovesLeases::None,
+            Self::Content(command) => LeaseChanges::Of(command.inode()),
+            Self::Attr(command) => command.shortened().map_or(LeaseChanges::None, LeaseChanges::Of),
+            Self::Cluster(command) => command.lease_changes(),
+            Self::Repair(command) => command.lease_changes(),
+            Self::Batch(batch) => batch.lease_changes(),
+            Self::Late(deferred) => deferred.lease_changes(),
+            Self::Name(_) | Self::Class(_) | Self::Trash(_) | Self::Own(_) => LeaseChanges::None,
         }
     }
 
@@ -280,8 +284,8 @@ impl Command {
             Self::Content(command) => command.payload(),
             Self::Class(command) => command.payload(),
             Self::Batch(batch) => batch.payload(),
-            Self::Late(late) => late.payload(),
-            Self::Own(own) => own.payload(),
+            Self::Late(deferred) => deferred.payload(),
+            Self::Own(delegated) => delegated.payload(),
             Self::Cluster(command) => command.payload(),
             Self::Repair(_) | Self::Trash(_) => 0,
         }
@@ -297,8 +301,8 @@ impl Command {
             Self::Class(command) => command.encode(w),
             Self::Trash(command) => command.encode(w),
             Self::Batch(batch) => batch.encode(w),
-            Self::Late(late) => late.encode(w),
-            Self::Own(own) => own.encode(w),
+            Self::Late(deferred) => deferred.encode(w),
+            Self::Own(delegated) => delegated.encode(w),
         }
     }
 
@@ -338,11 +342,11 @@ impl Command {
         if let Some(command) = TrashCommand::decode(tag, r)? {
             return Ok(command.into());
         }
-        if let Some(late) = LateChange::decode(tag, r)? {
-            return Ok(late.into());
+        if let Some(deferred) = DeferredChange::decode(tag, r)? {
+            return Ok(deferred.into());
         }
-        if let Some(own) = OwnChange::decode(tag, r)? {
-            return Ok(own.into());
+        if let Some(delegated) = DelegatedOp::decode(tag, r)? {
+            return Ok(delegated.into());
         }
         Err(CodecError::Value("command"))
     }

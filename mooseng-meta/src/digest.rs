@@ -21,7 +21,7 @@ const DELETED: u64 = 1 << 63;
 
 /// The hash so far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Rolling(u64);
+pub(crate) struct RollingHash(u64);
 
 fn hash<const N: usize>(words: [u64; N]) -> u64 {
     let mut bytes = [[0; 8]; N];
@@ -32,7 +32,7 @@ fn hash<const N: usize>(words: [u64; N]) -> u64 {
     xxh3_64(bytes.as_flattened()).max(1)
 }
 
-impl Rolling {
+impl RollingHash {
     /// The hash of a store that predates hashing. It stays unknown, because it would omit the earlier changes.
     pub(crate) const UNKNOWN: Self = Self(0);
     /// The hash of an empty state.
@@ -81,18 +81,18 @@ impl Rolling {
 mod tests {
     use super::*;
 
-    fn after(f: impl FnOnce(&mut Rolling)) -> Rolling {
-        let mut rolling = Rolling::START;
+    fn after(f: impl FnOnce(&mut RollingHash)) -> RollingHash {
+        let mut rolling = RollingHash::START;
         f(&mut rolling);
         rolling
     }
 
     #[test]
-    fn every_part_of_a_change_counts() {
+    fn hash_covers_every_field_of_a_change() {
         let counters = Counters::default();
         let changed = Counters { next_server: 2, ..counters };
         let all = [
-            Rolling::START,
+            RollingHash::START,
             after(|r| r.change(b"k", Some(b"v"))),
             after(|r| r.change(b"kv", Some(b""))),
             after(|r| r.change(b"", Some(b"kv"))),
@@ -113,8 +113,8 @@ mod tests {
 
     /// The hash must be stable because replicas of different releases compare it.
     #[test]
-    fn the_hash_is_that_of_its_first_day() {
-        let mut rolling = Rolling::START;
+    fn hash_matches_golden_value() {
+        let mut rolling = RollingHash::START;
         rolling.change(b"key", Some(b"value"));
         rolling.change(b"key", None);
         rolling.entry(7, &Counters::default());
@@ -122,8 +122,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_stays_unknown() {
-        let mut rolling = Rolling::UNKNOWN;
+    fn unknown_hash_stays_unknown() {
+        let mut rolling = RollingHash::UNKNOWN;
         rolling.change(b"key", None);
         rolling.entry(7, &Counters::default());
         assert_eq!(rolling.known(), None);

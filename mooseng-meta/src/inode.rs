@@ -23,9 +23,9 @@ pub(crate) struct InodeRow {
     pub(crate) content: u64,
     /// Total bytes of its extended attribute names, each with a NUL.
     pub(crate) xattr_names: u32,
-    /// The storage class of its content, or of new objects in a directory. 0 below [`Level::IDENTITY`].
+    /// The storage class of its content, or of new objects in a directory. 0 below [`FormatVersion::IDENTITY`].
     ///
-    /// [`Level::IDENTITY`]: mooseng_types::Level::IDENTITY
+    /// [`FormatVersion::IDENTITY`]: mooseng_types::Level::IDENTITY
     pub(crate) class: ClassId,
 }
 

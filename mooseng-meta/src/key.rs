@@ -1,31 +1,31 @@
 //! The key space: one prefix byte per table, then big-endian ids, so that byte order is the order of the ids.
 //!
 //! ```text
-//! m  what                    format version (f), applied index (a), counters (c), settings (s), the masters' group (m),
-//!                            where the store began (b), rolling hash of all changes (d), level (l), how far table h
-//!                            is entered (h), what an administrator has set (v), where machines stand (t)
-//! i  inode                   the object
+//! m  property                store format (f), applied index (a), counters (c), bootstrap settings (s), membership (m),
+//!                            base entry (b), rolling hash (d), format level (l), build progress of table h (h),
+//!                            runtime settings (v), topology (t)
+//! i  inode                   inode
 //! d  parent hash name        directory entry; hash is the readdir cookie
 //! f  inode index             chunk of a file
-//! c  chunk                   the chunk
-//! n  inode                   a small file's content
-//! t  inode                   a symbolic link's target
+//! c  chunk                   chunk
+//! n  inode                   inline data
+//! t  inode                   symbolic link target
 //! x  inode name              extended attribute
-//! s  session                 session           a  session   window of its stored answers
-//! r  session seq             stored answer     l  session chunk   lease
-//! k  client                  session of a client          q  session   when it lapsed
+//! s  session                 session           a  session   window of its stored replies
+//! r  session seq             stored reply      l  session chunk   write lease
+//! k  client                  session of a client          q  session   time at which it lapsed
 //! o  inode                   orphan: an object without a name
 //! g  chunk                   dead chunk: servers that still have to delete it
 //! v  server                  chunkserver       u  uuid   id of a chunkserver
-//! h  server chunk part       a server has this of a chunk
-//! y  class                   storage class     z  class  how many objects have it
-//! w  inode                   trash: an object without a name that can be had back
-//! e  time inode              when that ends
-//! p  inode                   numbers from this one on are reserved for objects that clients make by themselves
+//! h  server chunk shard      server-to-chunk index: one row per copy or shard
+//! y  class                   storage class     z  class  its object count
+//! w  inode                   trash: a deleted object that can be restored
+//! e  time inode              trash expiry
+//! p  inode                   range of inode numbers reserved for delegated creates
 //! ```
 
 use mooseng_types::{
-    ChunkId, ChunkIndex, ClassId, FileName, InodeId, NAME_MAX, Part, ServerId, SessionId, TimeNs,
+    ChunkId, ChunkIndex, ClassId, FileName, InodeId, NAME_MAX, ReplicaId, ServerId, SessionId, TimeNs,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -37,7 +37,7 @@ pub(crate) const MEMBERSHIP: [u8; 2] = *b"mm";
 /// The key of the store's base entry row, which is local to each replica.
 pub const BASE: [u8; 2] = *b"mb";
 pub(crate) const DIGEST: [u8; 2] = *b"md";
-pub(crate) const LEVEL: [u8; 2] = *b"ml";
+pub(crate) const FORMAT_VERSION: [u8; 2] = *b"ml";
 pub(crate) const INDEXED: [u8; 2] = *b"mh";
 pub(crate) const VALUES: [u8; 2] = *b"mv";
 pub(crate) const TOPOLOGY: [u8; 2] = *b"mt";
@@ -206,23 +206,23 @@ pub(crate) fn server(server: ServerId) -> [u8; 5] {
 }
 
 /// Returns the key prefix of a server's copies and shards.
-pub(crate) fn held_by(server: ServerId) -> [u8; 5] {
+pub(crate) fn replicas_on(server: ServerId) -> [u8; 5] {
     let [a, b, c, d] = server.raw().to_be_bytes();
     [b'h', a, b, c, d]
 }
 
-pub(crate) fn held(server: ServerId, part: Part) -> [u8; 14] {
-    let mut key = [part.index(); 14];
-    key[..5].copy_from_slice(&held_by(server));
-    key[5..13].copy_from_slice(&part.chunk().raw().to_be_bytes());
+pub(crate) fn server_replica(server: ServerId, replica: ReplicaId) -> [u8; 14] {
+    let mut key = [replica.index(); 14];
+    key[..5].copy_from_slice(&replicas_on(server));
+    key[5..13].copy_from_slice(&replica.chunk().raw().to_be_bytes());
     key
 }
 
-/// Parses a key created by [`held`]; `None` for any other key.
-pub(crate) fn held_at(key: &[u8]) -> Option<(ServerId, Part)> {
+/// Parses a key created by [`server_replica`]; `None` for any other key.
+pub(crate) fn parse_replica(key: &[u8]) -> Option<(ServerId, ReplicaId)> {
     let &[b'h', .., index] = key else { return None };
-    let part = Part::new(ChunkId::from_raw(number_at(key, 5)), index)?;
-    (key.len() == 14).then_some((ServerId::from_raw(short_number_at(key, 1)), part))
+    let replica = ReplicaId::new(ChunkId::from_raw(number_at(key, 5)), index)?;
+    (key.len() == 14).then_some((ServerId::from_raw(short_number_at(key, 1)), replica))
 }
 
 fn of_class(table: u8, class: ClassId) -> [u8; 3] {

@@ -1,6 +1,6 @@
 //! Chunk layouts: full copies or erasure-coded shards.
 
-use mooseng_types::{ChunkId, Code, FsError, Part, ServerId};
+use mooseng_types::{ChunkId, Code, FsError, ReplicaId, ServerId};
 
 /// The placement of a chunk on servers.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -15,16 +15,16 @@ pub enum Layout {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stripe {
     k: u8,
-    parts: Vec<ServerId>,
+    servers: Vec<ServerId>,
 }
 
 impl Stripe {
-    /// Creates a stripe of `k` data and `m` parity shards, with shard i + 1 on `parts[i]`. Returns `None` for an
+    /// Creates a stripe of `k` data and `m` parity shards, with shard i + 1 on `servers[i]`. Returns `None` for an
     /// unsupported code.
     #[must_use]
-    pub fn new(k: u8, m: u8, parts: Vec<ServerId>) -> Option<Self> {
-        let known = (1..=Part::DATA_MAX).contains(&k) && m <= Part::PARITY_MAX;
-        (known && parts.len() == usize::from(k) + usize::from(m)).then_some(Self { k, parts })
+    pub fn new(k: u8, m: u8, servers: Vec<ServerId>) -> Option<Self> {
+        let known = (1..=ReplicaId::DATA_MAX).contains(&k) && m <= ReplicaId::PARITY_MAX;
+        (known && servers.len() == usize::from(k) + usize::from(m)).then_some(Self { k, servers })
     }
 
     /// Returns the number of data shards.
@@ -36,7 +36,7 @@ impl Stripe {
     /// Returns the number of parity shards.
     #[must_use]
     pub fn m(&self) -> u8 {
-        (self.parts.len() - usize::from(self.k)) as u8
+        (self.servers.len() - usize::from(self.k)) as u8
     }
 
     /// Returns the erasure code, or `None` if there are no parity shards.
@@ -48,14 +48,14 @@ impl Stripe {
     /// Returns the stripe with shard `index` on another server, or `None` if there is no such shard.
     #[must_use]
     pub fn with(mut self, index: u8, server: ServerId) -> Option<Self> {
-        *self.parts.get_mut(usize::from(index).checked_sub(1)?)? = server;
+        *self.servers.get_mut(usize::from(index).checked_sub(1)?)? = server;
         Some(self)
     }
 
     /// Returns the servers in shard order.
     #[must_use]
     pub fn servers(&self) -> &[ServerId] {
-        &self.parts
+        &self.servers
     }
 }
 
@@ -79,14 +79,14 @@ impl Layout {
     }
 
     /// Returns each server with its copy or shard of `chunk`.
-    pub fn parts(&self, chunk: ChunkId) -> impl Iterator<Item = (ServerId, Part)> {
+    pub fn replicas(&self, chunk: ChunkId) -> impl Iterator<Item = (ServerId, ReplicaId)> {
         let (servers, step) = match self {
             Self::Copies(servers) => (servers.as_slice(), 0),
             Self::Striped(stripe) => (stripe.servers(), 1),
         };
         servers.iter().scan(0, move |index, &server| {
             *index += step;
-            Some((server, Part::new(chunk, *index)?))
+            Some((server, ReplicaId::new(chunk, *index)?))
         })
     }
 }
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stripe_has_data_parts_and_a_server_for_each_part() {
+    fn stripe_needs_data_shards_and_one_server_each() {
         let stripe = Stripe::new(4, 2, servers(6)).unwrap();
         assert_eq!((stripe.k(), stripe.m(), stripe.servers()), (4, 2, &servers(6)[..]));
         assert!(Stripe::new(1, 0, servers(1)).is_some() && Stripe::new(32, 16, servers(48)).is_some());
@@ -117,16 +117,19 @@ mod tests {
     }
 
     #[test]
-    fn copies_are_whole_and_parts_of_a_stripe_count_from_one() {
+    fn copies_have_index_zero_and_shards_count_from_one() {
         let chunk = ChunkId::from_raw(7);
-        let parts = |layout: &Layout| -> Vec<(u32, u8)> {
-            layout.parts(chunk).map(|(server, part)| (server.raw(), part.index())).collect()
+        let replicas = |layout: &Layout| -> Vec<(u32, u8)> {
+            layout.replicas(chunk).map(|(server, replica)| (server.raw(), replica.index())).collect()
         };
         let copies = Layout::Copies(servers(300));
-        assert_eq!(parts(&copies), (1..=300).map(|server| (server, 0)).collect::<Vec<_>>());
+        assert_eq!(replicas(&copies), (1..=300).map(|server| (server, 0)).collect::<Vec<_>>());
         assert_eq!(copies.copies(), Ok(&servers(300)[..]));
         let striped = Layout::Striped(Stripe::new(32, 16, servers(48)).unwrap());
-        assert_eq!(parts(&striped), (1..=48).map(|index| (index.into(), index)).collect::<Vec<(u32, u8)>>());
+        assert_eq!(
+            replicas(&striped),
+            (1..=48).map(|index| (index.into(), index)).collect::<Vec<(u32, u8)>>()
+        );
         assert_eq!(striped.copies(), Err(FsError::NotSupported));
     }
 }

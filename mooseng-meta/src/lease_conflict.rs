@@ -6,7 +6,7 @@ use crate::chunk::ChunkRow;
 
 /// A lease that blocks a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LeaseInTheWay {
+pub struct LeaseConflict {
     /// The file.
     pub inode: InodeId,
     /// The chunk's index in the file.
@@ -15,11 +15,10 @@ pub struct LeaseInTheWay {
     pub holder: SessionId,
 }
 
-impl LeaseInTheWay {
-    /// Returns the chunk's lease if it conflicts with `asker`.
-    pub(crate) fn of(row: &ChunkRow, asker: Option<SessionId>) -> Option<Self> {
-        let holder = row.held_by_another(asker)?;
+impl LeaseConflict {
+    /// Returns the chunk's lease if it conflicts with `requester`.
+    pub(crate) fn of(row: &ChunkRow, requester: Option<SessionId>) -> Option<Self> {
+        let holder = row.held_by_another(requester)?;
         Some(Self { inode: row.inode, index: row.index, holder })
     }
 }
-

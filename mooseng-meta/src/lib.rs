@@ -3,26 +3,29 @@
 //! In reading order: [`command`] defines the commands and [`response`] their replies; [`state`] applies commands; `op`
 //! implements one command family per file, and [`query`] the read-only queries; `tables` provides typed rows; `overlay`
 //! holds changed rows until the [`store`] has them; [`mod@check`] is the file system check; [`names`] finds the names
-//! of objects, and [`trash`] finds deleted objects. This crate uses no clock, file or socket, so the same entries
-//! produce the same rows on every replica.
+//! of objects, and [`trash`] finds deleted objects; [`legacy`] converts the data of release 113c388.
+//!
+//! This crate uses no clock, file or socket, so the same entries produce the same rows on every replica.
 
 pub mod check;
 pub mod chunk;
 pub mod codec;
 pub mod command;
+mod compat;
 mod counters;
 mod digest;
 mod inode;
 pub mod key;
-pub mod property;
 pub mod layout;
 mod lease_conflict;
+pub mod legacy;
 pub mod membership;
 #[cfg(test)]
 mod model;
 pub mod names;
 mod op;
 mod overlay;
+pub mod property;
 pub mod query;
 pub mod response;
 mod row;
@@ -38,24 +41,23 @@ mod testing;
 mod tests;
 pub mod trash;
 mod trash_row;
-pub mod legacy;
 
-pub use check::{Checked, Violation, check, check_view};
-pub use chunk::{Below, ChunkRow};
+pub use check::{CheckReport, Violation, check, check_view};
+pub use chunk::{ChunkRow, PatchBase};
 pub use codec::CodecError;
 pub use command::{
     AttrCommand, BATCH_MAX, ClassCommand, ClusterCommand, Command, CommandBatch, CommittedChunk,
-    ContentCommand, Entry, LateChange, MovesLeases, NameCommand, OwnChange, PURGE_MAX, RenameMode,
+    ContentCommand, DeferredChange, DelegatedOp, Entry, LeaseChanges, NameCommand, PURGE_MAX, RenameMode,
     RepairCommand, Request, SET_CLASS_MAX, TrashCommand, XattrMode,
 };
 pub use key::BASE;
-pub use property::{Landmark, base_row, landmark};
 pub use layout::{Layout, Stripe};
 pub use membership::{Member, Membership};
 pub use names::{Names, names_in_view};
 pub use op::index::INDEX_MAX;
 pub use op::reserve::RESERVED_INODES;
-pub use query::{DirEntry, LeaseInTheWay, Listing};
+pub use property::{StoreProperty, base_row, store_property};
+pub use query::{DirEntry, LeaseConflict, Listing};
 pub use response::{Grant, Response};
 pub use row::Row;
 pub use server::{ServerMode, ServerPlace, ServerRow};
@@ -63,5 +65,11 @@ pub use session::SessionRow;
 pub use settings::{Settings, Totals};
 pub use state::{FormatError, MetaState};
 pub use store::{Batch, MemoryStore, MetaStore, StoreCache, StoreView, TableCounts, applied_index_of};
-pub use tables::Touched;
-pub use trash::{Trashed, trash_in_view};
+pub use tables::ChangeSet;
+pub use trash::{TrashEntry, trash_in_view};
+
+#[expect(deprecated, reason = "re-exports deprecated names")]
+#[doc(hidden)]
+pub use crate::compat::{
+    Below, Checked, Landmark, LateChange, LeaseInTheWay, MovesLeases, OwnChange, Touched, Trashed, landmark,
+};

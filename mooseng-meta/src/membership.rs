@@ -81,9 +81,9 @@ impl Membership {
 mod tests {
     use super::*;
 
-    fn member(number: u16, life: u32, voter: bool) -> Member {
+    fn member(number: u16, incarnation: u32, voter: bool) -> Member {
         Member {
-            id: MasterId::new(number, life),
+            id: MasterId::new(number, incarnation),
             name: format!("m{number}"),
             address: format!("host{number}:9421"),
             voter,
@@ -92,11 +92,12 @@ mod tests {
     }
 
     #[test]
-    fn members_stay_in_order_and_each_is_there_once() {
+    fn members_stay_sorted_and_unique() {
         let mut group = Membership::default();
-        for (number, life, voter) in [(3, 1, true), (1, 1, false), (2, 0, true), (1, 1, true), (1, 2, false)]
+        for (number, incarnation, voter) in
+            [(3, 1, true), (1, 1, false), (2, 0, true), (1, 1, true), (1, 2, false)]
         {
-            group.put(member(number, life, voter));
+            group.put(member(number, incarnation, voter));
         }
         assert!(group.members.is_sorted_by_key(|member| member.id));
         assert_eq!(group.members.len(), 4);

@@ -26,7 +26,7 @@ pub(crate) enum Op {
     Release { session: usize, inode: u64, index: u32 },
     Close { session: usize },
     Reap { inode: u64 },
-    Raise { level: u16 },
+    Raise { to: u16 },
     Index,
     CreateClass { name: &'static str },
     RemoveClass { id: u16 },
@@ -58,7 +58,7 @@ pub(crate) struct Model {
     pub(crate) nodes: BTreeMap<u64, Node>,
     pub(crate) created: u64,
     /// The format level: 2 adds the server-to-chunk index, and 3 adds classes.
-    pub(crate) level: u16,
+    pub(crate) format_version: u16,
     pub(crate) classes: BTreeMap<u16, &'static str>,
     pub(crate) indexed: bool,
 }
@@ -92,7 +92,7 @@ impl Model {
         Self {
             nodes: BTreeMap::from([(ROOT, root)]),
             created: 1,
-            level: 1,
+            format_version: 1,
             classes: BTreeMap::new(),
             indexed: false,
         }
@@ -198,14 +198,14 @@ impl Model {
                 }
                 Ok(())
             }
-            Op::Raise { level } => {
-                self.level = self.level.max(level);
-                if self.level >= 3 && self.classes.is_empty() {
+            Op::Raise { to } => {
+                self.format_version = self.format_version.max(to);
+                if self.format_version >= 3 && self.classes.is_empty() {
                     self.classes.extend([(0, "default"), (1, "2CP"), (2, "3CP")]);
                 }
                 Ok(())
             }
-            Op::Index if self.level < 2 => Err(FsError::Invalid),
+            Op::Index if self.format_version < 2 => Err(FsError::Invalid),
             Op::Index if self.indexed => Err(FsError::Stale),
             Op::Index => {
                 self.indexed = true;
@@ -284,27 +284,27 @@ impl Model {
         self.dir(from.0)?;
         self.live_dir(to.0)?;
         let moved = self.entry(from.0, from.1)?;
-        let there = self.entry(to.0, to.1).ok();
-        match (mode, there) {
+        let existing = self.entry(to.0, to.1).ok();
+        match (mode, existing) {
             (RenameMode::NoReplace, Some(_)) => return Err(FsError::Exists),
             (RenameMode::Exchange, None) => return Err(FsError::NotFound),
-            (_, Some(there)) if there == moved => return Ok(()),
+            (_, Some(existing)) if existing == moved => return Ok(()),
             _ => {}
         }
         if self.contains(moved, to.0) {
             return Err(FsError::Invalid);
         }
-        if let (RenameMode::Exchange, Some(there)) = (mode, there) {
-            if self.contains(there, from.0) {
+        if let (RenameMode::Exchange, Some(existing)) = (mode, existing) {
+            if self.contains(existing, from.0) {
                 return Err(FsError::Invalid);
             }
-            self.change(from.0).entries.insert(from.1, there);
+            self.change(from.0).entries.insert(from.1, existing);
         } else {
-            if let Some(there) = there.map(|there| &self.nodes[&there]) {
-                match (self.nodes[&moved].is_dir(), there.is_dir()) {
+            if let Some(existing) = existing.map(|existing| &self.nodes[&existing]) {
+                match (self.nodes[&moved].is_dir(), existing.is_dir()) {
                     (true, false) => return Err(FsError::NotDirectory),
                     (false, true) => return Err(FsError::IsDirectory),
-                    _ if !there.entries.is_empty() => return Err(FsError::NotEmpty),
+                    _ if !existing.entries.is_empty() => return Err(FsError::NotEmpty),
                     _ => {}
                 }
             }
@@ -317,8 +317,8 @@ impl Model {
 
     fn apply_to_class(&mut self, op: &Op) -> Outcome {
         match *op {
-            Op::CreateClass { .. } if self.level < 3 => Err(FsError::NotSupported),
-            Op::CreateClass { name: KEPT } if self.level < 4 => Err(FsError::NotSupported),
+            Op::CreateClass { .. } if self.format_version < 3 => Err(FsError::NotSupported),
+            Op::CreateClass { name: KEPT } if self.format_version < 4 => Err(FsError::NotSupported),
             Op::CreateClass { name } if self.classes.values().any(|known| *known == name) => {
                 Err(FsError::Exists)
             }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use mooseng_types::{CellId, InodeId};
 
+use crate::codec::v1::row::decode;
 use crate::inode::Dentry;
 use crate::key;
 use crate::state::{FormatError, MetaState};
-use crate::store::{StoreView, Viewed};
-use crate::codec::v1::row::decode;
+use crate::store::{StoreView, ViewStore};
 
 /// Maximum number of names returned per object; the rest are only counted.
 pub const NAMES_MAX: usize = 8;
@@ -39,7 +39,7 @@ pub fn names_in_view(
     cell: CellId,
     inodes: &[InodeId],
 ) -> Result<Vec<Names>, FormatError> {
-    let state = MetaState::open(Arc::new(Viewed(view)), cell)?;
+    let state = MetaState::open(Arc::new(ViewStore(view)), cell)?;
     let entries = entries_of(&state, inodes);
     let above = directories_above(&state, entries.values().flatten().map(|(directory, _)| *directory));
     let names = |&inode: &InodeId| {
@@ -60,25 +60,25 @@ fn entries_of(state: &MetaState, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec<En
         let links = if row.is_dir() { row.nlink.min(1) } else { row.nlink };
         (links > 0 && *inode != state.cell().root()).then_some((*inode, links as usize))
     };
-    let mut left: BTreeMap<InodeId, usize> = inodes.iter().filter_map(links).collect();
+    let mut remaining: BTreeMap<InodeId, usize> = inodes.iter().filter_map(links).collect();
     let trashed = |inode: &InodeId| {
         let last = state.tables.trashed(*inode)?;
         Some((*inode, vec![(last.parent, last.name.as_bytes().to_vec())]))
     };
     let mut found: BTreeMap<InodeId, Vec<Entry>> = inodes.iter().filter_map(trashed).collect();
-    if left.is_empty() {
+    if remaining.is_empty() {
         return found;
     }
     state.tables.rows.scan(b"d", &[], &mut |key, value| {
         let inode = decode::<Dentry>(key, value).inode;
-        let Some(count) = left.get_mut(&inode) else { return true };
+        let Some(count) = remaining.get_mut(&inode) else { return true };
         let entries = found.entry(inode).or_default();
         entries.push((InodeId::from_raw(key::number_at(key, 1)), name_in(key)));
         *count -= 1;
         if *count == 0 || entries.len() == NAMES_MAX {
-            left.remove(&inode);
+            remaining.remove(&inode);
         }
-        !left.is_empty()
+        !remaining.is_empty()
     });
     found
 }
@@ -152,7 +152,7 @@ mod tests {
     use crate::testing::World;
 
     #[test]
-    fn an_object_is_found_by_all_its_names_and_one_without_a_name_says_so() {
+    fn all_paths_are_found_and_unlinked_objects_have_none() {
         let mut world = World::new();
         let a = world.make(InodeId::ROOT, "a", FileKind::Directory);
         let b = world.make(a, "b", FileKind::Directory);
@@ -165,10 +165,10 @@ mod tests {
         let batch = world.state.freeze().unwrap();
         world.store.write(&batch);
 
-        let gone = InodeId::from_raw(9999);
-        let asked = [file, b, open, gone, InodeId::ROOT];
-        let names = names_in_view(world.store.view().into(), CellId::ROOT, &asked).unwrap();
-        let told: Vec<_> = names
+        let missing = InodeId::from_raw(9999);
+        let queried = [file, b, open, missing, InodeId::ROOT];
+        let names = names_in_view(world.store.view().into(), CellId::ROOT, &queried).unwrap();
+        let found: Vec<_> = names
             .iter()
             .map(|it| {
                 let mut paths: Vec<_> = it.paths.iter().map(|path| String::from_utf8_lossy(path)).collect();
@@ -180,11 +180,11 @@ mod tests {
             (file, true, 2, "/a/b/file /link"),
             (b, true, 1, "/a/b"),
             (open, true, 0, ""),
-            (gone, false, 0, ""),
+            (missing, false, 0, ""),
             (InodeId::ROOT, true, 1, "/"),
         ];
         assert_eq!(
-            told,
+            found,
             wanted.map(|(inode, exists, links, paths)| (inode, exists, links, paths.to_owned()))
         );
     }

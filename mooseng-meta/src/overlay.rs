@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::codec::v1::row::{RowValue, decode};
-use crate::digest::Rolling;
+use crate::digest::RollingHash;
 use crate::row::Row;
 use crate::store::{Batch, MetaStore};
 
@@ -29,7 +29,7 @@ pub(crate) struct Overlay {
     active: Rows,
     active_bytes: usize,
     /// The hash of all changes made by entries.
-    pub(crate) digest: Rolling,
+    pub(crate) digest: RollingHash,
 }
 
 fn size(key: &[u8], value: Option<&Bytes>) -> usize {
@@ -38,7 +38,7 @@ fn size(key: &[u8], value: Option<&Bytes>) -> usize {
 
 impl Overlay {
     pub(crate) fn new(store: Arc<dyn MetaStore>) -> Self {
-        Self { store, frozen: None, active: Rows::new(), active_bytes: 0, digest: Rolling::UNKNOWN }
+        Self { store, frozen: None, active: Rows::new(), active_bytes: 0, digest: RollingHash::UNKNOWN }
     }
 
     pub(crate) fn store(&self) -> &Arc<dyn MetaStore> {
@@ -85,7 +85,7 @@ impl Overlay {
     }
 
     /// Sets a replica-local row, which is excluded from the divergence check.
-    pub(crate) fn put_own(&mut self, key: &[u8], value: Bytes) {
+    pub(crate) fn put_local(&mut self, key: &[u8], value: Bytes) {
         self.set(key, Some(value));
     }
 

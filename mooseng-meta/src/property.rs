@@ -2,7 +2,7 @@
 //! store.
 
 use bytes::Bytes;
-use mooseng_types::Level;
+use mooseng_types::FormatVersion;
 
 use crate::codec::CodecError;
 use crate::codec::v1;
@@ -13,7 +13,7 @@ use crate::membership::Membership;
 /// A property of a store, decoded from one row.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub enum Landmark {
+pub enum StoreProperty {
     /// The store has a format that this release reads.
     Format,
     /// The last entry applied to the store.
@@ -21,7 +21,7 @@ pub enum Landmark {
     /// The master group as of that entry.
     Membership(Membership),
     /// The cluster's format level as of that entry. A store without this row is at the first level.
-    Level(Level),
+    Level(FormatVersion),
     /// The store's base entry.
     Base {
         /// Its index.
@@ -33,24 +33,24 @@ pub enum Landmark {
 
 /// Decodes a row that describes the store; `None` for any other row. Fails if the row is invalid or its format is
 /// unknown to this release.
-pub fn landmark(key: &[u8], value: &[u8]) -> Result<Option<Landmark>, CodecError> {
+pub fn store_property(key: &[u8], value: &[u8]) -> Result<Option<StoreProperty>, CodecError> {
     let Ok(key) = <[u8; 2]>::try_from(key) else { return Ok(None) };
     let found = match key {
         key::FORMAT => match Number::decode(value)? {
-            Number(number) if number == u64::from(v1::FORMAT) => Landmark::Format,
+            Number(number) if number == u64::from(v1::FORMAT) => StoreProperty::Format,
             Number(other) => return Err(CodecError::Format(u8::try_from(other).unwrap_or(u8::MAX))),
         },
-        key::APPLIED => Landmark::AppliedIndex(Number::decode(value)?.0),
-        key::MEMBERSHIP => Landmark::Membership(Membership::decode(value)?),
-        key::LEVEL => {
+        key::APPLIED => StoreProperty::AppliedIndex(Number::decode(value)?.0),
+        key::MEMBERSHIP => StoreProperty::Membership(Membership::decode(value)?),
+        key::FORMAT_VERSION => {
             let Number(number) = Number::decode(value)?;
-            Landmark::Level(
-                u16::try_from(number).map(Level::from_raw).map_err(|_| CodecError::Value("level"))?,
+            StoreProperty::Level(
+                u16::try_from(number).map(FormatVersion::from_raw).map_err(|_| CodecError::Value("level"))?,
             )
         }
         key::BASE => {
             let Base { index, term } = Base::decode(value)?;
-            Landmark::Base { index, term }
+            StoreProperty::Base { index, term }
         }
         _ => return Ok(None),
     };
@@ -70,7 +70,7 @@ mod tests {
     use crate::testing::World;
 
     #[test]
-    fn a_store_is_known_by_its_landmarks() {
+    fn store_properties_are_decoded() {
         let mut world = World::new();
         let index = world.state.applied_index() + 1;
         world.state.set_membership(index, Membership { epoch: 3, members: Vec::new() });
@@ -78,19 +78,22 @@ mod tests {
         let mut found = Vec::new();
         let view: Box<dyn StoreView> = world.store.view();
         view.scan(b"", &mut |key, value| {
-            found.extend(landmark(key, value).unwrap());
+            found.extend(store_property(key, value).unwrap());
             true
         });
         let group = Membership { epoch: 3, members: Vec::new() };
-        assert_eq!(found, [Landmark::AppliedIndex(index), Landmark::Format, Landmark::Membership(group)]);
+        assert_eq!(
+            found,
+            [StoreProperty::AppliedIndex(index), StoreProperty::Format, StoreProperty::Membership(group)]
+        );
     }
 
     #[test]
-    fn a_base_is_read_back_and_another_format_refused() {
+    fn base_round_trips_and_unknown_format_is_rejected() {
         let (key, value) = base_row(300, 7);
-        assert_eq!(landmark(&key, &value), Ok(Some(Landmark::Base { index: 300, term: 7 })));
-        assert_eq!(landmark(&key, b""), Err(CodecError::Truncated));
-        assert_eq!(landmark(&key::FORMAT, &Number(2).encode()), Err(CodecError::Format(2)));
-        assert_eq!(landmark(b"i", b""), Ok(None));
+        assert_eq!(store_property(&key, &value), Ok(Some(StoreProperty::Base { index: 300, term: 7 })));
+        assert_eq!(store_property(&key, b""), Err(CodecError::Truncated));
+        assert_eq!(store_property(&key::FORMAT, &Number(2).encode()), Err(CodecError::Format(2)));
+        assert_eq!(store_property(b"i", b""), Ok(None));
     }
 }

@@ -4,10 +4,14 @@ mod chunk;
 mod class;
 mod cluster;
 mod directory;
-mod replica_index;
 mod lease;
 mod object;
+mod replica_index;
 
 pub use directory::{DirEntry, Listing};
 
-pub use crate::lease_conflict::LeaseInTheWay;
+pub use crate::lease_conflict::LeaseConflict;
+
+#[expect(deprecated, reason = "re-exports deprecated names")]
+#[doc(hidden)]
+pub use crate::compat::LeaseInTheWay;

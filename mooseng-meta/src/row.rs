@@ -52,7 +52,7 @@ impl Row {
             Form::Inode(_) => size_of::<InodeRow>(),
             Form::Dentry(_) => 0,
             Form::Chunk(row) => {
-                let servers = row.layout.parts(ChunkId::from_raw(0)).count();
+                let servers = row.layout.replicas(ChunkId::from_raw(0)).count();
                 let ranges = row.below.as_ref().map_or(0, |below| below.patched.len());
                 size_of::<ChunkRow>() + (servers + ranges) * ITEM
             }

@@ -10,47 +10,47 @@ mod probe;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use mooseng_types::level::SUPPORTED;
-use mooseng_types::{CellId, FsError, InodeId, Level, TimeNs, UNACKED_MAX};
+use mooseng_types::format_version::SUPPORTED;
+use mooseng_types::{CellId, FormatVersion, FsError, InodeId, TimeNs, UNACKED_MAX};
 
 use crate::codec::CodecError;
 use crate::codec::v1;
 use crate::codec::v1::row::{Base, Digest, Number, RowValue};
 use crate::command::{ClusterCommand, Command, Entry, Request};
 use crate::counters::Counters;
-use crate::digest::Rolling;
+use crate::digest::RollingHash;
 use crate::key;
 use crate::membership::Membership;
 use crate::overlay::Overlay;
 use crate::response::Response;
 use crate::session::Window;
 use crate::store::{Batch, MetaStore};
-use crate::tables::{Tables, Touched};
+use crate::tables::{ChangeSet, Tables};
 
 /// If a request acknowledges more numbers than this, the stored replies are scanned instead of deleted by number.
-const FORGET_BLINDLY_MAX: u64 = 64;
+const DELETE_BY_SEQ_MAX: u64 = 64;
 
 /// Why a store cannot be opened.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FormatError {
     /// The store has rows but no format row.
-    #[error("the store holds something else than metadata")]
+    #[error("the store does not contain MooseNG metadata")]
     Foreign,
     /// A later release wrote the store.
-    #[error("the store has format {found}, this release knows {}", v1::FORMAT)]
+    #[error("the store has format {found}, this release supports {}", v1::FORMAT)]
     Unknown {
         /// The store's format.
         found: u64,
     },
     /// The store has a later format level.
-    #[error("the store has level {found}, this release knows {SUPPORTED}: upgrade it")]
+    #[error("the store has level {found}, this release supports {SUPPORTED}: upgrade it")]
     Level {
         /// The store's format level.
         found: u64,
     },
     /// The store belongs to another cell.
-    #[error("the store is of {found}, not of {wanted}")]
+    #[error("the store belongs to {found}, not to {wanted}")]
     Cell {
         /// The store's cell.
         found: CellId,
@@ -61,7 +61,7 @@ pub enum FormatError {
     #[error("the store has no row {0}")]
     Missing(String),
     /// A row cannot be read.
-    #[error("row {key} of the store")]
+    #[error("cannot decode row {key} of the store")]
     Damaged {
         /// The row.
         key: String,
@@ -91,10 +91,13 @@ fn needed<T: RowValue>(rows: &Overlay, key: &[u8]) -> Result<T, FormatError> {
 }
 
 /// Returns a store's format level; the first level if the row is absent.
-fn level_of(row: Option<Number>) -> Result<Level, FormatError> {
-    let Some(Number(found)) = row else { return Ok(Level::FIRST) };
-    let level = u16::try_from(found).map(Level::from_raw).ok().filter(|level| SUPPORTED.has(*level));
-    level.ok_or(FormatError::Level { found })
+fn format_version_of(row: Option<Number>) -> Result<FormatVersion, FormatError> {
+    let Some(Number(found)) = row else { return Ok(FormatVersion::FIRST) };
+    let format_version = u16::try_from(found)
+        .map(FormatVersion::from_raw)
+        .ok()
+        .filter(|format_version| SUPPORTED.has(*format_version));
+    format_version.ok_or(FormatError::Level { found })
 }
 
 /// Rejects another cell's store, whose use would issue ids twice.
@@ -116,7 +119,7 @@ impl MetaState {
         });
         let mut rows = Overlay::new(store);
         if empty {
-            rows.digest = Rolling::START;
+            rows.digest = RollingHash::START;
             let tables = Tables {
                 rows,
                 counters: Counters::default(),
@@ -124,8 +127,8 @@ impl MetaState {
                 lapsed: BTreeMap::new(),
                 settings: None,
                 cell,
-                level: Level::FIRST,
-                touched: Touched::default(),
+                format_version: FormatVersion::FIRST,
+                touched: ChangeSet::default(),
             };
             let membership = Membership::default();
             return Ok(Self { tables, applied_index: 0, frozen_index: 0, membership });
@@ -137,10 +140,10 @@ impl MetaState {
         let Number(applied_index) = needed(&rows, &key::APPLIED)?;
         let counters = needed(&rows, &key::COUNTERS)?;
         let settings = stored(&rows, &key::SETTINGS)?;
-        let level = level_of(stored(&rows, &key::LEVEL)?)?;
+        let format_version = format_version_of(stored(&rows, &key::FORMAT_VERSION)?)?;
         let membership = stored(&rows, &key::MEMBERSHIP)?.unwrap_or_default();
-        rows.digest =
-            stored(&rows, &key::DIGEST)?.map_or(Rolling::UNKNOWN, |Digest(hash)| Rolling::from_raw(hash));
+        rows.digest = stored(&rows, &key::DIGEST)?
+            .map_or(RollingHash::UNKNOWN, |Digest(hash)| RollingHash::from_raw(hash));
         check_cell(&rows, cell)?;
         // The base row is read on demand and only validated here.
         stored::<Base>(&rows, &key::BASE)?;
@@ -162,8 +165,8 @@ impl MetaState {
             })
             .into_iter()
             .collect::<Result<_, _>>()?;
-        let touched = Touched::default();
-        let tables = Tables { rows, counters, windows, lapsed, settings, cell, level, touched };
+        let touched = ChangeSet::default();
+        let tables = Tables { rows, counters, windows, lapsed, settings, cell, format_version, touched };
         Ok(Self { tables, applied_index, frozen_index: applied_index, membership })
     }
 
@@ -180,7 +183,7 @@ impl MetaState {
     }
 
     /// Returns the changes made by entries applied since the last call.
-    pub fn take_touched(&mut self) -> Touched {
+    pub fn take_touched(&mut self) -> ChangeSet {
         std::mem::take(&mut self.tables.touched)
     }
 
@@ -229,10 +232,10 @@ impl MetaState {
     }
 
     /// Initializes an empty state for a newly bootstrapped group whose log continues after this entry.
-    pub fn found(&mut self, index: u64, term: u64, membership: Membership) {
-        assert_eq!(self.applied_index, 0, "a group is founded once");
+    pub fn bootstrap(&mut self, index: u64, term: u64, membership: Membership) {
+        assert_eq!(self.applied_index, 0, "only an empty state can be bootstrapped");
         self.advance(index);
-        self.tables.rows.put_own(&key::BASE, Base { index, term }.encode().into());
+        self.tables.rows.put_local(&key::BASE, Base { index, term }.encode().into());
         self.put_membership(membership);
         self.tables.rows.digest.entry(index, &self.tables.counters);
     }
@@ -240,13 +243,10 @@ impl MetaState {
     /// Converts this state for a group that is force-recovered after a permanent loss of its majority; its log
     /// continues after this entry. Entries after the applied one may be lost with the other masters, so the id counters
     /// jump far ahead to avoid reissuing ids.
-    pub fn begin_anew(&mut self, index: u64, term: u64, membership: Membership) {
-        assert!(
-            membership.epoch > self.membership.epoch,
-            "a group that is made anew has an epoch of its own"
-        );
+    pub fn force_recover(&mut self, index: u64, term: u64, membership: Membership) {
+        assert!(membership.epoch > self.membership.epoch, "forced recovery requires a later epoch");
         self.advance(index);
-        self.tables.rows.put_own(&key::BASE, Base { index, term }.encode().into());
+        self.tables.rows.put_local(&key::BASE, Base { index, term }.encode().into());
         self.put_membership(membership);
         self.tables.counters.skip_ids();
         self.tables.rows.digest.entry(index, &self.tables.counters);
@@ -280,14 +280,14 @@ impl MetaState {
         }
         let Tables { rows, counters, windows, .. } = &mut self.tables;
         for (&session, window) in windows.iter_mut().filter(|(_, window)| window.dirty) {
-            rows.put_own(&key::window(session), window.encode().into());
+            rows.put_local(&key::window(session), window.encode().into());
             window.dirty = false;
         }
-        rows.put_own(&key::FORMAT, Number(v1::FORMAT.into()).encode().into());
-        rows.put_own(&key::APPLIED, Number(self.applied_index).encode().into());
-        rows.put_own(&key::COUNTERS, counters.encode().into());
+        rows.put_local(&key::FORMAT, Number(v1::FORMAT.into()).encode().into());
+        rows.put_local(&key::APPLIED, Number(self.applied_index).encode().into());
+        rows.put_local(&key::COUNTERS, counters.encode().into());
         if let Some(hash) = rows.digest.known() {
-            rows.put_own(&key::DIGEST, Digest(hash).encode().into());
+            rows.put_local(&key::DIGEST, Digest(hash).encode().into());
         }
         self.frozen_index = self.applied_index;
         rows.freeze(self.applied_index)
@@ -337,25 +337,25 @@ impl MetaState {
         if response == Response::Refused(FsError::LeaseHeld) {
             return response;
         }
-        self.remember(request, &response);
+        self.store_reply(request, &response);
         response
     }
 
-    fn remember(&mut self, request: Request, response: &Response) {
+    fn store_reply(&mut self, request: Request, response: &Response) {
         let Request { id, acked_below } = request;
         // The command may have closed the session.
         let Some(window) = self.tables.windows.get_mut(&id.session) else { return };
-        let forgotten = window.acked_below..acked_below.max(window.acked_below);
-        *window = Window { acked_below: forgotten.end, highest: window.highest.max(id.seq), dirty: true };
+        let acknowledged = window.acked_below..acked_below.max(window.acked_below);
+        *window = Window { acked_below: acknowledged.end, highest: window.highest.max(id.seq), dirty: true };
         let rows = &mut self.tables.rows;
-        if forgotten.end - forgotten.start <= FORGET_BLINDLY_MAX {
-            for seq in forgotten {
+        if acknowledged.end - acknowledged.start <= DELETE_BY_SEQ_MAX {
+            for seq in acknowledged {
                 rows.delete_written_once(&key::response(id.session, seq));
             }
         } else {
-            let from = key::response(id.session, forgotten.start);
+            let from = key::response(id.session, acknowledged.start);
             let stored = rows.collect(&key::responses(id.session), &from, usize::MAX, |key, _| key.to_vec());
-            for key in stored.iter().filter(|key| key::number_at(key, 9) < forgotten.end) {
+            for key in stored.iter().filter(|key| key::number_at(key, 9) < acknowledged.end) {
                 rows.delete_written_once(key);
             }
         }

@@ -98,15 +98,15 @@ pub struct Batch {
 }
 
 /// Adapts a view to a read-only store.
-pub(crate) struct Viewed(pub(crate) Arc<dyn StoreView>);
+pub(crate) struct ViewStore(pub(crate) Arc<dyn StoreView>);
 
-impl std::fmt::Debug for Viewed {
+impl std::fmt::Debug for ViewStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Viewed").finish_non_exhaustive()
+        f.debug_struct("ViewStore").finish_non_exhaustive()
     }
 }
 
-impl MetaStore for Viewed {
+impl MetaStore for ViewStore {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
         self.0.get(key)
     }
@@ -116,15 +116,15 @@ impl MetaStore for Viewed {
     }
 
     fn write(&self, batch: &Batch) {
-        panic!("entry {} is not written to a view", batch.applied_index);
+        panic!("cannot write entry {} to a read-only view", batch.applied_index);
     }
 
     fn view(&self) -> Box<dyn StoreView> {
-        Box::new(Viewed(Arc::clone(&self.0)))
+        Box::new(ViewStore(Arc::clone(&self.0)))
     }
 }
 
-impl StoreView for Viewed {
+impl StoreView for ViewStore {
     fn scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
         self.0.scan(from, visit);
     }
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_in_memory_are_a_store() {
+    fn memory_store_meets_contract() {
         CONTRACT.iter().for_each(|check| check(&MemoryStore::new()));
     }
 
@@ -213,7 +213,7 @@ mod tests {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(200) })]
 
         #[test]
-        fn rows_in_memory_are_those_of_a_map(
+        fn memory_store_matches_map_model(
             history in vec(btree_map(vec(0u8..3, 0..4), option::of(vec(any::<u8>(), 0..6).prop_map(Bytes::from)), 0..12), 0..12),
         ) {
             check_history(&MemoryStore::new(), history);

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use mooseng_types::{
-    CellId, ChunkId, ChunkIndex, FileName, FsError, InodeId, Level, Part, ServerId, SessionId, TimeNs,
+    CellId, ChunkId, ChunkIndex, FileName, FormatVersion, FsError, InodeId, ReplicaId, ServerId, SessionId,
+    TimeNs,
 };
 
 use crate::chunk::ChunkRow;
@@ -35,14 +36,14 @@ pub(crate) struct Tables {
     /// The cell whose ids are issued.
     pub(crate) cell: CellId,
     /// The format level of written rows.
-    pub(crate) level: Level,
+    pub(crate) format_version: FormatVersion,
     /// Changes since they were last [taken](crate::MetaState::take_touched).
-    pub(crate) touched: Touched,
+    pub(crate) touched: ChangeSet,
 }
 
 /// The items that entries changed or removed, in order. Duplicates are possible.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Touched {
+pub struct ChangeSet {
     /// Chunks whose rows changed.
     pub chunks: Vec<ChunkId>,
     /// Objects whose attributes, content or entries changed.
@@ -64,7 +65,7 @@ impl Tables {
 
     pub(crate) fn put_inode(&mut self, inode: InodeId, row: &InodeRow) {
         self.touched.inodes.push(inode);
-        self.rows.put(&key::inode(inode), row.encode(self.level));
+        self.rows.put(&key::inode(inode), row.encode(self.format_version));
     }
 
     /// The object, or `ENOENT`.
@@ -118,35 +119,35 @@ impl Tables {
 
     pub(crate) fn put_chunk(&mut self, chunk: ChunkId, row: &ChunkRow) {
         self.touched.chunks.push(chunk);
-        self.move_parts(chunk, Some(&row.layout));
-        self.rows.put(&key::chunk(chunk), row.encode(self.level).into());
+        self.update_replica_index(chunk, Some(&row.layout));
+        self.rows.put(&key::chunk(chunk), row.encode(self.format_version).into());
     }
 
     /// Updates the server-to-chunk index. Must be called before every change or deletion of a chunk row. Unmoved copies
     /// and shards are not added even if missing; [`crate::op::index`] adds those.
-    fn move_parts(&mut self, chunk: ChunkId, new: Option<&Layout>) {
-        if self.level < Level::IDENTITY {
+    fn update_replica_index(&mut self, chunk: ChunkId, new: Option<&Layout>) {
+        if self.format_version < FormatVersion::IDENTITY {
             return;
         }
         let old = self.chunk(chunk).map(|row| row.layout);
         if old.as_ref() == new {
             return;
         }
-        let parts = |layout: Option<&Layout>| -> BTreeSet<(ServerId, Part)> {
-            layout.into_iter().flat_map(|layout| layout.parts(chunk)).collect()
+        let replicas = |layout: Option<&Layout>| -> BTreeSet<(ServerId, ReplicaId)> {
+            layout.into_iter().flat_map(|layout| layout.replicas(chunk)).collect()
         };
-        let (old, new) = (parts(old.as_ref()), parts(new));
-        for &(server, part) in old.difference(&new) {
-            self.rows.delete(&key::held(server, part));
+        let (old, new) = (replicas(old.as_ref()), replicas(new));
+        for &(server, replica) in old.difference(&new) {
+            self.rows.delete(&key::server_replica(server, replica));
         }
-        for &(server, part) in new.difference(&old) {
-            self.enter_part(server, part);
+        for &(server, replica) in new.difference(&old) {
+            self.index_replica(server, replica);
         }
     }
 
     /// Adds a server's copy or shard to the server-to-chunk index.
-    pub(crate) fn enter_part(&mut self, server: ServerId, part: Part) {
-        self.rows.put(&key::held(server, part), Bytes::from_static(PRESENT));
+    pub(crate) fn index_replica(&mut self, server: ServerId, replica: ReplicaId) {
+        self.rows.put(&key::server_replica(server, replica), Bytes::from_static(PRESENT));
     }
 
     /// Returns the id from which chunks that predate the server-to-chunk index are missing from it, or `None` if it is
@@ -160,7 +161,7 @@ impl Tables {
         let chunk = self.row::<Number>(&key::file_chunk(inode, index))?.chunk();
         match self.chunk(chunk) {
             Some(row) => Some((chunk, row)),
-            None => panic!("{inode} {index:?} leads to {chunk}, which does not exist"),
+            None => panic!("{inode} {index:?} maps to {chunk}, which does not exist"),
         }
     }
 
@@ -207,13 +208,13 @@ impl Tables {
     pub(crate) fn kill_chunk(&mut self, chunk: ChunkId, row: ChunkRow) {
         self.rows.delete(&key::file_chunk(row.inode, row.index));
         if let Some(below) = &row.below {
-            self.kill_below(below.chunk);
+            self.kill_base(below.chunk);
         }
         self.kill_row(chunk, row);
     }
 
     /// Removes the erasure-coded chunk underneath a patch.
-    pub(crate) fn kill_below(&mut self, chunk: ChunkId) {
+    pub(crate) fn kill_base(&mut self, chunk: ChunkId) {
         if let Some(row) = self.chunk(chunk) {
             self.kill_row(chunk, row);
         }
@@ -229,10 +230,12 @@ impl Tables {
     fn kill_row(&mut self, chunk: ChunkId, mut row: ChunkRow) {
         self.set_lease(chunk, &mut row, None);
         self.touched.chunks.push(chunk);
-        self.move_parts(chunk, None);
+        self.update_replica_index(chunk, None);
         self.rows.delete(&key::chunk(chunk));
-        let dead = DeadChunk(row.layout.parts(chunk).map(|(server, part)| (server, part.index())).collect());
-        self.rows.put(&key::dead_chunk(chunk), dead.encode(self.level).into());
+        let dead = DeadChunk(
+            row.layout.replicas(chunk).map(|(server, replica)| (server, replica.index())).collect(),
+        );
+        self.rows.put(&key::dead_chunk(chunk), dead.encode(self.format_version).into());
         self.counters.totals.chunks -= 1;
     }
 

@@ -34,7 +34,7 @@ pub(crate) fn again(response: &Response) -> Response {
             let attr = Attr { bare: false, ..grant.attr };
             Response::Grant(Grant { attr, ..grant.clone() })
         }
-        Response::Batch(answers) => Response::Batch(answers.iter().map(again).collect()),
+        Response::Batch(replies) => Response::Batch(replies.iter().map(again).collect()),
         other => other.clone(),
     }
 }

@@ -4,12 +4,16 @@ use std::sync::Arc;
 
 use mooseng_types::{Attr, CellId, InodeId, TimeNs};
 
-use crate::trash_row::TrashRow;
+use crate::codec::v1::row::decode;
 use crate::key;
 use crate::names::{directories_above, path};
 use crate::state::{FormatError, MetaState};
-use crate::store::{StoreView, Viewed};
-use crate::codec::v1::row::decode;
+use crate::store::{StoreView, ViewStore};
+use crate::trash_row::TrashRow;
+
+#[expect(deprecated, reason = "re-exports deprecated names")]
+#[doc(hidden)]
+pub use crate::compat::Trashed;
 
 impl MetaState {
     /// Returns up to `limit` deleted objects that expire by `time`, earliest first.
@@ -29,7 +33,7 @@ impl MetaState {
 
 /// A deleted object that can be restored.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Trashed {
+pub struct TrashEntry {
     /// Its attributes.
     pub attr: Attr,
     /// Its last full path. Permanently deleted directories appear as `...`.
@@ -51,8 +55,8 @@ pub fn trash_in_view(
     cell: CellId,
     from: InodeId,
     limit: usize,
-) -> Result<Vec<Trashed>, FormatError> {
-    let state = MetaState::open(Arc::new(Viewed(view)), cell)?;
+) -> Result<Vec<TrashEntry>, FormatError> {
+    let state = MetaState::open(Arc::new(ViewStore(view)), cell)?;
     let rows = state.tables.rows.collect(b"w", &key::trashed(from), limit, |key, value| {
         (InodeId::from_raw(key::number_at(key, 1)), decode::<TrashRow>(key, value))
     });
@@ -62,7 +66,7 @@ pub fn trash_in_view(
         let TrashRow { deleted, end, parent, name } = row;
         let path = path(&above, cell.root(), &(parent, name.as_bytes().to_vec()));
         let is_parent_deleted = state.tables.need_live_dir(parent).is_err();
-        Some(Trashed { attr, path, parent, is_parent_deleted, deleted, end })
+        Some(TrashEntry { attr, path, parent, is_parent_deleted, deleted, end })
     };
     Ok(rows.into_iter().filter_map(trashed).collect())
 }

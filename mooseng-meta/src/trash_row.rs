@@ -18,4 +18,3 @@ impl TrashRow {
         self.end.seconds_since(self.deleted)
     }
 }
-

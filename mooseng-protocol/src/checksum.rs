@@ -1,20 +1,20 @@
 //! Block checksums: CRC-32C seeded with the chunk, block and shard index, so that intact data in the wrong place fails
 //! verification.
 
-use mooseng_types::{BLOCK_SIZE, Part};
+use mooseng_types::{BLOCK_SIZE, ReplicaId};
 
 /// Length of the seed input without a shard index.
-const WHOLE: usize = 12;
+const FULL_COPY_LENGTH: usize = 12;
 
-/// Returns the checksum seed for block `block` of `part`: the CRC-32C of the chunk id (8 bytes, little-endian), the
+/// Returns the checksum seed for block `block` of `replica`: the CRC-32C of the chunk id (8 bytes, little-endian), the
 /// block number (4) and, for a shard, its index (1).
 #[must_use]
-pub fn seed(part: Part, block: u32) -> u32 {
-    let mut identity = [0; WHOLE + 1];
-    identity[..8].copy_from_slice(&part.chunk().raw().to_le_bytes());
-    identity[8..WHOLE].copy_from_slice(&block.to_le_bytes());
-    identity[WHOLE] = part.index();
-    crc32c::crc32c(if part.is_whole() { &identity[..WHOLE] } else { &identity })
+pub fn seed(replica: ReplicaId, block: u32) -> u32 {
+    let mut identity = [0; FULL_COPY_LENGTH + 1];
+    identity[..8].copy_from_slice(&replica.chunk().raw().to_le_bytes());
+    identity[8..FULL_COPY_LENGTH].copy_from_slice(&block.to_le_bytes());
+    identity[FULL_COPY_LENGTH] = replica.index();
+    crc32c::crc32c(if replica.is_full_copy() { &identity[..FULL_COPY_LENGTH] } else { &identity })
 }
 
 /// Splits `data`, at byte `offset` of a copy or shard, at block boundaries. Yields each block number and section.
@@ -25,8 +25,8 @@ pub fn sections(offset: u64, data: &[u8]) -> impl Iterator<Item = (u32, &[u8])> 
         if rest.is_empty() {
             return None;
         }
-        let room = usize::try_from(BLOCK_SIZE - at % BLOCK_SIZE).unwrap_or(usize::MAX);
-        let (section, tail) = rest.split_at(room.min(rest.len()));
+        let remaining = usize::try_from(BLOCK_SIZE - at % BLOCK_SIZE).unwrap_or(usize::MAX);
+        let (section, tail) = rest.split_at(remaining.min(rest.len()));
         let block = u32::try_from(at / BLOCK_SIZE).unwrap_or(u32::MAX);
         rest = tail;
         at += section.len() as u64;
@@ -36,21 +36,22 @@ pub fn sections(offset: u64, data: &[u8]) -> impl Iterator<Item = (u32, &[u8])> 
 
 /// The checksum of one section.
 #[must_use]
-pub fn of_section(part: Part, block: u32, section: &[u8]) -> u32 {
-    crc32c::crc32c_append(seed(part, block), section)
+pub fn of_section(replica: ReplicaId, block: u32, section: &[u8]) -> u32 {
+    crc32c::crc32c_append(seed(replica, block), section)
 }
 
-/// The checksums of the sections of `data` at byte `offset` of `part`, in order.
+/// The checksums of the sections of `data` at byte `offset` of `replica`, in order.
 #[must_use]
-pub fn of_range(part: Part, offset: u64, data: &[u8]) -> Vec<u32> {
-    sections(offset, data).map(|(block, section)| of_section(part, block, section)).collect()
+pub fn of_range(replica: ReplicaId, offset: u64, data: &[u8]) -> Vec<u32> {
+    sections(offset, data).map(|(block, section)| of_section(replica, block, section)).collect()
 }
 
-/// Whether `checksums` are those of `data` at byte `offset` of `part`.
+/// Whether `checksums` are those of `data` at byte `offset` of `replica`.
 #[must_use]
-pub fn matches(part: Part, offset: u64, data: &[u8], checksums: &[u32]) -> bool {
+pub fn matches(replica: ReplicaId, offset: u64, data: &[u8], checksums: &[u32]) -> bool {
     let mut expected = checksums.iter();
-    sections(offset, data).all(|(block, section)| expected.next() == Some(&of_section(part, block, section)))
+    sections(offset, data)
+        .all(|(block, section)| expected.next() == Some(&of_section(replica, block, section)))
         && expected.next().is_none()
 }
 
@@ -61,10 +62,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_bytes_in_another_place_do_not_pass() {
+    fn checksum_depends_on_location() {
         let data = vec![7; 100_000];
-        let (chunk, other) = (Part::whole(ChunkId::from_raw(9)), Part::whole(ChunkId::from_raw(10)));
-        let [first, second] = [1, 2].map(|index| Part::new(chunk.chunk(), index).unwrap());
+        let (chunk, other) =
+            (ReplicaId::full_copy(ChunkId::from_raw(9)), ReplicaId::full_copy(ChunkId::from_raw(10)));
+        let [first, second] = [1, 2].map(|index| ReplicaId::new(chunk.chunk(), index).unwrap());
         let sums = of_range(chunk, 1000, &data);
         assert_eq!(sums.len(), 2);
         assert!(matches(chunk, 1000, &data, &sums));
@@ -77,12 +79,15 @@ mod tests {
     }
 
     #[test]
-    fn the_checksum_of_a_known_block_never_changes() {
+    fn checksum_matches_golden_value() {
         let chunk = ChunkId::from_raw(1);
-        assert_eq!(of_section(Part::whole(chunk), 0, b"moose"), 0x920d_3083);
-        assert_eq!(seed(Part::whole(chunk), 2), crc32c::crc32c(&[1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0]));
-        let part = Part::new(chunk, 3).unwrap();
-        assert_eq!(seed(part, 2), crc32c::crc32c(&[1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 3]));
-        assert_eq!(of_section(part, 0, b"moose"), 0xe5f4_4be0);
+        assert_eq!(of_section(ReplicaId::full_copy(chunk), 0, b"moose"), 0x920d_3083);
+        assert_eq!(
+            seed(ReplicaId::full_copy(chunk), 2),
+            crc32c::crc32c(&[1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0])
+        );
+        let replica = ReplicaId::new(chunk, 3).unwrap();
+        assert_eq!(seed(replica, 2), crc32c::crc32c(&[1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 3]));
+        assert_eq!(of_section(replica, 0, b"moose"), 0xe5f4_4be0);
     }
 }

@@ -6,12 +6,16 @@ mod class;
 pub use class::BadClass;
 
 use mooseng_types::{
-    Attr, ByteRanges, CHUNK_SIZE, ChunkId, Code, FileKind, InodeId, Part, RequestId, SessionId, SetAttr,
+    Attr, ByteRanges, CHUNK_SIZE, ChunkId, Code, FileKind, InodeId, ReplicaId, RequestId, SessionId, SetAttr,
     SetTime, TimeNs,
 };
 
 use crate::pb;
 use crate::status::CallError;
+
+#[expect(deprecated, reason = "re-exports deprecated names")]
+#[doc(hidden)]
+pub use crate::compat::{BadPart, part};
 
 /// A message that is valid protobuf but semantically invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -29,29 +33,32 @@ impl From<BadMessage> for CallError {
 
 /// An invalid shard index in a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{chunk} has no part {index}: 0 is a whole copy, parts have numbers from 1 to {}", Part::INDEX_MAX)]
-pub struct BadPart {
+#[error(
+    "{chunk} has no shard {index}: 0 is a full copy, and shards are numbered from 1 to {}",
+    ReplicaId::INDEX_MAX
+)]
+pub struct BadReplica {
     /// The chunk.
     pub chunk: ChunkId,
     /// The invalid index.
     pub index: u32,
 }
 
-impl From<BadPart> for CallError {
-    fn from(bad: BadPart) -> Self {
+impl From<BadReplica> for CallError {
+    fn from(bad: BadReplica) -> Self {
         Self::Rejected { message: bad.to_string() }
     }
 }
 
 /// Decodes a copy or shard id; index 0 is a full copy.
-pub fn part(chunk: u64, index: u32) -> Result<Part, BadPart> {
+pub fn replica(chunk: u64, index: u32) -> Result<ReplicaId, BadReplica> {
     let chunk = ChunkId::from_raw(chunk);
-    u8::try_from(index).ok().and_then(|index| Part::new(chunk, index)).ok_or(BadPart { chunk, index })
+    u8::try_from(index).ok().and_then(|index| ReplicaId::new(chunk, index)).ok_or(BadReplica { chunk, index })
 }
 
 /// Decodes an erasure code.
 pub fn code(data_parts: u32, parity_parts: u32) -> Result<Code, BadMessage> {
-    let number = |parts| u8::try_from(parts).ok();
+    let number = |shards| u8::try_from(shards).ok();
     let code =
         number(data_parts).zip(number(parity_parts)).and_then(|(data, parity)| Code::new(data, parity));
     code.ok_or(BadMessage { field: "data_parts" })
@@ -61,8 +68,8 @@ pub fn code(data_parts: u32, parity_parts: u32) -> Result<Code, BadMessage> {
 pub fn ranges(list: &[pb::ByteRange]) -> Result<ByteRanges, BadMessage> {
     let (mut ranges, mut end) = (ByteRanges::new(), 0);
     for (at, range) in list.iter().enumerate() {
-        let is_behind = at == 0 || range.from > end;
-        if !is_behind || range.from >= range.to || u64::from(range.to) > CHUNK_SIZE {
+        let is_after_previous = at == 0 || range.from > end;
+        if !is_after_previous || range.from >= range.to || u64::from(range.to) > CHUNK_SIZE {
             return Err(BadMessage { field: "ranges" });
         }
         end = range.to;
@@ -77,17 +84,17 @@ pub fn ranges_to_wire(ranges: &ByteRanges) -> Vec<pb::ByteRange> {
     ranges.iter().map(|range| pb::ByteRange { from: range.start, to: range.end }).collect()
 }
 
-impl From<Part> for pb::PartRef {
-    fn from(part: Part) -> Self {
-        Self { chunk: part.chunk().raw(), index: part.index().into() }
+impl From<ReplicaId> for pb::PartRef {
+    fn from(replica: ReplicaId) -> Self {
+        Self { chunk: replica.chunk().raw(), index: replica.index().into() }
     }
 }
 
-impl TryFrom<pb::PartRef> for Part {
-    type Error = BadPart;
+impl TryFrom<pb::PartRef> for ReplicaId {
+    type Error = BadReplica;
 
-    fn try_from(named: pb::PartRef) -> Result<Self, BadPart> {
-        part(named.chunk, named.index)
+    fn try_from(named: pb::PartRef) -> Result<Self, BadReplica> {
+        replica(named.chunk, named.index)
     }
 }
 
@@ -220,7 +227,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn attributes_read_back(inode: u64, size: u64, mode in 0u16..=0o7777, times: [i64; 4], ids: [u32; 4]) {
+        fn attributes_round_trip(inode: u64, size: u64, mode in 0u16..=0o7777, times: [i64; 4], ids: [u32; 4]) {
             let attr = Attr {
                 inode: InodeId::from_raw(inode), generation: size ^ 5, kind: FileKind::Symlink, mode, size,
                 uid: ids[0], gid: ids[1], nlink: ids[2], rdev: ids[3],
@@ -233,22 +240,22 @@ mod tests {
     }
 
     #[test]
-    fn a_part_reads_back_and_one_that_no_chunk_has_is_refused_by_name() {
-        for index in 0..=Part::INDEX_MAX {
-            let one = part(7, index.into()).unwrap();
+    fn replica_round_trips_and_bad_index_is_rejected() {
+        for index in 0..=ReplicaId::INDEX_MAX {
+            let one = replica(7, index.into()).unwrap();
             assert_eq!((one.chunk(), one.index()), (ChunkId::from_raw(7), index));
-            assert_eq!(Part::try_from(pb::PartRef::from(one)), Ok(one));
+            assert_eq!(ReplicaId::try_from(pb::PartRef::from(one)), Ok(one));
         }
         for index in [49, 256, u32::MAX] {
-            let bad = part(7, index).unwrap_err();
+            let bad = replica(7, index).unwrap_err();
             let sentence =
-                format!("c7 has no part {index}: 0 is a whole copy, parts have numbers from 1 to 48");
+                format!("c7 has no shard {index}: 0 is a full copy, and shards are numbered from 1 to 48");
             assert_eq!(bad.to_string(), sentence);
         }
     }
 
     #[test]
-    fn ranges_read_back_and_such_that_touch_or_lie_behind_the_chunk_are_refused() {
+    fn ranges_round_trip_and_invalid_ones_are_rejected() {
         let good: ByteRanges = [0..1, 2..9, CHUNK_SIZE as u32 - 1..CHUNK_SIZE as u32].into_iter().collect();
         assert_eq!(ranges(&ranges_to_wire(&good)), Ok(good));
         let range = |from, to| pb::ByteRange { from, to };
@@ -264,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_field_by_field() {
+    fn invalid_fields_are_rejected() {
         assert_eq!(kind(3), Err(BadMessage { field: "kind" }));
         assert_eq!(mode(0o10000), Err(BadMessage { field: "mode" }));
         let meta = pb::RequestMeta { session: 1, seq: 2, acked_below: 3 };

@@ -179,7 +179,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_bytes_of_a_frame_never_change() {
+    fn frame_matches_golden_bytes() {
         let header = Header { kind: 0x0102, flags: FLAG_REPLY, request: 0x0a0b_0c0d, deadline_ms: 1000 };
         let bytes = encode(header, b"body", 5).unwrap();
         let expected = [
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_are_refused_before_the_body_has_arrived() {
+    fn oversized_length_is_rejected_before_body() {
         let mut bytes = BytesMut::from(&encode(Header::default(), b"", 0).unwrap()[..]);
         bytes[8..12].copy_from_slice(&u32::MAX.to_le_bytes());
         assert!(matches!(decode(&mut bytes), Err(FrameError::TooLong { part: "body", .. })));
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused_and_leaves_no_trace() {
+    fn oversized_frame_leaves_buffer_unchanged() {
         let mut out = vec![7];
         let body = vec![0; BODY_MAX + 1];
         let refused = encode_into(&mut out, Header::default(), 0, |out| out.extend_from_slice(&body));
@@ -213,7 +213,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_frame_reads_back_however_it_arrives(
+        fn frame_round_trips_under_any_split(
             kind: u16, flags: u16, request: u64, deadline_ms: u32,
             body in prop::collection::vec(any::<u8>(), 0..300), cut in 0usize..332,
         ) {
@@ -229,7 +229,7 @@ mod tests {
         }
 
         #[test]
-        fn a_flipped_bit_is_noticed(at in 0usize..36, bit in 0u8..8) {
+        fn flipped_bit_is_detected(at in 0usize..36, bit in 0u8..8) {
             let mut bytes = encode(Header { kind: 7, ..Header::default() }, b"body", 0).unwrap();
             bytes[at] ^= 1 << bit;
             let mut input = BytesMut::from(&bytes[..]);

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_and_its_note_have_the_bytes_that_are_in_the_logs() {
+    fn change_and_note_match_golden_bytes() {
         let (name, address) = ("m".to_owned(), "a".to_owned());
         let note = MemberNote { id: 3, name, address, wants_vote: true };
         assert_eq!(note.clone().encode(), b"\x08\x03\x12\x01m\x1a\x01a\x20\x01");

@@ -2,15 +2,15 @@
 //! docs/design/protocol.md).
 //!
 //! ```text
-//! caller                                   called
+//! caller                                   acceptor
 //!   Hello (role, name, …, nonce)   ──────►
 //!                                  ◄──────   Challenge (nonce)
 //!   Proof (mac)                    ──────►
 //!                                  ◄──────   Welcome (HelloReply, mac)
 //!
-//! mac of the Proof    HMAC-SHA-256(key of the role, "MNG1call" ‖ called side's nonce ‖ u32 length of Hello ‖ Hello)
-//! mac of the Welcome  HMAC-SHA-256(key of the role, "MNG1answ" ‖ called side's nonce ‖ u32 length of Hello ‖ Hello
-//!                                                              ‖ u32 length of HelloReply ‖ HelloReply)
+//! mac of the Proof    HMAC-SHA-256(key of the role, "MNG1call" ‖ acceptor's nonce ‖ u32 length of Hello ‖ Hello)
+//! mac of the Welcome  HMAC-SHA-256(key of the role, "MNG1answ" ‖ acceptor's nonce ‖ u32 length of Hello ‖ Hello
+//!                                                           ‖ u32 length of HelloReply ‖ HelloReply)
 //! ```
 //!
 //! Lengths are little-endian. The MACs cover the wire bytes of Hello and HelloReply, which protects every field: role,
@@ -18,7 +18,7 @@
 //! proof in the other direction.
 //!
 //! This module only processes frames; its user provides sockets, clocks and random numbers. [`Caller`] starts the
-//! connecting side and [`Opening`] the accepting side.
+//! connecting side and [`Acceptor`] the accepting side.
 
 mod acceptor;
 mod caller;
@@ -30,10 +30,14 @@ use std::time::Duration;
 use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
 
-pub use self::acceptor::{Heard, Opening, Proven};
-pub use self::caller::{Asking, Caller, Proving};
+pub use self::acceptor::{Acceptor, HandshakeStep, Proven};
+pub use self::caller::{AwaitingChallenge, AwaitingWelcome, Caller};
 
 use crate::principal::PrincipalKey;
+
+#[expect(deprecated, reason = "re-exports deprecated names")]
+#[doc(hidden)]
+pub use crate::compat::{Asking, Heard, Opening, Proving};
 
 /// Time limit for a caller to authenticate.
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(1);
@@ -43,12 +47,12 @@ pub const OPENING_MAX: usize = 4 << 10;
 /// Random bytes that are used for one connection.
 pub type Nonce = [u8; 32];
 
-const CALLING: &[u8; 8] = b"MNG1call";
-const ANSWERING: &[u8; 8] = b"MNG1answ";
+const CALLER_LABEL: &[u8; 8] = b"MNG1call";
+const ACCEPTOR_LABEL: &[u8; 8] = b"MNG1answ";
 
-fn transcript(key: &PrincipalKey, direction: &[u8; 8], nonce: &Nonce, said: &[&[u8]]) -> Hmac<Sha256> {
+fn transcript(key: &PrincipalKey, direction: &[u8; 8], nonce: &Nonce, messages: &[&[u8]]) -> Hmac<Sha256> {
     let mut mac = key.mac().chain_update(direction).chain_update(nonce);
-    for bytes in said {
+    for bytes in messages {
         // Anything that fits in a frame has a 32-bit length.
         let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         mac.update(&length.to_le_bytes());

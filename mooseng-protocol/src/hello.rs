@@ -1,7 +1,7 @@
 //! Constructors of the hello messages.
 
 use bytes::Bytes;
-use mooseng_types::{ClusterId, Levels};
+use mooseng_types::{ClusterId, FormatVersions};
 
 use crate::{PROTOCOL_VERSION, pb};
 
@@ -11,7 +11,7 @@ const UNKNOWN_CLUSTER: [u8; 16] = [0; 16];
 impl pb::Hello {
     /// Creates the connecting node's Hello. `cluster` is `None` if it is not known yet.
     #[must_use]
-    pub fn new(role: pb::Role, name: &str, cluster: Option<ClusterId>, levels: Levels) -> Self {
+    pub fn new(role: pb::Role, name: &str, cluster: Option<ClusterId>, versions: FormatVersions) -> Self {
         let cluster = cluster.map_or(UNKNOWN_CLUSTER, ClusterId::bytes);
         Self {
             cluster_id: Bytes::copy_from_slice(&cluster),
@@ -20,8 +20,8 @@ impl pb::Hello {
             name: name.to_owned(),
             epoch: 0,
             node_id: 0,
-            level_lowest: levels.lowest().raw().into(),
-            level_highest: levels.highest().raw().into(),
+            level_lowest: versions.lowest().raw().into(),
+            level_highest: versions.highest().raw().into(),
             nonce: Bytes::new(),
             client_id: Bytes::new(),
         }
@@ -31,13 +31,13 @@ impl pb::Hello {
 impl pb::HelloReply {
     /// Creates the accepting node's reply.
     #[must_use]
-    pub fn new(name: &str, cluster: ClusterId, levels: Levels) -> Self {
+    pub fn new(name: &str, cluster: ClusterId, versions: FormatVersions) -> Self {
         Self {
             cluster_id: Bytes::copy_from_slice(&cluster.bytes()),
             protocol_version: PROTOCOL_VERSION,
             name: name.to_owned(),
-            level_lowest: levels.lowest().raw().into(),
-            level_highest: levels.highest().raw().into(),
+            level_lowest: versions.lowest().raw().into(),
+            level_highest: versions.highest().raw().into(),
             ..Self::default()
         }
     }

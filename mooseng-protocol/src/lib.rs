@@ -6,7 +6,7 @@
 //! - [`transport`]: frames over blocking sockets: [`transport::FrameStream`] for one caller at a time,
 //!   [`transport::Mux`] for many in flight, with push.
 //! - [`status`]: what a failed call means, and whether to send it again.
-//! - [`door`]: RPC metrics, which count and time requests by kind.
+//! - [`rpc_metrics`]: RPC metrics, which count and time requests by kind.
 //! - [`token`]: the capability that grants a client access to a chunk.
 //! - [`checksum`]: block checksums with identity in the seed.
 //! - [`limits`]: how much one request may carry.
@@ -15,9 +15,12 @@
 //! - [`recall`]: the leader's lease recalls.
 //! - [`convert`]: conversion between messages and `mooseng-types`.
 
+#[doc(hidden)]
+pub use crate::compat::door;
+
 pub mod checksum;
+mod compat;
 pub mod convert;
-pub mod rpc_metrics;
 pub mod frame;
 pub mod group_entry;
 pub mod handshake;
@@ -27,6 +30,7 @@ pub mod principal;
 pub mod recall;
 mod role;
 pub mod rpc;
+pub mod rpc_metrics;
 pub mod status;
 pub mod token;
 pub mod transport;

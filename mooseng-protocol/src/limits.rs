@@ -3,6 +3,10 @@
 
 pub use mooseng_types::UNACKED_MAX;
 
+#[expect(deprecated, reason = "re-exports deprecated names")]
+#[doc(hidden)]
+pub use crate::compat::{FORGET_MAX, HELD_BACK_MAX};
+
 /// Chunks per `CommitWriteRequest`. A larger commit is split in index order; each request gives the size up to the end
 /// of its chunks, and the last gives the full size.
 pub const COMMIT_MAX: usize = 1024;
@@ -17,7 +21,7 @@ pub const OPEN_MAX: usize = 400_000;
 /// Changes of one `BatchRequest`.
 pub const BATCH_MAX: usize = 64;
 /// Per session: closed files awaiting write-back, and directories with unsent delegated operations.
-pub const HELD_BACK_MAX: usize = 1024;
+pub const WRITE_BACK_MAX: usize = 1024;
 /// Chunks of one `LocateReply`; more are located by further requests.
 pub const LOCATE_MAX: u32 = 1024;
 /// Entries of one `ReaddirReply`.
@@ -31,6 +35,6 @@ pub const DISKS_MAX: usize = 256;
 /// Bytes of an error message; longer ones are truncated.
 pub const MESSAGE_MAX: usize = 1024;
 /// Objects of one `Forget`.
-pub const FORGET_MAX: usize = 4096;
+pub const INVALIDATE_MAX: usize = 4096;
 /// Files whose content comes with one `ReaddirReply`.
 pub const CONTENTS_MAX: u32 = 512;

@@ -42,14 +42,14 @@ impl Principal {
     /// The sender of this Hello; `None` if it names no role.
     #[must_use]
     pub fn of(hello: &pb::Hello) -> Option<Self> {
-        let role = Role::said(hello.role())?;
+        let role = Role::from_wire(hello.role())?;
         let client = Some(hello.client_id[..].try_into().unwrap_or_default());
         Some(Self { role, name: hello.name.clone(), node: hello.node_id, client })
     }
 
     /// Whether it may use a session of this client.
     #[must_use]
-    pub fn may_be(&self, client: [u8; 16]) -> bool {
+    pub fn may_act_for(&self, client: [u8; 16]) -> bool {
         self.client.is_none_or(|own| own == client)
     }
 
@@ -148,14 +148,14 @@ mod tests {
     use crate::rpc::Rpc as _;
 
     #[test]
-    fn the_keys_of_roles_never_change() {
+    fn role_keys_match_golden_values() {
         let keys = Keyring::derive(&[7; 32]);
         let start = |role| u32::from_be_bytes(keys.of(role).bytes()[..4].try_into().unwrap());
         assert_eq!(Role::ALL.map(start), [0x0a8b3a99, 0x96d66eda, 0x257c90b3, 0xfed23b4c]);
     }
 
     #[test]
-    fn no_key_is_that_of_another_role_or_cluster_or_the_clusters_own() {
+    fn keys_differ_by_role_and_cluster() {
         let mut found = vec![[7; 32], [8; 32]];
         for cluster in [[7; 32], [8; 32]] {
             found.extend(Role::ALL.map(|role| *Keyring::derive(&cluster).of(role).bytes()));
@@ -167,25 +167,25 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_shown_to_nobody() {
+    fn debug_output_hides_key() {
         assert_eq!(format!("{:?}", PrincipalKey::new(&[7; 32])), "PrincipalKey(..)");
         assert!(!format!("{:?}", Keyring::derive(&[7; 32])).contains(|c: char| c.is_ascii_digit()));
     }
 
     #[test]
-    fn a_client_that_shows_no_id_has_one_of_its_own_kind_and_not_everybodys() {
+    fn client_without_id_is_not_a_wildcard() {
         let of = |id: &[u8]| {
             let client_id = bytes::Bytes::copy_from_slice(id);
             Principal::of(&pb::Hello { role: 1, client_id, ..Default::default() }).unwrap()
         };
-        assert!(of(&[5; 16]).may_be([5; 16]) && !of(&[5; 16]).may_be([6; 16]));
-        for strange in [&[][..], &[5; 15], &[5; 17]] {
-            assert!(!of(strange).may_be([5; 16]) && of(strange).may_be([0; 16]));
+        assert!(of(&[5; 16]).may_act_for([5; 16]) && !of(&[5; 16]).may_act_for([6; 16]));
+        for malformed in [&[][..], &[5; 15], &[5; 17]] {
+            assert!(!of(malformed).may_act_for([5; 16]) && of(malformed).may_act_for([0; 16]));
         }
     }
 
     #[test]
-    fn a_role_sends_what_is_its_own_and_a_refusal_names_both() {
+    fn forbidden_request_error_names_role_and_kind() {
         let of = |role| Principal { role, name: "x".into(), node: 0, client: None };
         let may =
             |kind| Role::ALL.into_iter().filter(|role| of(*role).may_send(kind).is_ok()).collect::<Vec<_>>();

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_recall_has_these_bytes() {
+    fn recall_matches_golden_bytes() {
         let what = Recalled::Chunk { inode: InodeId::from_raw(7), index: ChunkIndex::from_raw(2) };
         let recall = Recall { session: SessionId::from_raw(3), number: 300, what };
         let bytes = pb::Recall::from(recall).encode_to_vec();
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recall_of_a_kind_that_is_not_known_is_taken_for_no_other() {
+    fn unknown_recall_kind_is_rejected() {
         let bytes = [0x08, 3, 0x10, 5, 0x22, 4, 0x08, 7, 0x10, 2];
         let recall = pb::Recall::decode(&bytes[..]).unwrap();
         assert_eq!(Recall::try_from(recall), Err(BadMessage { field: "recalled" }));

@@ -23,7 +23,7 @@ impl Role {
 
     /// Converts a wire role; `None` if it is unknown.
     #[must_use]
-    pub fn said(role: pb::Role) -> Option<Self> {
+    pub fn from_wire(role: pb::Role) -> Option<Self> {
         match role {
             pb::Role::Unknown => None,
             pb::Role::Client => Some(Self::Client),
@@ -61,4 +61,3 @@ impl From<Role> for pb::Role {
         }
     }
 }
-

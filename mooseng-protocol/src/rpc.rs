@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_read_leases_are_taken_back_with_has_these_bytes() {
+    fn invalidation_messages_match_golden_bytes() {
         let forget =
             pb::Forget { session: 3, number: 300, inodes: vec![7, 200], read_epoch: 2, changed: Vec::new() };
         assert_eq!(forget.encode_to_vec(), [0x08, 3, 0x10, 0xac, 2, 0x1a, 3, 7, 0xc8, 1, 0x20, 2]);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn no_number_is_used_twice() {
+    fn kinds_are_unique() {
         for (i, kind) in KINDS.iter().enumerate() {
             assert!(!KINDS[..i].contains(kind), "{}", name(*kind));
         }

@@ -5,8 +5,8 @@
 //! values, but not a consistent snapshot. Callers pass the time as a duration since any fixed origin, which must be the
 //! same for `enter` and `leave`.
 
-mod message;
 mod byte_counters;
+mod message;
 mod rejections;
 mod snapshot;
 
@@ -17,9 +17,9 @@ use crate::pb;
 use crate::rpc::KINDS;
 use crate::status::CallError;
 
-pub use self::byte_counters::{Moved, MovedBytes};
-pub use self::rejections::Refused;
-pub use self::snapshot::{Requests, Snapshot};
+pub use self::byte_counters::{ByteCounters, ByteCounts};
+pub use self::rejections::RejectionCounters;
+pub use self::snapshot::{RequestStats, Snapshot};
 
 /// Buckets of the histogram. The last one begins at 2^22 µs, about 4 s.
 pub const BUCKETS: usize = 24;
@@ -32,21 +32,21 @@ static ROW_OF: [u8; KIND_END] = row_of();
 
 /// Counts requests by kind.
 #[derive(Debug)]
-pub struct Door {
+pub struct RpcMetrics {
     rows: [Row; ROWS],
-    refused: Refused,
-    moved: Moved,
+    rejections: RejectionCounters,
+    byte_counters: ByteCounters,
 }
 
-/// A request in flight. It must be passed to [`Door::leave`] exactly once.
+/// A request in flight. It must be passed to [`RpcMetrics::leave`] exactly once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
-pub struct Entered {
+pub struct InFlight {
     row: u8,
     at: Duration,
 }
 
-impl Entered {
+impl InFlight {
     /// Returns the time in flight.
     #[must_use]
     pub fn age(self, now: Duration) -> Duration {
@@ -114,28 +114,28 @@ struct Row {
     buckets: [AtomicU64; BUCKETS],
 }
 
-impl Default for Door {
+impl Default for RpcMetrics {
     fn default() -> Self {
         Self {
             rows: std::array::from_fn(|_| Row::default()),
-            refused: Refused::default(),
-            moved: Moved::default(),
+            rejections: RejectionCounters::default(),
+            byte_counters: ByteCounters::default(),
         }
     }
 }
 
-impl Door {
+impl RpcMetrics {
     /// Records the arrival of a request.
-    pub fn enter(&self, kind: u16, now: Duration) -> Entered {
+    pub fn enter(&self, kind: u16, now: Duration) -> InFlight {
         let row = ROW_OF.get(usize::from(kind)).copied().unwrap_or(0);
         self.row(row).requests.fetch_add(1, Relaxed);
-        Entered { row, at: now }
+        InFlight { row, at: now }
     }
 
     /// Records that a request was answered or its connection was lost.
-    pub fn leave(&self, entered: Entered, outcome: Outcome, now: Duration) {
-        let row = self.row(entered.row);
-        let ns = u64::try_from(entered.age(now).as_nanos()).unwrap_or(u64::MAX);
+    pub fn leave(&self, in_flight: InFlight, outcome: Outcome, now: Duration) {
+        let row = self.row(in_flight.row);
+        let ns = u64::try_from(in_flight.age(now).as_nanos()).unwrap_or(u64::MAX);
         row.total_ns.fetch_add(ns, Relaxed);
         // A new maximum is rare, and loading first avoids invalidating other threads' cache line.
         if ns > row.longest_ns.load(Relaxed) {
@@ -154,14 +154,14 @@ impl Door {
 
     /// Returns the counters of unauthenticated peers and forbidden requests.
     #[must_use]
-    pub fn refused(&self) -> &Refused {
-        &self.refused
+    pub fn rejections(&self) -> &RejectionCounters {
+        &self.rejections
     }
 
     /// Returns the chunk data counters.
     #[must_use]
-    pub fn moved(&self) -> &Moved {
-        &self.moved
+    pub fn byte_counters(&self) -> &ByteCounters {
+        &self.byte_counters
     }
 
     /// Returns the current metrics, omitting kinds that were never received.
@@ -171,9 +171,9 @@ impl Door {
         let rows = kinds.zip(&self.rows).map(|(kind, row)| row.read(kind));
         Snapshot {
             requests: rows.filter(|row| row.requests > 0).collect(),
-            strangers: self.refused.strangers(),
-            forbidden: self.refused.requests(),
-            moved: self.moved.read(),
+            strangers: self.rejections.unauthenticated_peers(),
+            forbidden: self.rejections.requests(),
+            moved: self.byte_counters.read(),
         }
     }
 
@@ -184,11 +184,11 @@ impl Door {
 }
 
 impl Row {
-    fn read(&self, kind: u16) -> Requests {
+    fn read(&self, kind: u16) -> RequestStats {
         let load = |number: &AtomicU64| number.load(Relaxed);
         // Completions are read before arrivals, so they never exceed the arrivals.
         let below_us: Vec<u64> = self.buckets.iter().map(load).collect();
-        Requests {
+        RequestStats {
             kind,
             refused: load(&self.refused),
             failed: load(&self.failed),
@@ -243,45 +243,49 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_has_a_row_of_its_own_and_those_that_are_not_known_share_one() {
-        let door = Door::default();
+    fn known_kinds_have_own_rows_and_unknown_share_one() {
+        let metrics = RpcMetrics::default();
         for kind in KINDS.iter().chain(&[0, 3, 0x01f0, 0x7fff, u16::MAX]) {
-            door.leave(door.enter(*kind, us(10)), Outcome::Done, us(12));
+            metrics.leave(metrics.enter(*kind, us(10)), Outcome::Done, us(12));
         }
-        let counts: Vec<_> = door.snapshot().requests.iter().map(|row| (row.kind, row.requests)).collect();
+        let counts: Vec<_> = metrics.snapshot().requests.iter().map(|row| (row.kind, row.requests)).collect();
         let expected: Vec<_> = std::iter::once((0, 5)).chain(KINDS.iter().map(|kind| (*kind, 1))).collect();
         assert_eq!(counts, expected);
     }
 
     #[test]
-    fn the_mean_is_of_those_that_have_left_since() {
-        let door = Door::default();
-        let pass = |took: u64| door.leave(door.enter(0x0404, us(0)), Outcome::Done, us(took));
-        assert_eq!(door.snapshot().mean_since(None, 0x0404), None);
+    fn mean_covers_requests_completed_since() {
+        let metrics = RpcMetrics::default();
+        let pass = |took: u64| metrics.leave(metrics.enter(0x0404, us(0)), Outcome::Done, us(took));
+        assert_eq!(metrics.snapshot().mean_since(None, 0x0404), None);
         pass(100);
-        let earlier = door.snapshot();
+        let earlier = metrics.snapshot();
         assert_eq!(earlier.mean_since(None, 0x0404), Some(us(100)));
         assert_eq!(earlier.mean_since(Some(&earlier), 0x0404), None);
         pass(10);
         pass(30);
-        assert_eq!(door.snapshot().mean_since(Some(&earlier), 0x0404), Some(us(20)));
-        assert_eq!(earlier.mean_since(Some(&door.snapshot()), 0x0404), Some(us(100)), "it has started anew");
+        assert_eq!(metrics.snapshot().mean_since(Some(&earlier), 0x0404), Some(us(20)));
+        assert_eq!(
+            earlier.mean_since(Some(&metrics.snapshot()), 0x0404),
+            Some(us(100)),
+            "the process has restarted"
+        );
     }
 
     #[test]
-    fn what_has_not_left_is_under_way_and_a_clock_that_goes_back_counts_as_no_time() {
-        let door = Door::default();
-        let (first, _second) = (door.enter(0x0107, us(100)), door.enter(0x0107, us(100)));
-        door.leave(first, Outcome::Lost, us(40));
-        let row = &door.snapshot().requests[0];
-        assert_eq!((row.requests, row.under_way(), row.errors()), (2, 1, 1));
+    fn in_flight_is_counted_and_clock_regression_is_zero() {
+        let metrics = RpcMetrics::default();
+        let (first, _second) = (metrics.enter(0x0107, us(100)), metrics.enter(0x0107, us(100)));
+        metrics.leave(first, Outcome::Lost, us(40));
+        let row = &metrics.snapshot().requests[0];
+        assert_eq!((row.requests, row.in_flight(), row.errors()), (2, 1, 1));
         assert_eq!((row.total_us, row.max_us), (0, 0));
-        door.refused().stranger(&"peer", &"why");
-        assert_eq!((door.snapshot().strangers, door.snapshot().forbidden), (1, 0));
+        metrics.rejections().unauthenticated(&"peer", &"why");
+        assert_eq!((metrics.snapshot().strangers, metrics.snapshot().forbidden), (1, 0));
     }
 
     #[test]
-    fn an_error_counts_the_same_before_and_behind_the_wire() {
+    fn error_outcome_is_the_same_across_the_wire() {
         let errors = [
             (CallError::Refused(FsError::NotFound), Outcome::Refused),
             (CallError::Rejected { message: String::new() }, Outcome::Refused),
@@ -297,48 +301,48 @@ mod tests {
     }
 
     #[test]
-    fn threads_lose_nothing() {
+    fn concurrent_counts_are_exact() {
         const THREADS: u64 = 4;
         const EACH: u64 = 20_000;
-        let door = Door::default();
+        let metrics = RpcMetrics::default();
         std::thread::scope(|scope| {
             for thread in 0..THREADS {
-                let door = &door;
+                let metrics = &metrics;
                 scope.spawn(move || {
                     for i in 0..EACH {
-                        let entered = door.enter([0x0107, 0x0404][(i % 2) as usize], us(i));
+                        let in_flight = metrics.enter([0x0107, 0x0404][(i % 2) as usize], us(i));
                         let outcome = if i % 4 < 2 { Outcome::Done } else { Outcome::Failed };
-                        door.leave(entered, outcome, us(i + thread + 1));
+                        metrics.leave(in_flight, outcome, us(i + thread + 1));
                     }
                 });
             }
         });
-        for row in door.snapshot().requests {
-            assert_eq!((row.requests, row.under_way()), (THREADS * EACH / 2, 0));
+        for row in metrics.snapshot().requests {
+            assert_eq!((row.requests, row.in_flight()), (THREADS * EACH / 2, 0));
             assert_eq!((row.failed, row.refused + row.lost), (THREADS * EACH / 4, 0));
             assert_eq!((row.total_us, row.max_us), ((1 + 2 + 3 + 4) * EACH / 2, THREADS));
         }
     }
 
     /// Measures the metrics overhead per request. Run it with
-    /// `cargo test --release -p mooseng-protocol door -- --ignored --nocapture`.
+    /// `cargo test --release -p mooseng-protocol rpc_metrics -- --ignored --nocapture`.
     #[test]
     #[ignore = "a measurement"]
-    fn a_request_costs_less_than_100_ns() {
+    fn request_costs_less_than_100_ns() {
         const PASSES: u32 = 20_000_000;
-        let (door, begun) = (Door::default(), std::time::Instant::now());
+        let (metrics, started) = (RpcMetrics::default(), std::time::Instant::now());
         for i in 0..PASSES {
-            let entered = door.enter(std::hint::black_box(0x0107), us(u64::from(i)));
-            door.leave(entered, Outcome::Done, std::hint::black_box(us(u64::from(i) + 300)));
+            let in_flight = metrics.enter(std::hint::black_box(0x0107), us(u64::from(i)));
+            metrics.leave(in_flight, Outcome::Done, std::hint::black_box(us(u64::from(i) + 300)));
         }
-        let each = begun.elapsed() / PASSES;
-        let begun = std::time::Instant::now();
+        let each = started.elapsed() / PASSES;
+        let started = std::time::Instant::now();
         for _ in 0..PASSES {
-            let entered = door.enter(std::hint::black_box(0x0107), begun.elapsed());
-            door.leave(entered, Outcome::Done, begun.elapsed());
+            let in_flight = metrics.enter(std::hint::black_box(0x0107), started.elapsed());
+            metrics.leave(in_flight, Outcome::Done, started.elapsed());
         }
-        let timed = begun.elapsed() / PASSES;
-        println!("enter and leave: {each:?}; with two looks at the clock: {timed:?}");
+        let timed = started.elapsed() / PASSES;
+        println!("enter and leave: {each:?}; with two clock reads: {timed:?}");
         assert!(each < Duration::from_nanos(100), "{each:?}");
     }
 
@@ -350,19 +354,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn counts_and_percentiles_are_those_of_a_list_of_all_requests(
+        fn counts_and_percentiles_match_model(
             passed in prop::collection::vec((0usize..4, 0usize..4, 0u64..u64::MAX / 1000, 0u32..64), 1..200),
         ) {
-            let (door, mut models) = (Door::default(), BTreeMap::<u16, Model>::new());
+            let (metrics, mut models) = (RpcMetrics::default(), BTreeMap::<u16, Model>::new());
             let outcomes = [Outcome::Done, Outcome::Refused, Outcome::Failed, Outcome::Lost];
             for (kind, outcome, time, shift) in passed {
                 let (kind, time) = ([0, 0x0104, 0x0107, 0x0506][kind], time >> shift >> 14);
-                door.leave(door.enter(kind, us(7)), outcomes[outcome], us(7 + time));
+                metrics.leave(metrics.enter(kind, us(7)), outcomes[outcome], us(7 + time));
                 let model = models.entry(kind).or_default();
                 model.times.push(time);
                 model.errors[outcome] += 1;
             }
-            let seen = door.snapshot();
+            let seen = metrics.snapshot();
             prop_assert_eq!(seen.requests.len(), models.len());
             for (row, (kind, mut model)) in seen.requests.iter().zip(models) {
                 model.times.sort_unstable();
@@ -374,10 +378,10 @@ mod tests {
                 prop_assert_eq!(Some(&row.max_us), model.times.last());
                 for percent in [0u8, 1, 50, 90, 99, 100] {
                     let rank = (model.times.len() * usize::from(percent)).div_ceil(100).max(1);
-                    let (exact, told) = (model.times[rank - 1], row.percentile_us(percent));
+                    let (exact, reported) = (model.times[rank - 1], row.percentile_us(percent));
                     // The estimate is never too low, and within a factor of two where buckets are narrow.
-                    prop_assert!(told >= exact && told <= row.max_us, "{percent}: {exact}, {told}");
-                    prop_assert!(exact >= 1 << (BUCKETS - 2) || told <= (2 * exact).max(1));
+                    prop_assert!(reported >= exact && reported <= row.max_us, "{percent}: {exact}, {reported}");
+                    prop_assert!(exact >= 1 << (BUCKETS - 2) || reported <= (2 * exact).max(1));
                 }
             }
         }

@@ -93,7 +93,7 @@ pub enum TransportError {
         source: FrameError,
     },
     /// The message does not fit in a frame; nothing was sent.
-    #[error("too much to send to {peer} at once")]
+    #[error("the message to {peer} exceeds the frame size limit")]
     TooLong {
         /// The other side's address.
         peer: String,
@@ -172,8 +172,8 @@ impl CallError {
             }
             pb::Failure::Rejected => Self::Rejected { message: reply.message },
             pb::Failure::Forbidden => {
-                let said = reply.forbidden.unwrap_or_default();
-                match (Role::said(said.role()), u16::try_from(said.kind)) {
+                let details = reply.forbidden.unwrap_or_default();
+                match (Role::from_wire(details.role()), u16::try_from(details.kind)) {
                     (Some(role), Ok(kind)) => Self::Forbidden { role, kind },
                     _ => Self::Rejected { message: reply.message },
                 }
@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_error_repeats_of_others_is_cut() {
+    fn error_text_is_truncated() {
         let message = "ü".repeat(8 << 20);
         let reply = CallError::Rejected { message }.to_reply();
         assert_eq!(reply.message.len(), MESSAGE_MAX);
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_reads_back_as_what_it_was() {
+    fn error_round_trips() {
         let errors = [
             CallError::Refused(FsError::NotEmpty),
             CallError::NotLeader { leader: Some("127.0.0.1:9421".into()) },

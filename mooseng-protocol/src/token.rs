@@ -2,13 +2,13 @@
 //! verify them locally.
 //!
 //! ```text
-//! byte  0  u8   format: 1 for a whole copy, 2 for a part
-//!       1  u8   rights: 1 read, 2 write, 4 the chunk may be made if it does not exist
-//!       2  u8   format 2: index of the part, 1 to 48; format 1: zero
+//! byte  0  u8   format: 1 for a full copy, 2 for a shard
+//!       1  u8   rights: 1 read, 2 write, 4 create the chunk if it is missing
+//!       2  u8   format 2: shard index, 1 to 48; format 1: zero
 //!       3  u8   zero
-//!       4  u32  base version: a copy older than this is stale and must not take part
+//!       4  u32  base version: a copy older than this is stale and must not be used
 //!       8  u64  chunk
-//!      16  u32  version: what a copy adopts with the first write
+//!      16  u32  version: adopted by a copy on the first write
 //!      20  u32  zero
 //!      24  u64  session
 //!      32  u64  expiry, seconds since the epoch
@@ -19,7 +19,7 @@
 //! expiry only limits the value of a stolen token, and may be hours away.
 
 use hmac::Mac as _;
-use mooseng_types::{ChunkId, ChunkVersion, Part, SessionId};
+use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, SessionId};
 use zeroize::Zeroizing;
 
 use crate::principal::hmac;
@@ -27,8 +27,8 @@ use crate::principal::hmac;
 /// Bytes of an encoded token.
 pub const TOKEN_SIZE: usize = 56;
 const SIGNED: usize = 40;
-const FORMAT_WHOLE: u8 = 1;
-const FORMAT_PART: u8 = 2;
+const FORMAT_FULL_COPY: u8 = 1;
+const FORMAT_SHARD: u8 = 2;
 const READ: u8 = 1;
 const WRITE: u8 = 2;
 const CREATE: u8 = 4;
@@ -37,7 +37,7 @@ const CREATE: u8 = 4;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Token {
     /// The copy or shard.
-    pub part: Part,
+    pub part: ReplicaId,
     /// A copy older than this must not be used.
     pub base_version: ChunkVersion,
     /// The version of the write lease, or for readers the version that they must at least see.
@@ -90,7 +90,7 @@ impl TokenKey {
     #[must_use]
     pub fn sign(&self, token: &Token) -> [u8; TOKEN_SIZE] {
         let mut out = [0; TOKEN_SIZE];
-        out[0] = if token.part.is_whole() { FORMAT_WHOLE } else { FORMAT_PART };
+        out[0] = if token.part.is_full_copy() { FORMAT_FULL_COPY } else { FORMAT_SHARD };
         out[1] =
             u8::from(token.read) * READ + u8::from(token.write) * WRITE + u8::from(token.create) * CREATE;
         out[2] = token.part.index();
@@ -110,14 +110,14 @@ impl TokenKey {
         let mac = hmac(&self.0[..]).chain_update(&bytes[..SIGNED]);
         mac.verify_truncated_left(&bytes[SIGNED..]).map_err(|_| TokenError::Forged)?;
         let index = match bytes[..4] {
-            [FORMAT_WHOLE, _, 0, 0] => 0,
-            [FORMAT_PART, _, index, 0] if index > 0 => index,
+            [FORMAT_FULL_COPY, _, 0, 0] => 0,
+            [FORMAT_SHARD, _, index, 0] if index > 0 => index,
             _ => return Err(TokenError::Malformed),
         };
         let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
         let long = |at: usize| u64::from(word(at)) | u64::from(word(at + 4)) << 32;
         let token = Token {
-            part: Part::new(ChunkId::from_raw(long(8)), index).ok_or(TokenError::Malformed)?,
+            part: ReplicaId::new(ChunkId::from_raw(long(8)), index).ok_or(TokenError::Malformed)?,
             base_version: ChunkVersion::from_raw(word(4)),
             version: ChunkVersion::from_raw(word(16)),
             read: bytes[1] & READ != 0,
@@ -136,7 +136,7 @@ mod tests {
 
     fn token() -> Token {
         Token {
-            part: Part::whole(ChunkId::from_raw(7)),
+            part: ReplicaId::full_copy(ChunkId::from_raw(7)),
             base_version: ChunkVersion::from_raw(3),
             version: ChunkVersion::from_raw(4),
             read: true,
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_valid_as_it_was_made_until_it_expires() {
+    fn token_verifies_until_expiry() {
         let key = TokenKey::new(&[1; 32]);
         let bytes = key.sign(&token());
         assert_eq!(key.verify(&bytes, 1000), Ok(token()));
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn no_bit_of_a_token_may_change() {
+    fn flipped_bit_invalidates_token() {
         let key = TokenKey::new(&[1; 32]);
         let bytes = key.sign(&token());
         for at in 0..TOKEN_SIZE * 8 {
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_token_never_change() {
+    fn token_matches_golden_bytes() {
         let bytes = TokenKey::new(&[1; 32]).sign(&token());
         assert_eq!(bytes[..8], [1, 3, 0, 0, 3, 0, 0, 0]);
         assert_eq!(
@@ -192,9 +192,9 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_token_for_a_part_never_change() {
+    fn shard_token_matches_golden_bytes() {
         let (key, whole) = (TokenKey::new(&[1; 32]), token());
-        let part = Token { part: Part::new(whole.part.chunk(), 5).unwrap(), ..whole };
+        let part = Token { part: ReplicaId::new(whole.part.chunk(), 5).unwrap(), ..whole };
         let bytes = key.sign(&part);
         assert_eq!(bytes[..4], [2, 3, 5, 0]);
         assert_eq!(bytes[4..SIGNED], key.sign(&whole)[4..SIGNED]);
@@ -203,11 +203,11 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_names_its_part_in_no_known_way_is_malformed_though_signed() {
+    fn signed_token_with_bad_shard_index_is_malformed() {
         let (key, token) = (TokenKey::new(&[1; 32]), token());
         let verify = |start| key.verify(&resigned(&key, &token, start), 0).map(|token| token.part.index());
         assert_eq!(verify([1, 3, 0, 0]), Ok(0));
-        assert_eq!(verify([2, 3, Part::INDEX_MAX, 0]), Ok(Part::INDEX_MAX));
+        assert_eq!(verify([2, 3, ReplicaId::INDEX_MAX, 0]), Ok(ReplicaId::INDEX_MAX));
         let bad = [
             [0, 3, 0, 0],
             [1, 3, 1, 0],

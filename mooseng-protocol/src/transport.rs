@@ -18,5 +18,9 @@ mod tests;
 pub use mux::{CALLS_MAX, Mux};
 pub use reader::FrameReader;
 pub use socket::Socket;
-pub use stream::{FrameStream, NotWelcome, greet};
+pub use stream::{AcceptError, FrameStream, greet};
 pub use writer::FrameWriter;
+
+#[expect(deprecated, reason = "re-exports deprecated names")]
+#[doc(hidden)]
+pub use crate::compat::NotWelcome;

@@ -188,7 +188,7 @@ pub struct SetAttr {
 impl SetAttr {
     /// Whether the change reduces any non-root user's access.
     #[must_use]
-    pub fn takes_rights_away(&self, attr: &Attr) -> bool {
+    pub fn reduces_access(&self, attr: &Attr) -> bool {
         self.mode.is_some_and(|mode| attr.mode & !mode & 0o777 != 0)
             || self.uid.is_some_and(|uid| uid != attr.uid && attr.uid != 0)
             || self.gid.is_some_and(|gid| gid != attr.gid && attr.mode & 0o070 != 0)

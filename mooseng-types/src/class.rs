@@ -16,7 +16,7 @@ pub struct ClassName(Box<str>);
 
 /// An invalid class name.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{0:?} is no name of a class: give 1 to 64 letters, digits and - _ . +, first a letter or digit")]
+#[error("{0:?} is not a valid class name: use 1 to 64 letters, digits and - _ . +, first a letter or digit")]
 pub struct ClassNameError(String);
 
 impl ClassName {
@@ -29,11 +29,11 @@ impl ClassName {
     ///
     /// [`ClassNameError`] if `text` is not a valid name.
     pub fn parse(text: &str) -> Result<Self, ClassNameError> {
-        let may_hold = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'+');
-        let is_good = text.len() <= Self::LENGTH_MAX
+        let is_allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'+');
+        let is_valid = text.len() <= Self::LENGTH_MAX
             && text.bytes().next().is_some_and(|first| first.is_ascii_alphanumeric())
-            && text.bytes().all(may_hold);
-        if is_good {
+            && text.bytes().all(is_allowed);
+        if is_valid {
             Ok(Self(text.into()))
         } else {
             Err(ClassNameError(text.chars().take(Self::LENGTH_MAX + 1).collect()))
@@ -149,12 +149,12 @@ impl StorageClass {
     /// The goal for content in this state.
     #[must_use]
     pub fn goal(&self, state: ClassState) -> &Goal {
-        self.own_goal(state).unwrap_or(&self.keep)
+        self.explicit_goal(state).unwrap_or(&self.keep)
     }
 
     /// Returns the goal set explicitly for this state.
     #[must_use]
-    pub const fn own_goal(&self, state: ClassState) -> Option<&Goal> {
+    pub const fn explicit_goal(&self, state: ClassState) -> Option<&Goal> {
         match state {
             ClassState::Create => self.create.as_ref(),
             ClassState::Keep => Some(&self.keep),
@@ -166,7 +166,10 @@ impl StorageClass {
     /// Whether any state is erasure-coded.
     #[must_use]
     pub fn is_coded(&self) -> bool {
-        ClassState::ALL.into_iter().filter_map(|state| self.own_goal(state)).any(|goal| goal.code().is_some())
+        ClassState::ALL
+            .into_iter()
+            .filter_map(|state| self.explicit_goal(state))
+            .any(|goal| goal.code().is_some())
     }
 
     /// Returns the state of a live file's content, given its length and the time since its last change.
@@ -192,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_moosefs_are_names() {
+    fn moosefs_class_names_are_valid() {
         for good in ["2CP", "EC4+1", "a", "x.y-z_9", &"x".repeat(64)] {
             assert_eq!(ClassName::parse(good).unwrap().as_str(), good);
         }
@@ -202,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn content_is_archived_once_its_file_is_long_enough_and_was_left_alone_for_the_delay() {
+    fn archive_state_needs_min_length_and_delay() {
         let goal: Goal = "2".parse().unwrap();
         let plain = StorageClass::new(ClassName::parse("x").unwrap(), goal.clone());
         let class = StorageClass {
@@ -214,11 +217,11 @@ mod tests {
         assert_eq!(class.state_in_use(10, 60), ClassState::Archive);
         assert_eq!(class.state_in_use(10, 59), ClassState::Keep);
         assert_eq!(class.state_in_use(9, u64::MAX), ClassState::Keep);
-        assert_eq!(plain.state_in_use(u64::MAX, u64::MAX), ClassState::Keep, "it has no goal for that");
+        assert_eq!(plain.state_in_use(u64::MAX, u64::MAX), ClassState::Keep, "the class has no archive goal");
     }
 
     #[test]
-    fn a_state_without_a_goal_of_its_own_has_that_of_content_in_use() {
+    fn state_without_goal_falls_back_to_keep() {
         let goal = |text: &str| text.parse::<Goal>().unwrap();
         let class = StorageClass {
             create: Some(goal("ssd:loose")),

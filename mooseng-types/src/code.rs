@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::geometry::BLOCK_SIZE;
-use crate::replica::Part;
+use crate::replica::ReplicaId;
 
 /// A code with data and parity shards. Any set of as many shards as there are data shards suffices to read a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -16,7 +16,8 @@ impl Code {
     /// Returns a code with 1 to 32 data shards and 1 to 16 parity shards, or `None` outside these ranges.
     #[must_use]
     pub const fn new(data: u8, parity: u8) -> Option<Self> {
-        let is_known = 1 <= data && data <= Part::DATA_MAX && 1 <= parity && parity <= Part::PARITY_MAX;
+        let is_known =
+            1 <= data && data <= ReplicaId::DATA_MAX && 1 <= parity && parity <= ReplicaId::PARITY_MAX;
         if is_known { Some(Self { data, parity }) } else { None }
     }
 
@@ -34,7 +35,7 @@ impl Code {
 
     /// Returns the total number of shards.
     #[must_use]
-    pub const fn parts(self) -> u8 {
+    pub const fn shards(self) -> u8 {
         self.data + self.parity
     }
 
@@ -47,7 +48,7 @@ impl Code {
     /// Returns the length of a shard of a chunk of `length` bytes. Shards count from 1, data first. Block `b` of the
     /// chunk is block `b / data` of shard `b % data + 1`, and a parity block is as long as the first block of its row.
     #[must_use]
-    pub fn part_length(self, index: u8, length: u64) -> u64 {
+    pub fn shard_length(self, index: u8, length: u64) -> u64 {
         let (rows, rest) = (length / self.row_bytes(), length % self.row_bytes());
         let before = if index > self.data { 0 } else { u64::from(index.saturating_sub(1)) * BLOCK_SIZE };
         rows * BLOCK_SIZE + rest.saturating_sub(before).min(BLOCK_SIZE)
@@ -71,10 +72,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chunk_that_ends_in_a_row_has_parts_of_different_lengths() {
+    fn partial_last_row_gives_uneven_shard_lengths() {
         let code = Code::new(3, 2).unwrap();
-        assert_eq!((code.to_string().as_str(), code.parts()), ("3+2", 5));
-        let lengths = |length| [1, 2, 3, 4, 5].map(|index| code.part_length(index, length));
+        assert_eq!((code.to_string().as_str(), code.shards()), ("3+2", 5));
+        let lengths = |length| [1, 2, 3, 4, 5].map(|index| code.shard_length(index, length));
         assert_eq!(lengths(0), [0; 5]);
         assert_eq!(lengths(10), [10, 0, 0, 10, 10]);
         let block = BLOCK_SIZE;

@@ -56,7 +56,7 @@ pub enum FsError {
     #[error("busy: another client holds the lease")]
     LeaseHeld,
     /// The request's lease has ended or been replaced.
-    #[error("the write lease is not held any more")]
+    #[error("the write lease is no longer held")]
     LeaseLost,
     /// The session is not known: it has expired.
     #[error("the session has expired")]
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_refusal_reads_back_and_no_number_is_used_twice() {
+    fn error_codes_round_trip_and_are_unique() {
         for (i, &(error, code, errno)) in TABLE.iter().enumerate() {
             assert_eq!(FsError::from_code(code), error);
             assert_eq!(error.code(), code);

@@ -35,7 +35,7 @@ pub enum ChunkCause {
     #[error("the chunk token does not allow this")]
     TokenInvalid,
     /// The bytes that arrived are not those that were sent.
-    #[error("the bytes were damaged on the way")]
+    #[error("the data was corrupted in transit")]
     Garbled,
     /// The connection to the server failed or broke.
     #[error("the server was not reached")]
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_cause_reads_back_and_no_number_is_used_twice() {
+    fn cause_codes_round_trip_and_are_unique() {
         for (i, &(cause, code)) in TABLE.iter().enumerate() {
             assert_eq!(ChunkCause::from_code(code), cause);
             assert_eq!(cause.code(), code);

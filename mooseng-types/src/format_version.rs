@@ -7,9 +7,9 @@ use std::fmt;
 
 /// A format level, from 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Level(u16);
+pub struct FormatVersion(u16);
 
-impl Level {
+impl FormatVersion {
     /// The format of releases without format levels.
     pub const FIRST: Self = Self(1);
     /// Per-object storage classes, chunk layouts, and the chunks on each server.
@@ -17,7 +17,7 @@ impl Level {
     /// Storage classes; chunkserver labels and locations.
     pub const CLASSES: Self = Self(3);
     /// Runtime administration, and the trash.
-    pub const UPKEEP: Self = Self(4);
+    pub const ADMINISTRATION: Self = Self(4);
     /// Erasure-coded chunks, and storage classes that request them.
     pub const CODES: Self = Self(5);
     /// Chunks written directly as shards. Such a chunk is deleted if its lease ends with nothing committed.
@@ -30,11 +30,11 @@ impl Level {
     pub const DELEGATIONS: Self = Self(9);
     /// Delegated namespace operations in directories that no other client accesses, using inode numbers reserved for
     /// the client.
-    pub const OWN_CHANGES: Self = Self(10);
+    pub const DELEGATED_OPS: Self = Self(10);
     /// Delegated changes of file attributes, which the next leader must know about.
-    pub const OWN_ATTRIBUTES: Self = Self(11);
+    pub const DELEGATED_ATTRS: Self = Self(11);
     /// A directory is delegated on request regardless of when it last changed, which the next leader must know about.
-    pub const OWN_DIRECTORIES: Self = Self(12);
+    pub const DELEGATED_DIRS: Self = Self(12);
     /// A session that times out lapses instead of ending, and its client may reclaim it. Rejected changes go to `lost+found`.
     pub const RECLAIM: Self = Self(13);
 
@@ -51,13 +51,13 @@ impl Level {
     }
 }
 
-impl fmt::Display for Level {
+impl fmt::Display for FormatVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)
     }
 }
 
-impl fmt::Debug for Level {
+impl fmt::Debug for FormatVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "level {}", self.0)
     }
@@ -65,48 +65,51 @@ impl fmt::Debug for Level {
 
 /// The inclusive range of format levels that a node can read and write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Levels {
-    lowest: Level,
-    highest: Level,
+pub struct FormatVersions {
+    lowest: FormatVersion,
+    highest: FormatVersion,
 }
 
 /// The levels of this release.
-pub const SUPPORTED: Levels = Levels { lowest: Level::FIRST, highest: Level::RECLAIM };
+pub const SUPPORTED: FormatVersions =
+    FormatVersions { lowest: FormatVersion::FIRST, highest: FormatVersion::RECLAIM };
 
-impl Levels {
+impl FormatVersions {
     /// A range; `None` if it is empty or holds the level 0.
     #[must_use]
-    pub const fn new(lowest: Level, highest: Level) -> Option<Self> {
+    pub const fn new(lowest: FormatVersion, highest: FormatVersion) -> Option<Self> {
         if lowest.0 == 0 || lowest.0 > highest.0 { None } else { Some(Self { lowest, highest }) }
     }
 
     /// Decodes the range in a Hello. Releases without format levels send (0, 0), which means level 1. Returns `None`
     /// for an invalid range.
     #[must_use]
-    pub const fn said(lowest: u32, highest: u32) -> Option<Self> {
+    pub const fn from_wire(lowest: u32, highest: u32) -> Option<Self> {
         match (lowest, highest) {
-            (0, 0) => Some(Self { lowest: Level::FIRST, highest: Level::FIRST }),
-            (1..=0xffff, 1..=0xffff) => Self::new(Level(lowest as u16), Level(highest as u16)),
+            (0, 0) => Some(Self { lowest: FormatVersion::FIRST, highest: FormatVersion::FIRST }),
+            (1..=0xffff, 1..=0xffff) => {
+                Self::new(FormatVersion(lowest as u16), FormatVersion(highest as u16))
+            }
             _ => None,
         }
     }
 
     /// The lowest level.
     #[must_use]
-    pub const fn lowest(self) -> Level {
+    pub const fn lowest(self) -> FormatVersion {
         self.lowest
     }
 
     /// The highest level.
     #[must_use]
-    pub const fn highest(self) -> Level {
+    pub const fn highest(self) -> FormatVersion {
         self.highest
     }
 
     /// Whether the level is one of these.
     #[must_use]
-    pub fn has(self, level: Level) -> bool {
-        (self.lowest..=self.highest).contains(&level)
+    pub fn has(self, version: FormatVersion) -> bool {
+        (self.lowest..=self.highest).contains(&version)
     }
 
     /// Whether some level is in both ranges.
@@ -117,12 +120,12 @@ impl Levels {
 
     /// These levels without those above `highest`; `None` if none is left.
     #[must_use]
-    pub fn up_to(self, highest: Level) -> Option<Self> {
+    pub fn up_to(self, highest: FormatVersion) -> Option<Self> {
         Self::new(self.lowest, self.highest.min(highest))
     }
 }
 
-impl fmt::Display for Levels {
+impl fmt::Display for FormatVersions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.lowest == self.highest {
             write!(f, "level {}", self.lowest)
@@ -136,27 +139,27 @@ impl fmt::Display for Levels {
 mod tests {
     use super::*;
 
-    fn levels(lowest: u16, highest: u16) -> Levels {
-        Levels::new(Level(lowest), Level(highest)).unwrap()
+    fn versions(lowest: u16, highest: u16) -> FormatVersions {
+        FormatVersions::new(FormatVersion(lowest), FormatVersion(highest)).unwrap()
     }
 
     #[test]
-    fn a_part_that_says_no_levels_speaks_the_first() {
-        assert_eq!(Levels::said(0, 0), Some(levels(1, 1)));
-        assert_eq!(Levels::said(2, 5), Some(levels(2, 5)));
+    fn empty_wire_range_means_first_version() {
+        assert_eq!(FormatVersions::from_wire(0, 0), Some(versions(1, 1)));
+        assert_eq!(FormatVersions::from_wire(2, 5), Some(versions(2, 5)));
         for (lowest, highest) in [(0, 1), (2, 1), (1, 0), (1, 0x1_0000), (u32::MAX, u32::MAX)] {
-            assert_eq!(Levels::said(lowest, highest), None, "{lowest} to {highest}");
+            assert_eq!(FormatVersions::from_wire(lowest, highest), None, "{lowest} to {highest}");
         }
     }
 
     #[test]
-    fn ranges_overlap_where_they_share_a_level() {
-        assert!(levels(1, 3).overlap(levels(3, 4)) && levels(3, 4).overlap(levels(1, 3)));
-        assert!(!levels(1, 2).overlap(levels(3, 4)) && !levels(3, 4).overlap(levels(1, 2)));
-        assert!(levels(1, 3).has(Level(3)) && !levels(1, 3).has(Level(4)));
-        assert_eq!(levels(2, 4).up_to(Level(3)), Some(levels(2, 3)));
-        assert_eq!(levels(2, 4).up_to(Level(9)), Some(levels(2, 4)));
-        assert_eq!(levels(2, 4).up_to(Level(1)), None);
-        assert_eq!(levels(1, 1).to_string() + ", " + &levels(1, 2).to_string(), "level 1, levels 1 to 2");
+    fn ranges_overlap_on_shared_version() {
+        assert!(versions(1, 3).overlap(versions(3, 4)) && versions(3, 4).overlap(versions(1, 3)));
+        assert!(!versions(1, 2).overlap(versions(3, 4)) && !versions(3, 4).overlap(versions(1, 2)));
+        assert!(versions(1, 3).has(FormatVersion(3)) && !versions(1, 3).has(FormatVersion(4)));
+        assert_eq!(versions(2, 4).up_to(FormatVersion(3)), Some(versions(2, 3)));
+        assert_eq!(versions(2, 4).up_to(FormatVersion(9)), Some(versions(2, 4)));
+        assert_eq!(versions(2, 4).up_to(FormatVersion(1)), None);
+        assert_eq!(versions(1, 1).to_string() + ", " + &versions(1, 2).to_string(), "level 1, levels 1 to 2");
     }
 }

@@ -132,7 +132,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_range_over_a_chunk_border_is_cut_there() {
+    fn range_splits_at_chunk_boundary() {
         let cut: Vec<_> = chunk_extents(CHUNK_SIZE - 10, 30).collect();
         assert_eq!(
             cut,
@@ -147,12 +147,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_cut_parts_are_the_range_again(offset in 0..FILE_SIZE_MAX, length in 0..(5 * CHUNK_SIZE)) {
+        fn extents_cover_the_range(offset in 0..FILE_SIZE_MAX, length in 0..(5 * CHUNK_SIZE)) {
             let mut at = offset;
-            for part in chunk_extents(offset, length) {
-                prop_assert_eq!(part.index.start() + part.offset, at);
-                prop_assert!(part.length > 0 && part.offset + part.length <= CHUNK_SIZE);
-                at += part.length;
+            for extent in chunk_extents(offset, length) {
+                prop_assert_eq!(extent.index.start() + extent.offset, at);
+                prop_assert!(extent.length > 0 && extent.offset + extent.length <= CHUNK_SIZE);
+                at += extent.length;
             }
             prop_assert_eq!(at, (offset + length).min(FILE_SIZE_MAX));
         }

@@ -4,7 +4,7 @@
 //! ```text
 //! goal        = wanted [ "/" distinguish ] [ ":" strictness ]
 //! wanted      = copies { "," copies } | "@" code [ "," servers [ "," servers ] ]
-//! code        = data "+" parity | parity                    @4+2: four data parts and two with parity; @2 is @8+2
+//! code        = data "+" parity | parity                    @4+2: four data and two parity shards; @2 is @8+2
 //! copies      = count [ servers ] | servers                 3BC: three copies, each on a server with B and with C
 //! servers     = "*" | any                                   *: any server; 2 is 2*
 //! any         = all { "+" all }                             one or the other
@@ -40,7 +40,7 @@ use crate::code::Code;
 use crate::label::Labels;
 
 /// Data shards of a code that gives only the parity count, as in MooseFS.
-const DATA_PARTS: u8 = 8;
+const DATA_SHARDS: u8 = 8;
 /// Copies that a goal may ask for, as in MooseFS.
 pub const COPIES_MAX: usize = 9;
 /// Maximum length of a goal in bytes, both as given and as displayed.
@@ -90,11 +90,11 @@ impl Goal {
     /// Returns the goal restricted to the shards with the same server requirement as shard `index`, and their indexes.
     /// Shards count from 1.
     #[must_use]
-    pub fn alike(&self, index: u8) -> (Self, Vec<u8>) {
-        let asked = self.copies.get(usize::from(index).saturating_sub(1)).unwrap_or(&LabelExpression::ANY);
-        let alike = (1..=u8::MAX).zip(&self.copies).filter(|(_, copy)| *copy == asked);
+    pub fn shard_group(&self, index: u8) -> (Self, Vec<u8>) {
+        let required = self.copies.get(usize::from(index).saturating_sub(1)).unwrap_or(&LabelExpression::ANY);
+        let group = (1..=u8::MAX).zip(&self.copies).filter(|(_, copy)| *copy == required);
         let (indexes, copies): (Vec<u8>, Vec<LabelExpression>) =
-            alike.map(|(index, copy)| (index, copy.clone())).unzip();
+            group.map(|(index, copy)| (index, copy.clone())).unzip();
         (Self { copies, ..self.clone() }, indexes)
     }
 
@@ -131,7 +131,7 @@ impl Goal {
         Ok(())
     }
 
-    fn fmt_parts(&self, f: &mut fmt::Formatter<'_>, code: Code) -> fmt::Result {
+    fn fmt_shards(&self, f: &mut fmt::Formatter<'_>, code: Code) -> fmt::Result {
         write!(f, "@{code}")?;
         match (self.copies.first(), self.copies.last()) {
             (Some(data), Some(parity)) if data != parity => write!(f, ",{data},{parity}"),
@@ -160,7 +160,7 @@ impl FromStr for Goal {
 impl fmt::Display for Goal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.code {
-            Some(code) => self.fmt_parts(f, code)?,
+            Some(code) => self.fmt_shards(f, code)?,
             None => self.fmt_copies(f)?,
         }
         if let Some(distinguish) = &self.distinguish {

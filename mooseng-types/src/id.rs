@@ -121,10 +121,10 @@ impl CellId {
 }
 
 impl MasterId {
-    /// Returns the member with this configured number and the incarnation `life`, drawn when its directory was created.
+    /// Returns the member with this configured number and the `incarnation` drawn when its directory was created.
     #[must_use]
-    pub const fn new(number: u16, life: u32) -> Self {
-        Self(number as u64 | (life as u64) << 16)
+    pub const fn new(number: u16, incarnation: u32) -> Self {
+        Self(number as u64 | (incarnation as u64) << 16)
     }
 
     /// Returns the configured node number.
@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_says_its_cell_and_those_of_the_first_are_plain_numbers() {
+    fn id_encodes_its_cell() {
         let cell = CellId::from_raw(0xabcd);
         let last = ChunkId::of_cell(cell, ID_COUNT_MAX).unwrap();
         assert_eq!((last.raw(), last.cell(), last.count()), (0xabcd_ffff_ffff_ffff, cell, ID_COUNT_MAX));
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_id_reads_back_what_it_prints() {
+    fn cluster_id_round_trips() {
         let id = ClusterId::from_bytes([0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 255]);
         assert_eq!(ClusterId::parse(&id.to_string()), Some(id));
         assert_eq!(ClusterId::parse("00ff"), None);

@@ -17,7 +17,7 @@ pub struct Label(Box<str>);
 pub enum LabelError {
     /// Neither a capital letter nor a word.
     #[error(
-        "{0:?} is no label: give one capital letter, or a word of small letters, digits, - and _ (at most 32)"
+        "{0:?} is not a valid label: use one capital letter, or a word of lowercase letters, digits, - and _ (at most 32)"
     )]
     Form(String),
     /// More than [`LABELS_MAX`].
@@ -36,15 +36,15 @@ impl Label {
     /// [`LabelError::Form`] if `text` is not a label.
     pub fn parse(text: &str) -> Result<Self, LabelError> {
         let bytes = text.as_bytes();
-        let is_good = match bytes {
+        let is_valid = match bytes {
             [b'A'..=b'Z'] => true,
             [b'a'..=b'z', .., last] => {
-                bytes.iter().all(|b| Self::may_hold(*b)) && last.is_ascii_alphanumeric()
+                bytes.iter().all(|b| Self::is_allowed(*b)) && last.is_ascii_alphanumeric()
             }
             [b'a'..=b'z'] => true,
             _ => false,
         };
-        if is_good && bytes.len() <= Self::LENGTH_MAX {
+        if is_valid && bytes.len() <= Self::LENGTH_MAX {
             Ok(Self(text.into()))
         } else {
             Err(LabelError::Form(text.chars().take(Self::LENGTH_MAX + 1).collect()))
@@ -52,7 +52,7 @@ impl Label {
     }
 
     /// Whether a word may hold the byte.
-    pub(crate) const fn may_hold(byte: u8) -> bool {
+    pub(crate) const fn is_allowed(byte: u8) -> bool {
         matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_')
     }
 
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_label_is_a_capital_letter_or_a_word() {
+    fn label_is_capital_letter_or_word() {
         for good in ["A", "Z", "a", "ssd", "rack-friendly", "x_9", &"x".repeat(32)] {
             assert_eq!(Label::parse(good).map(|label| label.to_string()).as_deref(), Ok(good));
         }
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_count_once_and_are_bounded() {
+    fn labels_are_deduplicated_and_bounded() {
         let labels = Labels::parse(&["ssd", "A", "ssd"]).unwrap();
         assert_eq!((labels.to_string().as_str(), labels.iter().len()), ("A,ssd", 2));
         assert!(labels.has(&Label::parse("A").unwrap()) && !labels.has(&Label::parse("B").unwrap()));

@@ -7,13 +7,14 @@
 pub mod attr;
 pub mod class;
 pub mod code;
+mod compat;
 pub mod error;
 pub mod fault;
+pub mod format_version;
 pub mod geometry;
 pub mod goal;
 pub mod id;
 pub mod label;
-pub mod format_version;
 pub mod name;
 pub mod replica;
 pub mod size;
@@ -26,6 +27,7 @@ pub use class::{CLASSES_MAX, ClassName, ClassNameError, ClassState, DESCRIPTION_
 pub use code::Code;
 pub use error::FsError;
 pub use fault::ChunkCause;
+pub use format_version::{FormatVersion, FormatVersions};
 pub use geometry::{
     BLOCK_SIZE, BLOCKS_PER_CHUNK, BlockIndex, ByteRanges, CHUNK_SIZE, ChunkIndex, FILE_SIZE_MAX, INLINE_MAX,
     NAME_MAX, PATCH_RANGES_MAX, SYMLINK_MAX, XATTR_NAMES_MAX, XATTR_VALUE_MAX,
@@ -36,9 +38,12 @@ pub use id::{
     SessionId, UNACKED_MAX,
 };
 pub use label::{LABELS_MAX, Label, LabelError, Labels};
-pub use format_version::{Level, Levels};
 pub use name::FileName;
-pub use replica::Part;
+pub use replica::ReplicaId;
 pub use time::TimeNs;
 pub use topology::{Site, Topology, TopologyError};
 pub use tuning::{Setting, SettingError, Tuning};
+
+#[expect(deprecated, reason = "re-exports deprecated names")]
+#[doc(hidden)]
+pub use crate::compat::{Level, Levels, Part, level, part};

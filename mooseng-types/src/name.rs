@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_usable_names_are_taken() {
+    fn invalid_names_are_rejected() {
         for bad in [&b""[..], b".", b"..", b"a/b", b"a\0b"] {
             assert_eq!(FileName::parse(bad), Err(FsError::Invalid), "{bad:?}");
         }

@@ -7,12 +7,12 @@ use crate::id::ChunkId;
 /// A copy or a shard of a chunk. The index is part of file names, checksum seeds, tokens and reports, so that a shard
 /// is never mistaken for a copy.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Part {
+pub struct ReplicaId {
     chunk: ChunkId,
     index: u8,
 }
 
-impl Part {
+impl ReplicaId {
     /// Maximum data shards per chunk.
     pub const DATA_MAX: u8 = 32;
     /// Maximum parity shards per chunk.
@@ -22,12 +22,12 @@ impl Part {
 
     /// A full copy of the chunk.
     #[must_use]
-    pub const fn whole(chunk: ChunkId) -> Self {
+    pub const fn full_copy(chunk: ChunkId) -> Self {
         Self { chunk, index: 0 }
     }
 
     /// Returns the replica with this index: 0 is a full copy, 1 to k are data shards, k + 1 to k + m are parity shards.
-    /// Returns `None` above [`Part::INDEX_MAX`].
+    /// Returns `None` above [`ReplicaId::INDEX_MAX`].
     #[must_use]
     pub const fn new(chunk: ChunkId, index: u8) -> Option<Self> {
         if index > Self::INDEX_MAX { None } else { Some(Self { chunk, index }) }
@@ -47,18 +47,22 @@ impl Part {
 
     /// Whether it is a full copy.
     #[must_use]
-    pub const fn is_whole(self) -> bool {
+    pub const fn is_full_copy(self) -> bool {
         self.index == 0
     }
 }
 
-impl fmt::Debug for Part {
+impl fmt::Debug for ReplicaId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_whole() { write!(f, "{}", self.chunk) } else { write!(f, "{}p{}", self.chunk, self.index) }
+        if self.is_full_copy() {
+            write!(f, "{}", self.chunk)
+        } else {
+            write!(f, "{}p{}", self.chunk, self.index)
+        }
     }
 }
 
-impl fmt::Display for Part {
+impl fmt::Display for ReplicaId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
     }
@@ -69,12 +73,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_says_what_it_is_and_has_an_index_of_a_stripe() {
+    fn replica_id_displays_and_bounds_its_index() {
         let chunk = ChunkId::from_raw(7);
-        assert_eq!(Part::new(chunk, 0), Some(Part::whole(chunk)));
-        assert_eq!(Part::new(chunk, Part::INDEX_MAX + 1), None);
-        let part = Part::new(chunk, 3).unwrap();
-        assert_eq!((part.chunk(), part.index(), part.is_whole()), (chunk, 3, false));
-        assert_eq!(format!("{} {part}", Part::whole(chunk)), "c7 c7p3");
+        assert_eq!(ReplicaId::new(chunk, 0), Some(ReplicaId::full_copy(chunk)));
+        assert_eq!(ReplicaId::new(chunk, ReplicaId::INDEX_MAX + 1), None);
+        let replica = ReplicaId::new(chunk, 3).unwrap();
+        assert_eq!((replica.chunk(), replica.index(), replica.is_full_copy()), (chunk, 3, false));
+        assert_eq!(format!("{} {replica}", ReplicaId::full_copy(chunk)), "c7 c7p3");
     }
 }

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::compat::NoTime;
+
 /// Nanoseconds since 1970-01-01 UTC; negative before it. Spans the years 1677 to 2262.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct TimeNs(i64);
@@ -50,16 +53,16 @@ impl TimeNs {
 /// An invalid duration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("a time is a number and ms, s, m, h, d or w, as in 90s")]
-pub struct NoTime;
+pub struct ParseDurationError;
 
 /// Parses a number followed by `ms`, `s`, `m`, `h`, `d` or `w`.
 ///
 /// # Errors
 ///
-/// [`NoTime`] if the text is malformed.
-pub fn parse(text: &str) -> Result<Duration, NoTime> {
+/// [`ParseDurationError`] if the text is malformed.
+pub fn parse(text: &str) -> Result<Duration, ParseDurationError> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let number: u64 = digits.parse().map_err(|_| NoTime)?;
+    let number: u64 = digits.parse().map_err(|_| ParseDurationError)?;
     let unit_ms: u64 = match &text[digits.len()..] {
         "ms" => 1,
         "s" => 1000,
@@ -67,7 +70,7 @@ pub fn parse(text: &str) -> Result<Duration, NoTime> {
         "h" => 3_600_000,
         "d" => 24 * 3_600_000,
         "w" => 7 * 24 * 3_600_000,
-        _ => return Err(NoTime),
+        _ => return Err(ParseDurationError),
     };
     Ok(Duration::from_millis(number.saturating_mul(unit_ms)))
 }
@@ -76,8 +79,8 @@ pub fn parse(text: &str) -> Result<Duration, NoTime> {
 #[must_use]
 pub fn seconds(seconds: u32) -> String {
     const UNITS: [(u32, &str); 4] = [(7 * 86_400, "w"), (86_400, "d"), (3600, "h"), (60, "m")];
-    let whole = |(unit, _): &&(u32, &str)| seconds > 0 && seconds.is_multiple_of(*unit);
-    match UNITS.iter().find(whole) {
+    let divides = |(unit, _): &&(u32, &str)| seconds > 0 && seconds.is_multiple_of(*unit);
+    match UNITS.iter().find(divides) {
         Some((unit, name)) => format!("{}{name}", seconds / unit),
         None => format!("{seconds}s"),
     }
@@ -88,12 +91,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_length_of_time_is_read_back_from_what_is_shown() {
-        for (text, seconds_wanted) in
+    fn duration_round_trips() {
+        for (text, expected_seconds) in
             [("0s", 0), ("90s", 90), ("2m", 120), ("3h", 10_800), ("1d", 86_400), ("2w", 1_209_600)]
         {
-            assert_eq!(parse(text), Ok(Duration::from_secs(seconds_wanted.into())));
-            assert_eq!(seconds(seconds_wanted), text);
+            assert_eq!(parse(text), Ok(Duration::from_secs(expected_seconds.into())));
+            assert_eq!(seconds(expected_seconds), text);
         }
         assert_eq!(parse("15ms"), Ok(Duration::from_millis(15)));
         for wrong in ["", "90", "s", "90y", "-1s", "1.5h", "9\u{e9}"] {
@@ -102,14 +105,14 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_is_yet_to_come_was_no_seconds_ago() {
+    fn seconds_since_future_time_is_zero() {
         let at = |seconds| TimeNs::from_timespec(seconds, 1);
         assert_eq!((at(7).seconds_since(at(-3)), at(7).seconds_since(at(8))), (10, 0));
-        assert_eq!(at(1).seconds_since(TimeNs::from_timespec(0, 2)), 0, "not a whole one");
+        assert_eq!(at(1).seconds_since(TimeNs::from_timespec(0, 2)), 0, "partial seconds are dropped");
     }
 
     #[test]
-    fn a_time_before_the_epoch_keeps_its_nanoseconds() {
+    fn pre_epoch_time_keeps_nanoseconds() {
         assert_eq!(TimeNs::from_raw(-1).timespec(), (-1, 999_999_999));
         assert_eq!(TimeNs::from_timespec(-1, 999_999_999), TimeNs::from_raw(-1));
         assert_eq!(TimeNs::from_timespec(i64::MAX, 0), TimeNs::from_raw(i64::MAX));

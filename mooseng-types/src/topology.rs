@@ -67,13 +67,13 @@ impl Topology {
             let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
             let Some(addresses) = words.next() else { continue };
             let addresses = Addresses::parse(addresses).map_err(wrong)?;
-            let path = words.next().ok_or_else(|| wrong("no place follows the addresses".into()))?;
+            let path = words.next().ok_or_else(|| wrong("missing location after the addresses".into()))?;
             let site = Site::parse(path).map_err(wrong)?;
             if let Some(more) = words.next() {
-                return Err(wrong(format!("{more:?} follows the place, which has no spaces in it")));
+                return Err(wrong(format!("{more:?} follows the location, which must not contain spaces")));
             }
             if sites.len() == SITES_MAX {
-                return Err(wrong(format!("more than {SITES_MAX} places")));
+                return Err(wrong(format!("more than {SITES_MAX} locations")));
             }
             sites.push((addresses, site));
         }
@@ -110,10 +110,12 @@ impl fmt::Display for Topology {
 impl Site {
     fn parse(path: &str) -> Result<Self, String> {
         if path.len() > PATH_MAX {
-            return Err(format!("a place has at most {PATH_MAX} bytes"));
+            return Err(format!("a location has at most {PATH_MAX} bytes"));
         }
         if path.split(SEPARATOR).any(str::is_empty) || path.contains(char::is_control) {
-            return Err(format!("{path:?} is no place: give a rack, or a region and a rack as region|rack"));
+            return Err(format!(
+                "{path:?} is not a valid location: use a rack, or a region and a rack as region|rack"
+            ));
         }
         let (region, rack) = path.split_once(SEPARATOR).unwrap_or(("", path));
         Ok(Self { region: region.into(), rack: rack.into() })
@@ -131,7 +133,7 @@ impl Addresses {
     fn parse(word: &str) -> Result<Self, String> {
         let address = |text: &str| {
             let parsed: Result<IpAddr, _> = text.parse();
-            parsed.map_err(|_| format!("{text:?} is no address"))
+            parsed.map_err(|_| format!("{text:?} is not a valid address"))
         };
         if word == "*" {
             return Ok(Self::All);
@@ -139,7 +141,9 @@ impl Addresses {
         if let Some((first, last)) = word.split_once('-') {
             let (first, last) = (address(first)?, address(last)?);
             if first.is_ipv4() != last.is_ipv4() || first > last {
-                return Err(format!("{word}: the first address comes before the last, both of one kind"));
+                return Err(format!(
+                    "{word}: the first address must precede the last, and both must be of one family"
+                ));
             }
             return Ok(Self::Range(first, last));
         }
@@ -152,7 +156,9 @@ impl Addresses {
         let bits = mask.parse().ok().filter(|_| mask.bytes().all(|digit| digit.is_ascii_digit()));
         let bits = bits.or_else(|| netmask(mask).filter(|_| network.is_ipv4()));
         let bits = bits.filter(|bits| *bits <= width).ok_or_else(|| {
-            format!("{mask:?} is no size of a network: give 0 to {width} bits, or a netmask as 255.255.0.0")
+            format!(
+                "{mask:?} is not a valid prefix length: use 0 to {width} bits, or a netmask as 255.255.0.0"
+            )
         })?;
         let (first, last) = span(network, bits);
         Ok(Self::Range(first, last))
@@ -219,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_moosefs_is_read_and_its_last_match_counts() {
+    fn moosefs_file_parses_and_last_match_wins() {
         let text = "# our racks\n\n* 1\n10.0.0.0/8\tnorth|r1\n10.1.0.0/255.255.0.0  north|r2|left # new\n\
                     10.1.2.3 south|r9\n10.2.0.5-10.2.0.9 r7\nfd00::/16 north|r6\n";
         let topology = Topology::parse(text).unwrap();
@@ -244,19 +250,19 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_cannot_be_read_is_named_with_what_is_wrong() {
+    fn parse_error_names_line_and_problem() {
         for (line, expected) in [
-            ("10.0.0.0/8", "no place follows"),
+            ("10.0.0.0/8", "missing location"),
             ("10.0.0.0/33 a", "0 to 32 bits"),
             ("10.0.0.0/+8 a", "0 to 32 bits"),
             ("10.0.0.0/255.0.255.0 a", "0 to 32 bits"),
             ("fd00::/255.0.0.0 a", "0 to 128 bits"),
-            ("10.0.0.300 a", "\"10.0.0.300\" is no address"),
-            ("host a", "\"host\" is no address"),
-            ("10.0.0.9-10.0.0.1 a", "the first address comes before"),
-            ("10.0.0.9-fd00::1 a", "the first address comes before"),
-            ("10.0.0.1 a||b", "is no place"),
-            ("10.0.0.1 a b", "\"b\" follows the place"),
+            ("10.0.0.300 a", "\"10.0.0.300\" is not a valid address"),
+            ("host a", "\"host\" is not a valid address"),
+            ("10.0.0.9-10.0.0.1 a", "the first address must precede"),
+            ("10.0.0.9-fd00::1 a", "the first address must precede"),
+            ("10.0.0.1 a||b", "is not a valid location"),
+            ("10.0.0.1 a b", "\"b\" follows the location"),
         ] {
             let error = Topology::parse(&format!("* x\n\n{line}\n")).unwrap_err();
             assert_eq!(error.line, 3, "{line}");
@@ -283,15 +289,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_shown_means_the_same_and_is_shown_the_same_again(
+        fn display_round_trips(
             lines in prop::collection::vec((addresses(), "[a-z]{1,3}(\\|[a-z]{1,3}){0,2}"), 0..8),
-            asked in prop::collection::vec(any::<u32>(), 1..20),
+            queries in prop::collection::vec(any::<u32>(), 1..20),
         ) {
             let text: String = lines.iter().map(|(addresses, path)| format!("{addresses}  {path}\n")).collect();
             let topology = Topology::parse(&text).unwrap();
             let shown = topology.to_string();
             prop_assert_eq!(&Topology::parse(&shown).unwrap(), &topology);
-            for bits in asked {
+            for bits in queries {
                 let address = IpAddr::from(Ipv4Addr::from_bits(bits & 0xff00_00ff));
                 // Reference model: the last line that matches the address on its own.
                 let last = text.lines().rev().find_map(|line| Topology::parse(line).unwrap().site(address).cloned());
@@ -300,7 +306,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_taken_or_refused_in_words(text in "[0-9a-f.:/*|# \\n-]{0,60}") {
+        fn parser_never_panics(text in "[0-9a-f.:/*|# \\n-]{0,60}") {
             if let Ok(topology) = Topology::parse(&text) {
                 prop_assert_eq!(Topology::parse(&topology.to_string()).unwrap(), topology);
             }

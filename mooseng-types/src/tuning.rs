@@ -47,9 +47,9 @@ pub struct Tuning {
 /// A setting that this release knows.
 #[derive(Debug)]
 pub struct Setting {
-    /// Its name.
+    /// The name that is stored, sent on the wire and shown in JSON. It never changes.
     pub name: &'static str,
-    /// What it does, in a sentence.
+    /// A description for operators.
     pub meaning: &'static str,
     field: Field,
 }
@@ -69,54 +69,58 @@ enum Field {
     Time(fn(&mut Tuning) -> &mut Duration, u32, u32),
 }
 
-/// All settings, by name.
+/// All settings, sorted by stored name.
 pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "balance",
-        meaning: "copies go from fuller chunkservers and disks to emptier ones",
-        field: Field::Switch(|it| &mut it.balance),
+        meaning: "whether copies move from fuller chunkservers and disks to emptier ones",
+        field: Field::Switch(|tuning| &mut tuning.balance),
     },
     Setting {
         name: "balance_percent",
-        meaning: "they go until no chunkserver, and no disk of one, is fuller than another by more percentage points than this",
-        field: Field::Percent(|it| &mut it.balance_percent),
+        meaning: "balancing stops when the usage of chunkservers, and of each one's disks, differs by at most this many percentage points",
+        field: Field::Percent(|tuning| &mut tuning.balance_percent),
     },
     Setting {
         name: "cache_bytes",
-        meaning: "each master keeps so many bytes of metadata in memory",
-        field: Field::Memory(|it| &mut it.cache_bytes),
+        meaning: "the size of each master's metadata cache",
+        field: Field::Memory(|tuning| &mut tuning.cache_bytes),
     },
     Setting {
         name: "parts_delay",
-        meaning: "content that nobody has changed for so long is cut into parts, if its storage class has a code",
-        field: Field::Time(|it| &mut it.parts_delay, 1, 365 * 86_400),
+        meaning: "how long a file must be unchanged before it is erasure-coded, if its storage class has a code",
+        field: Field::Time(|tuning| &mut tuning.parts_delay, 1, 365 * 86_400),
     },
     Setting {
         name: "quarantine",
-        meaning: "a copy that is not wanted any more can be restored for so long",
-        field: Field::Time(|it| &mut it.quarantine, 0, 365 * 86_400),
+        meaning: "how long a surplus copy stays in quarantine and can be restored",
+        field: Field::Time(|tuning| &mut tuning.quarantine, 0, 365 * 86_400),
     },
     Setting {
         name: "repair_delay",
-        meaning: "the copies of a chunkserver that has been silent for so long are made anew elsewhere",
-        field: Field::Time(|it| &mut it.repair_delay, 5, 7 * 86_400),
+        meaning: "how long a chunkserver may be offline before its copies are re-replicated",
+        field: Field::Time(|tuning| &mut tuning.repair_delay, 5, 7 * 86_400),
     },
     Setting {
         name: "repair_gives_way",
-        meaning: "a chunkserver fetches copies slower while clients' requests take longer than usual there",
-        field: Field::Switch(|it| &mut it.repair_gives_way),
+        meaning: "whether a chunkserver throttles repair while client requests are slower than usual",
+        field: Field::Switch(|tuning| &mut tuning.repair_gives_way),
     },
     Setting {
         name: "repair_rate",
-        meaning: "a chunkserver fetches so many bytes per second at most, for repair and balancing",
-        field: Field::Rate(|it| &mut it.repair_rate),
+        meaning: "the maximum rate at which a chunkserver fetches data for repair and balancing",
+        field: Field::Rate(|tuning| &mut tuning.repair_rate),
     },
     Setting {
         name: "session_reclaim",
-        meaning: "a client whose session timed out may reclaim its leases and open files for this long",
-        field: Field::Time(|it| &mut it.session_reclaim, 0, 7 * 86_400),
+        meaning: "how long a client whose session timed out may reclaim its leases and open files",
+        field: Field::Time(|tuning| &mut tuning.session_reclaim, 0, 7 * 86_400),
     },
 ];
+
+/// The stored name and the display name of each setting that has two names.
+const DISPLAY_NAMES: [(&str, &str); 2] =
+    [("parts_delay", "encode_delay"), ("repair_gives_way", "repair_throttle")];
 
 /// Why a setting was rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -140,7 +144,9 @@ pub enum SettingError {
 }
 
 fn names() -> String {
-    SETTINGS.iter().map(|setting| setting.name).collect::<Vec<_>>().join(", ")
+    let mut names: Vec<_> = SETTINGS.iter().map(Setting::display_name).collect();
+    names.sort_unstable();
+    names.join(", ")
 }
 
 impl Tuning {
@@ -177,14 +183,29 @@ impl Default for Tuning {
 }
 
 impl Setting {
-    /// The setting with this name.
+    /// Returns the setting with this stored name or display name. Store and send [`Setting::name()`], not the argument.
     ///
     /// # Errors
     ///
     /// [`SettingError::Name`], listing the known settings, if there is none.
     pub fn named(name: &str) -> Result<&'static Self, SettingError> {
-        let found = SETTINGS.iter().find(|setting| setting.name == name);
+        let found = SETTINGS.iter().find(|setting| setting.name == name || setting.display_name() == name);
         found.ok_or_else(|| SettingError::Name { name: name.chars().take(SETTING_NAME_MAX).collect() })
+    }
+
+    /// Returns the name that is stored, sent on the wire and shown in JSON.
+    #[must_use]
+    pub const fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// Returns the name for help, messages and other human-readable output.
+    #[must_use]
+    pub fn display_name(&self) -> &'static str {
+        DISPLAY_NAMES
+            .iter()
+            .find(|(stored, _)| *stored == self.name)
+            .map_or(self.name, |(_, display)| display)
     }
 
     /// Returns the value in its canonical form.
@@ -214,7 +235,7 @@ impl Setting {
     /// [`SettingError::Value`], listing the allowed values, if the value is invalid. Nothing changes then.
     pub fn set(&self, tuning: &mut Tuning, value: &str) -> Result<(), SettingError> {
         let refused = || SettingError::Value {
-            name: self.name,
+            name: self.display_name(),
             value: value.chars().take(SETTING_VALUE_MAX).collect(),
             allowed: self.allowed(),
         };
@@ -248,8 +269,8 @@ impl Setting {
                         .ok_or_else(refused)?,
                 }
             }
-            Field::Time(field, least, most) => {
-                let range = Duration::from_secs(least.into())..=Duration::from_secs(most.into());
+            Field::Time(field, min, max) => {
+                let range = Duration::from_secs(min.into())..=Duration::from_secs(max.into());
                 let time = time::parse(value).ok();
                 let time = time.filter(|time| time.subsec_nanos() == 0 && range.contains(time));
                 *field(tuning) = time.ok_or_else(refused)?;
@@ -278,14 +299,16 @@ impl Setting {
             Field::Percent(_) => "1% to 100%".into(),
             Field::Rate(_) => format!("unlimited, or {} or more, as in 64MiB", size::show(REPAIR_RATE_MIN)),
             Field::Memory(_) => {
-                let least = size::show(CACHE_BYTES_MIN);
-                format!("configured (what each master's file says), or {least} or more, as in 256MiB")
+                let min = size::show(CACHE_BYTES_MIN);
+                format!(
+                    "configured (the value in each master's configuration file), or {min} or more, as in 256MiB"
+                )
             }
-            Field::Time(_, least, most) => {
+            Field::Time(_, min, max) => {
                 format!(
                     "whole seconds from {} to {}, as in 90s, 10m, 2h",
-                    time::seconds(least),
-                    time::seconds(most)
+                    time::seconds(min),
+                    time::seconds(max)
                 )
             }
         }
@@ -297,7 +320,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_setting_is_read_back_from_what_is_shown_and_they_stand_by_name() {
+    fn settings_are_sorted_and_round_trip() {
         assert!(SETTINGS.is_sorted_by_key(|setting| setting.name));
         for setting in SETTINGS {
             let shown = setting.get(Tuning::DEFAULT);
@@ -309,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_changes_nothing_and_the_error_says_what_is_allowed() {
+    fn invalid_value_changes_nothing_and_lists_allowed_values() {
         let mut tuning = Tuning::DEFAULT;
         for (name, value, error) in [
             ("balance", "yes", "balance cannot be \"yes\": give on or off"),
@@ -328,7 +351,7 @@ mod tests {
             (
                 "cache_bytes",
                 "64KiB",
-                "cache_bytes cannot be \"64KiB\": give configured (what each master's file says), or 1MiB or more, as in 256MiB",
+                "cache_bytes cannot be \"64KiB\": give configured (the value in each master's configuration file), or 1MiB or more, as in 256MiB",
             ),
             (
                 "repair_delay",
@@ -350,7 +373,19 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_release_has_set_is_as_if_it_had_not_been() {
+    fn stored_and_display_names_find_the_same_setting() {
+        for (stored, display) in
+            [("parts_delay", "encode_delay"), ("repair_gives_way", "repair_throttle"), ("balance", "balance")]
+        {
+            for name in [stored, display] {
+                let setting = Setting::named(name).unwrap();
+                assert_eq!((setting.name(), setting.display_name()), (stored, display));
+            }
+        }
+    }
+
+    #[test]
+    fn unknown_settings_and_values_are_ignored() {
         let set = [("balance", "off"), ("balance_percent", "by moonlight"), ("gravity", "9.81")];
         let tuning = Tuning::DEFAULT.with(set.into_iter());
         assert_eq!(tuning, Tuning { balance: false, ..Tuning::DEFAULT });

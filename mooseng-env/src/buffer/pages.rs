@@ -1,5 +1,5 @@
 //! Memory mapped and unmapped directly (`mmap(2)`), because an allocator retains memory that another thread frees.
-#![expect(unsafe_code, reason = "system calls without a safe wrapper, and the slice over what they give")]
+#![expect(unsafe_code, reason = "system calls without a safe wrapper, and a slice over the mapping")]
 
 use std::mem::ManuallyDrop;
 use std::ops::{Deref, DerefMut};
@@ -41,7 +41,7 @@ impl Pages {
     ///
     /// # Panics
     /// As [`Pages::new`].
-    pub(super) fn shares(length: usize) -> (Self, Vec<Self>) {
+    pub(super) fn split_huge_page(length: usize) -> (Self, Vec<Self>) {
         let around = Self::new(2 * HUGE);
         let before = around.start.align_offset(HUGE);
         let (_, page) = around.split_at(before);
@@ -51,16 +51,16 @@ impl Pages {
         let (first, mut rest) = page.split_at(length);
         let mut others = Vec::new();
         while rest.length >= length {
-            let (share, behind) = rest.split_at(length);
+            let (share, tail) = rest.split_at(length);
             others.push(share);
-            rest = behind;
+            rest = tail;
         }
         (first, others)
     }
 
     /// Splits into the first `at` bytes and the rest; either may be empty. `at` is a multiple of the page size.
     fn split_at(self, at: usize) -> (Self, Self) {
-        assert!(at <= self.length, "pages are split within them");
+        assert!(at <= self.length, "the split offset is out of range");
         let whole = ManuallyDrop::new(self);
         let rest = whole.length - at;
         // SAFETY: the offset is not beyond the end of the mapping.
@@ -92,7 +92,7 @@ impl Drop for Pages {
         }
         // SAFETY: these pages were mapped by `new`, no other value has them, and nothing refers to them any more.
         let result = unsafe { libc::munmap(self.start.as_ptr().cast(), self.length) };
-        debug_assert_eq!(result, 0, "a mapping of its own can be given back");
+        debug_assert_eq!(result, 0, "munmap failed");
     }
 }
 
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_are_zero_aligned_and_their_own() {
+    fn pages_are_zeroed_aligned_and_distinct() {
         let mut a = Pages::new(1 << 20);
         let b = Pages::new(100);
         assert!(a.as_ptr().addr().is_multiple_of(4096) && a.iter().all(|byte| *byte == 0));
@@ -110,8 +110,8 @@ mod tests {
     }
 
     #[test]
-    fn the_halves_of_a_huge_page_lie_side_by_side_and_are_given_back_one_by_one() {
-        let (mut first, others) = Pages::shares(HUGE / 2);
+    fn huge_page_halves_are_adjacent_and_freed_separately() {
+        let (mut first, others) = Pages::split_huge_page(HUGE / 2);
         let [mut second] = others.try_into().unwrap();
         assert!(first.as_ptr().addr().is_multiple_of(HUGE));
         assert_eq!((first.len(), second.len()), (HUGE / 2, HUGE / 2));
@@ -119,6 +119,6 @@ mod tests {
         first.fill(1);
         second.fill(2);
         drop(first);
-        assert!(second.iter().all(|byte| *byte == 2), "the other half is still there");
+        assert!(second.iter().all(|byte| *byte == 2), "the other half is still mapped");
     }
 }

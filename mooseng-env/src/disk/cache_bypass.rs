@@ -7,37 +7,37 @@ use std::time::Duration;
 pub const READ_MAX: u64 = 1 << 20;
 /// The shortest read of a shard that may bypass the page cache. A reader of a full row reads a fraction of it from each
 /// shard.
-const READ_OF_PART: u64 = 128 << 10;
+const SHARD_READ_MIN: u64 = 128 << 10;
 /// Data that bypassed the page cache is read through the cache if it is requested again within this time.
-const SOON: Duration = Duration::from_secs(60);
+const REREAD_WINDOW: Duration = Duration::from_secs(60);
 
 /// The large reads of a copy that bypassed the page cache.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct PastCache {
+pub struct CacheBypass {
     /// One bit for each offset, in units of the read length, at which such a read began.
-    begun: u64,
+    started: u64,
     last: Duration,
 }
 
-impl PastCache {
+impl CacheBypass {
     /// Whether a read is large enough to bypass the page cache.
     #[must_use]
-    pub fn is_for(length: u64, of_whole_copy: bool) -> bool {
-        length >= if of_whole_copy { READ_MAX } else { READ_OF_PART }
+    pub fn applies_to(length: u64, is_full_copy: bool) -> bool {
+        length >= if is_full_copy { READ_MAX } else { SHARD_READ_MIN }
     }
 
     /// Whether a large read at this offset should bypass the page cache. If so, a repeated read soon afterwards will
     /// not.
     pub fn admit(&mut self, now: Duration, from: u64, length: u64) -> bool {
-        if now.saturating_sub(self.last) > SOON {
-            self.begun = 0;
+        if now.saturating_sub(self.last) > REREAD_WINDOW {
+            self.started = 0;
         }
-        let place = 1_u64
-            .checked_shl(u32::try_from(from / length.max(READ_OF_PART)).unwrap_or(u32::MAX))
+        let bit = 1_u64
+            .checked_shl(u32::try_from(from / length.max(SHARD_READ_MIN)).unwrap_or(u32::MAX))
             .unwrap_or(0);
-        let first = self.begun & place == 0;
+        let first = self.started & bit == 0;
         if first {
-            (self.begun, self.last) = (self.begun | place, now);
+            (self.started, self.last) = (self.started | bit, now);
         }
         first
     }
@@ -48,15 +48,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_second_read_within_a_minute_goes_through_the_cache() {
-        let (mut past, at) = (PastCache::default(), Duration::from_secs);
+    fn reread_within_a_minute_uses_the_cache() {
+        let (mut bypass, at) = (CacheBypass::default(), Duration::from_secs);
         // Parallel reads arrive in any order.
         for piece in [0, 2, 1, 63] {
-            assert!(past.admit(at(100), piece * READ_MAX, READ_MAX));
+            assert!(bypass.admit(at(100), piece * READ_MAX, READ_MAX));
         }
-        assert!(!past.admit(at(130), 2 * READ_MAX, READ_MAX));
-        assert!(past.admit(at(150), 3 * READ_MAX, READ_MAX));
-        assert!(!past.admit(at(205), 0, READ_MAX), "as long as the copy is read");
-        assert!(past.admit(at(220), 0, READ_MAX));
+        assert!(!bypass.admit(at(130), 2 * READ_MAX, READ_MAX));
+        assert!(bypass.admit(at(150), 3 * READ_MAX, READ_MAX));
+        assert!(!bypass.admit(at(205), 0, READ_MAX), "as long as the copy is read");
+        assert!(bypass.admit(at(220), 0, READ_MAX));
     }
 }

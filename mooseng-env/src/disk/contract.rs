@@ -10,7 +10,7 @@ use super::{Disk, DiskFile, OpenMode};
 /// # Panics
 /// If the contract is violated.
 #[doc(hidden)]
-#[expect(clippy::unwrap_used, reason = "called by tests only; a panic is its verdict")]
+#[expect(clippy::unwrap_used, reason = "called by tests only; a panic reports the failure")]
 pub fn check_contract(disk: &dyn Disk, dir: &Path) {
     let (a, b, sub) = (dir.join("a"), dir.join("b"), dir.join("x/y"));
     assert_eq!(disk.open(&a, OpenMode::Read).unwrap_err().kind(), io::ErrorKind::NotFound);
@@ -56,11 +56,11 @@ pub fn check_contract(disk: &dyn Disk, dir: &Path) {
 }
 
 /// Checks that bulk writes work aligned or not, and mix with normal writes.
-#[expect(clippy::unwrap_used, reason = "called by tests only; a panic is its verdict")]
+#[expect(clippy::unwrap_used, reason = "called by tests only; a panic reports the failure")]
 fn check_bulk(file: &dyn DiskFile) {
-    let room = vec![7; 3 * 4096];
-    let start = room.as_ptr().align_offset(4096);
-    let aligned = &room[start..start + 8192];
+    let backing = vec![7; 3 * 4096];
+    let start = backing.as_ptr().align_offset(4096);
+    let aligned = &backing[start..start + 8192];
     file.write_bulk_at(aligned, 4096).unwrap();
     file.write_bulk_at(&aligned[1..100], 12_288).unwrap();
     file.write_all_at(b"mixed", 5000).unwrap();
@@ -71,10 +71,10 @@ fn check_bulk(file: &dyn DiskFile) {
     expected[904..909].copy_from_slice(b"mixed");
     assert_eq!(back, expected);
     // An aligned address with an odd length, and an unaligned address.
-    let mut room = vec![0; 4 * 4096];
-    let start = room.as_ptr().align_offset(4096);
+    let mut backing = vec![0; 4 * 4096];
+    let start = backing.as_ptr().align_offset(4096);
     for from in [start, start + 1] {
-        let into = &mut room[from..from + 8192 + 99];
+        let into = &mut backing[from..from + 8192 + 99];
         file.read_bulk_at(into, 4096).unwrap();
         assert!(into == expected);
         let beyond = file.read_bulk_at(&mut into[..8192], 8192).unwrap_err();
@@ -89,13 +89,13 @@ mod tests {
     use crate::disk::{FsDisk, MemoryDisk};
 
     #[test]
-    fn the_file_system_keeps_the_contract() {
+    fn fs_disk_meets_contract() {
         let dir = tempfile::tempdir().unwrap();
         check_contract(&FsDisk, dir.path());
     }
 
     #[test]
-    fn the_disk_in_memory_keeps_the_contract() {
+    fn memory_disk_meets_contract() {
         check_contract(&MemoryDisk::new(1 << 20), Path::new("/"));
     }
 }

@@ -121,9 +121,9 @@ impl FsFile {
 
 /// Returns the length of the prefix that direct I/O can transfer.
 fn aligned_length(bytes: &[u8], offset: u64) -> usize {
-    let begins_well =
+    let is_aligned =
         bytes.as_ptr().addr().is_multiple_of(ALIGNMENT) && offset.is_multiple_of(ALIGNMENT as u64);
-    if begins_well { bytes.len() - bytes.len() % ALIGNMENT } else { 0 }
+    if is_aligned { bytes.len() - bytes.len() % ALIGNMENT } else { 0 }
 }
 
 impl DiskFile for FsFile {
@@ -153,8 +153,8 @@ impl DiskFile for FsFile {
         if !bulk.is_empty() && !self.directly(|direct| FileExt::read_exact_at(direct, bulk, offset))? {
             return self.read_exact_at(into, offset);
         }
-        let behind = offset + bulk.len() as u64;
-        self.read_exact_at(rest, behind)
+        let tail_offset = offset + bulk.len() as u64;
+        self.read_exact_at(rest, tail_offset)
     }
 
     fn is_cached(&self, offset: u64, length: u64) -> bool {

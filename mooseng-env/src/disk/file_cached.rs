@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_just_written_is_cached_and_a_hole_is_not() {
+    fn written_data_is_cached_and_holes_are_not() {
         let file = tempfile::tempfile().unwrap();
         file.write_all_at(&[1; 1 << 20], 1 << 20).unwrap();
         let Some(written) = cached_bytes(&file, 1 << 20, 1 << 20) else { return };

@@ -216,9 +216,9 @@ impl Disk for MemoryDisk {
         if state.failing_syncs {
             return Err(io::Error::other("injected sync failure"));
         }
-        let gone: Vec<_> = inside(&state.durable_names, path).map(|(entry, _)| entry.clone()).collect();
+        let removed: Vec<_> = inside(&state.durable_names, path).map(|(entry, _)| entry.clone()).collect();
         let now: Vec<_> = inside(&state.names, path).map(|(entry, id)| (entry.clone(), *id)).collect();
-        for entry in &gone {
+        for entry in &removed {
             state.durable_names.remove(entry);
         }
         state.durable_names.extend(now);
@@ -261,8 +261,8 @@ impl Disk for MemoryDisk {
 
     fn device(&self, path: &Path) -> io::Result<u64> {
         let state = self.lock();
-        let there = state.directories.contains(path) || state.names.contains_key(path);
-        if there { Ok(state.device) } else { Err(not_found()) }
+        let exists = state.directories.contains(path) || state.names.contains_key(path);
+        if exists { Ok(state.device) } else { Err(not_found()) }
     }
 
     fn kept_since(&self, _path: &Path) -> Option<String> {
@@ -377,7 +377,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_power_cut_keeps_what_was_synced_and_no_more_than_was_written() {
+    fn power_cut_keeps_synced_data_and_invents_none() {
         let disk = MemoryDisk::new(1 << 20);
         let path = Path::new("/a");
         let file = disk.open(path, OpenMode::CreateNew).unwrap();
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn write_backs_that_fail_are_told_once_and_no_power_cut_is_needed_to_lose_by_them() {
+    fn failed_writeback_loses_data_and_is_reported_once() {
         let (disk, path) = (MemoryDisk::new(1 << 20), Path::new("/a"));
         let file = disk.open(path, OpenMode::CreateNew).unwrap();
         file.write_all_at(b"old", 0).unwrap();
@@ -419,12 +419,12 @@ mod tests {
         assert!(disk.sync_all(path).is_err());
         disk.sync_all(path).unwrap();
         disk.power_cut(|| false);
-        assert_eq!(disk.read_whole(path).unwrap(), b"old", "that sync was one of names, too");
+        assert_eq!(disk.read_whole(path).unwrap(), b"old", "the sync also covered directory entries");
         assert_ne!(disk.kept_since(path), before);
     }
 
     #[test]
-    fn a_process_that_is_killed_has_written_what_it_had_and_half_of_the_last() {
+    fn kill_keeps_earlier_writes_and_tears_the_last() {
         let (disk, path) = (MemoryDisk::new(1 << 20), Path::new("/a"));
         let file = disk.open(path, OpenMode::CreateNew).unwrap();
         disk.kill_after(1);
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_and_a_failing_one_say_so() {
+    fn full_and_failing_disks_return_errors() {
         let disk = MemoryDisk::new(100);
         let file = disk.open(Path::new("/a"), OpenMode::CreateNew).unwrap();
         assert_eq!(file.write_all_at(&[0; 101], 0).unwrap_err().kind(), io::ErrorKind::StorageFull);

@@ -16,7 +16,7 @@ pub(super) struct Pages {
 }
 
 /// Splits a range at page boundaries. Yields each page number with the start and end offsets in that page.
-fn parts(from: usize, to: usize) -> impl Iterator<Item = (usize, usize, usize)> {
+fn segments(from: usize, to: usize) -> impl Iterator<Item = (usize, usize, usize)> {
     let pages = if from < to { from / PAGE..(to - 1) / PAGE + 1 } else { 0..0 };
     pages.map(move |page| {
         let start = page * PAGE;
@@ -33,11 +33,11 @@ impl Pages {
     pub(super) fn read(&self, from: usize, into: &mut [u8]) -> usize {
         let count = self.length.saturating_sub(from).min(into.len());
         let mut left = &mut into[..count];
-        for (page, start, end) in parts(from, from + count) {
-            let (part, rest) = std::mem::take(&mut left).split_at_mut(end - start);
+        for (page, start, end) in segments(from, from + count) {
+            let (segment, rest) = std::mem::take(&mut left).split_at_mut(end - start);
             match self.pages.get(&page) {
-                Some(bytes) => part.copy_from_slice(&bytes[start..end]),
-                None => part.fill(0),
+                Some(bytes) => segment.copy_from_slice(&bytes[start..end]),
+                None => segment.fill(0),
             }
             left = rest;
         }
@@ -62,14 +62,14 @@ impl Pages {
     /// Writes `bytes`, extending the file if needed.
     pub(super) fn write(&mut self, from: usize, bytes: &[u8]) {
         let mut left = bytes;
-        for (page, start, end) in parts(from, from + bytes.len()) {
-            let (part, rest) = left.split_at(end - start);
+        for (page, start, end) in segments(from, from + bytes.len()) {
+            let (segment, rest) = left.split_at(end - start);
             left = rest;
-            if part == &ZEROS[..part.len()] && !self.pages.contains_key(&page) {
+            if segment == &ZEROS[..segment.len()] && !self.pages.contains_key(&page) {
                 continue;
             }
             let page = self.pages.entry(page).or_insert_with(|| Arc::new([0; PAGE]));
-            Arc::make_mut(page)[start..end].copy_from_slice(part);
+            Arc::make_mut(page)[start..end].copy_from_slice(segment);
         }
         self.length = self.length.max(from + bytes.len());
     }
@@ -115,7 +115,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pages_hold_what_a_vector_holds(
+        fn pages_match_vec_model(
             steps in prop::collection::vec((0..3u8, 0..20_000usize, 1..6000usize), 1..30),
         ) {
             let (mut pages, mut model) = (Pages::default(), Vec::new());
@@ -132,14 +132,14 @@ mod tests {
                 let mut seen = vec![9; model.len() + 10];
                 prop_assert_eq!(pages.read(0, &mut seen), model.len());
                 prop_assert!(seen[..model.len()] == model[..], "after {} steps", number + 1);
-                let mut part = vec![9; count];
-                let read = pages.read(at, &mut part);
-                prop_assert_eq!(&part[..read], model.get(at..).unwrap_or_default().get(..read).unwrap_or_default());
+                let mut segment = vec![9; count];
+                let read = pages.read(at, &mut segment);
+                prop_assert_eq!(&segment[..read], model.get(at..).unwrap_or_default().get(..read).unwrap_or_default());
                 let mut held = vec![0; at.min(model.len())];
                 for (start, bytes) in pages.without_zeros(at) {
                     held[start..start + bytes.len()].copy_from_slice(&bytes);
                 }
-                prop_assert!(held[..] == model[..held.len()], "what is not zero after {} steps", number + 1);
+                prop_assert!(held[..] == model[..held.len()], "non-zero pages after {} steps", number + 1);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! The x86-64 AVX2 kernel. A product is the sum of two table look-ups, one for each nibble.
 #![expect(
     unsafe_code,
-    reason = "vectors are loaded and stored by pointers, and the processor's kind is known at run time"
+    reason = "vectors are loaded and stored by pointers, and CPU features are detected at run time"
 )]
 
 use std::arch::x86_64::{
@@ -10,7 +10,7 @@ use std::arch::x86_64::{
     _mm256_xor_si256,
 };
 
-use super::{BLOCK, Block, Onto, combine};
+use super::{BLOCK, Block, OutputMode, combine};
 use crate::factor::Factor;
 
 #[inline]

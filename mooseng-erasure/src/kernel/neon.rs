@@ -1,14 +1,14 @@
 //! The AArch64 NEON kernel. A product is the sum of two table look-ups, one for each nibble.
 #![expect(
     unsafe_code,
-    reason = "vectors are loaded and stored by pointers, and the processor's kind is known at run time"
+    reason = "vectors are loaded and stored by pointers, and CPU features are detected at run time"
 )]
 
 use std::arch::aarch64::{
     uint8x16_t, vandq_u8, vdupq_n_u8, veorq_u8, vld1q_u8, vqtbl1q_u8, vshrq_n_u8, vst1q_u8,
 };
 
-use super::{BLOCK, Block, Onto, combine};
+use super::{BLOCK, Block, OutputMode, combine};
 use crate::factor::Factor;
 
 #[inline]

@@ -1,6 +1,6 @@
 //! The portable scalar kernel. It also handles the remainders of the other kernels and is their reference in tests.
 
-use super::Onto;
+use super::OutputMode;
 use crate::factor::Factor;
 
 /// Computes all bytes from offset `from`.
@@ -9,11 +9,11 @@ pub(super) fn combine<const ROWS: usize>(
     inputs: &[&[u8]],
     outputs: &mut [&mut [u8]; ROWS],
     from: usize,
-    onto: Onto,
+    mode: OutputMode,
 ) {
     for (row, output) in outputs.iter_mut().enumerate() {
         let output = &mut output[from..];
-        if onto == Onto::Nothing {
+        if mode == OutputMode::Overwrite {
             output.fill(0);
         }
         for (input, factors) in inputs.iter().zip(factors) {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mooseng_types::{ClassId, Level};
+use mooseng_types::{ClassId, FormatVersion};
 
 use super::{Findings, Object};
 use crate::codec::v1::row::{Number, decode};
@@ -10,7 +10,7 @@ use crate::key;
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let tables = &findings.state.tables;
-    if tables.level < Level::CLASSES || tables.settings.is_none() {
+    if tables.format_version < FormatVersion::CLASSES || tables.settings.is_none() {
         return;
     }
     let classes = tables.classes();
@@ -21,20 +21,21 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         .collect();
     let mut names = BTreeSet::new();
     for (id, class) in &classes {
-        findings.demand(names.insert(&class.name), || format!("{id} has the name {} too", class.name));
+        findings
+            .require(names.insert(&class.name), || format!("{id} duplicates the class name {}", class.name));
     }
     let has = |id: ClassId| classes.iter().any(|(known, _)| *known == id);
     let default = ClassId::from_raw(0);
-    findings.demand(has(default), || "there is no default class".to_owned());
+    findings.require(has(default), || "there is no default class".to_owned());
     let mut objects: BTreeMap<ClassId, u64> = BTreeMap::new();
     let inodes = std::mem::take(&mut findings.inodes);
     for (inode, &Object { class, .. }) in &inodes {
-        findings.demand(has(class), || format!("{inode} has {class}, which does not exist"));
+        findings.require(has(class), || format!("{inode} has {class}, which does not exist"));
         *objects.entry(class).or_default() += u64::from(class != default);
     }
     findings.inodes = inodes;
     objects.remove(&default);
-    findings.demand(objects == counted, || {
-        format!("classes are had by {objects:?} objects, the counts say {counted:?}")
+    findings.require(objects == counted, || {
+        format!("objects per class are {objects:?}, but the counters are {counted:?}")
     });
 }

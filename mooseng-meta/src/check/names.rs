@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use mooseng_types::{FileKind, FileName, INLINE_MAX, InodeId};
 
 use super::{Findings, Object, each};
+use crate::codec::v1::row::decode;
 use crate::inode::Dentry;
 use crate::key;
-use crate::codec::v1::row::decode;
 
 /// Link information derived from directory entries, for comparison with the inodes.
 #[derive(Default)]
@@ -27,11 +27,11 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     let orphans = std::mem::take(&mut findings.orphans);
     for inode in orphans.into_iter().chain(std::mem::take(&mut findings.trashed)) {
         let nameless = inodes.get(&inode).is_some_and(|row| row.nlink == 0);
-        findings.demand(nameless, || format!("orphan {inode} has names or does not exist"));
+        findings.require(nameless, || format!("orphan {inode} has names or does not exist"));
     }
     findings.inodes = inodes;
     check_tree(findings);
-    check_belongings(findings);
+    check_inode_data(findings);
 }
 
 fn check_entries(findings: &mut Findings<'_>) -> Links {
@@ -41,15 +41,15 @@ fn check_entries(findings: &mut Findings<'_>) -> Links {
         let (name, dentry) = (&key[17..], decode::<Dentry>(key, value));
         let what = || format!("entry {} of {parent}", name.escape_ascii());
         let placed = FileName::parse(name).is_ok_and(|name| key::cookie(&name) == cookie);
-        findings.demand(placed, || format!("{} is in the wrong place", what()));
+        findings.require(placed, || format!("{} is stored under the wrong cookie", what()));
         let live = findings.inodes.get(&parent).is_some_and(|row| row.is_dir() && row.nlink > 0);
-        findings.demand(live, || format!("{} is in no directory", what()));
+        findings.require(live, || format!("{} is not in a live directory", what()));
         let kind = findings.inodes.get_mut(&dentry.inode).map(|row| {
             row.names += 1;
             row.kind
         });
-        findings.demand(kind == Some(dentry.kind), || {
-            format!("{} says {:?}, {} is {kind:?}", what(), dentry.kind, dentry.inode)
+        findings.require(kind == Some(dentry.kind), || {
+            format!("{} has type {:?}, but {} is {kind:?}", what(), dentry.kind, dentry.inode)
         });
         *links.entries.entry(parent).or_default() += 1;
         if dentry.kind == FileKind::Directory {
@@ -63,30 +63,33 @@ fn check_entries(findings: &mut Findings<'_>) -> Links {
 fn check_object(findings: &mut Findings<'_>, links: &Links, inode: InodeId, row: &Object) {
     let names = row.names;
     let (is_orphan, is_trashed) = (findings.orphans.contains(&inode), findings.trashed.contains(&inode));
-    findings.demand(!(is_orphan && is_trashed), || format!("{inode} is in the trash and gone"));
+    findings.require(!(is_orphan && is_trashed), || format!("{inode} is both in the trash and an orphan"));
     let nameless = is_orphan || is_trashed;
-    findings.demand(nameless == (row.nlink == 0), || {
+    findings.require(nameless == (row.nlink == 0), || {
         let not = if nameless { "" } else { "not " };
         format!("{inode} has {} links and is {not}an orphan or in the trash", row.nlink)
     });
     if !row.is_dir() {
-        findings.demand(row.nlink == names, || format!("{inode} has {} links, {names} entries", row.nlink));
+        findings.require(row.nlink == names, || format!("{inode} has {} links, {names} entries", row.nlink));
         return;
     }
     let root = inode == findings.root();
     let names_wanted = u32::from(!root && !nameless);
-    findings.demand(names == names_wanted, || format!("directory {inode} has {names} entries leading to it"));
+    findings
+        .require(names == names_wanted, || format!("directory {inode} has {names} entries that refer to it"));
     let entries = links.entries.get(&inode).copied().unwrap_or(0);
-    findings.demand(row.size == entries, || format!("{inode} has {entries} entries, says {}", row.size));
+    findings
+        .require(row.size == entries, || format!("{inode} has {entries} entries, but records {}", row.size));
     if nameless {
         return;
     }
     let links_wanted = 2 + links.subdirs.get(&inode).copied().unwrap_or(0);
-    findings
-        .demand(row.nlink == links_wanted, || format!("{inode} has {} links, not {links_wanted}", row.nlink));
+    findings.require(row.nlink == links_wanted, || {
+        format!("{inode} has {} links, not {links_wanted}", row.nlink)
+    });
     let above = if root { Some(&inode) } else { links.above.get(&inode) };
-    findings.demand(above == Some(&row.parent), || {
-        format!("{inode} says it is in {}, its entry is in {above:?}", row.parent)
+    findings.require(above == Some(&row.parent), || {
+        format!("{inode} records the parent {}, but its entry is in {above:?}", row.parent)
     });
 }
 
@@ -102,39 +105,43 @@ fn check_tree(findings: &mut Findings<'_>) {
         while !reached.contains(&at) && way.insert(at) {
             at = findings.inodes.get(&at).map_or(at, |row| row.parent);
         }
-        findings.demand(reached.contains(&at), || format!("{dir} cannot be reached from the root"));
+        findings.require(reached.contains(&at), || format!("{dir} cannot be reached from the root"));
         reached.extend(way);
     }
 }
 
-fn check_belongings(findings: &mut Findings<'_>) {
+fn check_inode_data(findings: &mut Findings<'_>) {
     let rows = &findings.state.tables.rows;
     let sized = |key: &[u8], value: &[u8]| (InodeId::from_raw(key::number_at(key, 1)), value.len() as u64);
     let inlines = rows.collect(b"n", &[], usize::MAX, sized);
     let targets = rows.collect(b"t", &[], usize::MAX, sized);
     for (inode, length) in inlines {
         let fits = findings.is_file(inode) && (1..=INLINE_MAX).contains(&length);
-        findings
-            .demand(fits, || format!("{inode} has {length} bytes of inline content and is no small file"));
+        findings.require(fits, || {
+            format!("{inode} has {length} bytes of inline content but is not a small file")
+        });
         let size = findings.inodes.get(&inode).map_or(0, |row| row.size);
-        findings.demand(length <= size, || format!("{inode} has inline content beyond its end"));
+        findings.require(length <= size, || format!("{inode} has inline content beyond its end"));
     }
     let symlinks = findings.inodes.iter().filter(|(_, row)| row.kind == FileKind::Symlink);
     let symlinks: Vec<(InodeId, u64)> = symlinks.map(|(&inode, row)| (inode, row.size)).collect();
-    findings.demand(symlinks == targets, || "symbolic links and their targets do not match".to_owned());
+    findings.require(symlinks == targets, || "symbolic links and their targets do not match".to_owned());
     let names = rows
         .collect(b"x", &[], usize::MAX, |key, _| (InodeId::from_raw(key::number_at(key, 1)), key.len() - 8));
     let mut listed: BTreeMap<InodeId, u64> = BTreeMap::new();
     for (inode, bytes) in names {
         let exists = findings.inodes.contains_key(&inode);
-        findings.demand(exists, || format!("an extended attribute belongs to {inode}, which does not exist"));
+        findings
+            .require(exists, || format!("an extended attribute belongs to {inode}, which does not exist"));
         *listed.entry(inode).or_default() += bytes as u64;
     }
     let inodes = std::mem::take(&mut findings.inodes);
     for (inode, row) in &inodes {
-        let (there, says) = (listed.get(inode).copied().unwrap_or(0), u64::from(row.xattr_names));
-        findings.demand(there == says, || {
-            format!("the names of {inode}'s extended attributes have {there} bytes, it says {says}")
+        let (existing, recorded) = (listed.get(inode).copied().unwrap_or(0), u64::from(row.xattr_names));
+        findings.require(existing == recorded, || {
+            format!(
+                "the names of {inode}'s extended attributes have {existing} bytes, but it records {recorded}"
+            )
         });
     }
     findings.inodes = inodes;

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mooseng_types::{CellId, ChunkId, ClassId, FileKind, InodeId, Level, Part, ServerId, SessionId};
+use mooseng_types::{
+    CellId, ChunkId, ClassId, FileKind, FormatVersion, InodeId, ReplicaId, ServerId, SessionId,
+};
 
-use super::{Checked, check, check_view};
+use super::{CheckReport, check, check_view};
 use crate::codec::v1::row::chunk::DeadChunk;
 use crate::command::ClusterCommand;
 use crate::key;
@@ -30,12 +32,12 @@ fn found(expected: &str, damage: impl FnOnce(&mut World, InodeId)) {
 }
 
 #[test]
-fn an_entry_that_leads_nowhere_is_found() {
+fn detects_dangling_dentry() {
     found("is None", |world, file| world.state.tables.rows.delete(&key::inode(file)));
 }
 
 #[test]
-fn a_file_without_an_entry_is_found() {
+fn detects_file_without_dentry() {
     found("0 entries", |world, file| {
         let dir = world.lookup(InodeId::ROOT, "dir").unwrap().inode;
         let _ = file;
@@ -44,7 +46,7 @@ fn a_file_without_an_entry_is_found() {
 }
 
 #[test]
-fn a_wrong_link_count_is_found() {
+fn detects_wrong_link_count() {
     found("has 2 links", |world, file| {
         let mut row = world.state.tables.inode(file).unwrap();
         row.nlink = 2;
@@ -53,7 +55,7 @@ fn a_wrong_link_count_is_found() {
 }
 
 #[test]
-fn a_directory_that_is_its_own_parent_is_found() {
+fn detects_directory_cycle() {
     found("cannot be reached", |world, _| {
         let dir = world.lookup(InodeId::ROOT, "dir").unwrap().inode;
         let mut row = world.state.tables.inode(dir).unwrap();
@@ -63,15 +65,15 @@ fn a_directory_that_is_its_own_parent_is_found() {
 }
 
 #[test]
-fn a_chunk_that_is_dead_and_alive_is_found() {
-    found("dead and alive", |world, _| {
-        let dead = DeadChunk(Vec::new()).encode(Level::FIRST);
+fn detects_chunk_both_dead_and_live() {
+    found("both dead and live", |world, _| {
+        let dead = DeadChunk(Vec::new()).encode(FormatVersion::FIRST);
         world.state.tables.rows.put(&key::dead_chunk(ChunkId::from_raw(1)), dead.into());
     });
 }
 
 #[test]
-fn a_lease_that_is_not_listed_and_one_that_is_not_held_are_found() {
+fn detects_lease_table_mismatch() {
     let chunk = ChunkId::from_raw(1);
     found("is not listed", |world, _| {
         let session = world.session;
@@ -84,18 +86,19 @@ fn a_lease_that_is_not_listed_and_one_that_is_not_held_are_found() {
 }
 
 #[test]
-fn what_a_servers_table_has_too_much_or_too_little_is_found() {
-    let held = |server| key::held(ServerId::from_raw(server), Part::whole(ChunkId::from_raw(1)));
+fn detects_replica_index_mismatch() {
+    let held =
+        |server| key::server_replica(ServerId::from_raw(server), ReplicaId::full_copy(ChunkId::from_raw(1)));
     let index = ClusterCommand::IndexChunks { from: ChunkId::from_raw(0), count: 9 };
-    found("no chunk has", |world, _| {
+    found("but no chunk has it", |world, _| {
         world.state.tables.rows.put(&held(1), Bytes::from_static(&[1]));
     });
-    found("no chunk has", |world, _| {
-        world.done(ClusterCommand::RaiseLevel { level: Level::IDENTITY });
+    found("but no chunk has it", |world, _| {
+        world.done(ClusterCommand::RaiseLevel { level: FormatVersion::IDENTITY });
         world.state.tables.rows.put(&held(4), Bytes::from_static(&[1]));
     });
-    found("c1 is missing in the table of s2", |world, _| {
-        world.done(ClusterCommand::RaiseLevel { level: Level::IDENTITY });
+    found("c1 is missing from the index of s2", |world, _| {
+        world.done(ClusterCommand::RaiseLevel { level: FormatVersion::IDENTITY });
         world.done(index);
         assert_eq!(check(&world.state), []);
         world.state.tables.rows.delete(&held(2));
@@ -103,7 +106,7 @@ fn what_a_servers_table_has_too_much_or_too_little_is_found() {
 }
 
 #[test]
-fn a_lost_place_of_a_chunk_is_found() {
+fn detects_missing_file_chunk_row() {
     found("is not in", |world, file| {
         let place = key::file_chunk(file, mooseng_types::ChunkIndex::from_raw(0));
         world.state.tables.rows.delete(&place);
@@ -111,15 +114,15 @@ fn a_lost_place_of_a_chunk_is_found() {
 }
 
 #[test]
-fn wrong_totals_are_found() {
-    found("the total says", |world, _| world.state.tables.counters.totals.inodes += 1);
-    found("the total says", |world, _| world.state.tables.counters.totals.chunks += 1);
-    found("the total says", |world, _| world.state.tables.counters.totals.used_bytes += 1);
+fn detects_wrong_totals() {
+    found("but the counter is", |world, _| world.state.tables.counters.totals.inodes += 1);
+    found("but the counter is", |world, _| world.state.tables.counters.totals.chunks += 1);
+    found("but the counter is", |world, _| world.state.tables.counters.totals.used_bytes += 1);
 }
 
 #[test]
-fn inline_content_of_a_directory_and_a_lost_target_are_found() {
-    found("no small file", |world, _| {
+fn detects_inline_directory_and_missing_symlink_target() {
+    found("not a small file", |world, _| {
         world.state.tables.rows.put(&key::inline(InodeId::ROOT), Bytes::from_static(b"x"));
     });
     found("targets do not match", |world, _| {
@@ -129,14 +132,14 @@ fn inline_content_of_a_directory_and_a_lost_target_are_found() {
 }
 
 #[test]
-fn an_orphan_with_a_name_is_found() {
+fn detects_orphan_with_name() {
     found("has names", |world, file| {
         world.state.tables.rows.put(&key::orphan(file), Bytes::from_static(&[1]));
     });
 }
 
 #[test]
-fn a_view_is_checked_as_it_was_when_it_was_taken() {
+fn view_is_checked_as_of_its_creation() {
     let mut world = World::new();
     let dir = world.make(InodeId::ROOT, "dir", FileKind::Directory);
     let file = world.make(dir, "file", FileKind::File);
@@ -152,7 +155,10 @@ fn a_view_is_checked_as_it_was_when_it_was_taken() {
     world.state.tables.rows.delete(&key::inode(file));
     let damaged = flush(&mut world);
     let totals = |inodes| Totals { inodes, chunks: 1, ..Totals::default() };
-    assert_eq!(check_view(whole, CellId::ROOT), Ok(Checked { violations: Vec::new(), totals: totals(3) }));
+    assert_eq!(
+        check_view(whole, CellId::ROOT),
+        Ok(CheckReport { violations: Vec::new(), totals: totals(3) })
+    );
     let found = check_view(damaged, CellId::ROOT).unwrap();
     assert_eq!(found.totals, totals(4));
     assert_eq!(found.violations, check(&world.state));
@@ -160,15 +166,15 @@ fn a_view_is_checked_as_it_was_when_it_was_taken() {
 }
 
 #[test]
-fn a_class_that_does_not_exist_and_a_wrong_count_are_found() {
-    let raise = |world: &mut World| world.done(ClusterCommand::RaiseLevel { level: Level::CLASSES });
+fn detects_missing_class_and_wrong_count() {
+    let raise = |world: &mut World| world.done(ClusterCommand::RaiseLevel { level: FormatVersion::CLASSES });
     found("has class9, which does not exist", |world, file| {
         raise(world);
         let mut row = world.state.tables.inode(file).unwrap();
         row.class = ClassId::from_raw(9);
         world.state.tables.put_inode(file, &row);
     });
-    found("classes are had by {} objects", |world, _| {
+    found("objects per class are {}", |world, _| {
         raise(world);
         world.state.tables.join_class(ClassId::from_raw(1));
     });

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use mooseng_types::{FsError, InodeId, SessionId, SetAttr, SetTime, TimeNs};
 
-use crate::op::xattr::XattrMode;
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
+use crate::lease_conflict::LeaseConflict;
+use crate::op::xattr::XattrMode;
 use crate::op::{attr, xattr};
-use crate::lease_conflict::LeaseInTheWay;
 use crate::response::Response;
 use crate::tables::Tables;
 
@@ -67,10 +67,10 @@ impl AttrCommand {
     }
 
     /// Returns another session's lease that would block the command.
-    pub(super) fn lease_in_the_way(&self, t: &Tables) -> Option<LeaseInTheWay> {
+    pub(super) fn lease_conflict(&self, t: &Tables) -> Option<LeaseConflict> {
         match self {
             Self::SetAttr { inode, change, session } => {
-                attr::lease_in_the_way(t, *inode, change.size?, *session)
+                attr::lease_conflict(t, *inode, change.size?, *session)
             }
             Self::SetXattr { .. } | Self::RemoveXattr { .. } => None,
         }

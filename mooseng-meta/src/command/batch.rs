@@ -1,8 +1,8 @@
 //! Batches: several changes in one command, executed in order until one is refused.
 
-use mooseng_types::{FsError, Level, TimeNs};
+use mooseng_types::{FormatVersion, FsError, TimeNs};
 
-use super::{Command, ContentCommand, MovesLeases, tag};
+use super::{Command, ContentCommand, LeaseChanges, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::response::Response;
 use crate::tables::Tables;
@@ -15,7 +15,7 @@ pub const BATCH_MAX: usize = 64;
 pub struct CommandBatch(Vec<Command>);
 
 /// Whether a command may be batched: its reply must contain at most attributes.
-fn may_be_in_a_batch(command: &Command) -> bool {
+fn is_batchable(command: &Command) -> bool {
     match command {
         Command::Name(_)
         | Command::Attr(_)
@@ -36,7 +36,7 @@ impl CommandBatch {
     pub fn new(changes: Vec<Command>) -> Result<Self, FsError> {
         let counted = (1..=BATCH_MAX).contains(&changes.len());
         let batch = Self(changes);
-        if counted && batch.0.iter().all(may_be_in_a_batch) { Ok(batch) } else { Err(FsError::Invalid) }
+        if counted && batch.0.iter().all(is_batchable) { Ok(batch) } else { Err(FsError::Invalid) }
     }
 
     /// Returns the changes in order.
@@ -49,8 +49,8 @@ impl CommandBatch {
         self.0.iter().try_for_each(Command::check)
     }
 
-    pub(super) fn level(&self) -> Level {
-        self.0.iter().map(Command::level).fold(Level::IDENTITY, Level::max)
+    pub(super) fn format_version(&self) -> FormatVersion {
+        self.0.iter().map(Command::format_version).fold(FormatVersion::IDENTITY, FormatVersion::max)
     }
 
     pub(super) fn payload(&self) -> usize {
@@ -61,24 +61,24 @@ impl CommandBatch {
     /// Executes the changes individually. A refused change has no effect, and earlier ones remain applied. Nothing runs
     /// at a format level without batches.
     pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
-        if t.level < Level::IDENTITY {
+        if t.format_version < FormatVersion::IDENTITY {
             return Err(FsError::NotSupported);
         }
-        let mut answers = Vec::with_capacity(self.0.len());
+        let mut replies = Vec::with_capacity(self.0.len());
         for change in &self.0 {
-            let answer = change.run(t, stamp).unwrap_or_else(Response::Refused);
-            let refused = matches!(answer, Response::Refused(_));
-            answers.push(answer);
+            let reply = change.run(t, stamp).unwrap_or_else(Response::Refused);
+            let refused = matches!(reply, Response::Refused(_));
+            replies.push(reply);
             if refused {
                 break;
             }
         }
-        Ok(Response::Batch(answers))
+        Ok(Response::Batch(replies))
     }
 
-    pub(super) fn moves_leases(&self) -> MovesLeases {
-        let moves = |change: &Command| change.moves_leases() != MovesLeases::None;
-        if self.0.iter().any(moves) { MovesLeases::Any } else { MovesLeases::None }
+    pub(super) fn lease_changes(&self) -> LeaseChanges {
+        let moves = |change: &Command| change.lease_changes() != LeaseChanges::None;
+        if self.0.iter().any(moves) { LeaseChanges::Any } else { LeaseChanges::None }
     }
 
     pub(super) fn encode(&self, w: &mut Writer) {

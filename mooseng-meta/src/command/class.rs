@@ -1,6 +1,6 @@
 //! Commands that define storage classes and assign them to objects.
 
-use mooseng_types::{ClassId, DESCRIPTION_MAX, FsError, InodeId, Level, StorageClass, TimeNs};
+use mooseng_types::{ClassId, DESCRIPTION_MAX, FormatVersion, FsError, InodeId, StorageClass, TimeNs};
 
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
@@ -57,14 +57,14 @@ impl ClassCommand {
     }
 
     /// Returns the required format level.
-    pub(super) fn level(&self) -> Level {
+    pub(super) fn format_version(&self) -> FormatVersion {
         match self {
-            Self::Create { class } | Self::Change { class, .. } if class.is_coded() => Level::CODES,
+            Self::Create { class } | Self::Change { class, .. } if class.is_coded() => FormatVersion::CODES,
             Self::Create { class } | Self::Change { class, .. } if class.trash_retention_s > 0 => {
-                Level::UPKEEP
+                FormatVersion::ADMINISTRATION
             }
             Self::Create { .. } | Self::Change { .. } | Self::Remove { .. } | Self::Set { .. } => {
-                Level::CLASSES
+                FormatVersion::CLASSES
             }
         }
     }
@@ -116,9 +116,11 @@ impl ClassCommand {
         let id = |r: &mut Reader<'_>| r.narrow().map(ClassId::from_raw);
         Ok(Some(match tag {
             tag::CREATE_CLASS => Self::Create { class: Box::new(r.class()?) },
-            tag::CREATE_KEEPING_CLASS => Self::Create { class: Box::new(r.keeping_class()?) },
+            tag::CREATE_KEEPING_CLASS => Self::Create { class: Box::new(r.class_with_retention()?) },
             tag::CHANGE_CLASS => Self::Change { id: id(r)?, class: Box::new(r.class()?) },
-            tag::CHANGE_KEEPING_CLASS => Self::Change { id: id(r)?, class: Box::new(r.keeping_class()?) },
+            tag::CHANGE_KEEPING_CLASS => {
+                Self::Change { id: id(r)?, class: Box::new(r.class_with_retention()?) }
+            }
             tag::REMOVE_CLASS => Self::Remove { id: id(r)? },
             tag::SET_CLASS => Self::Set { id: id(r)?, inodes: r.list(Reader::inode)? },
             _ => return Ok(None),

@@ -1,11 +1,11 @@
 //! Commands on the cluster itself, its clients and its chunkservers.
 
-use mooseng_types::level::SUPPORTED;
+use mooseng_types::format_version::SUPPORTED;
 use mooseng_types::{
-    ChunkId, ChunkIndex, ClusterId, FsError, InodeId, Level, ServerId, SessionId, TimeNs, Topology,
+    ChunkId, ChunkIndex, ClusterId, FormatVersion, FsError, InodeId, ServerId, SessionId, TimeNs, Topology,
 };
 
-use super::{Command, MovesLeases, tag};
+use super::{Command, LeaseChanges, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::{index, lapse, member, reserve, setting};
 use crate::response::Response;
@@ -54,13 +54,13 @@ pub enum ClusterCommand {
         name: String,
         /// The address at which it serves chunks.
         address: String,
-        /// Its location; `None` below [`Level::CLASSES`].
+        /// Its location; `None` below [`FormatVersion::CLASSES`].
         place: Option<ServerPlace>,
     },
     /// Raises the cluster's format level, allowing that level's formats to be written. Never lowers it.
     RaiseLevel {
         /// The level.
-        level: Level,
+        level: FormatVersion,
     },
     /// Adds chunks that predate the server-to-chunk index to it.
     IndexChunks {
@@ -104,35 +104,35 @@ impl From<ClusterCommand> for Command {
 }
 
 /// Decodes a format level that this release supports. It must not apply an entry that raises the cluster beyond those.
-fn known_level(r: &mut Reader<'_>) -> Result<Level, CodecError> {
-    let level = Level::from_raw(r.narrow()?);
-    if SUPPORTED.has(level) { Ok(level) } else { Err(CodecError::Value("level")) }
+fn known_format_version(r: &mut Reader<'_>) -> Result<FormatVersion, CodecError> {
+    let format_version = FormatVersion::from_raw(r.narrow()?);
+    if SUPPORTED.has(format_version) { Ok(format_version) } else { Err(CodecError::Value("level")) }
 }
 
 impl ClusterCommand {
     /// Returns the lowest format level that allows the command in the log.
-    pub(super) fn level(&self) -> Level {
+    pub(super) fn format_version(&self) -> FormatVersion {
         match self {
             Self::RegisterServer { place: Some(_), .. }
             | Self::SetServerMode { .. }
-            | Self::ForgetServer { .. } => Level::CLASSES,
-            Self::SetValue { .. } | Self::SetTopology { .. } => Level::UPKEEP,
-            Self::IndexChunks { .. } => Level::IDENTITY,
-            Self::ReserveInodes => Level::OWN_CHANGES,
-            Self::LapseSession { .. } | Self::RevokeLease { .. } => Level::RECLAIM,
+            | Self::ForgetServer { .. } => FormatVersion::CLASSES,
+            Self::SetValue { .. } | Self::SetTopology { .. } => FormatVersion::ADMINISTRATION,
+            Self::IndexChunks { .. } => FormatVersion::IDENTITY,
+            Self::ReserveInodes => FormatVersion::DELEGATED_OPS,
+            Self::LapseSession { .. } | Self::RevokeLease { .. } => FormatVersion::RECLAIM,
             Self::Bootstrap { .. }
             | Self::OpenSession { .. }
             | Self::CloseSession { .. }
             | Self::RegisterServer { place: None, .. }
-            | Self::RaiseLevel { .. } => Level::FIRST,
+            | Self::RaiseLevel { .. } => FormatVersion::FIRST,
         }
     }
 
     /// Returns the files whose write leases may change.
-    pub(super) fn moves_leases(&self) -> MovesLeases {
+    pub(super) fn lease_changes(&self) -> LeaseChanges {
         match self {
-            Self::CloseSession { .. } => MovesLeases::Any,
-            Self::RevokeLease { inode, .. } => MovesLeases::Of(*inode),
+            Self::CloseSession { .. } => LeaseChanges::Any,
+            Self::RevokeLease { inode, .. } => LeaseChanges::Of(*inode),
             Self::Bootstrap { .. }
             | Self::LapseSession { .. }
             | Self::OpenSession { .. }
@@ -143,7 +143,7 @@ impl ClusterCommand {
             | Self::SetServerMode { .. }
             | Self::ForgetServer { .. }
             | Self::SetValue { .. }
-            | Self::SetTopology { .. } => MovesLeases::None,
+            | Self::SetTopology { .. } => LeaseChanges::None,
         }
     }
 
@@ -163,7 +163,9 @@ impl ClusterCommand {
                 let place = place.clone().unwrap_or_default();
                 Ok(member::register_server(t, *uuid, name, address, place))
             }
-            Self::RaiseLevel { level } => Ok(member::raise_level(t, *level)),
+            Self::RaiseLevel { level: format_version } => {
+                Ok(member::raise_format_version(t, *format_version))
+            }
             Self::IndexChunks { from, count } => index::chunks(t, *from, *count),
             Self::ReserveInodes => reserve::reserve(t, stamp),
             Self::SetServerMode { server, mode } => member::set_server_mode(t, *server, *mode),
@@ -207,9 +209,9 @@ impl ClusterCommand {
                     w.place(place);
                 }
             }
-            Self::RaiseLevel { level } => {
+            Self::RaiseLevel { level: format_version } => {
                 w.u8(tag::RAISE_LEVEL);
-                w.var(level.raw().into());
+                w.var(format_version.raw().into());
             }
             Self::IndexChunks { from, count } => {
                 w.u8(tag::INDEX_CHUNKS);
@@ -257,7 +259,7 @@ impl ClusterCommand {
                 address: r.text()?,
                 place: Some(r.place()?),
             },
-            tag::RAISE_LEVEL => Self::RaiseLevel { level: known_level(r)? },
+            tag::RAISE_LEVEL => Self::RaiseLevel { level: known_format_version(r)? },
             tag::INDEX_CHUNKS => Self::IndexChunks { from: r.chunk()?, count: r.narrow()? },
             tag::RESERVE_INODES => Self::ReserveInodes,
             tag::SET_SERVER_MODE => Self::SetServerMode { server: r.server()?, mode: r.mode()? },

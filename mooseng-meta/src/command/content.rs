@@ -2,16 +2,15 @@
 
 use bytes::Bytes;
 use mooseng_types::{
-    ByteRanges, ChunkId, ChunkIndex, ChunkVersion, FsError, INLINE_MAX, InodeId, Level, ServerId, SessionId,
-    TimeNs,
+    ByteRanges, ChunkIndex, FormatVersion, FsError, INLINE_MAX, InodeId, ServerId, SessionId, TimeNs,
 };
 
-use crate::op::commit::CommittedChunk;
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::layout::Layout;
+use crate::lease_conflict::LeaseConflict;
+use crate::op::commit::CommittedChunk;
 use crate::op::{commit, grant, inline, lease};
-use crate::lease_conflict::LeaseInTheWay;
 use crate::response::Response;
 use crate::tables::Tables;
 
@@ -96,11 +95,11 @@ impl From<ContentCommand> for Command {
 
 impl ContentCommand {
     /// Returns the required format level.
-    pub(super) fn level(&self) -> Level {
+    pub(super) fn format_version(&self) -> FormatVersion {
         match self {
-            Self::GrantParts { .. } => Level::DIRECT,
-            Self::CommitWrite { chunks, .. } if has_patches(chunks) => Level::PATCHES,
-            _ => Level::FIRST,
+            Self::GrantParts { .. } => FormatVersion::DIRECT,
+            Self::CommitWrite { chunks, .. } if has_patches(chunks) => FormatVersion::PATCHES,
+            _ => FormatVersion::FIRST,
         }
     }
 
@@ -129,14 +128,14 @@ impl ContentCommand {
     }
 
     /// Returns another session's lease that would block the command.
-    pub(super) fn lease_in_the_way(&self, t: &Tables) -> Option<LeaseInTheWay> {
+    pub(super) fn lease_conflict(&self, t: &Tables) -> Option<LeaseConflict> {
         match self {
             Self::GrantWrite { session, inode, index, .. }
             | Self::GrantParts { session, inode, index, .. } => {
-                grant::lease_in_the_way(t, *session, grant::Place { inode: *inode, index: *index })
+                grant::lease_conflict(t, *session, grant::Place { inode: *inode, index: *index })
             }
             Self::WriteInline { inode, offset, append, data } => {
-                inline::lease_in_the_way(t, *inode, place_of(*offset, *append), data)
+                inline::lease_conflict(t, *inode, place_of(*offset, *append), data)
             }
             Self::CommitWrite { .. } | Self::ReleaseLease { .. } => None,
         }
@@ -161,7 +160,7 @@ impl ContentCommand {
                 grant::grant(t, *session, grant::Place { inode: *inode, index: *index }, servers)
             }
             Self::GrantParts { session, inode, index, layout } => {
-                grant::grant_parts(t, *session, grant::Place { inode: *inode, index: *index }, layout)
+                grant::grant_shards(t, *session, grant::Place { inode: *inode, index: *index }, layout)
             }
             Self::CommitWrite { session, inode, size_at_least, mtime, chunks } => {
                 let mtime = mtime.unwrap_or(stamp);

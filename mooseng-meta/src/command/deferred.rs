@@ -1,16 +1,16 @@
 //! File changes that a client writes back after a delay. They carry the time at which they were made.
 
-use mooseng_types::{FsError, InodeId, Level, TimeNs};
+use mooseng_types::{FormatVersion, FsError, InodeId, TimeNs};
 
-use super::{AttrCommand, Command, ContentCommand, MovesLeases, tag};
+use super::{AttrCommand, Command, ContentCommand, LeaseChanges, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::response::Response;
 use crate::tables::Tables;
 
 /// An attribute change, inline write or commit, with the time at which the client made it visible to applications.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LateChange {
-    made: TimeNs,
+pub struct DeferredChange {
+    timestamp: TimeNs,
     /// The content version that the change is based on; `None` matches any.
     content: Option<u64>,
     change: Box<Command>,
@@ -27,12 +27,12 @@ fn file_of(change: &Command) -> Option<InodeId> {
     }
 }
 
-impl LateChange {
+impl DeferredChange {
     /// Wraps a command. Returns `EINVAL` if it does not support delayed write-back.
-    pub fn new(change: impl Into<Command>, made: TimeNs, content: Option<u64>) -> Result<Self, FsError> {
+    pub fn new(change: impl Into<Command>, timestamp: TimeNs, content: Option<u64>) -> Result<Self, FsError> {
         let change = Box::new(change.into());
         file_of(&change).ok_or(FsError::Invalid)?;
-        Ok(Self { made, content, change })
+        Ok(Self { timestamp, content, change })
     }
 
     /// Returns the wrapped command.
@@ -45,16 +45,16 @@ impl LateChange {
         self.change.check()
     }
 
-    pub(super) fn level(&self) -> Level {
-        self.change.level().max(Level::DELEGATIONS)
+    pub(super) fn format_version(&self) -> FormatVersion {
+        self.change.format_version().max(FormatVersion::DELEGATIONS)
     }
 
     pub(super) fn payload(&self) -> usize {
         self.change.payload()
     }
 
-    pub(super) fn moves_leases(&self) -> MovesLeases {
-        self.change.moves_leases()
+    pub(super) fn lease_changes(&self) -> LeaseChanges {
+        self.change.lease_changes()
     }
 
     /// Applies the change. Returns `ESTALE` if another client has changed the content since.
@@ -64,33 +64,35 @@ impl LateChange {
         if self.content.is_some_and(|expected| expected != content) {
             return Err(FsError::Stale);
         }
-        self.change.run(t, self.made)
+        self.change.run(t, self.timestamp)
     }
 
     pub(super) fn encode(&self, w: &mut Writer) {
-        w.u8(tag::LATE);
-        w.time(self.made);
+        w.u8(tag::DEFERRED);
+        w.time(self.timestamp);
         w.option(self.content, Writer::var);
         self.change.encode(w);
     }
 
     /// Decodes the change after its tag; `None` for any other tag.
     pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Option<Self>, CodecError> {
-        if tag != tag::LATE {
+        if tag != tag::DEFERRED {
             return Ok(None);
         }
-        let (made, content, tag) = (r.time()?, r.option(Reader::var)?, r.u8()?);
+        let (timestamp, content, tag) = (r.time()?, r.option(Reader::var)?, r.u8()?);
         // Nesting is rejected to prevent unbounded recursion.
         let change = match AttrCommand::decode(tag, r)? {
             Some(change) => change.into(),
-            None => Command::from(ContentCommand::decode(tag, r)?.ok_or(CodecError::Value("late change"))?),
+            None => {
+                Command::from(ContentCommand::decode(tag, r)?.ok_or(CodecError::Value("deferred change"))?)
+            }
         };
-        Self::new(change, made, content).map(Some).map_err(|_| CodecError::Value("late change"))
+        Self::new(change, timestamp, content).map(Some).map_err(|_| CodecError::Value("deferred change"))
     }
 }
 
-impl From<LateChange> for Command {
-    fn from(late: LateChange) -> Self {
-        Self::Late(late)
+impl From<DeferredChange> for Command {
+    fn from(deferred: DeferredChange) -> Self {
+        Self::Late(deferred)
     }
 }

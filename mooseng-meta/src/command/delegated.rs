@@ -1,7 +1,7 @@
 //! Delegated operations: changes that a client performs locally in a delegated directory and sends to the masters
 //! shortly afterwards.
 
-use mooseng_types::{Attr, FsError, InodeId, Level, TimeNs};
+use mooseng_types::{Attr, FormatVersion, FsError, InodeId, TimeNs};
 
 use super::{AttrCommand, Command, NameCommand, RenameMode, tag};
 use crate::codec::{CodecError, Reader, Writer};
@@ -12,17 +12,17 @@ use crate::tables::Tables;
 /// A delegated operation, with the time that applications observed. It is applied exactly once, even if resent under
 /// another session, and never overwrites a newer change.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct OwnChange {
+pub struct DelegatedOp {
     /// The inode that was created, removed, moved or changed. A created inode uses a reserved number.
     inode: InodeId,
     /// The inode that a rename replaced.
     replaced: Option<InodeId>,
-    made: TimeNs,
+    timestamp: TimeNs,
     change: Box<Command>,
 }
 
 /// Whether the command may be delegated.
-fn is_own(change: &Command) -> bool {
+fn is_delegated(change: &Command) -> bool {
     match change {
         Command::Name(NameCommand::Rename { mode, .. }) => *mode == RenameMode::Replace,
         Command::Name(change) => !matches!(change, NameCommand::Link { .. }),
@@ -31,15 +31,15 @@ fn is_own(change: &Command) -> bool {
     }
 }
 
-impl OwnChange {
+impl DelegatedOp {
     /// Wraps a command. Returns `EINVAL` if it cannot be delegated.
     pub fn new(
         change: Command,
         (inode, replaced): (InodeId, Option<InodeId>),
-        made: TimeNs,
+        timestamp: TimeNs,
     ) -> Result<Self, FsError> {
-        if is_own(&change) {
-            Ok(Self { inode, replaced, made, change: Box::new(change) })
+        if is_delegated(&change) {
+            Ok(Self { inode, replaced, timestamp, change: Box::new(change) })
         } else {
             Err(FsError::Invalid)
         }
@@ -55,8 +55,8 @@ impl OwnChange {
         self.change.check()
     }
 
-    pub(super) fn level(&self) -> Level {
-        Level::OWN_CHANGES
+    pub(super) fn format_version(&self) -> FormatVersion {
+        FormatVersion::DELEGATED_OPS
     }
 
     pub(super) fn payload(&self) -> usize {
@@ -64,43 +64,44 @@ impl OwnChange {
     }
 
     pub(super) fn run(&self, t: &mut Tables) -> Result<Response, FsError> {
-        let leads_to = |dir, name| t.dentry(lost_found::resolve(t, dir), name).map(|there| there.inode);
+        let target_of =
+            |dir, name| t.dentry(lost_found::resolve(t, dir), name).map(|existing| existing.inode);
         match &*self.change {
             Command::Name(change) => match change {
-                NameCommand::Create { parent, name, .. } if leads_to(*parent, name) == Some(self.inode) => {
+                NameCommand::Create { parent, name, .. } if target_of(*parent, name) == Some(self.inode) => {
                     Ok(Response::Attr(t.need(self.inode)?.attr(self.inode)))
                 }
-                NameCommand::Create { .. } => change.run_with(t, self.made, Some(self.inode)),
+                NameCommand::Create { .. } => change.run_with(t, self.timestamp, Some(self.inode)),
                 // The entry was already removed.
                 NameCommand::Unlink { parent, name } | NameCommand::Rmdir { parent, name }
-                    if leads_to(*parent, name) != Some(self.inode) =>
+                    if target_of(*parent, name) != Some(self.inode) =>
                 {
                     Ok(Response::Done)
                 }
                 NameCommand::Rename { new_parent, new_name, .. }
-                    if leads_to(*new_parent, new_name) == Some(self.inode) =>
+                    if target_of(*new_parent, new_name) == Some(self.inode) =>
                 {
                     Ok(Response::Done)
                 }
                 NameCommand::Rename { parent, name, new_parent, new_name, .. }
-                    if leads_to(*parent, name) != Some(self.inode)
-                        || leads_to(*new_parent, new_name) != self.replaced =>
+                    if target_of(*parent, name) != Some(self.inode)
+                        || target_of(*new_parent, new_name) != self.replaced =>
                 {
                     Err(FsError::Stale)
                 }
-                _ => change.run(t, self.made),
+                _ => change.run(t, self.timestamp),
             },
             change => {
                 let row = t.need(self.inode)?;
-                if row.ctime <= self.made {
-                    return change.run(t, self.made);
+                if row.ctime <= self.timestamp {
+                    return change.run(t, self.timestamp);
                 }
                 // Another client has changed the inode since. Its times supersede ours; a mode or owner that is dropped must be reported.
                 let attr = row.attr(self.inode);
                 let access = |attr: Attr| (attr.mode, attr.uid, attr.gid);
                 let is_dropped = matches!(change, Command::Attr(AttrCommand::SetAttr { change, .. })
-                    if access(change.applied_to(attr, self.made)) != access(attr));
-                if is_dropped && t.level >= Level::RECLAIM {
+                    if access(change.applied_to(attr, self.timestamp)) != access(attr));
+                if is_dropped && t.format_version >= FormatVersion::RECLAIM {
                     Err(FsError::Stale)
                 } else {
                     Ok(Response::Attr(attr))
@@ -110,30 +111,34 @@ impl OwnChange {
     }
 
     pub(super) fn encode(&self, w: &mut Writer) {
-        w.u8(tag::OWN);
+        w.u8(tag::DELEGATED);
         w.inode(self.inode);
         w.option(self.replaced, Writer::inode);
-        w.time(self.made);
+        w.time(self.timestamp);
         self.change.encode(w);
     }
 
     /// Decodes the operation after its tag; `None` for any other tag.
     pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Option<Self>, CodecError> {
-        if tag != tag::OWN {
+        if tag != tag::DELEGATED {
             return Ok(None);
         }
-        let (inode, replaced, made, tag) = (r.inode()?, r.option(Reader::inode)?, r.time()?, r.u8()?);
+        let (inode, replaced, timestamp, tag) = (r.inode()?, r.option(Reader::inode)?, r.time()?, r.u8()?);
         // Nesting is rejected to prevent unbounded recursion.
         let change = match NameCommand::decode(tag, r)? {
             Some(change) => change.into(),
-            None => Command::from(AttrCommand::decode(tag, r)?.ok_or(CodecError::Value("own change"))?),
+            None => {
+                Command::from(AttrCommand::decode(tag, r)?.ok_or(CodecError::Value("delegated operation"))?)
+            }
         };
-        Self::new(change, (inode, replaced), made).map(Some).map_err(|_| CodecError::Value("own change"))
+        Self::new(change, (inode, replaced), timestamp)
+            .map(Some)
+            .map_err(|_| CodecError::Value("delegated operation"))
     }
 }
 
-impl From<OwnChange> for Command {
-    fn from(own: OwnChange) -> Self {
-        Self::Own(own)
+impl From<DelegatedOp> for Command {
+    fn from(delegated: DelegatedOp) -> Self {
+        Self::Own(delegated)
     }
 }

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use mooseng_types::{FileKind, FileName, FsError, InodeId, NewObject, TimeNs};
 
-use crate::op::rename::RenameMode;
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
+use crate::op::rename::RenameMode;
 use crate::op::{create, lost_found, rename, reserve, unlink};
 use crate::response::Response;
 use crate::tables::Tables;

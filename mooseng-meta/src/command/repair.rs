@@ -1,8 +1,8 @@
 //! Commands that the masters initiate: adding and removing copies, and final deletion.
 
-use mooseng_types::{ChunkId, ChunkVersion, FsError, InodeId, Level, ServerId};
+use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, FsError, InodeId, ServerId};
 
-use super::{Command, MovesLeases, tag};
+use super::{Command, LeaseChanges, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::layout::Layout;
 use crate::op::{reap, replica};
@@ -83,28 +83,28 @@ impl From<RepairCommand> for Command {
 
 impl RepairCommand {
     /// Returns the required format level.
-    pub(super) fn level(&self) -> Level {
+    pub(super) fn format_version(&self) -> FormatVersion {
         match self {
-            Self::BeginSettle { .. } | Self::EndSettle { .. } => Level::CLASSES,
-            Self::Reshape { .. } | Self::MovePart { .. } => Level::CODES,
+            Self::BeginSettle { .. } | Self::EndSettle { .. } => FormatVersion::CLASSES,
+            Self::Reshape { .. } | Self::MovePart { .. } => FormatVersion::CODES,
             Self::AddReplica { .. }
             | Self::RemoveReplica { .. }
             | Self::ReapOrphans { .. }
-            | Self::ForgetDead { .. } => Level::FIRST,
+            | Self::ForgetDead { .. } => FormatVersion::FIRST,
         }
     }
 
     /// Returns the files whose write leases may change.
-    pub(super) fn moves_leases(&self) -> MovesLeases {
+    pub(super) fn lease_changes(&self) -> LeaseChanges {
         match self {
             // A writer to an erasure-coded chunk may be waiting for the layout change.
-            Self::ReapOrphans { .. } | Self::Reshape { .. } => MovesLeases::Any,
+            Self::ReapOrphans { .. } | Self::Reshape { .. } => LeaseChanges::Any,
             Self::AddReplica { .. }
             | Self::RemoveReplica { .. }
             | Self::BeginSettle { .. }
             | Self::EndSettle { .. }
             | Self::MovePart { .. }
-            | Self::ForgetDead { .. } => MovesLeases::None,
+            | Self::ForgetDead { .. } => LeaseChanges::None,
         }
     }
 
@@ -112,14 +112,14 @@ impl RepairCommand {
         match self {
             Self::AddReplica { chunk, version, server } => replica::add(t, *chunk, *version, *server),
             Self::RemoveReplica { chunk, server } => replica::remove(t, *chunk, *server),
-            Self::BeginSettle { chunk, granted } => replica::begin_settle(t, *chunk, *granted),
-            Self::EndSettle { chunk, version } => replica::end_settle(t, *chunk, *version),
+            Self::BeginSettle { chunk, granted } => replica::begin_reconcile(t, *chunk, *granted),
+            Self::EndSettle { chunk, version } => replica::end_reconcile(t, *chunk, *version),
             Self::Reshape { chunk, version, layout } => replica::reshape(t, *chunk, *version, layout),
             Self::MovePart { chunk, version, index, server } => {
-                replica::move_part(t, *chunk, *version, *index, *server)
+                replica::move_shard(t, *chunk, *version, *index, *server)
             }
             Self::ReapOrphans { inodes } => Ok(reap::orphans(t, inodes)),
-            Self::ForgetDead { chunks } => Ok(reap::forget(t, chunks)),
+            Self::ForgetDead { chunks } => Ok(reap::drop_dead(t, chunks)),
         }
     }
 

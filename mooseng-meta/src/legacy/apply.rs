@@ -12,7 +12,7 @@ use super::{LoggedEntry, STORED_REPLY, normalize_chunk};
 use crate::chunk::FULL_LENGTH;
 use crate::codec::v1::row::Digest;
 use crate::command::{AttrCommand, Command, ContentCommand, Entry, Request, XattrMode};
-use crate::digest::Rolling;
+use crate::digest::RollingHash;
 use crate::key;
 use crate::op::grant;
 use crate::response::Response;
@@ -24,13 +24,13 @@ impl MetaState {
     pub fn apply_logged(&mut self, index: u64, logged: &LoggedEntry) -> Response {
         if !logged.is_legacy {
             if self.digest() == 0 && self.tables.row(&key::DIGEST) == Some(Digest::RESTART) {
-                self.tables.rows.digest = Rolling::START;
+                self.tables.rows.digest = RollingHash::START;
             }
             return self.apply(index, &logged.entry);
         }
         // Replicas that were converted at different indexes would disagree on the rolling hash.
-        self.tables.rows.digest = Rolling::UNKNOWN;
-        self.tables.rows.put_own(&key::DIGEST, Digest::RESTART.encode().into());
+        self.tables.rows.digest = RollingHash::UNKNOWN;
+        self.tables.rows.put_local(&key::DIGEST, Digest::RESTART.encode().into());
         self.skip(index);
         match logged.entry.request {
             None => run(&mut self.tables, &logged.entry),

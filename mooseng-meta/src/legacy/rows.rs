@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mooseng_types::{InodeId, Level};
+use mooseng_types::{FormatVersion, InodeId};
 
 use super::{STORED_REPLY, normalize_chunk};
 use crate::chunk::ChunkRow;
@@ -64,7 +64,7 @@ impl RowConverter {
     fn inode(&self, key: &[u8], value: &[u8]) -> Result<Bytes, CodecError> {
         let names = self.xattr_names.get(&key::number_at(key, 1)).copied().unwrap_or(0);
         let row = [value, &0_u64.to_le_bytes(), &names.to_le_bytes()].concat();
-        Ok(InodeRow::decode(&row)?.encode(Level::FIRST))
+        Ok(InodeRow::decode(&row)?.encode(FormatVersion::FIRST))
     }
 }
 
@@ -72,5 +72,5 @@ impl RowConverter {
 fn chunk(value: &[u8]) -> Result<Bytes, CodecError> {
     let mut row = ChunkRow::decode(&[value, &[0]].concat())?;
     normalize_chunk(&mut row);
-    Ok(row.encode(Level::FIRST).into())
+    Ok(row.encode(FormatVersion::FIRST).into())
 }

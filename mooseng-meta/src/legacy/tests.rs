@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mooseng_types::{CellId, Level, TimeNs};
+use mooseng_types::{CellId, FormatVersion, TimeNs};
 
 use super::*;
 use crate::command::{ClusterCommand, Entry};
@@ -53,7 +53,7 @@ fn restart(state: &mut MetaState) -> Rows {
 }
 
 #[test]
-fn replicas_converted_at_different_indexes_have_the_rows_of_the_legacy_release_and_the_same_hash() {
+fn converted_replicas_match_legacy_rows_and_hash() {
     let mut replicas = vec![MetaState::open(store_of(Rows::new()), CellId::ROOT).unwrap()];
     let mut index = 0;
     for (kind, text) in TRACE.lines().map(|line| line.split_once(' ').unwrap()) {
@@ -70,7 +70,7 @@ fn replicas_converted_at_different_indexes_have_the_rows_of_the_legacy_release_a
         replicas.push(MetaState::open(store_of(expected), CellId::ROOT).unwrap());
     }
     assert!(replicas.len() > 3);
-    let command = ClusterCommand::RaiseLevel { level: Level::IDENTITY }.into();
+    let command = ClusterCommand::RaiseLevel { level: FormatVersion::IDENTITY }.into();
     let first = Entry { stamp: TimeNs::from_raw(0), request: None, command };
     for replica in &mut replicas {
         assert_eq!((check(replica), replica.probe_formats()), (vec![], Ok(())));
@@ -83,7 +83,7 @@ fn replicas_converted_at_different_indexes_have_the_rows_of_the_legacy_release_a
 }
 
 #[test]
-fn legacy_stores_and_logs_are_recognized_and_converted_ones_are_not() {
+fn legacy_stores_and_logs_are_recognized() {
     let legacy = parse_store(TRACE.lines().find_map(|line| line.strip_prefix("store ")).unwrap());
     assert_eq!(is_legacy_store(&*store_of(legacy.clone())), Some(true));
     assert_eq!(is_legacy_store(&*store_of(convert(&legacy))), Some(false));

@@ -6,7 +6,7 @@ use mooseng_types::{
 
 use crate::chunk::ChunkRow;
 use crate::key;
-use crate::lease_conflict::LeaseInTheWay;
+use crate::lease_conflict::LeaseConflict;
 use crate::response::Response;
 use crate::tables::Tables;
 
@@ -91,16 +91,16 @@ fn affected(
 }
 
 /// Returns the lease that blocks a change of the file's size.
-pub(crate) fn lease_in_the_way(
+pub(crate) fn lease_conflict(
     t: &Tables,
     inode: InodeId,
     size: u64,
     session: Option<SessionId>,
-) -> Option<LeaseInTheWay> {
+) -> Option<LeaseConflict> {
     let first = ChunkIndex::of_offset(resized_at(t, inode, size).ok()??)?;
     t.chunks_from(inode, first, usize::MAX)
         .into_iter()
-        .find_map(|(_, chunk)| LeaseInTheWay::of(&t.chunk(chunk)?, session))
+        .find_map(|(_, chunk)| LeaseConflict::of(&t.chunk(chunk)?, session))
 }
 
 fn shorten(t: &mut Tables, inode: InodeId, size: u64, cut: Vec<(ChunkId, ChunkRow)>) {
@@ -109,15 +109,15 @@ fn shorten(t: &mut Tables, inode: InodeId, size: u64, cut: Vec<(ChunkId, ChunkRo
             t.kill_chunk(chunk, row);
         } else {
             let below = row.below.as_ref().map(|below| below.chunk);
-            if let Some((parts, mut below)) = below.and_then(|below| Some((below, t.chunk(below)?))) {
-                below.void_beyond(size);
-                t.put_chunk(parts, &below);
+            if let Some((encoded, mut below)) = below.and_then(|below| Some((below, t.chunk(below)?))) {
+                below.invalidate_beyond(size);
+                t.put_chunk(encoded, &below);
             }
             match below {
-                Some(parts) if row.is_uncommitted() => t.kill_patch(chunk, row, parts),
+                Some(encoded) if row.is_uncommitted() => t.kill_patch(chunk, row, encoded),
                 _ => {
                     t.set_lease(chunk, &mut row, None);
-                    row.void_beyond(size);
+                    row.invalidate_beyond(size);
                     t.put_chunk(chunk, &row);
                 }
             }

@@ -1,6 +1,8 @@
 //! Storage class definitions and assignments.
 
-use mooseng_types::{CLASSES_MAX, ClassId, ClassName, FsError, Goal, InodeId, Level, StorageClass, TimeNs};
+use mooseng_types::{
+    CLASSES_MAX, ClassId, ClassName, FormatVersion, FsError, Goal, InodeId, StorageClass, TimeNs,
+};
 
 use crate::codec::v1::row::{self, Number, decode};
 use crate::key;
@@ -17,8 +19,8 @@ const CODED: [(&str, &str); 4] =
     [("EC4+2", "@4+2"), ("EC8+3", "@8+3"), ("EC8+4", "@8+4"), ("EC16+4", "@16+4")];
 
 /// Creates the predefined classes once the format level supports classes and the default copy count is known.
-pub(crate) fn found(t: &mut Tables) {
-    let Some(settings) = t.settings.filter(|_| t.level >= Level::CLASSES) else { return };
+pub(crate) fn create_predefined(t: &mut Tables) {
+    let Some(settings) = t.settings.filter(|_| t.format_version >= FormatVersion::CLASSES) else { return };
     if t.rows.contains(&key::class(DEFAULT)) {
         return;
     }
@@ -28,12 +30,12 @@ pub(crate) fn found(t: &mut Tables) {
             put(t, id, &StorageClass::new(name, Goal::any(copies)));
         }
     }
-    found_coded(t);
+    create_predefined_coded(t);
 }
 
 /// Creates the predefined erasure-coded classes, except those whose name is taken.
-pub(crate) fn found_coded(t: &mut Tables) {
-    if t.level < Level::CODES || !t.rows.contains(&key::class(DEFAULT)) {
+pub(crate) fn create_predefined_coded(t: &mut Tables) {
+    if t.format_version < FormatVersion::CODES || !t.rows.contains(&key::class(DEFAULT)) {
         return;
     }
     for (name, goal) in CODED {
@@ -45,7 +47,7 @@ pub(crate) fn found_coded(t: &mut Tables) {
 
 /// Creates a class with the lowest free id.
 pub(crate) fn create(t: &mut Tables, class: &StorageClass) -> Result<Response, FsError> {
-    if t.level < Level::CLASSES || !can_keep(t, class) {
+    if t.format_version < FormatVersion::CLASSES || !is_supported(t, class) {
         return Err(FsError::NotSupported);
     }
     let known = t.classes();
@@ -65,7 +67,7 @@ pub(crate) fn create(t: &mut Tables, class: &StorageClass) -> Result<Response, F
 pub(crate) fn change(t: &mut Tables, id: ClassId, class: &StorageClass) -> Result<Response, FsError> {
     let known = t.classes();
     let now = known.iter().find(|(known, _)| *known == id).map(|(_, now)| now).ok_or(FsError::NotFound)?;
-    if !can_keep(t, class) {
+    if !is_supported(t, class) {
         return Err(FsError::NotSupported);
     }
     if id == DEFAULT && now.name != class.name {
@@ -117,9 +119,9 @@ pub(crate) fn set(
 }
 
 /// Whether the format level supports the trash and erasure coding, if the class uses them.
-fn can_keep(t: &Tables, class: &StorageClass) -> bool {
-    (class.trash_retention_s == 0 || t.level >= Level::UPKEEP)
-        && (!class.is_coded() || t.level >= Level::CODES)
+fn is_supported(t: &Tables, class: &StorageClass) -> bool {
+    (class.trash_retention_s == 0 || t.format_version >= FormatVersion::ADMINISTRATION)
+        && (!class.is_coded() || t.format_version >= FormatVersion::CODES)
 }
 
 fn put(t: &mut Tables, id: ClassId, class: &StorageClass) {
@@ -148,7 +150,7 @@ impl Tables {
     }
 
     fn count_objects(&mut self, class: ClassId, change: impl FnOnce(u64) -> u64) {
-        if class == DEFAULT || self.level < Level::CLASSES {
+        if class == DEFAULT || self.format_version < FormatVersion::CLASSES {
             return;
         }
         let (key, before) = (key::class_objects(class), self.objects_of(class));

@@ -1,8 +1,10 @@
 //! Commits written data to a file.
 
-use mooseng_types::{ByteRanges, ChunkId, ChunkIndex, ChunkVersion, FILE_SIZE_MAX, FsError, InodeId, SessionId, TimeNs};
+use mooseng_types::{
+    ByteRanges, ChunkId, ChunkIndex, ChunkVersion, FILE_SIZE_MAX, FsError, InodeId, SessionId, TimeNs,
+};
 
-use crate::chunk::{Below, ChunkRow};
+use crate::chunk::{ChunkRow, PatchBase};
 use crate::key;
 use crate::response::Response;
 use crate::tables::Tables;
@@ -33,9 +35,9 @@ pub(crate) struct FileUpdate {
 /// by a dead writer.
 fn drop_covered(t: &mut Tables, patch: &mut ChunkRow) {
     let length = patch.valid_length;
-    let is_covered = |below: &mut Below| below.patched.gaps(&(0..length)).next().is_none();
+    let is_covered = |below: &mut PatchBase| below.patched.gaps(&(0..length)).next().is_none();
     if let Some(below) = patch.below.take_if(is_covered) {
-        t.kill_below(below.chunk);
+        t.kill_base(below.chunk);
     }
 }
 

@@ -4,13 +4,13 @@
 //! whose lease ended cannot commit, because the version has advanced.
 
 use mooseng_types::{
-    Attr, ByteRanges, ChunkId, ChunkIndex, ChunkVersion, FILE_SIZE_MAX, FsError, InodeId, Level, ServerId,
-    SessionId,
+    Attr, ByteRanges, ChunkId, ChunkIndex, ChunkVersion, FILE_SIZE_MAX, FormatVersion, FsError, InodeId,
+    ServerId, SessionId,
 };
 
-use crate::chunk::{Below, ChunkRow, FULL_LENGTH};
+use crate::chunk::{ChunkRow, FULL_LENGTH, PatchBase};
 use crate::layout::Layout;
-use crate::lease_conflict::LeaseInTheWay;
+use crate::lease_conflict::LeaseConflict;
 use crate::response::{Grant, Response};
 use crate::tables::Tables;
 
@@ -40,11 +40,11 @@ pub(crate) struct Servers<'a> {
 }
 
 /// The servers that store the chunk after the grant.
-enum Keep {
+enum Placement {
     /// These servers keep the chunk under a new version.
-    These(Vec<ServerId>),
+    Keep(Vec<ServerId>),
     /// The chunk is replaced by a new, empty one on these servers.
-    Anew(Vec<ServerId>),
+    Replace(Vec<ServerId>),
 }
 
 /// Grants the lease to the session. A repeated request by the holder returns the same lease, unless servers failed or a
@@ -69,8 +69,10 @@ pub(crate) fn grant(
     }
     if row.layout.code().is_some() {
         return match row.lease {
-            None if t.level >= Level::PATCHES => patch(t, session, place, (chunk, row), servers, attr),
-            _ => renew_parts(t, session, (chunk, row), servers, attr),
+            None if t.format_version >= FormatVersion::PATCHES => {
+                patch(t, session, place, (chunk, row), servers, attr)
+            }
+            _ => renew_shards(t, session, (chunk, row), servers, attr),
         };
     }
     if row.lease.is_none() {
@@ -78,34 +80,34 @@ pub(crate) fn grant(
             return Err(FsError::LeaseHeld);
         }
         if let Some(below) = &row.below {
-            void_merge(t, below.chunk)?;
+            invalidate_merge(t, below.chunk)?;
         }
     }
-    let has = row.layout.copies()?.to_vec();
-    let named = has.iter().any(|server| servers.failed.contains(server));
+    let current = row.layout.copies()?.to_vec();
+    let named = current.iter().any(|server| servers.failed.contains(server));
     if row.lease == Some(session) && !named && !servers.renew {
-        return Ok(answer(t, chunk, &row, false, attr));
+        return Ok(grant_reply(t, chunk, &row, false, attr));
     }
-    let kept = match if named { keep(&row, &has, servers) } else { Keep::These(has) } {
-        Keep::Anew(chosen) => {
+    let kept = match if named { keep(&row, &current, servers) } else { Placement::Keep(current) } {
+        Placement::Replace(chosen) => {
             let (fresh, below) = (t.new_chunk()?, row.below.take());
             t.kill_chunk(chunk, row);
             return Ok(begin(t, session, place, (fresh, Layout::Copies(chosen)), below, attr));
         }
-        Keep::These(_) if row.granted.raw() == u32::MAX => return Err(FsError::Io),
-        Keep::These(kept) => kept,
+        Placement::Keep(_) if row.granted.raw() == u32::MAX => return Err(FsError::Io),
+        Placement::Keep(kept) => kept,
     };
 
     row.layout = Layout::Copies(kept);
     row.granted = row.granted.next();
     t.set_lease(chunk, &mut row, Some(session));
     t.put_chunk(chunk, &row);
-    Ok(answer(t, chunk, &row, false, attr))
+    Ok(grant_reply(t, chunk, &row, false, attr))
 }
 
 /// Grants the lease of a new erasure-coded chunk. The chunk is invisible to other clients until its single commit,
 /// which ends the lease.
-pub(crate) fn grant_parts(
+pub(crate) fn grant_shards(
     t: &mut Tables,
     session: SessionId,
     place: Place,
@@ -113,7 +115,7 @@ pub(crate) fn grant_parts(
 ) -> Result<Response, FsError> {
     let attr = admit(t, session, place)?;
     let Layout::Striped(stripe) = layout else { return Err(FsError::Invalid) };
-    if t.level < Level::DIRECT {
+    if t.format_version < FormatVersion::DIRECT {
         return Err(FsError::NotSupported);
     }
     let is_small = place.index.raw() == 0 && t.inline(place.inode).is_some_and(|content| !content.is_empty());
@@ -133,7 +135,7 @@ fn patch(
     t: &mut Tables,
     session: SessionId,
     place: Place,
-    (parts, row): (ChunkId, ChunkRow),
+    (encoded, row): (ChunkId, ChunkRow),
     servers: Servers<'_>,
     attr: Attr,
 ) -> Result<Response, FsError> {
@@ -141,27 +143,27 @@ fn patch(
     if chosen.is_empty() {
         return Err(FsError::NoSpace);
     }
-    void_merge(t, parts)?;
-    let below = Below { chunk: parts, patched: ByteRanges::new() };
-    debug_assert!(row.below.is_none(), "what is in parts lies over nothing");
+    invalidate_merge(t, encoded)?;
+    let below = PatchBase { chunk: encoded, patched: ByteRanges::new() };
+    debug_assert!(row.below.is_none(), "an erasure-coded chunk is never a patch");
     let patch = t.new_chunk()?;
     Ok(begin(t, session, place, (patch, Layout::Copies(chosen)), Some(below), attr))
 }
 
 /// Invalidates full copies that are being decoded from the shards and the previous state of their patch.
-fn void_merge(t: &mut Tables, parts: ChunkId) -> Result<(), FsError> {
-    let Some(mut row) = t.chunk(parts).filter(|row| row.committed < row.granted) else { return Ok(()) };
+fn invalidate_merge(t: &mut Tables, encoded: ChunkId) -> Result<(), FsError> {
+    let Some(mut row) = t.chunk(encoded).filter(|row| row.committed < row.granted) else { return Ok(()) };
     if row.granted.raw() == u32::MAX {
         return Err(FsError::Io);
     }
     row.granted = row.granted.next();
-    t.put_chunk(parts, &row);
+    t.put_chunk(encoded, &row);
     Ok(())
 }
 
 /// Renews the lease of an erasure-coded chunk that the session is writing. Committed shards are immutable: the chunk is
 /// decoded into full copies before a retry succeeds.
-fn renew_parts(
+fn renew_shards(
     t: &mut Tables,
     session: SessionId,
     (chunk, mut row): (ChunkId, ChunkRow),
@@ -184,13 +186,13 @@ fn renew_parts(
         row.granted = row.granted.next();
         t.put_chunk(chunk, &row);
     }
-    Ok(answer(t, chunk, &row, false, attr))
+    Ok(grant_reply(t, chunk, &row, false, attr))
 }
 
 /// Returns the lease that blocks a grant.
-pub(crate) fn lease_in_the_way(t: &Tables, session: SessionId, place: Place) -> Option<LeaseInTheWay> {
+pub(crate) fn lease_conflict(t: &Tables, session: SessionId, place: Place) -> Option<LeaseConflict> {
     admit(t, session, place).ok()?;
-    LeaseInTheWay::of(&t.chunk_at(place.inode, place.index)?.1, Some(session))
+    LeaseConflict::of(&t.chunk_at(place.inode, place.index)?.1, Some(session))
 }
 
 /// Rejects writes that are invalid regardless of leases.
@@ -202,18 +204,18 @@ fn admit(t: &Tables, session: SessionId, place: Place) -> Result<Attr, FsError> 
 
 /// Decides a chunk's servers after some failed to write. The last live copy is never dropped: if no server that is up
 /// would remain, all are kept, since they may return.
-fn keep(row: &ChunkRow, has: &[ServerId], servers: Servers<'_>) -> Keep {
-    let left = without(has, servers.failed);
+fn keep(row: &ChunkRow, current: &[ServerId], servers: Servers<'_>) -> Placement {
+    let remaining = without(current, servers.failed);
     let chosen = without(servers.candidates, servers.failed);
     let is_up = |server: &ServerId| servers.up.contains(server);
     // A chunk with no commit and no acknowledged write holds no data, and a replacement can have all its copies. A
     // chunk with no copy left can only be abandoned.
-    let anew =
-        row.is_uncommitted() && if left.is_empty() { !chosen.is_empty() } else { servers.nothing_written };
+    let replacement = row.is_uncommitted()
+        && if remaining.is_empty() { !chosen.is_empty() } else { servers.nothing_written };
     match () {
-        () if anew && chosen.len() > left.len() => Keep::Anew(chosen),
-        () if left.iter().any(is_up) => Keep::These(left),
-        () => Keep::These(has.to_vec()),
+        () if replacement && chosen.len() > remaining.len() => Placement::Replace(chosen),
+        () if remaining.iter().any(is_up) => Placement::Keep(remaining),
+        () => Placement::Keep(current.to_vec()),
     }
 }
 
@@ -227,7 +229,7 @@ fn begin(
     session: SessionId,
     place: Place,
     (chunk, layout): (ChunkId, Layout),
-    below: Option<Below>,
+    below: Option<PatchBase>,
     attr: Attr,
 ) -> Response {
     let mut row = ChunkRow {
@@ -244,15 +246,15 @@ fn begin(
     t.place_chunk(chunk, place.inode, place.index);
     t.set_lease(chunk, &mut row, Some(session));
     t.put_chunk(chunk, &row);
-    answer(t, chunk, &row, true, attr)
+    grant_reply(t, chunk, &row, true, attr)
 }
 
-fn answer(t: &Tables, chunk: ChunkId, row: &ChunkRow, fresh: bool, attr: Attr) -> Response {
+fn grant_reply(t: &Tables, chunk: ChunkId, row: &ChunkRow, fresh: bool, attr: Attr) -> Response {
     Response::Grant(Grant {
         chunk,
         base_version: row.committed,
         version: row.granted,
-        servers: row.layout.parts(chunk).map(|(server, _)| server).collect(),
+        servers: row.layout.replicas(chunk).map(|(server, _)| server).collect(),
         valid_length: row.valid_length,
         inline: if row.index.raw() == 0 { t.inline(row.inode) } else { None },
         fresh,

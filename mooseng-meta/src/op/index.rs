@@ -1,6 +1,6 @@
 //! Adds chunks that predate the server-to-chunk index to it.
 
-use mooseng_types::{ChunkId, FsError, Level};
+use mooseng_types::{ChunkId, FormatVersion, FsError};
 
 use crate::chunk::ChunkRow;
 use crate::codec::v1::row::{Indexed, decode};
@@ -14,7 +14,7 @@ pub const INDEX_MAX: u32 = 1024;
 /// Indexes `count` chunks starting at `from`. Returns `EINVAL` at a format level without the index, and `ESTALE` if
 /// indexing does not resume at `from`, since an earlier leader may have proposed the same range.
 pub(crate) fn chunks(t: &mut Tables, from: ChunkId, count: u32) -> Result<Response, FsError> {
-    if t.level < Level::IDENTITY || !(1..=INDEX_MAX).contains(&count) {
+    if t.format_version < FormatVersion::IDENTITY || !(1..=INDEX_MAX).contains(&count) {
         return Err(FsError::Invalid);
     }
     if t.indexed_to() != Some(from) {
@@ -26,8 +26,8 @@ pub(crate) fn chunks(t: &mut Tables, from: ChunkId, count: u32) -> Result<Respon
         (ChunkId::from_raw(key::number_at(key, 1)), layout)
     });
     for (chunk, layout) in &found {
-        for (server, part) in layout.parts(*chunk) {
-            t.enter_part(server, part);
+        for (server, replica) in layout.replicas(*chunk) {
+            t.index_replica(server, replica);
         }
     }
     let full = found.len() == count as usize;

@@ -5,7 +5,7 @@ use mooseng_types::{ChunkIndex, FsError, INLINE_MAX, InodeId, TimeNs};
 
 use crate::inode::InodeRow;
 use crate::key;
-use crate::lease_conflict::LeaseInTheWay;
+use crate::lease_conflict::LeaseConflict;
 use crate::response::Response;
 use crate::tables::Tables;
 
@@ -45,9 +45,9 @@ pub(crate) fn write(
 }
 
 /// Returns the lease that blocks the write.
-pub(crate) fn lease_in_the_way(t: &Tables, inode: InodeId, at: At, data: &Bytes) -> Option<LeaseInTheWay> {
+pub(crate) fn lease_conflict(t: &Tables, inode: InodeId, at: At, data: &Bytes) -> Option<LeaseConflict> {
     admit(t, inode, at, data).ok()?;
-    LeaseInTheWay::of(&t.chunk_at(inode, ChunkIndex::from_raw(0))?.1, None)
+    LeaseConflict::of(&t.chunk_at(inode, ChunkIndex::from_raw(0))?.1, None)
 }
 
 /// Returns the file and the end offset of the write. Rejects writes that cannot be inline, regardless of leases.

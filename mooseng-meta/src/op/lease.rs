@@ -1,6 +1,6 @@
 //! Ends leases without a commit.
 
-use mooseng_types::{ChunkId, ChunkIndex, FsError, InodeId, Level, SessionId};
+use mooseng_types::{ChunkId, ChunkIndex, FormatVersion, FsError, InodeId, SessionId};
 
 use crate::chunk::ChunkRow;
 use crate::response::Response;
@@ -8,16 +8,16 @@ use crate::tables::Tables;
 
 /// Ends a chunk's lease. Copies may hold uncommitted bytes beyond the file's end, even after an earlier commit under
 /// the same lease; these must not appear when the file grows. A chunk without a commit has no valid bytes and is
-/// dropped. Below `Level::DIRECT` it is kept, and its copies stay on their servers until the next write to it.
+/// dropped. Below `FormatVersion::DIRECT` it is kept, and its copies stay on their servers until the next write to it.
 pub(crate) fn end(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, file_size: u64) {
-    if row.is_uncommitted() && t.level >= Level::DIRECT {
+    if row.is_uncommitted() && t.format_version >= FormatVersion::DIRECT {
         return match row.below.take() {
             Some(below) => t.kill_patch(chunk, row, below.chunk),
             None => t.kill_chunk(chunk, row),
         };
     }
     t.set_lease(chunk, &mut row, None);
-    row.void_beyond(file_size);
+    row.invalidate_beyond(file_size);
     t.put_chunk(chunk, &row);
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn release(
         let held = t.chunk_at(inode, index).filter(|(_, row)| row.lease == Some(session));
         if let Some((chunk, mut row)) = held {
             let is_uneven = !row.is_uncommitted() && row.committed < row.granted;
-            row.differs |= is_uneven && t.level >= Level::UPKEEP;
+            row.differs |= is_uneven && t.format_version >= FormatVersion::ADMINISTRATION;
             end(t, chunk, row, file_size);
         }
     }

@@ -1,7 +1,7 @@
 //! The `lost+found` directory in a cell's root, where clients keep objects whose delegated create or rename was rejected.
 
 use bytes::Bytes;
-use mooseng_types::{FileKind, FileName, FsError, InodeId, Level, NewObject, TimeNs};
+use mooseng_types::{FileKind, FileName, FormatVersion, FsError, InodeId, NewObject, TimeNs};
 
 use super::create;
 use crate::response::Response;
@@ -41,5 +41,5 @@ pub(crate) fn resolve_or_create(t: &mut Tables, stamp: TimeNs, parent: InodeId) 
 }
 
 fn is_alias(t: &Tables, parent: InodeId) -> bool {
-    parent == InodeId::LOST_AND_FOUND && t.level >= Level::RECLAIM
+    parent == InodeId::LOST_AND_FOUND && t.format_version >= FormatVersion::RECLAIM
 }

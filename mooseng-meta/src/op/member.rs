@@ -1,7 +1,7 @@
 //! The cluster, its clients and its chunkservers.
 
 use mooseng_types::{
-    ChunkId, ClassId, ClusterId, FileKind, FsError, Level, ServerId, SessionId, TimeNs, Topology,
+    ChunkId, ClassId, ClusterId, FileKind, FormatVersion, FsError, ServerId, SessionId, TimeNs, Topology,
 };
 
 use super::{class, lease};
@@ -51,7 +51,7 @@ pub(crate) fn bootstrap(
     };
     t.put_inode(root, &row);
     t.counters.totals.inodes += 1;
-    class::found(t);
+    class::create_predefined(t);
     Ok(Response::Done)
 }
 
@@ -106,7 +106,7 @@ pub(crate) fn register_server(
     if known.is_none() {
         t.rows.put(&key::server_uuid(&uuid), Number(server.raw().into()).encode().into());
     }
-    t.rows.put(&key::server(server), row.encode(t.level).into());
+    t.rows.put(&key::server(server), row.encode(t.format_version).into());
     Response::Server(server)
 }
 
@@ -118,14 +118,14 @@ pub(crate) fn set_server_mode(
 ) -> Result<Response, FsError> {
     let mut row = t.row::<ServerRow>(&key::server(server)).ok_or(FsError::NotFound)?;
     row.mode = mode;
-    t.rows.put(&key::server(server), row.encode(t.level).into());
+    t.rows.put(&key::server(server), row.encode(t.format_version).into());
     Ok(Response::Done)
 }
 
 /// Unregisters a server, unless a row of this cell lists a copy on it.
 pub(crate) fn forget_server(t: &mut Tables, server: ServerId) -> Result<Response, FsError> {
     let row = t.row::<ServerRow>(&key::server(server)).ok_or(FsError::NotFound)?;
-    let holds = !t.rows.collect(&key::held_by(server), &[], 1, |_, _| ()).is_empty();
+    let holds = !t.rows.collect(&key::replicas_on(server), &[], 1, |_, _| ()).is_empty();
     // An incomplete index cannot prove that the server is empty.
     if holds || t.indexed_to().is_some() {
         return Err(FsError::NotEmpty);
@@ -142,14 +142,14 @@ pub(crate) fn set_topology(t: &mut Tables, topology: &Topology) -> Response {
 }
 
 /// Raises the format level, enabling that level's formats. The current or a lower level has no effect.
-pub(crate) fn raise_level(t: &mut Tables, level: Level) -> Response {
-    if level > t.level {
-        let had_codes = t.level >= Level::CODES;
-        t.level = level;
-        t.rows.put(&key::LEVEL, Number(level.raw().into()).encode().into());
-        class::found(t);
+pub(crate) fn raise_format_version(t: &mut Tables, format_version: FormatVersion) -> Response {
+    if format_version > t.format_version {
+        let had_codes = t.format_version >= FormatVersion::CODES;
+        t.format_version = format_version;
+        t.rows.put(&key::FORMAT_VERSION, Number(format_version.raw().into()).encode().into());
+        class::create_predefined(t);
         if !had_codes {
-            class::found_coded(t);
+            class::create_predefined_coded(t);
         }
     }
     Response::Done

@@ -53,7 +53,7 @@ fn reap(t: &mut Tables, inode: InodeId) {
 }
 
 /// Drops the records of dead chunks whose copies are all deleted.
-pub(crate) fn forget(t: &mut Tables, chunks: &[ChunkId]) -> Response {
+pub(crate) fn drop_dead(t: &mut Tables, chunks: &[ChunkId]) -> Response {
     for &chunk in chunks {
         let key = key::dead_chunk(chunk);
         if t.rows.contains(&key) {

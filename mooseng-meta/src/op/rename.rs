@@ -32,7 +32,7 @@ fn is_dir(dentry: Dentry) -> bool {
 
 /// Whether `dir` is `above` or one of its descendants. The walk ends at the cell's root because directories form a
 /// tree.
-fn lies_in(t: &Tables, mut dir: InodeId, above: InodeId) -> Result<bool, FsError> {
+fn is_descendant(t: &Tables, mut dir: InodeId, above: InodeId) -> Result<bool, FsError> {
     while dir != above {
         if dir == t.cell.root() {
             return Ok(false);
@@ -47,7 +47,7 @@ fn check_move(t: &Tables, moved: Dentry, from: InodeId, to: InodeId) -> Result<(
     if !is_dir(moved) || from == to {
         return Ok(());
     }
-    if lies_in(t, to, moved.inode)? {
+    if is_descendant(t, to, moved.inode)? {
         return Err(FsError::Invalid);
     }
     if t.need_dir(to)?.nlink == u32::MAX {
@@ -71,9 +71,9 @@ pub(crate) fn rename(
         (RenameMode::NoReplace, Some(_)) => Err(FsError::Exists),
         (RenameMode::Exchange, None) => Err(FsError::NotFound),
         // If both names refer to the same object, rename(2) keeps both.
-        (_, Some(there)) if there.inode == moved.inode => Ok(Response::Done),
-        (RenameMode::Exchange, Some(there)) => exchange(t, stamp, (old, moved), (new, there)),
-        (_, there) => replace(t, stamp, (old, moved), new, there),
+        (_, Some(existing)) if existing.inode == moved.inode => Ok(Response::Done),
+        (RenameMode::Exchange, Some(existing)) => exchange(t, stamp, (old, moved), (new, existing)),
+        (_, existing) => replace(t, stamp, (old, moved), new, existing),
     }
 }
 
@@ -82,31 +82,31 @@ fn replace(
     stamp: TimeNs,
     (old, moved): (Place<'_>, Dentry),
     new: Place<'_>,
-    there: Option<Dentry>,
+    existing: Option<Dentry>,
 ) -> Result<Response, FsError> {
     check_move(t, moved, old.dir, new.dir)?;
-    let replaced = match there {
+    let replaced = match existing {
         None => None,
-        Some(there) => {
-            let row = t.need(there.inode)?;
+        Some(existing) => {
+            let row = t.need(existing.inode)?;
             match (is_dir(moved), row.is_dir()) {
                 (true, false) => return Err(FsError::NotDirectory),
                 (false, true) => return Err(FsError::IsDirectory),
                 (true, true) if row.size > 0 => return Err(FsError::NotEmpty),
-                _ => Some((there.inode, row)),
+                _ => Some((existing.inode, row)),
             }
         }
     };
     t.need(moved.inode)?;
 
-    let gone = i64::from(replaced.is_some());
-    let gone_dirs = i32::from(replaced.is_some() && is_dir(moved));
+    let replaced_entries = i64::from(replaced.is_some());
+    let replaced_dirs = i32::from(replaced.is_some() && is_dir(moved));
     t.delete_dentry(old.dir, old.name);
     change_dir(t, stamp, old.dir, DirChange { entries: -1, subdirs: -i32::from(is_dir(moved)) });
     if let Some((inode, row)) = replaced {
         drop_name(t, stamp, inode, row, new);
     }
-    let more = DirChange { entries: 1 - gone, subdirs: i32::from(is_dir(moved)) - gone_dirs };
+    let more = DirChange { entries: 1 - replaced_entries, subdirs: i32::from(is_dir(moved)) - replaced_dirs };
     change_dir(t, stamp, new.dir, more);
     put_moved(t, stamp, moved, new);
     Ok(Response::Done)
@@ -116,18 +116,18 @@ fn exchange(
     t: &mut Tables,
     stamp: TimeNs,
     (old, moved): (Place<'_>, Dentry),
-    (new, there): (Place<'_>, Dentry),
+    (new, existing): (Place<'_>, Dentry),
 ) -> Result<Response, FsError> {
     check_move(t, moved, old.dir, new.dir)?;
-    check_move(t, there, new.dir, old.dir)?;
+    check_move(t, existing, new.dir, old.dir)?;
     t.need(moved.inode)?;
-    t.need(there.inode)?;
+    t.need(existing.inode)?;
 
-    let subdirs = i32::from(is_dir(there)) - i32::from(is_dir(moved));
+    let subdirs = i32::from(is_dir(existing)) - i32::from(is_dir(moved));
     change_dir(t, stamp, old.dir, DirChange { entries: 0, subdirs });
     change_dir(t, stamp, new.dir, DirChange { entries: 0, subdirs: -subdirs });
     put_moved(t, stamp, moved, new);
-    put_moved(t, stamp, there, old);
+    put_moved(t, stamp, existing, old);
     Ok(Response::Done)
 }
 

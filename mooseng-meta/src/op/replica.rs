@@ -1,6 +1,6 @@
 //! Records the copies and shards that repair creates or removes.
 
-use mooseng_types::{ChunkId, ChunkVersion, FsError, Level, ServerId};
+use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, FsError, ServerId};
 
 use crate::layout::Layout;
 use crate::response::Response;
@@ -40,7 +40,7 @@ pub(crate) fn remove(t: &mut Tables, chunk: ChunkId, server: ServerId) -> Result
 }
 
 /// Issues a version that no session holds. Each server that adopts it fences off earlier writers.
-pub(crate) fn begin_settle(
+pub(crate) fn begin_reconcile(
     t: &mut Tables,
     chunk: ChunkId,
     granted: ChunkVersion,
@@ -60,7 +60,11 @@ pub(crate) fn begin_settle(
 }
 
 /// Commits this version, which makes copies without it stale.
-pub(crate) fn end_settle(t: &mut Tables, chunk: ChunkId, version: ChunkVersion) -> Result<Response, FsError> {
+pub(crate) fn end_reconcile(
+    t: &mut Tables,
+    chunk: ChunkId,
+    version: ChunkVersion,
+) -> Result<Response, FsError> {
     let mut row = t.chunk(chunk).ok_or(FsError::Stale)?;
     // Shards never change version.
     row.layout.copies()?;
@@ -84,14 +88,14 @@ pub(crate) fn reshape(
 ) -> Result<Response, FsError> {
     let mut row = t.chunk(chunk).ok_or(FsError::Stale)?;
     // Shards are immutable. Copies must have been identical and quiescent when the version was issued.
-    let was_at_rest = row.layout.code().is_some() || row.committed.next() == row.granted;
-    let is_untouched = row.lease.is_none() && !row.differs && was_at_rest && row.committed < version;
+    let was_quiescent = row.layout.code().is_some() || row.committed.next() == row.granted;
+    let is_untouched = row.lease.is_none() && !row.differs && was_quiescent && row.committed < version;
     let patch = t.patch_over(chunk, &row);
     let is_quiet = row.below.is_none() && patch.as_ref().is_none_or(|(_, patch)| patch.is_quiet());
     if !is_untouched || !is_quiet || row.granted != version || row.is_uncommitted() {
         return Err(FsError::Stale);
     }
-    if t.level < Level::CODES || layout.parts(chunk).next().is_none() {
+    if t.format_version < FormatVersion::CODES || layout.replicas(chunk).next().is_none() {
         return Err(FsError::Invalid);
     }
 
@@ -106,7 +110,7 @@ pub(crate) fn reshape(
 }
 
 /// Assigns a shard to the server that received it at the committed version.
-pub(crate) fn move_part(
+pub(crate) fn move_shard(
     t: &mut Tables,
     chunk: ChunkId,
     version: ChunkVersion,

@@ -1,6 +1,6 @@
 //! Inode number reservations for clients that create objects locally and report them later.
 
-use mooseng_types::{FsError, InodeId, Level, TimeNs};
+use mooseng_types::{FormatVersion, FsError, InodeId, TimeNs};
 
 use crate::codec::v1::row::{Reserved, decode};
 use crate::key;
@@ -11,11 +11,11 @@ use crate::tables::Tables;
 pub const RESERVED_INODES: u64 = 4096;
 
 /// Age in nanoseconds after which the rest of a reservation expires.
-const KEPT_NS: i64 = 24 * 3600 * 1_000_000_000;
+const EXPIRY_NS: i64 = 24 * 3600 * 1_000_000_000;
 /// The expiry age when sessions can be reclaimed; longer than the highest `session_reclaim`.
-const KEPT_FOR_RECLAIM_NS: i64 = 8 * KEPT_NS;
+const RECLAIM_EXPIRY_NS: i64 = 8 * EXPIRY_NS;
 /// Maximum reservations expired per command.
-const GIVEN_UP_MAX: usize = 16;
+const EXPIRED_MAX: usize = 16;
 
 /// Reserves the next range and expires some old reservations.
 pub(crate) fn reserve(t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
@@ -24,13 +24,13 @@ pub(crate) fn reserve(t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError
     let first = InodeId::of_cell(t.cell, count).filter(|_| last.is_some()).ok_or(FsError::NoSpace)?;
 
     t.counters.next_inode = count + RESERVED_INODES;
-    let oldest = t.rows.collect(key::RESERVATIONS, &[], GIVEN_UP_MAX, |key, value| {
+    let oldest = t.rows.collect(key::RESERVATIONS, &[], EXPIRED_MAX, |key, value| {
         let Reserved { at, .. } = decode(key, value);
         (key.to_vec(), at)
     });
-    let kept_ns = if t.level >= Level::RECLAIM { KEPT_FOR_RECLAIM_NS } else { KEPT_NS };
+    let expiry_ns = if t.format_version >= FormatVersion::RECLAIM { RECLAIM_EXPIRY_NS } else { EXPIRY_NS };
     for (key, at) in oldest {
-        if stamp.raw().saturating_sub(at.raw()) > kept_ns {
+        if stamp.raw().saturating_sub(at.raw()) > expiry_ns {
             t.rows.delete(&key);
         }
     }

@@ -1,7 +1,7 @@
 //! Cluster-wide settings made by an administrator.
 
 use mooseng_types::tuning::{SETTING_NAME_MAX, SETTING_VALUE_MAX, SETTINGS_MAX};
-use mooseng_types::{FsError, Level};
+use mooseng_types::{FormatVersion, FsError};
 
 use crate::key;
 use crate::response::Response;
@@ -11,7 +11,7 @@ use crate::tables::Tables;
 /// Stores a value or restores the default. Only the leader validates the value, because masters of different releases
 /// know different settings and must all produce the same row.
 pub(crate) fn set(t: &mut Tables, name: &str, value: Option<&str>) -> Result<Response, FsError> {
-    if t.level < Level::UPKEEP {
+    if t.format_version < FormatVersion::ADMINISTRATION {
         return Err(FsError::NotSupported);
     }
     if name.len() > SETTING_NAME_MAX || value.is_some_and(|value| value.len() > SETTING_VALUE_MAX) {

@@ -1,12 +1,12 @@
 //! Chunk queries.
 
-use mooseng_types::{ChunkId, ChunkIndex, FsError, InodeId, Part, ServerId};
+use mooseng_types::{ChunkId, ChunkIndex, FsError, InodeId, ReplicaId, ServerId};
 
 use crate::chunk::ChunkRow;
 use crate::codec::v1::row::chunk::DeadChunk;
+use crate::codec::v1::row::decode;
 use crate::key;
 use crate::state::MetaState;
-use crate::codec::v1::row::decode;
 
 fn id(key: &[u8]) -> ChunkId {
     ChunkId::from_raw(key::number_at(key, 1))
@@ -64,11 +64,11 @@ impl MetaState {
 
     /// Returns up to `limit` dead chunks in id order, starting at `from`, with their copies and shards.
     #[must_use]
-    pub fn dead_chunks(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, Vec<(ServerId, Part)>)> {
+    pub fn dead_chunks(&self, from: ChunkId, limit: usize) -> Vec<(ChunkId, Vec<(ServerId, ReplicaId)>)> {
         self.tables.rows.collect(b"g", &key::dead_chunk(from), limit, |key, value| {
-            let (chunk, DeadChunk(parts)) = (id(key), decode(key, value));
-            let part = |(server, index)| Some((server, Part::new(chunk, index)?));
-            (chunk, parts.into_iter().filter_map(part).collect())
+            let (chunk, DeadChunk(replicas)) = (id(key), decode(key, value));
+            let replica = |(server, index)| Some((server, ReplicaId::new(chunk, index)?));
+            (chunk, replicas.into_iter().filter_map(replica).collect())
         })
     }
 
@@ -80,7 +80,7 @@ impl MetaState {
 
     /// Whether this state has issued this chunk id of its cell. An id that it has not issued belongs to a later state.
     #[must_use]
-    pub fn has_given_out(&self, chunk: ChunkId) -> bool {
+    pub fn has_issued(&self, chunk: ChunkId) -> bool {
         chunk.cell() == self.tables.cell && chunk.count() < self.tables.counters.next_chunk
     }
 

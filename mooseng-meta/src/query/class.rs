@@ -77,23 +77,23 @@ impl MetaState {
         let (class, state) = self.class_in_use(row.inode, now)?;
         let strictness = class.strictness;
         if let Some(code) = row.layout.code() {
-            let own = ClassState::ALL.into_iter().filter_map(|state| class.own_goal(state));
-            if let Some(goal) = own.clone().find(|goal| goal.code() == Some(code)) {
+            let explicit = ClassState::ALL.into_iter().filter_map(|state| class.explicit_goal(state));
+            if let Some(goal) = explicit.clone().find(|goal| goal.code() == Some(code)) {
                 return Some((goal.clone(), strictness));
             }
         }
         let goal = class.goal(state);
         let Some(code) = goal.code() else { return Some((goal.clone(), strictness)) };
-        let is_at_rest = self.is_at_rest(row.inode, now);
-        let (length, whole) = (self.copy_length(row), goal.while_written());
-        let in_parts: u64 = (1..=code.parts()).map(|index| code.part_length(index, length)).sum();
-        let saves_room = in_parts < length * whole.copies().len() as u64;
-        Some((if is_at_rest && saves_room { goal.clone() } else { whole }, strictness))
+        let is_idle = self.is_idle(row.inode, now);
+        let (length, replicated) = (self.copy_length(row), goal.while_written());
+        let encoded_bytes: u64 = (1..=code.shards()).map(|index| code.shard_length(index, length)).sum();
+        let saves_space = encoded_bytes < length * replicated.copies().len() as u64;
+        Some((if is_idle && saves_space { goal.clone() } else { replicated }, strictness))
     }
 
     /// Whether a file has been unchanged long enough for its chunks to be erasure-coded.
     #[must_use]
-    pub fn is_at_rest(&self, inode: InodeId, now: TimeNs) -> bool {
+    pub fn is_idle(&self, inode: InodeId, now: TimeNs) -> bool {
         let unchanged_s = self.tables.inode(inode).map_or(0, |file| now.seconds_since(file.ctime));
         unchanged_s >= self.tuning(Tuning::DEFAULT).parts_delay.as_secs()
     }

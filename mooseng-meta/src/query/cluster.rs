@@ -1,7 +1,8 @@
 //! Cluster queries: sessions, servers, settings and totals.
 
-use mooseng_types::{Level, RequestId, SessionId, TimeNs, Topology, Tuning};
+use mooseng_types::{FormatVersion, RequestId, SessionId, TimeNs, Topology, Tuning};
 
+use crate::codec::v1::row::decode;
 use crate::key;
 use crate::response::Response;
 use crate::server::ServerRow;
@@ -9,7 +10,6 @@ use crate::session::{SessionRecord, SessionRow};
 use crate::settings::{Settings, Totals};
 use crate::state::MetaState;
 use crate::store::StoreCache;
-use crate::codec::v1::row::decode;
 
 impl MetaState {
     /// All sessions.
@@ -86,8 +86,8 @@ impl MetaState {
 
     /// Returns the cluster's format level. No higher format is written.
     #[must_use]
-    pub fn level(&self) -> Level {
-        self.tables.level
+    pub fn format_version(&self) -> FormatVersion {
+        self.tables.format_version
     }
 
     /// Returns the namespace totals.

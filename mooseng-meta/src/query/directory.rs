@@ -2,10 +2,10 @@
 
 use mooseng_types::{FileKind, FileName, FsError, InodeId};
 
+use crate::codec::v1::row::decode;
 use crate::inode::Dentry;
 use crate::key;
 use crate::state::MetaState;
-use crate::codec::v1::row::decode;
 
 /// One entry of a directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -42,8 +42,8 @@ impl MetaState {
         let from = key::dentries_from(inode, cookie.saturating_add(1));
         self.tables.rows.scan(&key::dentries(inode), &from, &mut |key, value| {
             let cookie = key::number_at(key, 9);
-            let parted = entries.last().is_none_or(|last| last.cookie != cookie);
-            if parted && entries.len() >= entries_max.max(1) {
+            let is_new_cookie = entries.last().is_none_or(|last| last.cookie != cookie);
+            if is_new_cookie && entries.len() >= entries_max.max(1) {
                 end = false;
                 return false;
             }

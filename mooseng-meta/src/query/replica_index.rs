@@ -1,6 +1,6 @@
 //! Queries for the copies and shards that a chunkserver should have.
 
-use mooseng_types::{ChunkId, Level, Part, ServerId};
+use mooseng_types::{ChunkId, FormatVersion, ReplicaId, ServerId};
 
 use crate::key;
 use crate::state::MetaState;
@@ -10,7 +10,7 @@ impl MetaState {
     /// format level lacks it.
     #[must_use]
     pub fn next_to_index(&self) -> Option<ChunkId> {
-        if self.level() < Level::IDENTITY { None } else { self.tables.indexed_to() }
+        if self.format_version() < FormatVersion::IDENTITY { None } else { self.tables.indexed_to() }
     }
 
     /// Whether the server-to-chunk index is complete.
@@ -22,15 +22,21 @@ impl MetaState {
     /// Returns up to `limit` copies and shards that a server should have, in ascending order after `after`. Returns
     /// `None` until the index is [complete](MetaState::is_indexed).
     #[must_use]
-    pub fn held_by(&self, server: ServerId, after: Option<Part>, limit: usize) -> Option<Vec<Part>> {
+    pub fn replicas_on(
+        &self,
+        server: ServerId,
+        after: Option<ReplicaId>,
+        limit: usize,
+    ) -> Option<Vec<ReplicaId>> {
         if !self.is_indexed() {
             return None;
         }
         // Appending a zero byte gives the next possible key.
-        let from = after.map_or(Vec::new(), |part| [&key::held(server, part)[..], &[0]].concat());
-        Some(self.tables.rows.collect(&key::held_by(server), &from, limit, |key, _| {
-            match key::held_at(key) {
-                Some((_, part)) => part,
+        let from =
+            after.map_or(Vec::new(), |replica| [&key::server_replica(server, replica)[..], &[0]].concat());
+        Some(self.tables.rows.collect(&key::replicas_on(server), &from, limit, |key, _| {
+            match key::parse_replica(key) {
+                Some((_, replica)) => replica,
                 None => panic!("metadata row {} is damaged", key.escape_ascii()),
             }
         }))

@@ -16,12 +16,12 @@ type Model = BTreeMap<Vec<u8>, Bytes>;
 /// The checks for a new, empty store. Each panics on a violation.
 #[doc(hidden)]
 pub const CONTRACT: [fn(&dyn MetaStore); 6] = [
-    an_empty_store_has_nothing,
-    a_row_is_what_was_last_written,
-    a_scan_keeps_to_its_prefix_and_its_start,
-    a_scan_stops_when_it_is_told,
-    a_view_stands_still,
-    a_batch_may_be_large,
+    empty_store_has_no_rows,
+    get_returns_last_write,
+    scan_respects_prefix_and_start,
+    scan_stops_on_request,
+    view_ignores_later_writes,
+    large_batch_is_written,
 ];
 
 /// Writes `history` batch by batch and compares rows, scans and views with a map, after each batch and again at the
@@ -75,7 +75,7 @@ pub fn check_reopened(open: &dyn Fn() -> Box<dyn MetaStore>) {
     assert!(seen(&*open(), b"", b"") == rows_from(&model, b""));
 }
 
-fn an_empty_store_has_nothing(store: &dyn MetaStore) {
+fn empty_store_has_no_rows(store: &dyn MetaStore) {
     assert_eq!(store.get(b"a"), None);
     assert_eq!(seen(store, b"", b""), []);
     assert_eq!(seen_by(&*store.view(), b""), []);
@@ -85,7 +85,7 @@ fn an_empty_store_has_nothing(store: &dyn MetaStore) {
     assert_eq!(seen(store, b"", b""), []);
 }
 
-fn a_row_is_what_was_last_written(store: &dyn MetaStore) {
+fn get_returns_last_write(store: &dyn MetaStore) {
     put(store, &[(b"a", Some(b"1")), (b"b", Some(b"2")), (b"c", Some(b""))]);
     put(store, &[(b"a", Some(b"3")), (b"b", None)]);
     assert_eq!(store.get(b"a").as_deref(), Some(&b"3"[..]));
@@ -93,12 +93,12 @@ fn a_row_is_what_was_last_written(store: &dyn MetaStore) {
     assert_eq!(store.get(b"c").as_deref(), Some(&b""[..]), "an empty value is a value");
     assert_eq!(store.get(b"aa"), None);
     put(store, &[(b"b", Some(b"4"))]);
-    assert_eq!(store.get(b"b").as_deref(), Some(&b"4"[..]), "what was deleted may come again");
+    assert_eq!(store.get(b"b").as_deref(), Some(&b"4"[..]), "a deleted key can be written again");
     put(store, &[(b"b", None), (b"never", None)]);
     assert_eq!(keys(store, b"", b""), ["a", "c"]);
 }
 
-fn a_scan_keeps_to_its_prefix_and_its_start(store: &dyn MetaStore) {
+fn scan_respects_prefix_and_start(store: &dyn MetaStore) {
     let all: Vec<(&[u8], Option<&[u8]>)> =
         [&b"a1"[..], b"b", b"b1", b"b2", b"b3", b"c1", b"\xff", b"\xff\xff"]
             .iter()
@@ -109,16 +109,16 @@ fn a_scan_keeps_to_its_prefix_and_its_start(store: &dyn MetaStore) {
     assert_eq!(keys(store, b"b", b"a1"), ["b", "b1", "b2", "b3"], "a start before the prefix");
     assert_eq!(keys(store, b"b", b"b2"), ["b2", "b3"], "the start is in it");
     assert_eq!(keys(store, b"b", b"b11"), ["b2", "b3"], "the start need not be there");
-    assert!(keys(store, b"b", b"b4").is_empty(), "a start behind the last row");
+    assert!(keys(store, b"b", b"b4").is_empty(), "a start after the last row");
     assert!(keys(store, b"b", b"c1").is_empty(), "a start beyond the prefix");
     assert!(keys(store, b"aa", b"").is_empty(), "a prefix that no row has");
     assert_eq!(seen(store, b"", b"").len(), 8, "every row has the empty prefix");
     assert_eq!(seen(store, b"", b"c").len(), 3);
-    assert_eq!(seen(store, b"\xff", b"").len(), 2, "nothing sorts behind this prefix");
+    assert_eq!(seen(store, b"\xff", b"").len(), 2, "no key sorts after this prefix");
     assert!(seen(store, b"", b"").iter().all(|(key, value)| *key == value[..]));
 }
 
-fn a_scan_stops_when_it_is_told(store: &dyn MetaStore) {
+fn scan_stops_on_request(store: &dyn MetaStore) {
     put(store, &[(b"a", Some(b"1")), (b"b", Some(b"2")), (b"c", Some(b"3"))]);
     let view = store.view();
     for most in 1..=4 {
@@ -135,7 +135,7 @@ fn a_scan_stops_when_it_is_told(store: &dyn MetaStore) {
     }
 }
 
-fn a_view_stands_still(store: &dyn MetaStore) {
+fn view_ignores_later_writes(store: &dyn MetaStore) {
     let applied = Number(300).encode();
     put(store, &[(b"a", Some(b"1")), (b"c", Some(b"2")), (&key::APPLIED, Some(&applied[..]))]);
     let view = store.view();
@@ -151,12 +151,12 @@ fn a_view_stands_still(store: &dyn MetaStore) {
     assert_eq!(later.get(b"d"), None);
 }
 
-fn a_batch_may_be_large(store: &dyn MetaStore) {
+fn large_batch_is_written(store: &dyn MetaStore) {
     let row = |number: u32| (number.to_be_bytes().to_vec(), Bytes::from(vec![number as u8; 500]));
     let model: Model = (0..20_000).map(row).collect();
     let rows = model.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
     store.write(&Batch { applied_index: 1, rows });
-    assert!(seen(store, b"", b"") == rows_from(&model, b""), "not all of a large batch is there");
+    assert!(seen(store, b"", b"") == rows_from(&model, b""), "a large batch is incomplete");
     let rows = model.keys().map(|key| (key.clone(), None)).collect();
     store.write(&Batch { applied_index: 2, rows });
     assert_eq!(seen(store, b"", b""), []);

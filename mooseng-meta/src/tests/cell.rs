@@ -14,7 +14,7 @@ use crate::testing::World;
 const CELL: CellId = CellId::from_raw(0xabcd);
 
 #[test]
-fn what_a_cell_makes_is_its_own_below_its_own_root() {
+fn cell_allocates_own_ids_under_own_root() {
     let mut world = World::of(CELL);
     let file = world.make(CELL.root(), "f", FileKind::File);
     let grant = world.grant(file, 0);
@@ -26,7 +26,7 @@ fn what_a_cell_makes_is_its_own_below_its_own_root() {
 }
 
 #[test]
-fn a_directory_does_not_move_into_itself_under_any_root() {
+fn directory_cannot_move_into_itself_in_any_cell() {
     let mut world = World::of(CELL);
     let above = world.make(CELL.root(), "above", FileKind::Directory);
     let below = world.make(above, "below", FileKind::Directory);
@@ -42,7 +42,7 @@ fn a_directory_does_not_move_into_itself_under_any_root() {
 }
 
 #[test]
-fn a_cell_whose_numbers_are_used_up_refuses_and_never_begins_again() {
+fn exhausted_cell_refuses_and_never_wraps() {
     let mut world = World::of(CELL);
     let counters = &mut world.state.tables.counters;
     (counters.next_inode, counters.next_chunk, counters.next_session) =
@@ -56,17 +56,17 @@ fn a_cell_whose_numbers_are_used_up_refuses_and_never_begins_again() {
     let open = |client| ClusterCommand::OpenSession { client: [client; 16], name: String::new() };
     assert!(matches!(world.run(open(8)), Response::Session(last) if last.count() == ID_COUNT_MAX));
     world.refused(FsError::NoSpace, open(9));
-    assert!(matches!(world.run(open(8)), Response::Session(_)), "one that is open needs no new id");
+    assert!(matches!(world.run(open(8)), Response::Session(_)), "an open session needs no new id");
 }
 
 #[test]
-fn a_chunk_is_not_given_up_while_there_is_no_id_for_one_in_its_place() {
+fn chunk_is_kept_when_no_replacement_id_is_left() {
     let mut world = World::of(CELL);
     let file = world.make(CELL.root(), "f", FileKind::File);
     world.state.tables.counters.next_chunk = ID_COUNT_MAX;
     world.grant(file, 0);
     let servers = |list: &[u32]| list.iter().copied().map(ServerId::from_raw).collect();
-    let anew = ContentCommand::GrantWrite {
+    let replacement = ContentCommand::GrantWrite {
         session: world.session,
         inode: file,
         index: ChunkIndex::from_raw(0),
@@ -76,16 +76,16 @@ fn a_chunk_is_not_given_up_while_there_is_no_id_for_one_in_its_place() {
         nothing_written: true,
         renew: false,
     };
-    world.refused(FsError::NoSpace, anew);
+    world.refused(FsError::NoSpace, replacement);
     assert_eq!(check(&world.state), []);
 }
 
 #[test]
-fn the_store_of_another_cell_is_not_opened() {
+fn foreign_cell_store_is_rejected() {
     let mut world = World::of(CELL);
     world.flush();
     let store = Arc::clone(&world.store) as Arc<dyn MetaStore>;
     let refused = MetaState::open(store, CellId::ROOT).unwrap_err();
     assert_eq!(refused, FormatError::Cell { found: CELL, wanted: CellId::ROOT });
-    assert_eq!(refused.to_string(), "the store is of cell43981, not of cell0");
+    assert_eq!(refused.to_string(), "the store belongs to cell43981, not to cell0");
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use mooseng_types::{
-    BLOCK_SIZE, CLASSES_MAX, CellId, ClassId, ClassName, ClusterId, DESCRIPTION_MAX, FileKind, FsError, Goal,
-    InodeId, Labels, Level, ServerId, StorageClass, TimeNs, Topology,
+    BLOCK_SIZE, CLASSES_MAX, CellId, ClassId, ClassName, ClusterId, DESCRIPTION_MAX, FileKind, FormatVersion,
+    FsError, Goal, InodeId, Labels, ServerId, StorageClass, TimeNs, Topology,
 };
 
 use crate::check::check;
@@ -18,7 +18,7 @@ use crate::state::MetaState;
 use crate::store::{MemoryStore, MetaStore};
 use crate::testing::World;
 
-const RAISE: ClusterCommand = ClusterCommand::RaiseLevel { level: Level::CLASSES };
+const RAISE: ClusterCommand = ClusterCommand::RaiseLevel { level: FormatVersion::CLASSES };
 
 fn class(name: &str, goal: &str) -> Box<StorageClass> {
     Box::new(StorageClass::new(ClassName::parse(name).unwrap(), goal.parse().unwrap()))
@@ -43,7 +43,7 @@ fn names(state: &MetaState) -> Vec<String> {
 }
 
 #[test]
-fn every_cluster_begins_with_the_same_classes_whichever_came_first() {
+fn predefined_classes_are_independent_of_bootstrap_order() {
     let world = raised();
     let wanted = ["0 default: 2", "1 2CP: 2", "2 3CP: 3"];
     assert_eq!(names(&world.state), wanted);
@@ -58,13 +58,13 @@ fn every_cluster_begins_with_the_same_classes_whichever_came_first() {
 }
 
 #[test]
-fn with_the_level_of_codes_come_classes_that_have_them_and_names_that_are_taken_stay() {
+fn coded_classes_are_added_unless_name_is_taken() {
     let mut world = raised();
     let coded = ClassCommand::Create { class: class("x", "@4+2") };
-    assert_eq!(Command::from(coded.clone()).level(), Level::CODES);
+    assert_eq!(Command::from(coded.clone()).format_version(), FormatVersion::CODES);
     world.refused(FsError::NotSupported, coded);
     assert_eq!(world.run(ClassCommand::Create { class: class("EC8+3", "3") }), Response::Class(id(3)));
-    world.done(ClusterCommand::RaiseLevel { level: Level::CODES });
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::CODES });
     let wanted = ["3 EC8+3: 3", "4 EC4+2: @4+2", "5 EC8+4: @8+4", "6 EC16+4: @16+4"];
     assert_eq!(names(&world.state)[3..], wanted);
     let removed = ClassCommand::Remove { id: id(4) };
@@ -73,9 +73,9 @@ fn with_the_level_of_codes_come_classes_that_have_them_and_names_that_are_taken_
 }
 
 #[test]
-fn content_is_cut_into_parts_when_it_is_at_rest_and_long_enough_and_stays_so_though_its_attributes_change() {
+fn idle_large_file_is_encoded_and_stays_encoded() {
     let mut world = raised();
-    world.done(ClusterCommand::RaiseLevel { level: Level::CODES });
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::CODES });
     let coded = class("x", "3");
     let coded =
         Box::new(StorageClass { archive: Some("@4+2".parse().unwrap()), archive_delay_s: 600, ..*coded });
@@ -93,7 +93,7 @@ fn content_is_cut_into_parts_when_it_is_at_rest_and_long_enough_and_stays_so_tho
     let row = world.state.chunk(grant.chunk).unwrap();
     assert_eq!([goal(&row, 599), goal(&row, 600)], ["3", "@4+2"]);
     let short = ChunkRow { valid_length: length as u32 - 1, ..row.clone() };
-    assert_eq!(goal(&short, 600), "3", "parts would need as much room");
+    assert_eq!(goal(&short, 600), "3", "shards would save no space");
     let stripe = |k, m, servers: u32| {
         let servers = (1..=servers).map(ServerId::from_raw).collect();
         ChunkRow { layout: Layout::Striped(Stripe::new(k, m, servers).unwrap()), ..row.clone() }
@@ -102,17 +102,17 @@ fn content_is_cut_into_parts_when_it_is_at_rest_and_long_enough_and_stays_so_tho
 }
 
 #[test]
-fn below_the_level_of_classes_there_are_none_and_the_settings_say_what_is_wanted() {
+fn settings_define_goal_before_classes_exist() {
     let mut world = World::new();
     world.refused(FsError::NotSupported, ClassCommand::Create { class: class("x", "2") });
     world.refused(FsError::NotFound, ClassCommand::Set { id: id(0), inodes: vec![InodeId::ROOT] });
     assert_eq!(world.state.class_for(InodeId::ROOT).unwrap().keep, Goal::any(2));
     let command = Command::from(ClassCommand::Remove { id: id(1) });
-    assert_eq!(command.level(), Level::CLASSES);
+    assert_eq!(command.format_version(), FormatVersion::CLASSES);
 }
 
 #[test]
-fn what_is_made_in_a_directory_has_its_class_and_what_is_there_keeps_its_own() {
+fn new_objects_inherit_class_and_existing_keep_theirs() {
     let mut world = raised();
     let dir = world.make(InodeId::ROOT, "dir", FileKind::Directory);
     let before = world.make(dir, "before", FileKind::File);
@@ -129,7 +129,7 @@ fn what_is_made_in_a_directory_has_its_class_and_what_is_there_keeps_its_own() {
 }
 
 #[test]
-fn a_class_can_be_removed_once_nothing_has_it() {
+fn only_unused_class_can_be_removed() {
     let mut world = raised();
     let file = world.make(InodeId::ROOT, "file", FileKind::File);
     world.run(ClassCommand::Set { id: id(1), inodes: vec![file] });
@@ -144,7 +144,7 @@ fn a_class_can_be_removed_once_nothing_has_it() {
 }
 
 #[test]
-fn names_are_unique_and_the_default_class_keeps_its_own() {
+fn class_names_are_unique_and_default_is_fixed() {
     let mut world = raised();
     world.refused(FsError::Exists, ClassCommand::Create { class: class("2CP", "2") });
     world.refused(FsError::Exists, ClassCommand::Change { id: id(2), class: class("2CP", "2") });
@@ -159,7 +159,7 @@ fn names_are_unique_and_the_default_class_keeps_its_own() {
 }
 
 #[test]
-fn there_are_so_many_classes_and_no_more() {
+fn class_count_is_bounded() {
     let mut world = raised();
     for number in 3..CLASSES_MAX {
         world.run(ClassCommand::Create { class: class(&format!("c{number}"), "2") });
@@ -169,7 +169,7 @@ fn there_are_so_many_classes_and_no_more() {
 }
 
 #[test]
-fn what_is_too_long_is_never_proposed() {
+fn oversized_command_fails_check() {
     let long = StorageClass { description: "x".repeat(DESCRIPTION_MAX + 1), ..*class("x", "2") };
     let command = |command: ClassCommand| Command::from(command).check();
     assert_eq!(command(ClassCommand::Create { class: Box::new(long) }), Err(FsError::Invalid));
@@ -178,7 +178,7 @@ fn what_is_too_long_is_never_proposed() {
 }
 
 #[test]
-fn a_servers_place_is_kept_from_the_level_of_classes_on() {
+fn server_location_is_stored_from_classes_version() {
     let place = ServerPlace { labels: Labels::parse(&["A"]).unwrap(), region: "eu".into(), rack: "r".into() };
     let register = |place| ClusterCommand::RegisterServer {
         uuid: [1; 16],
@@ -195,12 +195,12 @@ fn a_servers_place_is_kept_from_the_level_of_classes_on() {
     assert_eq!((format(&world), world.state.servers()[0].place.clone()), (1, ServerPlace::default()));
     assert_eq!(world.run(register(Some(place.clone()))), server);
     assert_eq!((format(&world), world.state.servers()[0].place.clone()), (2, place.clone()));
-    assert_eq!(Command::from(register(Some(place))).level(), Level::CLASSES);
-    assert_eq!(Command::from(register(None)).level(), Level::FIRST);
+    assert_eq!(Command::from(register(Some(place))).format_version(), FormatVersion::CLASSES);
+    assert_eq!(Command::from(register(None)).format_version(), FormatVersion::FIRST);
 }
 
 #[test]
-fn a_servers_mode_stays_when_it_registers_again() {
+fn server_mode_survives_reregistration() {
     let mut world = raised();
     let mode = |world: &World| world.state.servers()[0].mode;
     let register = ClusterCommand::RegisterServer {
@@ -221,21 +221,21 @@ fn a_servers_mode_stays_when_it_registers_again() {
 }
 
 #[test]
-fn a_topology_holds_until_the_next_one_and_is_part_of_the_state() {
+fn topology_is_stored_until_replaced() {
     let mut world = World::new();
-    let said = |world: &World| world.state.topology().to_string();
-    world.done(ClusterCommand::RaiseLevel { level: Level::UPKEEP });
-    assert_eq!(said(&world), "");
+    let stored = |world: &World| world.state.topology().to_string();
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::ADMINISTRATION });
+    assert_eq!(stored(&world), "");
     for text in ["* r1\n10.0.0.0/8 eu|r2\n", "10.0.0.1 r3\n", ""] {
         let command = ClusterCommand::SetTopology { topology: Topology::parse(text).unwrap() };
-        assert_eq!(Command::from(command.clone()).level(), Level::UPKEEP);
+        assert_eq!(Command::from(command.clone()).format_version(), FormatVersion::ADMINISTRATION);
         world.done(command);
-        assert_eq!(said(&world), text);
+        assert_eq!(stored(&world), text);
     }
 }
 
 #[test]
-fn a_server_is_forgotten_once_no_row_counts_a_copy_of_its_and_then_it_is_a_new_one() {
+fn only_empty_server_is_forgotten_and_gets_new_id() {
     let mut world = raised();
     let register = |uuid: u8| ClusterCommand::RegisterServer {
         uuid: [uuid; 16],

@@ -85,7 +85,7 @@ impl Scene {
     }
 
     /// Updates the model after a lease ends: the client loses it, and no data remains beyond the file's end.
-    fn settle(&mut self) {
+    fn finish_pending(&mut self) {
         let (lease, size) = (self.lease(), self.size());
         for client in self.clients.iter_mut().filter(|client| lease != Some(client.session)) {
             client.grant = None;
@@ -164,7 +164,7 @@ impl Scene {
             Op::Truncate { client, size } => self.truncate(client, size),
             Op::Inline { at, length } => self.inline(at, length),
         }
-        self.settle();
+        self.finish_pending();
     }
 
     /// The byte as a reader sees it.
@@ -186,7 +186,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(2000) })]
 
     #[test]
-    fn a_reader_sees_what_was_written_and_zero_beyond_any_end(ops in ops()) {
+    fn reader_sees_written_bytes_and_zeros_past_any_end(ops in ops()) {
         let mut scene = Scene::new();
         for op in ops {
             let what = format!("{op:?}");

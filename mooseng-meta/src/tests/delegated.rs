@@ -1,20 +1,20 @@
 //! Tests of delegated operations and their inode number reservations.
 
-use mooseng_types::{FileKind, FsError, InodeId, Level, SetAttr, TimeNs};
+use mooseng_types::{FileKind, FormatVersion, FsError, InodeId, SetAttr, TimeNs};
 
 use crate::command::{
-    AttrCommand, ClusterCommand, Command, CommandBatch, NameCommand, OwnChange, RenameMode, XattrMode,
+    AttrCommand, ClusterCommand, Command, CommandBatch, DelegatedOp, NameCommand, RenameMode, XattrMode,
 };
 use crate::op::reserve::RESERVED_INODES;
 use crate::response::Response;
 use crate::testing::World;
 
-const MADE: TimeNs = TimeNs::from_raw(5_000);
+const TIMESTAMP: TimeNs = TimeNs::from_raw(5_000);
 
 /// Returns a fixture with a reservation, and the first reserved number.
 fn world() -> (World, InodeId) {
     let mut world = World::new();
-    world.done(ClusterCommand::RaiseLevel { level: Level::OWN_CHANGES });
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::DELEGATED_OPS });
     let first = reserve(&mut world);
     (world, first)
 }
@@ -30,12 +30,12 @@ fn after(first: InodeId, count: u64) -> InodeId {
     InodeId::from_raw(first.raw() + count)
 }
 
-fn late(parent: InodeId, name: &str, kind: FileKind, inode: InodeId) -> OwnChange {
-    own(World::create(parent, name, kind), inode, None)
+fn deferred(parent: InodeId, name: &str, kind: FileKind, inode: InodeId) -> DelegatedOp {
+    delegated(World::create(parent, name, kind), inode, None)
 }
 
-fn own(change: impl Into<Command>, inode: InodeId, replaced: Option<InodeId>) -> OwnChange {
-    OwnChange::new(change.into(), (inode, replaced), MADE).unwrap()
+fn delegated(change: impl Into<Command>, inode: InodeId, replaced: Option<InodeId>) -> DelegatedOp {
+    DelegatedOp::new(change.into(), (inode, replaced), TIMESTAMP).unwrap()
 }
 
 fn unlink(name: &str) -> NameCommand {
@@ -53,72 +53,73 @@ fn rename(from: &str, to: &str) -> NameCommand {
 }
 
 #[test]
-fn what_was_removed_is_removed_once_and_never_what_has_its_name_now() {
+fn delegated_unlink_is_idempotent_and_spares_new_target() {
     let (mut world, _) = world();
     let file = world.make(InodeId::ROOT, "f", FileKind::File);
-    let remove = own(unlink("f"), file, None);
+    let remove = delegated(unlink("f"), file, None);
     world.done(remove.clone());
-    assert_eq!(world.state.getattr(InodeId::ROOT).unwrap().mtime, MADE);
+    assert_eq!(world.state.getattr(InodeId::ROOT).unwrap().mtime, TIMESTAMP);
     let other = world.make(InodeId::ROOT, "f", FileKind::File);
     world.done(remove);
     assert_eq!(world.state.lookup(InodeId::ROOT, &World::name("f")).unwrap().inode, other);
 }
 
 #[test]
-fn what_was_moved_is_moved_once_and_replaces_only_what_its_client_has_seen() {
+fn delegated_rename_is_idempotent_and_replaces_only_seen_target() {
     let (mut world, _) = world();
     let [a, b] = ["a", "b"].map(|name| world.make(InodeId::ROOT, name, FileKind::File));
-    world.refused(FsError::Stale, own(rename("a", "b"), a, None));
-    let moved = own(rename("a", "b"), a, Some(b));
+    world.refused(FsError::Stale, delegated(rename("a", "b"), a, None));
+    let moved = delegated(rename("a", "b"), a, Some(b));
     world.done(moved.clone());
     let again = world.make(InodeId::ROOT, "a", FileKind::File);
     world.done(moved);
-    let leads_to = |world: &World, name| world.state.lookup(InodeId::ROOT, &World::name(name)).unwrap().inode;
-    assert_eq!([leads_to(&world, "a"), leads_to(&world, "b")], [again, a]);
+    let target_of =
+        |world: &World, name| world.state.lookup(InodeId::ROOT, &World::name(name)).unwrap().inode;
+    assert_eq!([target_of(&world, "a"), target_of(&world, "b")], [again, a]);
 }
 
 #[test]
-fn attributes_that_somebody_else_has_changed_since_stay() {
+fn delegated_setattr_keeps_newer_attributes() {
     let (mut world, first) = world();
-    let dir = world.attr(late(InodeId::ROOT, "d", FileKind::Directory, first)).inode;
+    let dir = world.attr(deferred(InodeId::ROOT, "d", FileKind::Directory, first)).inode;
     let mode = |mode| AttrCommand::SetAttr {
         inode: dir,
         change: SetAttr { mode: Some(mode), ..SetAttr::default() },
         session: None,
     };
-    assert_eq!(world.attr(own(mode(0o700), dir, None)).mode, 0o700);
+    assert_eq!(world.attr(delegated(mode(0o700), dir, None)).mode, 0o700);
     let entry = crate::command::Entry {
-        stamp: TimeNs::from_raw(MADE.raw() + 1),
+        stamp: TimeNs::from_raw(TIMESTAMP.raw() + 1),
         request: None,
         command: mode(0o711).into(),
     };
     let index = world.state.applied_index() + 1;
     world.state.apply(index, &entry);
-    assert_eq!(world.attr(own(mode(0o755), dir, None)).mode, 0o711);
+    assert_eq!(world.attr(delegated(mode(0o755), dir, None)).mode, 0o711);
 }
 
 #[test]
-fn what_a_client_has_made_is_as_if_the_masters_had_made_it_then() {
+fn delegated_create_matches_ordinary_create() {
     let (mut world, first) = world();
-    let dir = world.attr(late(InodeId::ROOT, "d", FileKind::Directory, first));
-    let link = world.attr(late(first, "l", FileKind::Symlink, after(first, 1)));
-    assert_eq!((dir.inode, dir.btime, link.inode, link.size), (first, MADE, after(first, 1), 6));
+    let dir = world.attr(deferred(InodeId::ROOT, "d", FileKind::Directory, first));
+    let link = world.attr(deferred(first, "l", FileKind::Symlink, after(first, 1)));
+    assert_eq!((dir.inode, dir.btime, link.inode, link.size), (first, TIMESTAMP, after(first, 1), 6));
     let above = world.state.getattr(InodeId::ROOT).unwrap();
-    assert_eq!((above.nlink, above.size, above.mtime), (3, 1, MADE));
+    assert_eq!((above.nlink, above.size, above.mtime), (3, 1, TIMESTAMP));
     assert_eq!(world.state.totals().inodes, 3);
     assert!(
         world.make(first, "f", FileKind::File) >= after(first, RESERVED_INODES),
-        "no number is given twice"
+        "no number is allocated twice"
     );
 }
 
 #[test]
-fn an_object_is_made_once_however_often_it_is_told() {
+fn delegated_create_is_idempotent() {
     let (mut world, first) = world();
-    let file = late(InodeId::ROOT, "f", FileKind::File, first);
-    let made = world.attr(file.clone());
-    assert_eq!(world.attr(file.clone()), made);
-    let other = late(InodeId::ROOT, "f", FileKind::File, after(first, 1));
+    let file = deferred(InodeId::ROOT, "f", FileKind::File, first);
+    let created = world.attr(file.clone());
+    assert_eq!(world.attr(file.clone()), created);
+    let other = deferred(InodeId::ROOT, "f", FileKind::File, after(first, 1));
     world.refused(FsError::Exists, other.clone());
     world.done(NameCommand::Unlink { parent: InodeId::ROOT, name: World::name("f") });
     world.refused(FsError::Stale, file);
@@ -126,11 +127,12 @@ fn an_object_is_made_once_however_often_it_is_told() {
 }
 
 #[test]
-fn a_number_that_is_not_reserved_any_more_is_refused() {
+fn unreserved_inode_number_is_refused() {
     let (mut world, first) = world();
-    world.refused(FsError::Stale, late(InodeId::ROOT, "f", FileKind::File, after(first, RESERVED_INODES)));
-    world.attr(late(InodeId::ROOT, "last", FileKind::File, after(first, RESERVED_INODES - 1)));
-    world.refused(FsError::Stale, late(InodeId::ROOT, "f", FileKind::File, after(first, 5)));
+    world
+        .refused(FsError::Stale, deferred(InodeId::ROOT, "f", FileKind::File, after(first, RESERVED_INODES)));
+    world.attr(deferred(InodeId::ROOT, "last", FileKind::File, after(first, RESERVED_INODES - 1)));
+    world.refused(FsError::Stale, deferred(InodeId::ROOT, "f", FileKind::File, after(first, 5)));
     let second = reserve(&mut world);
     assert_eq!((second.raw() % RESERVED_INODES, second > first), (0, true));
     let day_ns = 24 * 3600 * 1_000_000_000;
@@ -142,25 +144,25 @@ fn a_number_that_is_not_reserved_any_more_is_refused() {
     let index = world.state.applied_index();
     world.state.apply(index + 1, &entry(day_ns));
     world.state.apply(index + 2, &entry(2 * day_ns));
-    world.refused(FsError::Stale, late(InodeId::ROOT, "old", FileKind::File, second));
+    world.refused(FsError::Stale, deferred(InodeId::ROOT, "old", FileKind::File, second));
 }
 
 #[test]
-fn only_some_changes_are_made_by_clients_and_no_earlier_release_is_sent_any() {
+fn delegation_is_limited_by_kind_and_version() {
     let inode = InodeId::from_raw(9);
     let cut = SetAttr { size: Some(0), ..SetAttr::default() };
     let link = NameCommand::Link { inode, new_parent: InodeId::ROOT, new_name: World::name("f") };
     let cut = AttrCommand::SetAttr { inode, change: cut, session: None };
     for change in [link.into(), cut.into(), Command::from(ClusterCommand::ReserveInodes)] {
-        assert_eq!(OwnChange::new(change, (inode, None), MADE), Err(FsError::Invalid));
+        assert_eq!(DelegatedOp::new(change, (inode, None), TIMESTAMP), Err(FsError::Invalid));
     }
-    let batch = CommandBatch::new(vec![late(InodeId::ROOT, "f", FileKind::File, inode).into()]);
-    assert_eq!(Command::from(batch.unwrap()).level(), Level::OWN_CHANGES);
-    assert_eq!(Command::from(ClusterCommand::ReserveInodes).level(), Level::OWN_CHANGES);
+    let batch = CommandBatch::new(vec![deferred(InodeId::ROOT, "f", FileKind::File, inode).into()]);
+    assert_eq!(Command::from(batch.unwrap()).format_version(), FormatVersion::DELEGATED_OPS);
+    assert_eq!(Command::from(ClusterCommand::ReserveInodes).format_version(), FormatVersion::DELEGATED_OPS);
 }
 
 #[test]
-fn a_command_says_which_objects_and_names_it_is_about() {
+fn command_lists_affected_objects_and_names() {
     let (a, b, name) = (InodeId::from_raw(7), InodeId::from_raw(8), World::name("n"));
     let rename = NameCommand::Rename {
         parent: a,

@@ -18,7 +18,7 @@ fn opened(world: &World) -> MetaState {
 }
 
 #[test]
-fn entries_of_every_sort_change_the_hash() {
+fn every_entry_kind_changes_hash() {
     let mut world = World::new();
     let mut seen = vec![world.state.digest()];
     world.make(InodeId::ROOT, "a", FileKind::File);
@@ -37,7 +37,7 @@ fn entries_of_every_sort_change_the_hash() {
 }
 
 #[test]
-fn freezing_flushing_and_opening_leave_the_hash_alone() {
+fn freeze_flush_and_reopen_keep_hash() {
     let mut world = World::new();
     world.make(InodeId::ROOT, "a", FileKind::File);
     let before = world.state.digest();
@@ -47,7 +47,7 @@ fn freezing_flushing_and_opening_leave_the_hash_alone() {
 }
 
 #[test]
-fn a_store_from_before_hashes_were_kept_has_none_and_gets_none() {
+fn store_without_hash_never_gets_one() {
     let mut world = World::new();
     world.flush();
     world.store.write(&Batch { applied_index: 9, rows: [(key::DIGEST.to_vec(), None)].into() });
@@ -60,11 +60,11 @@ fn a_store_from_before_hashes_were_kept_has_none_and_gets_none() {
 }
 
 #[test]
-fn where_a_store_began_is_its_own_matter_but_who_is_in_the_group_is_not() {
+fn hash_excludes_base_and_includes_membership() {
     let founded = |index, term, numbers: &[u16]| {
         let store = Arc::new(crate::store::MemoryStore::new());
         let mut state = MetaState::open(store as Arc<dyn MetaStore>, CellId::ROOT).unwrap();
-        state.found(index, term, group(1, numbers));
+        state.bootstrap(index, term, group(1, numbers));
         state.digest()
     };
     assert_eq!(founded(1, 1, &[1, 2]), founded(1, 2, &[1, 2]));
@@ -76,7 +76,7 @@ proptest! {
 
     /// Flips one bit of one row, as faulty memory would.
     #[test]
-    fn replicas_that_differ_once_never_agree_again(
+    fn diverged_replicas_never_reconverge(
         row in any::<prop::sample::Index>(),
         byte in any::<prop::sample::Index>(),
         bit in 0u8..8,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mooseng_types::{CellId, FileKind, FsError, InodeId, Level, RequestId, ServerId, SessionId};
+use mooseng_types::{CellId, FileKind, FormatVersion, FsError, InodeId, RequestId, ServerId, SessionId};
 
 use crate::check::check;
 use crate::command::{AttrCommand, BATCH_MAX, ClusterCommand, Command, CommandBatch};
@@ -18,7 +18,7 @@ fn stored(world: &World) -> usize {
 }
 
 #[test]
-fn a_request_sent_again_is_answered_again_and_done_once() {
+fn resent_request_executes_once() {
     let mut world = World::new();
     let create = World::create(ROOT, "f", FileKind::File);
     let first = world.numbered(1, 0, create.clone());
@@ -35,7 +35,7 @@ fn a_request_sent_again_is_answered_again_and_done_once() {
 }
 
 #[test]
-fn a_batch_sent_again_is_answered_again_and_done_once() {
+fn resent_batch_executes_once() {
     let mut world = World::new();
     let batch = || {
         let names = ["a", "b", "a", "c"];
@@ -43,21 +43,21 @@ fn a_batch_sent_again_is_answered_again_and_done_once() {
         CommandBatch::new(names.map(create).to_vec()).unwrap()
     };
     assert_eq!(world.numbered(1, 0, batch()), Response::Refused(FsError::NotSupported), "at the first level");
-    world.done(ClusterCommand::RaiseLevel { level: Level::IDENTITY });
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::IDENTITY });
     let first = world.numbered(2, 0, batch());
-    let Response::Batch(answers) = &first else { panic!("{first:?}") };
-    let made = |answer: &Response| matches!(answer, Response::Attr(_));
-    assert_eq!(answers.iter().map(made).collect::<Vec<_>>(), [true, true, false]);
-    assert_eq!(answers[2], Response::Refused(FsError::Exists));
+    let Response::Batch(replies) = &first else { panic!("{first:?}") };
+    let is_created = |reply: &Response| matches!(reply, Response::Attr(_));
+    assert_eq!(replies.iter().map(is_created).collect::<Vec<_>>(), [true, true, false]);
+    assert_eq!(replies[2], Response::Refused(FsError::Exists));
     let before = world.rows();
     assert_eq!(world.numbered(2, 0, batch()), again(&first));
     assert_eq!(world.rows(), before);
     let c = World::name("c");
-    assert_eq!(world.state.lookup(ROOT, &c), Err(FsError::NotFound), "nothing behind the first refusal");
+    assert_eq!(world.state.lookup(ROOT, &c), Err(FsError::NotFound), "nothing runs after the first refusal");
 }
 
 #[test]
-fn what_cannot_be_in_a_batch_makes_none() {
+fn invalid_batch_is_rejected() {
     let create = || World::create(ROOT, "f", FileKind::File).into();
     let close: Command = ClusterCommand::CloseSession { session: SessionId::from_raw(1) }.into();
     let inner = CommandBatch::new(vec![create()]).unwrap().into();
@@ -78,7 +78,7 @@ fn requests_may_arrive_in_any_order() {
 }
 
 #[test]
-fn acknowledged_answers_are_forgotten_and_not_done_again() {
+fn acknowledged_request_is_dropped_and_not_rerun() {
     let mut world = World::new();
     for seq in 1..=200 {
         world.numbered(seq, 0, World::create(ROOT, "f", FileKind::File));
@@ -100,7 +100,7 @@ fn acknowledged_answers_are_forgotten_and_not_done_again() {
 }
 
 #[test]
-fn a_session_that_acknowledges_nothing_has_a_bounded_number_of_answers() {
+fn unacknowledged_replies_are_bounded() {
     let mut world = World::new();
     let invalid = Response::Refused(FsError::Invalid);
     let chmod = || AttrCommand::SetAttr {
@@ -121,7 +121,7 @@ fn a_session_that_acknowledges_nothing_has_a_bounded_number_of_answers() {
 }
 
 #[test]
-fn try_again_is_not_an_answer_to_remember() {
+fn retryable_refusal_is_not_stored() {
     let mut world = World::new();
     let file = world.make(ROOT, "f", FileKind::File);
     let other = world.open(2);
@@ -138,7 +138,7 @@ fn try_again_is_not_an_answer_to_remember() {
 }
 
 #[test]
-fn a_session_that_is_gone_can_do_nothing_and_leaves_nothing() {
+fn closed_session_is_refused_and_leaves_no_rows() {
     let mut world = World::new();
     let session = world.session;
     world.numbered(1, 0, World::create(ROOT, "f", FileKind::File));
@@ -160,7 +160,7 @@ fn a_session_that_is_gone_can_do_nothing_and_leaves_nothing() {
 }
 
 #[test]
-fn a_server_keeps_its_id_and_is_found_where_it_said_last() {
+fn server_keeps_id_and_updates_address() {
     let mut world = World::new();
     let mut register = |uuid, address: &str| {
         let (name, address) = ("cs".to_owned(), address.to_owned());
@@ -175,7 +175,7 @@ fn a_server_keeps_its_id_and_is_found_where_it_said_last() {
 }
 
 #[test]
-fn a_state_opened_again_goes_on_where_it_stopped() {
+fn reopened_state_resumes() {
     let mut world = World::new();
     world.numbered(1, 0, World::create(ROOT, "f", FileKind::File));
     assert!(world.state.unflushed_bytes() > 0);
@@ -202,7 +202,7 @@ fn a_state_opened_again_goes_on_where_it_stopped() {
 }
 
 #[test]
-fn a_store_with_something_else_in_it_is_not_opened() {
+fn foreign_store_is_rejected() {
     let write = |key: &[u8], value: &'static [u8]| {
         let store = MemoryStore::new();
         let rows = [(key.to_vec(), Some(bytes::Bytes::from_static(value)))].into();
@@ -217,7 +217,7 @@ fn a_store_with_something_else_in_it_is_not_opened() {
 
 #[test]
 #[should_panic(expected = "comes after")]
-fn an_entry_is_not_applied_twice() {
+fn entry_is_not_applied_twice() {
     let mut world = World::new();
     let index = world.state.applied_index();
     world.state.skip(index);
@@ -225,7 +225,7 @@ fn an_entry_is_not_applied_twice() {
 
 #[test]
 #[should_panic(expected = "is damaged")]
-fn a_damaged_row_stops_the_machine() {
+fn damaged_row_panics() {
     let mut world = World::new();
     let file = world.make(ROOT, "f", FileKind::File);
     world.state.tables.rows.put(&crate::key::inode(file), bytes::Bytes::from_static(b"\x01nonsense"));
@@ -233,7 +233,7 @@ fn a_damaged_row_stops_the_machine() {
 }
 
 #[test]
-fn an_unknown_session_is_not_known() {
+fn unknown_session_does_not_exist() {
     let world = World::new();
     assert!(world.state.session_exists(world.session));
     assert!(!world.state.session_exists(SessionId::from_raw(77)));

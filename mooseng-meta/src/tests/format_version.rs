@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use mooseng_types::level::SUPPORTED;
-use mooseng_types::{CellId, ClassId, FileKind, InodeId, Level, SetAttr, TimeNs};
+use mooseng_types::format_version::SUPPORTED;
+use mooseng_types::{CellId, ClassId, FileKind, FormatVersion, InodeId, SetAttr, TimeNs};
 
 use crate::codec::CodecError;
 use crate::codec::v1::row::Number;
 use crate::command::{AttrCommand, ClusterCommand, Entry};
 use crate::key;
-use crate::property::{Landmark, landmark};
+use crate::property::{StoreProperty, store_property};
 use crate::state::{FormatError, MetaState};
 use crate::store::{Batch, MetaStore};
 use crate::testing::World;
 
-const RAISE: ClusterCommand = ClusterCommand::RaiseLevel { level: Level::IDENTITY };
+const RAISE: ClusterCommand = ClusterCommand::RaiseLevel { level: FormatVersion::IDENTITY };
 /// A level that only a later release knows.
 const BEYOND: u8 = SUPPORTED.highest().raw() as u8 + 1;
 
@@ -28,12 +28,12 @@ fn touch(world: &mut World, inode: InodeId) {
 }
 
 #[test]
-fn rows_are_of_the_clusters_level_and_old_ones_stay_until_they_change() {
+fn rows_upgrade_format_only_when_rewritten() {
     let mut world = World::new();
     let before = world.make(InodeId::ROOT, "before", FileKind::File);
-    assert_eq!((world.state.level(), format_of(&world, before)), (Level::FIRST, 1));
+    assert_eq!((world.state.format_version(), format_of(&world, before)), (FormatVersion::FIRST, 1));
     world.done(RAISE);
-    assert_eq!((world.state.level(), format_of(&world, before)), (Level::IDENTITY, 1));
+    assert_eq!((world.state.format_version(), format_of(&world, before)), (FormatVersion::IDENTITY, 1));
     let after = world.make(InodeId::ROOT, "after", FileKind::File);
     assert_eq!((format_of(&world, after), format_of(&world, InodeId::ROOT)), (2, 2));
     touch(&mut world, before);
@@ -41,17 +41,17 @@ fn rows_are_of_the_clusters_level_and_old_ones_stay_until_they_change() {
 }
 
 #[test]
-fn a_level_only_rises() {
+fn format_version_only_increases() {
     let mut world = World::new();
     world.done(RAISE);
     let rows = world.rows();
-    world.done(ClusterCommand::RaiseLevel { level: Level::FIRST });
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::FIRST });
     world.done(RAISE);
-    assert_eq!((world.state.level(), world.rows()), (Level::IDENTITY, rows));
+    assert_eq!((world.state.format_version(), world.rows()), (FormatVersion::IDENTITY, rows));
 }
 
 #[test]
-fn a_new_object_has_the_class_of_its_directory_once_the_level_has_classes() {
+fn new_object_inherits_class_from_its_version() {
     let mut world = World::new();
     world.done(RAISE);
     let class = ClassId::from_raw(7);
@@ -63,22 +63,25 @@ fn a_new_object_has_the_class_of_its_directory_once_the_level_has_classes() {
 }
 
 #[test]
-fn a_state_opened_again_has_its_level_and_one_of_a_later_level_is_not_opened() {
+fn reopen_keeps_version_and_rejects_newer_store() {
     let mut world = World::new();
     world.done(RAISE);
     world.flush();
     let store = Arc::clone(&world.store) as Arc<dyn MetaStore>;
-    assert_eq!(MetaState::open(Arc::clone(&store), CellId::ROOT).unwrap().level(), Level::IDENTITY);
-    let row = (key::LEVEL.to_vec(), Some(Number(BEYOND.into()).encode().into()));
+    assert_eq!(
+        MetaState::open(Arc::clone(&store), CellId::ROOT).unwrap().format_version(),
+        FormatVersion::IDENTITY
+    );
+    let row = (key::FORMAT_VERSION.to_vec(), Some(Number(BEYOND.into()).encode().into()));
     store.write(&Batch { applied_index: world.state.applied_index(), rows: [row].into() });
     let refused = MetaState::open(store, CellId::ROOT).unwrap_err();
     assert_eq!(refused, FormatError::Level { found: BEYOND.into() });
-    let told = format!("the store has level {BEYOND}, this release knows {SUPPORTED}: upgrade it");
-    assert_eq!(refused.to_string(), told);
+    let expected = format!("the store has level {BEYOND}, this release supports {SUPPORTED}: upgrade it");
+    assert_eq!(refused.to_string(), expected);
 }
 
 #[test]
-fn an_entry_that_raises_the_level_beyond_what_is_known_cannot_be_read() {
+fn entry_with_unknown_version_fails_to_decode() {
     let entry = Entry { stamp: TimeNs::from_raw(0), request: None, command: RAISE.into() };
     let mut bytes = entry.encode();
     assert_eq!(bytes.last(), Some(&2));
@@ -87,8 +90,14 @@ fn an_entry_that_raises_the_level_beyond_what_is_known_cannot_be_read() {
 }
 
 #[test]
-fn a_level_is_a_landmark() {
+fn format_version_is_a_store_property() {
     let row = Number(2).encode();
-    assert_eq!(landmark(&key::LEVEL, &row), Ok(Some(Landmark::Level(Level::IDENTITY))));
-    assert_eq!(landmark(&key::LEVEL, &Number(1 << 16).encode()), Err(CodecError::Value("level")));
+    assert_eq!(
+        store_property(&key::FORMAT_VERSION, &row),
+        Ok(Some(StoreProperty::Level(FormatVersion::IDENTITY)))
+    );
+    assert_eq!(
+        store_property(&key::FORMAT_VERSION, &Number(1 << 16).encode()),
+        Err(CodecError::Value("level"))
+    );
 }

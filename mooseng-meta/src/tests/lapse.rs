@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use mooseng_types::{ChunkIndex, FileKind, FsError, InodeId, Level, SetAttr, TimeNs};
+use mooseng_types::{ChunkIndex, FileKind, FormatVersion, FsError, InodeId, SetAttr, TimeNs};
 
-use crate::command::{AttrCommand, ClusterCommand, NameCommand, OwnChange, RenameMode};
+use crate::command::{AttrCommand, ClusterCommand, DelegatedOp, NameCommand, RenameMode};
 use crate::response::Response;
 use crate::state::MetaState;
 use crate::testing::World;
 
 fn world() -> World {
     let mut world = World::new();
-    world.done(ClusterCommand::RaiseLevel { level: Level::RECLAIM });
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::RECLAIM });
     world
 }
 
@@ -25,7 +25,7 @@ fn lapsed_writer(world: &mut World) -> (InodeId, crate::Grant) {
 }
 
 #[test]
-fn a_lapsed_session_changes_nothing_until_it_is_reclaimed_and_then_has_its_lease() {
+fn lapsed_session_is_refused_until_reclaimed_and_keeps_lease() {
     let mut world = world();
     let (file, grant) = lapsed_writer(&mut world);
     let create = World::create(InodeId::ROOT, "g", FileKind::File);
@@ -42,7 +42,7 @@ fn a_lapsed_session_changes_nothing_until_it_is_reclaimed_and_then_has_its_lease
 }
 
 #[test]
-fn a_revoked_lease_is_free_for_others() {
+fn revoked_lease_is_available_to_others() {
     let mut world = world();
     let other = world.session;
     let (file, grant) = lapsed_writer(&mut world);
@@ -52,7 +52,7 @@ fn a_revoked_lease_is_free_for_others() {
 }
 
 #[test]
-fn lost_and_found_is_created_on_first_use_and_only_from_its_level_on() {
+fn lost_and_found_is_created_lazily_from_its_version() {
     let create = World::create(InodeId::LOST_AND_FOUND, "kept", FileKind::File);
     World::new().refused(FsError::NotFound, create.clone());
     let mut world = world();
@@ -74,7 +74,7 @@ fn lost_and_found_is_created_on_first_use_and_only_from_its_level_on() {
 }
 
 #[test]
-fn a_lost_and_found_of_another_user_is_not_used() {
+fn lost_and_found_of_another_user_is_not_used() {
     let mut world = world();
     let inode = world.make(InodeId::ROOT, "lost+found", FileKind::Directory);
     world.attr(AttrCommand::SetAttr {
@@ -86,10 +86,13 @@ fn a_lost_and_found_of_another_user_is_not_used() {
 }
 
 #[test]
-fn a_delegated_chmod_that_comes_too_late_is_refused_and_not_dropped() {
+fn superseded_delegated_chmod_is_refused() {
     let mut world = world();
     let inode = world.make(InodeId::ROOT, "f", FileKind::File);
     let change = SetAttr { mode: Some(0o400), ..SetAttr::default() };
     let chmod = AttrCommand::SetAttr { inode, change, session: None };
-    world.refused(FsError::Stale, OwnChange::new(chmod.into(), (inode, None), TimeNs::from_raw(-1)).unwrap());
+    world.refused(
+        FsError::Stale,
+        DelegatedOp::new(chmod.into(), (inode, None), TimeNs::from_raw(-1)).unwrap(),
+    );
 }

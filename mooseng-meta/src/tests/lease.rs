@@ -1,9 +1,13 @@
-//! Tests of write leases, commits, inline files and chunk removal.
+//! Tests of write leases, commits and chunk removal.
+
+mod inline;
+mod repair;
+mod truncate;
 
 use bytes::Bytes;
 use mooseng_types::{
-    CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, FILE_SIZE_MAX, FileKind, FsError, InodeId, Level, Part,
-    ServerId,
+    CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, FILE_SIZE_MAX, FileKind, FormatVersion, FsError, InodeId,
+    ReplicaId, ServerId,
 };
 
 use crate::check::check;
@@ -33,7 +37,7 @@ fn write(inode: InodeId, offset: u32, data: &'static [u8]) -> ContentCommand {
 }
 
 #[test]
-fn the_first_grant_makes_a_chunk_and_a_commit_makes_its_bytes_the_files() {
+fn first_grant_creates_chunk_and_commit_publishes_it() {
     let (mut world, file) = world();
     let grant = world.grant(file, 1);
     assert!(grant.fresh && grant.inline.is_none());
@@ -59,7 +63,7 @@ fn the_first_grant_makes_a_chunk_and_a_commit_makes_its_bytes_the_files() {
 }
 
 #[test]
-fn a_grant_that_cannot_be_is_refused() {
+fn invalid_grant_is_refused() {
     let (mut world, file) = world();
     let none = |inode, index| {
         let index = ChunkIndex::from_raw(index);
@@ -85,7 +89,7 @@ fn a_grant_that_cannot_be_is_refused() {
 }
 
 #[test]
-fn one_session_holds_a_lease_and_gets_the_same_again() {
+fn lease_is_exclusive_and_grant_is_idempotent() {
     let (mut world, file) = world();
     let other = world.open(2);
     let mut grant = world.grant(file, 0);
@@ -98,7 +102,7 @@ fn one_session_holds_a_lease_and_gets_the_same_again() {
 }
 
 #[test]
-fn a_failed_server_loses_the_chunk_under_a_new_version() {
+fn failed_server_is_dropped_under_new_version() {
     let (mut world, file) = world();
     let first = world.grant(file, 0);
     let second = world.granted(World::grant_by(world.session, file, 0, &[2]));
@@ -132,7 +136,7 @@ fn grant_with(
 }
 
 #[test]
-fn a_lease_that_is_renewed_has_a_new_version_and_the_same_copies() {
+fn renewal_bumps_version_and_keeps_copies() {
     let (mut world, file) = world();
     let first = world.grant(file, 0);
     let mut renewed = grant_with(&world, file, &[], &[], false);
@@ -145,7 +149,7 @@ fn a_lease_that_is_renewed_has_a_new_version_and_the_same_copies() {
 }
 
 #[test]
-fn the_last_copy_that_is_up_is_never_dropped() {
+fn last_live_copy_is_never_dropped() {
     let (mut world, file) = world();
     let grant = world.grant(file, 0);
     world.attr(world.commit(file, 10, 0, &grant, false));
@@ -164,23 +168,26 @@ fn the_last_copy_that_is_up_is_never_dropped() {
 }
 
 #[test]
-fn a_chunk_of_which_nothing_is_written_is_made_anew_with_all_its_copies() {
+fn unwritten_chunk_is_replaced_with_full_copy_count() {
     let (mut world, file) = world();
     let first = world.grant(file, 0);
     let kept = world.granted(grant_with(&world, file, &[1], &[2, 3, 4, 5, 6], false));
     assert_eq!((kept.chunk, kept.fresh, kept.servers.clone()), (first.chunk, false, servers(&[2, 3])));
-    let anew = world.granted(grant_with(&world, file, &[2], &[3, 4, 5, 6], true));
-    assert_ne!(anew.chunk, first.chunk);
-    assert_eq!((anew.version, anew.fresh, anew.servers.clone()), (version(1), true, servers(&[4, 5, 6])));
+    let replacement = world.granted(grant_with(&world, file, &[2], &[3, 4, 5, 6], true));
+    assert_ne!(replacement.chunk, first.chunk);
+    assert_eq!(
+        (replacement.version, replacement.fresh, replacement.servers.clone()),
+        (version(1), true, servers(&[4, 5, 6]))
+    );
     assert_eq!(world.state.dead_chunks(ChunkId::from_raw(0), 9).len(), 1);
-    world.attr(world.commit(file, 10, 0, &anew, false));
+    world.attr(world.commit(file, 10, 0, &replacement, false));
     let committed = world.granted(grant_with(&world, file, &[4], &[5, 6], true));
-    assert_eq!((committed.chunk, committed.servers.clone()), (anew.chunk, servers(&[5, 6])));
+    assert_eq!((committed.chunk, committed.servers.clone()), (replacement.chunk, servers(&[5, 6])));
     assert_eq!(check(&world.state), []);
 }
 
 #[test]
-fn a_chunk_with_no_server_left_and_nothing_committed_is_made_anew() {
+fn uncommitted_chunk_without_servers_is_replaced() {
     let (mut world, file) = world();
     let session = world.session;
     let index = ChunkIndex::from_raw(0);
@@ -200,7 +207,7 @@ fn a_chunk_with_no_server_left_and_nothing_committed_is_made_anew() {
     let second = world.granted(with(&[1, 4], &[1]));
     assert_ne!(second.chunk, first.chunk);
     assert_eq!((second.version, second.servers.clone(), second.fresh), (version(1), servers(&[4]), true));
-    let copies = vec![(ServerId::from_raw(1), Part::whole(first.chunk))];
+    let copies = vec![(ServerId::from_raw(1), ReplicaId::full_copy(first.chunk))];
     assert_eq!(world.state.dead_chunks(ChunkId::from_raw(0), 9), [(first.chunk, copies)]);
     assert_eq!(world.state.totals().chunks, 1);
     assert_eq!(check(&world.state), []);
@@ -210,7 +217,7 @@ fn a_chunk_with_no_server_left_and_nothing_committed_is_made_anew() {
 }
 
 #[test]
-fn bytes_beyond_the_files_end_are_void_when_a_lease_ends_without_a_commit() {
+fn lease_end_invalidates_bytes_past_eof() {
     let (mut world, file) = world();
     let grant = world.grant(file, 0);
     world.attr(world.commit(file, 100, 0, &grant, false));
@@ -233,9 +240,9 @@ fn bytes_beyond_the_files_end_are_void_when_a_lease_ends_without_a_commit() {
 }
 
 #[test]
-fn copies_may_differ_where_a_lease_ends_with_a_version_that_has_no_commit() {
+fn release_at_uncommitted_version_marks_copies_divergent() {
     let (mut world, file) = world();
-    world.done(ClusterCommand::RaiseLevel { level: Level::UPKEEP });
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::ADMINISTRATION });
     let grant = world.grant(file, 0);
     world.attr(world.commit(file, 100, 0, &grant, true));
     assert!(!world.state.chunk(grant.chunk).unwrap().differs);
@@ -250,7 +257,7 @@ fn copies_may_differ_where_a_lease_ends_with_a_version_that_has_no_commit() {
 }
 
 #[test]
-fn a_chunk_without_a_commit_is_void_once_its_lease_has_ended() {
+fn uncommitted_chunk_is_invalid_after_lease_ends() {
     let (mut world, file) = world();
     world.attr(World::truncate(file, 2 * CHUNK_SIZE, None));
     let first = world.grant(file, 0);
@@ -265,16 +272,16 @@ fn a_chunk_without_a_commit_is_void_once_its_lease_has_ended() {
 }
 
 #[test]
-fn a_chunk_of_which_nothing_was_committed_dies_when_its_lease_ends() {
+fn uncommitted_chunk_is_deleted_when_lease_ends() {
     let (mut world, file) = world();
-    world.done(ClusterCommand::RaiseLevel { level: Level::CODES });
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::CODES });
     let lost = world.grant(file, 0);
     let indexes = vec![ChunkIndex::from_raw(0)];
     let release = ContentCommand::ReleaseLease { session: world.session, inode: file, indexes };
     world.done(release.clone());
     // Releases without the higher level keep the chunk, and all masters must produce the same rows.
     assert!(world.state.chunk(lost.chunk).is_some());
-    world.done(ClusterCommand::RaiseLevel { level: Level::DIRECT });
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::DIRECT });
     assert_eq!(world.grant(file, 0).chunk, lost.chunk);
     world.done(release);
     assert!(world.state.is_dead(lost.chunk));
@@ -284,18 +291,18 @@ fn a_chunk_of_which_nothing_was_committed_dies_when_its_lease_ends() {
 }
 
 #[test]
-fn a_chunk_that_is_written_in_parts_has_one_commit_and_its_lease_ends_with_it() {
+fn direct_encoded_write_commits_once_and_ends_lease() {
     let (mut world, file) = world();
     let layout = Layout::Striped(Stripe::new(2, 1, servers(&[3, 4, 5])).unwrap());
-    let parts = |index: u32| ContentCommand::GrantParts {
+    let encoded = |index: u32| ContentCommand::GrantParts {
         session: world.session,
         inode: file,
         index: ChunkIndex::from_raw(index),
         layout: layout.clone(),
     };
-    let [first, second, third] = [0, 1, 2].map(parts);
+    let [first, second, third] = [0, 1, 2].map(encoded);
     world.refused(FsError::NotSupported, first.clone());
-    world.done(ClusterCommand::RaiseLevel { level: Level::DIRECT });
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::DIRECT });
     let grant = world.granted(first.clone());
     assert_eq!((grant.fresh, grant.version, grant.servers.clone()), (true, version(1), servers(&[3, 4, 5])));
     // After the renewal, the failed server's shard is stale.
@@ -311,11 +318,11 @@ fn a_chunk_that_is_written_in_parts_has_one_commit_and_its_lease_ends_with_it() 
 
     // If nothing was written yet, full copies replace the stripe.
     let lost = world.granted(second);
-    let mut anew = World::grant_by(world.session, file, 1, &[3]);
-    if let ContentCommand::GrantWrite { nothing_written, .. } = &mut anew {
+    let mut replacement = World::grant_by(world.session, file, 1, &[3]);
+    if let ContentCommand::GrantWrite { nothing_written, .. } = &mut replacement {
         *nothing_written = true;
     }
-    let copies = world.granted(anew);
+    let copies = world.granted(replacement);
     assert_eq!((copies.fresh, copies.servers), (true, servers(&[1, 2])));
     assert!(world.state.is_dead(lost.chunk));
     let other = world.granted(third);
@@ -326,7 +333,7 @@ fn a_chunk_that_is_written_in_parts_has_one_commit_and_its_lease_ends_with_it() 
 }
 
 #[test]
-fn uncommitted_bytes_of_a_dead_writer_never_appear_when_the_file_grows() {
+fn dead_writer_bytes_stay_hidden_when_file_grows() {
     let (mut world, file) = world();
     let grant = world.grant(file, 0);
     world.attr(world.commit(file, 100, 0, &grant, false));
@@ -350,30 +357,13 @@ fn uncommitted_bytes_of_a_dead_writer_never_appear_when_the_file_grows() {
 }
 
 #[test]
-fn a_file_does_not_grow_over_what_another_session_has_yet_to_commit() {
-    let (mut world, file) = world();
-    let other = world.open(2);
-    world.attr(World::truncate(file, CHUNK_SIZE + 10, None));
-    world.grant(file, 0);
-    world.attr(World::truncate(file, CHUNK_SIZE + 20, Some(other)));
-    world.grant(file, 1);
-    world.refused(FsError::LeaseHeld, World::truncate(file, 3 * CHUNK_SIZE, Some(other)));
-    world.refused(FsError::LeaseHeld, World::truncate(file, CHUNK_SIZE + 21, None));
-    world.attr(World::truncate(file, CHUNK_SIZE + 21, Some(world.session)));
-    world.attr(World::truncate(file, CHUNK_SIZE + 21, Some(other)));
-    world.done(ClusterCommand::CloseSession { session: world.session });
-    world.granted(World::grant_by(other, file, 1, &[]));
-    assert_eq!(check(&world.state), []);
-}
-
-#[test]
-fn every_change_of_content_or_length_is_counted_and_nothing_else() {
+fn content_version_counts_only_content_and_length_changes() {
     let (mut world, file) = world();
     let version = |world: &World| world.state.getattr(file).unwrap().content_version;
     assert_eq!(version(&world), 0);
     assert_eq!(world.attr(write(file, 0, b"hello")).content_version, 1);
     world.attr(World::truncate(file, 5, None));
-    assert_eq!(version(&world), 1, "the length is what it was");
+    assert_eq!(version(&world), 1, "the length is unchanged");
     assert_eq!(world.attr(World::truncate(file, 9, None)).content_version, 2);
     let grant = world.grant(file, 0);
     assert_eq!((grant.attr.content_version, grant.attr.size), (2, 9));
@@ -391,42 +381,7 @@ fn every_change_of_content_or_length_is_counted_and_nothing_else() {
 }
 
 #[test]
-fn what_is_appended_inline_goes_to_the_end_as_it_is_then() {
-    let (mut world, file) = world();
-    let append = |data: Bytes| ContentCommand::WriteInline { inode: file, offset: 77, append: true, data };
-    assert_eq!(world.attr(append(Bytes::from_static(b"one"))).size, 3);
-    assert_eq!(world.attr(append(Bytes::from_static(b"two"))).size, 6);
-    assert_eq!(world.state.inline(file).unwrap(), &b"onetwo"[..]);
-    world.attr(World::truncate(file, 8, None));
-    assert_eq!(world.attr(append(Bytes::from_static(b"x"))).size, 9);
-    assert_eq!(world.state.inline(file).unwrap(), &b"onetwo\0\0x"[..]);
-    world.refused(FsError::Invalid, append(vec![0; 4088].into()));
-    assert_eq!(world.attr(append(vec![1; 4087].into())).size, 4096);
-    world.refused(FsError::Invalid, append(Bytes::from_static(b"x")));
-    world.attr(World::truncate(file, 3 * CHUNK_SIZE, None));
-    world.refused(FsError::Invalid, append(Bytes::from_static(b"x")));
-    assert_eq!(check(&world.state), []);
-}
-
-#[test]
-fn inline_content_is_that_of_the_first_chunk_alone() {
-    let (mut world, file) = world();
-    world.attr(write(file, 0, b"small"));
-    let far = world.grant(file, 1);
-    world.attr(world.commit(file, CHUNK_SIZE + 20, 1, &far, true));
-    assert_eq!(world.attr(write(file, 5, b"er")).size, CHUNK_SIZE + 20);
-    assert_eq!(world.state.inline(file).unwrap(), &b"smaller"[..]);
-    let located = world.state.locate(file, ChunkIndex::from_raw(0), 9).unwrap();
-    assert_eq!(located.len(), 1, "the first is inline, the second a chunk");
-    let first = world.grant(file, 0);
-    assert_eq!(first.inline.as_deref(), Some(&b"smaller"[..]));
-    world.attr(world.commit(file, 0, 0, &first, true));
-    assert_eq!(world.state.inline(file), None);
-    assert_eq!(check(&world.state), []);
-}
-
-#[test]
-fn a_commit_with_one_lost_lease_commits_nothing() {
+fn commit_with_one_lost_lease_commits_nothing() {
     let (mut world, file) = world();
     let (a, b) = (world.grant(file, 0), world.grant(file, 1));
     let ContentCommand::CommitWrite { mut chunks, .. } = world.commit(file, 9, 0, &a, false) else {
@@ -451,75 +406,7 @@ fn a_commit_with_one_lost_lease_commits_nothing() {
 }
 
 #[test]
-fn a_cut_removes_chunks_beyond_it_and_voids_the_rest_of_its_own() {
-    let (mut world, file) = world();
-    let grants: Vec<_> = (0..3).map(|index| world.grant(file, index)).collect();
-    for (index, grant) in (0..).zip(&grants) {
-        world.attr(world.commit(file, 3 * CHUNK_SIZE, index, grant, true));
-    }
-    world.attr(World::truncate(file, CHUNK_SIZE + 5, None));
-    assert_eq!(world.state.chunk(grants[0].chunk).unwrap().valid_length, FULL);
-    assert_eq!(world.state.chunk(grants[1].chunk).unwrap().valid_length, 5);
-    assert_eq!(world.state.chunk(grants[2].chunk), None);
-    world.attr(World::truncate(file, 2 * CHUNK_SIZE, None));
-    assert_eq!(world.state.chunk(grants[1].chunk).unwrap().valid_length, 5);
-    world.attr(World::truncate(file, CHUNK_SIZE, None));
-    assert_eq!(world.state.chunk(grants[1].chunk), None);
-    let dead: Vec<_> =
-        world.state.dead_chunks(ChunkId::from_raw(0), 9).into_iter().map(|dead| dead.0).collect();
-    assert_eq!(dead, [grants[1].chunk, grants[2].chunk]);
-    assert_eq!(world.state.totals().used_bytes, CHUNK_SIZE);
-    assert_eq!(check(&world.state), []);
-}
-
-#[test]
-fn a_cut_waits_for_the_leases_of_others_and_ends_ones_own() {
-    let (mut world, file) = world();
-    let other = world.open(2);
-    let (first, second) = (world.grant(file, 0), world.grant(file, 1));
-    world.attr(world.commit(file, 2 * CHUNK_SIZE, 1, &second, false));
-    world.refused(FsError::LeaseHeld, World::truncate(file, CHUNK_SIZE + 1, Some(other)));
-    world.refused(FsError::LeaseHeld, World::truncate(file, CHUNK_SIZE + 1, None));
-    world.attr(World::truncate(file, 3 * CHUNK_SIZE, Some(other)));
-    world.attr(World::truncate(file, CHUNK_SIZE + 1, Some(world.session)));
-    assert_eq!(world.state.chunk(second.chunk).unwrap().lease, None);
-    assert_eq!(world.state.chunk(first.chunk).unwrap().lease, Some(world.session));
-    assert_eq!(check(&world.state), []);
-}
-
-#[test]
-fn a_small_file_lives_inline_until_its_first_chunk_is_committed() {
-    let (mut world, file) = world();
-    assert_eq!(world.attr(write(file, 0, b"hello")).size, 5);
-    assert_eq!(world.attr(write(file, 7, b"you")).size, 10);
-    assert_eq!(world.state.inline(file).unwrap(), &b"hello\0\0you"[..]);
-    assert_eq!(world.attr(write(file, 0, b"j")).size, 10);
-    world.refused(FsError::Invalid, write(file, 4090, b"too long"));
-    world.refused(FsError::IsDirectory, write(ROOT, 0, b"x"));
-    world.attr(World::truncate(file, 6, None));
-    world.attr(World::truncate(file, 4096, None));
-    assert_eq!(world.state.inline(file).unwrap(), &b"jello\0"[..]);
-    let grant = world.grant(file, 0);
-    assert_eq!(grant.inline.as_deref(), Some(&b"jello\0"[..]));
-    world.refused(FsError::LeaseHeld, write(file, 0, b"x"));
-    world.attr(world.commit(file, 4096, 0, &grant, true));
-    assert_eq!(world.state.inline(file), None);
-    world.refused(FsError::Invalid, write(file, 0, b"x"));
-    assert_eq!(world.state.totals().used_bytes, 4096);
-    assert_eq!(check(&world.state), []);
-}
-
-#[test]
-fn inline_content_goes_with_a_cut_to_nothing() {
-    let (mut world, file) = world();
-    world.attr(write(file, 0, b"hello"));
-    world.attr(World::truncate(file, 0, None));
-    assert_eq!(world.state.inline(file), None);
-    assert_eq!(check(&world.state), []);
-}
-
-#[test]
-fn an_orphan_can_be_written_and_is_reaped_in_bounded_steps() {
+fn orphan_is_writable_and_reaped_in_bounded_steps() {
     let (mut world, file) = world();
     world.done(World::unlink(ROOT, "f"));
     let name = Bytes::from_static(b"user.a");
@@ -539,129 +426,4 @@ fn an_orphan_can_be_written_and_is_reaped_in_bounded_steps() {
     assert_eq!(world.state.totals(), crate::settings::Totals { inodes: 1, used_bytes: 0, chunks: 0 });
     assert_eq!(check(&world.state), []);
     assert_eq!(world.state.tables.rows.collect(b"x", &[], 9, |_, _| ()).len(), 0);
-}
-
-#[test]
-fn copies_are_added_and_struck_off() {
-    let (mut world, file) = world();
-    let grant = world.grant(file, 0);
-    let (chunk, server) = (grant.chunk, ServerId::from_raw(9));
-    let add = |version, server| RepairCommand::AddReplica { chunk, version, server };
-    world.refused(FsError::Stale, add(version(1), server));
-    world.attr(world.commit(file, 1, 0, &grant, true));
-    world.refused(FsError::Stale, add(version(2), server));
-    world.refused(FsError::Stale, add(version(1), ServerId::from_raw(1)));
-    world.done(add(version(1), server));
-    let remove = |server| RepairCommand::RemoveReplica { chunk, server: ServerId::from_raw(server) };
-    world.refused(FsError::Invalid, remove(8));
-    for server in 1..=3 {
-        world.done(remove(server));
-    }
-    world.refused(FsError::Invalid, remove(9));
-    assert_eq!(world.state.chunk(chunk).unwrap().layout, Layout::Copies(servers(&[9])));
-}
-
-#[test]
-fn copies_that_may_differ_are_settled_by_a_version_that_nobody_has_and_a_grant_in_between_comes_first() {
-    let (mut world, file) = world();
-    world.done(ClusterCommand::RaiseLevel { level: Level::CLASSES });
-    let grant = world.grant(file, 0);
-    let chunk = grant.chunk;
-    let begin = |granted| RepairCommand::BeginSettle { chunk, granted: version(granted) };
-    let end = |raw| RepairCommand::EndSettle { chunk, version: version(raw) };
-    world.refused(FsError::Stale, begin(1));
-    world.attr(world.commit(file, 1, 0, &grant, false));
-    world.refused(FsError::Stale, begin(1));
-    let session = world.session;
-    world.done(ClusterCommand::CloseSession { session });
-    assert!(world.state.chunk(chunk).unwrap().differs);
-    world.refused(FsError::Stale, begin(2));
-    world.done(begin(1));
-    world.refused(FsError::Stale, end(1));
-    world.done(end(2));
-    let row = world.state.chunk(chunk).unwrap();
-    assert_eq!((row.committed, row.granted, row.differs, row.lease), (version(2), version(2), false, None));
-    assert_eq!(check(&world.state), []);
-}
-
-/// Converts a chunk to a stripe, regardless of its state.
-fn striped(world: &mut World, chunk: ChunkId) {
-    let mut row = world.state.chunk(chunk).unwrap();
-    row.layout = Layout::Striped(Stripe::new(2, 1, servers(&[1, 2, 3])).unwrap());
-    world.state.tables.put_chunk(chunk, &row);
-}
-
-#[test]
-fn what_knows_only_copies_refuses_a_stripe() {
-    let (mut world, file) = world();
-    let grant = world.grant(file, 0);
-    let chunk = grant.chunk;
-    world.attr(world.commit(file, 1, 0, &grant, true));
-    striped(&mut world, chunk);
-    // A writer waits until the chunk is decoded into full copies.
-    for failed in [&[][..], &[1]] {
-        world.refused(FsError::LeaseHeld, World::grant_by(world.session, file, 0, failed));
-    }
-    let (version, server) = (version(1), ServerId::from_raw(9));
-    world.refused(FsError::NotSupported, RepairCommand::AddReplica { chunk, version, server });
-    let server = ServerId::from_raw(1);
-    world.refused(FsError::NotSupported, RepairCommand::RemoveReplica { chunk, server });
-    assert_eq!(check(&world.state), []);
-}
-
-#[test]
-fn a_chunk_at_rest_gets_parts_under_a_version_of_their_own_unless_somebody_writes_it_meanwhile() {
-    let (mut world, file) = world();
-    let grant = world.grant(file, 0);
-    let chunk = grant.chunk;
-    world.attr(world.commit(file, 1, 0, &grant, true));
-    let stripe = |last| Layout::Striped(Stripe::new(2, 1, servers(&[1, 2, last])).unwrap());
-    let reshape = |raw, layout| RepairCommand::Reshape { chunk, version: version(raw), layout };
-    let begin = |granted| RepairCommand::BeginSettle { chunk, granted: version(granted) };
-    world.done(ClusterCommand::RaiseLevel { level: Level::CLASSES });
-    world.done(begin(1));
-    world.refused(FsError::Invalid, reshape(2, stripe(3)));
-    world.done(ClusterCommand::RaiseLevel { level: Level::CODES });
-    let again = world.grant(file, 0);
-    world.refused(FsError::Stale, reshape(2, stripe(3)));
-    world.attr(world.commit(file, 1, 0, &again, true));
-    world.refused(FsError::Stale, reshape(3, stripe(3)));
-    world.done(begin(3));
-    world.done(reshape(4, stripe(3)));
-    world.refused(FsError::Stale, reshape(4, stripe(3)));
-    let row = world.state.chunk(chunk).unwrap();
-    assert_eq!((row.committed, row.granted, row.layout.clone()), (version(4), version(4), stripe(3)));
-    let moved = |raw, index| RepairCommand::MovePart {
-        chunk,
-        version: version(raw),
-        index,
-        server: ServerId::from_raw(9),
-    };
-    world.refused(FsError::Stale, moved(3, 3));
-    world.refused(FsError::Invalid, moved(4, 4));
-    world.done(moved(4, 3));
-    assert_eq!(world.state.chunk(chunk).unwrap().layout, stripe(9));
-    // An attempt started by another leader does not block a new one.
-    world.done(begin(4));
-    world.done(begin(5));
-    world.refused(FsError::NotSupported, RepairCommand::EndSettle { chunk, version: version(6) });
-    world.done(reshape(6, Layout::Copies(servers(&[1, 2]))));
-    assert_eq!(world.grant(file, 0).version, version(7));
-    assert_eq!(check(&world.state), []);
-}
-
-#[test]
-fn a_stripe_dies_with_its_parts() {
-    let (mut world, file) = world();
-    let chunk = world.grant(file, 0).chunk;
-    striped(&mut world, chunk);
-    let session = world.session;
-    world.attr(World::truncate(file, 1, Some(session)));
-    world.attr(World::truncate(file, 0, Some(session)));
-    let parts: Vec<_> = [1, 2, 3]
-        .into_iter()
-        .map(|index| (ServerId::from_raw(index.into()), Part::new(chunk, index).unwrap()))
-        .collect();
-    assert_eq!(world.state.dead_chunks(ChunkId::from_raw(0), 9), [(chunk, parts)]);
-    assert_eq!(check(&world.state), []);
 }

@@ -29,11 +29,11 @@ fn open(store: &Arc<MemoryStore>) -> MetaState {
 }
 
 #[test]
-fn a_founded_group_is_there_after_a_restart_with_the_entry_it_was_founded_at() {
+fn bootstrapped_group_and_base_survive_restart() {
     let store = Arc::new(MemoryStore::new());
     let mut state = open(&store);
     assert_eq!((state.membership(), state.base()), (&Membership::default(), (0, 0)));
-    state.found(7, 2, group(1, &[1, 2]));
+    state.bootstrap(7, 2, group(1, &[1, 2]));
     let batch = state.freeze().unwrap();
     let keys: Vec<&[u8]> = batch.rows.keys().map(Vec::as_slice).collect();
     assert_eq!(keys, [b"ma", b"mb", b"mc", b"md", b"mf", b"mm"]);
@@ -44,7 +44,7 @@ fn a_founded_group_is_there_after_a_restart_with_the_entry_it_was_founded_at() {
 }
 
 #[test]
-fn a_change_of_the_group_counts_at_once_and_after_a_flush() {
+fn membership_change_applies_immediately_and_persists() {
     let mut world = World::new();
     let index = world.state.applied_index() + 1;
     world.state.set_membership(index, group(4, &[1, 2, 3]));
@@ -56,19 +56,19 @@ fn a_change_of_the_group_counts_at_once_and_after_a_flush() {
 }
 
 #[test]
-#[should_panic = "a group is founded once"]
-fn a_state_that_has_entries_is_not_founded() {
-    World::new().state.found(100, 1, group(1, &[1]));
+#[should_panic = "only an empty state can be bootstrapped"]
+fn nonempty_state_cannot_bootstrap() {
+    World::new().state.bootstrap(100, 1, group(1, &[1]));
 }
 
 #[test]
-fn a_state_that_begins_anew_keeps_its_rows_and_gives_no_id_again() {
+fn forced_recovery_keeps_rows_and_skips_ids() {
     let mut world = World::new();
     world.state.set_membership(world.state.applied_index() + 1, group(4, &[1, 2, 3]));
     let (settings, totals) = (world.state.settings(), world.state.totals());
     let before = world.state.tables.counters;
     let index = world.state.applied_index() + 1;
-    world.state.begin_anew(index, 1 << 32, group(5, &[2]));
+    world.state.force_recover(index, 1 << 32, group(5, &[2]));
     world.flush();
     let state = open(&world.store);
     assert_eq!((state.membership(), state.base()), (&group(5, &[2]), (index, 1 << 32)));
@@ -79,16 +79,16 @@ fn a_state_that_begins_anew_keeps_its_rows_and_gives_no_id_again() {
 }
 
 #[test]
-#[should_panic = "an epoch of its own"]
-fn a_state_begins_anew_in_a_later_epoch_only() {
+#[should_panic = "requires a later epoch"]
+fn forced_recovery_requires_later_epoch() {
     let mut world = World::new();
     let index = world.state.applied_index() + 1;
     world.state.set_membership(index, group(4, &[1, 2, 3]));
-    world.state.begin_anew(index + 1, 9, group(4, &[2]));
+    world.state.force_recover(index + 1, 9, group(4, &[2]));
 }
 
 #[test]
-fn a_damaged_group_is_found_when_the_store_is_opened() {
+fn damaged_membership_fails_open() {
     for (key, name) in [(b"mm", "mm"), (b"mb", "mb"), (b"md", "md")] {
         let mut world = World::new();
         world.flush();

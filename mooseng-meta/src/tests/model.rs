@@ -1,19 +1,22 @@
 //! Compares the state machine with the naive model and with another replica.
 
+mod strategies;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use mooseng_types::{
-    CHUNK_SIZE, CellId, ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassName, FileKind, FsError, Goal,
-    InodeId, Level, RequestId, SessionId, SetAttr, StorageClass, TimeNs,
+    CHUNK_SIZE, CellId, ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassName, FileKind, FormatVersion,
+    FsError, Goal, InodeId, RequestId, SessionId, SetAttr, StorageClass, TimeNs,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
 
+use self::strategies::{cells, name_ops, ops, small_ops};
 use crate::check::check;
 use crate::command::{
-    AttrCommand, ClassCommand, ClusterCommand, Command, CommandBatch, ContentCommand, Entry, MovesLeases,
+    AttrCommand, ClassCommand, ClusterCommand, Command, CommandBatch, ContentCommand, Entry, LeaseChanges,
     NameCommand, RenameMode, RepairCommand, Request, TrashCommand, XattrMode,
 };
 use crate::model::{KEPT, Model, Op};
@@ -24,108 +27,6 @@ use crate::store::{Batch, MetaStore};
 use crate::testing::{World, again, committed};
 
 const CLIENTS: [u8; 2] = [11, 12];
-
-fn names() -> impl Strategy<Value = &'static str> {
-    prop::sample::select(vec!["a", "b", "c"])
-}
-
-/// Generates the first, a middle or the last cell.
-fn cells() -> impl Strategy<Value = CellId> {
-    prop::sample::select(vec![0, 3, u16::MAX]).prop_map(CellId::from_raw)
-}
-
-/// Generates few distinct inodes, so that commands interact.
-fn inodes() -> impl Strategy<Value = u64> {
-    prop_oneof![3 => Just(1u64), 7 => 1u64..12]
-}
-
-fn sizes() -> impl Strategy<Value = u64> {
-    let sizes = vec![0, 3, 10, 5000, CHUNK_SIZE - 1, CHUNK_SIZE, CHUNK_SIZE + 1, 3 * CHUNK_SIZE];
-    prop::sample::select(sizes)
-}
-
-fn kinds() -> impl Strategy<Value = FileKind> {
-    prop_oneof![
-        4 => Just(FileKind::Directory),
-        5 => Just(FileKind::File),
-        1 => Just(FileKind::Symlink),
-        1 => Just(FileKind::Fifo),
-    ]
-}
-
-fn name_ops() -> impl Strategy<Value = Op> {
-    let modes = prop_oneof![
-        3 => Just(RenameMode::Replace),
-        1 => Just(RenameMode::NoReplace),
-        2 => Just(RenameMode::Exchange)
-    ];
-    prop_oneof![
-        5 => (inodes(), names(), kinds()).prop_map(|(parent, name, kind)| Op::Create { parent, name, kind }),
-        2 => (inodes(), inodes(), names()).prop_map(|(inode, parent, name)| Op::Link { inode, parent, name }),
-        2 => (inodes(), names()).prop_map(|(parent, name)| Op::Unlink { parent, name }),
-        2 => (inodes(), names()).prop_map(|(parent, name)| Op::Rmdir { parent, name }),
-        5 => (inodes(), names(), inodes(), names(), modes)
-            .prop_map(|(a, b, c, d, mode)| Op::Rename { from: (a, b), to: (c, d), mode }),
-    ]
-}
-
-fn file_ops() -> impl Strategy<Value = Op> {
-    let modes = prop_oneof![Just(XattrMode::Any), Just(XattrMode::Create), Just(XattrMode::Replace)];
-    let session = || 0usize..2;
-    prop_oneof![
-        1 => (inodes(), 0u16..0o1000).prop_map(|(inode, mode)| Op::Chmod { inode, mode }),
-        3 => (inodes(), sizes(), prop::option::of(session()))
-            .prop_map(|(inode, size, session)| Op::Truncate { inode, size, session }),
-        1 => (inodes(), names(), modes).prop_map(|(inode, name, mode)| Op::SetXattr { inode, name, mode }),
-        1 => (inodes(), names()).prop_map(|(inode, name)| Op::RemoveXattr { inode, name }),
-        6 => (session(), inodes(), 0u32..3)
-            .prop_map(|(session, inode, index)| Op::Grant { session, inode, index }),
-        5 => ((session(), inodes(), 0u32..3), sizes(), any::<bool>(), prop::bool::weighted(0.1)).prop_map(
-            |((session, inode, index), size, release, stale)| {
-                Op::Commit { session, inode, index, size, release, stale }
-            }
-        ),
-        3 => (inodes(), 0u32..4100, 0usize..50)
-            .prop_map(|(inode, offset, length)| Op::Inline { inode, offset, length }),
-        2 => (session(), inodes(), 0u32..3)
-            .prop_map(|(session, inode, index)| Op::Release { session, inode, index }),
-        1 => session().prop_map(|session| Op::Close { session }),
-        1 => inodes().prop_map(|inode| Op::Reap { inode }),
-        1 => (2u16..5).prop_map(|level| Op::Raise { level }),
-        1 => prop::sample::select(vec!["x", "y"]).prop_map(|name| Op::CreateClass { name }),
-        1 => (0u16..6).prop_map(|id| Op::RemoveClass { id }),
-        2 => (0u16..5, [inodes(), inodes()]).prop_map(|(id, inodes)| Op::SetClass { id, inodes }),
-        2 => (inodes(), inodes(), names())
-            .prop_map(|(inode, parent, name)| Op::Restore { inode, parent, name }),
-        1 => inodes().prop_map(|inode| Op::Purge { inode }),
-        2 => Just(Op::Index),
-    ]
-}
-
-/// Generates the batchable operations other than name changes.
-fn small_ops() -> impl Strategy<Value = Op> {
-    prop_oneof![
-        2 => (inodes(), 0u16..0o1000).prop_map(|(inode, mode)| Op::Chmod { inode, mode }),
-        1 => (inodes(), sizes()).prop_map(|(inode, size)| Op::Truncate { inode, size, session: None }),
-        1 => (inodes(), names()).prop_map(|(inode, name)| Op::RemoveXattr { inode, name }),
-        1 => (inodes(), 0u32..4100, 0usize..50)
-            .prop_map(|(inode, offset, length)| Op::Inline { inode, offset, length }),
-    ]
-}
-
-fn ops() -> impl Strategy<Value = Vec<Op>> {
-    // An initial tree gives most commands an existing target.
-    let begin = vec((prop::sample::select(vec![1u64, 2]), names(), kinds()), 4..8);
-    let begin = begin.prop_map(|list| {
-        list.into_iter().map(|(parent, name, kind)| Op::Create { parent, name, kind }).collect::<Vec<_>>()
-    });
-    // Some cases enable the trash on the root.
-    let kept =
-        [Op::Raise { level: 4 }, Op::CreateClass { name: KEPT }, Op::SetClass { id: 3, inodes: [1, 1] }];
-    let classes = prop::sample::select(vec![Vec::new(), kept.to_vec()]);
-    (classes, begin, vec(prop_oneof![3 => name_ops(), 2 => file_ops()], 0..80))
-        .prop_map(|(classes, begin, more)| [classes, begin, more].concat())
-}
 
 /// The model's object with this number.
 fn object(world: &World, number: u64) -> InodeId {
@@ -197,7 +98,7 @@ fn command(world: &World, sessions: &[SessionId; 2], op: &Op) -> Command {
         Op::Close { session } => ClusterCommand::CloseSession { session: sessions[session] }.into(),
         Op::Reap { inode } => RepairCommand::ReapOrphans { inodes: vec![id(inode)] }.into(),
         Op::Restore { .. } | Op::Purge { .. } => trash_command(world, op).into(),
-        Op::Raise { level } => ClusterCommand::RaiseLevel { level: Level::from_raw(level) }.into(),
+        Op::Raise { to } => ClusterCommand::RaiseLevel { level: FormatVersion::from_raw(to) }.into(),
         Op::CreateClass { .. } | Op::RemoveClass { .. } | Op::SetClass { .. } => {
             class_command(world, op).into()
         }
@@ -292,24 +193,28 @@ fn run_beside_model(cell: CellId, ops: &[Op]) -> Result<Vec<Command>, TestCaseEr
         commands.push(command.clone());
         let expected = model.apply(op);
         let before = world.rows();
-        let (in_the_way, moves) = (world.state.lease_in_the_way(&command), command.moves_leases());
+        let (conflict, moves) = (world.state.lease_conflict(&command), command.lease_changes());
         let leases = holders(&world);
         let response = world.run(command);
         prop_assert_eq!(
-            in_the_way.is_some(),
+            conflict.is_some(),
             response == Response::Refused(FsError::LeaseHeld),
             "{:?}: {:?}",
             op,
-            in_the_way
+            conflict
         );
         let moved = |inode: &InodeId| match moves {
-            MovesLeases::None => false,
-            MovesLeases::Of(named) => named == *inode,
-            MovesLeases::Any => true,
+            LeaseChanges::None => false,
+            LeaseChanges::Of(named) => named == *inode,
+            LeaseChanges::Any => true,
         };
         let after = holders(&world);
         let ended = leases.iter().filter(|lease| !after.contains(lease));
-        prop_assert!(ended.clone().all(|(inode, ..)| moved(inode)), "{:?} ended leases untold", op);
+        prop_assert!(
+            ended.clone().all(|(inode, ..)| moved(inode)),
+            "{:?} ended leases without reporting it",
+            op
+        );
         let outcome = match response {
             Response::Refused(error) => Err(error),
             _ => Ok(()),
@@ -372,7 +277,7 @@ impl Replica {
         self.world.state.apply(index, entry)
     }
 
-    fn land(&mut self) {
+    fn finish_flush(&mut self) {
         if let Some(batch) = self.out.take() {
             self.world.store.write(&batch);
             self.world.state.flushed();
@@ -380,17 +285,17 @@ impl Replica {
     }
 
     /// Runs an event after `entry` was applied.
-    fn suffer(&mut self, event: Event, entry: &Entry, response: &Response) -> Result<(), TestCaseError> {
+    fn handle(&mut self, event: Event, entry: &Entry, response: &Response) -> Result<(), TestCaseError> {
         match event {
             Event::Nothing => {}
             Event::Freeze => self.out = self.world.state.freeze().or(self.out.take()),
-            Event::Flushed => self.land(),
+            Event::Flushed => self.finish_flush(),
             Event::SentAgain => {
                 let second = self.apply(entry);
                 prop_assert_eq!(second, again(response));
             }
             Event::Restart => {
-                self.land();
+                self.finish_flush();
                 self.world.flush();
                 let store = Arc::clone(&self.world.store);
                 self.world.state = MetaState::open(store, self.world.state.cell()).unwrap();
@@ -401,7 +306,7 @@ impl Replica {
 
     /// Everything that replicas must agree on.
     fn end(mut self) -> BTreeMap<Vec<u8>, Vec<u8>> {
-        self.land();
+        self.finish_flush();
         self.world.flush();
         self.world.stored()
     }
@@ -421,13 +326,13 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(1000) })]
 
     #[test]
-    fn the_machine_does_what_the_model_does(cell in cells(), ops in ops()) {
+    fn state_machine_matches_model(cell in cells(), ops in ops()) {
         run_beside_model(cell, &ops)?;
     }
 
     /// A batch equals its commands run individually with the same timestamp, up to the first refusal.
     #[test]
-    fn a_batch_is_its_changes_one_after_the_other_up_to_the_first_that_is_refused(
+    fn batch_applies_in_order_until_first_refusal(
         cell in cells(),
         ops in ops(),
         changes in vec(prop_oneof![3 => name_ops(), 1 => small_ops()], 1..8),
@@ -435,7 +340,7 @@ proptest! {
         let prepared = || {
             let mut world = World::of(cell);
             let sessions = CLIENTS.map(|client| world.open(client));
-            world.done(ClusterCommand::RaiseLevel { level: Level::IDENTITY });
+            world.done(ClusterCommand::RaiseLevel { level: FormatVersion::IDENTITY });
             for op in ops.iter().filter(|op| !matches!(op, Op::Close { .. })) {
                 let command = command(&world, &sessions, op);
                 world.run(command);
@@ -446,18 +351,18 @@ proptest! {
         let (mut together, _) = prepared();
         let commands: Vec<Command> = changes.iter().map(|op| command(&alone, &sessions, op)).collect();
         let entry = |command| Entry { stamp: TimeNs::from_raw(7_000), request: None, command };
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         for command in &commands {
-            let answer = alone.state.apply(alone.state.applied_index() + 1, &entry(command.clone()));
-            let refused = matches!(answer, Response::Refused(_));
-            answers.push(answer);
+            let reply = alone.state.apply(alone.state.applied_index() + 1, &entry(command.clone()));
+            let refused = matches!(reply, Response::Refused(_));
+            replies.push(reply);
             if refused {
                 break;
             }
         }
         let batch = CommandBatch::new(commands).unwrap().into();
-        let answer = together.state.apply(together.state.applied_index() + 1, &entry(batch));
-        prop_assert_eq!(answer, Response::Batch(answers));
+        let reply = together.state.apply(together.state.applied_index() + 1, &entry(batch));
+        prop_assert_eq!(reply, Response::Batch(replies));
         // The comparison excludes the store's own rows: the applied index and the hash.
         let rows = |world: &World| {
             let mut rows = world.rows().0;
@@ -469,30 +374,30 @@ proptest! {
 
     /// One replica only applies entries. The other also freezes, flushes, restarts and receives duplicate entries.
     #[test]
-    fn replicas_come_to_the_same_rows_whatever_else_happens_to_them(
+    fn replicas_converge_across_flushes_and_restarts(
         cell in cells(),
         ops in ops(),
         events in vec(events(), 100),
     ) {
         let commands = run_beside_model(cell, &ops)?;
-        let (mut calm, mut busy) = (Replica::new(cell), Replica::new(cell));
-        for (entry, &event) in entries(commands, calm.world.session).iter().zip(events.iter().cycle()) {
-            let response = calm.apply(entry);
+        let (mut undisturbed, mut busy) = (Replica::new(cell), Replica::new(cell));
+        for (entry, &event) in entries(commands, undisturbed.world.session).iter().zip(events.iter().cycle()) {
+            let response = undisturbed.apply(entry);
             let other = busy.apply(entry);
             prop_assert_eq!(&response, &other);
             if response != Response::Refused(FsError::LeaseHeld) {
                 let stored = busy.world.state.stored_response(entry.request.unwrap().id);
                 prop_assert_eq!(stored, Some(again(&response)));
             }
-            busy.suffer(event, entry, &response)?;
+            busy.handle(event, entry, &response)?;
             if matches!(event, Event::SentAgain) {
                 // The duplicate also takes a log index, without changing anything.
-                calm.world.state.skip(calm.world.state.applied_index() + 1);
+                undisturbed.world.state.skip(undisturbed.world.state.applied_index() + 1);
             }
-            prop_assert_eq!(calm.world.state.digest(), busy.world.state.digest());
+            prop_assert_eq!(undisturbed.world.state.digest(), busy.world.state.digest());
         }
         let violations = check(&busy.world.state);
         prop_assert!(violations.is_empty(), "{:?}", violations);
-        prop_assert_eq!(calm.end(), busy.end());
+        prop_assert_eq!(undisturbed.end(), busy.end());
     }
 }

@@ -20,7 +20,7 @@ fn link(inode: InodeId, new_parent: InodeId, new_name: &str) -> NameCommand {
 }
 
 #[test]
-fn a_new_object_changes_its_directory_and_has_the_entrys_time() {
+fn create_updates_parent_and_uses_entry_time() {
     let mut world = World::new();
     let before = world.state.getattr(ROOT).unwrap();
     let dir = world.attr(World::create(ROOT, "d", DIR));
@@ -40,7 +40,7 @@ fn a_new_object_changes_its_directory_and_has_the_entrys_time() {
 }
 
 #[test]
-fn a_set_gid_directory_passes_on_its_group() {
+fn setgid_directory_passes_on_group() {
     let mut world = World::new();
     let dir = world.make(ROOT, "d", DIR);
     let change = SetAttr { mode: Some(0o2755), gid: Some(42), ..SetAttr::default() };
@@ -52,7 +52,7 @@ fn a_set_gid_directory_passes_on_its_group() {
 }
 
 #[test]
-fn a_symbolic_link_has_a_target_of_1_to_4095_bytes() {
+fn symlink_target_has_1_to_4095_bytes() {
     let mut world = World::new();
     let with = |kind, target: Vec<u8>| {
         let (parent, name, mode) = (ROOT, World::name("l"), 0o600);
@@ -69,7 +69,7 @@ fn a_symbolic_link_has_a_target_of_1_to_4095_bytes() {
 }
 
 #[test]
-fn a_file_lives_as_long_as_one_of_its_names_and_then_as_an_orphan() {
+fn last_unlink_makes_orphan() {
     let mut world = World::new();
     let file = world.make(ROOT, "a", FILE);
     assert_eq!(world.attr(link(file, ROOT, "b")).nlink, 2);
@@ -91,7 +91,7 @@ fn a_file_lives_as_long_as_one_of_its_names_and_then_as_an_orphan() {
 }
 
 #[test]
-fn a_file_has_at_most_65000_names() {
+fn file_has_at_most_65000_links() {
     let mut world = World::new();
     let file = world.make(ROOT, "a", FILE);
     let mut row = world.state.tables.inode(file).unwrap();
@@ -101,7 +101,7 @@ fn a_file_has_at_most_65000_names() {
 }
 
 #[test]
-fn only_an_empty_directory_is_removed_and_nothing_is_made_in_it_afterwards() {
+fn rmdir_needs_empty_directory_and_blocks_creates() {
     let mut world = World::new();
     let dir = world.make(ROOT, "d", DIR);
     world.make(dir, "f", FILE);
@@ -121,7 +121,7 @@ fn only_an_empty_directory_is_removed_and_nothing_is_made_in_it_afterwards() {
 }
 
 #[test]
-fn a_rename_replaces_like_by_like() {
+fn rename_replaces_only_same_kind() {
     let mut world = World::new();
     let (a, b) = (world.make(ROOT, "a", DIR), world.make(ROOT, "b", DIR));
     let inner = world.make(b, "inner", DIR);
@@ -145,7 +145,7 @@ fn a_rename_replaces_like_by_like() {
 }
 
 #[test]
-fn a_directory_does_not_move_below_itself() {
+fn directory_cannot_move_into_descendant() {
     let mut world = World::new();
     let a = world.make(ROOT, "a", DIR);
     let b = world.make(a, "b", DIR);
@@ -162,7 +162,7 @@ fn a_directory_does_not_move_below_itself() {
 }
 
 #[test]
-fn two_names_change_places() {
+fn exchange_swaps_two_names() {
     let mut world = World::new();
     let a = world.make(ROOT, "a", DIR);
     let (dir, file) = (world.make(ROOT, "d", DIR), world.make(a, "f", FILE));
@@ -175,7 +175,7 @@ fn two_names_change_places() {
 }
 
 #[test]
-fn renaming_one_name_of_an_object_over_another_leaves_both() {
+fn rename_between_hard_links_keeps_both() {
     let mut world = World::new();
     let file = world.make(ROOT, "a", FILE);
     world.attr(link(file, ROOT, "b"));
@@ -186,7 +186,7 @@ fn renaming_one_name_of_an_object_over_another_leaves_both() {
 }
 
 #[test]
-fn attributes_change_as_asked() {
+fn setattr_changes_requested_fields() {
     let mut world = World::new();
     let file = world.make(ROOT, "a", FILE);
     let set = |inode, change| AttrCommand::SetAttr { inode, change, session: None };
@@ -206,7 +206,7 @@ fn attributes_change_as_asked() {
 }
 
 #[test]
-fn extended_attributes_are_set_listed_and_removed() {
+fn xattrs_are_set_listed_and_removed() {
     let mut world = World::new();
     let text = |text: &'static str| Bytes::from_static(text.as_bytes());
     let set = |name: Bytes, value: Bytes, mode| AttrCommand::SetXattr { inode: ROOT, name, value, mode };
@@ -228,7 +228,7 @@ fn extended_attributes_are_set_listed_and_removed() {
 }
 
 #[test]
-fn the_names_of_an_objects_attributes_fit_into_64_kib() {
+fn xattr_names_are_limited_to_64_kib() {
     let mut world = World::new();
     let name = |number: u32| Bytes::from(format!("user.{number:0>250}"));
     let set =
@@ -247,7 +247,7 @@ fn the_names_of_an_objects_attributes_fit_into_64_kib() {
 }
 
 #[test]
-fn a_listing_in_parts_shows_each_entry_once_and_goes_on_where_it_stopped() {
+fn paged_readdir_returns_each_entry_once() {
     let mut world = World::new();
     let names: Vec<String> = (0..50).map(|i| format!("f{i}")).collect();
     for name in &names {
@@ -255,18 +255,18 @@ fn a_listing_in_parts_shows_each_entry_once_and_goes_on_where_it_stopped() {
     }
     let (mut seen, mut cookie) = (Vec::new(), 0);
     loop {
-        let part = world.state.readdir(ROOT, cookie, 7).unwrap();
-        assert!(part.entries.len() <= 7 && part.parent == ROOT);
-        cookie = part.entries.last().map_or(cookie, |entry| entry.cookie);
+        let page = world.state.readdir(ROOT, cookie, 7).unwrap();
+        assert!(page.entries.len() <= 7 && page.parent == ROOT);
+        cookie = page.entries.last().map_or(cookie, |entry| entry.cookie);
         // Removing entries during the listing does not shift the others.
-        let first: Option<FileName> = part.entries.first().map(|entry| entry.name.clone());
+        let first: Option<FileName> = page.entries.first().map(|entry| entry.name.clone());
         seen.extend(
-            part.entries.into_iter().map(|entry| String::from_utf8_lossy(entry.name.as_bytes()).into_owned()),
+            page.entries.into_iter().map(|entry| String::from_utf8_lossy(entry.name.as_bytes()).into_owned()),
         );
         if let Some(name) = first {
             world.done(NameCommand::Unlink { parent: ROOT, name });
         }
-        if part.end {
+        if page.end {
             break;
         }
     }
@@ -277,7 +277,7 @@ fn a_listing_in_parts_shows_each_entry_once_and_goes_on_where_it_stopped() {
 }
 
 #[test]
-fn entries_of_one_cookie_are_not_parted() {
+fn readdir_keeps_equal_cookies_together() {
     use crate::inode::Dentry;
     let mut world = World::new();
     // No colliding names are available, so the test writes the rows directly.
@@ -287,10 +287,10 @@ fn entries_of_one_cookie_are_not_parted() {
         let dentry = Dentry { inode: InodeId::from_raw(7), kind: FILE };
         world.state.tables.rows.put(&key, Bytes::copy_from_slice(&dentry.encode()));
     }
-    let part = world.state.readdir(ROOT, 0, 1).unwrap();
-    assert_eq!((part.entries.len(), part.end), (3, false));
-    let part = world.state.readdir(ROOT, 5, 1).unwrap();
-    assert_eq!((part.entries.len(), part.end), (1, true));
+    let page = world.state.readdir(ROOT, 0, 1).unwrap();
+    assert_eq!((page.entries.len(), page.end), (3, false));
+    let page = world.state.readdir(ROOT, 5, 1).unwrap();
+    assert_eq!((page.entries.len(), page.end), (1, true));
 }
 
 fn key_of(hash: u64) -> Vec<u8> {
@@ -298,7 +298,7 @@ fn key_of(hash: u64) -> Vec<u8> {
 }
 
 #[test]
-fn a_second_bootstrap_is_refused() {
+fn second_bootstrap_is_refused() {
     let mut world = World::new();
     let cluster = mooseng_types::ClusterId::from_bytes([8; 16]);
     world.refused(FsError::Exists, ClusterCommand::Bootstrap { cluster, copies: 3 });

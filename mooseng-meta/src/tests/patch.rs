@@ -1,6 +1,8 @@
 //! Tests of patches over erasure-coded chunks.
 
-use mooseng_types::{ByteRanges, CHUNK_SIZE, ChunkId, ChunkVersion, FsError, InodeId, Level, ServerId};
+use mooseng_types::{
+    ByteRanges, CHUNK_SIZE, ChunkId, ChunkVersion, FormatVersion, FsError, InodeId, ServerId,
+};
 
 use crate::check::check;
 use crate::command::{ClusterCommand, RepairCommand};
@@ -21,7 +23,7 @@ fn version(raw: u32) -> ChunkVersion {
 /// Creates a 1,000-byte file whose only chunk is erasure-coded.
 fn world() -> (World, InodeId, ChunkId) {
     let mut world = World::new();
-    world.done(ClusterCommand::RaiseLevel { level: Level::PATCHES });
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::PATCHES });
     let file = world.make(ROOT, "f", mooseng_types::FileKind::File);
     let grant = world.grant(file, 0);
     world.attr(world.commit(file, 1000, 0, &grant, true));
@@ -35,7 +37,7 @@ fn begin(chunk: ChunkId, granted: u32) -> RepairCommand {
     RepairCommand::BeginSettle { chunk, granted: version(granted) }
 }
 
-fn whole(chunk: ChunkId, raw: u32) -> RepairCommand {
+fn full_copy(chunk: ChunkId, raw: u32) -> RepairCommand {
     RepairCommand::Reshape { chunk, version: version(raw), layout: Layout::Copies(servers(&[4, 5])) }
 }
 
@@ -61,80 +63,80 @@ fn chunks(world: &World, file: InodeId) -> Vec<ChunkId> {
 }
 
 #[test]
-fn what_is_written_into_parts_lies_over_them_and_the_commits_say_which_bytes() {
-    let (mut world, file, parts) = world();
+fn write_to_encoded_chunk_creates_patch_with_ranges() {
+    let (mut world, file, encoded) = world();
     let grant = world.grant(file, 0);
-    assert!(grant.fresh && grant.chunk != parts);
+    assert!(grant.fresh && grant.chunk != encoded);
     assert_eq!(grant.servers, servers(&[1, 2, 3]));
     let first = ranges(&[(10, 20)]);
     world.attr(world.commit_written(file, 1000, 0, &grant, (false, &first)));
     let second = ranges(&[(15, 30), (900, 2000)]);
     world.attr(world.commit_written(file, 2000, 0, &grant, (true, &second)));
     assert_eq!(patched(&world, grant.chunk), ranges(&[(10, 30), (900, 2000)]));
-    assert_eq!(chunks(&world, file), [grant.chunk, parts]);
-    assert_eq!(world.grant(file, 0).chunk, grant.chunk, "another writer goes on with it");
+    assert_eq!(chunks(&world, file), [grant.chunk, encoded]);
+    assert_eq!(world.grant(file, 0).chunk, grant.chunk, "another writer reuses the patch");
 }
 
 #[test]
-fn a_patch_without_a_commit_goes_with_its_lease_and_the_parts_are_the_chunk_again() {
-    let (mut world, file, parts) = world();
+fn uncommitted_patch_is_dropped_with_its_lease() {
+    let (mut world, file, encoded) = world();
     let patch = world.grant(file, 0).chunk;
-    assert_eq!(chunks(&world, file), [patch, parts]);
+    assert_eq!(chunks(&world, file), [patch, encoded]);
     let session = world.session;
     world.attr(World::truncate(file, 500, Some(session)));
-    assert_eq!(chunks(&world, file), [parts]);
-    assert_eq!(world.state.chunk(parts).unwrap().valid_length, 500);
+    assert_eq!(chunks(&world, file), [encoded]);
+    assert_eq!(world.state.chunk(encoded).unwrap().valid_length, 500);
     world.grant(file, 0);
     world.done(ClusterCommand::CloseSession { session });
-    assert_eq!(chunks(&world, file), [parts]);
+    assert_eq!(chunks(&world, file), [encoded]);
 }
 
 #[test]
-fn a_cut_shortens_the_patch_and_what_is_below_and_a_cut_to_nothing_removes_both() {
-    let (mut world, file, parts) = world();
+fn truncate_shortens_or_removes_patch_and_base() {
+    let (mut world, file, encoded) = world();
     let patch = write(&mut world, file, 1000, &[(10, 20), (400, 1000)]).chunk;
     world.attr(World::truncate(file, 500, None));
     world.attr(World::truncate(file, 800, None));
     assert_eq!(patched(&world, patch), ranges(&[(10, 20), (400, 500)]));
-    assert_eq!([patch, parts].map(|chunk| world.state.chunk(chunk).unwrap().valid_length), [500; 2]);
-    assert_eq!(chunks(&world, file), [patch, parts]);
+    assert_eq!([patch, encoded].map(|chunk| world.state.chunk(chunk).unwrap().valid_length), [500; 2]);
+    assert_eq!(chunks(&world, file), [patch, encoded]);
     world.attr(World::truncate(file, 0, None));
     assert_eq!((chunks(&world, file), world.state.totals().chunks), (vec![], 0));
     assert_eq!(world.state.dead_chunks(ChunkId::from_raw(0), 9).len(), 2);
 }
 
 #[test]
-fn whole_copies_take_the_place_of_both_unless_somebody_has_written_meanwhile() {
-    let (mut world, file, parts) = world();
+fn merge_replaces_patch_and_base_unless_written_meanwhile() {
+    let (mut world, file, encoded) = world();
     let grant = world.grant(file, 0);
-    world.refused(FsError::Stale, begin(parts, 2));
+    world.refused(FsError::Stale, begin(encoded, 2));
     world.attr(world.commit_written(file, 1500, 0, &grant, (true, &ranges(&[(10, 20)]))));
-    world.refused(FsError::Stale, whole(grant.chunk, 1));
-    world.done(begin(parts, 2));
+    world.refused(FsError::Stale, full_copy(grant.chunk, 1));
+    world.done(begin(encoded, 2));
     world.grant(file, 0);
-    world.refused(FsError::Stale, whole(parts, 3));
+    world.refused(FsError::Stale, full_copy(encoded, 3));
     let again = world.grant(file, 0);
     world.attr(world.commit_written(file, 1500, 0, &again, (true, &ByteRanges::new())));
-    world.refused(FsError::Stale, whole(parts, 3));
-    world.done(begin(parts, 4));
-    world.done(whole(parts, 5));
-    let row = world.state.chunk(parts).unwrap();
+    world.refused(FsError::Stale, full_copy(encoded, 3));
+    world.done(begin(encoded, 4));
+    world.done(full_copy(encoded, 5));
+    let row = world.state.chunk(encoded).unwrap();
     assert_eq!(
         (row.layout, row.valid_length, row.committed),
         (Layout::Copies(servers(&[4, 5])), 1500, version(5))
     );
-    assert_eq!((chunks(&world, file), world.state.is_dead(grant.chunk)), (vec![parts], true));
+    assert_eq!((chunks(&world, file), world.state.is_dead(grant.chunk)), (vec![encoded], true));
 }
 
 #[test]
-fn a_patch_that_has_everything_is_the_chunk_and_one_of_very_many_ranges_takes_no_more() {
-    let (mut world, file, parts) = world();
+fn covering_patch_drops_base_and_full_patch_blocks_writes() {
+    let (mut world, file, encoded) = world();
     let patch = write(&mut world, file, 1000, &[(0, 999)]).chunk;
-    assert_eq!(chunks(&world, file), [patch, parts]);
+    assert_eq!(chunks(&world, file), [patch, encoded]);
     write(&mut world, file, 2000, &[(999, 1000), (1500, 2000)]);
-    assert_eq!(chunks(&world, file), [patch, parts], "nobody has written what lies between");
+    assert_eq!(chunks(&world, file), [patch, encoded], "the gap between the ranges is unwritten");
     write(&mut world, file, 2000, &[(1000, 1500)]);
-    assert_eq!((chunks(&world, file), world.state.is_dead(parts)), (vec![patch], true));
+    assert_eq!((chunks(&world, file), world.state.is_dead(encoded)), (vec![patch], true));
 
     let (mut world, file, _) = self::world();
     let many: Vec<_> =

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mooseng_types::{
-    CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, FileKind, FsError, InodeId, Level, Part, ServerId,
+    CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, FileKind, FormatVersion, FsError, InodeId, ReplicaId,
+    ServerId,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -18,7 +19,7 @@ use crate::state::MetaState;
 use crate::store::MetaStore;
 use crate::testing::{World, committed};
 
-const RAISE: ClusterCommand = ClusterCommand::RaiseLevel { level: Level::IDENTITY };
+const RAISE: ClusterCommand = ClusterCommand::RaiseLevel { level: FormatVersion::IDENTITY };
 const FILES: [&str; 3] = ["a", "b", "c"];
 
 type Place = (usize, u32);
@@ -105,7 +106,7 @@ impl Busy {
         Self { world, files }
     }
 
-    fn found(&self, (file, index): Place) -> Option<(ChunkId, ChunkRow)> {
+    fn chunk_at(&self, (file, index): Place) -> Option<(ChunkId, ChunkRow)> {
         self.world.state.tables.chunk_at(self.files[file], ChunkIndex::from_raw(index))
     }
 
@@ -124,7 +125,7 @@ impl Busy {
             }
             .into(),
             Op::Commit { at, release } => {
-                let (chunk, row) = self.found(at)?;
+                let (chunk, row) = self.chunk_at(at)?;
                 let (index, version) = (row.index, row.granted);
                 ContentCommand::CommitWrite {
                     session,
@@ -143,11 +144,11 @@ impl Busy {
                 World::truncate(self.files[file], chunks * CHUNK_SIZE, Some(session)).into()
             }
             Op::AddReplica { at, server: to } => {
-                let (chunk, row) = self.found(at)?;
+                let (chunk, row) = self.chunk_at(at)?;
                 RepairCommand::AddReplica { chunk, version: row.committed, server: server(to) }.into()
             }
             Op::RemoveReplica { at, server: from } => {
-                RepairCommand::RemoveReplica { chunk: self.found(at)?.0, server: server(from) }.into()
+                RepairCommand::RemoveReplica { chunk: self.chunk_at(at)?.0, server: server(from) }.into()
             }
             Op::CloseSession => ClusterCommand::CloseSession { session }.into(),
             Op::Raise => RAISE.into(),
@@ -164,7 +165,7 @@ impl Busy {
         }
         match *op {
             Op::Stripe { at, first } => {
-                let Some((chunk, mut row)) = self.found(at) else { return };
+                let Some((chunk, mut row)) = self.chunk_at(at) else { return };
                 let stripe = Stripe::new(2, 1, (first..first + 3).map(server).collect());
                 row.layout = Layout::Striped(stripe.unwrap());
                 self.world.state.tables.put_chunk(chunk, &row);
@@ -185,18 +186,19 @@ impl Busy {
     }
 
     /// Computes the result by scanning all chunks.
-    fn scan(&self, of: ServerId) -> Vec<Part> {
+    fn scan(&self, of: ServerId) -> Vec<ReplicaId> {
         let chunks = self.world.state.chunks(ChunkId::from_raw(0), usize::MAX);
-        let parts = chunks.iter().flat_map(|(chunk, row)| row.layout.parts(*chunk));
-        let parts: BTreeSet<Part> = parts.filter(|(server, _)| *server == of).map(|(_, part)| part).collect();
-        parts.into_iter().collect()
+        let replicas = chunks.iter().flat_map(|(chunk, row)| row.layout.replicas(*chunk));
+        let replicas: BTreeSet<ReplicaId> =
+            replicas.filter(|(server, _)| *server == of).map(|(_, replica)| replica).collect();
+        replicas.into_iter().collect()
     }
 
     /// Reads the result from the index, page by page.
-    fn held(&self, of: ServerId, page: usize) -> Option<Vec<Part>> {
-        let mut all: Vec<Part> = Vec::new();
+    fn held(&self, of: ServerId, page: usize) -> Option<Vec<ReplicaId>> {
+        let mut all: Vec<ReplicaId> = Vec::new();
         loop {
-            let more = self.world.state.held_by(of, all.last().copied(), page)?;
+            let more = self.world.state.replicas_on(of, all.last().copied(), page)?;
             if more.is_empty() {
                 return Some(all);
             }
@@ -209,7 +211,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(1000) })]
 
     #[test]
-    fn the_table_says_what_a_look_at_every_chunk_says(ops in ops(), page in 1usize..5) {
+    fn index_matches_full_scan(ops in ops(), page in 1usize..5) {
         let mut busy = Busy::new();
         for op in &ops {
             busy.run(op);
@@ -217,7 +219,7 @@ proptest! {
             prop_assert!(violations.is_empty(), "after {:?}: {:?}", op, violations);
         }
         while busy.world.state.next_to_index().is_some() {
-            prop_assert_eq!(busy.held(server(1), page), None, "nobody asks before it is complete");
+            prop_assert_eq!(busy.held(server(1), page), None, "the index is not queried before it is complete");
             busy.run(&Op::Index { count: 3 });
         }
         for of in (0..12).map(server) {
@@ -239,26 +241,29 @@ fn rows(world: &World) -> usize {
 }
 
 #[test]
-fn no_row_of_the_table_is_written_before_its_level_and_what_comes_after_it_is_there_at_once() {
+fn index_starts_at_its_format_version() {
     let (mut world, file) = world(2);
     assert_eq!((rows(&world), world.state.next_to_index(), world.state.is_indexed()), (0, None, false));
     world.done(RAISE);
     assert_eq!((rows(&world), world.state.next_to_index()), (0, Some(ChunkId::from_raw(0))));
     world.grant(file, 2);
     assert_eq!(rows(&world), 3);
-    assert_eq!(world.state.held_by(server(1), None, 9), None);
+    assert_eq!(world.state.replicas_on(server(1), None, 9), None);
     let dropped = world.granted(World::grant_by(world.session, file, 0, &[2]));
     assert_eq!(dropped.version, ChunkVersion::from_raw(2));
     world.done(ClusterCommand::IndexChunks { from: ChunkId::from_raw(0), count: 9 });
-    let whole = |raw| Part::whole(ChunkId::from_raw(raw));
-    assert_eq!(world.state.held_by(server(1), None, 9), Some(vec![whole(1), whole(2), whole(3)]));
-    assert_eq!(world.state.held_by(server(2), None, 9), Some(vec![whole(2), whole(3)]));
-    assert_eq!(world.state.held_by(server(2), Some(whole(2)), 9), Some(vec![whole(3)]));
-    assert_eq!(world.state.held_by(server(4), None, 9), Some(Vec::new()));
+    let full_copy = |raw| ReplicaId::full_copy(ChunkId::from_raw(raw));
+    assert_eq!(
+        world.state.replicas_on(server(1), None, 9),
+        Some(vec![full_copy(1), full_copy(2), full_copy(3)])
+    );
+    assert_eq!(world.state.replicas_on(server(2), None, 9), Some(vec![full_copy(2), full_copy(3)]));
+    assert_eq!(world.state.replicas_on(server(2), Some(full_copy(2)), 9), Some(vec![full_copy(3)]));
+    assert_eq!(world.state.replicas_on(server(4), None, 9), Some(Vec::new()));
 }
 
 #[test]
-fn the_table_is_entered_step_by_step_and_each_step_once() {
+fn index_builds_incrementally_and_each_step_once() {
     let (mut world, _) = world(4);
     let index = |from, count| ClusterCommand::IndexChunks { from: ChunkId::from_raw(from), count };
     world.refused(FsError::Invalid, index(0, 2));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_types::tuning::{SETTING_NAME_MAX, SETTING_VALUE_MAX, SETTINGS_MAX};
-use mooseng_types::{CellId, FsError, Level, Tuning};
+use mooseng_types::{CellId, FormatVersion, FsError, Tuning};
 
 use crate::command::ClusterCommand;
 use crate::key;
@@ -17,10 +17,10 @@ fn set(name: &str, value: Option<&str>) -> ClusterCommand {
 }
 
 #[test]
-fn what_is_set_holds_after_a_restart_and_a_default_leaves_no_row() {
+fn setting_survives_restart_and_default_has_no_row() {
     let mut world = World::new();
     world.refused(FsError::NotSupported, set("balance", Some("off")));
-    world.done(ClusterCommand::RaiseLevel { level: Level::UPKEEP });
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::ADMINISTRATION });
     let defaults = Tuning { repair_delay: Duration::from_secs(7), ..Tuning::DEFAULT };
     assert_eq!(world.state.tuning(defaults), defaults);
     world.done(set("balance", Some("off")));
@@ -37,9 +37,9 @@ fn what_is_set_holds_after_a_restart_and_a_default_leaves_no_row() {
 }
 
 #[test]
-fn a_master_keeps_settings_that_it_does_not_know_and_no_more_than_fit() {
+fn unknown_settings_are_stored_up_to_limit() {
     let mut world = World::new();
-    world.done(ClusterCommand::RaiseLevel { level: Level::UPKEEP });
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::ADMINISTRATION });
     world.refused(FsError::Invalid, set(&"n".repeat(SETTING_NAME_MAX + 1), Some("1")));
     world.refused(FsError::Invalid, set("n", Some(&"1".repeat(SETTING_VALUE_MAX + 1))));
     for number in 0..SETTINGS_MAX {

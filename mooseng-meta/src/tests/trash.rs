@@ -1,7 +1,8 @@
 //! Tests of the trash: deletion, restoration and purging.
 
 use mooseng_types::{
-    CellId, ClassId, ClassName, ClassState, FileKind, FsError, Goal, InodeId, Level, StorageClass, TimeNs,
+    CellId, ClassId, ClassName, ClassState, FileKind, FormatVersion, FsError, Goal, InodeId, StorageClass,
+    TimeNs,
 };
 
 use crate::check::check;
@@ -11,7 +12,7 @@ use crate::command::{
 use crate::response::Response;
 use crate::store::MetaStore as _;
 use crate::testing::World;
-use crate::trash::{Trashed, trash_in_view};
+use crate::trash::{TrashEntry, trash_in_view};
 
 const ROOT: InodeId = InodeId::ROOT;
 const DIR: FileKind = FileKind::Directory;
@@ -29,7 +30,7 @@ fn keeping() -> Box<StorageClass> {
 /// Returns a fixture with the trash enabled for everything created under the root.
 fn world() -> World {
     let mut world = World::new();
-    world.done(ClusterCommand::RaiseLevel { level: Level::UPKEEP });
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::ADMINISTRATION });
     let Response::Class(id) = world.run(ClassCommand::Create { class: keeping() }) else {
         panic!("no class")
     };
@@ -41,18 +42,18 @@ fn restore(inode: InodeId, parent: InodeId, name: &str) -> TrashCommand {
     TrashCommand::Restore { inode, parent, name: World::name(name) }
 }
 
-fn trash(world: &mut World) -> Vec<Trashed> {
+fn trash(world: &mut World) -> Vec<TrashEntry> {
     world.flush();
     trash_in_view(world.store.view().into(), CellId::ROOT, InodeId::from_raw(0), 100).unwrap()
 }
 
 fn paths(world: &mut World) -> Vec<(InodeId, String)> {
-    let path = |it: Trashed| (it.attr.inode, String::from_utf8(it.path).unwrap());
+    let path = |it: TrashEntry| (it.attr.inode, String::from_utf8(it.path).unwrap());
     trash(world).into_iter().map(path).collect()
 }
 
 #[test]
-fn a_deleted_tree_is_told_with_its_paths_and_comes_back_from_the_top() {
+fn deleted_tree_is_listed_with_paths_and_restored_top_down() {
     let mut world = world();
     let dir = world.make(ROOT, "dir", DIR);
     let sub = world.make(dir, "sub", DIR);
@@ -60,8 +61,8 @@ fn a_deleted_tree_is_told_with_its_paths_and_comes_back_from_the_top() {
     world.done(World::unlink(sub, "file"));
     world.done(World::rmdir(dir, "sub"));
     world.done(World::rmdir(ROOT, "dir"));
-    let told = [(dir, "/dir"), (sub, "/dir/sub"), (file, "/dir/sub/file")];
-    assert_eq!(paths(&mut world), told.map(|(inode, path)| (inode, path.to_owned())));
+    let expected = [(dir, "/dir"), (sub, "/dir/sub"), (file, "/dir/sub/file")];
+    assert_eq!(paths(&mut world), expected.map(|(inode, path)| (inode, path.to_owned())));
     let deleted: Vec<bool> = trash(&mut world).iter().map(|it| it.is_parent_deleted).collect();
     assert_eq!(deleted, [false, true, true]);
     assert_eq!(check(&world.state), []);
@@ -77,7 +78,7 @@ fn a_deleted_tree_is_told_with_its_paths_and_comes_back_from_the_top() {
 }
 
 #[test]
-fn only_the_last_name_leads_to_the_trash_and_a_file_that_another_takes_the_place_of_goes_there() {
+fn last_unlink_and_rename_replacement_move_to_trash() {
     let mut world = world();
     let file = world.make(ROOT, "one", FILE);
     world.attr(NameCommand::Link { inode: file, new_parent: ROOT, new_name: World::name("two") });
@@ -98,7 +99,7 @@ fn only_the_last_name_leads_to_the_trash_and_a_file_that_another_takes_the_place
 }
 
 #[test]
-fn what_is_let_go_can_be_reaped_and_does_not_come_back() {
+fn purged_object_is_reapable_and_not_restorable() {
     let mut world = world();
     let file = world.make(ROOT, "file", FILE);
     world.done(World::unlink(ROOT, "file"));
@@ -114,20 +115,20 @@ fn what_is_let_go_can_be_reaped_and_does_not_come_back() {
 }
 
 #[test]
-fn objects_leave_in_the_order_of_their_ends_and_none_before() {
+fn objects_expire_in_order() {
     let mut world = world();
-    let [late, soon] = ["late", "soon"].map(|name| world.make(ROOT, name, FILE));
+    let [deferred, soon] = ["late", "soon"].map(|name| world.make(ROOT, name, FILE));
     world.done(World::unlink(ROOT, "soon"));
     world.done(World::unlink(ROOT, "late"));
     let end = trash(&mut world).iter().find(|it| it.attr.inode == soon).unwrap().end;
     assert_eq!(world.state.trash_ending_by(TimeNs::from_raw(end.raw() - 1), 9), []);
     assert_eq!(world.state.trash_ending_by(end, 9), [soon]);
-    assert_eq!(world.state.trash_ending_by(ALL_ENDED, 9), [soon, late]);
+    assert_eq!(world.state.trash_ending_by(ALL_ENDED, 9), [soon, deferred]);
     assert_eq!(world.state.trash_ending_by(ALL_ENDED, 1), [soon]);
 }
 
 #[test]
-fn content_in_the_trash_has_the_goal_for_it_if_it_stays_long_enough() {
+fn trash_goal_needs_minimum_retention() {
     let mut world = world();
     let file = world.make(ROOT, "file", FILE);
     let state = |world: &World| world.state.class_in_use(file, TimeNs::from_raw(0)).unwrap().1;
@@ -140,13 +141,19 @@ fn content_in_the_trash_has_the_goal_for_it_if_it_stays_long_enough() {
 }
 
 #[test]
-fn below_its_level_there_is_no_trash_and_rows_of_classes_are_as_they_were() {
+fn trash_is_absent_below_its_format_version() {
     let mut world = World::new();
-    world.done(ClusterCommand::RaiseLevel { level: Level::CLASSES });
-    assert_eq!(Command::from(ClassCommand::Create { class: keeping() }).level(), Level::UPKEEP);
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::CLASSES });
+    assert_eq!(
+        Command::from(ClassCommand::Create { class: keeping() }).format_version(),
+        FormatVersion::ADMINISTRATION
+    );
     world.refused(FsError::NotSupported, ClassCommand::Create { class: keeping() });
     let class = Box::new(StorageClass { trash_retention_s: 0, ..*keeping() });
-    assert_eq!(Command::from(ClassCommand::Create { class: class.clone() }).level(), Level::CLASSES);
+    assert_eq!(
+        Command::from(ClassCommand::Create { class: class.clone() }).format_version(),
+        FormatVersion::CLASSES
+    );
     assert_eq!(world.run(ClassCommand::Create { class }), Response::Class(ClassId::from_raw(3)));
     world.refused(FsError::NotSupported, ClassCommand::Change { id: ClassId::from_raw(3), class: keeping() });
     let file = world.make(ROOT, "file", FILE);

@@ -82,7 +82,7 @@ impl TryFrom<&pb::StorageClass> for StorageClass {
 
 impl From<&StorageClass> for pb::StorageClass {
     fn from(class: &StorageClass) -> Self {
-        let goal = |state| class.own_goal(state).map_or_else(String::new, ToString::to_string);
+        let goal = |state| class.explicit_goal(state).map_or_else(String::new, ToString::to_string);
         Self {
             name: class.name.to_string(),
             create: goal(ClassState::Create),
@@ -118,20 +118,20 @@ mod tests {
     }
 
     #[test]
-    fn a_class_is_read_back() {
+    fn class_round_trips() {
         let class = StorageClass::try_from(&message()).unwrap();
         assert_eq!(class.goal(ClassState::Archive).to_string(), "A,B");
         assert_eq!(pb::StorageClass::from(&class), message());
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn invalid_class_error_names_the_problem() {
         let wrong = |change: fn(&mut pb::StorageClass)| {
             let mut it = message();
             change(&mut it);
             StorageClass::try_from(&it).unwrap_err().to_string()
         };
-        assert!(wrong(|it| it.name = "a b".into()).contains("no name of a class"));
+        assert!(wrong(|it| it.name = "a b".into()).contains("not a valid class name"));
         assert!(wrong(|it| it.keep = String::new()).contains("give keep"));
         assert!(wrong(|it| it.strictness = "x".into()).contains("give loose"));
         assert!(wrong(|it| it.priority = 256).contains("0 to 255"));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use hmac::Mac as _;
 use prost::Message as _;
 
-use super::{ANSWERING, CALLING, HANDSHAKE_MAX, Nonce, transcript};
+use super::{ACCEPTOR_LABEL, CALLER_LABEL, HANDSHAKE_MAX, Nonce, transcript};
 use crate::principal::{Keyring, Principal, PrincipalKey, finish};
 use crate::rpc::Rpc as _;
 use crate::status::CallError;
@@ -14,23 +14,23 @@ use crate::{PROTOCOL_VERSION, pb};
 
 /// An unauthenticated connection.
 #[derive(Debug)]
-pub struct Opening {
+pub struct Acceptor {
     since: Duration,
     nonce: Nonce,
-    turn: Turn,
+    phase: Phase,
 }
 
 #[derive(Debug)]
-enum Turn {
+enum Phase {
     Hello,
-    Proof(Box<Said>),
+    Proof(Box<ReceivedHello>),
     /// The handshake has succeeded or failed.
-    Over,
+    Finished,
 }
 
 /// The caller's Hello, decoded and raw.
 #[derive(Debug)]
-struct Said {
+struct ReceivedHello {
     hello: pb::Hello,
     bytes: Bytes,
     principal: Principal,
@@ -38,18 +38,18 @@ struct Said {
 
 /// The result of a handshake frame.
 #[derive(Debug)]
-pub enum Heard {
+pub enum HandshakeStep {
     /// The reply to send; a Proof is expected next.
     Challenge(pb::Challenge),
     /// The caller is authenticated. It must be welcomed, or refused for another reason.
     Proven(Box<Proven>),
 }
 
-impl Opening {
+impl Acceptor {
     /// Starts a handshake. `nonce` must be random and unique to the connection.
     #[must_use]
     pub fn new(now: Duration, nonce: Nonce) -> Self {
-        Self { since: now, nonce, turn: Turn::Hello }
+        Self { since: now, nonce, phase: Phase::Hello }
     }
 
     /// Whether the caller has taken too long.
@@ -59,19 +59,19 @@ impl Opening {
     }
 
     /// Processes a frame. An error is sent as the reply and ends the connection.
-    pub fn hear(&mut self, keys: &Keyring, kind: u16, body: &Bytes) -> Result<Heard, CallError> {
-        match (std::mem::replace(&mut self.turn, Turn::Over), kind) {
-            (Turn::Hello, pb::Hello::KIND) => {
-                self.turn = Turn::Proof(Box::new(Said::read(body)?));
-                Ok(Heard::Challenge(pb::Challenge { nonce: Bytes::copy_from_slice(&self.nonce) }))
+    pub fn receive(&mut self, keys: &Keyring, kind: u16, body: &Bytes) -> Result<HandshakeStep, CallError> {
+        match (std::mem::replace(&mut self.phase, Phase::Finished), kind) {
+            (Phase::Hello, pb::Hello::KIND) => {
+                self.phase = Phase::Proof(Box::new(ReceivedHello::read(body)?));
+                Ok(HandshakeStep::Challenge(pb::Challenge { nonce: Bytes::copy_from_slice(&self.nonce) }))
             }
-            (Turn::Proof(said), pb::Proof::KIND) => {
-                let key = keys.of(said.principal.role).clone();
-                let mac = transcript(&key, CALLING, &self.nonce, &[&said.bytes]);
+            (Phase::Proof(received), pb::Proof::KIND) => {
+                let key = keys.of(received.principal.role).clone();
+                let mac = transcript(&key, CALLER_LABEL, &self.nonce, &[&received.bytes]);
                 let proof = pb::Proof::decode(body.clone()).unwrap_or_default();
                 // The comparison takes constant time.
                 mac.verify_slice(&proof.mac).map_err(|_| reject(UNPROVEN))?;
-                Ok(Heard::Proven(Box::new(Proven { said: *said, nonce: self.nonce, key })))
+                Ok(HandshakeStep::Proven(Box::new(Proven { received: *received, nonce: self.nonce, key })))
             }
             _ => Err(reject("a connection begins with a hello and a proof")),
         }
@@ -86,12 +86,12 @@ fn reject(message: &str) -> CallError {
     CallError::Rejected { message: message.into() }
 }
 
-impl Said {
+impl ReceivedHello {
     fn read(body: &Bytes) -> Result<Self, CallError> {
         let hello = pb::Hello::decode(body.clone()).map_err(|_| reject("the hello is malformed"))?;
         if hello.protocol_version != PROTOCOL_VERSION {
             let message = format!(
-                "you speak protocol version {}, this is version {PROTOCOL_VERSION}: run the same release everywhere",
+                "the caller uses protocol version {}, but this node uses version {PROTOCOL_VERSION}: run the same release everywhere",
                 hello.protocol_version
             );
             return Err(CallError::Rejected { message });
@@ -105,7 +105,7 @@ impl Said {
 /// A caller that has proved its role.
 #[derive(Debug)]
 pub struct Proven {
-    said: Said,
+    received: ReceivedHello,
     nonce: Nonce,
     key: PrincipalKey,
 }
@@ -114,20 +114,20 @@ impl Proven {
     /// Returns the caller's Hello.
     #[must_use]
     pub fn hello(&self) -> &pb::Hello {
-        &self.said.hello
+        &self.received.hello
     }
 
     /// Returns the caller's identity.
     #[must_use]
     pub fn principal(&self) -> &Principal {
-        &self.said.principal
+        &self.received.principal
     }
 
     /// Builds the Welcome, which carries `reply` and proves that this side also has the key.
     #[must_use]
     pub fn welcome(&self, reply: &pb::HelloReply) -> pb::Welcome {
         let reply: Bytes = reply.encode_to_vec().into();
-        let mac = transcript(&self.key, ANSWERING, &self.nonce, &[&self.said.bytes, &reply]);
+        let mac = transcript(&self.key, ACCEPTOR_LABEL, &self.nonce, &[&self.received.bytes, &reply]);
         pb::Welcome { reply, mac: Bytes::copy_from_slice(&finish(mac)) }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 /// Counters of transferred bytes.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-pub struct Moved {
+pub struct ByteCounters {
     received: AtomicU64,
     sent: AtomicU64,
     shortcut: AtomicU64,
@@ -14,7 +14,7 @@ pub struct Moved {
 
 /// A snapshot of the byte counters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct MovedBytes {
+pub struct ByteCounts {
     /// Bytes received with requests or replies.
     pub received: u64,
     /// Bytes sent with requests or replies.
@@ -24,7 +24,7 @@ pub struct MovedBytes {
     pub shortcut: u64,
 }
 
-impl Moved {
+impl ByteCounters {
     /// Counts received bytes.
     pub fn received(&self, bytes: usize) {
         self.received.fetch_add(bytes as u64, Relaxed);
@@ -36,13 +36,13 @@ impl Moved {
     }
 
     /// Counts zero-copy or short-circuit bytes.
-    pub fn took_shortcut(&self, bytes: usize) {
+    pub fn zero_copy(&self, bytes: usize) {
         self.shortcut.fetch_add(bytes as u64, Relaxed);
     }
 
-    pub(super) fn read(&self) -> MovedBytes {
+    pub(super) fn read(&self) -> ByteCounts {
         let [received, sent, shortcut] =
             [&self.received, &self.sent, &self.shortcut].map(|bytes| bytes.load(Relaxed));
-        MovedBytes { received, sent, shortcut }
+        ByteCounts { received, sent, shortcut }
     }
 }

@@ -4,7 +4,7 @@
 use crate::pb;
 use crate::rpc::KINDS;
 
-use super::{BUCKETS, MovedBytes, Requests, Snapshot};
+use super::{BUCKETS, ByteCounts, RequestStats, Snapshot};
 
 /// Maximum number of kinds accepted from another process; a later release may know more.
 const KINDS_MAX: usize = 2 * KINDS.len();
@@ -27,15 +27,15 @@ impl From<pb::DoorStatus> for Snapshot {
     fn from(status: pb::DoorStatus) -> Self {
         let pb::DoorStatus { requests, strangers, forbidden, received_bytes, sent_bytes, shortcut_bytes } =
             status;
-        let requests = requests.into_iter().take(KINDS_MAX).map(Requests::from).collect();
-        let moved = MovedBytes { received: received_bytes, sent: sent_bytes, shortcut: shortcut_bytes };
+        let requests = requests.into_iter().take(KINDS_MAX).map(RequestStats::from).collect();
+        let moved = ByteCounts { received: received_bytes, sent: sent_bytes, shortcut: shortcut_bytes };
         Self { requests, strangers, forbidden, moved }
     }
 }
 
-impl From<&Requests> for pb::RequestCounts {
-    fn from(requests: &Requests) -> Self {
-        let Requests { kind, requests, refused, failed, lost, total_us, max_us, below_us } = requests;
+impl From<&RequestStats> for pb::RequestCounts {
+    fn from(requests: &RequestStats) -> Self {
+        let RequestStats { kind, requests, refused, failed, lost, total_us, max_us, below_us } = requests;
         let used = below_us.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1);
         Self {
             kind: u32::from(*kind),
@@ -50,7 +50,7 @@ impl From<&Requests> for pb::RequestCounts {
     }
 }
 
-impl From<pb::RequestCounts> for Requests {
+impl From<pb::RequestCounts> for RequestStats {
     fn from(counts: pb::RequestCounts) -> Self {
         let pb::RequestCounts { kind, requests, refused, failed, lost, total_us, max_us, mut below_us } =
             counts;
@@ -77,22 +77,22 @@ mod tests {
     use prost::Message as _;
 
     use super::*;
-    use crate::rpc_metrics::{Door, Outcome};
     use crate::principal::Role;
+    use crate::rpc_metrics::{Outcome, RpcMetrics};
     use crate::status::CallError;
 
     #[test]
-    fn a_snapshot_reads_back_and_its_bytes_never_change() {
-        let door = Door::default();
-        let entered = door.enter(0x0107, Duration::ZERO);
-        door.leave(entered, Outcome::Failed, Duration::from_micros(5));
-        door.refused().stranger(&"peer", &"why");
+    fn snapshot_round_trips_with_golden_bytes() {
+        let metrics = RpcMetrics::default();
+        let in_flight = metrics.enter(0x0107, Duration::ZERO);
+        metrics.leave(in_flight, Outcome::Failed, Duration::from_micros(5));
+        metrics.rejections().unauthenticated(&"peer", &"why");
         let client = CallError::Forbidden { role: Role::Client, kind: 0x0504 };
-        door.refused().forbidden("mount", &client);
-        door.moved().received(3);
-        door.moved().sent(4);
-        door.moved().took_shortcut(2);
-        let snapshot = door.snapshot();
+        metrics.rejections().forbidden("mount", &client);
+        metrics.byte_counters().received(3);
+        metrics.byte_counters().sent(4);
+        metrics.byte_counters().zero_copy(2);
+        let snapshot = metrics.snapshot();
         let bytes = pb::DoorStatus::from(&snapshot).encode_to_vec();
         let expected = [
             0x0a, 17, 0x08, 0x87, 2, 0x10, 1, 0x20, 1, 0x30, 5, 0x38, 5, 0x42, 4, 0, 0, 0, 1, 0x10, 1, 0x18,
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_another_process_tells_is_cut_to_size() {
+    fn oversized_remote_snapshot_is_truncated() {
         let counts = pb::RequestCounts {
             kind: u32::MAX,
             requests: u64::MAX,
@@ -112,10 +112,11 @@ mod tests {
             below_us: vec![u64::MAX; 1000],
             ..Default::default()
         };
-        let told = Snapshot::from(pb::DoorStatus { requests: vec![counts; 10_000], ..Default::default() });
-        assert_eq!(told.requests.len(), KINDS_MAX);
-        let row = &told.requests[0];
+        let reported =
+            Snapshot::from(pb::DoorStatus { requests: vec![counts; 10_000], ..Default::default() });
+        assert_eq!(reported.requests.len(), KINDS_MAX);
+        let row = &reported.requests[0];
         assert_eq!((row.kind, row.below_us.len()), (0, BUCKETS));
-        assert_eq!((row.errors(), row.under_way(), row.percentile_us(255)), (u64::MAX, 0, 0));
+        assert_eq!((row.errors(), row.in_flight(), row.percentile_us(255)), (u64::MAX, 0, 0));
     }
 }

@@ -8,30 +8,30 @@ use crate::status::CallError;
 
 /// Rejection counters.
 #[derive(Debug, Default)]
-pub struct Refused {
-    strangers: AtomicU64,
+pub struct RejectionCounters {
+    unauthenticated: AtomicU64,
     forbidden: AtomicU64,
 }
 
-impl Refused {
+impl RejectionCounters {
     /// Records a connection that ended without authenticating.
-    pub fn stranger(&self, peer: &dyn Display, why: &dyn Display) {
-        if let Some(count) = count(&self.strangers) {
-            tracing::warn!(%peer, %why, count, "a stranger was refused");
+    pub fn unauthenticated(&self, peer: &dyn Display, why: &dyn Display) {
+        if let Some(count) = count(&self.unauthenticated) {
+            tracing::warn!(%peer, %why, count, "refused an unauthenticated peer; closing the connection");
         }
     }
 
     /// A request came from a role that must not send it.
     pub fn forbidden(&self, name: &str, error: &CallError) {
         if let Some(count) = count(&self.forbidden) {
-            tracing::warn!(name, %error, count, "a request was refused");
+            tracing::warn!(name, %error, count, "refused a request that the sender's role may not send");
         }
     }
 
     /// Returns the number of unauthenticated peers.
     #[must_use]
-    pub fn strangers(&self) -> u64 {
-        self.strangers.load(Ordering::Relaxed)
+    pub fn unauthenticated_peers(&self) -> u64 {
+        self.unauthenticated.load(Ordering::Relaxed)
     }
 
     /// Returns the number of forbidden requests.
@@ -52,10 +52,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_is_counted_and_little_of_it_told() {
+    fn rejections_are_all_counted_and_rarely_logged() {
         let counter = AtomicU64::new(0);
-        let told: Vec<u64> = (0..1000).filter_map(|_| count(&counter)).collect();
-        assert_eq!(told, [1, 2, 4, 8, 16, 32, 64, 128, 256, 512]);
+        let logged: Vec<u64> = (0..1000).filter_map(|_| count(&counter)).collect();
+        assert_eq!(logged, [1, 2, 4, 8, 16, 32, 64, 128, 256, 512]);
         assert_eq!(counter.into_inner(), 1000);
     }
 }

@@ -4,25 +4,25 @@ use std::time::Duration;
 
 use crate::rpc;
 
-use super::{BUCKETS, MovedBytes};
+use super::{BUCKETS, ByteCounts};
 
 /// The RPC metrics since the process started.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Snapshot {
     /// By kind; only kinds that were received.
-    pub requests: Vec<Requests>,
+    pub requests: Vec<RequestStats>,
     /// Connections that ended without authenticating.
     pub strangers: u64,
     /// Requests from a role that must not send them.
     pub forbidden: u64,
     /// Chunk data received and sent.
-    pub moved: MovedBytes,
+    pub moved: ByteCounts,
 }
 
 impl Snapshot {
     /// The requests of one kind.
     #[must_use]
-    pub fn of(&self, kind: u16) -> Option<&Requests> {
+    pub fn of(&self, kind: u16) -> Option<&RequestStats> {
         self.requests.iter().find(|row| row.kind == kind)
     }
 
@@ -31,17 +31,18 @@ impl Snapshot {
     #[must_use]
     pub fn mean_since(&self, earlier: Option<&Self>, kind: u16) -> Option<Duration> {
         let now = self.of(kind)?;
-        let before =
-            earlier.and_then(|earlier| earlier.of(kind)).filter(|before| before.left() <= now.left());
-        let (left, total_us) = before.map_or((0, 0), |before| (before.left(), before.total_us));
-        let micros = now.total_us.saturating_sub(total_us).checked_div(now.left() - left)?;
+        let before = earlier
+            .and_then(|earlier| earlier.of(kind))
+            .filter(|before| before.completed() <= now.completed());
+        let (completed, total_us) = before.map_or((0, 0), |before| (before.completed(), before.total_us));
+        let micros = now.total_us.saturating_sub(total_us).checked_div(now.completed() - completed)?;
         Some(Duration::from_micros(micros))
     }
 }
 
 /// The requests of one kind.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Requests {
+pub struct RequestStats {
     /// The kind; 0 for all unknown kinds.
     pub kind: u16,
     /// Requests received, including those in flight.
@@ -60,7 +61,7 @@ pub struct Requests {
     pub below_us: Vec<u64>,
 }
 
-impl Requests {
+impl RequestStats {
     /// The name of the kind.
     #[must_use]
     pub fn name(&self) -> &'static str {
@@ -75,16 +76,16 @@ impl Requests {
 
     /// Returns the number of requests in flight.
     #[must_use]
-    pub fn under_way(&self) -> u64 {
-        self.requests.saturating_sub(self.left())
+    pub fn in_flight(&self) -> u64 {
+        self.requests.saturating_sub(self.completed())
     }
 
     /// Returns a latency percentile as the upper bound of its bucket: never too low, and within a factor of two up to 4
     /// s. Returns 0 if no request has completed.
     #[must_use]
     pub fn percentile_us(&self, percent: u8) -> u64 {
-        let left = u128::from(self.left());
-        let rank = (left * u128::from(percent.min(100))).div_ceil(100).max(1);
+        let completed = u128::from(self.completed());
+        let rank = (completed * u128::from(percent.min(100))).div_ceil(100).max(1);
         let mut seen = 0;
         for (bucket, count) in self.below_us.iter().enumerate() {
             seen += u128::from(*count);
@@ -96,7 +97,7 @@ impl Requests {
         0
     }
 
-    fn left(&self) -> u64 {
+    fn completed(&self) -> u64 {
         self.below_us.iter().copied().fold(0, u64::saturating_add)
     }
 }

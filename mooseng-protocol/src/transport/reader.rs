@@ -65,9 +65,9 @@ impl FrameReader {
 
     /// Receives the next frame within `total`, however many reads it takes.
     pub fn receive_within(&mut self, total: Duration) -> Result<Frame, TransportError> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
-            let left = total.saturating_sub(begun.elapsed());
+            let left = total.saturating_sub(started.elapsed());
             if left.is_zero() {
                 let deadline_ms = u64::try_from(total.as_millis()).unwrap_or(u64::MAX);
                 return Err(TransportError::TimedOut { peer: self.peer.to_string(), deadline_ms });

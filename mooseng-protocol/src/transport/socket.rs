@@ -164,10 +164,10 @@ impl Socket {
         unsent_bytes(self.0.as_fd())
     }
 
-    /// Sends as much of `parts` as the socket takes without waiting (`sendmsg(2)`). Returns how many bytes that were, perhaps none.
-    pub fn send_at_once(&self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+    /// Sends as much of `slices` as the socket takes without waiting (`sendmsg(2)`). Returns how many bytes that were, perhaps none.
+    pub fn send_at_once(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        match rustix::net::sendmsg(&self.0, parts, &mut SendAncillaryBuffer::default(), flags) {
+        match rustix::net::sendmsg(&self.0, slices, &mut SendAncillaryBuffer::default(), flags) {
             Err(Errno::AGAIN | Errno::INTR) => Ok(0),
             sent => Ok(sent?),
         }
@@ -200,8 +200,8 @@ impl Write for &Socket {
         (&self.0).write(bytes)
     }
 
-    fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
-        (&self.0).write_vectored(parts)
+    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        (&self.0).write_vectored(slices)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dialled_socket_says_whether_it_is_connected_or_why_it_is_not() {
+    fn dial_reports_connection_or_error() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let dialled = Socket::dial(address).unwrap();
@@ -258,35 +258,35 @@ mod tests {
     }
 
     #[test]
-    fn a_shutdown_ends_the_read_in_which_another_thread_is_blocked() {
+    fn shutdown_unblocks_reader() {
         for how in [Shutdown::Read, Shutdown::Both] {
             let (socket, _peer) = pair();
             let socket = Arc::new(socket);
             socket.set_read_timeout(Some(LIMIT)).unwrap();
-            let (begins, begun) = sync_channel(0);
+            let (begins, started) = sync_channel(0);
             let reader = Arc::clone(&socket);
             let thread = std::thread::spawn(move || {
                 begins.send(()).unwrap();
                 { &*reader }.read(&mut [0]).unwrap()
             });
-            begun.recv().unwrap();
+            started.recv().unwrap();
             socket.shutdown(how).unwrap();
             assert_eq!(thread.join().unwrap(), 0, "{how:?}");
         }
     }
 
     #[test]
-    fn several_parts_go_out_with_one_write() {
+    fn vectored_send_uses_one_write() {
         let (sender, receiver) = pair();
-        let parts = [b"one".as_slice(), b"and", b"another"].map(IoSlice::new);
-        assert_eq!({ &sender }.write_vectored(&parts).unwrap(), 13);
+        let slices = [b"one".as_slice(), b"and", b"another"].map(IoSlice::new);
+        assert_eq!({ &sender }.write_vectored(&slices).unwrap(), 13);
         let mut got = [0; 13];
         { &receiver }.read_exact(&mut got).unwrap();
         assert_eq!(&got, b"oneandanother");
     }
 
     #[test]
-    fn a_part_of_a_file_is_sent_and_a_file_out_of_which_there_is_no_way_is_told() {
+    fn send_file_sends_range_and_reports_unsupported_file() {
         let (sender, receiver) = pair();
         let flags = rustix::fs::MemfdFlags::CLOEXEC;
         let mut file = File::from(rustix::fs::memfd_create("content", flags).unwrap());
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_waits_for_room_no_longer_than_it_may() {
+    fn write_to_full_socket_times_out() {
         let (sender, receiver) = pair();
         sender.set_write_timeout(Some(Duration::from_millis(5))).unwrap();
         let sent = fill(&sender);
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_sockets_those_that_have_something_or_have_ended_are_readable() {
+    fn poll_reports_readable_and_closed_sockets() {
         let ((first, to_first), (second, to_second), (third, _to_third)) = (pair(), pair(), pair());
         let sockets = [&first, &second, &third];
         assert!(Socket::readable(&sockets, Duration::ZERO).unwrap().is_empty());
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_receiver_does_not_take_is_counted_until_it_does() {
+    fn unsent_bytes_are_counted_until_received() {
         let (sender, receiver) = pair();
         let sent = fill(&sender);
         assert!(sender.unsent_bytes() > 0);

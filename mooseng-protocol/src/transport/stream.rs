@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use prost::Message as _;
 
-use mooseng_types::level::SUPPORTED;
-use mooseng_types::{Level, Levels};
+use mooseng_types::format_version::SUPPORTED;
+use mooseng_types::{FormatVersion, FormatVersions};
 
 use super::{FrameReader, FrameWriter, Socket};
 use crate::frame::{BODY_MAX, FLAG_ERROR, FLAG_ONE_WAY, FLAG_REPLY, Frame, Header};
-use crate::handshake::{Caller, HANDSHAKE_MAX, Heard, Nonce, OPENING_MAX, Opening};
+use crate::handshake::{Acceptor, Caller, HANDSHAKE_MAX, HandshakeStep, Nonce, OPENING_MAX};
 use crate::pb;
 use crate::principal::{Keyring, Principal};
 use crate::rpc::Rpc;
@@ -68,11 +68,13 @@ impl FrameStream {
             match Socket::connect_while(candidate, timeout, slice, keep_waiting) {
                 Ok(socket) => {
                     let mut stream = Self::new(socket).map_err(failed)?;
-                    let asking = caller.begin();
-                    let challenge = stream.call_while(asking.hello(), timeout, slice, keep_waiting)?;
-                    let proving = asking.challenged(&challenge)?;
-                    let welcome = stream.call_while(&proving.proof(), timeout, slice, keep_waiting)?;
-                    return Ok((stream, proving.welcomed(&welcome)?));
+                    let awaiting_challenge = caller.begin();
+                    let challenge =
+                        stream.call_while(awaiting_challenge.hello(), timeout, slice, keep_waiting)?;
+                    let awaiting_welcome = awaiting_challenge.challenged(&challenge)?;
+                    let welcome =
+                        stream.call_while(&awaiting_welcome.proof(), timeout, slice, keep_waiting)?;
+                    return Ok((stream, awaiting_welcome.welcomed(&welcome)?));
                 }
                 Err(error) => last = error,
             }
@@ -108,28 +110,28 @@ impl FrameStream {
         keys: &Keyring,
         nonce: Nonce,
         greet: impl FnOnce(&pb::Hello) -> Result<pb::HelloReply, CallError>,
-    ) -> Result<Principal, NotWelcome> {
-        let begun = Instant::now();
-        let mut opening = Opening::new(Duration::ZERO, nonce);
+    ) -> Result<Principal, AcceptError> {
+        let started = Instant::now();
+        let mut acceptor = Acceptor::new(Duration::ZERO, nonce);
         self.reader.limit_body(OPENING_MAX);
         loop {
-            let left = HANDSHAKE_MAX.saturating_sub(begun.elapsed());
+            let left = HANDSHAKE_MAX.saturating_sub(started.elapsed());
             let frame =
-                self.reader.receive_within(left).map_err(|error| NotWelcome::Stranger(error.into()))?;
+                self.reader.receive_within(left).map_err(|error| AcceptError::Stranger(error.into()))?;
             let reply = Header { flags: FLAG_REPLY, deadline_ms: 0, ..frame.header };
-            match opening.hear(keys, frame.header.kind, &frame.body) {
-                Ok(Heard::Challenge(challenge)) => {
-                    self.writer.send(reply, &challenge, &[]).map_err(|e| NotWelcome::Stranger(e.into()))?;
+            match acceptor.receive(keys, frame.header.kind, &frame.body) {
+                Ok(HandshakeStep::Challenge(challenge)) => {
+                    self.writer.send(reply, &challenge, &[]).map_err(|e| AcceptError::Stranger(e.into()))?;
                 }
-                Ok(Heard::Proven(proven)) => {
+                Ok(HandshakeStep::Proven(proven)) => {
                     let welcome = greet(proven.hello()).map(|reply| proven.welcome(&reply));
-                    let welcome = welcome.map_err(|error| NotWelcome::Known(self.refuse(reply, error)))?;
-                    self.writer.send(reply, &welcome, &[]).map_err(|e| NotWelcome::Known(e.into()))?;
+                    let welcome = welcome.map_err(|error| AcceptError::Known(self.refuse(reply, error)))?;
+                    self.writer.send(reply, &welcome, &[]).map_err(|e| AcceptError::Known(e.into()))?;
                     self.reader.limit_body(BODY_MAX);
-                    self.reader.set_timeout(None).map_err(|error| NotWelcome::Known(error.into()))?;
+                    self.reader.set_timeout(None).map_err(|error| AcceptError::Known(error.into()))?;
                     return Ok(proven.principal().clone());
                 }
-                Err(error) => return Err(NotWelcome::Stranger(self.refuse(reply, error))),
+                Err(error) => return Err(AcceptError::Stranger(self.refuse(reply, error))),
             }
         }
     }
@@ -178,7 +180,7 @@ impl FrameStream {
         let id = self.next_request;
         self.next_request += 1;
         let header = Header { kind: R::KIND, flags: 0, request: id, deadline_ms: 0 };
-        self.writer.send_head(header, request, payload.iter().map(|part| part.len()).sum())?;
+        self.writer.send_head(header, request, payload.iter().map(|slice| slice.len()).sum())?;
         match self.writer.flush_with(payload, keep_trying) {
             Err(TransportError::Io { source, peer, .. })
                 if source.kind() == std::io::ErrorKind::WouldBlock =>
@@ -243,7 +245,7 @@ pub(super) fn decode_reply<R: Rpc>(frame: &Frame, peer: &str) -> Result<R::Reply
 
 /// A failed handshake on the accepting side.
 #[derive(Debug, thiserror::Error)]
-pub enum NotWelcome {
+pub enum AcceptError {
     /// The peer did not authenticate.
     #[error(transparent)]
     Stranger(CallError),
@@ -254,37 +256,44 @@ pub enum NotWelcome {
 
 /// Checks that an authenticated caller is compatible; an error closes the connection. An all-zero cluster id, from a
 /// node that does not know its cluster yet, is accepted.
-pub fn greet(hello: &pb::Hello, mine: &pb::HelloReply) -> Result<(), CallError> {
+pub fn greet(hello: &pb::Hello, local: &pb::HelloReply) -> Result<(), CallError> {
     let unknown = hello.cluster_id.iter().all(|byte| *byte == 0);
-    if !unknown && hello.cluster_id != mine.cluster_id {
+    if !unknown && hello.cluster_id != local.cluster_id {
         let message = format!(
             "{} belongs to another cluster: point it at its own masters, or give it an empty data directory",
             hello.name
         );
         return Err(CallError::Rejected { message });
     }
-    share_a_level(hello, mine)
+    check_format_versions(hello, local)
 }
 
 /// Rejects a node if either side may write formats that the other cannot read.
-fn share_a_level(hello: &pb::Hello, mine: &pb::HelloReply) -> Result<(), CallError> {
+fn check_format_versions(hello: &pb::Hello, local: &pb::HelloReply) -> Result<(), CallError> {
     let reject = |message| Err(CallError::Rejected { message });
-    let (name, own) = (&hello.name, Levels::said(mine.level_lowest, mine.level_highest).unwrap_or(SUPPORTED));
-    let Some(theirs) = Levels::said(hello.level_lowest, hello.level_highest) else {
+    let (name, local_versions) = (
+        &hello.name,
+        FormatVersions::from_wire(local.level_lowest, local.level_highest).unwrap_or(SUPPORTED),
+    );
+    let Some(remote) = FormatVersions::from_wire(hello.level_lowest, hello.level_highest) else {
         let (lowest, highest) = (hello.level_lowest, hello.level_highest);
-        return reject(format!("{name} says that it knows levels {lowest} to {highest}, which is no range"));
+        return reject(format!("{name} reports an invalid range of format levels, {lowest} to {highest}"));
     };
-    if !theirs.overlap(own) {
-        let older = if theirs.highest() < own.lowest() { name } else { &mine.name };
-        return reject(format!("{name} knows {theirs}, {} knows {own}: upgrade {older}", mine.name));
+    if !remote.overlap(local_versions) {
+        let older = if remote.highest() < local_versions.lowest() { name } else { &local.name };
+        return reject(format!(
+            "{name} supports {remote}, {} supports {local_versions}: upgrade {older}",
+            local.name
+        ));
     }
-    let level = u16::try_from(mine.level).map(Level::from_raw).ok().filter(|level| level.raw() > 0);
-    match level {
-        Some(level) if level > theirs.highest() => {
-            reject(format!("the cluster has level {level}, and {name} knows {theirs}: upgrade {name}"))
-        }
-        Some(level) if level < theirs.lowest() => reject(format!(
-            "the cluster has level {level}, and {name} knows {theirs}: raise the cluster first (mooseng cluster upgrade)"
+    let cluster_version =
+        u16::try_from(local.level).map(FormatVersion::from_raw).ok().filter(|version| version.raw() > 0);
+    match cluster_version {
+        Some(cluster_version) if cluster_version > remote.highest() => reject(format!(
+            "the cluster has level {cluster_version}, and {name} supports {remote}: upgrade {name}"
+        )),
+        Some(cluster_version) if cluster_version < remote.lowest() => reject(format!(
+            "the cluster has level {cluster_version}, and {name} supports {remote}: raise the cluster first (mooseng cluster upgrade)"
         )),
         _ => Ok(()),
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use mooseng_types::FsError;
 use prost::Message as _;
 
-use super::{FrameStream, Mux, NotWelcome, Socket, greet};
+use super::{AcceptError, FrameStream, Mux, Socket, greet};
 use crate::frame::{self, FLAG_ERROR, FLAG_PUSH, FLAG_REPLY, Header};
 use crate::handshake::{Caller, HANDSHAKE_MAX, OPENING_MAX};
 use crate::principal::{Keyring, Role};
@@ -55,7 +55,7 @@ fn reply(stream: &mut FrameStream, to: Header, flags: u16, body: &impl prost::Me
 }
 
 #[test]
-fn a_call_gets_its_reply_with_payload_and_a_refusal_is_an_answer() {
+fn call_returns_payload_or_refusal() {
     let (address, thread) = peer(|mut stream| {
         let frame = stream.reader().receive().unwrap();
         let mut payload = vec![0; frame.payload_length];
@@ -86,7 +86,7 @@ fn a_call_gets_its_reply_with_payload_and_a_refusal_is_an_answer() {
 }
 
 #[test]
-fn answers_may_come_in_any_order_and_pushes_in_between() {
+fn mux_handles_reordered_replies_and_pushes() {
     let (address, thread) = peer(|mut stream| {
         let first = stream.reader().receive().unwrap();
         let second = stream.reader().receive().unwrap();
@@ -121,7 +121,7 @@ fn answers_may_come_in_any_order_and_pushes_in_between() {
 }
 
 #[test]
-fn a_connection_that_ends_answers_every_waiting_call() {
+fn closed_connection_fails_pending_calls() {
     let (address, thread) = peer(|mut stream| drop(stream.reader().receive()));
     let (mux, _) = Mux::connect(&address, &caller(), SOON, |_, _| {}).unwrap();
     let error = mux.call(&pb::GetAttrRequest { inode: 1, ..Default::default() }, &[], SOON).unwrap_err();
@@ -136,54 +136,56 @@ fn a_connection_that_ends_answers_every_waiting_call() {
 }
 
 #[test]
-fn parts_of_two_clusters_do_not_mix() {
-    let mine = pb::HelloReply { cluster_id: vec![1; 16].into(), ..Default::default() };
-    assert!(greet(&hello(), &mine).is_ok());
-    assert!(greet(&pb::Hello { cluster_id: vec![0; 16].into(), ..hello() }, &mine).is_ok());
+fn foreign_cluster_is_rejected() {
+    let local = pb::HelloReply { cluster_id: vec![1; 16].into(), ..Default::default() };
+    assert!(greet(&hello(), &local).is_ok());
+    assert!(greet(&pb::Hello { cluster_id: vec![0; 16].into(), ..hello() }, &local).is_ok());
     let other = pb::Hello { cluster_id: vec![2; 16].into(), name: "mount".into(), ..hello() };
-    assert!(greet(&other, &mine).unwrap_err().to_string().contains("another cluster"));
+    assert!(greet(&other, &local).unwrap_err().to_string().contains("another cluster"));
 }
 
 #[test]
-fn parts_without_a_common_level_do_not_mix_and_are_told_which_of_them_to_upgrade() {
-    let mine = |levels: (u32, u32), level| pb::HelloReply {
+fn disjoint_versions_are_rejected_with_upgrade_hint() {
+    let local = |versions: (u32, u32), level| pb::HelloReply {
         cluster_id: vec![1; 16].into(),
         name: "master-1".into(),
-        level_lowest: levels.0,
-        level_highest: levels.1,
+        level_lowest: versions.0,
+        level_highest: versions.1,
         level,
         ..Default::default()
     };
-    let theirs = |lowest, highest| pb::Hello {
+    let remote = |lowest, highest| pb::Hello {
         name: "mount".into(),
         level_lowest: lowest,
         level_highest: highest,
         ..hello()
     };
-    let refused = |hello: &pb::Hello, mine: &pb::HelloReply| greet(hello, mine).unwrap_err().to_string();
-    assert!(greet(&theirs(0, 0), &mine((0, 0), 0)).is_ok(), "two parts from before levels");
-    assert!(greet(&theirs(0, 0), &mine((1, 2), 1)).is_ok());
-    assert!(greet(&theirs(1, 2), &mine((2, 3), 2)).is_ok());
-    assert!(refused(&theirs(0, 0), &mine((2, 3), 2)).ends_with("knows levels 2 to 3: upgrade mount"));
-    assert!(refused(&theirs(4, 5), &mine((2, 3), 2)).ends_with("upgrade master-1"));
+    let refused = |hello: &pb::Hello, local: &pb::HelloReply| greet(hello, local).unwrap_err().to_string();
+    assert!(greet(&remote(0, 0), &local((0, 0), 0)).is_ok(), "two nodes that predate format levels");
+    assert!(greet(&remote(0, 0), &local((1, 2), 1)).is_ok());
+    assert!(greet(&remote(1, 2), &local((2, 3), 2)).is_ok());
+    assert!(refused(&remote(0, 0), &local((2, 3), 2)).ends_with("supports levels 2 to 3: upgrade mount"));
+    assert!(refused(&remote(4, 5), &local((2, 3), 2)).ends_with("upgrade master-1"));
     assert!(
-        refused(&theirs(1, 2), &mine((2, 3), 3))
-            .contains("the cluster has level 3, and mount knows levels 1 to 2")
+        refused(&remote(1, 2), &local((2, 3), 3))
+            .contains("the cluster has level 3, and mount supports levels 1 to 2")
     );
-    assert!(refused(&theirs(2, 2), &mine((1, 2), 1)).contains("raise the cluster first"));
-    assert!(refused(&theirs(2, 1), &mine((1, 2), 1)).contains("no range"));
+    assert!(refused(&remote(2, 2), &local((1, 2), 1)).contains("raise the cluster first"));
+    assert!(refused(&remote(2, 1), &local((1, 2), 1)).contains("invalid range"));
 }
 
-/// Connects a peer that runs `strange`. Returns the accepting side's error and the bytes that the peer received.
-fn stranger(strange: impl FnOnce(&mut TcpStream)) -> (NotWelcome, Vec<u8>) {
+/// Connects a peer that runs `behave`. Returns the accepting side's error and the bytes that the peer received.
+fn unauthenticated_peer(behave: impl FnOnce(&mut TcpStream)) -> (AcceptError, Vec<u8>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let mut called = FrameStream::new(Socket::accepted(listener.accept().unwrap().0)).unwrap();
-    strange(&mut socket);
-    let begun = Instant::now();
-    let greet = |_: &pb::Hello| -> Result<pb::HelloReply, CallError> { panic!("a stranger was greeted") };
+    behave(&mut socket);
+    let started = Instant::now();
+    let greet = |_: &pb::Hello| -> Result<pb::HelloReply, CallError> {
+        panic!("an unauthenticated peer was greeted")
+    };
     let refused = called.welcome(&keys(), [2; 32], greet).unwrap_err();
-    assert!(begun.elapsed() < HANDSHAKE_MAX + SOON, "{:?}", begun.elapsed());
+    assert!(started.elapsed() < HANDSHAKE_MAX + SOON, "{:?}", started.elapsed());
     drop(called);
     let mut sent = Vec::new();
     // Unread data causes a connection reset; the bytes received before it still count.
@@ -192,27 +194,27 @@ fn stranger(strange: impl FnOnce(&mut TcpStream)) -> (NotWelcome, Vec<u8>) {
 }
 
 #[test]
-fn a_stranger_gets_a_refusal_and_one_that_says_nothing_is_left() {
-    let (silent, sent) = stranger(|_| {});
-    assert!(matches!(silent, NotWelcome::Stranger(CallError::Transport(_))), "{silent:?}");
+fn unauthenticated_peer_is_refused_or_timed_out() {
+    let (silent, sent) = unauthenticated_peer(|_| {});
+    assert!(matches!(silent, AcceptError::Stranger(CallError::Transport(_))), "{silent:?}");
     assert_eq!(sent, b"");
-    let (garbage, sent) = stranger(|socket| socket.write_all(&[b'x'; 100]).unwrap());
+    let (garbage, sent) = unauthenticated_peer(|socket| socket.write_all(&[b'x'; 100]).unwrap());
     assert!(garbage.to_string().contains("receive from"), "{garbage}");
     assert_eq!(sent, b"");
-    let ask = |socket: &mut TcpStream| {
+    let send_request = |socket: &mut TcpStream| {
         let header = Header { kind: pb::GetAttrRequest::KIND, request: 5, ..Header::default() };
         let request = pb::GetAttrRequest { inode: 1, ..Default::default() }.encode_to_vec();
         socket.write_all(&frame::encode(header, &request, 0).unwrap()).unwrap();
     };
-    let (_, sent) = stranger(ask);
+    let (_, sent) = unauthenticated_peer(send_request);
     let answer = frame::decode(&mut sent[..].into()).unwrap().unwrap();
     assert_eq!((answer.header.request, answer.header.flags), (5, FLAG_REPLY | FLAG_ERROR));
 }
 
 #[test]
-fn a_stranger_cannot_make_the_called_side_keep_more_than_a_hello() {
+fn unauthenticated_peer_is_limited_to_hello_size() {
     let header = Header { kind: pb::Hello::KIND, ..Header::default() };
     let long = frame::encode(header, &vec![0; OPENING_MAX + 1], 0).unwrap();
-    let (refused, _) = stranger(|socket| socket.write_all(&long[..100]).unwrap());
-    assert!(matches!(refused, NotWelcome::Stranger(_)), "the rest of it is not waited for");
+    let (refused, _) = unauthenticated_peer(|socket| socket.write_all(&long[..100]).unwrap());
+    assert!(matches!(refused, AcceptError::Stranger(_)), "the rest of the body is not awaited");
 }

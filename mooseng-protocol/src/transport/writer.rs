@@ -29,7 +29,7 @@ impl FrameWriter {
         body: &impl Message,
         payload: &[IoSlice<'_>],
     ) -> Result<(), TransportError> {
-        let length = payload.iter().map(|part| part.len()).sum();
+        let length = payload.iter().map(|slice| slice.len()).sum();
         self.send_head(header, body, length)?;
         if payload.is_empty() { self.flush_head() } else { self.flush_with(payload, &mut || false) }
     }
@@ -43,8 +43,8 @@ impl FrameWriter {
         payload: &[u8],
     ) -> Result<Option<usize>, TransportError> {
         self.send_head(header, body, payload.len())?;
-        let parts = [IoSlice::new(&self.scratch), IoSlice::new(payload)];
-        let sent = self.socket.send_at_once(&parts).map_err(|source| self.io(source))?;
+        let slices = [IoSlice::new(&self.scratch), IoSlice::new(payload)];
+        let sent = self.socket.send_at_once(&slices).map_err(|source| self.io(source))?;
         let head = self.scratch.len();
         self.scratch.drain(..sent.min(head));
         Ok((sent < head + payload.len()).then_some(sent.saturating_sub(head)))
@@ -100,10 +100,10 @@ impl FrameWriter {
         payload: &[IoSlice<'_>],
         keep_trying: &mut dyn FnMut() -> bool,
     ) -> Result<(), TransportError> {
-        let mut parts = Vec::with_capacity(payload.len() + 1);
-        parts.push(IoSlice::new(&self.scratch));
-        parts.extend_from_slice(payload);
-        let mut rest = &mut parts[..];
+        let mut slices = Vec::with_capacity(payload.len() + 1);
+        slices.push(IoSlice::new(&self.scratch));
+        slices.extend_from_slice(payload);
+        let mut rest = &mut slices[..];
         let mut socket = &*self.socket;
         while !rest.is_empty() {
             match socket.write_vectored(rest) {

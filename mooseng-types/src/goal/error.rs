@@ -29,7 +29,7 @@ pub enum GoalProblem {
     #[error("longer than {} bytes", super::GOAL_LENGTH_MAX)]
     TooLong,
     /// Nested deeper than [`NESTING_MAX`](super::NESTING_MAX).
-    #[error("more than {} brackets and negations within each other", super::NESTING_MAX)]
+    #[error("more than {} nested brackets and negations", super::NESTING_MAX)]
     TooDeep,
     /// An invalid label: too long, or ending in `-` or `_`.
     #[error("a label has at most 32 characters and ends in a letter or a digit")]

@@ -34,28 +34,28 @@ impl LabelExpression {
         }
     }
 
-    pub(super) fn all(parts: Vec<Self>) -> Self {
-        let flat = |part: Self| match part.0 {
+    pub(super) fn all(operands: Vec<Self>) -> Self {
+        let flat = |operand: Self| match operand.0 {
             Node::All(inner) => inner,
             other => vec![Self(other)],
         };
-        Self::join(parts.into_iter().flat_map(flat).collect(), Node::All)
+        Self::join(operands.into_iter().flat_map(flat).collect(), Node::All)
     }
 
-    pub(super) fn any_of(parts: Vec<Self>) -> Self {
-        let flat = |part: Self| match part.0 {
+    pub(super) fn any_of(operands: Vec<Self>) -> Self {
+        let flat = |operand: Self| match operand.0 {
             Node::AnyOf(inner) => inner,
             other => vec![Self(other)],
         };
-        Self::join(parts.into_iter().flat_map(flat).collect(), Node::AnyOf)
+        Self::join(operands.into_iter().flat_map(flat).collect(), Node::AnyOf)
     }
 
-    fn join(mut parts: Vec<Self>, kind: fn(Vec<Self>) -> Node) -> Self {
-        match parts.pop() {
-            Some(last) if parts.is_empty() => last,
+    fn join(mut operands: Vec<Self>, kind: fn(Vec<Self>) -> Node) -> Self {
+        match operands.pop() {
+            Some(last) if operands.is_empty() => last,
             Some(last) => {
-                parts.push(last);
-                Self(kind(parts))
+                operands.push(last);
+                Self(kind(operands))
             }
             None => Self::ANY,
         }
@@ -74,8 +74,8 @@ impl LabelExpression {
             Node::Any => true,
             Node::Has(label) => labels.has(label),
             Node::Not(inner) => !inner.matches(labels),
-            Node::All(parts) => parts.iter().all(|part| part.matches(labels)),
-            Node::AnyOf(parts) => parts.iter().any(|part| part.matches(labels)),
+            Node::All(operands) => operands.iter().all(|operand| operand.matches(labels)),
+            Node::AnyOf(operands) => operands.iter().any(|operand| operand.matches(labels)),
         }
     }
 
@@ -107,19 +107,19 @@ impl fmt::Display for LabelExpression {
                 f.write_str("!")?;
                 inner.fmt_tight(f)
             }
-            Node::All(parts) => {
+            Node::All(operands) => {
                 let mut word_before = false;
-                for (index, part) in parts.iter().enumerate() {
-                    let joined = index > 0 && (word_before || part.is_word());
+                for (index, operand) in operands.iter().enumerate() {
+                    let joined = index > 0 && (word_before || operand.is_word());
                     f.write_str(if joined { "&" } else { "" })?;
-                    part.fmt_tight(f)?;
-                    word_before = part.ends_in_word();
+                    operand.fmt_tight(f)?;
+                    word_before = operand.ends_in_word();
                 }
                 Ok(())
             }
-            Node::AnyOf(parts) => {
-                for (index, part) in parts.iter().enumerate() {
-                    write!(f, "{}{part}", if index == 0 { "" } else { "+" })?;
+            Node::AnyOf(operands) => {
+                for (index, operand) in operands.iter().enumerate() {
+                    write!(f, "{}{operand}", if index == 0 { "" } else { "+" })?;
                 }
                 Ok(())
             }

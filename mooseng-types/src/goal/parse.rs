@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use super::error::{GoalError, GoalProblem};
-use super::{COPIES_MAX, Code, DATA_PARTS, Distinguish, Goal, LabelExpression, NESTING_MAX, Strictness};
+use super::{COPIES_MAX, Code, DATA_SHARDS, Distinguish, Goal, LabelExpression, NESTING_MAX, Strictness};
 use crate::label::Label;
-use crate::replica::Part;
+use crate::replica::ReplicaId;
 
 /// Parses a complete goal.
 pub(super) fn goal(text: &str) -> Result<Goal, GoalError> {
     let mut parser = Parser { text, at: 0 };
     let code = if parser.takes(b'@') { Some(parser.code()?) } else { None };
     let copies = match code {
-        Some(code) => parser.parts(code)?,
+        Some(code) => parser.shards(code)?,
         None => parser.copies()?,
     };
     let distinguish = if parser.takes(b'/') { Some(parser.distinguish()?) } else { None };
@@ -62,7 +62,7 @@ impl<'a> Parser<'a> {
     }
 
     /// A number from 1 to `most`.
-    fn number(&mut self, most: u8, too_many: &GoalProblem) -> Result<u8, GoalError> {
+    fn number(&mut self, most: u8, exceeded: &GoalProblem) -> Result<u8, GoalError> {
         self.peek();
         let at = self.at;
         let digits = self.run(|b| b.is_ascii_digit());
@@ -72,7 +72,7 @@ impl<'a> Parser<'a> {
         match digits.parse() {
             Ok(0) => Err(self.back_to(at).expected("a number above 0")),
             Ok(number) if number <= most => Ok(number),
-            _ => Err(GoalError::at(at, too_many.clone())),
+            _ => Err(GoalError::at(at, exceeded.clone())),
         }
     }
 
@@ -84,21 +84,21 @@ impl<'a> Parser<'a> {
     /// Parses the code after `@`: `8+2`, or the parity count alone.
     fn code(&mut self) -> Result<Code, GoalError> {
         let many = |expected| GoalProblem::Expected { expected, found: None };
-        let (at, first) = (self.at, self.number(Part::DATA_MAX, &many("at most 32 data parts"))?);
-        let few = many("at most 16 parity parts");
+        let (at, first) = (self.at, self.number(ReplicaId::DATA_MAX, &many("at most 32 data shards"))?);
+        let few = many("at most 16 parity shards");
         let (data, parity) = if self.takes(b'+') {
-            (first, self.number(Part::PARITY_MAX, &few)?)
+            (first, self.number(ReplicaId::PARITY_MAX, &few)?)
         } else {
-            (DATA_PARTS, first)
+            (DATA_SHARDS, first)
         };
         Code::new(data, parity).ok_or(GoalError::at(at, few))
     }
 
     /// Parses the servers after a code: for all shards, or for data and parity shards.
-    fn parts(&mut self, code: Code) -> Result<Vec<LabelExpression>, GoalError> {
+    fn shards(&mut self, code: Code) -> Result<Vec<LabelExpression>, GoalError> {
         let data = if self.takes(b',') { self.servers()? } else { LabelExpression::ANY };
         let parity = if self.takes(b',') { self.servers()? } else { data.clone() };
-        let repeat = |servers, parts: u8| std::iter::repeat_n(servers, parts.into());
+        let repeat = |servers, shards: u8| std::iter::repeat_n(servers, shards.into());
         Ok(repeat(data, code.data()).chain(repeat(parity, code.parity())).collect())
     }
 
@@ -130,18 +130,18 @@ impl<'a> Parser<'a> {
     }
 
     fn any(&mut self, depth: usize) -> Result<LabelExpression, GoalError> {
-        let mut parts = vec![self.all(depth)?];
+        let mut operands = vec![self.all(depth)?];
         while self.takes(b'+') {
-            parts.push(self.all(depth)?);
+            operands.push(self.all(depth)?);
         }
-        Ok(LabelExpression::any_of(parts))
+        Ok(LabelExpression::any_of(operands))
     }
 
     fn all(&mut self, depth: usize) -> Result<LabelExpression, GoalError> {
-        let mut parts = vec![self.term(depth)?];
+        let mut operands = vec![self.term(depth)?];
         loop {
             // `ssdA` and `Assd` could be one label, mistyped.
-            let after_word = parts.last().is_some_and(LabelExpression::ends_in_word);
+            let after_word = operands.last().is_some_and(LabelExpression::ends_in_word);
             match self.peek() {
                 Some(b'&') => self.at += 1,
                 Some(b'A'..=b'Z') if !after_word => {}
@@ -149,9 +149,9 @@ impl<'a> Parser<'a> {
                     return Err(self.expected("& between a word and another label"));
                 }
                 Some(b'!' | b'[' | b'(') => {}
-                _ => return Ok(LabelExpression::all(parts)),
+                _ => return Ok(LabelExpression::all(operands)),
             }
-            parts.push(self.term(depth)?);
+            operands.push(self.term(depth)?);
         }
     }
 
@@ -180,7 +180,7 @@ impl<'a> Parser<'a> {
                 self.at += 1;
                 self.text.get(at..=at).unwrap_or("")
             }
-            Some(b'a'..=b'z') => self.run(Label::may_hold),
+            Some(b'a'..=b'z') => self.run(Label::is_allowed),
             _ => return Err(self.expected(expected)),
         };
         Label::parse(text).map_err(|_| GoalError::at(at, GoalProblem::Label))

@@ -15,7 +15,7 @@ fn parse(text: &str) -> Goal {
 }
 
 #[test]
-fn each_goal_is_shown_in_its_one_form() {
+fn goals_display_in_canonical_form() {
     for (given, shown) in [
         ("*", "*"),
         ("1", "*"),
@@ -48,7 +48,7 @@ fn each_goal_is_shown_in_its_one_form() {
 }
 
 #[test]
-fn what_is_wrong_is_said_with_its_place() {
+fn parse_errors_report_position() {
     for (given, at, error) in [
         ("", 0, "at character 1: expected a label, ! or [, found the end"),
         ("A,", 2, "at character 3: expected a label, ! or [, found the end"),
@@ -69,7 +69,7 @@ fn what_is_wrong_is_said_with_its_place() {
         ("A:x", 2, "at character 3: expected loose, std or strict, found 'x'"),
         ("A:s/B", 3, "at character 4: expected the end, found '/'"),
         ("A:é", 2, "at character 3: expected loose, std or strict, found 'é'"),
-        ("!!!!!!!!!A", 8, "at character 9: more than 8 brackets and negations within each other"),
+        ("!!!!!!!!!A", 8, "at character 9: more than 8 nested brackets and negations"),
     ] {
         let found = given.parse::<Goal>().unwrap_err();
         assert_eq!((found.at, found.to_string().as_str()), (at, error), "{given}");
@@ -82,7 +82,7 @@ fn what_is_wrong_is_said_with_its_place() {
 }
 
 #[test]
-fn a_code_says_how_many_parts_there_are_and_which_servers_they_go_to() {
+fn code_sets_shard_count_and_placement() {
     let goal = |text: &str| text.parse::<Goal>().unwrap();
     let shown = |text: &str| goal(text).to_string();
     for text in ["@8+2", "@4+1,S,H", "@8+2,A[X+Y]/[RACK]:strict", "@32+16,*,A"] {
@@ -91,7 +91,7 @@ fn a_code_says_how_many_parts_there_are_and_which_servers_they_go_to() {
     assert_eq!([shown("@2"), shown("@4+2,*"), shown("@4+2,A,A")], ["@8+2", "@4+2", "@4+2,A"]);
     let coded = goal("@4+2,S,H");
     assert_eq!((coded.code(), coded.copies().len()), (Code::new(4, 2), 6));
-    assert_eq!(coded.while_written(), goal("3S"), "two of three copies may be lost, as two of six parts may");
+    assert_eq!(coded.while_written(), goal("3S"), "two of three copies may be lost, like two of six shards");
     assert_eq!(goal("@1+3,S,H/[RACK]").while_written(), goal("S,3H/[RACK]"));
     assert_eq!(goal("2A").while_written(), goal("2A"));
     for wrong in
@@ -102,7 +102,7 @@ fn a_code_says_how_many_parts_there_are_and_which_servers_they_go_to() {
 }
 
 #[test]
-fn expressions_match_by_their_labels() {
+fn expressions_match_labels() {
     for (goal, server, right) in [
         ("*", "", true),
         ("A", "A B", true),
@@ -150,12 +150,12 @@ fn written() -> impl Strategy<Value = Written> {
 
 impl Written {
     fn text(&self) -> String {
-        let join = |parts: &[Self], by| parts.iter().map(Self::text).collect::<Vec<_>>().join(by);
+        let join = |operands: &[Self], by| operands.iter().map(Self::text).collect::<Vec<_>>().join(by);
         match self {
             Self::Label(label) => (*label).to_owned(),
             Self::Not(inner) => format!("!({})", inner.text()),
-            Self::And(parts) => format!("[{}]", join(parts, "&")),
-            Self::Or(parts) => format!("( {} )", join(parts, " + ")),
+            Self::And(operands) => format!("[{}]", join(operands, "&")),
+            Self::Or(operands) => format!("( {} )", join(operands, " + ")),
         }
     }
 
@@ -163,8 +163,8 @@ impl Written {
         match self {
             Self::Label(label) => labels.contains(label),
             Self::Not(inner) => !inner.holds(labels),
-            Self::And(parts) => parts.iter().all(|part| part.holds(labels)),
-            Self::Or(parts) => parts.iter().any(|part| part.holds(labels)),
+            Self::And(operands) => operands.iter().all(|operand| operand.holds(labels)),
+            Self::Or(operands) => operands.iter().any(|operand| operand.holds(labels)),
         }
     }
 }
@@ -173,7 +173,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(1000) })]
 
     #[test]
-    fn an_expression_means_what_it_says_and_is_read_back_from_what_is_shown(
+    fn expression_matches_model_and_round_trips(
         written in vec((1u8..3, written()), 1..4),
         ending in prop::sample::select(&["", "/[IP]", "/AX-Z+ssd:s", ":l"][..]),
         server in prop::sample::subsequence(&LABELS[..], 0..=LABELS.len()),
@@ -197,16 +197,16 @@ proptest! {
     }
 
     #[test]
-    fn whatever_is_taken_is_read_back_from_what_is_shown(text in "[A-C@a-b!+&,*0-9:/\\[\\]()IPR lsd-]{0,24}") {
+    fn parsed_goals_round_trip(text in "[A-C@a-b!+&,*0-9:/\\[\\]()IPR lsd-]{0,24}") {
         if let Ok(goal) = text.parse::<Goal>() {
-            let most = goal.code().map_or(COPIES_MAX, |code| code.parts().into());
+            let most = goal.code().map_or(COPIES_MAX, |code| code.shards().into());
             prop_assert!((1..=most).contains(&goal.copies().len()));
             prop_assert_eq!(goal.to_string().parse(), Ok(goal));
         }
     }
 
     #[test]
-    fn no_text_makes_the_parser_panic(text in "\\PC{0,40}") {
+    fn parser_never_panics(text in "\\PC{0,40}") {
         drop(text.parse::<Goal>());
     }
 }

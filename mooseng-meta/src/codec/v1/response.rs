@@ -69,10 +69,10 @@ impl Response {
                 w.u8(tag::CHANGED);
                 w.var((*count).into());
             }
-            Self::Batch(answers) => {
+            Self::Batch(replies) => {
                 w.u8(tag::BATCH);
-                w.var(answers.len() as u64);
-                answers.iter().for_each(|answer| answer.put(w));
+                w.var(replies.len() as u64);
+                replies.iter().for_each(|reply| reply.put(w));
             }
             Self::Refused(error) => {
                 w.u8(tag::REFUSED);
@@ -115,7 +115,7 @@ impl Response {
             tag::CLASS => Self::Class(ClassId::from_raw(r.narrow()?)),
             tag::CHANGED => Self::Changed(r.narrow()?),
             tag::REFUSED => Self::Refused(FsError::from_code(r.narrow()?)),
-            _ => return Err(CodecError::Value("answer")),
+            _ => return Err(CodecError::Value("reply")),
         })
     }
 }

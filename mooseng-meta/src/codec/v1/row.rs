@@ -14,7 +14,9 @@ pub(crate) mod class;
 mod trash;
 
 use bytes::Bytes;
-use mooseng_types::{ChunkId, ClassId, ClusterId, InodeId, Level, MasterId, ServerId, SessionId, TimeNs};
+use mooseng_types::{
+    ChunkId, ClassId, ClusterId, FormatVersion, InodeId, MasterId, ServerId, SessionId, TimeNs,
+};
 
 use super::{FORMAT, open};
 use crate::codec::{CodecError, Reader, Writer};
@@ -53,9 +55,9 @@ fn put<const N: usize>(row: &mut [u8; INODE_WITH_CLASS_SIZE], at: usize, bytes: 
 
 impl InodeRow {
     /// Encodes the row for a cluster at this format level.
-    pub(crate) fn encode(&self, level: Level) -> Bytes {
+    pub(crate) fn encode(&self, format_version: FormatVersion) -> Bytes {
         let mut row = [0; INODE_WITH_CLASS_SIZE];
-        let has_class = level >= Level::IDENTITY;
+        let has_class = format_version >= FormatVersion::IDENTITY;
         row[0] = if has_class { INODE_WITH_CLASS } else { FORMAT };
         row[1] = self.kind.raw();
         put(&mut row, 2, self.mode.to_le_bytes());
@@ -184,8 +186,8 @@ impl RowValue for Reserved {
 
 impl ServerRow {
     /// Encodes the row for a cluster at this format level.
-    pub(crate) fn encode(&self, level: Level) -> Vec<u8> {
-        let has_place = level >= Level::CLASSES;
+    pub(crate) fn encode(&self, format_version: FormatVersion) -> Vec<u8> {
+        let has_place = format_version >= FormatVersion::CLASSES;
         let format = if has_place { SERVER_WITH_PLACE } else { FORMAT };
         let mut w = Writer::new(format, 48 + self.name.len() + self.address.len());
         w.server(self.server);

@@ -5,8 +5,8 @@ mod strategies;
 
 use bytes::Bytes;
 use mooseng_types::{
-    ChunkId, ChunkIndex, ChunkVersion, ClassId, ClusterId, FileKind, FileName, FsError, InodeId, Level,
-    MasterId, Part, ServerId, SessionId, StorageClass, TimeNs, Topology,
+    ChunkId, ChunkIndex, ChunkVersion, ClassId, ClusterId, FileKind, FileName, FormatVersion, FsError,
+    InodeId, MasterId, ReplicaId, ServerId, SessionId, StorageClass, TimeNs, Topology,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -14,7 +14,7 @@ use proptest::prelude::*;
 use super::row::chunk::DeadChunk;
 use super::row::class::{TrashRetention, encode as class_row, encode_topology};
 use super::row::{Base, Digest, Indexed, Number, Reserved, RowValue};
-use crate::chunk::{Below, ChunkRow};
+use crate::chunk::{ChunkRow, PatchBase};
 use crate::codec::CodecError;
 use crate::command::Entry;
 use crate::counters::Counters;
@@ -77,8 +77,8 @@ fn values() -> NamedValues {
 }
 
 fn membership() -> Membership {
-    let member = |number, life, voter, wants_vote| Member {
-        id: MasterId::new(number, life),
+    let member = |number, incarnation, voter, wants_vote| Member {
+        id: MasterId::new(number, incarnation),
         name: format!("m{number}"),
         address: format!("h{number}:9420"),
         voter,
@@ -104,7 +104,7 @@ fn rows() -> Vec<(&'static str, Vec<u8>)> {
     let dentry = Dentry { inode: InodeId::from_raw(300), kind: FileKind::Directory };
     let classed = InodeRow { class: ClassId::from_raw(0x0102), ..inode_row() };
     let striped = ChunkRow { layout: Layout::Striped(samples::sample_stripe()), ..chunk_row() };
-    let below = Below { chunk: ChunkId::from_raw(300), patched: samples::sample_ranges() };
+    let below = PatchBase { chunk: ChunkId::from_raw(300), patched: samples::sample_ranges() };
     let patch = ChunkRow { below: Some(below), ..chunk_row() };
     let record = SessionRecord { client: [1; 16], name: "host".to_owned() };
     let server = ServerRow {
@@ -122,19 +122,19 @@ fn rows() -> Vec<(&'static str, Vec<u8>)> {
     let keeping = StorageClass { trash_retention_s: 3600, ..samples::sample_class() };
     let reserved = Reserved { next: InodeId::from_raw(4100), at: TimeNs::from_raw(-2) };
     vec![
-        ("inode", row(inode_row(), |row| row.encode(Level::FIRST).to_vec())),
-        ("inode of level 2", row(classed, |row| row.encode(Level::IDENTITY).to_vec())),
+        ("inode", row(inode_row(), |row| row.encode(FormatVersion::FIRST).to_vec())),
+        ("inode of level 2", row(classed, |row| row.encode(FormatVersion::IDENTITY).to_vec())),
         ("dentry", row(dentry, |row| row.encode().to_vec())),
-        ("chunk", row(chunk_row(), |row| row.encode(Level::FIRST))),
-        ("chunk of level 2", row(chunk_row(), |row| row.encode(Level::IDENTITY))),
-        ("striped chunk", row(striped, |row| row.encode(Level::IDENTITY))),
-        ("patch", row(patch, |row| row.encode(Level::PATCHES))),
+        ("chunk", row(chunk_row(), |row| row.encode(FormatVersion::FIRST))),
+        ("chunk of level 2", row(chunk_row(), |row| row.encode(FormatVersion::IDENTITY))),
+        ("striped chunk", row(striped, |row| row.encode(FormatVersion::IDENTITY))),
+        ("patch", row(patch, |row| row.encode(FormatVersion::PATCHES))),
         ("session", row(record, SessionRecord::encode)),
         ("window", row(Window { acked_below: 300, highest: 301, dirty: false }, Window::encode)),
-        ("server", row(server, |row| row.encode(Level::IDENTITY))),
-        ("server of level 3", row(placed, |row| row.encode(Level::CLASSES))),
-        ("draining server", row(draining, |row| row.encode(Level::CLASSES))),
-        ("server in maintenance", row(maintained, |row| row.encode(Level::CLASSES))),
+        ("server", row(server, |row| row.encode(FormatVersion::IDENTITY))),
+        ("server of level 3", row(placed, |row| row.encode(FormatVersion::CLASSES))),
+        ("draining server", row(draining, |row| row.encode(FormatVersion::CLASSES))),
+        ("server in maintenance", row(maintained, |row| row.encode(FormatVersion::CLASSES))),
         ("class", row(samples::sample_class(), |class| class_row(class).to_vec())),
         ("class that keeps deleted objects", row(keeping, |class| class_row(class).to_vec())),
         ("trash", row(samples::sample_trash(), |row| row.encode().to_vec())),
@@ -142,8 +142,8 @@ fn rows() -> Vec<(&'static str, Vec<u8>)> {
         ("settings", row(settings, Settings::encode)),
         ("values", row(values(), NamedValues::encode)),
         ("counters", row(counters, Counters::encode)),
-        ("dead chunk", row(dead_chunk(0), |row| row.encode(Level::FIRST))),
-        ("dead chunk of level 2", row(dead_chunk(48), |row| row.encode(Level::IDENTITY))),
+        ("dead chunk", row(dead_chunk(0), |row| row.encode(FormatVersion::FIRST))),
+        ("dead chunk of level 2", row(dead_chunk(48), |row| row.encode(FormatVersion::IDENTITY))),
         ("number", row(Number(u64::MAX), |row| row.encode())),
         ("membership", row(membership(), Membership::encode)),
         ("base", row(Base { index: 300, term: 2 }, |row| row.encode())),
@@ -209,25 +209,30 @@ fn keys() -> Vec<(&'static str, Vec<u8>)> {
         ("membership", key::MEMBERSHIP.to_vec()),
         ("base", key::BASE.to_vec()),
         ("digest", key::DIGEST.to_vec()),
-        ("level", key::LEVEL.to_vec()),
+        ("level", key::FORMAT_VERSION.to_vec()),
         ("indexed", key::INDEXED.to_vec()),
         ("values", key::VALUES.to_vec()),
         ("topology", key::TOPOLOGY.to_vec()),
         ("class", key::class(ClassId::from_raw(0x0102)).to_vec()),
         ("objects of class", key::class_objects(ClassId::from_raw(0x0102)).to_vec()),
-        ("held", key::held(ServerId::from_raw(0x44), Part::new(chunk, 0x30).unwrap()).to_vec()),
+        (
+            "held",
+            key::server_replica(ServerId::from_raw(0x44), ReplicaId::new(chunk, 0x30).unwrap()).to_vec(),
+        ),
     ]
 }
 
 /// The fixture is frozen. A difference requires a new format, not an updated fixture.
 #[test]
-fn the_bytes_are_those_of_the_formats_first_day() {
+fn encodings_match_golden_bytes() {
     let mut lines = Vec::new();
     for entry in samples::sample_entries() {
         assert_eq!(Entry::decode(&entry.encode()).as_ref(), Ok(&entry));
         let command = format!("{:?}", entry.command);
         let (_family, command) = command.split_once('(').unwrap();
         let variant: String = command.chars().take_while(|c| c.is_alphanumeric()).collect();
+        // The fixture labels these two types with their deprecated names.
+        let variant = variant.replace("DelegatedOp", "OwnChange").replace("DeferredChange", "LateChange");
         lines.push(format!("entry {variant}: {}", hex(&entry.encode())));
     }
     for response in responses() {
@@ -243,7 +248,7 @@ fn the_bytes_are_those_of_the_formats_first_day() {
 }
 
 #[test]
-fn a_count_above_what_is_there_is_refused_before_it_allocates() {
+fn oversized_count_is_rejected_before_allocation() {
     let entry = &samples::sample_entries()[19];
     let mut bytes = entry.encode();
     let at = bytes.len() - 3;
@@ -253,15 +258,15 @@ fn a_count_above_what_is_there_is_refused_before_it_allocates() {
 }
 
 #[test]
-fn a_part_that_no_chunk_has_is_refused_and_none_is_ever_called_a_copy() {
-    let row = dead_chunk(49).encode(Level::IDENTITY);
-    assert_eq!(DeadChunk::decode(&row), Err(CodecError::Value("part")));
-    let row = dead_chunk(1).encode(Level::FIRST);
+fn invalid_shard_is_rejected_and_shard_never_becomes_copy() {
+    let row = dead_chunk(49).encode(FormatVersion::IDENTITY);
+    assert_eq!(DeadChunk::decode(&row), Err(CodecError::Value("shard index")));
+    let row = dead_chunk(1).encode(FormatVersion::FIRST);
     assert_eq!((row[0], DeadChunk::decode(&row)), (2, Ok(dead_chunk(1))));
 }
 
 #[test]
-fn a_stripe_that_cannot_be_is_refused() {
+fn invalid_stripe_is_rejected() {
     let good = rows().into_iter().find(|(name, _)| *name == "striped chunk").unwrap().1;
     let at = good.windows(7).position(|bytes| bytes == [1, 2, 1, 3, 1, 200, 1]).unwrap();
     let stripe = Err(CodecError::Value("stripe"));
@@ -278,9 +283,9 @@ fn a_stripe_that_cannot_be_is_refused() {
 }
 
 #[test]
-fn ranges_that_touch_are_empty_or_go_beyond_the_chunk_are_refused() {
+fn invalid_ranges_are_rejected() {
     let row = |ranges: &[u8]| {
-        let plain = ChunkRow { below: None, ..chunk_row() }.encode(Level::PATCHES);
+        let plain = ChunkRow { below: None, ..chunk_row() }.encode(FormatVersion::PATCHES);
         ChunkRow::decode(&[&[3], &plain[1..], &[7], ranges].concat())
             .map(|row| row.below.unwrap().patched.len())
     };
@@ -292,7 +297,7 @@ fn ranges_that_touch_are_empty_or_go_beyond_the_chunk_are_refused() {
 }
 
 #[test]
-fn members_out_of_order_or_twice_are_refused() {
+fn unsorted_or_duplicate_members_are_rejected() {
     let group = membership();
     for wrong in [[1, 0], [0, 0]] {
         let members = wrong.map(|at: usize| group.members[at].clone()).to_vec();
@@ -302,7 +307,7 @@ fn members_out_of_order_or_twice_are_refused() {
 }
 
 #[test]
-fn settings_out_of_order_or_twice_are_refused() {
+fn unsorted_or_duplicate_settings_are_rejected() {
     let bytes = values().encode();
     let second = bytes.len() - 20;
     assert_eq!(&bytes[second..second + 2], b"\x0fb");
@@ -313,7 +318,7 @@ fn settings_out_of_order_or_twice_are_refused() {
 }
 
 #[test]
-fn a_name_that_is_none_is_refused() {
+fn invalid_name_is_rejected() {
     let bytes = samples::sample_entries()[7].encode();
     let at = bytes.windows(4).position(|window| window == b"name").unwrap();
     let mut bad = bytes;
@@ -348,18 +353,19 @@ fn decode_all(bytes: &[u8]) {
 }
 
 #[test]
-fn the_key_of_what_a_server_has_is_read_back_and_no_other() {
-    let held = (ServerId::from_raw(0x0102_0304), Part::new(ChunkId::from_raw(u64::MAX - 1), 7).unwrap());
-    let key = key::held(held.0, held.1);
-    assert_eq!(key::held_at(&key), Some(held));
-    assert!(key.starts_with(&key::held_by(held.0)));
+fn replica_index_key_round_trips() {
+    let server_replica =
+        (ServerId::from_raw(0x0102_0304), ReplicaId::new(ChunkId::from_raw(u64::MAX - 1), 7).unwrap());
+    let key = key::server_replica(server_replica.0, server_replica.1);
+    assert_eq!(key::parse_replica(&key), Some(server_replica));
+    assert!(key.starts_with(&key::replicas_on(server_replica.0)));
     for other in [
         &key[..13],
         &[&key[..], &[0]].concat(),
         &[&b"x"[..], &key[1..]].concat(),
         &[&key[..13], &[49]].concat(),
     ] {
-        assert_eq!(key::held_at(other), None);
+        assert_eq!(key::parse_replica(other), None);
     }
 }
 
@@ -367,27 +373,27 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(512) })]
 
     #[test]
-    fn any_entry_is_read_back(entry in strategies::entries()) {
+    fn entry_round_trips(entry in strategies::entries()) {
         prop_assert_eq!(Entry::decode(&entry.encode()), Ok(entry));
     }
 
     #[test]
-    fn any_answer_is_read_back(response in strategies::responses()) {
+    fn reply_round_trips(response in strategies::responses()) {
         prop_assert_eq!(Response::decode(&response.encode()), Ok(response));
     }
 
     #[test]
-    fn any_number_is_read_back(number in any::<u64>(), shift in 0u32..64) {
+    fn number_round_trips(number in any::<u64>(), shift in 0u32..64) {
         let row = Number(number >> shift);
         prop_assert_eq!(Number::decode(&row.encode()), Ok(row));
     }
 
     #[test]
-    fn any_chunk_is_read_back(row in strategies::chunk_rows(), level in strategies::levels()) {
-        let bytes = row.encode(level);
+    fn chunk_round_trips(row in strategies::chunk_rows(), format_version in strategies::format_versions()) {
+        let bytes = row.encode(format_version);
         let format = match (&row.below, &row.layout) {
             (Some(_), _) => 3,
-            (None, Layout::Copies(_)) if level == Level::FIRST => 1,
+            (None, Layout::Copies(_)) if format_version == FormatVersion::FIRST => 1,
             _ => 2,
         };
         prop_assert_eq!(bytes[0], format);
@@ -396,33 +402,33 @@ proptest! {
 
     /// A row has exactly one encoding in each of its two formats.
     #[test]
-    fn a_chunk_has_one_form(
+    fn chunk_encoding_is_canonical(
         row in strategies::chunk_rows(),
-        level in strategies::levels(),
+        format_version in strategies::format_versions(),
         at in any::<prop::sample::Index>(),
         new: u8,
     ) {
-        let mut bytes = row.encode(level);
+        let mut bytes = row.encode(format_version);
         let at = at.index(bytes.len());
         bytes[at] = new;
-        let level = if bytes[0] == 1 { Level::FIRST } else { Level::IDENTITY };
+        let format_version = if bytes[0] == 1 { FormatVersion::FIRST } else { FormatVersion::IDENTITY };
         if let Ok(row) = ChunkRow::decode(&bytes) {
-            prop_assert_eq!(row.encode(level), bytes);
+            prop_assert_eq!(row.encode(format_version), bytes);
         }
     }
 
     #[test]
-    fn any_dead_chunk_is_read_back(row in strategies::dead_chunks(), level in strategies::levels()) {
-        prop_assert_eq!(DeadChunk::decode(&row.encode(level)), Ok(row));
+    fn dead_chunk_round_trips(row in strategies::dead_chunks(), format_version in strategies::format_versions()) {
+        prop_assert_eq!(DeadChunk::decode(&row.encode(format_version)), Ok(row));
     }
 
     #[test]
-    fn any_class_is_read_back(class in strategies::classes()) {
+    fn class_round_trips(class in strategies::classes()) {
         prop_assert_eq!(StorageClass::decode(&class_row(&class)), Ok(class));
     }
 
     #[test]
-    fn a_class_has_one_form(class in strategies::classes(), at in any::<prop::sample::Index>(), new: u8) {
+    fn class_encoding_is_canonical(class in strategies::classes(), at in any::<prop::sample::Index>(), new: u8) {
         let mut bytes = class_row(&class).to_vec();
         let at = at.index(bytes.len());
         bytes[at] = new;
@@ -432,12 +438,12 @@ proptest! {
     }
 
     #[test]
-    fn any_membership_is_read_back(group in strategies::memberships()) {
+    fn membership_round_trips(group in strategies::memberships()) {
         prop_assert_eq!(Membership::decode(&group.encode()), Ok(group));
     }
 
     #[test]
-    fn no_bytes_make_a_decoder_panic(mut bytes in vec(any::<u8>(), 0..200), tag in 0u8..64) {
+    fn decoders_survive_arbitrary_bytes(mut bytes in vec(any::<u8>(), 0..200), tag in 0u8..64) {
         decode_all(&bytes);
         for format in [2, 1] {
             if let Some(first) = bytes.first_mut() {
@@ -452,7 +458,7 @@ proptest! {
     }
 
     #[test]
-    fn no_damage_makes_a_decoder_panic(entry in strategies::entries(), at in any::<prop::sample::Index>(), new: u8) {
+    fn decoders_survive_corruption(entry in strategies::entries(), at in any::<prop::sample::Index>(), new: u8) {
         let mut bytes = entry.encode();
         let at = at.index(bytes.len());
         bytes[at] = new;
@@ -462,7 +468,7 @@ proptest! {
 
     /// A decoded value encodes to the same bytes, so each value has one encoding.
     #[test]
-    fn an_entry_has_one_form(entry in strategies::entries(), at in any::<prop::sample::Index>(), new: u8) {
+    fn entry_encoding_is_canonical(entry in strategies::entries(), at in any::<prop::sample::Index>(), new: u8) {
         let mut bytes = entry.encode();
         let at = at.index(bytes.len());
         bytes[at] = new;

@@ -1,14 +1,14 @@
 //! Encoding of live and dead chunk rows.
 
-use mooseng_types::{Level, Part, ServerId};
+use mooseng_types::{FormatVersion, ReplicaId, ServerId};
 
 use super::{FORMAT, RowValue};
-use crate::chunk::{Below, ChunkRow};
+use crate::chunk::{ChunkRow, PatchBase};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::layout::{Layout, Stripe};
 
 /// The format of rows that distinguish shards from full copies.
-const WITH_PARTS: u8 = 2;
+const WITH_SHARDS: u8 = 2;
 /// The format of a patch row.
 const PATCH: u8 = 3;
 
@@ -41,8 +41,8 @@ impl Reader<'_> {
         match self.u8()? {
             tag::COPIES => self.list(Reader::server).map(Layout::Copies),
             tag::STRIPED => {
-                let (k, m, parts) = (self.u8()?, self.u8()?, self.list(Reader::server)?);
-                Stripe::new(k, m, parts).map(Layout::Striped).ok_or(CodecError::Value("stripe"))
+                let (k, m, servers) = (self.u8()?, self.u8()?, self.list(Reader::server)?);
+                Stripe::new(k, m, servers).map(Layout::Striped).ok_or(CodecError::Value("stripe"))
             }
             _ => Err(CodecError::Value("layout")),
         }
@@ -52,14 +52,16 @@ impl Reader<'_> {
 impl ChunkRow {
     /// Encodes the row for a cluster at this format level. Levels that predate layouts have only copies; a stripe still
     /// uses the later format, because the first cannot represent it. Only patches use the patch format.
-    pub(crate) fn encode(&self, level: Level) -> Vec<u8> {
+    pub(crate) fn encode(&self, format_version: FormatVersion) -> Vec<u8> {
         let plain = match &self.layout {
-            Layout::Copies(servers) if level < Level::IDENTITY && self.below.is_none() => Some(servers),
+            Layout::Copies(servers) if format_version < FormatVersion::IDENTITY && self.below.is_none() => {
+                Some(servers)
+            }
             Layout::Copies(_) | Layout::Striped(_) => None,
         };
         let format = match (plain, &self.below) {
             (Some(_), _) => FORMAT,
-            (None, None) => WITH_PARTS,
+            (None, None) => WITH_SHARDS,
             (None, Some(_)) => PATCH,
         };
         let mut w = Writer::new(format, 48);
@@ -74,7 +76,7 @@ impl ChunkRow {
         }
         w.var(self.valid_length.into());
         w.u8(self.differs.into());
-        if let Some(Below { chunk, patched }) = &self.below {
+        if let Some(PatchBase { chunk, patched }) = &self.below {
             w.chunk(*chunk);
             w.ranges(patched);
         }
@@ -85,7 +87,7 @@ impl ChunkRow {
 impl RowValue for ChunkRow {
     fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let (format, mut r) = Reader::new(bytes)?;
-        if !matches!(format, FORMAT | WITH_PARTS | PATCH) {
+        if !matches!(format, FORMAT | WITH_SHARDS | PATCH) {
             return Err(CodecError::Format(format));
         }
         let row = Self {
@@ -101,7 +103,7 @@ impl RowValue for ChunkRow {
             valid_length: r.narrow()?,
             differs: r.bool()?,
             below: match format {
-                PATCH => Some(Below { chunk: r.chunk()?, patched: r.ranges()? }),
+                PATCH => Some(PatchBase { chunk: r.chunk()?, patched: r.ranges()? }),
                 _ => None,
             },
         };
@@ -116,12 +118,13 @@ pub(crate) struct DeadChunk(pub(crate) Vec<(ServerId, u8)>);
 impl DeadChunk {
     /// Encodes the row for a cluster at this format level. Levels that predate shards have only full copies; a shard
     /// still uses the later format, because the first would record it as a copy.
-    pub(crate) fn encode(&self, level: Level) -> Vec<u8> {
-        let with_parts = level >= Level::IDENTITY || self.0.iter().any(|(_, index)| *index != 0);
-        let mut w = Writer::new(if with_parts { WITH_PARTS } else { FORMAT }, 16);
+    pub(crate) fn encode(&self, format_version: FormatVersion) -> Vec<u8> {
+        let with_shards =
+            format_version >= FormatVersion::IDENTITY || self.0.iter().any(|(_, index)| *index != 0);
+        let mut w = Writer::new(if with_shards { WITH_SHARDS } else { FORMAT }, 16);
         w.list(&self.0, |w, (server, index)| {
             w.server(server);
-            if with_parts {
+            if with_shards {
                 w.u8(index);
             }
         });
@@ -129,19 +132,19 @@ impl DeadChunk {
     }
 }
 
-fn part_index(r: &mut Reader<'_>) -> Result<u8, CodecError> {
+fn shard_index(r: &mut Reader<'_>) -> Result<u8, CodecError> {
     let index = r.u8()?;
-    if index > Part::INDEX_MAX { Err(CodecError::Value("part")) } else { Ok(index) }
+    if index > ReplicaId::INDEX_MAX { Err(CodecError::Value("shard index")) } else { Ok(index) }
 }
 
 impl RowValue for DeadChunk {
     fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let (format, mut r) = Reader::new(bytes)?;
-        let parts = match format {
+        let servers = match format {
             FORMAT => r.list(|r| Ok((r.server()?, 0)))?,
-            WITH_PARTS => r.list(|r| Ok((r.server()?, part_index(r)?)))?,
+            WITH_SHARDS => r.list(|r| Ok((r.server()?, shard_index(r)?)))?,
             other => return Err(CodecError::Format(other)),
         };
-        r.finish(Self(parts))
+        r.finish(Self(servers))
     }
 }

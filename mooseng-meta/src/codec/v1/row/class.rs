@@ -11,7 +11,7 @@ use crate::codec::{CodecError, Reader, Writer};
 use crate::server::{ServerMode, ServerPlace};
 
 /// The row format of a class with a trash retention.
-const KEEPING: u8 = 2;
+const WITH_RETENTION: u8 = 2;
 
 /// Tags of the label strictness modes. A tag is never reused.
 const STRICTNESS: [(Strictness, u8); 3] =
@@ -75,7 +75,7 @@ impl Reader<'_> {
     }
 
     /// Reads a class with a trash retention.
-    pub(crate) fn keeping_class(&mut self) -> Result<StorageClass, CodecError> {
+    pub(crate) fn class_with_retention(&mut self) -> Result<StorageClass, CodecError> {
         let TrashRetention(trash_retention_s) = self.retention()?;
         Ok(StorageClass { trash_retention_s, ..self.class()? })
     }
@@ -83,7 +83,7 @@ impl Reader<'_> {
     fn retention(&mut self) -> Result<TrashRetention, CodecError> {
         let seconds = self.narrow()?;
         // A class without a retention has only one encoding, which omits the field.
-        if seconds == 0 { Err(CodecError::Value("time in the trash")) } else { Ok(TrashRetention(seconds)) }
+        if seconds == 0 { Err(CodecError::Value("trash retention")) } else { Ok(TrashRetention(seconds)) }
     }
 
     /// Reads a class without a trash retention.
@@ -137,7 +137,7 @@ impl Reader<'_> {
             0 => Ok(ServerMode::Normal),
             1 => Ok(ServerMode::Draining),
             2 => Ok(ServerMode::Maintenance { until: self.time()? }),
-            _ => Err(CodecError::Value("mode of a server")),
+            _ => Err(CodecError::Value("server mode")),
         }
     }
 }
@@ -159,7 +159,7 @@ impl RowValue for Topology {
 
 /// Encodes a class row.
 pub(crate) fn encode(class: &StorageClass) -> Bytes {
-    let mut w = Writer::new(if class.trash_retention_s > 0 { KEEPING } else { FORMAT }, 64);
+    let mut w = Writer::new(if class.trash_retention_s > 0 { WITH_RETENTION } else { FORMAT }, 64);
     w.class(class);
     w.finish().into()
 }
@@ -169,7 +169,7 @@ impl RowValue for StorageClass {
         let (format, mut r) = Reader::new(bytes)?;
         let class = match format {
             FORMAT => r.class()?,
-            KEEPING => r.keeping_class()?,
+            WITH_RETENTION => r.class_with_retention()?,
             _ => return Err(CodecError::Format(format)),
         };
         r.finish(class)
@@ -183,7 +183,7 @@ impl RowValue for TrashRetention {
     fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         match Reader::new(bytes)? {
             (FORMAT, _) => Ok(Self(0)),
-            (KEEPING, mut r) => r.retention(),
+            (WITH_RETENTION, mut r) => r.retention(),
             (format, _) => Err(CodecError::Format(format)),
         }
     }

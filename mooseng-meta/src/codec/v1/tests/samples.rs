@@ -1,14 +1,18 @@
 //! Fixed sample values for the golden encodings.
 
-
 use bytes::Bytes;
-use mooseng_types::{ByteRanges, CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassName, ClusterId, FileKind, FileName, Goal, InodeId, Labels, Level, RequestId, ServerId, SessionId, SetAttr, SetTime, StorageClass, Strictness, TimeNs, Topology};
+use mooseng_types::{
+    ByteRanges, CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassName, ClusterId, FileKind,
+    FileName, FormatVersion, Goal, InodeId, Labels, RequestId, ServerId, SessionId, SetAttr, SetTime,
+    StorageClass, Strictness, TimeNs, Topology,
+};
 
-
-
-use crate::command::{AttrCommand, ClassCommand, ClusterCommand, Command, CommandBatch, CommittedChunk, ContentCommand, Entry, LateChange, NameCommand, OwnChange, RenameMode, RepairCommand, Request, TrashCommand, XattrMode};
+use crate::command::{
+    AttrCommand, ClassCommand, ClusterCommand, Command, CommandBatch, CommittedChunk, ContentCommand,
+    DeferredChange, DelegatedOp, Entry, NameCommand, RenameMode, RepairCommand, Request, TrashCommand,
+    XattrMode,
+};
 use crate::layout::{Layout, Stripe};
-
 
 use crate::server::{ServerMode, ServerPlace};
 use crate::trash_row::TrashRow;
@@ -77,7 +81,7 @@ fn commands_of_level_3() -> [Command; 12] {
     let (inode, class) = (InodeId::from_raw(300), ClassId::from_raw(300));
     let (chunk, version, server) = (ChunkId::from_raw(5), ChunkVersion::from_raw(6), ServerId::from_raw(7));
     [
-        ClusterCommand::RaiseLevel { level: Level::CLASSES }.into(),
+        ClusterCommand::RaiseLevel { level: FormatVersion::CLASSES }.into(),
         ClusterCommand::RegisterServer {
             uuid: [3; 16],
             name: "cs1".to_owned(),
@@ -164,16 +168,17 @@ pub(crate) fn sample_ranges() -> ByteRanges {
 }
 
 fn commands_of_level_9() -> [Command; 2] {
-    let (inode, made) = (InodeId::from_raw(300), TimeNs::from_raw(1_700_000_000_000_000_001));
+    let (inode, timestamp) = (InodeId::from_raw(300), TimeNs::from_raw(1_700_000_000_000_000_001));
     let write =
         ContentCommand::WriteInline { inode, offset: 0, append: false, data: Bytes::from_static(b"new") };
     let set =
         AttrCommand::SetAttr { inode, change: SetAttr { size: None, ..sample_change() }, session: None };
-    [LateChange::new(write, made, Some(0)), LateChange::new(set, made, None)].map(|late| late.unwrap().into())
+    [DeferredChange::new(write, timestamp, Some(0)), DeferredChange::new(set, timestamp, None)]
+        .map(|deferred| deferred.unwrap().into())
 }
 
 fn commands_of_level_10() -> [Command; 4] {
-    let (inode, made) = (InodeId::from_raw(4096), TimeNs::from_raw(1_700_000_000_000_000_001));
+    let (inode, timestamp) = (InodeId::from_raw(4096), TimeNs::from_raw(1_700_000_000_000_000_001));
     let name = FileName::parse(b"name").unwrap();
     let (parent, kind, target) = (InodeId::ROOT, FileKind::File, Bytes::new());
     let create =
@@ -187,11 +192,12 @@ fn commands_of_level_10() -> [Command; 4] {
     };
     let set =
         AttrCommand::SetAttr { inode, change: SetAttr { size: None, ..sample_change() }, session: None };
-    let own = |change: Command, replaced| OwnChange::new(change, (inode, replaced), made).unwrap().into();
+    let delegated =
+        |change: Command, replaced| DelegatedOp::new(change, (inode, replaced), timestamp).unwrap().into();
     [
-        own(create.into(), None),
-        own(rename.into(), Some(InodeId::from_raw(300))),
-        own(set.into(), None),
+        delegated(create.into(), None),
+        delegated(rename.into(), Some(InodeId::from_raw(300))),
+        delegated(set.into(), None),
         ClusterCommand::ReserveInodes.into(),
     ]
 }
@@ -276,7 +282,7 @@ pub(crate) fn sample_entries() -> Vec<Entry> {
         RepairCommand::RemoveReplica { chunk, server }.into(),
         RepairCommand::ReapOrphans { inodes: vec![inode] }.into(),
         RepairCommand::ForgetDead { chunks: vec![chunk] }.into(),
-        ClusterCommand::RaiseLevel { level: Level::IDENTITY }.into(),
+        ClusterCommand::RaiseLevel { level: FormatVersion::IDENTITY }.into(),
         ClusterCommand::IndexChunks { from: ChunkId::from_raw(300), count: 1024 }.into(),
     ];
     let batch = CommandBatch::new(vec![commands[6].clone(), commands[15].clone()]);

@@ -1,20 +1,26 @@
 //! Proptest strategies for every encoded type.
 
-
 use bytes::Bytes;
-use mooseng_types::{Attr, ByteRanges, CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassName, ClusterId, FileKind, FileName, FsError, Goal, InodeId, Labels, Level, MasterId, Part, RequestId, ServerId, SessionId, SetAttr, SetTime, StorageClass, Strictness, TimeNs, Topology};
+use mooseng_types::{
+    Attr, ByteRanges, CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassName, ClusterId, FileKind,
+    FileName, FormatVersion, FsError, Goal, InodeId, Labels, MasterId, ReplicaId, RequestId, ServerId,
+    SessionId, SetAttr, SetTime, StorageClass, Strictness, TimeNs, Topology,
+};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 
+use crate::chunk::{ChunkRow, PatchBase};
 use crate::codec::v1::row::chunk::DeadChunk;
-use crate::chunk::{Below, ChunkRow};
-use crate::command::{AttrCommand, ClassCommand, ClusterCommand, Command, CommandBatch, CommittedChunk, ContentCommand, Entry, LateChange, NameCommand, OwnChange, RenameMode, RepairCommand, Request, TrashCommand, XattrMode};
+use crate::command::{
+    AttrCommand, ClassCommand, ClusterCommand, Command, CommandBatch, CommittedChunk, ContentCommand,
+    DeferredChange, DelegatedOp, Entry, NameCommand, RenameMode, RepairCommand, Request, TrashCommand,
+    XattrMode,
+};
 use crate::layout::{Layout, Stripe};
 use crate::membership::{Member, Membership};
 use crate::response::{Grant, Response};
 use crate::server::{ServerMode, ServerPlace};
-
 
 pub(crate) fn inodes() -> impl Strategy<Value = InodeId> {
     prop_oneof![1u64..9, any::<u64>()].prop_map(InodeId::from_raw)
@@ -46,8 +52,8 @@ pub(crate) fn kinds() -> impl Strategy<Value = FileKind> {
 
 pub(crate) fn memberships() -> impl Strategy<Value = Membership> {
     let member = (any::<u16>(), any::<u32>(), ".{0,12}", ".{0,20}", any::<bool>(), any::<bool>()).prop_map(
-        |(number, life, name, address, voter, wants_vote)| {
-            let id = MasterId::new(number, life);
+        |(number, incarnation, name, address, voter, wants_vote)| {
+            let id = MasterId::new(number, incarnation);
             Member { id, name, address, voter, wants_vote }
         },
     );
@@ -62,15 +68,15 @@ fn chunks() -> impl Strategy<Value = ChunkId> {
     any::<u64>().prop_map(ChunkId::from_raw)
 }
 
-pub(crate) fn levels() -> impl Strategy<Value = Level> {
+pub(crate) fn format_versions() -> impl Strategy<Value = FormatVersion> {
     prop_oneof![
-        Just(Level::FIRST),
-        Just(Level::IDENTITY),
-        Just(Level::CLASSES),
-        Just(Level::UPKEEP),
-        Just(Level::CODES),
-        Just(Level::DIRECT),
-        Just(Level::PATCHES)
+        Just(FormatVersion::FIRST),
+        Just(FormatVersion::IDENTITY),
+        Just(FormatVersion::CLASSES),
+        Just(FormatVersion::ADMINISTRATION),
+        Just(FormatVersion::CODES),
+        Just(FormatVersion::DIRECT),
+        Just(FormatVersion::PATCHES)
     ]
 }
 
@@ -80,21 +86,21 @@ fn server() -> impl Strategy<Value = ServerId> {
 
 /// Generates dead chunks with only copies, or with shards.
 pub(crate) fn dead_chunks() -> impl Strategy<Value = DeadChunk> {
-    let parts = || vec((server(), 0..=Part::INDEX_MAX), 0..50);
-    prop_oneof![vec((server(), Just(0)), 0..5), parts()].prop_map(DeadChunk)
+    let replicas = || vec((server(), 0..=ReplicaId::INDEX_MAX), 0..50);
+    prop_oneof![vec((server(), Just(0)), 0..5), replicas()].prop_map(DeadChunk)
 }
 
 fn layouts() -> impl Strategy<Value = Layout> {
-    let stripe = (1..=Part::DATA_MAX, 0..=Part::PARITY_MAX).prop_flat_map(|(k, m)| {
-        let parts = vec(server(), usize::from(k) + usize::from(m));
-        parts.prop_filter_map("no stripe", move |parts| Stripe::new(k, m, parts))
+    let stripe = (1..=ReplicaId::DATA_MAX, 0..=ReplicaId::PARITY_MAX).prop_flat_map(|(k, m)| {
+        let replicas = vec(server(), usize::from(k) + usize::from(m));
+        replicas.prop_filter_map("no stripe", move |replicas| Stripe::new(k, m, replicas))
     });
     prop_oneof![servers().prop_map(Layout::Copies), stripe.prop_map(Layout::Striped)]
 }
 
 pub(crate) fn chunk_rows() -> impl Strategy<Value = ChunkRow> {
     let versions = [versions(), versions()];
-    let below = option::of((chunks(), ranges()).prop_map(|(chunk, patched)| Below { chunk, patched }));
+    let below = option::of((chunks(), ranges()).prop_map(|(chunk, patched)| PatchBase { chunk, patched }));
     let flags = (any::<u32>(), any::<bool>());
     (inodes(), indexes(), versions, option::of(sessions()), layouts(), flags, below).prop_map(
         |(inode, index, [committed, granted], lease, layout, (valid_length, differs), below)| ChunkRow {
@@ -164,7 +170,8 @@ fn cluster_commands() -> impl Strategy<Value = Command> {
             .prop_map(|(name, value)| ClusterCommand::SetValue { name, value }.into()),
         vec((any::<[u8; 4]>(), 0u8..=32, "[a-z]{1,4}(\\|[a-z]{1,4})?"), 0..4)
             .prop_map(|lines| ClusterCommand::SetTopology { topology: topology(&lines) }.into()),
-        levels().prop_map(|level| ClusterCommand::RaiseLevel { level }.into()),
+        format_versions()
+            .prop_map(|format_version| ClusterCommand::RaiseLevel { level: format_version }.into()),
         (chunks(), any::<u32>()).prop_map(|(from, count)| ClusterCommand::IndexChunks { from, count }.into()),
         (chunks(), versions(), any::<u32>()).prop_map(|(chunk, version, server)| RepairCommand::AddReplica {
             chunk,
@@ -361,16 +368,15 @@ pub(crate) fn entries() -> impl Strategy<Value = Entry> {
     let request = (sessions(), any::<u64>(), any::<u64>())
         .prop_map(|(session, seq, acked_below)| Request { id: RequestId { session, seq }, acked_below });
     let change = prop_oneof![2 => name_commands(), 1 => file_commands()];
-    let late = (file_commands(), times(), option::of(any::<u64>()))
-        .prop_filter_map("cannot come late", |(change, made, content)| {
-            LateChange::new(change, made, content).ok()
+    let deferred = (file_commands(), times(), option::of(any::<u64>()))
+        .prop_filter_map("cannot be deferred", |(change, timestamp, content)| {
+            DeferredChange::new(change, timestamp, content).ok()
         });
-    let own = (prop_oneof![name_commands(), file_commands()], inodes(), option::of(inodes()), times())
-        .prop_filter_map("nobody's own", |(change, inode, replaced, made)| {
-            OwnChange::new(change, (inode, replaced), made).ok()
+    let delegated = (prop_oneof![name_commands(), file_commands()], inodes(), option::of(inodes()), times())
+        .prop_filter_map("cannot be delegated", |(change, inode, replaced, timestamp)| {
+            DelegatedOp::new(change, (inode, replaced), timestamp).ok()
         });
-    let change =
-        prop_oneof![3 => change, 1 => late.prop_map(Command::from), 1 => own.prop_map(Command::from)];
+    let change = prop_oneof![3 => change, 1 => deferred.prop_map(Command::from), 1 => delegated.prop_map(Command::from)];
     let batch = vec(change, 1..5)
         .prop_filter_map("no batch", |changes| Some(CommandBatch::new(changes).ok()?.into()));
     let command = prop_oneof![
@@ -445,4 +451,3 @@ pub(crate) fn responses() -> impl Strategy<Value = Response> {
     ];
     prop_oneof![9 => one.clone(), 1 => vec(one, 0..5).prop_map(Response::Batch)]
 }
-
