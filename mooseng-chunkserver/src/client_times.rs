@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_clients_wait_for_counts_and_only_if_it_is_enough() {
+    fn latency_counts_only_client_requests_above_minimum() {
         let (times, took) = (ClientTimes::default(), Duration::from_millis);
         let note = |kind, role, ms| times.note(kind, role, took(ms));
         for ms in [1, 2, 3, 2] {

@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn the_server_at_fault_is_named_with_its_cause_and_only_that_one() {
+    fn blame_names_failed_server_and_cause() {
         let peer = || "p".to_owned();
         assert_eq!(named(fault(ChunkCause::Full, "")), Some((3, ChunkCause::Full)));
         assert_eq!(named(fault(ChunkCause::Fenced, "")), Some((3, ChunkCause::Fenced)));
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_done_when_both_parts_are_and_this_servers_fault_goes_first() {
+    fn completion_needs_both_results_and_prefers_local_error() {
         let full = || Err(fault(ChunkCause::Full, ""));
         let busy = || Err(fault(ChunkCause::Busy, ""));
         assert!(matches!(Completion::new(false).here(Ok(())), Some(Ok(()))));

@@ -177,13 +177,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_example_file_says_what_the_defaults_are() {
+    fn example_file_matches_defaults() {
         let example = include_str!("../../examples/mooseng-chunkserver.toml");
         assert_eq!(Config::parse(example).unwrap(), Config::default());
     }
 
     #[test]
-    fn a_bad_configuration_is_refused_in_one_line_that_names_the_key() {
+    fn invalid_config_error_is_one_line_naming_key() {
         for (text, expected) in [
             ("nmae = 'x'", "unknown field `nmae`"),
             ("\nname = 7", "line 2"),

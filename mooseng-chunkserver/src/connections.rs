@@ -177,7 +177,7 @@ mod tests {
     use mooseng_protocol::status::CallError;
 
     #[test]
-    fn an_idle_client_connection_expires_and_a_busy_one_does_not() {
+    fn idle_connection_expires_but_busy_one_stays() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (connections, clock) = (Connections::new(8), Arc::new(SystemClock::default()));
         let [(idle, _), (_busy, outbox)] = [0, 1].map(|id| {
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_too_many_is_told_to_come_again() {
+    fn excess_connection_gets_busy_error() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let server = std::thread::spawn(move || {

@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_event_of_a_copy_is_told_and_one_put_back_yields_to_a_newer() {
+    fn requeued_event_yields_to_newer_event() {
         let events = CopyEvents::default();
         let (a, b) = (part(1), part(2));
         let here = CopyEvent::Here { version: ChunkVersion::from_raw(1), in_doubt: false, verified: false };
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_verified_stays_so_until_it_is_told_or_changed() {
+    fn verified_flag_lasts_until_reported_or_changed() {
         let events = CopyEvents::default();
         let [one, two] = [1, 2].map(ChunkVersion::from_raw);
         let here = |version, verified| CopyEvent::Here { version, in_doubt: false, verified };
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_events_become_a_full_report() {
+    fn overflow_triggers_full_report() {
         let events = CopyEvents::default();
         for i in 0..=EVENTS_MAX as u64 {
             events.note(part(i), CopyEvent::Lost);
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_master_was_told_another_has_still_to_hear() {
+    fn subscriptions_receive_events_independently() {
         let events = Arc::<CopyEvents>::default();
         let one = events.listen();
         events.note(part(1), CopyEvent::Lost);

@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shares_follow_the_limit() {
+    fn shares_scale_with_descriptor_limit() {
         assert_eq!(Descriptors::of(1024), Descriptors { connections: 256, open_copies: 213 });
         assert_eq!(Descriptors::of(65_536), Descriptors { connections: 4096, open_copies: 17_749 });
         assert_eq!(Descriptors::of(u64::MAX).connections, 4096);

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_that_was_replaced_is_not_obeyed_after_a_restart_either() {
+    fn stale_epoch_is_rejected_after_restart() {
         let disk = MemoryDisk::new(1 << 20);
         let data = Path::new("/data");
         disk.create_dir_all(data).unwrap();
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_without_room_for_the_note_keeps_no_master_away_and_gets_it_later() {
+    fn full_disk_defers_epoch_write() {
         let disk = MemoryDisk::new(1 << 20);
         disk.create_dir_all(Path::new("/data")).unwrap();
         let load = || Epoch::load(Arc::new(disk.clone()), Path::new("/data")).unwrap();
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_note_is_named() {
+    fn damaged_epoch_file_error_names_path() {
         let disk = MemoryDisk::new(1 << 20);
         disk.create_dir_all(Path::new("/data")).unwrap();
         disk.write_whole(Path::new("/data/masters-epoch"), b"three\n").unwrap();

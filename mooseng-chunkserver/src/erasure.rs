@@ -138,7 +138,7 @@ mod tests {
             #![proptest_config(ProptestConfig::with_cases(64))]
 
             #[test]
-            fn every_part_and_the_chunk_are_made_of_any_parts_that_are_enough(
+            fn any_k_shards_rebuild_every_shard_and_chunk(
                 (data, parity) in (1..6u8, 1..4u8), length in 1..900_000usize, seed: u64,
             ) {
                 let code = Code::new(data, parity).unwrap();

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_hangs_holds_up_its_own_fetches_only() {
+    fn hung_disk_blocks_only_its_own_fetches() {
         let mut queue = FetchQueue::new(2);
         for chunk in 0..6 {
             queue.push(0, part(chunk), (), false).unwrap();
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn an_order_takes_the_place_of_one_that_waits_and_not_of_one_under_way() {
+    fn command_replaces_queued_but_not_running_fetch() {
         let mut queue = FetchQueue::new(1);
         queue.push(0, part(1), 1, false).unwrap();
         assert_eq!(queue.start(1), Some((0, part(1), 1)));
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_for_which_writers_wait_go_first_and_beside_the_others() {
+    fn awaited_fetches_go_first_and_exceed_limit() {
         let mut queue = FetchQueue::new(1);
         (1..4).for_each(|chunk| queue.push(0, part(chunk), (), false).unwrap());
         let started = |queue: &mut FetchQueue<()>| queue.start(1).map(|(_, part, ())| part.chunk().raw());
@@ -185,7 +185,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_disk_has_more_under_way_than_it_may_and_every_order_has_its_turn(
+        fn queue_respects_limit_and_starves_no_command(
             steps in prop::collection::vec((0u8..3, 0usize..3, 0u64..20), 1..200), limit in 1usize..4,
         ) {
             let mut queue = FetchQueue::new(3);

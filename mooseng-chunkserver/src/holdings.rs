@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_said_of_a_disk_goes_with_the_disk_and_outlives_a_start() {
+    fn disk_state_follows_disk_across_restart() {
         let dir = tempfile::tempdir().unwrap();
         let (data, roots) = (dir.path().join("data"), ["a b", "c"].map(|name| dir.path().join(name)));
         let (holdings, states) = take(&data, &roots).unwrap();
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn the_place_of_a_removed_disk_is_not_touched_until_it_is_claimed_or_another_marked_one_is_there() {
+    fn removed_disk_directory_is_untouched_until_claimed_or_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let (data, root) = (dir.path().join("data"), dir.path().join("disk"));
         let roots = std::slice::from_ref(&root);

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_is_made_once_and_stays_with_its_cluster() {
+    fn identity_is_created_once_and_bound_to_cluster() {
         let dir = tempfile::tempdir().unwrap();
         assert!(load(dir.path(), None).unwrap_err().to_string().contains("cluster_id"));
         let first = load(dir.path(), Some(1)).unwrap();
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_belongs_to_one_server_of_one_cluster() {
+    fn disk_belongs_to_one_server_and_cluster() {
         let dirs = [(); 4].map(|()| tempfile::tempdir().unwrap());
         let (mine, other, foreign) = (
             load(dirs[0].path(), Some(1)).unwrap(),
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_legacy_disk_gets_a_number_from_its_own_server_only_and_a_later_format_is_refused() {
+    fn legacy_disk_is_converted_by_owner_and_newer_format_is_refused() {
         let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
         let (mine, other) = (load(dirs[0].path(), Some(1)).unwrap(), load(dirs[1].path(), Some(1)).unwrap());
         let (disk, path) = (dirs[2].path(), dirs[2].path().join(IDENTITY_FILE));

@@ -257,7 +257,7 @@ mod tests {
     use std::sync::mpsc::sync_channel;
 
     #[test]
-    fn work_of_one_copy_keeps_its_order_and_a_stop_finishes_what_is_queued() {
+    fn jobs_of_one_copy_stay_ordered_and_stop_drains_queue() {
         let pool = IoPool::start("test", 4).unwrap();
         let done = Arc::new(Mutex::new(HashMap::<u64, Vec<u32>>::new()));
         for turn in 0..200 {
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_refuses_whoever_will_not_wait() {
+    fn try_submit_fails_on_full_queue() {
         let pool = IoPool::start("test", 1).unwrap();
         let (go, wait) = sync_channel::<()>(0);
         let (started, is_started) = sync_channel::<()>(0);
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn background_work_waits_for_clients_leaves_them_threads_and_is_finished_by_a_stop() {
+    fn background_jobs_leave_threads_for_clients_and_drain_on_stop() {
         let pool = Arc::new(IoPool::start("test", 4).unwrap());
         let (started, is_started) = sync_channel::<()>(8);
         let (go, wait) = sync_channel::<()>(0);

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mapping_has_the_bytes_of_the_file_and_none_behind_its_end() {
+    fn mapping_matches_file_and_ends_at_eof() {
         let (file, bytes) = file();
         let read = |length| read_mapped(file.as_fd(), MIB as u64, length, <[u8]>::to_vec);
         assert!(read(MIB + 5).unwrap() == bytes[MIB..]);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_cut_under_its_reader_gives_no_result_and_ends_nothing() {
+    fn truncation_during_read_returns_none() {
         let (file, bytes) = file();
         let cut_meanwhile = |mapped: &[u8]| {
             file.set_len(100).unwrap();

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn orders_name_whole_copies_and_parts_and_one_that_names_nothing_is_not_obeyed() {
+    fn commands_decode_replicas_and_reject_invalid_index() {
         let part = |index| Part::new(ChunkId::from_raw(7), index).unwrap();
         let named = |index| pb::PartRef { chunk: 7, index };
         let order = pb::DeleteChunks { chunks: vec![7], parts: vec![named(1), named(48)] };

@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_of_a_file_are_held_until_their_receiver_asks_anew_or_its_machine_has_them() {
+    fn file_bytes_are_held_until_next_request_or_tcp_ack() {
         let dir = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut receiver = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_leaves_once_with_its_answer_or_with_its_connection() {
+    fn request_is_counted_once_on_reply_or_disconnect() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (_, writer) = FrameStream::new(Socket::accepted(listener.accept().unwrap().0)).unwrap().split();
@@ -577,7 +577,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_has_a_long_reply_sends_what_fits_and_never_waits_for_the_receiver() {
+    fn long_reply_never_blocks_its_producer() {
         const LENGTH: usize = 1 << 20;
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let peer = Socket::accepted(TcpStream::connect(listener.local_addr().unwrap()).unwrap());

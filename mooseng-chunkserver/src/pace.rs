@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_slower_only_where_clients_would_wait_for_it() {
+    fn throttle_slows_only_when_clients_suffer() {
         let harmed = |speed| Some(if speed > 40 { 30_000 } else { 1000 });
         let minute = Duration::from_secs(60);
         type Took = fn(u64) -> Option<u64>;
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_come_one_by_one_while_there_are_clients() {
+    fn fetches_are_serial_while_clients_are_active() {
         let mut run = Run::new(0, true);
         assert!(run.pace.has_to_share(run.times), "there were some before");
         run.fetch(Duration::from_secs(2), |_| None);
@@ -201,7 +201,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_never_stalls_never_exceeds_the_limit_and_is_at_full_speed_when_clients_are_quiet(
+        fn throttle_never_stalls_respects_limit_and_recovers(
             limit in prop_oneof![Just(0), 8..400u64], took in prop::collection::vec((1..2000u64, prop::option::of(1..1_000_000u64)), 1..40),
         ) {
             let mut run = Run::new(limit * MIB, true);

@@ -115,7 +115,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_written_replaces_what_is_below_and_between_both_there_are_zeros(
+        fn patch_overlays_base_and_zero_fills_gaps(
             below in prop::collection::vec(1..9u8, 0..500),
             cut in 0..600u32,
             written in prop::collection::vec((0..900u32, 1..200u32), 0..9),

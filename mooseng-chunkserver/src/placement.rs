@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn each_disk_gets_new_copies_in_proportion_to_its_room() {
+    fn placement_is_proportional_to_free_space() {
         let disks = [
             space(0, 0, 1 << 40),
             space(1, 1 << 40, 3 << 40),
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_goes_between_directories_of_one_device_nor_to_a_disk_without_room() {
+    fn balancing_skips_same_device_and_full_disks() {
         let (full, empty) = (space(0, 90 << 30, 100 << 30), space(1, 0, 100 << 30));
         assert_eq!(surplus(&[full, empty], 5), Some(Surplus { disk: 0, copies: MOVES_MAX }));
         assert_eq!(surplus(&[full, Space { device: 0, ..empty }], 5), None);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_a_single_copy_would_fill_keeps_none_from_going_elsewhere() {
+    fn tiny_disk_does_not_block_balancing() {
         let chunks = |disk, used: u64, total: u64| space(disk, used * CHUNK_SIZE, total * CHUNK_SIZE);
         let disks = [chunks(0, 50, 100), chunks(1, 30, 100), chunks(2, 0, 2)];
         assert_eq!(beside(0, &disks), Some(1));
@@ -151,7 +151,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn copies_of_any_length_go_until_all_disks_are_about_as_full_and_none_comes_back(
+        fn balancing_converges_without_oscillation(
             disks in prop::collection::vec((10..2000u64, 0..100u64), 2..6), percent in 2..20u64, bytes in 1..=CHUNK_SIZE,
         ) {
             let mut disks: Vec<_> = disks.into_iter().enumerate()

@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_ran_out_is_told_from_one_that_was_never_good_and_remembering_changes_nothing() {
+    fn token_cache_distinguishes_expired_from_invalid() {
         let key = TokenKey::new(&[1; 32]);
         let signed = key.sign(&token(1, 100));
         let mut tokens = Tokens::new(key);
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_for_one_part_opens_no_other() {
+    fn write_token_covers_only_its_replica() {
         let key = TokenKey::new(&[1; 32]);
         let parts = [0, 1, 2].map(|index| Part::new(whole(1).chunk(), index).unwrap());
         let mut tokens = Tokens::new(key.clone());
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_lets_read_a_whole_copy_lets_read_its_parts_and_no_other_chunk() {
+    fn full_copy_read_token_covers_its_shards_only() {
         let key = TokenKey::new(&[1; 32]);
         let reads = Token { write: false, create: false, ..token(1, 100) };
         let (signed, mut tokens) = (key.sign(&reads), Tokens::new(key));
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_made_of_a_copy_only_if_there_is_such_a_part_and_no_more_of_it_than_a_reply_holds() {
+    fn encoding_read_validates_shard_index_and_length() {
         let asked = pb::ReadChunkRequest {
             data_parts: 4,
             parity_parts: 2,
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_about_a_part_that_no_chunk_has_is_refused_before_its_token_is_looked_at() {
+    fn invalid_shard_index_is_rejected_before_token_check() {
         let store = Store::open(Vec::new(), mooseng_types::ClusterId::from_bytes([1; 16]), 0, Arc::default());
         let (store, mut tokens) = (store.unwrap(), Tokens::new(TokenKey::new(&[1; 32])));
         for part in [49, 256, u32::MAX] {

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_reads_every_copy_once_in_its_time_and_the_next_one_begins_when_that_is_over() {
+    fn pass_reads_each_copy_once_per_period() {
         let copies: BTreeSet<_> = (0..95).map(part).collect();
         let mut scrub = Scrub::new(Some(Duration::from_secs(DAY)), Progress::default());
         let read = run(&mut scrub, &copies, 0, DAY);
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_goes_on_after_a_restart_and_hurries_within_bounds_when_time_was_lost() {
+    fn pass_resumes_after_restart_with_bounded_speedup() {
         let copies: BTreeSet<_> = (0..100).map(part).collect();
         let period = Some(Duration::from_secs(DAY));
         let mut scrub = Scrub::new(period, Progress::default());
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_read_while_it_is_off_or_paused_and_a_start_begins_anew() {
+    fn scrub_honours_disable_pause_and_restart() {
         let copies: BTreeSet<_> = (0..10).map(part).collect();
         let mut off = Scrub::new(Some(Duration::ZERO), Progress::default());
         assert!(run(&mut off, &copies, 0, 10).is_empty());
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_found_is_noted_at_once_and_the_rest_once_an_hour() {
+    fn checkpoint_is_hourly_or_immediate_on_damage() {
         let mut scrub = Scrub::new(Some(Duration::from_secs(DAY)), Progress::default());
         assert_eq!(scrub.next(now(0)), Next::List(None));
         scrub.listed(now(0), vec![part(1), part(2)], 2);
@@ -309,7 +309,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_the_clock_does_copies_are_read_in_order_and_never_in_a_rush(
+        fn clock_jumps_keep_order_and_rate_limit(
             jumps in prop::collection::vec((0u64..10 * DAY, 1u64..600), 1..20),
         ) {
             let copies: BTreeSet<_> = (0..1000).map(part).collect();

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_never_change() {
+    fn checkpoint_format_is_stable() {
         let golden = "mooseng scrub, format 1\nstarted 1790000000\nunder_way yes\npaused no\n\
             position 000000000000123f 7\ndone 12\nleft 88\ncomplete 1789000000\ndamaged 2\ncrc32c ";
         let bytes = encode(&progress());
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_which_a_byte_is_another_is_none() {
+    fn corrupt_checkpoint_is_rejected() {
         let bytes = encode(&progress());
         for at in 0..bytes.len() {
             let mut changed = bytes.clone();
@@ -103,7 +103,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_written_reads_back(
+        fn checkpoint_round_trips(
             numbers: [u64; 5], flags: [bool; 2], position in prop::option::of((any::<u64>(), 0..=Part::INDEX_MAX)),
         ) {
             let [started_unix_s, done, left, last_complete_unix_s, damaged_found] = numbers;

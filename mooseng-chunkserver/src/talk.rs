@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn one_heartbeat_in_ten_tells_what_has_passed_the_door() {
+    fn every_tenth_heartbeat_carries_rpc_metrics() {
         let teller = teller();
         let mut talk = Talk::default();
         assert!(matches!(talk.next(&teller), Say::Register(_)));
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_says_who_it_is_again_when_the_master_can_keep_more_of_it() {
+    fn server_registers_again_on_request() {
         let (teller, mut talk) = (teller(), Talk::default());
         let registers = |talk: &mut Talk| match talk.next(&teller) {
             Say::Register(request) => request.labels == ["A"],
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_leader_hears_reports_and_what_did_not_arrive_is_told_again() {
+    fn reports_go_only_to_leader_and_are_resent_on_failure() {
         let teller = teller();
         let mut talk = Talk::default();
         assert!(matches!(talk.next(&teller), Say::Register(_)));

@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_saved_in_a_second_is_spent_at_once_and_the_rest_is_waited_for() {
+    fn bucket_allows_one_second_burst_then_delays() {
         let mut bucket = TokenBucket::new(1000);
         let at = Duration::from_secs(100);
         assert_eq!(bucket.spend(at, 1000), Duration::ZERO);
@@ -55,7 +55,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whoever_rests_as_told_stays_below_the_limit(
+        fn rate_stays_below_limit_when_delays_are_honoured(
             rate in 1u64..1 << 30, moves in prop::collection::vec((0u64..1 << 21, 0u64..2000), 1..100),
         ) {
             let mut bucket = TokenBucket::new(rate);

@@ -361,7 +361,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_server_in_front_of_one_that_hangs_gives_up_first_and_before_the_client_does() {
+    fn timeouts_grow_upstream_and_stay_below_client_timeouts() {
         let limit = |sync, behind| {
             let chain = vec![pb::ServerAddress::default(); behind];
             Limits::of(&Request::Write(pb::WriteChunkRequest { sync, chain, ..Default::default() }))
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_for_a_disk_has_the_time_of_a_sync() {
+    fn truncate_and_synced_write_use_sync_timeout() {
         let write = |sync| Request::Write(pb::WriteChunkRequest { sync, ..Default::default() });
         let cut = Request::Truncate(pb::TruncateChunkRequest::default());
         assert!(Limits::of(&write(false)) < Limits::of(&cut), "a slow disk is no silent server");

@@ -117,21 +117,21 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_file_arrives_and_a_file_that_is_too_short_is_noticed() {
+    fn sendfile_sends_range_and_detects_short_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = FsDisk.open(&dir.path().join("file"), OpenMode::CreateNew).unwrap();
         parts_arrive_and_a_file_that_is_too_short_is_noticed(file);
     }
 
     #[test]
-    fn where_there_is_no_way_without_a_copy_the_same_bytes_are_copied() {
+    fn fallback_copy_sends_same_bytes() {
         let file = MemoryDisk::new(16 << 20).open(Path::new("/file"), OpenMode::CreateNew).unwrap();
         assert!(file.fd().is_none());
         parts_arrive_and_a_file_that_is_too_short_is_noticed(file);
     }
 
     #[test]
-    fn a_receiver_that_went_away_says_nothing_about_the_file() {
+    fn closed_receiver_is_socket_error() {
         let dir = tempfile::tempdir().unwrap();
         let memory = MemoryDisk::new(16 << 20).open(Path::new("/file"), OpenMode::CreateNew).unwrap();
         for file in [FsDisk.open(&dir.path().join("file"), OpenMode::CreateNew).unwrap(), memory] {

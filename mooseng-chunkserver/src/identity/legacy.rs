@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_torn_table_makes_a_copy_dirty_and_an_interrupted_copy_is_in_doubt() {
+    fn conversion_marks_torn_table_dirty_and_interrupted_copy_in_doubt() {
         let table = [1, 2, 3, 4];
         let clean = Header {
             part: Part::whole(ChunkId::from_raw(1)),

@@ -46,7 +46,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn clients_go_first_and_background_work_is_never_starved(
+        fn client_jobs_have_priority_without_starving_background(
             waits in prop::collection::vec((any::<bool>(), any::<bool>()), 1..500),
         ) {
             let mut turns = Turns::default();

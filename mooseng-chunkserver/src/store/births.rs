@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_note_never_change() {
+    fn record_format_is_stable() {
         let note = encode(part(0x0102, 7), version(3));
         assert_eq!(note[..16], [2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 7, 0, 0, 0]);
         assert_eq!(note[16..20], crc32c::crc32c(&note[..16]).to_le_bytes());
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_noted_outlives_the_power_until_it_is_forgotten() {
+    fn records_survive_power_cut_until_erased() {
         let disk = MemoryDisk::new(1 << 20);
         let first = births(&disk);
         assert_eq!(first.resume().unwrap(), []);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_finds_no_place_or_no_room_is_told_so() {
+    fn record_returns_false_on_full_log_or_disk() {
         let disk = MemoryDisk::new(1 << 20);
         let births = births(&disk);
         disk.set_capacity(NOTE as u64);

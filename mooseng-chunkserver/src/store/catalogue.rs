@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_catalogue_never_change() {
+    fn catalogue_format_is_stable() {
         let copies =
             vec![(part(0x0102, 7), ChunkVersion::from_raw(3)), (part(1, 0), ChunkVersion::from_raw(2))];
         let bytes = Catalogue::new(9, copies).encode();
@@ -146,7 +146,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_catalogue_reads_back_and_no_bit_of_it_may_change(
+        fn catalogue_round_trips_and_detects_bit_flips(
             listed in prop::collection::btree_map((0..9u64, 0..4u8), 0..9u32, 0..20), bit in any::<prop::sample::Index>(),
         ) {
             let copies: Vec<_> =

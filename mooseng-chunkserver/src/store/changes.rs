@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_record_never_change() {
+    fn record_format_is_stable() {
         let record = encode(0x0102);
         assert_eq!(record[..8], [2, 1, 0, 0, 0, 0, 0, 0]);
         assert_eq!(record[8..12], crc32c::crc32c(&record[..8]).to_le_bytes());
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_noted_is_known_to_the_next_process_and_to_each_catalogue_that_needs_it() {
+    fn changes_survive_restart_in_every_open_log() {
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new(1 << 20));
         disk.create_dir_all(Path::new("/incoming")).unwrap();
         let changes = || Changes::new(Arc::clone(&disk), "/incoming".into());
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_goes_on_where_there_is_no_room_to_note_it_and_the_catalogue_is_not_believed_again() {
+    fn full_disk_drops_catalogue_and_allows_change() {
         let memory = MemoryDisk::new(1 << 20);
         let disk: Arc<dyn Disk> = Arc::new(memory.clone());
         disk.create_dir_all(Path::new("/incoming")).unwrap();

@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn names_never_change() {
+    fn file_names_are_stable() {
         assert_eq!(Stem(part(0x123f, 0)).to_string(), "000000000000123f");
         assert_eq!(Stem(part(0x123f, 7)).to_string(), "000000000000123f.p07");
         assert_eq!(Stem(part(u64::MAX, 48)).to_string(), "ffffffffffffffff.p48");
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_not_written_so_is_nobodys() {
+    fn non_canonical_name_is_rejected() {
         let indexes = ["p00", "p49", "p99", "p7", "p007", "p+7", "p", "p 7", "p0x", "P07", "07"];
         for index in indexes {
             let name = format!("000000000000123f.{index}.data");
@@ -73,7 +73,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_name_reads_back_as_it_was_written_and_nothing_else_does(
+        fn only_canonical_names_round_trip(
             chunk: u64, index in 0..=Part::INDEX_MAX,
             other in "[0-9a-fA-F+]{15,17}\\.(p[0-9+]{0,3}\\.)?(data|0\\.meta)",
         ) {

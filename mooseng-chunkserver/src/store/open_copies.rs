@@ -188,7 +188,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_longest_unused_that_nobody_needs_are_closed_and_all_others_are_listed(
+        fn eviction_closes_least_recently_used_idle_copies(
             steps in proptest::collection::vec(step(), 1..300)
         ) {
             let open_copies = Arc::new(OpenCopies::with_max(MAX));

@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn names_never_change() {
+    fn file_names_are_stable() {
         let whole = kept(0x123f, 0, 3, 1_790_000_000);
         assert_eq!(whole.file_name("data"), "000000000000123f.v3.1790000000.data");
         assert_eq!(kept(0x123f, 7, 0, 0).file_name("meta"), "000000000000123f.p07.v0.0.meta");
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_not_written_so_is_nobodys() {
+    fn non_canonical_name_is_rejected() {
         for rest in [
             "v03.1.data",
             "v3.01.data",
@@ -406,7 +406,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_name_reads_back_as_it_was_written(
+        fn file_name_round_trips(
             chunk: u64, index in 0..=Part::INDEX_MAX, version: u32, until: u64, data: bool,
         ) {
             let kept = kept(chunk, index, version, until);

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_header_never_change() {
+    fn header_format_is_stable() {
         let bytes = header().encode();
         assert_eq!(
             bytes[..52],
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_reads_back_and_no_bit_of_it_may_change() {
+    fn header_round_trips_and_detects_bit_flips() {
         let bytes = header().encode();
         assert_eq!(Header::decode(&bytes), Ok(header()));
         for at in 0..HEADER_SIZE * 8 {
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_format_of_a_later_release_is_told_from_damage() {
+    fn newer_format_is_distinguished_from_damage() {
         let later = Header::decode(&with(&header(), 3, [0; 4])).unwrap_err();
         assert_eq!(later, BadSidecar::Format(3));
         assert_eq!(later.to_string(), "the sidecar has format 3; this release knows the formats 1 and 2");
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_parts_header_never_change() {
+    fn shard_header_format_is_stable() {
         let whole = header();
         let part = Header { part: Part::new(whole.part.chunk(), 7).unwrap(), ..whole };
         let bytes = part.encode();
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sidecar_that_names_its_part_in_no_known_way_is_that_of_nothing() {
+    fn invalid_shard_index_is_rejected() {
         let bad = [
             (1, [1, 0, 0, 0]),
             (1, [0, 1, 0, 0]),

@@ -177,7 +177,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn copies_and_parts_of_one_chunk_read_like_vectors_whatever_is_done_to_them(
+    fn copies_and_shards_match_vector_model(
         steps in steps(60), whose in prop::collection::vec(0usize..3, 60),
     ) {
         let (_, disk, mut store, _) = memory(u64::MAX);
@@ -222,7 +222,7 @@ proptest! {
     }
 
     #[test]
-    fn a_power_cut_leaves_what_was_synced_and_nothing_unreadable(
+    fn power_cut_keeps_synced_data_readable(
         before in steps(12), after in steps(12), seed: u64, clean: bool,
     ) {
         let (memory, disk, store, _) = memory(u64::MAX);
@@ -303,7 +303,7 @@ fn apply(
 }
 
 #[test]
-fn a_copy_on_a_real_disk_goes_out_unread_once_its_writer_rests() {
+fn idle_copy_is_read_zero_copy() {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(FsDisk);
     let (store, _) = open(&disk, dir.path());
@@ -328,7 +328,7 @@ fn a_copy_on_a_real_disk_goes_out_unread_once_its_writer_rests() {
 }
 
 #[test]
-fn only_whole_blocks_that_match_their_checksums_are_read_in_place() {
+fn in_place_read_needs_full_verified_blocks() {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(FsDisk);
     let (store, _) = open(&disk, dir.path());
@@ -374,7 +374,7 @@ fn versions_fence_both_ways() {
 }
 
 #[test]
-fn an_adopted_version_is_durable_before_the_first_byte_under_it() {
+fn adopted_version_is_durable_before_first_write() {
     let (memory, disk, store, _) = memory(u64::MAX);
     let chunk = store.find_or_place(id(1)).unwrap();
     put(&chunk, &token(id(1), 1, 1, true), 0, b"old").unwrap();
@@ -389,7 +389,7 @@ fn an_adopted_version_is_durable_before_the_first_byte_under_it() {
 }
 
 #[test]
-fn a_lease_that_a_crash_interrupted_stays_so_over_further_starts() {
+fn interrupted_lease_persists_across_restarts() {
     let (memory, disk, store, _) = memory(u64::MAX);
     let chunk = store.find_or_place(id(1)).unwrap();
     put(&chunk, &token(id(1), 1, 1, true), 0, b"lost").unwrap();
@@ -412,7 +412,7 @@ fn a_lease_that_a_crash_interrupted_stays_so_over_further_starts() {
 }
 
 #[test]
-fn bytes_damaged_on_the_way_are_never_stored() {
+fn corrupt_payload_is_never_stored() {
     let (_, _, store, _) = memory(u64::MAX);
     let chunk = store.find_or_place(id(1)).unwrap();
     let token = token(id(1), 1, 1, true);
@@ -426,7 +426,7 @@ fn bytes_damaged_on_the_way_are_never_stored() {
 }
 
 #[test]
-fn a_full_disk_refuses_and_keeps_what_it_had() {
+fn full_disk_refuses_write_and_keeps_data() {
     let (memory, _, store, _) = memory(400_000);
     let chunk = store.find_or_place(id(1)).unwrap();
     let token = token(id(1), 1, 1, true);
@@ -447,7 +447,7 @@ fn a_full_disk_refuses_and_keeps_what_it_had() {
 }
 
 #[test]
-fn a_failed_sync_is_the_end_of_the_disk_and_its_copies_are_reported_lost() {
+fn failed_sync_fails_disk_and_reports_copies_lost() {
     let (memory, _, store, events) = memory(u64::MAX);
     let chunk = store.find_or_place(id(1)).unwrap();
     let token = token(id(1), 1, 1, true);
@@ -466,7 +466,7 @@ fn a_failed_sync_is_the_end_of_the_disk_and_its_copies_are_reported_lost() {
 }
 
 #[test]
-fn a_disk_that_fails_at_start_does_not_take_the_others_with_it() {
+fn disk_failure_at_startup_spares_other_disks() {
     let (bad, good) = (MemoryDisk::new(1 << 30), MemoryDisk::new(1 << 30));
     [&bad, &good].into_iter().for_each(|disk| mark(disk, Path::new(ROOT)));
     bad.fail_syncs(true);
@@ -503,7 +503,7 @@ fn flip(disk: &dyn Disk, path: &Path, at: u64) {
 }
 
 #[test]
-fn a_copy_that_cannot_be_believed_is_moved_aside_and_reported_but_never_deleted() {
+fn invalid_copy_is_moved_aside_and_reported() {
     type Damage = fn(&dyn Disk, PathBuf, PathBuf);
     let cases: [(Damage, usize); 4] = [
         (|disk, _, meta| flip(disk, &meta, 30), 2),
@@ -520,7 +520,7 @@ fn a_copy_that_cannot_be_believed_is_moved_aside_and_reported_but_never_deleted(
 }
 
 #[test]
-fn a_damaged_block_is_found_when_it_is_read_or_changed_and_the_copy_is_never_made_again() {
+fn damaged_block_breaks_copy_on_read_or_write() {
     let token = token(id(0x2a), 1, 1, true);
     type Way<'a> = &'a dyn Fn(&Arc<Chunk>) -> StoreError;
     let ways: [Way<'_>; 4] = [
@@ -541,7 +541,7 @@ fn a_damaged_block_is_found_when_it_is_read_or_changed_and_the_copy_is_never_mad
 }
 
 #[test]
-fn a_data_file_cut_short_and_a_damaged_table_are_found_when_the_copy_is_opened() {
+fn short_data_file_and_bad_table_are_detected_on_open() {
     let (_, store, _) =
         damaged(|disk, data, _| disk.open(&data, OpenMode::Write).unwrap().set_len(9).unwrap());
     let chunk = store.find(id(0x2a)).unwrap();
@@ -557,7 +557,7 @@ fn a_data_file_cut_short_and_a_damaged_table_are_found_when_the_copy_is_opened()
 }
 
 #[test]
-fn a_deleted_copy_is_gone_from_disk_and_index() {
+fn delete_removes_files_and_index_entry() {
     let (_, disk, store, events) = memory(u64::MAX);
     let chunk = store.find_or_place(id(0x2a)).unwrap();
     put(&chunk, &token(id(0x2a), 1, 1, true), 0, b"x").unwrap();
@@ -571,7 +571,7 @@ fn a_deleted_copy_is_gone_from_disk_and_index() {
 }
 
 #[test]
-fn a_fetched_copy_replaces_a_stale_one_and_survives_a_power_cut() {
+fn fetched_copy_replaces_stale_one_durably() {
     let (memory, disk, store, events) = memory(u64::MAX);
     let chunk = store.find_or_place(id(0x2a)).unwrap();
     put(&chunk, &token(id(0x2a), 1, 1, true), 0, b"stale").unwrap();
@@ -596,7 +596,7 @@ fn a_fetched_copy_replaces_a_stale_one_and_survives_a_power_cut() {
 }
 
 #[test]
-fn what_is_sparse_stays_sparse_when_it_is_fetched() {
+fn fetched_copy_stays_sparse() {
     use std::os::unix::fs::MetadataExt as _;
     let directory = tempfile::tempdir().unwrap();
     let (store, _) = open(&(Arc::new(FsDisk) as Arc<dyn Disk>), directory.path());
@@ -616,7 +616,7 @@ fn what_is_sparse_stays_sparse_when_it_is_fetched() {
 }
 
 #[test]
-fn a_full_disk_at_start_hides_no_copy() {
+fn full_disk_at_startup_hides_no_copy() {
     let (memory, disk, store, _) = memory(1 << 20);
     let token = token(id(1), 0, 1, true);
     let chunk = store.find_or_place(id(1)).unwrap();
@@ -634,7 +634,7 @@ fn a_full_disk_at_start_hides_no_copy() {
 }
 
 #[test]
-fn after_a_crash_no_sync_answers_for_what_was_written_before() {
+fn sync_after_crash_fails_under_old_lease() {
     let (memory, disk, store, _) = memory(1 << 20);
     let first = token(id(1), 0, 1, true);
     let chunk = store.find_or_place(id(1)).unwrap();
@@ -654,7 +654,7 @@ fn after_a_crash_no_sync_answers_for_what_was_written_before() {
 }
 
 #[test]
-fn a_copy_made_before_a_kill_and_synced_after_it_survives_a_power_cut() {
+fn copy_synced_after_kill_survives_power_cut() {
     let (memory, disk, store, _) = memory(1 << 20);
     let first = token(id(1), 0, 1, true);
     let chunk = store.find_or_place(id(1)).unwrap();
@@ -673,7 +673,7 @@ fn a_copy_made_before_a_kill_and_synced_after_it_survives_a_power_cut() {
 }
 
 #[test]
-fn a_copy_that_was_written_is_not_made_anew_under_the_same_lease_after_a_power_cut() {
+fn power_cut_prevents_recreation_under_same_lease() {
     let (memory, disk, store, _) = memory(1 << 20);
     let first = token(id(1), 0, 1, true);
     let chunk = store.find_or_place(id(1)).unwrap();

@@ -22,7 +22,7 @@ fn chain_of(servers: &[Server]) -> Vec<pb::ServerAddress> {
 }
 
 #[test]
-fn what_is_written_down_a_chain_reads_back_from_each_server_and_a_dead_one_is_named() {
+fn chain_write_reaches_all_servers_and_names_dead_one() {
     let mut servers: Vec<Server> = (0..3).map(|_| start(vec![])).collect();
     let chain = chain_of(&servers);
     let token_1 = token(7, 1, 1, true);
@@ -91,7 +91,7 @@ fn what_is_written_down_a_chain_reads_back_from_each_server_and_a_dead_one_is_na
 }
 
 #[test]
-fn a_failure_further_down_names_the_server_that_failed_and_the_connection_goes_on() {
+fn downstream_failure_names_server_and_keeps_connection() {
     let servers: Vec<Server> = (0..3).map(|_| start(vec![])).collect();
     let chain = chain_of(&servers);
     let mut client = servers[0].connect();
@@ -114,7 +114,7 @@ fn a_failure_further_down_names_the_server_that_failed_and_the_connection_goes_o
 }
 
 #[test]
-fn what_is_not_allowed_is_refused_and_the_connection_goes_on() {
+fn invalid_requests_are_refused_and_keep_connection() {
     let server = start(vec![]);
     let mut client = server.connect();
     let good = token(1, 1, 1, true);
@@ -147,7 +147,7 @@ fn what_is_not_allowed_is_refused_and_the_connection_goes_on() {
 }
 
 #[test]
-fn a_stopped_server_has_everything_clean_when_it_starts_again() {
+fn clean_shutdown_leaves_all_copies_clean() {
     let mut server = start(vec![]);
     let bytes = pattern(1 << 20, 9);
     {
@@ -186,7 +186,7 @@ fn a_stopped_server_has_everything_clean_when_it_starts_again() {
 }
 
 #[test]
-fn a_client_that_takes_nothing_holds_up_nobody_else() {
+fn stalled_client_blocks_no_other_client() {
     let server = start(vec![]);
     let bytes = pattern(1 << 20, 4);
     let mut good = server.connect();
@@ -222,7 +222,7 @@ fn walk(dir: &std::path::Path) -> Vec<std::path::PathBuf> {
 }
 
 #[test]
-fn an_empty_write_makes_every_copy_of_a_chain_take_on_the_leases_version() {
+fn empty_write_adopts_lease_version_on_whole_chain() {
     let servers: Vec<Server> = (0..2).map(|_| start(vec![])).collect();
     let chain = chain_of(&servers);
     let mut client = servers[0].connect();

@@ -84,7 +84,7 @@ fn check(client: &mut FrameStream, chunk: u64) -> Result<(), CallError> {
 }
 
 #[test]
-fn a_sync_succeeds_without_a_free_descriptor_and_the_disk_stays_in_use() {
+fn sync_succeeds_without_free_descriptor() {
     let server = Program::start(1024);
     let mut client = server.connect();
     put(&mut client, 1).unwrap();
@@ -99,7 +99,7 @@ fn a_sync_succeeds_without_a_free_descriptor_and_the_disk_stays_in_use() {
 }
 
 #[test]
-fn more_copies_are_written_and_read_than_the_process_has_descriptors() {
+fn copies_may_outnumber_descriptors() {
     let server = Program::start(128);
     let mut client = server.connect();
     for chunk in 1..=150 {
@@ -112,7 +112,7 @@ fn more_copies_are_written_and_read_than_the_process_has_descriptors() {
 }
 
 #[test]
-fn two_hundred_clients_that_never_close_a_connection_are_all_served() {
+fn two_hundred_pooling_clients_are_all_served() {
     mooseng_env::daemon::raise_open_files();
     let server = Program::start(1024);
     put(&mut server.connect(), 1).unwrap();

@@ -38,7 +38,7 @@ fn verified(server: &Server) -> Option<(u32, ChunkCause)> {
 }
 
 #[test]
-fn a_file_that_became_too_short_ends_the_copy_also_where_no_byte_passes_the_server() {
+fn short_file_breaks_copy_on_zero_copy_read() {
     let (server, path) = server_with_copy(&pattern(1 << 20, 1));
     assert!(read(&mut server.connect(), 5, 1, 0, 1 << 20).is_ok());
     std::fs::OpenOptions::new().write(true).open(path).unwrap().set_len(100).unwrap();
@@ -54,7 +54,7 @@ fn a_file_that_became_too_short_ends_the_copy_also_where_no_byte_passes_the_serv
 }
 
 #[test]
-fn damage_that_a_reader_found_is_found_by_the_server_when_it_is_asked_to_verify() {
+fn verifying_read_detects_damage() {
     let (server, path) = server_with_copy(&pattern(1 << 20, 1));
     assert_eq!(verified(&server), None);
     std::fs::OpenOptions::new().write(true).open(path).unwrap().write_all_at(b"rot", 500_000).unwrap();
@@ -67,7 +67,7 @@ fn damage_that_a_reader_found_is_found_by_the_server_when_it_is_asked_to_verify(
 }
 
 #[test]
-fn bytes_that_a_reader_has_not_taken_do_not_change_under_it_and_the_writer_is_told_to_come_again() {
+fn unconsumed_reply_is_stable_and_writer_gets_busy() {
     let bytes = pattern(1 << 20, 1);
     let (server, _) = server_with_copy(&bytes);
     let mut reader = server.connect();
@@ -98,7 +98,7 @@ fn bytes_that_a_reader_has_not_taken_do_not_change_under_it_and_the_writer_is_to
 }
 
 #[test]
-fn a_peer_that_trickles_its_hello_is_cut_off() {
+fn slow_hello_is_disconnected() {
     let server = start(vec![]);
     let mut peer = TcpStream::connect(server.address()).unwrap();
     peer.set_read_timeout(Some(Duration::from_millis(700))).unwrap();

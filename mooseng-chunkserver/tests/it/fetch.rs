@@ -28,7 +28,7 @@ fn source() -> Server {
 }
 
 #[test]
-fn the_leader_hears_at_once_which_copies_do_not_come_and_why() {
+fn fetch_failures_are_reported_promptly_with_reason() {
     let source = source();
     let data = |disk: &str| source.dir.path().join(disk).join("02/0000000000000002.data");
     let data = ["disk-a", "disk-b"].map(data).into_iter().find(|path| path.exists()).unwrap();
@@ -70,7 +70,7 @@ fn the_leader_hears_at_once_which_copies_do_not_come_and_why() {
 }
 
 #[test]
-fn many_copies_come_at_once_within_the_limit_of_bytes() {
+fn concurrent_fetches_respect_bandwidth_limit() {
     let source = source();
     let mut master = Master::new();
     let dir = tempfile::tempdir().unwrap();

@@ -11,7 +11,7 @@ use mooseng_types::{ChunkCause, ChunkId, Part};
 use crate::support::{SOON, fault, pattern, start, token, write, write_request};
 
 #[test]
-fn a_reader_on_this_machine_gets_the_file_of_a_copy_that_nobody_writes_and_cannot_change_it() {
+fn local_reader_gets_read_only_descriptor_of_idle_copy() {
     let server = start(vec![]);
     let mut client = server.connect();
     let bytes = pattern(300_000, 1);

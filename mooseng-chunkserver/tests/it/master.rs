@@ -113,7 +113,7 @@ fn reply_to(stream: &mut FrameStream, to: Header, flags: u16, body: &impl Messag
 }
 
 #[test]
-fn a_server_registers_reports_and_does_what_the_leader_orders() {
+fn server_registers_reports_and_executes_commands() {
     let mut master = Master::new();
     let source = start(vec![]);
     let bytes = pattern(2_345_678, 3);
@@ -186,7 +186,7 @@ fn a_server_registers_reports_and_does_what_the_leader_orders() {
 }
 
 #[test]
-fn masters_are_told_how_often_each_request_came_and_how_it_ended() {
+fn heartbeats_carry_rpc_counts_and_outcomes() {
     let mut master = Master::new();
     let server = start(vec![master.address()]);
     master.accept();

@@ -40,7 +40,7 @@ fn read_part(stream: &mut FrameStream, of: Part) -> Result<Vec<u8>, CallError> {
 }
 
 #[test]
-fn a_part_goes_down_a_chain_as_that_part_and_as_nothing_else() {
+fn shard_write_follows_chain_as_that_shard_only() {
     let servers = [start(vec![]), start(vec![])];
     let chain = [pb::ServerAddress { server: 2, address: servers[1].address() }];
     let mut client = servers[0].connect();
@@ -70,7 +70,7 @@ fn a_part_goes_down_a_chain_as_that_part_and_as_nothing_else() {
 }
 
 #[test]
-fn the_leader_has_a_part_fetched_and_deleted_and_hears_of_that_part() {
+fn shard_is_fetched_deleted_and_reported() {
     let mut master = Master::new();
     let source = start(vec![]);
     let bytes = pattern(2_345_678, 3);
@@ -120,7 +120,7 @@ fn the_leader_has_a_part_fetched_and_deleted_and_hears_of_that_part() {
 }
 
 #[test]
-fn a_shard_of_a_later_layout_is_neither_read_nor_lent_under_an_earlier_version() {
+fn newer_layout_shard_refuses_reads_of_older_version() {
     let server = start(vec![]);
     let (mut client, bytes) = (server.connect(), pattern(100_000, 1));
     let newer =
@@ -154,7 +154,7 @@ fn token_for_all_parts() -> bytes::Bytes {
 }
 
 #[test]
-fn one_order_makes_all_lost_parts_and_a_target_that_refuses_holds_up_no_other() {
+fn one_command_rebuilds_all_shards_despite_refusing_target() {
     let data = [pattern(700_001, 1), pattern(700_001, 2)];
     let mut parity = [(); 3].map(|()| vec![0; 700_001]);
     let coder = ErasureCoder::shared(2, 3).unwrap();

@@ -29,7 +29,7 @@ fn complaint(output: &Output) -> String {
 }
 
 #[test]
-fn a_bad_configuration_is_one_line_and_exit_code_2() {
+fn bad_config_prints_one_line_and_exits_2() {
     let dir = tempfile::tempdir().unwrap();
     let good = write_config(dir.path(), "127.0.0.1:0");
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -60,7 +60,7 @@ fn a_bad_configuration_is_one_line_and_exit_code_2() {
 }
 
 #[test]
-fn a_termination_signal_is_an_orderly_stop() {
+fn sigterm_shuts_down_cleanly() {
     let dir = tempfile::tempdir().unwrap();
     let config = write_config(dir.path(), "127.0.0.1:0");
     let mut child = command(dir.path(), &config).stderr(Stdio::piped()).spawn().unwrap();

@@ -9,7 +9,7 @@ use crate::master::Master;
 use crate::support::{SOON, caller, read, start, token, write, write_request};
 
 #[test]
-fn what_the_leader_gives_up_an_administrator_lists_and_takes_back_and_nobody_else() {
+fn only_admin_lists_and_restores_quarantined_copies() {
     let mut master = Master::new();
     let server = start(vec![master.address()]);
     for chunk in 1..=3 {

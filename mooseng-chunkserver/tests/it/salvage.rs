@@ -45,7 +45,7 @@ fn expect_all_but(server: &Server, bad: u32) {
 }
 
 #[test]
-fn the_intact_blocks_of_a_damaged_copy_stay_readable_across_a_restart_and_are_reported() {
+fn intact_blocks_stay_readable_and_reported_across_restart() {
     let server = server_with_damage(vec![], &[3]);
     expect_damaged(&server, 3);
     expect_all_but(&server, 3);
@@ -79,14 +79,14 @@ fn repair(first: &[u32], second: &[u32]) -> (Server, pb::ChunkReportRequest) {
 }
 
 #[test]
-fn a_repair_combines_copies_that_are_damaged_in_neighbouring_blocks() {
+fn repair_combines_copies_damaged_in_adjacent_blocks() {
     let (target, report) = repair(&[0, 2, 9, 15], &[1, 3, 14]);
     assert_eq!((report.chunks.len(), report.failed), (1, vec![]));
     assert!(read(&mut target.connect(), 5, 1, 0, 1 << 20).unwrap().1 == pattern(LENGTH, 1));
 }
 
 #[test]
-fn a_repair_fails_if_one_block_is_damaged_in_every_copy() {
+fn repair_fails_if_block_is_damaged_in_every_copy() {
     let (_, report) = repair(&[2, 9], &[9]);
     assert_eq!(report.chunks, []);
     assert_eq!(report.failed[0].reason(), pb::FetchFailureReason::Damaged);

@@ -67,7 +67,7 @@ fn answer(mut stream: FrameStream, hangs: &AtomicBool, delay_ms: &AtomicU64) {
 }
 
 #[test]
-fn a_server_that_hangs_is_named_well_before_the_client_gives_up_and_the_one_before_it_is_not() {
+fn hung_server_is_named_before_client_timeout() {
     let (first, next) = (start(vec![]), Next::start());
     let lease = token(7, 1, 1, true);
     let mut client = first.connect();
@@ -107,7 +107,7 @@ fn a_server_that_hangs_is_named_well_before_the_client_gives_up_and_the_one_befo
 }
 
 #[test]
-fn a_server_that_is_slow_to_sync_is_not_called_silent() {
+fn slow_sync_is_not_reported_as_silent() {
     let (first, next) = (start(vec![]), Next::start());
     let lease = token(7, 1, 1, true);
     let mut client = first.connect();

@@ -16,7 +16,7 @@ use crate::support::{SOON, caller, hello, read, start, token, write, write_reque
 const SLACK: Duration = Duration::from_secs(4);
 
 #[test]
-fn a_stranger_is_refused_counted_and_told_nothing_else() {
+fn unauthenticated_peer_is_refused_and_counted() {
     let server = start(vec![]);
     let keys = Keyring::derive(&[8; 32]);
     for role in Role::ALL {
@@ -40,7 +40,7 @@ fn a_stranger_is_refused_counted_and_told_nothing_else() {
 }
 
 #[test]
-fn only_clients_and_chunkservers_speak_of_chunks_and_the_connection_of_others_goes_on() {
+fn chunk_requests_need_client_or_chunkserver_role() {
     let server = start(vec![]);
     let request = write_request(&token(1, 1, 1, true), 1, 0, b"x", &[]);
     for role in [Role::Master, Role::Admin] {
@@ -62,7 +62,7 @@ fn only_clients_and_chunkservers_speak_of_chunks_and_the_connection_of_others_go
 }
 
 #[test]
-fn strangers_without_end_keep_nobody_from_connecting() {
+fn unauthenticated_flood_does_not_block_clients() {
     let server = start(vec![]);
     let crowd: Vec<_> = (0..400).map(|_| TcpStream::connect(server.address()).unwrap()).collect();
     let mut client = server.connect();

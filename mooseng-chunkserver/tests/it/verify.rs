@@ -11,7 +11,7 @@ use crate::master::Master;
 use crate::support::{SOON, caller, start, token, write, write_request};
 
 #[test]
-fn what_the_leader_wants_verified_is_read_and_told_and_a_pass_is_directed_by_an_administrator() {
+fn leader_verifies_copies_and_admin_controls_scrub() {
     let mut master = Master::new();
     let server = start(vec![master.address()]);
     for chunk in 1..=2 {

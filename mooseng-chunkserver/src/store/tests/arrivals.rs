@@ -33,7 +33,7 @@ fn deliver(store: &Store, block: usize, change: fn(&mut DeliveredPiece)) -> Resu
 }
 
 #[test]
-fn a_part_is_out_of_sight_until_its_last_piece_and_may_begin_anew() {
+fn delivered_shard_is_invisible_until_complete() {
     let (_, disk, store, _) = memory(1 << 30);
     for block in [0, 1, 0, 1, 2] {
         assert!(store.list().is_empty());
@@ -44,7 +44,7 @@ fn a_part_is_out_of_sight_until_its_last_piece_and_may_begin_anew() {
 }
 
 #[test]
-fn a_gap_another_version_damage_and_a_silent_sender_leave_nothing() {
+fn failed_delivery_leaves_no_files() {
     let ends: [fn(&Store); 4] = [
         |store| assert!(deliver(store, 2, |_| ()).is_err()),
         |store| assert!(deliver(store, 1, |piece| piece.version = version(4)).is_err()),

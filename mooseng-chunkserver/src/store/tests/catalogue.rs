@@ -11,7 +11,7 @@ use super::{ROOT, flip, get, id, memory, open, put, token, version};
 use crate::store::{Incoming, Store};
 
 #[test]
-fn a_start_after_an_orderly_stop_reads_no_sidecar_and_damage_is_found_when_the_copy_is_used() {
+fn clean_restart_skips_sidecars_and_detects_damage_on_use() {
     let (_, disk, store, _) = memory(u64::MAX);
     for chunk in [1, 2] {
         put(&store.find_or_place(id(chunk)).unwrap(), &token(id(chunk), 1, 3, true), 0, b"bytes").unwrap();
@@ -28,7 +28,7 @@ fn a_start_after_an_orderly_stop_reads_no_sidecar_and_damage_is_found_when_the_c
 }
 
 #[test]
-fn a_catalogue_never_speaks_of_copies_that_have_changed_since() {
+fn catalogue_is_ignored_for_changed_copies() {
     for loses_power in [false, true] {
         let (power, disk, store, _) = memory(u64::MAX);
         let chunks = [1, 2, 3].map(|chunk| store.find_or_place(id(chunk)).unwrap());
@@ -55,7 +55,7 @@ fn a_catalogue_never_speaks_of_copies_that_have_changed_since() {
 }
 
 #[test]
-fn copies_in_doubt_are_so_after_an_orderly_stop_too() {
+fn in_doubt_flag_survives_clean_shutdown() {
     let (power, disk, store, _) = memory(u64::MAX);
     put(&store.find_or_place(id(1)).unwrap(), &token(id(1), 1, 1, true), 0, b"x").unwrap();
     drop(store);
@@ -68,7 +68,7 @@ fn copies_in_doubt_are_so_after_an_orderly_stop_too() {
 }
 
 #[test]
-fn the_sidecars_of_a_full_directory_are_read_side_by_side_and_each_speaks_for_its_copy() {
+fn parallel_scan_matches_sidecars_to_copies() {
     let (_, disk, store, _) = memory(u64::MAX);
     let ids: Vec<_> = (1..600).map(|chunk| id(chunk << 8)).collect();
     for (part, version) in ids.iter().zip(1..) {
@@ -121,7 +121,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn a_start_with_a_catalogue_finds_what_the_sidecars_say_however_the_server_has_ended(
+    fn catalogue_agrees_with_sidecars_after_any_shutdown(
         lives in prop::collection::vec((prop::collection::vec((0..11u8, 0..CHUNKS.len()), 0..12), 0..4u8), 1..5),
     ) {
         let (power, disk, mut store, _) = memory(u64::MAX);

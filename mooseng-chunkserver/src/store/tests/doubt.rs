@@ -21,7 +21,7 @@ fn clean(chunk: &Arc<Chunk>) {
 }
 
 #[test]
-fn a_lease_that_counts_on_lost_bytes_is_told_of_the_interruption_whatever_its_version() {
+fn lease_depending_on_lost_writes_is_interrupted() {
     let (power, disk, store, _) = memory(u64::MAX);
     let chunk = store.find_or_place(id(1)).unwrap();
     put(&chunk, &token(id(1), 1, 1, true), 0, b"confirmed, not synced").unwrap();
@@ -45,7 +45,7 @@ fn a_lease_that_counts_on_lost_bytes_is_told_of_the_interruption_whatever_its_ve
 }
 
 #[test]
-fn a_truncation_under_a_new_lease_adopts_it_as_a_write_does_that_counts_on_nothing() {
+fn truncate_under_new_lease_clears_interruption() {
     let (power, disk, store, _) = memory(u64::MAX);
     let chunk = store.find_or_place(id(1)).unwrap();
     put(&chunk, &token(id(1), 1, 1, true), 0, b"lost").unwrap();
@@ -60,7 +60,7 @@ fn a_truncation_under_a_new_lease_adopts_it_as_a_write_does_that_counts_on_nothi
 }
 
 #[test]
-fn what_a_truncation_cut_off_does_not_come_back_with_the_power() {
+fn truncated_data_stays_gone_after_power_cut() {
     let (power, disk, store, _) = memory(u64::MAX);
     let chunk = store.find_or_place(id(1)).unwrap();
     let first = token(id(1), 1, 1, true);
@@ -80,7 +80,7 @@ fn what_a_truncation_cut_off_does_not_come_back_with_the_power() {
 }
 
 #[test]
-fn a_sync_answers_only_for_a_version_that_the_copy_has_taken_on() {
+fn sync_requires_adopted_version() {
     let (_, _, store, _) = memory(u64::MAX);
     let chunk = store.find_or_place(id(1)).unwrap();
     put(&chunk, &token(id(1), 1, 1, true), 0, b"x").unwrap();
@@ -94,7 +94,7 @@ fn a_sync_answers_only_for_a_version_that_the_copy_has_taken_on() {
 }
 
 #[test]
-fn a_part_that_is_written_again_from_its_start_is_in_doubt_no_more() {
+fn rewritten_shard_is_no_longer_in_doubt() {
     let part = Part::new(ChunkId::from_raw(1), 4).unwrap();
     let (power, disk, store, _) = memory(u64::MAX);
     let chunk = store.find_or_place(part).unwrap();
@@ -115,7 +115,7 @@ fn a_part_that_is_written_again_from_its_start_is_in_doubt_no_more() {
 }
 
 #[test]
-fn a_copy_stays_in_doubt_over_leases_and_clean_starts_until_it_is_cut_to_nothing() {
+fn copy_stays_in_doubt_until_truncated_to_zero() {
     let (power, disk, store, _) = memory(u64::MAX);
     let chunk = store.find_or_place(id(1)).unwrap();
     put(&chunk, &token(id(1), 1, 1, true), 0, &pattern(1000, 1)).unwrap();
@@ -150,7 +150,7 @@ fn a_copy_stays_in_doubt_over_leases_and_clean_starts_until_it_is_cut_to_nothing
 }
 
 #[test]
-fn who_wants_a_whole_copy_is_not_given_one_in_doubt() {
+fn strict_read_refuses_copy_in_doubt() {
     let (power, disk, store, _) = memory(u64::MAX);
     let lease = token(id(1), 1, 1, true);
     let chunk = store.find_or_place(id(1)).unwrap();
@@ -170,7 +170,7 @@ fn who_wants_a_whole_copy_is_not_given_one_in_doubt() {
 }
 
 #[test]
-fn a_copy_in_doubt_is_replaced_by_a_fetched_one_of_the_same_version_unless_it_was_written_meanwhile() {
+fn fetch_replaces_copy_in_doubt_unless_written_meanwhile() {
     let (power, disk, store, _) = memory(u64::MAX);
     let lease = token(id(1), 1, 1, true);
     let chunk = store.find_or_place(id(1)).unwrap();
@@ -205,7 +205,7 @@ fn a_copy_in_doubt_is_replaced_by_a_fetched_one_of_the_same_version_unless_it_wa
 }
 
 #[test]
-fn a_fetched_copy_that_a_crash_kept_from_its_place_gets_it_at_the_next_start() {
+fn startup_completes_interrupted_publish() {
     let bytes = pattern(100_000, 5);
     let (data, meta) =
         (format!("{ROOT}/2a/000000000000002a.data"), format!("{ROOT}/2a/000000000000002a.meta"));
@@ -243,7 +243,7 @@ fn a_fetched_copy_that_a_crash_kept_from_its_place_gets_it_at_the_next_start() {
 }
 
 #[test]
-fn a_copy_that_was_settled_on_is_whole_after_a_power_cut_and_fences_off_whoever_wrote_before() {
+fn reconciled_copy_is_durable_and_fences_old_writers() {
     let (power, disk, store, events) = memory(u64::MAX);
     let chunk = store.find_or_place(id(1)).unwrap();
     put(&chunk, &token(id(1), 1, 1, true), 0, b"as it is").unwrap();
@@ -262,7 +262,7 @@ fn a_copy_that_was_settled_on_is_whole_after_a_power_cut_and_fences_off_whoever_
 }
 
 #[test]
-fn a_copy_in_doubt_that_is_settled_on_is_in_doubt_no_more() {
+fn reconcile_clears_in_doubt_flag() {
     let (power, disk, store, _) = memory(u64::MAX);
     put(&store.find_or_place(id(1)).unwrap(), &token(id(1), 1, 1, true), 0, b"x").unwrap();
     drop(store);

@@ -31,7 +31,7 @@ fn piece(bytes: &[u8]) -> pb::ReadChunkReply {
 }
 
 #[test]
-fn the_leader_hears_why_a_copy_was_not_fetched_and_nothing_of_it_is_left() {
+fn failed_fetch_reports_reason_and_leaves_no_files() {
     let (_, disk, store, events) = memory(1 << 30);
     let store = Arc::new(store);
     let chunk = |cause| CallError::Chunk { server: None, cause, message: String::new() };
@@ -62,7 +62,7 @@ fn the_leader_hears_why_a_copy_was_not_fetched_and_nothing_of_it_is_left() {
 }
 
 #[test]
-fn a_piece_that_does_not_match_is_asked_for_again_to_be_verified_there() {
+fn checksum_mismatch_retries_with_source_verification() {
     let (_, _, store, events) = memory(1 << 30);
     let store = Arc::new(store);
     let bytes = pattern(100_000, 1);
@@ -89,7 +89,7 @@ fn a_piece_that_does_not_match_is_asked_for_again_to_be_verified_there() {
 }
 
 #[test]
-fn a_server_without_room_says_so() {
+fn fetch_to_full_disk_reports_no_space() {
     let (memory, _, store, events) = memory(10 << 20);
     let store = Arc::new(store);
     let reason = || events.take_failed(9).pop().unwrap().1.reason;
@@ -105,7 +105,7 @@ fn a_server_without_room_says_so() {
 }
 
 #[test]
-fn failures_that_were_not_told_are_told_later_unless_there_is_newer_news() {
+fn requeued_failure_yields_to_newer_one() {
     let events = CopyEvents::default();
     let failed = |source: &str| FailedFetch { source: source.into(), reason: FetchReason::Damaged };
     for chunk in [1, 2] {

@@ -16,7 +16,7 @@ use crate::copy_events::{CopyEvent, ToTell};
 use crate::store::{Incoming, Store, StoreError};
 
 #[test]
-fn a_copy_that_was_moved_aside_is_not_made_again_after_a_start_by_whatever_lease() {
+fn broken_copy_is_not_recreated_after_restart() {
     let create = token(id(0x2a), 1, 1, true);
     let (disk, store, _) = damaged(|disk, _, meta| flip(disk, &meta, 30));
     for _ in 0..2 {
@@ -39,7 +39,7 @@ fn a_copy_that_was_moved_aside_is_not_made_again_after_a_start_by_whatever_lease
 }
 
 #[test]
-fn a_broken_chunk_that_the_leader_gave_up_may_be_made_anew() {
+fn deleted_broken_copy_can_be_recreated() {
     let (disk, store, events) = damaged(|disk, _, meta| flip(disk, &meta, 30));
     assert_eq!(events.take(9), ToTell::Some(vec![(id(0x2a), CopyEvent::Lost)]));
     crate::order::delete(&store, &events, id(0x2a));
@@ -51,7 +51,7 @@ fn a_broken_chunk_that_the_leader_gave_up_may_be_made_anew() {
 }
 
 #[test]
-fn what_is_left_of_a_copy_that_was_never_made_hinders_nobody() {
+fn incomplete_creation_does_not_block_new_copy() {
     let (_, disk, store, _) = memory(u64::MAX);
     drop(store);
     let base = Path::new(ROOT).join("05/0000000000000005");
@@ -61,7 +61,7 @@ fn what_is_left_of_a_copy_that_was_never_made_hinders_nobody() {
 }
 
 #[test]
-fn a_disk_that_is_another_one_or_not_there_is_out_of_use_and_its_copies_are_lost() {
+fn replaced_or_missing_disk_fails_and_loses_copies() {
     type Trouble = fn(&MemoryDisk);
     let identity = || PathBuf::from(ROOT).join("identity");
     let troubles: [Trouble; 3] = [
@@ -87,7 +87,7 @@ fn a_disk_that_is_another_one_or_not_there_is_out_of_use_and_its_copies_are_lost
 }
 
 #[test]
-fn a_vanished_directory_is_noticed_by_the_first_copy_that_is_made_or_read() {
+fn missing_directory_fails_disk_on_first_access() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path().join("disk");
     std::fs::create_dir(&root).unwrap();
@@ -113,7 +113,7 @@ fn a_vanished_directory_is_noticed_by_the_first_copy_that_is_made_or_read() {
 }
 
 #[test]
-fn a_copy_of_a_failed_disk_is_fetched_to_another_one_and_never_made_there_by_a_write() {
+fn copy_on_failed_disk_is_refetched_but_not_recreated() {
     let disks = [MemoryDisk::new(1 << 30), MemoryDisk::new(1 << 29)];
     disks.iter().for_each(|disk| mark(disk, Path::new(ROOT)));
     let mounted = disks.iter().map(|disk| (Arc::new(disk.clone()) as Arc<dyn Disk>, PathBuf::from(ROOT)));
@@ -137,7 +137,7 @@ fn a_copy_of_a_failed_disk_is_fetched_to_another_one_and_never_made_there_by_a_w
 }
 
 #[test]
-fn a_disk_that_shrinks_below_what_is_on_it_takes_nothing_new_and_loses_nothing() {
+fn shrunk_disk_refuses_new_copies_and_keeps_data() {
     let (memory, _, store, events) = memory(1 << 30);
     let bytes = pattern(3_000_000, 1);
     put(&store.find_or_place(id(1)).unwrap(), &token(id(1), 1, 1, true), 0, &bytes).unwrap();
@@ -156,7 +156,7 @@ fn a_disk_that_shrinks_below_what_is_on_it_takes_nothing_new_and_loses_nothing()
 }
 
 #[test]
-fn a_write_that_fails_half_way_blesses_nothing_around_it() {
+fn partial_write_does_not_mask_corruption() {
     // A full disk stops the write after the first block; the store overestimates the free space.
     let block = BLOCK_SIZE as usize;
     let (disk, store, events) = {
@@ -184,7 +184,7 @@ fn a_write_that_fails_half_way_blesses_nothing_around_it() {
 }
 
 #[test]
-fn a_copy_that_lost_all_its_bytes_with_the_power_and_then_its_sidecar_is_not_made_again() {
+fn emptied_copy_with_damaged_sidecar_is_not_recreated() {
     let (power, disk, store, _) = memory(u64::MAX);
     let create = token(id(0x2a), 1, 1, true);
     put(&store.find_or_place(id(0x2a)).unwrap(), &create, 0, b"confirmed, not synced").unwrap();

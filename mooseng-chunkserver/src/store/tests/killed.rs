@@ -14,7 +14,7 @@ use super::{
 use crate::store::{Follows, Store, StoreError};
 
 #[test]
-fn a_writer_goes_on_with_a_copy_whose_server_was_killed_and_its_next_sync_covers_all() {
+fn writer_continues_after_kill_and_sync_covers_all() {
     let (power, disk, store, _) = memory(u64::MAX);
     let lease = token(id(1), 1, 1, true);
     let chunk = store.find_or_place(id(1)).unwrap();
@@ -33,7 +33,7 @@ fn a_writer_goes_on_with_a_copy_whose_server_was_killed_and_its_next_sync_covers
 }
 
 #[test]
-fn a_sync_after_a_kill_answers_for_what_was_written_before_it_also_if_nobody_has_opened_the_copy() {
+fn sync_after_kill_covers_unopened_copy() {
     let (power, disk, store, _) = memory(u64::MAX);
     let lease = token(id(1), 1, 1, true);
     put(&store.find_or_place(id(1)).unwrap(), &lease, 0, b"written").unwrap();
@@ -47,7 +47,7 @@ fn a_sync_after_a_kill_answers_for_what_was_written_before_it_also_if_nobody_has
 }
 
 #[test]
-fn write_backs_that_failed_before_a_start_leave_copies_in_doubt_over_all_that_follow() {
+fn failed_writeback_leaves_copies_in_doubt() {
     for killed_at in 0..12 {
         let (memory, disk, store, _) = memory(u64::MAX);
         let lease = token(id(1), 1, 1, true);
@@ -66,7 +66,7 @@ fn write_backs_that_failed_before_a_start_leave_copies_in_doubt_over_all_that_fo
 }
 
 #[test]
-fn a_disk_that_failed_is_not_believed_by_the_next_process() {
+fn failed_disk_leaves_copies_in_doubt_after_restart() {
     let (memory, disk, store, _) = memory(u64::MAX);
     let (first, other) = (token(id(1), 1, 1, true), token(id(2), 1, 1, true));
     put(&store.find_or_place(id(1)).unwrap(), &first, 0, b"x").unwrap();
@@ -81,7 +81,7 @@ fn a_disk_that_failed_is_not_believed_by_the_next_process() {
 }
 
 #[test]
-fn damage_to_a_copy_that_was_being_written_is_not_vouched_for_after_a_kill() {
+fn corrupt_dirty_copy_is_in_doubt_after_kill() {
     let (_, disk, store, _) = memory(u64::MAX);
     let lease = token(id(1), 1, 1, true);
     let chunk = store.find_or_place(id(1)).unwrap();
@@ -95,7 +95,7 @@ fn damage_to_a_copy_that_was_being_written_is_not_vouched_for_after_a_kill() {
 }
 
 #[test]
-fn a_doubt_that_a_truncation_has_ended_does_not_come_back_with_a_kill() {
+fn cleared_doubt_stays_cleared_after_kill() {
     let (power, disk, store, _) = memory(u64::MAX);
     put(&store.find_or_place(id(1)).unwrap(), &token(id(1), 1, 1, true), 0, b"x").unwrap();
     drop(store);
@@ -108,7 +108,7 @@ fn a_doubt_that_a_truncation_has_ended_does_not_come_back_with_a_kill() {
 }
 
 #[test]
-fn what_an_earlier_release_was_writing_is_in_doubt_after_a_kill_since_it_has_noted_nothing() {
+fn dirty_copy_of_older_release_is_in_doubt_after_kill() {
     let (_, disk, store, _) = memory(u64::MAX);
     let lease = token(id(1), 1, 1, true);
     put(&store.find_or_place(id(1)).unwrap(), &lease, 0, b"as it is").unwrap();
@@ -121,7 +121,7 @@ fn what_an_earlier_release_was_writing_is_in_doubt_after_a_kill_since_it_has_not
 }
 
 #[test]
-fn a_start_that_is_killed_in_its_turn_leaves_doubt_only_where_it_was_asking_the_kernel() {
+fn kill_during_startup_causes_doubt_only_while_checking_writeback() {
     let mut in_doubt = 0;
     for killed_at in 0..40 {
         let (memory, disk, store, _) = memory(u64::MAX);
@@ -145,7 +145,7 @@ fn a_start_that_is_killed_in_its_turn_leaves_doubt_only_where_it_was_asking_the_
 }
 
 #[test]
-fn a_copy_that_was_just_being_made_is_there_or_not() {
+fn copy_creation_is_atomic_under_kill() {
     for changes in 0..12 {
         let (memory, disk, store, _) = memory(u64::MAX);
         let lease = token(id(1), 1, 1, true);
@@ -167,7 +167,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn what_was_answered_before_a_kill_is_there_and_in_doubt_is_only_a_copy_whose_change_was_cut_short(
+    fn kill_keeps_acknowledged_writes_and_doubts_only_torn_ones(
         steps in steps(14), changes in 0i64..70,
     ) {
         let (memory, disk, store, _) = memory(u64::MAX);

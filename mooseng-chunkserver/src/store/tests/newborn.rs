@@ -22,7 +22,7 @@ fn in_a_row() -> impl FnMut() -> bool {
 }
 
 #[test]
-fn the_first_answer_of_a_small_new_copy_waits_for_one_sync_and_all_of_its_life_for_four() {
+fn new_copy_needs_one_sync_before_reply_and_four_in_total() {
     let (memory, _, store, _) = memory(u64::MAX);
     let make = |raw| {
         let chunk = store.find_or_place(id(raw)).unwrap();
@@ -46,7 +46,7 @@ fn the_first_answer_of_a_small_new_copy_waits_for_one_sync_and_all_of_its_life_f
 }
 
 #[test]
-fn a_copy_that_went_with_the_power_as_a_whole_is_known_to_have_lost_what_was_written() {
+fn new_copy_lost_in_power_cut_is_interrupted() {
     for survives in [false, true] {
         let (power, disk, store, _) = memory(u64::MAX);
         let create = token(id(1), 0, 1, true);
@@ -74,7 +74,7 @@ fn a_copy_that_went_with_the_power_as_a_whole_is_known_to_have_lost_what_was_wri
 }
 
 #[test]
-fn what_a_first_sync_has_covered_is_there_whatever_the_power_takes_later() {
+fn first_sync_survives_power_cut() {
     for survives in [false, true] {
         let (power, disk, store, _) = memory(u64::MAX);
         let lease = token(id(1), 1, 1, true);
@@ -90,7 +90,7 @@ fn what_a_first_sync_has_covered_is_there_whatever_the_power_takes_later() {
 }
 
 #[test]
-fn whichever_file_of_a_new_copy_the_power_takes_the_copy_is_in_doubt_and_not_broken() {
+fn new_copy_with_missing_file_is_in_doubt_not_broken() {
     for gone in [&["data"][..], &["meta"], &["data", "meta"]] {
         let (power, disk, store, _) = memory(u64::MAX);
         let lease = token(id(5), 1, 1, true);
@@ -111,7 +111,7 @@ fn whichever_file_of_a_new_copy_the_power_takes_the_copy_is_in_doubt_and_not_bro
 }
 
 #[test]
-fn a_full_disk_serves_what_was_synced_also_if_it_has_no_room_for_the_sidecar_that_went_with_the_power() {
+fn full_disk_serves_synced_data_without_sidecar() {
     let (power, disk, store, _) = memory(1 << 30);
     let lease = token(id(1), 1, 1, true);
     let chunk = store.find_or_place(id(1)).unwrap();
@@ -131,7 +131,7 @@ fn a_full_disk_serves_what_was_synced_also_if_it_has_no_room_for_the_sidecar_tha
 }
 
 #[test]
-fn a_copy_that_was_deleted_or_put_away_does_not_come_back_as_an_empty_one() {
+fn deleted_or_quarantined_copy_is_not_recreated() {
     let (power, disk, store, _) = memory(u64::MAX);
     for raw in 1..4 {
         put(&store.find_or_place(id(raw)).unwrap(), &token(id(raw), 1, 1, true), 0, b"x").unwrap();
@@ -149,7 +149,7 @@ fn a_copy_that_was_deleted_or_put_away_does_not_come_back_as_an_empty_one() {
 }
 
 #[test]
-fn the_name_of_a_copy_that_has_moved_does_not_take_the_place_of_the_copy() {
+fn stale_name_does_not_replace_moved_copy() {
     let disks = [MemoryDisk::new(1 << 30), MemoryDisk::new(1 << 29)];
     disks.iter().for_each(|disk| mark(disk, Path::new(ROOT)));
     let mounted = |disks: &[MemoryDisk]| -> Vec<(Arc<dyn Disk>, PathBuf)> {
@@ -171,7 +171,7 @@ fn the_name_of_a_copy_that_has_moved_does_not_take_the_place_of_the_copy() {
 }
 
 #[test]
-fn what_is_left_of_a_copy_that_nobody_was_told_of_is_removed_whichever_file_it_is() {
+fn unacknowledged_creation_is_cleaned_up() {
     for left in [&["data"][..], &["meta"], &["data", "meta"]] {
         let (_, disk, store, _) = memory(u64::MAX);
         drop(store);
@@ -190,7 +190,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn whenever_the_power_goes_what_was_synced_is_there_and_what_was_confirmed_is_there_or_known_to_be_lost(
+    fn power_cut_keeps_synced_data_and_detects_lost_writes(
         changes in 0i64..40, syncs in any::<bool>(), sectors in any::<bool>(),
     ) {
         let (memory, disk, store, _) = memory(u64::MAX);

@@ -17,7 +17,7 @@ fn opened(store: &Store) -> Vec<Part> {
 }
 
 #[test]
-fn a_copy_is_listed_as_open_until_its_files_are_closed_whatever_closes_them() {
+fn copy_is_listed_as_open_until_closed() {
     let (_, _, store, _) = memory(u64::MAX);
     let chunk = store.find_or_place(id(1)).unwrap();
     assert!(opened(&store).is_empty(), "nothing was made yet");
@@ -42,7 +42,7 @@ fn a_copy_is_listed_as_open_until_its_files_are_closed_whatever_closes_them() {
 }
 
 #[test]
-fn no_copy_is_closed_that_is_read_or_dirty_unless_its_disk_is_out_of_use() {
+fn busy_or_dirty_copy_stays_open_unless_disk_failed() {
     let (_, _, store, _) = memory(u64::MAX);
     let chunk = store.find_or_place(id(1)).unwrap();
     put(&chunk, &token(id(1), 1, 1, true), 0, b"x").unwrap();

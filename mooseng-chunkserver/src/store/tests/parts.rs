@@ -39,7 +39,7 @@ fn holds(store: &Store, one: Part) -> bool {
 }
 
 #[test]
-fn a_part_is_stored_beside_a_whole_copy_of_its_chunk_and_neither_is_taken_for_the_other() {
+fn shards_and_full_copy_coexist() {
     let (_, _, store, events) = memory(u64::MAX);
     put(&store.find_or_place(part(1)).unwrap(), &token(part(1), 1, 1, true), 0, b"part").unwrap();
     assert!(store.find(id(0x2a)).is_none() && store.find(part(2)).is_none());
@@ -56,7 +56,7 @@ fn a_part_is_stored_beside_a_whole_copy_of_its_chunk_and_neither_is_taken_for_th
 }
 
 #[test]
-fn a_part_survives_a_restart_under_its_own_name() {
+fn shard_survives_restart_under_its_own_name() {
     let (memory, disk, store, _) = memory(u64::MAX);
     let all = fill(&store);
     let unclean = store.find(part(1)).unwrap();
@@ -78,7 +78,7 @@ fn a_part_survives_a_restart_under_its_own_name() {
 }
 
 #[test]
-fn files_under_the_name_of_another_part_are_moved_aside_and_reported() {
+fn misnamed_files_are_moved_aside_and_reported() {
     let names = ["000000000000002a", "000000000000002a.p01", "000000000000002a.p02"];
     // A full copy under a shard's name, a shard under the full copy's, and a shard under another's.
     for (from, to, taken) in [(0, 2, part(2)), (1, 0, id(0x2a)), (1, 2, part(2))] {
@@ -99,7 +99,7 @@ fn files_under_the_name_of_another_part_are_moved_aside_and_reported() {
 }
 
 #[test]
-fn a_part_that_is_broken_hinders_no_other_part_of_its_chunk_and_is_made_good_by_itself() {
+fn broken_shard_does_not_affect_other_shards() {
     let (_, disk, store, _) = memory(u64::MAX);
     let [whole, first, last] = fill(&store);
     drop(store);
@@ -119,7 +119,7 @@ fn a_part_that_is_broken_hinders_no_other_part_of_its_chunk_and_is_made_good_by_
 }
 
 #[test]
-fn a_fetched_part_gets_its_own_place_also_after_a_crash() {
+fn fetched_shard_is_published_after_crash() {
     let (memory, disk, store, events) = memory(u64::MAX);
     let bytes = pattern(100_000, 5);
     let place = store.find_or_place_whole(part(7)).unwrap();
@@ -146,7 +146,7 @@ fn a_fetched_part_gets_its_own_place_also_after_a_crash() {
 }
 
 #[test]
-fn a_file_whose_name_is_no_parts_is_left_alone() {
+fn file_with_invalid_shard_name_is_ignored() {
     let (_, disk, store, _) = memory(u64::MAX);
     drop(store);
     let strange =

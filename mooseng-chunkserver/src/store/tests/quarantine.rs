@@ -100,7 +100,7 @@ fn kept(store: &Store) -> Vec<(Part, u32, u64)> {
 }
 
 #[test]
-fn a_copy_in_quarantine_is_out_of_use_and_comes_back_as_it_was() {
+fn quarantined_copy_is_unusable_and_restores_unchanged() {
     let (_, disk, store, events) = memory(u64::MAX);
     let part = Part::new(id(0x2a).chunk(), 7).unwrap();
     for part in [id(0x2a), part] {
@@ -131,7 +131,7 @@ fn a_copy_in_quarantine_is_out_of_use_and_comes_back_as_it_was() {
 }
 
 #[test]
-fn a_copy_that_somebody_has_written_meanwhile_stays() {
+fn quarantine_skips_newer_copy() {
     let (_, _, store, events) = memory(u64::MAX);
     fill(&store, id(1), 5, b"newer");
     quarantine(&store, &events, id(1), 4);
@@ -142,7 +142,7 @@ fn a_copy_that_somebody_has_written_meanwhile_stays() {
 }
 
 #[test]
-fn a_copy_that_is_being_written_goes_with_all_that_was_written_and_one_in_doubt_comes_back_so() {
+fn quarantine_preserves_dirty_data_and_in_doubt_flag() {
     let (power, disk, store, events) = memory(u64::MAX);
     let chunk = store.find_or_place(id(1)).unwrap();
     put(&chunk, &token(id(1), 1, 1, true), 0, &pattern(70_000, 1)).unwrap();
@@ -164,7 +164,7 @@ fn a_copy_that_is_being_written_goes_with_all_that_was_written_and_one_in_doubt_
 }
 
 #[test]
-fn whatever_moment_the_power_goes_a_copy_is_in_place_or_in_quarantine_and_never_half_of_it() {
+fn quarantine_move_is_atomic_under_power_cut() {
     for (is_restore, survives, cut) in [
         (false, false, true),
         (false, true, true),
@@ -218,7 +218,7 @@ fn whatever_moment_the_power_goes_a_copy_is_in_place_or_in_quarantine_and_never_
 }
 
 #[test]
-fn a_power_cut_while_the_quarantine_is_emptied_leaves_whole_copies_only() {
+fn power_cut_during_purge_leaves_only_complete_copies() {
     for steps in 0..8 {
         for survives in [false, true] {
             let memory = MemoryDisk::new(u64::MAX);
@@ -245,7 +245,7 @@ fn a_power_cut_while_the_quarantine_is_emptied_leaves_whole_copies_only() {
 }
 
 #[test]
-fn a_clock_that_jumps_takes_few_copies_at_once_and_only_those_whose_time_is_over() {
+fn purge_is_rate_limited_and_takes_only_expired_copies() {
     let (_, _, store, events) = memory(u64::MAX);
     for chunk in 0..40 {
         fill(&store, id(chunk), 1, b"x");
@@ -262,7 +262,7 @@ fn a_clock_that_jumps_takes_few_copies_at_once_and_only_those_whose_time_is_over
 }
 
 #[test]
-fn a_writer_is_not_refused_for_what_is_in_quarantine() {
+fn write_purges_quarantine_instead_of_failing() {
     let (memory, disk, store, events) = memory(10 << 20);
     for chunk in 0..8 {
         fill(&store, id(chunk), 1, &pattern(1 << 20, 1));
@@ -293,7 +293,7 @@ fn a_writer_is_not_refused_for_what_is_in_quarantine() {
 }
 
 #[test]
-fn the_first_in_quarantine_go_before_a_writer_finds_no_room() {
+fn low_space_purges_earliest_expiry_first() {
     let (memory, _, store, events) = memory(10 << 20);
     for chunk in 0..8 {
         fill(&store, id(chunk), 1, &pattern(1 << 20, 1));
@@ -311,7 +311,7 @@ fn the_first_in_quarantine_go_before_a_writer_finds_no_room() {
 }
 
 #[test]
-fn a_full_disk_keeps_nobody_out_of_quarantine() {
+fn quarantine_works_on_full_disk() {
     let (memory, _, store, events) = memory(10 << 20);
     fill(&store, id(1), 1, &pattern(100_000, 1));
     memory.set_capacity(0);
@@ -323,7 +323,7 @@ fn a_full_disk_keeps_nobody_out_of_quarantine() {
 }
 
 #[test]
-fn a_directory_without_room_for_the_second_name_gives_back_the_first() {
+fn failed_second_rename_rolls_back_first() {
     let memory = MemoryDisk::new(u64::MAX);
     let stopping = stopping(&memory);
     let disk: Arc<dyn Disk> = stopping.clone();
@@ -354,7 +354,7 @@ fn a_directory_without_room_for_the_second_name_gives_back_the_first() {
 }
 
 #[test]
-fn a_copy_comes_back_in_place_of_an_older_one_which_goes_into_quarantine_and_of_no_other() {
+fn restore_replaces_only_older_copy() {
     let (_, disk, store, events) = memory(u64::MAX);
     fill(&store, id(1), 5, b"five");
     quarantine(&store, &events, id(1), 5);
@@ -379,7 +379,7 @@ fn a_copy_comes_back_in_place_of_an_older_one_which_goes_into_quarantine_and_of_
 }
 
 #[test]
-fn a_broken_copy_stays_broken_under_the_order_and_gives_way_to_one_that_comes_back() {
+fn broken_copy_survives_quarantine_and_yields_to_restore() {
     let (disk, store, events) = damaged(|disk, data, _| flip(disk, &data, 66_000));
     quarantine(&store, &events, id(0x2a), 1);
     store.restore(id(0x2a), version(1)).unwrap();
@@ -415,7 +415,7 @@ fn a_broken_copy_stays_broken_under_the_order_and_gives_way_to_one_that_comes_ba
 }
 
 #[test]
-fn garbage_in_the_directory_is_left_alone_and_hinders_nobody() {
+fn foreign_files_in_quarantine_are_ignored() {
     let (_, disk, store, events) = memory(u64::MAX);
     fill(&store, id(1), 1, b"x");
     quarantine(&store, &events, id(1), 1);
@@ -466,7 +466,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn copies_move_between_their_place_and_quarantine_as_in_two_lists(
+    fn quarantine_and_restore_match_model(
         steps in prop::collection::vec(step(), 1..40),
     ) {
         let (power, disk, mut store, mut events) = memory(u64::MAX);

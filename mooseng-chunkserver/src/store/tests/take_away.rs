@@ -52,7 +52,7 @@ fn refetch(server: &Server, raw: u64, meanwhile: impl FnOnce(), bytes: &[u8]) ->
 }
 
 #[test]
-fn a_disk_that_is_read_only_gets_no_new_copies_and_goes_on_with_those_that_it_has() {
+fn read_only_disk_gets_no_new_copies_but_accepts_writes() {
     let Server { store, .. } = server();
     write(&store, 1, b"on the first");
     store.set_disk_state(&store.disks()[0], DiskState::ReadOnly);
@@ -65,7 +65,7 @@ fn a_disk_that_is_read_only_gets_no_new_copies_and_goes_on_with_those_that_it_ha
 }
 
 #[test]
-fn a_copy_on_a_drained_disk_goes_to_another_and_is_never_gone_for_the_leader() {
+fn drained_copy_moves_without_being_reported_lost() {
     let server = server();
     let Server { store, events, .. } = &server;
     write(store, 1, b"moves");
@@ -91,7 +91,7 @@ fn a_copy_on_a_drained_disk_goes_to_another_and_is_never_gone_for_the_leader() {
 }
 
 #[test]
-fn a_disk_is_removed_when_it_is_drained_or_by_force_and_brings_back_what_it_has() {
+fn disk_removal_needs_drain_or_force_and_is_reversible() {
     let Server { store, events, memory } = server();
     write(&store, 1, b"only here");
     let disk = Arc::clone(&store.disks()[0]);
@@ -122,7 +122,7 @@ fn a_disk_is_removed_when_it_is_drained_or_by_force_and_brings_back_what_it_has(
 }
 
 #[test]
-fn a_disk_that_has_failed_is_replaced_without_a_restart() {
+fn failed_disk_is_replaced_without_restart() {
     let Server { store, memory, .. } = server();
     write(&store, 1, b"lost");
     let disk = Arc::clone(&store.disks()[0]);
@@ -144,7 +144,7 @@ fn a_disk_that_has_failed_is_replaced_without_a_restart() {
 }
 
 #[test]
-fn copies_go_from_a_full_disk_to_an_empty_one_of_the_same_server_until_both_are_as_full() {
+fn balancing_evens_out_disk_usage() {
     let server = with_disks([2 << 30; 2]);
     let (store, events) = (&server.store, &server.events);
     store.set_disk_state(&store.disks()[1], DiskState::ReadOnly);

@@ -47,7 +47,7 @@ fn run(keepers: &Keepers, store: &Store, events: &CopyEvents, at: Now) -> usize 
 }
 
 #[test]
-fn a_copy_that_is_read_on_order_is_told_as_verified_once_and_as_not_when_it_is_written_again() {
+fn verified_flag_is_reported_once_and_cleared_by_write() {
     let (_, _, store, events) = memory(u64::MAX);
     let chunk = fill(&store, id(1));
     let keepers = Keepers::new(&store, None);
@@ -67,7 +67,7 @@ fn a_copy_that_is_read_on_order_is_told_as_verified_once_and_as_not_when_it_is_w
 }
 
 #[test]
-fn a_pass_tells_what_stands_for_a_part_and_that_holds_until_the_part_changes() {
+fn scrub_reports_shard_sketch_until_shard_changes() {
     let (_, _, store, events) = memory(u64::MAX);
     let part = Part::new(id(1).chunk(), 3).unwrap();
     let (whole, chunk) = (fill(&store, id(1)), fill(&store, part));
@@ -85,7 +85,7 @@ fn a_pass_tells_what_stands_for_a_part_and_that_holds_until_the_part_changes() {
 }
 
 #[test]
-fn damage_is_found_wherever_it_is_and_the_copy_is_moved_aside_and_lost() {
+fn verification_finds_damage_at_any_offset() {
     let (_, disk, store, events) = memory(u64::MAX);
     let keepers = Keepers::new(&store, None);
     for (chunk, at) in [(1, 0), (2, 1 << 20), (3, BYTES as u64 - 1)] {
@@ -103,7 +103,7 @@ fn damage_is_found_wherever_it_is_and_the_copy_is_moved_aside_and_lost() {
 }
 
 #[test]
-fn a_copy_that_changes_meanwhile_is_tried_again_and_in_the_end_told_as_not_verified() {
+fn changing_copy_is_retried_then_reported_unverified() {
     let (_, disk, store, events) = memory(u64::MAX);
     let chunk = fill(&store, id(1));
     let keepers = Keepers::new(&store, None);
@@ -133,7 +133,7 @@ fn a_copy_that_changes_meanwhile_is_tried_again_and_in_the_end_told_as_not_verif
 }
 
 #[test]
-fn a_fetched_copy_is_verified_as_it_came_and_until_it_is_told() {
+fn fetched_copy_is_reported_verified_once() {
     let (_, _, store, events) = memory(u64::MAX);
     let chunk = store.find_or_place_whole(id(1)).unwrap();
     let fetch = |bytes: &[u8]| {
@@ -151,7 +151,7 @@ fn a_fetched_copy_is_verified_as_it_came_and_until_it_is_told() {
 }
 
 #[test]
-fn a_pass_finds_damage_goes_on_after_a_restart_and_opens_nothing_for_long() {
+fn scrub_finds_damage_resumes_and_closes_copies() {
     let (_, disk, store, events) = memory(u64::MAX);
     for chunk in 1..=4 {
         fill(&store, id(chunk));
@@ -184,7 +184,7 @@ fn a_pass_finds_damage_goes_on_after_a_restart_and_opens_nothing_for_long() {
 }
 
 #[test]
-fn an_order_goes_before_the_pass_and_a_disk_that_fails_is_left_alone() {
+fn verify_command_preempts_scrub_and_skips_failed_disk() {
     let (memory, _, store, events) = memory(u64::MAX);
     for chunk in 1..=2 {
         fill(&store, id(chunk));
@@ -212,7 +212,7 @@ fn an_order_goes_before_the_pass_and_a_disk_that_fails_is_left_alone() {
 }
 
 #[test]
-fn a_full_disk_keeps_no_pass_from_going_on() {
+fn scrub_continues_on_full_disk() {
     let (memory, disk, store, events) = memory(10 << 20);
     fill(&store, id(1));
     memory.set_capacity(0);
