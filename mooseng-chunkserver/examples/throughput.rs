@@ -156,7 +156,7 @@ fn receive_written(client: &mut FrameStream, in_flight: &mut VecDeque<u64>) -> a
     let header = client.reader().receive()?.header;
     anyhow::ensure!(header.flags == FLAG_REPLY, "a write was refused");
     let place = in_flight.iter().position(|id| *id == header.request);
-    place.and_then(|place| in_flight.remove(place)).context("an answer to nothing")?;
+    place.and_then(|place| in_flight.remove(place)).context("a reply without a request")?;
     Ok(())
 }
 
@@ -196,7 +196,7 @@ fn receive(
     use prost::Message as _;
     let frame = client.reader().receive()?;
     let place = in_flight.iter().position(|(id, _)| *id == frame.header.request);
-    let (_, chunk) = place.and_then(|place| in_flight.remove(place)).context("an answer to nothing")?;
+    let (_, chunk) = place.and_then(|place| in_flight.remove(place)).context("a reply without a request")?;
     let reply = pb::ReadChunkReply::decode(frame.body)?;
     bytes.resize(frame.payload_length, 0);
     client.reader().read_payload(bytes)?;

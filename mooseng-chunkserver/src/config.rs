@@ -139,7 +139,7 @@ impl Config {
             return bad("heartbeat_ms", "give 10 to 60000".into());
         }
         if self.scrub_days > 365 {
-            return bad("scrub_days", "give 1 to 365, or 0 for no passes".into());
+            return bad("scrub_days", "give 1 to 365, or 0 to disable scrubbing".into());
         }
         if !(1..=64).contains(&self.fetches) {
             return bad("fetches", "give 1 to 64".into());

@@ -17,7 +17,7 @@ const EVENTS_MAX: usize = 100_000;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CopyEvent {
     /// The copy is present.
-    Here {
+    Present {
         /// Its version.
         version: ChunkVersion,
         /// It was being written when the server crashed and has not been repaired since.
@@ -32,7 +32,7 @@ pub(crate) enum CopyEvent {
 impl CopyEvent {
     /// Whether the event reports this version as verified.
     pub(crate) fn verifies(&self, wanted: ChunkVersion) -> bool {
-        matches!(self, Self::Here { version, verified: true, .. } if *version == wanted)
+        matches!(self, Self::Present { version, verified: true, .. } if *version == wanted)
     }
 }
 
@@ -77,14 +77,14 @@ struct State {
 /// One master's event subscription. It lasts as long as the heartbeat state for that master, which starts with a full
 /// report.
 #[derive(Debug)]
-pub(crate) struct Ear {
+pub(crate) struct Subscription {
     events: Arc<CopyEvents>,
     number: u64,
 }
 
 #[derive(Debug, Default)]
 struct Inbox {
-    by_part: BTreeMap<Part, CopyEvent>,
+    by_replica: BTreeMap<Part, CopyEvent>,
     failed: BTreeMap<Part, FailedFetch>,
     overflowed: bool,
     /// Whether an event must be reported before the next heartbeat.
@@ -93,11 +93,11 @@ struct Inbox {
 
 /// The pending report.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum ToTell {
+pub(crate) enum PendingReport {
     /// These events.
-    Some(Vec<(Part, CopyEvent)>),
+    Incremental(Vec<(Part, CopyEvent)>),
     /// The queue overflowed, so a full report is due.
-    Everything,
+    Full,
 }
 
 impl Default for CopyEvents {
@@ -105,47 +105,47 @@ impl Default for CopyEvents {
         let state = State::default();
         // Store tests inspect this subscription.
         #[cfg(test)]
-        let state = State { inboxes: [(tests::EAR, Inbox::default())].into(), ..state };
+        let state = State { inboxes: [(tests::SUBSCRIPTION, Inbox::default())].into(), ..state };
         Self { state: Mutex::new(state), wake: Condvar::new() }
     }
 }
 
 impl CopyEvents {
     /// Records an event.
-    pub(crate) fn note(&self, part: Part, event: CopyEvent) {
-        self.for_all(|inbox| inbox.note(part, event));
+    pub(crate) fn record(&self, replica: Part, event: CopyEvent) {
+        self.for_all(|inbox| inbox.record(replica, event));
     }
 
     /// Records an event that may wait for the next heartbeat, such as a routine version change by a writer.
-    pub(crate) fn note_in_passing(&self, part: Part, event: CopyEvent) {
-        self.lock().inboxes.values_mut().for_each(|inbox| inbox.put(part, event));
+    pub(crate) fn record_lazily(&self, replica: Part, event: CopyEvent) {
+        self.lock().inboxes.values_mut().for_each(|inbox| inbox.put(replica, event));
     }
 
     /// Reports a known copy again, preserving an unreported `verified` flag.
-    pub(crate) fn remind(&self, part: Part, version: ChunkVersion, in_doubt: bool) {
+    pub(crate) fn report_again(&self, replica: Part, version: ChunkVersion, in_doubt: bool) {
         self.for_all(|inbox| {
-            let verified = inbox.by_part.get(&part).is_some_and(|pending| pending.verifies(version));
-            inbox.note(part, CopyEvent::Here { version, in_doubt, verified });
+            let verified = inbox.by_replica.get(&replica).is_some_and(|pending| pending.verifies(version));
+            inbox.record(replica, CopyEvent::Present { version, in_doubt, verified });
         });
     }
 
     /// Records a failed fetch.
-    pub(crate) fn not_fetched(&self, part: Part, failed: &FailedFetch) {
-        self.for_all(|inbox| inbox.put_failed(part, failed.clone()));
+    pub(crate) fn fetch_failed(&self, replica: Part, failed: &FailedFetch) {
+        self.for_all(|inbox| inbox.put_failed(replica, failed.clone()));
     }
 
     /// Drops the record of an earlier failed fetch, because the copy has arrived.
-    pub(crate) fn fetched(&self, part: Part) {
-        self.for_all(|inbox| drop(inbox.failed.remove(&part)));
+    pub(crate) fn fetched(&self, replica: Part) {
+        self.for_all(|inbox| drop(inbox.failed.remove(&replica)));
     }
 
     /// Subscribes a master to future events.
-    pub(crate) fn listen(self: &Arc<Self>) -> Ear {
+    pub(crate) fn subscribe(self: &Arc<Self>) -> Subscription {
         let mut state = self.lock();
         let number = state.next;
         state.next += 1;
         state.inboxes.insert(number, Inbox::default());
-        Ear { events: Arc::clone(self), number }
+        Subscription { events: Arc::clone(self), number }
     }
 
     /// Waits for shutdown, at most for `timeout`.
@@ -174,19 +174,19 @@ impl CopyEvents {
     }
 }
 
-impl Ear {
-    fn inbox<T: Default>(&self, look: impl FnOnce(&mut Inbox) -> T) -> T {
-        self.events.lock().inboxes.get_mut(&self.number).map(look).unwrap_or_default()
+impl Subscription {
+    fn inbox<T: Default>(&self, access: impl FnOnce(&mut Inbox) -> T) -> T {
+        self.events.lock().inboxes.get_mut(&self.number).map(access).unwrap_or_default()
     }
 
     /// Takes up to `max` events. The caller requeues them if the report fails.
-    pub(crate) fn take(&self, max: usize) -> ToTell {
+    pub(crate) fn take(&self, max: usize) -> PendingReport {
         self.inbox(|inbox| inbox.take(max))
     }
 
     /// Requeues unreported events. A newer event for the same copy wins.
-    pub(crate) fn put_back(&self, events: ToTell) {
-        self.inbox(|inbox| inbox.put_back(events));
+    pub(crate) fn requeue(&self, events: PendingReport) {
+        self.inbox(|inbox| inbox.requeue(events));
     }
 
     /// Takes all events; a full report built afterwards covers them.
@@ -200,8 +200,8 @@ impl Ear {
     }
 
     /// Requeues unreported failures. Newer records win.
-    pub(crate) fn put_back_failed(&self, failed: Vec<(Part, FailedFetch)>) {
-        self.inbox(|inbox| inbox.put_back_failed(failed));
+    pub(crate) fn requeue_failed(&self, failed: Vec<(Part, FailedFetch)>) {
+        self.inbox(|inbox| inbox.requeue_failed(failed));
     }
 
     /// Waits for an urgent event or shutdown, at most for `timeout`.
@@ -213,44 +213,44 @@ impl Ear {
     }
 }
 
-impl Drop for Ear {
+impl Drop for Subscription {
     fn drop(&mut self) {
         self.events.lock().inboxes.remove(&self.number);
     }
 }
 
-impl Default for ToTell {
+impl Default for PendingReport {
     fn default() -> Self {
-        Self::Some(Vec::new())
+        Self::Incremental(Vec::new())
     }
 }
 
 impl Inbox {
-    fn note(&mut self, part: Part, event: CopyEvent) {
+    fn record(&mut self, replica: Part, event: CopyEvent) {
         self.urgent = true;
-        self.put(part, event);
+        self.put(replica, event);
     }
 
-    fn put(&mut self, part: Part, event: CopyEvent) {
-        self.by_part.insert(part, event);
+    fn put(&mut self, replica: Part, event: CopyEvent) {
+        self.by_replica.insert(replica, event);
         self.bound();
     }
 
-    fn take(&mut self, max: usize) -> ToTell {
-        self.urgent = self.by_part.len() > max;
+    fn take(&mut self, max: usize) -> PendingReport {
+        self.urgent = self.by_replica.len() > max;
         if std::mem::take(&mut self.overflowed) {
-            return ToTell::Everything;
+            return PendingReport::Full;
         }
-        ToTell::Some(std::iter::from_fn(|| self.by_part.pop_first()).take(max).collect())
+        PendingReport::Incremental(std::iter::from_fn(|| self.by_replica.pop_first()).take(max).collect())
     }
 
-    fn put_back(&mut self, events: ToTell) {
+    fn requeue(&mut self, events: PendingReport) {
         self.urgent = true;
         match events {
-            ToTell::Everything => self.overflowed = true,
-            ToTell::Some(events) => {
-                for (part, event) in events {
-                    self.by_part.entry(part).or_insert(event);
+            PendingReport::Full => self.overflowed = true,
+            PendingReport::Incremental(events) => {
+                for (replica, event) in events {
+                    self.by_replica.entry(replica).or_insert(event);
                 }
                 self.bound();
             }
@@ -259,32 +259,32 @@ impl Inbox {
 
     fn take_all(&mut self) -> BTreeMap<Part, CopyEvent> {
         self.overflowed = false;
-        std::mem::take(&mut self.by_part)
+        std::mem::take(&mut self.by_replica)
     }
 
     fn take_failed(&mut self, max: usize) -> Vec<(Part, FailedFetch)> {
         std::iter::from_fn(|| self.failed.pop_first()).take(max).collect()
     }
 
-    fn put_back_failed(&mut self, failed: Vec<(Part, FailedFetch)>) {
-        for (part, failed) in failed {
-            if !self.failed.contains_key(&part) {
-                self.put_failed(part, failed);
+    fn requeue_failed(&mut self, failed: Vec<(Part, FailedFetch)>) {
+        for (replica, failed) in failed {
+            if !self.failed.contains_key(&replica) {
+                self.put_failed(replica, failed);
             }
         }
     }
 
     /// Failures beyond the limit are dropped; the leader detects them later by itself.
-    fn put_failed(&mut self, part: Part, failed: FailedFetch) {
+    fn put_failed(&mut self, replica: Part, failed: FailedFetch) {
         self.urgent = true;
-        if self.failed.len() < EVENTS_MAX || self.failed.contains_key(&part) {
-            self.failed.insert(part, failed);
+        if self.failed.len() < EVENTS_MAX || self.failed.contains_key(&replica) {
+            self.failed.insert(replica, failed);
         }
     }
 
     fn bound(&mut self) {
-        if self.by_part.len() > EVENTS_MAX {
-            self.by_part.clear();
+        if self.by_replica.len() > EVENTS_MAX {
+            self.by_replica.clear();
             (self.overflowed, self.urgent) = (true, true);
         }
     }
@@ -297,93 +297,100 @@ mod tests {
     use super::*;
 
     /// The subscription used by store tests.
-    pub(crate) const EAR: u64 = u64::MAX;
+    pub(crate) const SUBSCRIPTION: u64 = u64::MAX;
 
     /// Accessors for a subscription that exists from the start.
     impl CopyEvents {
-        fn in_tests<T>(&self, look: impl FnOnce(&mut Inbox) -> T) -> T {
-            look(self.lock().inboxes.get_mut(&EAR).unwrap())
+        fn test_inbox<T>(&self, access: impl FnOnce(&mut Inbox) -> T) -> T {
+            access(self.lock().inboxes.get_mut(&SUBSCRIPTION).unwrap())
         }
 
-        pub(crate) fn take(&self, max: usize) -> ToTell {
-            self.in_tests(|inbox| inbox.take(max))
+        pub(crate) fn take(&self, max: usize) -> PendingReport {
+            self.test_inbox(|inbox| inbox.take(max))
         }
 
-        pub(crate) fn put_back(&self, events: ToTell) {
-            self.in_tests(|inbox| inbox.put_back(events));
+        pub(crate) fn requeue(&self, events: PendingReport) {
+            self.test_inbox(|inbox| inbox.requeue(events));
         }
 
         pub(crate) fn take_all(&self) -> BTreeMap<Part, CopyEvent> {
-            self.in_tests(Inbox::take_all)
+            self.test_inbox(Inbox::take_all)
         }
 
         pub(crate) fn take_failed(&self, max: usize) -> Vec<(Part, FailedFetch)> {
-            self.in_tests(|inbox| inbox.take_failed(max))
+            self.test_inbox(|inbox| inbox.take_failed(max))
         }
 
-        pub(crate) fn put_back_failed(&self, failed: Vec<(Part, FailedFetch)>) {
-            self.in_tests(|inbox| inbox.put_back_failed(failed));
+        pub(crate) fn requeue_failed(&self, failed: Vec<(Part, FailedFetch)>) {
+            self.test_inbox(|inbox| inbox.requeue_failed(failed));
         }
     }
 
-    fn part(chunk: u64) -> Part {
+    fn replica(chunk: u64) -> Part {
         Part::whole(ChunkId::from_raw(chunk))
     }
 
     #[test]
     fn requeued_event_yields_to_newer_event() {
         let events = CopyEvents::default();
-        let (a, b) = (part(1), part(2));
-        let here = CopyEvent::Here { version: ChunkVersion::from_raw(1), in_doubt: false, verified: false };
-        events.note(a, here);
-        events.note(b, CopyEvent::Lost);
+        let (a, b) = (replica(1), replica(2));
+        let present =
+            CopyEvent::Present { version: ChunkVersion::from_raw(1), in_doubt: false, verified: false };
+        events.record(a, present);
+        events.record(b, CopyEvent::Lost);
         let taken = events.take(10);
-        assert_eq!(taken, ToTell::Some(vec![(a, here), (b, CopyEvent::Lost)]));
-        events.note(a, CopyEvent::Lost);
-        events.put_back(taken);
-        assert_eq!(events.take(1), ToTell::Some(vec![(a, CopyEvent::Lost)]));
-        assert_eq!(events.take(9), ToTell::Some(vec![(b, CopyEvent::Lost)]));
+        assert_eq!(taken, PendingReport::Incremental(vec![(a, present), (b, CopyEvent::Lost)]));
+        events.record(a, CopyEvent::Lost);
+        events.requeue(taken);
+        assert_eq!(events.take(1), PendingReport::Incremental(vec![(a, CopyEvent::Lost)]));
+        assert_eq!(events.take(9), PendingReport::Incremental(vec![(b, CopyEvent::Lost)]));
     }
 
     #[test]
     fn verified_flag_lasts_until_reported_or_changed() {
         let events = CopyEvents::default();
         let [one, two] = [1, 2].map(ChunkVersion::from_raw);
-        let here = |version, verified| CopyEvent::Here { version, in_doubt: false, verified };
-        events.note(part(1), here(one, true));
-        events.remind(part(1), one, false);
-        assert_eq!(events.take(1), ToTell::Some(vec![(part(1), here(one, true))]));
-        events.remind(part(1), one, false);
-        assert_eq!(events.take(1), ToTell::Some(vec![(part(1), here(one, false))]), "it was told");
-        events.note(part(1), here(one, true));
-        events.remind(part(1), two, false);
-        assert_eq!(events.take(1), ToTell::Some(vec![(part(1), here(two, false))]));
+        let present = |version, verified| CopyEvent::Present { version, in_doubt: false, verified };
+        events.record(replica(1), present(one, true));
+        events.report_again(replica(1), one, false);
+        assert_eq!(events.take(1), PendingReport::Incremental(vec![(replica(1), present(one, true))]));
+        events.report_again(replica(1), one, false);
+        assert_eq!(
+            events.take(1),
+            PendingReport::Incremental(vec![(replica(1), present(one, false))]),
+            "already reported"
+        );
+        events.record(replica(1), present(one, true));
+        events.report_again(replica(1), two, false);
+        assert_eq!(events.take(1), PendingReport::Incremental(vec![(replica(1), present(two, false))]));
     }
 
     #[test]
     fn overflow_triggers_full_report() {
         let events = CopyEvents::default();
         for i in 0..=EVENTS_MAX as u64 {
-            events.note(part(i), CopyEvent::Lost);
+            events.record(replica(i), CopyEvent::Lost);
         }
-        assert_eq!(events.take(10), ToTell::Everything);
-        assert_eq!(events.take(10), ToTell::Some(vec![]));
+        assert_eq!(events.take(10), PendingReport::Full);
+        assert_eq!(events.take(10), PendingReport::Incremental(vec![]));
     }
 
     #[test]
     fn subscriptions_receive_events_independently() {
         let events = Arc::<CopyEvents>::default();
-        let one = events.listen();
-        events.note(part(1), CopyEvent::Lost);
-        let two = events.listen();
-        events.note(part(2), CopyEvent::Lost);
+        let one = events.subscribe();
+        events.record(replica(1), CopyEvent::Lost);
+        let two = events.subscribe();
+        events.record(replica(2), CopyEvent::Lost);
         let lost = |chunks: &[u64]| {
-            ToTell::Some(chunks.iter().map(|chunk| (part(*chunk), CopyEvent::Lost)).collect())
+            PendingReport::Incremental(
+                chunks.iter().map(|chunk| (replica(*chunk), CopyEvent::Lost)).collect(),
+            )
         };
         assert_eq!((one.take(9), one.take(9)), (lost(&[1, 2]), lost(&[])));
         assert_eq!(two.take(9), lost(&[2]), "the rest was in its full report");
         drop(one);
-        events.note(part(3), CopyEvent::Lost);
+        events.record(replica(3), CopyEvent::Lost);
         assert_eq!(two.take(9), lost(&[3]));
     }
 }

@@ -14,15 +14,16 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{ChunkVersion, ClusterId, Part};
 use prost::Message as _;
 
-use crate::admin::{Admin, AdminReply};
+use crate::control::command::{self, Command};
+use crate::control::heartbeat::{Reporter, Topology};
 use crate::copy_events::CopyEvents;
-use crate::fetch::Fetch;
 use crate::identity::mark_disk;
-use crate::keeper::Keepers;
-use crate::order::{self, Order};
-use crate::request::{Read, Request, Tokens, Work};
+use crate::repair::fetch::Fetch;
+use crate::scrub::scrubber::Scrubbers;
+use crate::service::admin::{Admin, AdminReply};
+use crate::service::request::{Read, Request, Tokens, Work};
 use crate::store::{DiskState, ReadBytes, Store};
-use crate::talk::{Place, Teller};
+use crate::time::Now;
 use mooseng_env::BufferPool;
 
 /// The duration of a scrub pass; the server's default.
@@ -48,19 +49,10 @@ pub struct BytesRead {
     pub bytes: Vec<u8>,
 }
 
-/// A reading of both clocks.
-#[derive(Clone, Copy, Debug)]
-pub struct Now {
-    /// The monotonic clock.
-    pub mono: Duration,
-    /// The wall clock, in seconds since the epoch.
-    pub unix_s: u64,
-}
-
 /// A chunkserver's logic and disks.
 #[derive(Debug)]
 pub struct ChunkEngine {
-    teller: Teller,
+    reporter: Reporter,
     buffers: Arc<BufferPool>,
 }
 
@@ -80,19 +72,19 @@ impl ChunkEngine {
         }
         let events = Arc::<CopyEvents>::default();
         let store = Arc::new(Store::open(disks, cluster, 0, Arc::clone(&events))?);
-        let keepers = Arc::new(Keepers::new(&store, Some(SCRUB_PERIOD)));
-        let teller = Teller {
+        let scrubbers = Arc::new(Scrubbers::new(&store, Some(SCRUB_PERIOD)));
+        let reporter = Reporter {
             store,
             events,
-            keepers,
+            scrubbers,
             uuid,
             name: address.clone(),
-            place: Place::default(),
+            topology: Topology::default(),
             address,
             number: AtomicU32::new(0),
-            door: Arc::default(),
+            rpc_metrics: Arc::default(),
         };
-        Ok(Self { teller, buffers: BufferPool::new(PAYLOAD_MAX) })
+        Ok(Self { reporter, buffers: BufferPool::new(PAYLOAD_MAX) })
     }
 
     /// Executes the local side of a request. Returns the data for a read.
@@ -103,16 +95,16 @@ impl ChunkEngine {
         request: &Request,
         payload: &[u8],
     ) -> Result<Option<BytesRead>, CallError> {
-        let store = &self.teller.store;
+        let store = &self.reporter.store;
         match request.admit(store, tokens, now.unix_s, payload.len())? {
-            Work::Change(change) => change.perform(store, now.mono, payload).map(|()| None),
+            Work::Change(change) => change.execute(store, now.mono, payload).map(|()| None),
             Work::Read(read) => self.read(now, &read).map(Some),
         }
     }
 
     fn read(&self, now: Now, read: &Read) -> Result<BytesRead, CallError> {
-        let answer = read.perform(&self.teller.store, now.mono, &self.buffers)?;
-        let bytes = match answer.bytes {
+        let result = read.execute(&self.reporter.store, now.mono, &self.buffers)?;
+        let bytes = match result.bytes {
             ReadBytes::Nothing => Vec::new(),
             ReadBytes::Memory { buffer, from, length } => buffer[from..from + length].to_vec(),
             ReadBytes::File(file) => {
@@ -124,55 +116,59 @@ impl ChunkEngine {
             }
         };
         Ok(BytesRead {
-            version: answer.version.raw(),
-            copy_length: answer.copy_length,
-            offset: answer.offset,
-            checksums: answer.checksums,
+            version: result.version.raw(),
+            copy_length: result.copy_length,
+            offset: result.offset,
+            checksums: result.checksums,
             bytes,
         })
     }
 
     /// Executes a command pushed by a master. Returns a fetch for the caller to drive, if one is needed.
-    pub fn obey(&self, now: Now, kind: u16, body: &Bytes) -> Option<Fetch> {
-        let Teller { store, events, .. } = &self.teller;
-        match Order::decode(kind, body)? {
-            Order::Delete(parts) => {
-                parts.into_iter().for_each(|id| order::delete(store, events, id));
+    pub fn execute_command(&self, now: Now, kind: u16, body: &Bytes) -> Option<Fetch> {
+        let Reporter { store, events, .. } = &self.reporter;
+        match Command::decode(kind, body)? {
+            Command::Delete(replicas) => {
+                replicas.into_iter().for_each(|id| command::delete(store, events, id));
                 None
             }
-            Order::Quarantine(copies, keep_s) => {
+            Command::Quarantine(copies, keep_s) => {
                 let until_unix_s = now.unix_s.saturating_add(keep_s);
-                copies.into_iter().for_each(|copy| order::quarantine(store, events, copy, until_unix_s));
+                copies.into_iter().for_each(|copy| command::quarantine(store, events, copy, until_unix_s));
                 None
             }
-            Order::Settle(copy) => {
-                order::settle(store, events, copy, now.mono);
+            Command::Reconcile(copy) => {
+                command::reconcile(store, events, copy, now.mono);
                 None
             }
-            Order::Verify(parts) => {
-                for part in parts {
-                    order::verify(store, events, &self.teller.keepers, part);
+            Command::Verify(replicas) => {
+                for replica in replicas {
+                    command::verify(store, events, &self.reporter.scrubbers, replica);
                 }
                 None
             }
-            Order::Copy(part, order) => {
-                Fetch::begin(store, events, part, *order, now.unix_s).unwrap_or_else(|error| {
-                    tracing::warn!(%error, "copy not fetched");
+            Command::Copy(replica, command) => Fetch::begin(store, events, replica, *command, now.unix_s)
+                .unwrap_or_else(|error| {
+                    tracing::warn!(%error, "failed to fetch a copy; the leader will schedule it again");
                     None
-                })
-            }
+                }),
         }
     }
 
     /// Lists the copies: id, version, and whether in doubt.
     #[must_use]
     pub fn copies(&self) -> Vec<(Part, ChunkVersion, bool)> {
-        self.teller.store.list().into_iter().map(|copy| (copy.part, copy.version, copy.in_doubt)).collect()
+        self.reporter
+            .store
+            .list()
+            .into_iter()
+            .map(|copy| (copy.replica, copy.version, copy.in_doubt))
+            .collect()
     }
 
     /// Starts or stops draining a disk. Disks are numbered from 0.
     pub fn drain_disk(&self, number: usize, drains: bool) {
-        let store = &self.teller.store;
+        let store = &self.reporter.store;
         if let Some(disk) = store.disks().get(number) {
             store.set_disk_state(disk, if drains { DiskState::Draining } else { DiskState::ReadWrite });
         }
@@ -181,21 +177,23 @@ impl ChunkEngine {
     /// Returns the number of copies on a disk.
     #[must_use]
     pub fn copies_on_disk(&self, number: usize) -> u64 {
-        self.teller.store.disks().get(number).map_or(0, |disk| disk.copies())
+        self.reporter.store.disks().get(number).map_or(0, |disk| disk.copies())
     }
 
     /// Returns the source of reports to the masters.
     #[must_use]
-    pub fn teller(&self) -> &Teller {
-        &self.teller
+    pub fn reporter(&self) -> &Reporter {
+        &self.reporter
     }
 
     /// Executes an admin request and returns the reply body.
     pub fn administer(&self, now: Now, kind: u16, body: &Bytes) -> Result<Bytes, CallError> {
         let Some(admin) = Admin::decode(kind, body) else {
-            return Err(CallError::Rejected { message: format!("a chunkserver does not do {kind:#x}") });
+            return Err(CallError::Rejected {
+                message: format!("a chunkserver does not support request kind {kind:#x}"),
+            });
         };
-        Ok(match admin?.perform(&self.teller.store, &self.teller.keepers, now)? {
+        Ok(match admin?.execute(&self.reporter.store, &self.reporter.scrubbers, now)? {
             AdminReply::List(list) => list.encode_to_vec().into(),
             AdminReply::Done => Bytes::new(),
         })
@@ -204,19 +202,19 @@ impl ChunkEngine {
     /// Shuts down cleanly: marks every copy clean and saves the state for the next start. The engine must not be used
     /// afterwards.
     pub fn close(&self, now: Now) {
-        self.teller.store.close(now.mono);
+        self.reporter.store.close(now.mono);
     }
 
     /// Probes the disks, scrubs copies, and marks copies clean that have not been written for `idle`.
-    pub fn keep_house(&self, now: Now, idle: Duration) {
-        let store = &self.teller.store;
+    pub fn run_housekeeping(&self, now: Now, idle: Duration) {
+        let store = &self.reporter.store;
         for disk in store.disks().iter().filter(|disk| !disk.failed()) {
-            disk.look();
-            disk.tidy_quarantine(now.unix_s);
+            disk.probe();
+            disk.purge_quarantine(now.unix_s);
         }
-        store.disks().iter().for_each(|disk| store.expire_arrivals(now.mono, disk));
-        for keeper in self.teller.keepers.iter() {
-            (0..PIECES_PER_ROUND).all(|_| keeper.step(store, &self.teller.events, now));
+        store.disks().iter().for_each(|disk| store.expire_deliveries(now.mono, disk));
+        for scrubber in self.reporter.scrubbers.iter() {
+            (0..PIECES_PER_ROUND).all(|_| scrubber.step(store, &self.reporter.events, now));
         }
         store.disks().iter().for_each(|disk| store.renew_catalogue(disk, RANGES_CHANGED_MIN));
         store.report_failed_disks();
@@ -224,7 +222,7 @@ impl ChunkEngine {
         chunks.sort_by_key(|chunk| chunk.id());
         for chunk in chunks {
             if let Err(error) = chunk.clean_if_idle(now.mono, idle) {
-                tracing::warn!(%error, "copy not made clean");
+                tracing::warn!(%error, "failed to mark a copy clean; it stays dirty");
             }
         }
     }

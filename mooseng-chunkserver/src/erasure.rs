@@ -22,13 +22,13 @@ pub(crate) fn parity_block(code: Code, index: u8, row: &[u8], block: &mut [u8]) 
 
 /// The same range from as many shards as the code has data shards, enough to rebuild any other shard or the chunk data.
 #[derive(Debug)]
-pub(crate) struct Gathered {
+pub(crate) struct ShardPieces {
     code: Code,
     /// The pieces with their 1-based shard indexes.
     pieces: Vec<(u8, Vec<u8>)>,
 }
 
-impl Gathered {
+impl ShardPieces {
     pub(crate) fn new(code: Code) -> Self {
         Self { code, pieces: Vec::new() }
     }
@@ -54,7 +54,7 @@ impl Gathered {
 
     /// Returns the range of each wanted shard, in order, or `None` if the pieces are inconsistent. Resets the
     /// collection.
-    pub(crate) fn make_parts(&mut self, wanted: &[u8]) -> Option<Vec<Vec<u8>>> {
+    pub(crate) fn rebuild_shards(&mut self, wanted: &[u8]) -> Option<Vec<Vec<u8>>> {
         let mut pieces = std::mem::take(&mut self.pieces);
         let length = pieces.iter().map(|(_, piece)| piece.len()).max()?;
         pieces.iter_mut().for_each(|(_, piece)| piece.resize(length, 0));
@@ -63,51 +63,51 @@ impl Gathered {
             wanted.iter().filter(is_lost).map(|index| (*index, vec![0; length])).collect();
         if !lost.is_empty() && length > 0 {
             // Index 0 wraps to a value that the coder rejects.
-            let place = |index: u8| usize::from(index.wrapping_sub(1));
-            let there: Vec<_> =
-                pieces.iter().map(|(index, piece)| (place(*index), piece.as_slice())).collect();
+            let position = |index: u8| usize::from(index.wrapping_sub(1));
+            let present: Vec<_> =
+                pieces.iter().map(|(index, piece)| (position(*index), piece.as_slice())).collect();
             let mut lost: Vec<_> =
-                lost.iter_mut().map(|(index, piece)| (place(*index), piece.as_mut_slice())).collect();
-            coder(self.code)?.rebuild(&there, &mut lost).ok()?;
+                lost.iter_mut().map(|(index, piece)| (position(*index), piece.as_mut_slice())).collect();
+            coder(self.code)?.rebuild(&present, &mut lost).ok()?;
         }
         let mut all: BTreeMap<u8, Vec<u8>> = pieces.into_iter().chain(lost).collect();
         wanted.iter().map(|index| all.remove(index)).collect()
     }
 
-    /// Like [`Self::make_parts`], but returns the chunk data of these rows.
-    pub(crate) fn make_whole(&mut self) -> Option<Vec<u8>> {
-        let data = self.make_parts(&Vec::from_iter(1..=self.code.data()))?;
+    /// Like [`Self::rebuild_shards`], but returns the chunk data of these rows.
+    pub(crate) fn decode_chunk(&mut self) -> Option<Vec<u8>> {
+        let data = self.rebuild_shards(&Vec::from_iter(1..=self.code.data()))?;
         Some(join(&data, data.first()?.len()))
     }
 }
 
 /// Interleaves the blocks of the data shards into chunk order.
-fn join(parts: &[Vec<u8>], length: usize) -> Vec<u8> {
-    let mut whole = Vec::with_capacity(parts.len() * length.next_multiple_of(BLOCK));
+fn join(shards: &[Vec<u8>], length: usize) -> Vec<u8> {
+    let mut chunk = Vec::with_capacity(shards.len() * length.next_multiple_of(BLOCK));
     for from in (0..length).step_by(BLOCK) {
-        for part in parts {
-            let block = &part[from..length.min(from + BLOCK)];
-            whole.extend_from_slice(block);
+        for shard in shards {
+            let block = &shard[from..length.min(from + BLOCK)];
+            chunk.extend_from_slice(block);
             // This pads only the last row, whose blocks may be short.
-            whole.resize(whole.len().next_multiple_of(BLOCK), 0);
+            chunk.resize(chunk.len().next_multiple_of(BLOCK), 0);
         }
     }
     let last = length % BLOCK;
     if last != 0 {
-        whole.truncate(whole.len() - BLOCK + last);
+        chunk.truncate(chunk.len() - BLOCK + last);
     }
-    whole
+    chunk
 }
 
 /// Returns the number of rows to request at once to produce `bytes` bytes.
-pub(crate) fn rows_at_once(code: Code, bytes: u64) -> u64 {
+pub(crate) fn rows_per_request(code: Code, bytes: u64) -> u64 {
     (bytes / code.row_bytes()).max(1)
 }
 
-/// Trims `made`, which starts at `offset`, to the chunk size; the last row may extend past it.
-pub(crate) fn inside(offset: u64, made: &[u8]) -> &[u8] {
-    let room = usize::try_from(CHUNK_SIZE.saturating_sub(offset)).unwrap_or(usize::MAX);
-    &made[..made.len().min(room)]
+/// Trims `data`, which starts at `offset`, to the chunk size; the last row may extend past it.
+pub(crate) fn trim_to_chunk(offset: u64, data: &[u8]) -> &[u8] {
+    let limit = usize::try_from(CHUNK_SIZE.saturating_sub(offset)).unwrap_or(usize::MAX);
+    &data[..data.len().min(limit)]
 }
 
 #[cfg(test)]
@@ -117,21 +117,21 @@ mod tests {
     use super::*;
 
     /// Encodes bytes into shards block by block, as the format specifies.
-    fn parts(code: Code, bytes: &[u8]) -> Vec<Vec<u8>> {
-        let mut parts = vec![Vec::new(); code.parts().into()];
+    fn shards(code: Code, bytes: &[u8]) -> Vec<Vec<u8>> {
+        let mut shards = vec![Vec::new(); code.parts().into()];
         for row in bytes.chunks(code.row_bytes() as usize) {
             let mut padded = row.to_vec();
             padded.resize(code.row_bytes() as usize, 0);
-            for (part, block) in parts.iter_mut().zip(row.chunks(BLOCK)) {
-                part.extend_from_slice(block);
+            for (shard, block) in shards.iter_mut().zip(row.chunks(BLOCK)) {
+                shard.extend_from_slice(block);
             }
             for index in code.data() + 1..=code.parts() {
                 let mut block = vec![0; row.len().min(BLOCK)];
                 parity_block(code, index, &padded, &mut block).unwrap();
-                parts[usize::from(index) - 1].extend_from_slice(&block);
+                shards[usize::from(index) - 1].extend_from_slice(&block);
             }
         }
-        parts
+        shards
     }
 
     proptest! {
@@ -143,28 +143,28 @@ mod tests {
             ) {
                 let code = Code::new(data, parity).unwrap();
                 let bytes: Vec<u8> = (0..length as u64).map(|at| (at.wrapping_mul(seed | 1) >> 13) as u8).collect();
-                let parts = parts(code, &bytes);
-                for (index, part) in (1..).zip(&parts) {
-                    prop_assert_eq!(part.len() as u64, code.part_length(index, length as u64));
+                let shards = shards(code, &bytes);
+                for (index, shard) in (1..).zip(&shards) {
+                    prop_assert_eq!(shard.len() as u64, code.part_length(index, length as u64));
                 }
                 let mut order: Vec<u8> = (1..=code.parts()).collect();
                 let turn = seed as usize % order.len();
                 order.rotate_left(turn);
                 for index in 0..=code.parts() {
-                    let mut gathered = Gathered::new(code);
+                    let mut gathered = ShardPieces::new(code);
                     for index in order.iter().take(data.into()) {
                         prop_assert!(!gathered.is_complete());
-                        gathered.add(*index, &parts[usize::from(*index) - 1]);
+                        gathered.add(*index, &shards[usize::from(*index) - 1]);
                     }
                     prop_assert!(gathered.is_complete());
-                    let made = match index {
-    0 => gathered.make_whole().unwrap(),
-    _ => gathered.make_parts(&[index % code.parts() + 1, index]).unwrap().remove(1),
+                    let rebuilt = match index {
+    0 => gathered.decode_chunk().unwrap(),
+    _ => gathered.rebuild_shards(&[index % code.parts() + 1, index]).unwrap().remove(1),
     };
-                    let wanted = if index == 0 { &bytes } else { &parts[usize::from(index) - 1] };
-                    prop_assert!(made.len() >= wanted.len());
-                    prop_assert_eq!(&made[..wanted.len()], &wanted[..]);
-                    prop_assert!(made[wanted.len()..].iter().all(|byte| *byte == 0));
+                    let wanted = if index == 0 { &bytes } else { &shards[usize::from(index) - 1] };
+                    prop_assert!(rebuilt.len() >= wanted.len());
+                    prop_assert_eq!(&rebuilt[..wanted.len()], &wanted[..]);
+                    prop_assert!(rebuilt[wanted.len()..].iter().all(|byte| *byte == 0));
                 }
             }
         }

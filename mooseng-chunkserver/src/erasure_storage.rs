@@ -8,19 +8,19 @@ use mooseng_protocol::checksum;
 use mooseng_types::{BLOCK_SIZE, Code, Part};
 
 use crate::erasure::parity_block;
-use crate::store::{Chunk, READ_MAX, ReadAnswer, ReadBytes, ReadRequest, StoreError};
+use crate::store::{Chunk, READ_MAX, ReadBytes, ReadRequest, ReadResult, StoreError};
 use mooseng_env::BufferPool;
 
 /// A shard to compute from a full copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct PartOfCopy {
-    pub(crate) part: Part,
+pub(crate) struct EncodedShard {
+    pub(crate) shard: Part,
     pub(crate) code: Code,
     /// The length of the copy to encode; bytes beyond it count as zeros, whatever the copy holds.
     pub(crate) length: u64,
 }
 
-impl PartOfCopy {
+impl EncodedShard {
     /// Reads a range of the shard, widened to block boundaries.
     pub(crate) fn read(
         self,
@@ -28,36 +28,36 @@ impl PartOfCopy {
         now: Duration,
         request: &ReadRequest,
         buffers: &Arc<BufferPool>,
-    ) -> Result<ReadAnswer, StoreError> {
-        let all = self.code.part_length(self.part.index(), self.length);
-        let from = request.offset.min(all) / BLOCK_SIZE * BLOCK_SIZE;
-        let to = (request.offset + request.length).next_multiple_of(BLOCK_SIZE).min(all);
-        let mut made = vec![0; usize::try_from(to.saturating_sub(from)).unwrap_or(0)];
+    ) -> Result<ReadResult, StoreError> {
+        let shard_length = self.code.part_length(self.shard.index(), self.length);
+        let from = request.offset.min(shard_length) / BLOCK_SIZE * BLOCK_SIZE;
+        let to = (request.offset + request.length).next_multiple_of(BLOCK_SIZE).min(shard_length);
+        let mut encoded = vec![0; usize::try_from(to.saturating_sub(from)).unwrap_or(0)];
         // The copy must exist even if the range is empty.
-        let nothing = ReadRequest { offset: 0, length: 0, ..*request };
-        let version = copy.read(now, &nothing, buffers)?.version;
+        let empty = ReadRequest { offset: 0, length: 0, ..*request };
+        let version = copy.read(now, &empty, buffers)?.version;
         let reader = Reader { copy, now, request, buffers, length: self.length };
-        let rows = (from / BLOCK_SIZE..).zip(made.chunks_mut(BLOCK_SIZE as usize));
+        let rows = (from / BLOCK_SIZE..).zip(encoded.chunks_mut(BLOCK_SIZE as usize));
         for (row, block) in rows {
             let begin = row * self.code.row_bytes();
-            match u64::from(self.part.index()) {
+            match u64::from(self.shard.index()) {
                 index if index <= self.code.data().into() => {
                     reader.read(begin + (index - 1) * BLOCK_SIZE, block)?;
                 }
                 _ => {
-                    let what = "no such part can be made";
-                    let encode = |row: &[u8]| parity_block(self.code, self.part.index(), row, block);
+                    let what = "cannot encode this shard";
+                    let encode = |row: &[u8]| parity_block(self.code, self.shard.index(), row, block);
                     reader
                         .with(begin, self.code.row_bytes(), encode)?
-                        .ok_or(StoreError::Invalid { part: self.part, what })?;
+                        .ok_or(StoreError::Invalid { part: self.shard, what })?;
                 }
             }
         }
-        let mut buffer = buffers.take(made.len());
-        buffer.copy_from_slice(&made);
-        let checksums = checksum::of_range(self.part, from, &made);
-        let bytes = ReadBytes::Memory { buffer, from: 0, length: made.len() };
-        Ok(ReadAnswer { version, copy_length: all, offset: from, checksums, bytes })
+        let mut buffer = buffers.take(encoded.len());
+        buffer.copy_from_slice(&encoded);
+        let checksums = checksum::of_range(self.shard, from, &encoded);
+        let bytes = ReadBytes::Memory { buffer, from: 0, length: encoded.len() };
+        Ok(ReadResult { version, copy_length: shard_length, offset: from, checksums, bytes })
     }
 }
 
@@ -75,9 +75,9 @@ impl Reader<'_> {
     fn with<T>(&self, offset: u64, length: u64, mut read: impl FnMut(&[u8]) -> T) -> Result<T, StoreError> {
         let request = ReadRequest { offset, length, ..*self.request };
         if offset + length <= self.length
-            && let Some(made) = self.copy.read_in_place(self.now, &request, &mut read)?
+            && let Some(value) = self.copy.read_in_place(self.now, &request, &mut read)?
         {
-            return Ok(made);
+            return Ok(value);
         }
         let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
         self.read(offset, &mut bytes)?;
@@ -91,8 +91,8 @@ impl Reader<'_> {
         while at < end {
             let length = (end - at).min(READ_MAX);
             let request = ReadRequest { offset: at, length, verify: true, ..*self.request };
-            let answer = self.copy.read(self.now, &request, self.buffers)?;
-            if let ReadBytes::Memory { buffer, from, length: found } = &answer.bytes {
+            let result = self.copy.read(self.now, &request, self.buffers)?;
+            if let ReadBytes::Memory { buffer, from, length: found } = &result.bytes {
                 let found = &buffer[*from..from + found.min(&(length as usize))];
                 let to = (at - offset) as usize;
                 bytes[to..to + found.len()].copy_from_slice(found);

@@ -10,14 +10,15 @@ use mooseng_env::daemon::DirLock;
 use mooseng_env::{Disk, Entropy};
 use mooseng_types::ClusterId;
 
-use crate::start::StartError;
+use crate::error::StartError;
+use crate::store::IDENTITY_FILE;
+
+/// The files in the server's own directory.
+const CLUSTER_ID_FILE: &str = "cluster-id";
+const SERVER_UUID_FILE: &str = "server-uuid";
 
 /// A server's permanent random 16-byte id, printed like a cluster id.
 pub(crate) type ServerUuid = ClusterId;
-
-/// The file in a chunk directory that identifies the disk and its owner. If it is missing or different, the disk is not
-/// the one that was claimed.
-pub(crate) const IDENTITY_FILE: &str = "identity";
 
 /// The identity of this server.
 #[derive(Debug)]
@@ -38,7 +39,7 @@ impl Identity {
         configured: Option<ClusterId>,
     ) -> Result<Self, StartError> {
         let lock = lock(disk, data)?;
-        let cluster = match (read_id(disk, &data.join("cluster-id"))?, configured) {
+        let cluster = match (read_id(disk, &data.join(CLUSTER_ID_FILE))?, configured) {
             (Some(known), Some(other)) if known != other => {
                 return Err(StartError::named(format!(
                     "data: {} belongs to cluster {known}, cluster_id says {other}: correct one of them",
@@ -47,7 +48,7 @@ impl Identity {
             }
             (Some(known), _) => known,
             (None, Some(new)) => {
-                write_id(disk, &data.join("cluster-id"), new)?;
+                write_id(disk, &data.join(CLUSTER_ID_FILE), new)?;
                 new
             }
             (None, None) => {
@@ -55,7 +56,7 @@ impl Identity {
                 return Err(StartError::named(what.into()));
             }
         };
-        let uuid_path = data.join("server-uuid");
+        let uuid_path = data.join(SERVER_UUID_FILE);
         let uuid = match read_id(disk, &uuid_path)? {
             Some(uuid) => uuid,
             None => {
@@ -83,7 +84,7 @@ impl Identity {
 }
 
 /// Returns the disk's id, or `None` if the disk is unmarked or unreadable.
-pub(crate) fn disk_number(disk: &dyn Disk, root: &Path) -> Option<ClusterId> {
+pub(crate) fn read_disk_id(disk: &dyn Disk, root: &Path) -> Option<ClusterId> {
     let mark = disk.read_whole(&root.join(IDENTITY_FILE)).ok()?;
     let line = std::str::from_utf8(&mark).ok()?.lines().find_map(|line| line.strip_prefix("disk "))?;
     ClusterId::parse(line)
@@ -105,7 +106,7 @@ pub(crate) fn mark_disk(
         let mut number = [0; 16];
         entropy.fill(&mut number);
         let mark = format!("{mine}{}\n", ClusterId::from_bytes(number));
-        disk.write_whole(&path, mark.as_bytes()).map_err(|error| trouble(root, &error))
+        disk.write_whole(&path, mark.as_bytes()).map_err(|error| path_error(root, &error))
     };
     let shown = root.display();
     match disk.read_whole(&path) {
@@ -124,7 +125,7 @@ pub(crate) fn mark_disk(
                     "disks: {shown} has format {format}, this release knows format 1: run the release that wrote it"
                 )));
             }
-            let whose = if !found.starts_with("mooseng chunks, format 1\n") {
+            let problem = if !found.starts_with("mooseng chunks, format 1\n") {
                 "is not a chunk directory that this release knows"
             } else if found.contains(&format!("cluster {cluster}\n")) {
                 "belongs to another server"
@@ -132,51 +133,51 @@ pub(crate) fn mark_disk(
                 "belongs to another cluster"
             };
             Err(StartError::named(format!(
-                "disks: {shown} {whose}: name the right directory, or one that is empty"
+                "disks: {shown} {problem}: name the right directory, or one that is empty"
             )))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let entries = disk.list(root).map_err(|error| trouble(root, &error))?;
+            let entries = disk.list(root).map_err(|error| path_error(root, &error))?;
             let foreign = entries.iter().find(|entry| {
                 !["lock", "lost+found", "identity.tmp"].iter().any(|known| entry.ends_with(known))
             });
             if let Some(foreign) = foreign {
                 return Err(StartError::named(format!(
-                    "disks: {shown} is not empty ({}) and no chunk directory: name one that is empty",
+                    "disks: {shown} is not empty ({}) and is not a chunk directory: use an empty directory",
                     foreign.display()
                 )));
             }
             write_mark()
         }
-        Err(error) => Err(trouble(&path, &error)),
+        Err(error) => Err(path_error(&path, &error)),
     }
 }
 
 fn lock(disk: &dyn Disk, directory: &Path) -> Result<DirLock, StartError> {
-    disk.create_dir_all(directory).map_err(|error| trouble(directory, &error))?;
+    disk.create_dir_all(directory).map_err(|error| path_error(directory, &error))?;
     DirLock::take(directory).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => StartError::named(format!(
             "{} is in use by another process: stop that one, or name another directory",
             directory.display()
         )),
-        _ => trouble(directory, &error),
+        _ => path_error(directory, &error),
     })
 }
 
-fn trouble(path: &Path, error: &io::Error) -> StartError {
+fn path_error(path: &Path, error: &io::Error) -> StartError {
     StartError::named(format!("{}: {error}: make it a directory that this user may write to", path.display()))
 }
 
 fn read_id(disk: &dyn Disk, path: &Path) -> Result<Option<ClusterId>, StartError> {
     match disk.read_whole(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(trouble(path, &error)),
+        Err(error) => Err(path_error(path, &error)),
         Ok(bytes) => {
             let id = std::str::from_utf8(&bytes).ok().and_then(|text| ClusterId::parse(text.trim()));
             id.map(Some).ok_or_else(|| {
                 let shown = path.display();
                 StartError::named(format!(
-                    "{shown} is damaged: restore it from a backup, or begin a new server"
+                    "{shown} is damaged: restore it from a backup, or set up a new server"
                 ))
             })
         }
@@ -184,7 +185,7 @@ fn read_id(disk: &dyn Disk, path: &Path) -> Result<Option<ClusterId>, StartError
 }
 
 fn write_id(disk: &dyn Disk, path: &Path, id: ClusterId) -> Result<(), StartError> {
-    disk.write_whole(path, format!("{id}\n").as_bytes()).map_err(|error| trouble(path, &error))
+    disk.write_whole(path, format!("{id}\n").as_bytes()).map_err(|error| path_error(path, &error))
 }
 
 #[cfg(test)]
@@ -221,13 +222,13 @@ mod tests {
         drop(claim(&mine).unwrap());
         let mark = std::fs::read(disk.join(IDENTITY_FILE)).unwrap();
         drop(claim(&mine).unwrap());
-        assert_eq!(std::fs::read(disk.join(IDENTITY_FILE)).unwrap(), mark, "made once");
+        assert_eq!(std::fs::read(disk.join(IDENTITY_FILE)).unwrap(), mark, "written once");
         let claim = |identity: &Identity| claim(identity).unwrap_err().to_string();
         assert!(claim(&other).contains("belongs to another server"));
         assert!(claim(&foreign).contains("belongs to another cluster"));
-        let strange = tempfile::tempdir().unwrap();
-        std::fs::write(strange.path().join("holiday.jpg"), b"x").unwrap();
-        let error = mine.claim_disk(&FsDisk, &SystemEntropy, strange.path()).unwrap_err().to_string();
+        let non_empty = tempfile::tempdir().unwrap();
+        std::fs::write(non_empty.path().join("holiday.jpg"), b"x").unwrap();
+        let error = mine.claim_disk(&FsDisk, &SystemEntropy, non_empty.path()).unwrap_err().to_string();
         assert!(error.contains("is not empty"), "{error}");
     }
 
@@ -241,7 +242,7 @@ mod tests {
         std::fs::write(&path, &legacy).unwrap();
         assert!(claim(&other).unwrap_err().to_string().contains("belongs to another server"));
         claim(&mine).unwrap();
-        let number = disk_number(&FsDisk, disk).unwrap();
+        let number = read_disk_id(&FsDisk, disk).unwrap();
         claim(&mine).unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), format!("{legacy}disk {number}\n"));
         std::fs::write(&path, legacy.replace("format 1", "format 2")).unwrap();

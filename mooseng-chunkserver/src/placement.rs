@@ -20,7 +20,7 @@ pub(crate) struct Space {
     /// Excludes the quarantine, which expires by itself.
     pub(crate) used_bytes: u64,
     /// Bytes that may still be written.
-    pub(crate) room: u64,
+    pub(crate) free_space: u64,
 }
 
 /// Copies that should be on another disk.
@@ -44,28 +44,28 @@ impl Space {
         u64::try_from(share).unwrap_or(u64::MAX)
     }
 
-    fn has_room_for_a_chunk(&self) -> bool {
-        self.room >= CHUNK_SIZE
+    fn fits_a_chunk(&self) -> bool {
+        self.free_space >= CHUNK_SIZE
     }
 }
 
 /// Chooses the disk for a new copy; the choice is stable while free space is unchanged. Disks receive copies in
 /// proportion to their free space, so all are written concurrently (weighted rendezvous hashing). A disk without space
 /// for a full chunk is chosen only if no disk has that space.
-pub(crate) fn choose(part: Part, spaces: &[Space]) -> Option<usize> {
-    let key = [&part.chunk().raw().to_le_bytes()[..], &[part.index()]].concat();
+pub(crate) fn choose(replica: Part, spaces: &[Space]) -> Option<usize> {
+    let key = [&replica.chunk().raw().to_le_bytes()[..], &[replica.index()]].concat();
     let score = |space: &Space| {
         let chance = (xxh3_64_with_seed(&key, space.disk as u64) >> 11) as f64 / (1_u64 << 53) as f64;
-        space.room as f64 / -chance.max(f64::MIN_POSITIVE).ln()
+        space.free_space as f64 / -chance.max(f64::MIN_POSITIVE).ln()
     };
-    let roomy = spaces.iter().filter(|space| space.has_room_for_a_chunk());
-    let drawn = roomy.max_by(|one, other| score(one).total_cmp(&score(other)));
-    drawn.or_else(|| spaces.iter().max_by_key(|space| space.room)).map(|space| space.disk)
+    let candidates = spaces.iter().filter(|space| space.fits_a_chunk());
+    let drawn = candidates.max_by(|one, other| score(one).total_cmp(&score(other)));
+    drawn.or_else(|| spaces.iter().max_by_key(|space| space.free_space)).map(|space| space.disk)
 }
 
 /// Chooses the target for a copy leaving disk `from`: the other disk with the lowest usage after the move.
-pub(crate) fn beside(from: usize, spaces: &[Space]) -> Option<usize> {
-    let others = spaces.iter().filter(|space| space.disk != from && space.has_room_for_a_chunk());
+pub(crate) fn choose_target(from: usize, spaces: &[Space]) -> Option<usize> {
+    let others = spaces.iter().filter(|space| space.disk != from && space.fits_a_chunk());
     others.min_by_key(|space| (space.share_with(CHUNK_SIZE), space.disk)).map(|space| space.disk)
 }
 
@@ -79,14 +79,15 @@ pub(crate) fn surplus(spaces: &[Space], percent: u64) -> Option<Surplus> {
 /// Returns the copies to move from one disk to another that is emptier by more than `percent` points. The source never
 /// ends up the emptier one, whatever the copy sizes, so copies do not oscillate.
 fn surplus_of(from: &Space, spaces: &[Space], percent: u64) -> Option<Surplus> {
-    let to = spaces.iter().find(|space| Some(space.disk) == beside(from.disk, spaces))?;
+    let to = spaces.iter().find(|space| Some(space.disk) == choose_target(from.disk, spaces))?;
     if from.device == to.device || from.share() <= to.share() + percent * 100 {
         return None;
     }
     let stays_fuller = |copies: &u64| {
         let moved = copies * CHUNK_SIZE;
-        let left = u128::from(from.used_bytes.saturating_sub(moved)) * u128::from(to.total_bytes);
-        left >= u128::from(to.used_bytes + moved) * u128::from(from.total_bytes) && to.room >= moved
+        let remaining = u128::from(from.used_bytes.saturating_sub(moved)) * u128::from(to.total_bytes);
+        remaining >= u128::from(to.used_bytes + moved) * u128::from(from.total_bytes)
+            && to.free_space >= moved
     };
     let copies = (1..=MOVES_MAX).take_while(stays_fuller).last()?;
     Some(Surplus { disk: from.disk, copies })
@@ -100,11 +101,11 @@ mod tests {
     use super::*;
 
     fn space(disk: usize, used_bytes: u64, total_bytes: u64) -> Space {
-        let room = total_bytes - used_bytes;
-        Space { disk, device: disk as u64, total_bytes, used_bytes, room }
+        let free_space = total_bytes - used_bytes;
+        Space { disk, device: disk as u64, total_bytes, used_bytes, free_space }
     }
 
-    fn part(chunk: u64) -> Part {
+    fn replica(chunk: u64) -> Part {
         Part::whole(ChunkId::from_raw(chunk))
     }
 
@@ -117,12 +118,12 @@ mod tests {
             space(3, 0, CHUNK_SIZE - 1),
         ];
         let mut got = [0; 4];
-        (0..100_000).for_each(|chunk| got[choose(part(chunk), &disks).unwrap()] += 1);
+        (0..100_000).for_each(|chunk| got[choose(replica(chunk), &disks).unwrap()] += 1);
         for (copies, expected) in got.into_iter().zip([25_000_i32, 50_000, 25_000, 0]) {
             assert!((copies - expected).abs() <= expected / 50, "{got:?}");
         }
-        assert_eq!(choose(part(1), &disks[3..]), Some(3), "a short copy may fit");
-        assert_eq!(choose(part(1), &[]), None);
+        assert_eq!(choose(replica(1), &disks[3..]), Some(3), "a short copy may fit");
+        assert_eq!(choose(replica(1), &[]), None);
     }
 
     #[test]
@@ -130,7 +131,7 @@ mod tests {
         let (full, empty) = (space(0, 90 << 30, 100 << 30), space(1, 0, 100 << 30));
         assert_eq!(surplus(&[full, empty], 5), Some(Surplus { disk: 0, copies: MOVES_MAX }));
         assert_eq!(surplus(&[full, Space { device: 0, ..empty }], 5), None);
-        assert_eq!(surplus(&[full, Space { room: CHUNK_SIZE - 1, ..empty }], 5), None);
+        assert_eq!(surplus(&[full, Space { free_space: CHUNK_SIZE - 1, ..empty }], 5), None);
         assert_eq!(surplus(&[full, empty], 90), None);
         assert_eq!(surplus(&[full], 5), None);
     }
@@ -139,13 +140,13 @@ mod tests {
     fn tiny_disk_does_not_block_balancing() {
         let chunks = |disk, used: u64, total: u64| space(disk, used * CHUNK_SIZE, total * CHUNK_SIZE);
         let disks = [chunks(0, 50, 100), chunks(1, 30, 100), chunks(2, 0, 2)];
-        assert_eq!(beside(0, &disks), Some(1));
+        assert_eq!(choose_target(0, &disks), Some(1));
         assert_eq!(surplus(&disks, 5), Some(Surplus { disk: 0, copies: 10 }));
         let disks = [chunks(0, 50, 100), chunks(1, 30, 100), chunks(2, 1, 1)];
         assert_eq!(
             surplus(&disks, 5),
             Some(Surplus { disk: 0, copies: 10 }),
-            "the fullest has nothing to give"
+            "the fullest disk has no surplus"
         );
     }
 
@@ -160,10 +161,10 @@ mod tests {
             let imbalance = |disks: &[Space]| -> f64 { disks.iter().map(|it| (it.used_bytes as f64).powi(2) / it.total_bytes as f64).sum() };
             let mut rounds = 0;
             while let Some(Surplus { disk, copies }) = surplus(&disks, percent) {
-                let (to, before) = (beside(disk, &disks).unwrap(), imbalance(&disks));
+                let (to, before) = (choose_target(disk, &disks).unwrap(), imbalance(&disks));
                 let moved = bytes * copies;
-                (disks[disk].used_bytes, disks[disk].room) = (disks[disk].used_bytes - moved, disks[disk].room + moved);
-                (disks[to].used_bytes, disks[to].room) = (disks[to].used_bytes + moved, disks[to].room - moved);
+                (disks[disk].used_bytes, disks[disk].free_space) = (disks[disk].used_bytes - moved, disks[disk].free_space + moved);
+                (disks[to].used_bytes, disks[to].free_space) = (disks[to].used_bytes + moved, disks[to].free_space - moved);
                 prop_assert!(imbalance(&disks) < before);
                 rounds += 1;
                 prop_assert!(rounds < 10_000, "it does not end");

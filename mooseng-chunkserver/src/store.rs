@@ -3,34 +3,19 @@
 //! A copy is accessed through its [`Chunk`]; the store finds it or chooses a disk for a new one.
 //! `docs/formats/chunk-file.md` specifies the on-disk format and its state after a crash.
 
-mod anchor;
-mod arrivals;
 mod balance;
-mod births;
-mod catalogue;
-mod changes;
 mod chunk;
-mod condemn;
-mod damaged;
+mod deliveries;
 mod disk;
 mod error;
-mod found;
-mod mount_note;
+mod hotplug;
 mod name;
-mod newborn;
-mod open;
 mod open_copies;
 mod quarantine;
-mod read;
-mod receive;
+mod recovery;
 mod relocate;
-mod running_notes;
 mod salvage;
-mod settle;
 pub mod sidecar;
-mod take_away;
-mod verify;
-mod write;
 
 #[cfg(test)]
 mod tests;
@@ -48,28 +33,29 @@ use mooseng_types::{ChunkVersion, ClusterId, Part};
 use crate::copy_events::{CopyEvent, CopyEvents};
 use crate::placement::{self, Space};
 
-use arrivals::Arrivals;
-pub(crate) use arrivals::DeliveredPiece;
-pub(crate) use balance::Balance;
-use catalogue::Catalogue;
+pub(crate) use balance::DiskBalancer;
 use chunk::Phase;
-pub(crate) use chunk::{Chunk, Follows};
-pub(crate) use damaged::Salvageable;
-pub(crate) use disk::{ChunkDisk, DiskState};
+pub(crate) use chunk::read::{FileBytes, ReadBytes, ReadRequest, ReadResult};
+pub(crate) use chunk::staging::StagedCopy;
+pub(crate) use chunk::verify::{Verification, VerifyStatus};
+pub(crate) use chunk::{Chunk, WriteDependency};
+pub(crate) use deliveries::DeliveredPiece;
+use deliveries::DeliveryReceiver;
+pub(crate) use disk::damaged::Salvageable;
+pub(crate) use disk::{ChunkDisk, DiskState, IDENTITY_FILE};
 pub use error::StoreError;
 pub(crate) use mooseng_env::disk::READ_MAX;
+pub(crate) use name::META;
 use open_copies::OpenCopies;
-pub(crate) use quarantine::Kept;
-pub(crate) use read::{FileBytes, ReadAnswer, ReadBytes, ReadRequest};
-pub(crate) use receive::Incoming;
-pub(crate) use relocate::Leaving;
-pub(crate) use verify::{Checked, Verification};
+pub(crate) use quarantine::QuarantineEntry;
+use recovery::catalogue::Catalogue;
+pub(crate) use relocate::Relocation;
 
 /// The state of a copy as reported to the masters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct CopyInfo {
     /// The id of the copy or shard.
-    pub(crate) part: Part,
+    pub(crate) replica: Part,
     /// The copy's version.
     pub(crate) version: ChunkVersion,
     /// It was being written when the server crashed and has not been repaired since.
@@ -82,10 +68,15 @@ pub(crate) struct CopyInfo {
 
 impl CopyInfo {
     /// Builds the report for this version of a copy. `chunk` is `None` if the copy has gone meanwhile.
-    pub(crate) fn new(part: Part, chunk: Option<&Arc<Chunk>>, version: ChunkVersion, in_doubt: bool) -> Self {
+    pub(crate) fn new(
+        replica: Part,
+        chunk: Option<&Arc<Chunk>>,
+        version: ChunkVersion,
+        in_doubt: bool,
+    ) -> Self {
         let leaving = chunk.is_some_and(|chunk| chunk.is_leaving());
         let sketch = chunk.and_then(|chunk| chunk.sketch());
-        Self { part, version, in_doubt, leaving, sketch }
+        Self { replica, version, in_doubt, leaving, sketch }
     }
 }
 
@@ -96,8 +87,8 @@ pub(crate) struct Store {
     index: Mutex<HashMap<Part, Arc<Chunk>>>,
     open_copies: Arc<OpenCopies<Chunk>>,
     events: Arc<CopyEvents>,
-    told_failed: Mutex<Vec<bool>>,
-    pub(crate) arrivals: Arrivals,
+    failure_reported: Mutex<Vec<bool>>,
+    pub(crate) deliveries: DeliveryReceiver,
 }
 
 impl Store {
@@ -128,11 +119,11 @@ impl Store {
             let disk = Arc::new(ChunkDisk::new(disk, root, cluster, reserve_bytes, Arc::clone(&events)));
             disk.set_state(state);
             if state == DiskState::Removed {
-                disk.set_out_of_use(true);
+                disk.set_offline(true);
             } else if let Err(error) =
-                disk.prepare().and_then(|()| add_found(&disk, &open_copies, &mut index))
+                disk.prepare().and_then(|()| index_disk(&disk, &open_copies, &mut index))
             {
-                if anchor::out_of_files(&error) {
+                if disk::anchor::out_of_files(&error) {
                     return Err(error);
                 }
                 disk.fail(&error);
@@ -141,9 +132,9 @@ impl Store {
             opened.push(disk);
         }
         for disk in &opened {
-            for part in disk.damaged().list() {
-                let broken = || Arc::new(Chunk::broken(part, Arc::clone(disk), Arc::clone(&open_copies)));
-                index.entry(part).or_insert_with(broken);
+            for replica in disk.damaged().list() {
+                let broken = || Arc::new(Chunk::broken(replica, Arc::clone(disk), Arc::clone(&open_copies)));
+                index.entry(replica).or_insert_with(broken);
             }
         }
         if let Some(error) = last_error
@@ -151,14 +142,14 @@ impl Store {
         {
             return Err(error);
         }
-        let told_failed = Mutex::new(vec![false; opened.len()]);
+        let failure_reported = Mutex::new(vec![false; opened.len()]);
         Ok(Self {
             disks: opened,
             index: Mutex::new(index),
             open_copies,
             events,
-            told_failed,
-            arrivals: Arrivals::default(),
+            failure_reported,
+            deliveries: DeliveryReceiver::default(),
         })
     }
 
@@ -173,35 +164,35 @@ impl Store {
     }
 
     /// Looks up a copy, which may be broken or not yet created.
-    pub(crate) fn find(&self, part: Part) -> Option<Arc<Chunk>> {
-        self.lock().get(&part).cloned()
+    pub(crate) fn find(&self, replica: Part) -> Option<Arc<Chunk>> {
+        self.lock().get(&replica).cloned()
     }
 
     /// Looks up a copy, or chooses a disk for it.
-    pub(crate) fn find_or_place(&self, part: Part) -> Result<Arc<Chunk>, StoreError> {
+    pub(crate) fn find_or_place(&self, replica: Part) -> Result<Arc<Chunk>, StoreError> {
         let mut index = self.lock();
-        if let Some(found) = index.get(&part) {
+        if let Some(found) = index.get(&replica) {
             return Ok(Arc::clone(found));
         }
-        self.place(&mut index, part, Chunk::absent)
+        self.place(&mut index, replica, Chunk::absent)
     }
 
     /// Looks up or places a copy that will be fetched in full. Chooses another disk if the copy's disk has failed.
-    pub(crate) fn find_or_place_whole(&self, part: Part) -> Result<Arc<Chunk>, StoreError> {
+    pub(crate) fn find_or_place_for_fetch(&self, replica: Part) -> Result<Arc<Chunk>, StoreError> {
         let mut index = self.lock();
-        match index.get(&part) {
+        match index.get(&replica) {
             Some(found) if found.may_be_fetched() => Ok(Arc::clone(found)),
             // The earlier data is on the failed disk, so a write must not recreate the copy.
-            Some(_) => self.place(&mut index, part, Chunk::broken),
-            None => self.place(&mut index, part, Chunk::absent),
+            Some(_) => self.place(&mut index, replica, Chunk::broken),
+            None => self.place(&mut index, replica, Chunk::absent),
         }
     }
 
     /// Returns the index of the disk that a fetched copy would go to, without placing it.
-    pub(crate) fn disk_for_whole(&self, part: Part) -> Option<usize> {
-        match self.find(part) {
+    pub(crate) fn disk_for_fetch(&self, replica: Part) -> Option<usize> {
+        match self.find(replica) {
             Some(found) if found.may_be_fetched() => Some(self.disk_index(&found)),
-            _ => placement::choose(part, &self.spaces()),
+            _ => placement::choose(replica, &self.spaces()),
         }
     }
 
@@ -214,25 +205,26 @@ impl Store {
     fn place(
         &self,
         index: &mut HashMap<Part, Arc<Chunk>>,
-        part: Part,
+        replica: Part,
         make: impl FnOnce(Part, Arc<ChunkDisk>, Arc<OpenCopies<Chunk>>) -> Chunk,
     ) -> Result<Arc<Chunk>, StoreError> {
         if self.disks.iter().all(|disk| disk.failed()) {
-            return Err(StoreError::NoDisk { part });
+            return Err(StoreError::NoDisk { part: replica });
         }
-        let place = placement::choose(part, &self.spaces());
-        let disk = place.and_then(|place| self.disks.get(place)).ok_or(StoreError::NoSpace { part })?;
+        let place = placement::choose(replica, &self.spaces());
+        let disk =
+            place.and_then(|place| self.disks.get(place)).ok_or(StoreError::NoSpace { part: replica })?;
         // The first write can free space by purging the quarantine.
-        if disk.room() == 0 && disk.quarantine().totals().0 == 0 {
-            return Err(disk.no_space(part));
+        if disk.free_space() == 0 && disk.quarantine().totals().0 == 0 {
+            return Err(disk.no_space(replica));
         }
-        let placed = Arc::new(make(part, Arc::clone(disk), Arc::clone(&self.open_copies)));
-        index.insert(part, Arc::clone(&placed));
+        let placed = Arc::new(make(replica, Arc::clone(disk), Arc::clone(&self.open_copies)));
+        index.insert(replica, Arc::clone(&placed));
         Ok(placed)
     }
 
     /// Drops a deleted chunk from the index, so that it can be placed again.
-    pub(crate) fn forget_if_gone(&self, chunk: &Arc<Chunk>) {
+    pub(crate) fn remove_if_gone(&self, chunk: &Arc<Chunk>) {
         if !chunk.is_gone() {
             return;
         }
@@ -243,55 +235,62 @@ impl Store {
     }
 
     /// Removes a disk's partially delivered shards whose senders have timed out.
-    pub(crate) fn expire_arrivals(&self, now: Duration, disk: &Arc<ChunkDisk>) {
-        self.arrivals.expire(now, disk).iter().for_each(|chunk| self.forget_if_gone(chunk));
+    pub(crate) fn expire_deliveries(&self, now: Duration, disk: &Arc<ChunkDisk>) {
+        self.deliveries.expire(now, disk).iter().for_each(|chunk| self.remove_if_gone(chunk));
     }
 
     /// Lists the quarantined copies with their data length and disk, unordered.
-    pub(crate) fn in_quarantine(&self) -> Vec<(Kept, u64, &ChunkDisk)> {
+    pub(crate) fn in_quarantine(&self) -> Vec<(QuarantineEntry, u64, &ChunkDisk)> {
         let disks = self.disks.iter().filter(|disk| !disk.failed());
         disks
             .flat_map(|disk| {
-                disk.quarantine().list().into_iter().map(|(kept, length)| (kept, length, &**disk))
+                disk.quarantine().list().into_iter().map(|(entry, length)| (entry, length, &**disk))
             })
             .collect()
     }
 
     /// Finds the quarantined copy to restore, and the index of its disk in [`Store::disks`].
-    pub(crate) fn find_kept(&self, part: Part, version: ChunkVersion) -> Result<(usize, Kept), StoreError> {
+    pub(crate) fn find_quarantined(
+        &self,
+        replica: Part,
+        version: ChunkVersion,
+    ) -> Result<(usize, QuarantineEntry), StoreError> {
         let disks = self.disks.iter().enumerate().filter(|(_, disk)| !disk.failed());
-        let kept = disks.filter_map(|(index, disk)| Some((index, disk.quarantine().find(part, version)?)));
-        kept.max_by_key(|(_, kept)| kept.until_unix_s).ok_or(StoreError::NotKept { part, version })
+        let entry =
+            disks.filter_map(|(index, disk)| Some((index, disk.quarantine().find(replica, version)?)));
+        entry
+            .max_by_key(|(_, entry)| entry.until_unix_s)
+            .ok_or(StoreError::NotKept { part: replica, version })
     }
 
     /// Restores a copy from quarantine, replacing an older one if present.
-    pub(crate) fn restore(&self, part: Part, version: ChunkVersion) -> Result<(), StoreError> {
-        let (index, kept) = self.find_kept(part, version)?;
-        let disk = self.disks.get(index).ok_or(StoreError::NotKept { part, version })?;
-        let read = disk.kept_header(&kept).map_err(|source| disk.trouble(part, source))?;
-        let header = read.map_err(|why| StoreError::Broken { part, why })?;
-        let before = self.find(part);
-        let way = before.as_ref().map(|chunk| chunk.make_way(version, kept.until_unix_s));
-        let way = way.transpose()?.flatten();
-        let chunk = Arc::new(Chunk::absent(part, Arc::clone(disk), Arc::clone(&self.open_copies)));
-        let restored = chunk.come_back(&kept, &header, || self.enter(&chunk, before.as_ref()));
-        match (restored, way, &before) {
+    pub(crate) fn restore(&self, replica: Part, version: ChunkVersion) -> Result<(), StoreError> {
+        let (index, entry) = self.find_quarantined(replica, version)?;
+        let disk = self.disks.get(index).ok_or(StoreError::NotKept { part: replica, version })?;
+        let read = disk.quarantined_header(&entry).map_err(|source| disk.classify_error(replica, source))?;
+        let header = read.map_err(|why| StoreError::Broken { part: replica, why })?;
+        let before = self.find(replica);
+        let guard = before.as_ref().map(|chunk| chunk.prepare_restore(version, entry.until_unix_s));
+        let guard = guard.transpose()?.flatten();
+        let chunk = Arc::new(Chunk::absent(replica, Arc::clone(disk), Arc::clone(&self.open_copies)));
+        let restored = chunk.restore(&entry, &header, || self.insert(&chunk, before.as_ref()));
+        match (restored, guard, &before) {
             (Ok(()), Some(mut gone), Some(before)) => {
                 gone.phase = Phase::Gone;
-                before.disk().damaged().forget(part);
+                before.disk().damaged().unmark(replica);
                 Ok(())
             }
             // The restore failed, so put the previous entry back.
-            (Err(error), Some(_), Some(before)) => self.enter(before, Some(&chunk)).and(Err(error)),
+            (Err(error), Some(_), Some(before)) => self.insert(before, Some(&chunk)).and(Err(error)),
             (restored, ..) => {
-                self.forget_if_gone(&chunk);
+                self.remove_if_gone(&chunk);
                 restored
             }
         }
     }
 
     /// Inserts a chunk into the index, replacing `before` (which is gone) or nothing.
-    fn enter(&self, chunk: &Arc<Chunk>, before: Option<&Arc<Chunk>>) -> Result<(), StoreError> {
+    fn insert(&self, chunk: &Arc<Chunk>, before: Option<&Arc<Chunk>>) -> Result<(), StoreError> {
         let mut index = self.lock();
         let is_free = match (index.get(&chunk.id()), before) {
             (Some(known), Some(before)) => Arc::ptr_eq(known, before),
@@ -299,7 +298,7 @@ impl Store {
             (None, _) => true,
         };
         if !is_free {
-            return Err(StoreError::Busy { part: chunk.id(), why: "a copy is just being made" });
+            return Err(StoreError::Busy { part: chunk.id(), why: "the copy is being created" });
         }
         index.insert(chunk.id(), Arc::clone(chunk));
         Ok(())
@@ -315,7 +314,7 @@ impl Store {
                 Some(CopyInfo::new(chunk.id(), Some(chunk), version, in_doubt))
             })
             .collect();
-        copies.sort_by_key(|copy| copy.part);
+        copies.sort_by_key(|copy| copy.replica);
         copies
     }
 
@@ -323,19 +322,19 @@ impl Store {
     pub(crate) fn copies_after(&self, disk: usize, after: Option<Part>, max: usize) -> (Vec<Part>, u64) {
         let Some(disk) = self.disks.get(disk) else { return (Vec::new(), 0) };
         let index = self.lock();
-        let behind = index.values().filter(|chunk| {
+        let later = index.values().filter(|chunk| {
             Some(chunk.id()) > after && Arc::ptr_eq(chunk.disk(), disk) && chunk.published().is_some()
         });
         let mut first = BinaryHeap::with_capacity(max + 1);
-        let mut left = 0;
-        for chunk in behind {
-            left += 1;
+        let mut remaining = 0;
+        for chunk in later {
+            remaining += 1;
             first.push(chunk.id());
             if first.len() > max {
                 first.pop();
             }
         }
-        (first.into_sorted_vec(), left)
+        (first.into_sorted_vec(), remaining)
     }
 
     /// The dirty copies that have not been written for `idle`.
@@ -357,17 +356,17 @@ impl Store {
 
     /// Reports the copies of disks that have failed since the last call as lost.
     pub(crate) fn report_failed_disks(&self) {
-        let mut told = self.told_failed.lock().unwrap_or_else(PoisonError::into_inner);
-        for (disk, told) in self.disks.iter().zip(told.iter_mut()) {
+        let mut reported = self.failure_reported.lock().unwrap_or_else(PoisonError::into_inner);
+        for (disk, reported) in self.disks.iter().zip(reported.iter_mut()) {
             if !disk.failed() {
-                *told = false;
+                *reported = false;
                 continue;
             }
-            if std::mem::replace(told, true) {
+            if std::mem::replace(reported, true) {
                 continue;
             }
             for chunk in self.lock().values().filter(|chunk| Arc::ptr_eq(chunk.disk(), disk)) {
-                self.events.note(chunk.id(), CopyEvent::Lost);
+                self.events.record(chunk.id(), CopyEvent::Lost);
             }
         }
     }
@@ -383,18 +382,18 @@ impl Store {
 
     /// Writes a disk's catalogue if there is none or at least `changed_min` chunk ranges have changed.
     pub(crate) fn renew_catalogue(&self, disk: &Arc<ChunkDisk>, changed_min: usize) {
-        if disk.failed() || disk.changes.noted().is_some_and(|noted| noted < changed_min) {
+        if disk.failed() || disk.change_log.range_count().is_some_and(|ranges| ranges < changed_min) {
             return;
         }
         if let Err(error) = Catalogue::renew(disk, || self.entries(disk)) {
             // The next start reads the sidecars.
-            tracing::warn!(disk = %disk.root().display(), %error, "no new list of the copies");
+            tracing::warn!(disk = %disk.root().display(), %error, "failed to write the chunk catalogue; the next start reads sidecars instead");
         }
     }
 
     fn entries(&self, disk: &Arc<ChunkDisk>) -> Vec<(Part, ChunkVersion)> {
-        let here = self.chunks_of(disk);
-        here.into_iter().filter_map(|chunk| chunk.entry()).collect()
+        let chunks = self.chunks_of(disk);
+        chunks.into_iter().filter_map(|chunk| chunk.entry()).collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Part, Arc<Chunk>>> {
@@ -403,14 +402,14 @@ impl Store {
 }
 
 /// Adds the copies of `disk` to `index`. Of two duplicates the newer one wins; the other is moved aside.
-fn add_found(
+fn index_disk(
     disk: &Arc<ChunkDisk>,
     open_copies: &Arc<OpenCopies<Chunk>>,
     index: &mut HashMap<Part, Arc<Chunk>>,
 ) -> io::Result<()> {
-    let found = found::look_through(disk)?;
+    let found = recovery::scan::scan_disk(disk)?;
     let recovered = found.iter().filter(|found| found.dirty).count();
-    let lost = !disk.has_kept_all();
+    let lost = !disk.kept_all_writes();
     for found in found {
         let chunk = match Chunk::found(&found, Arc::clone(disk), Arc::clone(open_copies), lost) {
             Ok(chunk) => Arc::new(chunk),
@@ -418,23 +417,23 @@ fn add_found(
             // The copy has been moved aside and reported.
             Err(_) => continue,
         };
-        if let Some(other) = index.get(&found.part) {
+        if let Some(other) = index.get(&found.replica) {
             // A power cut may have restored the old name of a copy that moved to another disk.
             let value = |chunk: &Chunk| chunk.published().map(|(version, in_doubt)| (version, !in_doubt));
             let newer = value(&chunk) > value(other);
             let loser = if newer { other } else { &chunk };
             loser.disk().uncount_copy();
-            loser.disk().move_surplus_aside(found.part);
+            loser.disk().move_duplicate_aside(found.replica);
             if !newer {
                 continue;
             }
         }
-        index.insert(found.part, chunk);
+        index.insert(found.replica, chunk);
     }
-    disk.note_mount();
+    disk.write_mount_marker();
     if recovered > 0 {
         let disk = disk.root().display();
-        tracing::warn!(%disk, copies = recovered, all_in_doubt = lost, "copies recovered that were being written at the last end");
+        tracing::warn!(%disk, copies = recovered, all_in_doubt = lost, "recovered copies that were dirty when the server last stopped");
     }
     Ok(())
 }

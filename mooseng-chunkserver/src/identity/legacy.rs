@@ -10,6 +10,7 @@ use mooseng_env::Disk;
 use mooseng_env::disk::OpenMode;
 use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE};
 
+use crate::store::META;
 use crate::store::sidecar::{HEADER_SIZE, Header, TABLE_OFFSET};
 
 /// Converts all sidecars below `root`.
@@ -19,7 +20,7 @@ pub(super) fn convert_sidecars(disk: &dyn Disk, root: &Path) -> io::Result<()> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             listed => listed?,
         };
-        for path in files.iter().filter(|path| path.extension().is_some_and(|end| end == "meta")) {
+        for path in files.iter().filter(|path| path.extension().is_some_and(|end| end == META)) {
             convert(disk, path)?;
         }
     }

@@ -11,18 +11,18 @@ use super::chunk::Chunk;
 use crate::placement::{Surplus, surplus};
 
 /// Copies that have not moved within this time stay where they are.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The moves in progress.
 #[derive(Debug, Default)]
-pub(crate) struct Balance {
+pub(crate) struct DiskBalancer {
     marked: Vec<Arc<Chunk>>,
     until: Duration,
     /// The disk being scanned, and the last copy considered.
     at: Option<(usize, Part)>,
 }
 
-impl Balance {
+impl DiskBalancer {
     /// Runs one round, aiming for disk usage within `percent` points. With `None`, no move starts.
     pub(crate) fn step(&mut self, store: &Store, now: Duration, percent: Option<u64>) {
         self.marked.retain(|chunk| chunk.published().is_some());
@@ -31,11 +31,12 @@ impl Balance {
         }
         let Some(percent) = percent.filter(|_| self.marked.is_empty()) else { return };
         let Some(Surplus { disk, copies }) = surplus(&store.spaces(), percent) else { return };
-        let after = self.at.filter(|(at, _)| *at == disk).map(|(_, part)| part);
-        let (parts, left) = store.copies_after(disk, after, usize::try_from(copies).unwrap_or(usize::MAX));
-        self.at = parts.last().filter(|_| left > parts.len() as u64).map(|last| (disk, *last));
-        self.until = now + PATIENCE;
-        self.marked = parts.into_iter().filter_map(|part| store.find(part)).collect();
+        let after = self.at.filter(|(at, _)| *at == disk).map(|(_, replica)| replica);
+        let (replicas, remaining) =
+            store.copies_after(disk, after, usize::try_from(copies).unwrap_or(usize::MAX));
+        self.at = replicas.last().filter(|_| remaining > replicas.len() as u64).map(|last| (disk, *last));
+        self.until = now + TIMEOUT;
+        self.marked = replicas.into_iter().filter_map(|replica| store.find(replica)).collect();
         self.marked.iter().for_each(|chunk| chunk.set_surplus(true));
     }
 }

@@ -1,8 +1,17 @@
 //! The state, locking and error handling of one full copy or shard.
 //!
-//! A mutex guards the state, and a modification (`write.rs`) holds it throughout. A read takes a [`ReadPermit`] under
+//! A mutex guards the state, and a modification (`chunk/write.rs`) holds it throughout. A read takes a [`ReadPermit`] under
 //! the mutex and then reads without it. A modification waits until all permits are released, and new permits wait
 //! behind it.
+
+mod open;
+mod quarantine;
+pub(super) mod read;
+mod reconcile;
+mod running_checksums;
+pub(super) mod staging;
+pub(super) mod verify;
+mod write;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,8 +24,8 @@ use mooseng_types::{BLOCK_SIZE, ChunkVersion, Part};
 
 use super::disk::{ChunkDisk, DiskState};
 use super::error::StoreError;
-use super::found::Found;
 use super::open_copies::{Closable, OpenCopies};
+use super::recovery::scan::ScannedCopy;
 use crate::copy_events::CopyEvent;
 use mooseng_env::disk::PastCache;
 
@@ -40,7 +49,7 @@ pub(crate) struct Chunk {
     /// Whether the copy is marked to move to an emptier disk.
     surplus: AtomicBool,
     state: Mutex<State>,
-    turn: Signal,
+    idle: Signal,
 }
 
 #[derive(Debug)]
@@ -102,11 +111,11 @@ pub(super) struct OpenCopy {
 
 /// Whether the lease holder depends on earlier writes to this copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Follows {
+pub(crate) enum WriteDependency {
     /// It has unsynced writes under an earlier version and will not repeat them.
     Unsynced,
     /// The copy has acknowledged a write under this lease. If it is missing, data was lost and it is not recreated.
-    Something,
+    Existing,
     /// It repeats all unsynced writes and expects no data in the copy.
     Nothing,
 }
@@ -126,7 +135,7 @@ impl ReadPermit {
 impl Drop for ReadPermit {
     fn drop(&mut self) {
         self.chunk.lock().readers -= 1;
-        self.chunk.turn.notify_all();
+        self.chunk.idle.notify_all();
     }
 }
 
@@ -173,47 +182,47 @@ impl Chunk {
             last_used_ms: AtomicU64::new(0),
             surplus: AtomicBool::new(false),
             state: Mutex::new(state),
-            turn: Signal::default(),
+            idle: Signal::default(),
         }
     }
 
     /// Creates the entry for a copy found at startup, recovering it if dirty. `lost` means that unsynced data may be
     /// gone.
     pub(super) fn found(
-        found: &Found,
+        found: &ScannedCopy,
         disk: Arc<ChunkDisk>,
         open_copies: Arc<OpenCopies<Self>>,
         lost: bool,
     ) -> Result<Self, StoreError> {
-        let chunk = Self::absent(found.part, disk, open_copies);
+        let chunk = Self::absent(found.replica, disk, open_copies);
         chunk.disk.count_copy();
-        chunk.take_over(&mut chunk.lock(), found, lost)?;
+        chunk.adopt(&mut chunk.lock(), found, lost)?;
         Ok(chunk)
     }
 
     /// Adopts the state of a found copy, recovering it if dirty. `lost` means that unsynced data may be gone.
-    pub(super) fn take_over(&self, state: &mut State, found: &Found, lost: bool) -> Result<(), StoreError> {
+    pub(super) fn adopt(&self, state: &mut State, found: &ScannedCopy, lost: bool) -> Result<(), StoreError> {
         let lost = lost && found.dirty;
         state.phase = Phase::Present;
         state.untouched = true;
-        state.interrupted = lost || found.marks.interrupted;
-        state.in_doubt = lost || found.marks.in_doubt;
-        state.version = found.marks.version;
+        state.interrupted = lost || found.flags.interrupted;
+        state.in_doubt = lost || found.flags.in_doubt;
+        state.version = found.flags.version;
         self.publish(state);
         if !found.dirty {
             return Ok(());
         }
         let recovered = self.load(state).map(drop);
-        let concluded = self.conclude(state, recovered);
+        let handled = self.handle_error(state, recovered);
         state.open = None;
-        match concluded {
+        match handled {
             Err(error @ (StoreError::Broken { .. } | StoreError::Disk { .. })) => Err(error),
             // The error is transient, so the copy is recovered on first use. Unchecked, it is in doubt.
             Err(error) => {
                 (state.interrupted, state.in_doubt) = (true, true);
                 self.publish(state);
-                self.disk.has_unmarked();
-                tracing::warn!(%error, "copy not recovered yet");
+                self.disk.flag_unrecorded_loss();
+                tracing::warn!(%error, "failed to recover a copy; it is in doubt and is recovered on first use");
                 Ok(())
             }
             Ok(()) => Ok(()),
@@ -237,22 +246,22 @@ impl Chunk {
     pub(super) fn set_surplus(&self, surplus: bool) {
         self.surplus.store(surplus, Ordering::Release);
         if let Some((version, in_doubt)) = self.published() {
-            self.disk.events.remind(self.id, version, in_doubt);
+            self.disk.events.report_again(self.id, version, in_doubt);
         }
     }
 
     /// Whether a fetched copy may go to this disk. A disk that accepts no new copies gets no replacement for a damaged
     /// one.
     pub(super) fn may_be_fetched(&self) -> bool {
-        !self.disk.failed() && (self.disk.takes_new() || !self.disk.damaged().has(self.id))
+        !self.disk.failed() && (self.disk.accepts_new_copies() || !self.disk.damaged().has(self.id))
     }
 
     /// Returns the copy's version and whether it is in doubt, or `None` if there is no usable copy.
     pub(crate) fn published(&self) -> Option<(ChunkVersion, bool)> {
         let published = self.published.load(Ordering::Acquire);
         let version = u32::try_from(published & u64::from(u32::MAX)).unwrap_or(0);
-        let there = published & PRESENT != 0 && !self.disk.failed();
-        there.then_some((ChunkVersion::from_raw(version), published & IN_DOUBT != 0))
+        let present = published & PRESENT != 0 && !self.disk.failed();
+        present.then_some((ChunkVersion::from_raw(version), published & IN_DOUBT != 0))
     }
 
     /// Returns the shard's sketch, if it is verified and unchanged since.
@@ -294,29 +303,29 @@ impl Chunk {
     }
 
     /// Takes the lock once no reader is active. Times out on a stalled reader.
-    pub(super) fn lock_to_change(&self) -> Result<MutexGuard<'_, State>, StoreError> {
+    pub(super) fn lock_for_write(&self) -> Result<MutexGuard<'_, State>, StoreError> {
         let mut state = self.lock();
         if state.readers == 0 {
             return Ok(state);
         }
         state.writers_waiting += 1;
         let reading = |state: &mut State| state.readers > 0;
-        let waited = self.turn.wait_timeout_while(state, READERS_WAIT, reading);
+        let waited = self.idle.wait_timeout_while(state, READERS_WAIT, reading);
         let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
         state.writers_waiting -= 1;
         if state.writers_waiting == 0 {
-            self.turn.notify_all();
+            self.idle.notify_all();
         }
         if state.readers > 0 {
-            return Err(StoreError::Busy { part: self.id, why: "a slow reader is at work" });
+            return Err(StoreError::Busy { part: self.id, why: "a slow reader is blocking the copy" });
         }
         Ok(state)
     }
 
     /// Takes the lock once no modification is waiting, in order to take a permit.
-    pub(super) fn lock_to_read(&self) -> MutexGuard<'_, State> {
+    pub(super) fn lock_for_read(&self) -> MutexGuard<'_, State> {
         let waiting = |state: &mut State| state.writers_waiting > 0;
-        self.turn.wait_while(self.lock(), waiting).unwrap_or_else(PoisonError::into_inner)
+        self.idle.wait_while(self.lock(), waiting).unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn permit(self: &Arc<Self>, state: &mut State) -> ReadPermit {
@@ -330,13 +339,13 @@ impl Chunk {
         state.interrupted &= state.version == version;
         state.version = version;
         self.publish(state);
-        let event = CopyEvent::Here { version, in_doubt: state.in_doubt, verified: false };
-        self.disk.events.note_in_passing(self.id, event);
+        let event = CopyEvent::Present { version, in_doubt: state.in_doubt, verified: false };
+        self.disk.events.record_lazily(self.id, event);
     }
 
     /// Reports the copy to the leader again.
-    pub(super) fn remind(&self, state: &State) {
-        self.disk.events.remind(self.id, state.version, state.in_doubt);
+    pub(super) fn report_again(&self, state: &State) {
+        self.disk.events.report_again(self.id, state.version, state.in_doubt);
     }
 
     pub(super) fn publish(&self, state: &State) {
@@ -354,42 +363,44 @@ impl Chunk {
     }
 
     /// Fails unless the copy is present and usable.
-    pub(super) fn admit_present(&self, state: &State) -> Result<(), StoreError> {
-        let part = self.id;
+    pub(super) fn check_present(&self, state: &State) -> Result<(), StoreError> {
+        let replica = self.id;
         if self.disk.failed() {
-            return Err(self.disk_fails(std::io::Error::other("out of use since an earlier error")));
+            return Err(self.disk_failure(std::io::Error::other("out of use since an earlier error")));
         }
         match state.phase {
             Phase::Present => Ok(()),
-            Phase::Absent => Err(StoreError::NotFound { part }),
-            Phase::Broken => Err(StoreError::Broken { part, why: "found damaged before".into() }),
-            Phase::Gone => Err(StoreError::Busy { part, why: "the copy has just been removed" }),
+            Phase::Absent => Err(StoreError::NotFound { part: replica }),
+            Phase::Broken => {
+                Err(StoreError::Broken { part: replica, why: "damage was detected earlier".into() })
+            }
+            Phase::Gone => Err(StoreError::Busy { part: replica, why: "the copy has just been removed" }),
         }
     }
 
     /// Checks a token's version: the copy must have seen the previous lease and no later one. A copy that may have lost
     /// writes under a lease rejects that lease, and later ones that depend on those writes.
-    pub(super) fn admit_lease(
+    pub(super) fn check_lease(
         &self,
         state: &State,
         token: &Token,
-        follows: Follows,
+        dependency: WriteDependency,
     ) -> Result<(), StoreError> {
-        let (part, have) = (self.id, state.version);
+        let (replica, have) = (self.id, state.version);
         if have < token.base_version {
-            return Err(StoreError::Stale { part, have, need: token.base_version });
+            return Err(StoreError::Stale { part: replica, have, need: token.base_version });
         }
         if have > token.version {
-            return Err(StoreError::Fenced { part, have, lease: token.version });
+            return Err(StoreError::Fenced { part: replica, have, lease: token.version });
         }
-        if state.interrupted && (have == token.version || follows == Follows::Unsynced) {
-            return Err(StoreError::Interrupted { part, version: have });
+        if state.interrupted && (have == token.version || dependency == WriteDependency::Unsynced) {
+            return Err(StoreError::Interrupted { part: replica, version: have });
         }
         Ok(())
     }
 
     /// Handles an error: moves a broken copy aside, or takes a failing disk out of service.
-    pub(super) fn conclude<T>(
+    pub(super) fn handle_error<T>(
         &self,
         state: &mut State,
         result: Result<T, StoreError>,
@@ -397,14 +408,14 @@ impl Chunk {
         match &result {
             Err(StoreError::Broken { why, .. }) if state.phase == Phase::Present => {
                 // With the whole disk gone, every copy looks broken.
-                if let Err(source) = self.disk.check_mark() {
+                if let Err(source) = self.disk.check_mounted() {
                     self.disk.fail(&source);
-                    return Err(self.disk_fails(source));
+                    return Err(self.disk_failure(source));
                 }
                 // Stores the checksums of a dirty copy, without which its intact blocks could not be salvaged.
                 if let Err(StoreError::Disk { source, .. }) = self.make_clean(state) {
                     self.disk.fail(&source);
-                    return Err(self.disk_fails(source));
+                    return Err(self.disk_failure(source));
                 }
                 state.phase = Phase::Broken;
                 self.close(state);
@@ -420,28 +431,28 @@ impl Chunk {
 
     /// Handles an error from a read made without the lock. The caller must have released its permit.
     pub(crate) fn read_failed(self: &Arc<Self>, source: std::io::Error) -> StoreError {
-        self.conclude_unlocked(self.disk.trouble(self.id, source))
+        self.handle_error_unlocked(self.disk.classify_error(self.id, source))
     }
 
-    pub(super) fn conclude_unlocked(self: &Arc<Self>, error: StoreError) -> StoreError {
-        let mut state = match self.lock_to_change() {
+    pub(super) fn handle_error_unlocked(self: &Arc<Self>, error: StoreError) -> StoreError {
+        let mut state = match self.lock_for_write() {
             Ok(state) => state,
             // The next read finds the error again.
             Err(busy) => return busy,
         };
-        match self.conclude::<()>(&mut state, Err(error)) {
+        match self.handle_error::<()>(&mut state, Err(error)) {
             Err(error) => error,
             Ok(()) => StoreError::NotFound { part: self.id },
         }
     }
 
     pub(super) fn io(&self) -> impl Fn(std::io::Error) -> StoreError + '_ {
-        |source| self.disk.trouble(self.id, source)
+        |source| self.disk.classify_error(self.id, source)
     }
 
     /// Builds an error that fails the disk, whatever its kind. A failed sync does, because the on-disk state is then
     /// unknown.
-    pub(super) fn disk_fails(&self, source: std::io::Error) -> StoreError {
+    pub(super) fn disk_failure(&self, source: std::io::Error) -> StoreError {
         StoreError::Disk { part: self.id, path: self.disk.root().to_owned(), source }
     }
 

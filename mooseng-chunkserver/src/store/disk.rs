@@ -1,36 +1,37 @@
 //! One chunk disk: its directories, free space and failure handling.
 
+pub(super) mod anchor;
+pub(super) mod change_log;
+pub(super) mod create_log;
+pub(super) mod damaged;
+mod mount_marker;
+mod purge;
+mod unsynced;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mooseng_env::{Disk, disk::OpenMode};
-use mooseng_types::{CHUNK_SIZE, ClusterId, Part};
+use mooseng_types::{ClusterId, Part};
 
-use super::anchor::{AnchoredDisk, out_of_files};
-use super::births::Births;
-use super::changes::Changes;
-use super::damaged::{DAMAGED, Damaged};
+use self::anchor::{AnchoredDisk, out_of_files};
+use self::change_log::ChangeLog;
+use self::create_log::CreateLog;
+use self::damaged::{DAMAGED, Damaged};
 use super::error::StoreError;
-use super::name::Stem;
-use super::quarantine::{Home, Kept, QUARANTINE, Quarantine};
+use super::name::{DATA, META, Stem};
+use super::quarantine::{CopyPaths, QUARANTINE, Quarantine, QuarantineEntry};
 use super::sidecar::Header;
 use crate::copy_events::{CopyEvent, CopyEvents};
-use crate::identity::IDENTITY_FILE;
 use crate::placement::Space;
 
+/// The file in a chunk directory that identifies the disk and its owner. If it is missing or different, the disk is not
+/// the one that was claimed.
+pub(crate) const IDENTITY_FILE: &str = "identity";
 /// The directory of copies being fetched.
 const INCOMING: &str = "incoming";
-/// Maximum expired copies purged from quarantine per housekeeping round, so that a wall clock set to next year cannot
-/// empty it before an operator notices.
-const DUE_PER_ROUND: usize = 16;
-/// When freeing space: the copies deleted before free space is first measured (doubling at each step), and the maximum
-/// steps per round.
-const ROOM_STEP: usize = 4;
-const ROOM_STEPS: usize = 16;
-/// The free space to reach, in bytes. On a small disk it is a twentieth, or up to an eighth to fit two new chunks.
-const ROOM_WANTED: u64 = 256 << 20;
 
 /// The administrative state of a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -66,27 +67,27 @@ pub(crate) struct ChunkDisk {
     failed: AtomicBool,
     /// Why it has failed.
     reason: Mutex<String>,
-    mark: Mutex<Option<Mark>>,
+    fingerprint: Mutex<Option<Fingerprint>>,
     total_bytes: AtomicU64,
     free_bytes: AtomicU64,
     copies: AtomicU64,
     incoming: AtomicU64,
     pub(super) quarantine: Quarantine,
     /// A request was refused for lack of space since the quarantine was last purged.
-    short_of_room: AtomicBool,
+    refused_for_space: AtomicBool,
     /// Held while purging the quarantine for space, so that concurrent callers delete no more than needed. Only threads
     /// that may block on this disk take it.
-    making_room: Mutex<()>,
+    purge_lock: Mutex<()>,
     /// Some copy may have lost data without its sidecar recording that.
-    pub(super) unmarked: AtomicBool,
+    pub(super) unrecorded_loss: AtomicBool,
     damaged: Damaged,
-    pub(super) changes: Changes,
-    pub(super) births: Births,
+    pub(super) change_log: ChangeLog,
+    pub(super) create_log: CreateLog,
 }
 
 /// Distinguishes a disk from a replacement and from an empty mount point.
 #[derive(Debug, PartialEq, Eq)]
-struct Mark {
+struct Fingerprint {
     identity: Vec<u8>,
     device: u64,
 }
@@ -106,10 +107,10 @@ impl ChunkDisk {
             anchored,
             quarantine: Quarantine::new(Arc::clone(&disk), &root),
             damaged: Damaged::new(Arc::clone(&disk), &root, cluster),
-            changes: Changes::new(Arc::clone(&disk), root.join(INCOMING)),
-            births: Births::new(Arc::clone(&disk), root.join(INCOMING)),
-            short_of_room: AtomicBool::new(false),
-            making_room: Mutex::default(),
+            change_log: ChangeLog::new(Arc::clone(&disk), root.join(INCOMING)),
+            create_log: CreateLog::new(Arc::clone(&disk), root.join(INCOMING)),
+            refused_for_space: AtomicBool::new(false),
+            purge_lock: Mutex::default(),
             disk,
             root,
             cluster,
@@ -118,19 +119,19 @@ impl ChunkDisk {
             state: AtomicU8::new(0),
             failed: AtomicBool::new(false),
             reason: Mutex::default(),
-            mark: Mutex::default(),
+            fingerprint: Mutex::default(),
             total_bytes: AtomicU64::new(0),
             free_bytes: AtomicU64::new(0),
             copies: AtomicU64::new(0),
             incoming: AtomicU64::new(0),
-            unmarked: AtomicBool::new(false),
+            unrecorded_loss: AtomicBool::new(false),
         }
     }
 
-    /// Creates missing directories and measures free space. `found.rs` scans the contents next.
+    /// Creates missing directories and measures free space. `recovery/scan.rs` scans the contents next.
     pub(super) fn prepare(&self) -> io::Result<()> {
-        let mark = self.read_mark()?;
-        *self.lock_mark() = Some(mark);
+        let fingerprint = self.read_fingerprint()?;
+        *self.lock_fingerprint() = Some(fingerprint);
         self.anchored.attach(&self.root.join(IDENTITY_FILE))?;
         for low in 0..=255 {
             self.disk.create_dir_all(&self.root.join(format!("{low:02x}")))?;
@@ -141,27 +142,29 @@ impl ChunkDisk {
         self.disk.sync_dir(&self.root)?;
         self.damaged.load()?;
         // This comes first: a copy half-way into quarantine must not look absent.
-        self.quarantine.recover(|part| self.home(part))?;
+        self.quarantine.recover(|replica| self.paths(replica))?;
         self.measure()
     }
 
-    fn read_mark(&self) -> io::Result<Mark> {
+    fn read_fingerprint(&self) -> io::Result<Fingerprint> {
         let identity = self.disk.read_whole(&self.root.join(IDENTITY_FILE))?;
-        Ok(Mark { identity, device: self.disk.device(&self.root)? })
+        Ok(Fingerprint { identity, device: self.disk.device(&self.root)? })
     }
 
     /// Checks that the disk seen at startup is still mounted.
-    pub(super) fn check_mark(&self) -> io::Result<()> {
-        let now = match self.read_mark() {
+    pub(super) fn check_mounted(&self) -> io::Result<()> {
+        let now = match self.read_fingerprint() {
             // This error says nothing about the disk.
             Err(error) if out_of_files(&error) => return Ok(()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(io::Error::other("the disk is not mounted, or its mark is gone"));
+                return Err(io::Error::other("the disk is not mounted, or its identity file is missing"));
             }
             now => now?,
         };
-        match &*self.lock_mark() {
-            Some(mark) if *mark != now => Err(io::Error::other("another disk is in its place")),
+        match &*self.lock_fingerprint() {
+            Some(fingerprint) if *fingerprint != now => {
+                Err(io::Error::other("another disk is mounted at this path"))
+            }
             _ => Ok(()),
         }
     }
@@ -193,12 +196,12 @@ impl ChunkDisk {
     }
 
     /// Whether the disk accepts new copies.
-    pub(crate) fn takes_new(&self) -> bool {
+    pub(crate) fn accepts_new_copies(&self) -> bool {
         !self.failed() && self.state() == DiskState::ReadWrite
     }
 
     /// Takes the disk out of service without a failure, or returns it to service.
-    pub(super) fn set_out_of_use(&self, out: bool) {
+    pub(super) fn set_offline(&self, out: bool) {
         self.reason.lock().unwrap_or_else(PoisonError::into_inner).clear();
         self.failed.store(out, Ordering::Release);
     }
@@ -212,8 +215,14 @@ impl ChunkDisk {
     pub(super) fn as_space(&self, disk: usize) -> Option<Space> {
         let (total_bytes, free) = self.space();
         let used_bytes = total_bytes.saturating_sub(free.saturating_add(self.quarantine.totals().0));
-        let device = self.lock_mark().as_ref().map_or(0, |mark| mark.device);
-        self.takes_new().then(|| Space { disk, device, total_bytes, used_bytes, room: self.room() })
+        let device = self.lock_fingerprint().as_ref().map_or(0, |fingerprint| fingerprint.device);
+        self.accepts_new_copies().then(|| Space {
+            disk,
+            device,
+            total_bytes,
+            used_bytes,
+            free_space: self.free_space(),
+        })
     }
 
     /// Copies on the disk.
@@ -222,14 +231,14 @@ impl ChunkDisk {
     }
 
     /// Bytes that may still be written before the reserve is touched. The reserve of a small disk is a twentieth of it.
-    pub(crate) fn room(&self) -> u64 {
+    pub(crate) fn free_space(&self) -> u64 {
         let (total, free) = self.space();
         free.saturating_sub(self.reserve_bytes.min(total / 20))
     }
 
     /// Probes the disk and measures its free space; an error takes it out of service. May block if the disk hangs.
-    pub(crate) fn look(&self) {
-        if let Err(error) = self.check_mark().and_then(|()| self.measure()) {
+    pub(crate) fn probe(&self) {
+        if let Err(error) = self.check_mounted().and_then(|()| self.measure()) {
             self.fail(&error);
         }
     }
@@ -239,102 +248,41 @@ impl ChunkDisk {
         &self.quarantine
     }
 
-    /// Purges a few expired copies from quarantine, and more if space is short. Call every second, after
-    /// [`Self::look`].
-    pub(crate) fn tidy_quarantine(&self, now_unix_s: u64) {
-        if self.failed() {
-            return;
-        }
-        let total = self.space().0;
-        let wanted = ROOM_WANTED.min(total / 20).max((2 * CHUNK_SIZE).min(total / 8));
-        let tidied = self.quarantine.delete_due(now_unix_s, DUE_PER_ROUND).and_then(|deleted| {
-            if deleted > 0 {
-                tracing::info!(disk = %self.root.display(), copies = deleted, "deleted from quarantine");
-            }
-            // The amount needed is unknown, so purge one step per round in which a request was refused.
-            self.make_room(wanted, self.short_of_room.swap(false, Ordering::Relaxed))
-        });
-        self.end_if_broken(tidied);
-    }
-
-    /// Purges the quarantine if fewer than `bytes` are free, so that quarantined copies never cause a refusal. May
-    /// block on the disk.
-    pub(super) fn make_room_for(&self, bytes: u64) {
-        if self.room() < bytes && !self.failed() {
-            self.end_if_broken(self.make_room(bytes, false));
-        }
-    }
-
-    /// Purges the quarantine early, in expiry order, until `wanted` bytes are free. With `some`, purges at least one
-    /// step.
-    fn make_room(&self, wanted: u64, some: bool) -> io::Result<()> {
-        let _alone = self.making_room.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut deleted = 0;
-        for step in 0..ROOM_STEPS {
-            let goes_on = self.room() < wanted || some && step == 0;
-            let gone = if goes_on { self.quarantine.delete_first(ROOM_STEP << step)? } else { 0 };
-            if gone == 0 {
-                break;
-            }
-            deleted += gone;
-            self.measure()?;
-        }
-        if deleted > 0 {
-            tracing::warn!(
-                disk = %self.root.display(), copies = deleted,
-                "little room on the disk: deleted from quarantine before their time"
-            );
-        }
-        Ok(())
-    }
-
-    /// Takes the disk out of service if a purge failed for a reason other than a lack of space or descriptors.
-    fn end_if_broken(&self, tidied: io::Result<()>) {
-        match tidied {
-            // Some file systems need free space to delete a file.
-            Err(error) if is_full(&error) || out_of_files(&error) => {
-                tracing::warn!(disk = %self.root.display(), %error, "nothing deleted from quarantine");
-            }
-            Err(error) => self.fail(&error),
-            Ok(()) => {}
-        }
-    }
-
     /// Reads a small per-disk file. Returns `None` if it is missing or unreadable.
-    pub(crate) fn read_note(&self, name: impl AsRef<Path>) -> Option<Vec<u8>> {
+    pub(crate) fn read_small_file(&self, name: impl AsRef<Path>) -> Option<Vec<u8>> {
         let name = name.as_ref();
         match self.disk.read_whole(&self.root.join(name)) {
             Ok(bytes) => Some(bytes),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
-                tracing::warn!(disk = %self.root.display(), name = %name.display(), %error, "a note is not read");
+                tracing::warn!(disk = %self.root.display(), name = %name.display(), %error, "failed to read a per-disk file; treating it as missing");
                 None
             }
         }
     }
 
     /// Writes a small per-disk file durably and atomically. A full disk keeps the old one.
-    pub(crate) fn write_note(&self, name: &str, bytes: &[u8]) {
+    pub(crate) fn write_small_file(&self, name: &str, bytes: &[u8]) {
         match self.disk.write_whole(&self.root.join(name), bytes) {
             Ok(()) => {}
             Err(error) if is_full(&error) || out_of_files(&error) => {
-                tracing::debug!(disk = %self.root.display(), name, %error, "a note is not written");
+                tracing::debug!(disk = %self.root.display(), name, %error, "failed to write a per-disk file; keeping the old one");
             }
             Err(error) => self.fail(&error),
         }
     }
 
     /// Records a refusal for lack of space and returns the error.
-    pub(super) fn no_space(&self, part: Part) -> StoreError {
-        self.short_of_room.store(true, Ordering::Relaxed);
-        StoreError::NoSpace { part }
+    pub(super) fn no_space(&self, replica: Part) -> StoreError {
+        self.refused_for_space.store(true, Ordering::Relaxed);
+        StoreError::NoSpace { part: replica }
     }
 
     /// Returns the header of a quarantined copy, or why it cannot be restored.
-    pub(super) fn kept_header(&self, kept: &Kept) -> io::Result<Result<Header, String>> {
-        let file = self.disk.open(&self.quarantine.meta_path(kept), OpenMode::Read)?;
-        let header = self.read_header(kept.part, &*file)?;
-        Ok(header.and_then(|header| match header.version == kept.version {
+    pub(super) fn quarantined_header(&self, entry: &QuarantineEntry) -> io::Result<Result<Header, String>> {
+        let file = self.disk.open(&self.quarantine.meta_path(entry), OpenMode::Read)?;
+        let header = self.read_header(entry.replica, &*file)?;
+        Ok(header.and_then(|header| match header.version == entry.version {
             true => Ok(header),
             false => Err(format!("its sidecar has version {}", header.version)),
         }))
@@ -348,7 +296,7 @@ impl ChunkDisk {
     }
 
     /// Counts `bytes` as used until the next measurement.
-    pub(super) fn use_room(&self, bytes: u64) {
+    pub(super) fn consume_space(&self, bytes: u64) {
         self.free_bytes.store(self.space().1.saturating_sub(bytes), Ordering::Relaxed);
     }
 
@@ -357,7 +305,7 @@ impl ChunkDisk {
     }
 
     /// Resets the copy count.
-    pub(super) fn forget_copies(&self) {
+    pub(super) fn reset_copy_count(&self) {
         self.copies.store(0, Ordering::Relaxed);
     }
 
@@ -369,9 +317,9 @@ impl ChunkDisk {
     pub(super) fn fail(&self, source: &io::Error) {
         if !self.failed.swap(true, Ordering::AcqRel) {
             *self.reason.lock().unwrap_or_else(PoisonError::into_inner) = source.to_string();
-            if self.check_mark().is_ok() {
-                // If this fails too, the next start detects the failure (`mount_note.rs`).
-                drop(self.forget_mount());
+            if self.check_mounted().is_ok() {
+                // If this fails too, the next start detects the failure (`disk/mount_marker.rs`).
+                drop(self.remove_mount_marker());
             }
             tracing::error!(
                 disk = %self.root.display(), error = %source,
@@ -380,28 +328,30 @@ impl ChunkDisk {
         }
     }
 
-    /// Classifies an I/O error on `part`. Some errors concern the copy or the process; any other fails the disk.
-    pub(crate) fn trouble(&self, part: Part, source: io::Error) -> StoreError {
+    /// Classifies an I/O error on `replica`. Some errors concern the copy or the process; any other fails the disk.
+    pub(crate) fn classify_error(&self, replica: Part, source: io::Error) -> StoreError {
         use io::ErrorKind::{AlreadyExists, NotFound, UnexpectedEof};
         match source.kind() {
-            _ if is_full(&source) => self.no_space(part),
-            NotFound => StoreError::Broken { part, why: "a file of it is missing".into() },
-            UnexpectedEof => StoreError::Broken { part, why: "a file of it is too short".into() },
+            _ if is_full(&source) => self.no_space(replica),
+            NotFound => StoreError::Broken { part: replica, why: "one of its files is missing".into() },
+            UnexpectedEof => {
+                StoreError::Broken { part: replica, why: "one of its files is too short".into() }
+            }
             AlreadyExists => {
-                StoreError::Broken { part, why: "files of an unknown copy are in its place".into() }
+                StoreError::Broken { part: replica, why: "files of an unknown copy occupy its path".into() }
             }
             _ if out_of_files(&source) => {
-                StoreError::Busy { part, why: "the process has too many open files" }
+                StoreError::Busy { part: replica, why: "the process has too many open files" }
             }
-            _ => StoreError::Disk { part, path: self.root.clone(), source },
+            _ => StoreError::Disk { part: replica, path: self.root.clone(), source },
         }
     }
 
     /// Classifies an I/O error on a staging file, whose directory is missing only if the disk is.
-    pub(super) fn trouble_out_of_sight(&self, part: Part, source: io::Error) -> StoreError {
+    pub(super) fn classify_staging_error(&self, replica: Part, source: io::Error) -> StoreError {
         let error = match source.kind() {
-            io::ErrorKind::NotFound => StoreError::Disk { part, path: self.root.clone(), source },
-            _ => self.trouble(part, source),
+            io::ErrorKind::NotFound => StoreError::Disk { part: replica, path: self.root.clone(), source },
+            _ => self.classify_error(replica, source),
         };
         if let StoreError::Disk { source, .. } = &error {
             self.fail(source);
@@ -410,26 +360,30 @@ impl ChunkDisk {
     }
 
     /// The directory of a copy's files.
-    pub(super) fn directory(&self, part: Part) -> PathBuf {
-        self.root.join(format!("{:02x}", part.chunk().raw() & 0xff))
+    pub(super) fn directory(&self, replica: Part) -> PathBuf {
+        self.root.join(format!("{:02x}", replica.chunk().raw() & 0xff))
     }
 
-    pub(super) fn data_path(&self, part: Part) -> PathBuf {
-        self.directory(part).join(format!("{}.data", Stem(part)))
+    pub(super) fn data_path(&self, replica: Part) -> PathBuf {
+        self.directory(replica).join(format!("{}.{DATA}", Stem(replica)))
     }
 
-    pub(super) fn meta_path(&self, part: Part) -> PathBuf {
-        self.directory(part).join(format!("{}.meta", Stem(part)))
+    pub(super) fn meta_path(&self, replica: Part) -> PathBuf {
+        self.directory(replica).join(format!("{}.{META}", Stem(replica)))
     }
 
     /// Returns the regular paths of a copy's files.
-    pub(super) fn home(&self, part: Part) -> Home {
-        Home { directory: self.directory(part), data: self.data_path(part), meta: self.meta_path(part) }
+    pub(super) fn paths(&self, replica: Part) -> CopyPaths {
+        CopyPaths {
+            directory: self.directory(replica),
+            data: self.data_path(replica),
+            meta: self.meta_path(replica),
+        }
     }
 
     /// Returns the staging path of a copy. `number` distinguishes two fetches of the same copy.
-    pub(super) fn incoming_path(&self, part: Part, number: u64, extension: &str) -> PathBuf {
-        self.root.join(INCOMING).join(format!("{}.{number}.{extension}", Stem(part)))
+    pub(super) fn incoming_path(&self, replica: Part, number: u64, extension: &str) -> PathBuf {
+        self.root.join(INCOMING).join(format!("{}.{number}.{extension}", Stem(replica)))
     }
 
     /// Lists the staging files, including those left by an earlier process.
@@ -448,7 +402,7 @@ impl ChunkDisk {
     }
 
     /// Removes a file that may not be there.
-    pub(super) fn remove_if_there(&self, path: &Path) -> io::Result<()> {
+    pub(super) fn remove_if_exists(&self, path: &Path) -> io::Result<()> {
         match self.disk.remove(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -456,25 +410,25 @@ impl ChunkDisk {
     }
 
     /// Moves a copy's remaining files to `damaged/` and reports it lost. It stays broken across restarts.
-    pub(super) fn move_aside(&self, part: Part, why: &str) {
-        self.damaged.note(part);
-        self.put_aside(part, false);
+    pub(super) fn move_aside(&self, replica: Part, why: &str) {
+        self.damaged.mark(replica);
+        self.move_to_damaged(replica, false);
         tracing::error!(
-            copy = %part, why, disk = %self.root.display(),
+            copy = %replica, why, disk = %self.root.display(),
             "copy is damaged, moved aside and reported lost; readers take another copy"
         );
-        self.events.note(part, CopyEvent::Lost);
+        self.events.record(replica, CopyEvent::Lost);
     }
 
     /// Moves aside a duplicate of a copy that is at least as good on another local disk.
-    pub(super) fn move_surplus_aside(&self, part: Part) {
-        self.put_aside(part, true);
-        tracing::error!(copy = %part, disk = %self.root.display(), "a second copy on this server, moved aside");
+    pub(super) fn move_duplicate_aside(&self, replica: Part) {
+        self.move_to_damaged(replica, true);
+        tracing::error!(copy = %replica, disk = %self.root.display(), "found a duplicate copy on this server; moved it aside");
     }
 
-    fn put_aside(&self, part: Part, is_old: bool) {
-        match self.damaged.take_in(part, &self.home(part), is_old) {
-            Ok(()) => self.births.forget(part),
+    fn move_to_damaged(&self, replica: Part, is_old: bool) {
+        match self.damaged.move_in(replica, &self.paths(replica), is_old) {
+            Ok(()) => self.create_log.erase(replica),
             Err(error) => self.fail(&error),
         }
     }
@@ -484,8 +438,8 @@ impl ChunkDisk {
         &self.damaged
     }
 
-    fn lock_mark(&self) -> MutexGuard<'_, Option<Mark>> {
-        self.mark.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_fingerprint(&self) -> MutexGuard<'_, Option<Fingerprint>> {
+        self.fingerprint.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

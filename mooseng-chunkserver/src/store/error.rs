@@ -68,7 +68,7 @@ pub enum StoreError {
         part: Part,
     },
     /// The data was corrupted in transit.
-    #[error("{part}: damaged on the way, send it again")]
+    #[error("{part}: corrupted in transit, send it again")]
     DamagedOnTheWay {
         /// The copy or shard.
         part: Part,
@@ -82,7 +82,7 @@ pub enum StoreError {
         why: String,
     },
     /// The disk has failed and is out of service.
-    #[error("{part}: the disk at {} fails", path.display())]
+    #[error("{part}: the disk at {} has failed", path.display())]
     Disk {
         /// The copy or shard.
         part: Part,

@@ -6,6 +6,10 @@ use std::fmt;
 
 use mooseng_types::{ChunkId, Part};
 
+/// The extension of a data file.
+pub(super) const DATA: &str = "data";
+/// The extension of a sidecar.
+pub(crate) const META: &str = "meta";
 /// Hexadecimal digits of a chunk's number.
 const CHUNK_DIGITS: usize = 16;
 
@@ -27,8 +31,8 @@ impl Stem {
         let canonical = digits.len() == CHUNK_DIGITS
             && digits.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
         let chunk = ChunkId::from_raw(u64::from_str_radix(digits, 16).ok().filter(|_| canonical)?);
-        let Some(part) = rest.strip_prefix('p') else { return Some((Part::whole(chunk), rest)) };
-        let (digits, rest) = part.split_once('.')?;
+        let Some(replica) = rest.strip_prefix('p') else { return Some((Part::whole(chunk), rest)) };
+        let (digits, rest) = replica.split_once('.')?;
         let canonical = digits.len() == 2 && digits.bytes().all(|digit| digit.is_ascii_digit());
         let index = digits.parse().ok().filter(|index| canonical && *index != 0)?;
         Some((Part::new(chunk, index)?, rest))
@@ -41,18 +45,18 @@ mod tests {
 
     use super::*;
 
-    fn part(chunk: u64, index: u8) -> Part {
+    fn replica(chunk: u64, index: u8) -> Part {
         Part::new(ChunkId::from_raw(chunk), index).unwrap()
     }
 
     #[test]
     fn file_names_are_stable() {
-        assert_eq!(Stem(part(0x123f, 0)).to_string(), "000000000000123f");
-        assert_eq!(Stem(part(0x123f, 7)).to_string(), "000000000000123f.p07");
-        assert_eq!(Stem(part(u64::MAX, 48)).to_string(), "ffffffffffffffff.p48");
-        assert_eq!(Stem::split("000000000000123f.data"), Some((part(0x123f, 0), "data")));
-        assert_eq!(Stem::split("000000000000123f.p07.data"), Some((part(0x123f, 7), "data")));
-        assert_eq!(Stem::split("000000000000123f.p48.3.meta.old"), Some((part(0x123f, 48), "3.meta.old")));
+        assert_eq!(Stem(replica(0x123f, 0)).to_string(), "000000000000123f");
+        assert_eq!(Stem(replica(0x123f, 7)).to_string(), "000000000000123f.p07");
+        assert_eq!(Stem(replica(u64::MAX, 48)).to_string(), "ffffffffffffffff.p48");
+        assert_eq!(Stem::split("000000000000123f.data"), Some((replica(0x123f, 0), "data")));
+        assert_eq!(Stem::split("000000000000123f.p07.data"), Some((replica(0x123f, 7), "data")));
+        assert_eq!(Stem::split("000000000000123f.p48.3.meta.old"), Some((replica(0x123f, 48), "3.meta.old")));
     }
 
     #[test]
@@ -77,10 +81,10 @@ mod tests {
             chunk: u64, index in 0..=Part::INDEX_MAX,
             other in "[0-9a-fA-F+]{15,17}\\.(p[0-9+]{0,3}\\.)?(data|0\\.meta)",
         ) {
-            let name = format!("{}.0.data", Stem(part(chunk, index)));
-            prop_assert_eq!(Stem::split(&name), Some((part(chunk, index), "0.data")));
-            if let Some((part, rest)) = Stem::split(&other) {
-                prop_assert_eq!(format!("{}.{rest}", Stem(part)), other);
+            let name = format!("{}.0.data", Stem(replica(chunk, index)));
+            prop_assert_eq!(Stem::split(&name), Some((replica(chunk, index), "0.data")));
+            if let Some((replica, rest)) = Stem::split(&other) {
+                prop_assert_eq!(format!("{}.{rest}", Stem(replica)), other);
             }
         }
     }

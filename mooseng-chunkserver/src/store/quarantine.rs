@@ -13,28 +13,28 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use mooseng_env::{Disk, disk::OpenMode};
 use mooseng_types::{ChunkVersion, Part};
 
-use super::name::Stem;
+use super::name::{DATA, META, Stem};
 use super::sidecar::{HEADER_SIZE, Header};
 
 /// The directory of copies in quarantine.
 pub(super) const QUARANTINE: &str = "quarantine";
 /// Bytes compared at once.
-const COMPARED: usize = 256 << 10;
+const COMPARE_BYTES: usize = 256 << 10;
 
 /// A quarantined copy as its file names describe it, ordered by expiry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Kept {
+pub(crate) struct QuarantineEntry {
     /// The expiry time in Unix seconds.
     pub(crate) until_unix_s: u64,
     /// The id of the copy or shard.
-    pub(crate) part: Part,
+    pub(crate) replica: Part,
     /// The copy's version.
     pub(crate) version: ChunkVersion,
 }
 
 /// The regular paths of a copy's files.
 #[derive(Debug)]
-pub(super) struct Home {
+pub(super) struct CopyPaths {
     pub(super) directory: PathBuf,
     pub(super) data: PathBuf,
     pub(super) meta: PathBuf,
@@ -50,12 +50,12 @@ pub(crate) struct Quarantine {
 
 #[derive(Debug, Default)]
 struct State {
-    kept: BTreeMap<Kept, Inmate>,
+    entries: BTreeMap<QuarantineEntry, EntryState>,
     bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Inmate {
+struct EntryState {
     length: u64,
     /// Its files are being moved or deleted.
     claimed: bool,
@@ -63,28 +63,28 @@ struct Inmate {
 
 /// A failed move.
 #[derive(Debug)]
-pub(super) struct NotMoved {
+pub(super) struct MoveError {
     pub(super) source: io::Error,
     /// The location of the files is unknown, so the disk is unusable until the next start.
-    pub(super) half_way: bool,
+    pub(super) incomplete: bool,
 }
 
-impl Kept {
+impl QuarantineEntry {
     fn file_name(&self, extension: &str) -> String {
-        format!("{}.v{}.{}.{extension}", Stem(self.part), self.version.raw(), self.until_unix_s)
+        format!("{}.v{}.{}.{extension}", Stem(self.replica), self.version.raw(), self.until_unix_s)
     }
 
     /// Parses a file name into its copy and whether it is the data file. Returns `None` for a non-canonical name.
     fn parse(path: &Path) -> Option<(Self, bool)> {
         let name = path.file_name()?.to_str()?;
-        let (part, rest) = Stem::split(name)?;
+        let (replica, rest) = Stem::split(name)?;
         let mut fields = rest.strip_prefix('v')?.splitn(3, '.');
         let version = ChunkVersion::from_raw(fields.next()?.parse().ok()?);
         let until_unix_s = fields.next()?.parse().ok()?;
         let extension = fields.next()?;
-        let kept = Self { until_unix_s, part, version };
-        let canonical = ["data", "meta"].contains(&extension) && kept.file_name(extension) == name;
-        canonical.then_some((kept, extension == "data"))
+        let entry = Self { until_unix_s, replica, version };
+        let canonical = [DATA, META].contains(&extension) && entry.file_name(extension) == name;
+        canonical.then_some((entry, extension == DATA))
     }
 }
 
@@ -97,29 +97,29 @@ impl Quarantine {
     /// Returns the total bytes and copies.
     pub(crate) fn totals(&self) -> (u64, u64) {
         let state = self.lock();
-        (state.bytes, state.kept.len() as u64)
+        (state.bytes, state.entries.len() as u64)
     }
 
     /// Lists the copies with their data lengths, except those being moved or deleted.
-    pub(crate) fn list(&self) -> Vec<(Kept, u64)> {
+    pub(crate) fn list(&self) -> Vec<(QuarantineEntry, u64)> {
         let state = self.lock();
-        state.kept.iter().filter(|(_, it)| !it.claimed).map(|(kept, it)| (*kept, it.length)).collect()
+        state.entries.iter().filter(|(_, it)| !it.claimed).map(|(entry, it)| (*entry, it.length)).collect()
     }
 
     /// Finds the copy of this version that expires last.
-    pub(crate) fn find(&self, part: Part, version: ChunkVersion) -> Option<Kept> {
+    pub(crate) fn find(&self, replica: Part, version: ChunkVersion) -> Option<QuarantineEntry> {
         let state = self.lock();
-        let fits = |kept: &&Kept| kept.part == part && kept.version == version;
-        state.kept.iter().rev().filter(|(_, it)| !it.claimed).map(|(kept, _)| kept).find(fits).copied()
+        let fits = |entry: &&QuarantineEntry| entry.replica == replica && entry.version == version;
+        state.entries.iter().rev().filter(|(_, it)| !it.claimed).map(|(entry, _)| entry).find(fits).copied()
     }
 
     /// Returns the sidecar path of a quarantined copy.
-    pub(super) fn meta_path(&self, kept: &Kept) -> PathBuf {
-        self.path(kept, "meta")
+    pub(super) fn meta_path(&self, entry: &QuarantineEntry) -> PathBuf {
+        self.path(entry, META)
     }
 
-    fn path(&self, kept: &Kept, extension: &str) -> PathBuf {
-        self.directory.join(kept.file_name(extension))
+    fn path(&self, entry: &QuarantineEntry, extension: &str) -> PathBuf {
+        self.directory.join(entry.file_name(extension))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -128,45 +128,50 @@ impl Quarantine {
 
     /// Durably moves in a copy of `length` bytes, whose files must be durable and unused. If the name is taken, the
     /// expiry is extended by a second.
-    pub(super) fn take_in(&self, home: &Home, mut kept: Kept, length: u64) -> Result<(), NotMoved> {
-        self.reserve(&mut kept, length);
-        let (meta, data) = (self.path(&kept, "meta"), self.path(&kept, "data"));
-        let directories = (&*self.directory, &*home.directory);
-        let moved = self.move_files(directories, [(&home.meta, &meta), (&home.data, &data)]);
-        self.end_claim(&kept, moved.is_err());
+    pub(super) fn move_in(
+        &self,
+        paths: &CopyPaths,
+        mut entry: QuarantineEntry,
+        length: u64,
+    ) -> Result<(), MoveError> {
+        self.reserve(&mut entry, length);
+        let (meta, data) = (self.path(&entry, META), self.path(&entry, DATA));
+        let directories = (&*self.directory, &*paths.directory);
+        let moved = self.move_files(directories, [(&paths.meta, &meta), (&paths.data, &data)]);
+        self.end_claim(&entry, moved.is_err());
         moved
     }
 
-    fn reserve(&self, kept: &mut Kept, length: u64) {
+    fn reserve(&self, entry: &mut QuarantineEntry, length: u64) {
         let mut state = self.lock();
         loop {
-            match state.kept.entry(*kept) {
+            match state.entries.entry(*entry) {
                 Entry::Vacant(free) => {
-                    free.insert(Inmate { length, claimed: true });
+                    free.insert(EntryState { length, claimed: true });
                     state.bytes += length;
                     return;
                 }
                 // Some second is always free; the counter wraps at its maximum.
-                Entry::Occupied(_) => kept.until_unix_s = kept.until_unix_s.wrapping_add(1),
+                Entry::Occupied(_) => entry.until_unix_s = entry.until_unix_s.wrapping_add(1),
             }
         }
     }
 
     /// Durably moves a copy back to its regular paths.
-    pub(super) fn give_back(&self, home: &Home, kept: &Kept) -> Result<(), NotMoved> {
-        let unmoved = |source| NotMoved { source, half_way: false };
-        if !self.claim(kept) {
+    pub(super) fn move_out(&self, paths: &CopyPaths, entry: &QuarantineEntry) -> Result<(), MoveError> {
+        let unmoved = |source| MoveError { source, incomplete: false };
+        if !self.claim(entry) {
             return Err(unmoved(io::ErrorKind::NotFound.into()));
         }
-        let (meta, data) = (self.path(kept, "meta"), self.path(kept, "data"));
-        let directories = (&*home.directory, &*self.directory);
-        let taken = self.exists(&home.data).and_then(|there| Ok(there || self.exists(&home.meta)?));
+        let (meta, data) = (self.path(entry, META), self.path(entry, DATA));
+        let directories = (&*paths.directory, &*self.directory);
+        let taken = self.exists(&paths.data).and_then(|exists| Ok(exists || self.exists(&paths.meta)?));
         let moved = match taken {
-            Ok(false) => self.move_files(directories, [(&data, &home.data), (&meta, &home.meta)]),
+            Ok(false) => self.move_files(directories, [(&data, &paths.data), (&meta, &paths.meta)]),
             Ok(true) => Err(unmoved(io::ErrorKind::AlreadyExists.into())),
             Err(source) => Err(unmoved(source)),
         };
-        self.end_claim(kept, moved.is_ok());
+        self.end_claim(entry, moved.is_ok());
         moved
     }
 
@@ -176,13 +181,13 @@ impl Quarantine {
         &self,
         (to, from): (&Path, &Path),
         [first, second]: [(&PathBuf, &PathBuf); 2],
-    ) -> Result<(), NotMoved> {
-        let failed = |half_way| move |source| NotMoved { source, half_way };
+    ) -> Result<(), MoveError> {
+        let failed = |incomplete| move |source| MoveError { source, incomplete };
         self.disk.rename(first.0, first.1).map_err(failed(false))?;
         self.sync_both(to, from).map_err(failed(true))?;
         if let Err(source) = self.disk.rename(second.0, second.1) {
             let back = self.disk.rename(first.1, first.0).and_then(|()| self.sync_both(from, to));
-            return Err(NotMoved { source, half_way: back.is_err() });
+            return Err(MoveError { source, incomplete: back.is_err() });
         }
         self.sync_both(to, from).map_err(failed(true))
     }
@@ -193,8 +198,8 @@ impl Quarantine {
     }
 
     /// Deletes up to `max` expired copies and returns their number.
-    pub(super) fn delete_due(&self, now_unix_s: u64, max: usize) -> io::Result<usize> {
-        let due = |kept: &Kept| kept.until_unix_s <= now_unix_s;
+    pub(super) fn delete_expired(&self, now_unix_s: u64, max: usize) -> io::Result<usize> {
+        let due = |entry: &QuarantineEntry| entry.until_unix_s <= now_unix_s;
         self.delete(self.first(max, due))
     }
 
@@ -203,90 +208,94 @@ impl Quarantine {
         self.delete(self.first(max, |_| true))
     }
 
-    fn first(&self, max: usize, mut goes: impl FnMut(&Kept) -> bool) -> Vec<Kept> {
+    fn first(
+        &self,
+        max: usize,
+        mut matches_entry: impl FnMut(&QuarantineEntry) -> bool,
+    ) -> Vec<QuarantineEntry> {
         let mut state = self.lock();
         let mut claimed = Vec::new();
-        for (kept, inmate) in state.kept.iter_mut() {
-            if claimed.len() >= max || !goes(kept) {
+        for (entry, slot) in state.entries.iter_mut() {
+            if claimed.len() >= max || !matches_entry(entry) {
                 break;
             }
-            if !std::mem::replace(&mut inmate.claimed, true) {
-                claimed.push(*kept);
+            if !std::mem::replace(&mut slot.claimed, true) {
+                claimed.push(*entry);
             }
         }
         claimed
     }
 
     /// Deletes the data first, durably, so that a power cut leaves only a sidecar and no chunk data.
-    fn delete(&self, doomed: Vec<Kept>) -> io::Result<usize> {
-        if doomed.is_empty() {
+    fn delete(&self, victims: Vec<QuarantineEntry>) -> io::Result<usize> {
+        if victims.is_empty() {
             return Ok(0);
         }
-        let removed = self.remove_files(&doomed);
-        for kept in &doomed {
-            self.end_claim(kept, removed.is_ok());
+        let removed = self.remove_files(&victims);
+        for entry in &victims {
+            self.end_claim(entry, removed.is_ok());
         }
-        removed.map(|()| doomed.len())
+        removed.map(|()| victims.len())
     }
 
-    fn remove_files(&self, doomed: &[Kept]) -> io::Result<()> {
-        for kept in doomed {
-            self.remove_if_there(&self.path(kept, "data"))?;
+    fn remove_files(&self, victims: &[QuarantineEntry]) -> io::Result<()> {
+        for entry in victims {
+            self.remove_if_exists(&self.path(entry, DATA))?;
         }
         self.disk.sync_dir(&self.directory)?;
-        doomed.iter().try_for_each(|kept| self.remove_if_there(&self.path(kept, "meta")))
+        victims.iter().try_for_each(|entry| self.remove_if_exists(&self.path(entry, META)))
     }
 
-    fn claim(&self, kept: &Kept) -> bool {
+    fn claim(&self, entry: &QuarantineEntry) -> bool {
         let mut state = self.lock();
-        let free = state.kept.get_mut(kept).filter(|inmate| !inmate.claimed);
-        free.map(|inmate| inmate.claimed = true).is_some()
+        let free = state.entries.get_mut(entry).filter(|slot| !slot.claimed);
+        free.map(|slot| slot.claimed = true).is_some()
     }
 
     /// Ends a claim: the copy is in quarantine, or `gone` from it.
-    fn end_claim(&self, kept: &Kept, gone: bool) {
+    fn end_claim(&self, entry: &QuarantineEntry, gone: bool) {
         let mut state = self.lock();
         if !gone {
-            if let Some(inmate) = state.kept.get_mut(kept) {
-                inmate.claimed = false;
+            if let Some(slot) = state.entries.get_mut(entry) {
+                slot.claimed = false;
             }
-        } else if let Some(inmate) = state.kept.remove(kept) {
-            state.bytes -= inmate.length;
+        } else if let Some(slot) = state.entries.remove(entry) {
+            state.bytes -= slot.length;
         }
     }
 
-    /// Scans the quarantine and completes moves interrupted by a crash. `home` gives a copy's regular paths. The
+    /// Scans the quarantine and completes moves interrupted by a crash. `paths` gives a copy's regular paths. The
     /// directory must exist durably.
-    pub(super) fn recover(&self, home: impl Fn(Part) -> Home) -> io::Result<()> {
+    pub(super) fn recover(&self, paths: impl Fn(Part) -> CopyPaths) -> io::Result<()> {
         *self.lock() = State::default();
-        let mut found: BTreeMap<Kept, (bool, bool)> = BTreeMap::new();
+        let mut found: BTreeMap<QuarantineEntry, (bool, bool)> = BTreeMap::new();
         for path in self.disk.list(&self.directory)? {
-            let Some((kept, is_data)) = Kept::parse(&path) else {
-                tracing::warn!(path = %path.display(), "a file that does not belong here is left alone");
+            let Some((entry, is_data)) = QuarantineEntry::parse(&path) else {
+                tracing::warn!(path = %path.display(), "ignoring an unexpected file");
                 continue;
             };
-            let seen = found.entry(kept).or_default();
+            let seen = found.entry(entry).or_default();
             *(if is_data { &mut seen.0 } else { &mut seen.1 }) = true;
         }
         if !found.is_empty() {
             // A killed process may have left unsynced directory entries.
             self.disk.sync_dir(&self.directory)?;
         }
-        for (kept, seen) in found {
-            let home = home(kept.part);
-            let is_here = match seen {
-                (true, true) => self.end_second_name(&home, &kept).map(|()| true)?,
-                (false, true) => self.end_half_move(&home, &kept)?,
+        for (entry, seen) in found {
+            let paths = paths(entry.replica);
+            let is_quarantined = match seen {
+                (true, true) => self.remove_stale_name(&paths, &entry).map(|()| true)?,
+                (false, true) => self.finish_partial_move(&paths, &entry)?,
                 _ => {
-                    let path = self.path(&kept, "data");
-                    tracing::warn!(path = %path.display(), "data without a sidecar is left alone");
+                    let path = self.path(&entry, DATA);
+                    tracing::warn!(path = %path.display(), "ignoring a data file without a sidecar");
                     false
                 }
             };
-            if is_here {
-                let length = self.disk.open(&self.path(&kept, "data"), OpenMode::Read)?.len()?;
+            if is_quarantined {
+                let length = self.disk.open(&self.path(&entry, DATA), OpenMode::Read)?.len()?;
                 let mut state = self.lock();
-                state.kept.insert(kept, Inmate { length, claimed: false });
+                state.entries.insert(entry, EntryState { length, claimed: false });
                 state.bytes += length;
             }
         }
@@ -294,22 +303,22 @@ impl Quarantine {
     }
 
     /// Removes the old data file name of a fully quarantined copy; without a sidecar it would look like a damaged copy.
-    fn end_second_name(&self, home: &Home, kept: &Kept) -> io::Result<()> {
-        let alone = self.exists(&home.data)? && !self.exists(&home.meta)?;
-        if alone && self.same_bytes(&home.data, &self.path(kept, "data"))? {
-            self.disk.remove(&home.data)?;
-            self.disk.sync_dir(&home.directory)?;
+    fn remove_stale_name(&self, paths: &CopyPaths, entry: &QuarantineEntry) -> io::Result<()> {
+        let alone = self.exists(&paths.data)? && !self.exists(&paths.meta)?;
+        if alone && self.same_bytes(&paths.data, &self.path(entry, DATA))? {
+            self.disk.remove(&paths.data)?;
+            self.disk.sync_dir(&paths.directory)?;
         }
         Ok(())
     }
 
     /// Handles a sidecar without data in the quarantine. Returns whether the copy ends up quarantined.
-    fn end_half_move(&self, home: &Home, kept: &Kept) -> io::Result<bool> {
-        let meta = self.path(kept, "meta");
-        if !self.exists(&home.meta)? && self.exists(&home.data)? && self.fits(&meta, &home.data, kept)? {
-            self.disk.rename(&home.data, &self.path(kept, "data"))?;
-            self.sync_both(&self.directory, &home.directory)?;
-            tracing::info!(copy = %kept.part, "a copy that a crash has stopped half-way goes into quarantine");
+    fn finish_partial_move(&self, paths: &CopyPaths, entry: &QuarantineEntry) -> io::Result<bool> {
+        let meta = self.path(entry, META);
+        if !self.exists(&paths.meta)? && self.exists(&paths.data)? && self.fits(&meta, &paths.data, entry)? {
+            self.disk.rename(&paths.data, &self.path(entry, DATA))?;
+            self.sync_both(&self.directory, &paths.directory)?;
+            tracing::info!(copy = %entry.replica, "finished quarantining a copy after a crash");
             return Ok(true);
         }
         // A copy with a sidecar at its regular path never left or was restored. Without any data, this is the leftover
@@ -320,14 +329,14 @@ impl Quarantine {
     }
 
     /// Whether the sidecar belongs to the data file.
-    fn fits(&self, meta: &Path, data: &Path, kept: &Kept) -> io::Result<bool> {
+    fn fits(&self, meta: &Path, data: &Path, entry: &QuarantineEntry) -> io::Result<bool> {
         let mut sector = [0; HEADER_SIZE];
         let read = self.disk.open(meta, OpenMode::Read)?.read_at(&mut sector, 0)?;
         let Some(header) = Header::decode(&sector).ok().filter(|_| read == HEADER_SIZE) else {
             return Ok(false);
         };
         let length = self.disk.open(data, OpenMode::Read)?.len()?;
-        let same = header.part == kept.part && header.version == kept.version;
+        let same = header.part == entry.replica && header.version == entry.version;
         Ok(same && (header.dirty || u64::from(header.length) == length))
     }
 
@@ -337,10 +346,10 @@ impl Quarantine {
         if files[1].len()? != length {
             return Ok(false);
         }
-        let mut bytes = [vec![0; COMPARED], vec![0; COMPARED]];
+        let mut bytes = [vec![0; COMPARE_BYTES], vec![0; COMPARE_BYTES]];
         let mut at = 0;
         while at < length {
-            let piece = usize::try_from(length - at).unwrap_or(COMPARED).min(COMPARED);
+            let piece = usize::try_from(length - at).unwrap_or(COMPARE_BYTES).min(COMPARE_BYTES);
             for (file, bytes) in files.iter().zip(&mut bytes) {
                 file.read_exact_at(&mut bytes[..piece], at)?;
             }
@@ -360,7 +369,7 @@ impl Quarantine {
         }
     }
 
-    fn remove_if_there(&self, path: &Path) -> io::Result<()> {
+    fn remove_if_exists(&self, path: &Path) -> io::Result<()> {
         match self.disk.remove(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -375,17 +384,20 @@ mod tests {
 
     use super::*;
 
-    fn kept(chunk: u64, index: u8, version: u32, until_unix_s: u64) -> Kept {
-        let part = Part::new(ChunkId::from_raw(chunk), index).unwrap();
-        Kept { until_unix_s, part, version: ChunkVersion::from_raw(version) }
+    fn entry(chunk: u64, index: u8, version: u32, until_unix_s: u64) -> QuarantineEntry {
+        let replica = Part::new(ChunkId::from_raw(chunk), index).unwrap();
+        QuarantineEntry { until_unix_s, replica, version: ChunkVersion::from_raw(version) }
     }
 
     #[test]
     fn file_names_are_stable() {
-        let whole = kept(0x123f, 0, 3, 1_790_000_000);
+        let whole = entry(0x123f, 0, 3, 1_790_000_000);
         assert_eq!(whole.file_name("data"), "000000000000123f.v3.1790000000.data");
-        assert_eq!(kept(0x123f, 7, 0, 0).file_name("meta"), "000000000000123f.p07.v0.0.meta");
-        assert_eq!(Kept::parse(Path::new("/q/000000000000123f.v3.1790000000.data")), Some((whole, true)));
+        assert_eq!(entry(0x123f, 7, 0, 0).file_name("meta"), "000000000000123f.p07.v0.0.meta");
+        assert_eq!(
+            QuarantineEntry::parse(Path::new("/q/000000000000123f.v3.1790000000.data")),
+            Some((whole, true))
+        );
     }
 
     #[test]
@@ -400,7 +412,11 @@ mod tests {
             "v3.data",
             "v4294967296.1.data",
         ] {
-            assert_eq!(Kept::parse(Path::new(&format!("000000000000123f.{rest}"))), None, "{rest}");
+            assert_eq!(
+                QuarantineEntry::parse(Path::new(&format!("000000000000123f.{rest}"))),
+                None,
+                "{rest}"
+            );
         }
     }
 
@@ -409,9 +425,9 @@ mod tests {
         fn file_name_round_trips(
             chunk: u64, index in 0..=Part::INDEX_MAX, version: u32, until: u64, data: bool,
         ) {
-            let kept = kept(chunk, index, version, until);
-            let name = kept.file_name(if data { "data" } else { "meta" });
-            prop_assert_eq!(Kept::parse(Path::new(&name)), Some((kept, data)));
+            let entry = entry(chunk, index, version, until);
+            let name = entry.file_name(if data { "data" } else { "meta" });
+            prop_assert_eq!(QuarantineEntry::parse(Path::new(&name)), Some((entry, data)));
         }
     }
 }

@@ -7,20 +7,20 @@ use mooseng_types::ChunkVersion;
 
 use super::Store;
 use super::chunk::Chunk;
+use super::chunk::staging::StagedCopy;
 use super::error::StoreError;
-use super::receive::Incoming;
 use crate::placement;
 
 /// A copy that is leaving its disk, with its state at the start of the move.
 #[derive(Debug)]
-pub(crate) struct Leaving {
+pub(crate) struct Relocation {
     chunk: Arc<Chunk>,
     version: ChunkVersion,
     changes: u64,
     until_unix_s: u64,
 }
 
-impl Leaving {
+impl Relocation {
     /// Starts moving this version of a copy, to be quarantined until `until_unix_s`. Fails instead of waiting if the
     /// copy is in use, because its disk may hang.
     pub(crate) fn new(
@@ -28,7 +28,7 @@ impl Leaving {
         version: ChunkVersion,
         until_unix_s: u64,
     ) -> Result<Self, StoreError> {
-        let busy = StoreError::Busy { part: chunk.id(), why: "the copy that is to leave its disk is in use" };
+        let busy = StoreError::Busy { part: chunk.id(), why: "the copy to relocate is in use" };
         let changes = chunk.try_lock().ok_or(busy)?.changes;
         Ok(Self { chunk: Arc::clone(chunk), version, changes, until_unix_s })
     }
@@ -36,27 +36,28 @@ impl Leaving {
 
 impl Store {
     /// Chooses another disk for a leaving copy. The new copy is not in the index until [`Self::relocate`].
-    pub(crate) fn place_beside(&self, chunk: &Chunk) -> Result<Arc<Chunk>, StoreError> {
-        let part = chunk.id();
-        let place = placement::beside(self.disk_index(chunk), &self.spaces());
-        let disk = place.and_then(|place| self.disks.get(place)).ok_or(StoreError::NoSpace { part })?;
-        Ok(Arc::new(Chunk::absent(part, Arc::clone(disk), Arc::clone(&self.open_copies))))
+    pub(crate) fn place_on_other_disk(&self, chunk: &Chunk) -> Result<Arc<Chunk>, StoreError> {
+        let replica = chunk.id();
+        let place = placement::choose_target(self.disk_index(chunk), &self.spaces());
+        let disk =
+            place.and_then(|place| self.disks.get(place)).ok_or(StoreError::NoSpace { part: replica })?;
+        Ok(Arc::new(Chunk::absent(replica, Arc::clone(disk), Arc::clone(&self.open_copies))))
     }
 
     /// Replaces a leaving copy with `incoming`, received at `new`, unless it was written meanwhile. A crash in between
     /// leaves both; the next start uses one and moves the other aside.
     pub(crate) fn relocate(
         &self,
-        old: Leaving,
+        old: Relocation,
         new: &Arc<Chunk>,
-        incoming: Incoming,
+        incoming: StagedCopy,
     ) -> Result<(), StoreError> {
-        let Leaving { chunk, version, changes, until_unix_s } = old;
-        chunk.give_way((version, changes), until_unix_s, || {
+        let Relocation { chunk, version, changes, until_unix_s } = old;
+        chunk.replace_with((version, changes), until_unix_s, || {
             incoming.publish(version, false)?;
-            self.enter(new, Some(&chunk))?;
+            self.insert(new, Some(&chunk))?;
             // An earlier report found the old copy in the index and showed it as still leaving.
-            new.tell();
+            new.report();
             Ok(())
         })
     }

@@ -12,31 +12,32 @@ use mooseng_protocol::checksum;
 use mooseng_types::{BLOCK_SIZE, Part};
 
 use super::Store;
+use super::chunk::read::{ReadBytes, ReadRequest, ReadResult};
 use super::chunk::{Chunk, Phase};
-use super::damaged::Salvageable;
 use super::disk::ChunkDisk;
+use super::disk::damaged::Salvageable;
 use super::error::StoreError;
-use super::read::{ReadAnswer, ReadBytes, ReadRequest};
+use super::name::{DATA, META};
 use super::sidecar::TABLE_OFFSET;
 use crate::copy_events::CopyEvent;
 
 impl Store {
-    /// The damaged replica of `part` that can be read block by block, unless this server has a good one.
-    pub(crate) fn salvageable(&self, part: Part) -> Option<Salvageable> {
-        let (_, replica) = self.find_salvageable(part)?;
-        self.find(part).is_none_or(|chunk| chunk.published().is_none()).then_some(replica)
+    /// The damaged replica of `replica` that can be read block by block, unless this server has a good one.
+    pub(crate) fn salvageable(&self, replica: Part) -> Option<Salvageable> {
+        let (_, damaged_copy) = self.find_salvageable(replica)?;
+        self.find(replica).is_none_or(|chunk| chunk.published().is_none()).then_some(damaged_copy)
     }
 
     /// All such replicas, for a full report.
     pub(crate) fn list_salvageable(&self) -> Vec<(Part, Salvageable)> {
         let broken = self.disks().iter().flat_map(|disk| disk.damaged().list());
-        broken.filter_map(|part| Some((part, self.salvageable(part)?))).collect()
+        broken.filter_map(|replica| Some((replica, self.salvageable(replica)?))).collect()
     }
 
-    fn find_salvageable(&self, part: Part) -> Option<(&ChunkDisk, Salvageable)> {
+    fn find_salvageable(&self, replica: Part) -> Option<(&ChunkDisk, Salvageable)> {
         let disks = self.disks().iter().filter(|disk| !disk.failed());
-        let found = disks.filter_map(|disk| Some((&**disk, disk.damaged().salvageable(part)?)));
-        found.max_by_key(|(_, replica)| replica.version)
+        let found = disks.filter_map(|disk| Some((&**disk, disk.damaged().salvageable(replica)?)));
+        found.max_by_key(|(_, damaged_copy)| damaged_copy.version)
     }
 
     /// Reads whole blocks of the damaged replica for which `chunk` stands. Fails with [`StoreError::Broken`] if any of them is bad;
@@ -46,49 +47,56 @@ impl Store {
         chunk: &Chunk,
         request: &ReadRequest,
         buffers: &Arc<BufferPool>,
-    ) -> Option<Result<ReadAnswer, StoreError>> {
-        let part = chunk.id();
-        let (disk, replica) = self.find_salvageable(part)?;
-        request.check_range(part).and_then(|()| request.check_version(part, replica.version)).ok()?;
-        let (is_new, why) = match read_blocks(disk, part, &replica, request, buffers) {
-            Ok(Ok(answer)) => return Some(Ok(answer)),
+    ) -> Option<Result<ReadResult, StoreError>> {
+        let replica = chunk.id();
+        let (disk, damaged_copy) = self.find_salvageable(replica)?;
+        request
+            .check_range(replica)
+            .and_then(|()| request.check_version(replica, damaged_copy.version))
+            .ok()?;
+        let (is_new, why) = match read_blocks(disk, replica, &damaged_copy, request, buffers) {
+            Ok(Ok(result)) => return Some(Ok(result)),
             Ok(Err(block)) => {
                 let why = format!("block {block} does not match its checksum");
-                (disk.damaged().note_bad_block(part, block), why)
+                (disk.damaged().record_bad_block(replica, block), why)
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                (disk.damaged().note_unsalvageable(part), "a file of it is missing".to_owned())
+                (disk.damaged().mark_unsalvageable(replica), "one of its files is missing".to_owned())
             }
-            Err(error) => return Some(Err(disk.trouble_out_of_sight(part, error))),
+            Err(error) => return Some(Err(disk.classify_staging_error(replica, error))),
         };
         // Under the lock, so that the event cannot follow the report of a repaired replica.
         let state = chunk.lock();
         if state.phase != Phase::Broken {
-            return Some(Err(StoreError::Busy { part, why: "the damaged replica has just been replaced" }));
+            return Some(Err(StoreError::Busy {
+                part: replica,
+                why: "the damaged replica has just been replaced",
+            }));
         }
         if is_new {
-            disk.events.note(part, CopyEvent::Lost);
+            disk.events.record(replica, CopyEvent::Lost);
         }
-        Some(Err(StoreError::Broken { part, why }))
+        Some(Err(StoreError::Broken { part: replica, why }))
     }
 }
 
 /// Reads and verifies blocks. The inner error is the first bad block; a truncated block or checksum counts as bad.
 fn read_blocks(
     disk: &ChunkDisk,
-    part: Part,
-    replica: &Salvageable,
+    replica: Part,
+    damaged_copy: &Salvageable,
     request: &ReadRequest,
     buffers: &Arc<BufferPool>,
-) -> io::Result<Result<ReadAnswer, u32>> {
-    let (version, copy_length) = (replica.version, replica.length);
-    let answer = |offset, checksums, bytes| ReadAnswer { version, copy_length, offset, checksums, bytes };
+) -> io::Result<Result<ReadResult, u32>> {
+    let (version, copy_length) = (damaged_copy.version, damaged_copy.length);
+    let result = |offset, checksums, bytes| ReadResult { version, copy_length, offset, checksums, bytes };
     let (from, to) = (request.offset.min(copy_length), (request.offset + request.length).min(copy_length));
     if from >= to {
-        return Ok(Ok(answer(from, Vec::new(), ReadBytes::Nothing)));
+        return Ok(Ok(result(from, Vec::new(), ReadBytes::Nothing)));
     }
-    let open = |extension| disk.disk.open(&disk.damaged().path_of(part, replica, extension), OpenMode::Read);
-    let (data, meta) = (open("data")?, open("meta")?);
+    let open =
+        |extension| disk.disk.open(&disk.damaged().path_of(replica, damaged_copy, extension), OpenMode::Read);
+    let (data, meta) = (open(DATA)?, open(META)?);
     let (start, end) = (from / BLOCK_SIZE * BLOCK_SIZE, to.next_multiple_of(BLOCK_SIZE).min(copy_length));
     let mut buffer = buffers.take((end - start) as usize);
     let mut checksums = Vec::new();
@@ -100,11 +108,11 @@ fn read_blocks(
             read => read?,
         }
         let stored = u32::from_le_bytes(stored);
-        if checksum::of_section(part, block, bytes) != stored {
+        if checksum::of_section(replica, block, bytes) != stored {
             return Ok(Err(block));
         }
         checksums.push(stored);
     }
     let length = buffer.len();
-    Ok(Ok(answer(start, checksums, ReadBytes::Memory { buffer, from: 0, length })))
+    Ok(Ok(result(start, checksums, ReadBytes::Memory { buffer, from: 0, length })))
 }

@@ -12,9 +12,9 @@ pub(crate) const SIDECAR_SIZE: u64 = TABLE_OFFSET + 4 * BLOCKS_PER_CHUNK as u64;
 
 const MAGIC: &[u8; 8] = b"MNGCHUNK";
 /// The format for a full copy.
-const FORMAT_WHOLE: u16 = 1;
+const FORMAT_FULL: u16 = 1;
 /// The format for a shard, with its index in byte 12.
-const FORMAT_PART: u16 = 2;
+const FORMAT_SHARD: u16 = 2;
 const DIRTY: u16 = 1;
 const INTERRUPTED: u16 = 2;
 const IN_DOUBT: u16 = 4;
@@ -43,7 +43,7 @@ pub struct Header {
 
 /// The version and state flags in a header.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Marks {
+pub(crate) struct HeaderFlags {
     pub(crate) version: ChunkVersion,
     pub(crate) interrupted: bool,
     pub(crate) in_doubt: bool,
@@ -53,13 +53,13 @@ pub(crate) struct Marks {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadSidecar {
     /// Wrong magic or checksum.
-    #[error("the sidecar is torn or not one")]
+    #[error("the sidecar is torn or invalid")]
     Torn,
     /// Written by a later release.
-    #[error("the sidecar has format {0}; this release knows the formats {FORMAT_WHOLE} and {FORMAT_PART}")]
+    #[error("the sidecar has format {0}; this release knows the formats {FORMAT_FULL} and {FORMAT_SHARD}")]
     Format(u16),
     /// The checksum is valid, but the shard index does not fit the format.
-    #[error("the sidecar has format {format} and names the part {part:#x}, which does not go together")]
+    #[error("the sidecar has format {format}, which does not allow shard index {part:#x}")]
     Part {
         /// Its format.
         format: u16,
@@ -69,8 +69,8 @@ pub enum BadSidecar {
 }
 
 impl Header {
-    pub(super) fn marks(&self) -> Marks {
-        Marks { version: self.version, interrupted: self.interrupted, in_doubt: self.in_doubt }
+    pub(super) fn flags(&self) -> HeaderFlags {
+        HeaderFlags { version: self.version, interrupted: self.interrupted, in_doubt: self.in_doubt }
     }
 
     /// Encodes the sector.
@@ -78,7 +78,7 @@ impl Header {
     pub fn encode(&self) -> [u8; HEADER_SIZE] {
         let mut out = [0; HEADER_SIZE];
         out[0..8].copy_from_slice(MAGIC);
-        let format = if self.part.is_whole() { FORMAT_WHOLE } else { FORMAT_PART };
+        let format = if self.part.is_whole() { FORMAT_FULL } else { FORMAT_SHARD };
         out[8..10].copy_from_slice(&format.to_le_bytes());
         let flags = u16::from(self.dirty) * DIRTY
             + u16::from(self.interrupted) * INTERRUPTED
@@ -106,8 +106,8 @@ impl Header {
         let chunk = ChunkId::from_raw(u64::from(word(16)) | u64::from(word(20)) << 32);
         let named = || u8::try_from(word(12)).ok().and_then(|index| Part::new(chunk, index));
         let part = match half(8) {
-            FORMAT_WHOLE => named().filter(|part| part.is_whole()),
-            FORMAT_PART => named().filter(|part| !part.is_whole()),
+            FORMAT_FULL => named().filter(|part| part.is_whole()),
+            FORMAT_SHARD => named().filter(|part| !part.is_whole()),
             unknown => return Err(BadSidecar::Format(unknown)),
         };
         let part = part.ok_or(BadSidecar::Part { format: half(8), part: word(12) })?;

@@ -12,7 +12,7 @@ use std::io::IoSlice;
 use std::time::Instant;
 
 use crate::support::{
-    SOON, Server, config, fault, hello, pattern, read, read_request, saying, start, token, write,
+    Server, TIMEOUT, caller_with, config, fault, hello, pattern, read, read_request, start, token, write,
     write_request,
 };
 
@@ -32,7 +32,7 @@ fn chain_write_reaches_all_servers_and_names_dead_one() {
     let mut ids = Vec::new();
     for (i, piece) in bytes.chunks(1 << 20).enumerate() {
         let request = write_request(&token_1, 7, (i << 20) as u32, piece, &chain);
-        ids.push(client.send(&request, &[IoSlice::new(piece)], SOON).unwrap());
+        ids.push(client.send(&request, &[IoSlice::new(piece)], TIMEOUT).unwrap());
     }
     // Replies arrive in any order.
     while !ids.is_empty() {
@@ -45,7 +45,7 @@ fn chain_write_reaches_all_servers_and_names_dead_one() {
     write(&mut client, &synced, b"over").unwrap();
     let sync =
         pb::SyncChunkRequest { token: token_1.clone(), chunk: 7, version: 1, chain: chain.clone(), part: 0 };
-    client.call(&sync, &[], SOON).unwrap();
+    client.call(&sync, &[], TIMEOUT).unwrap();
     let cut = pb::TruncateChunkRequest {
         token: token_1.clone(),
         chunk: 7,
@@ -54,7 +54,7 @@ fn chain_write_reaches_all_servers_and_names_dead_one() {
         chain: chain.clone(),
         part: 0,
     };
-    client.call(&cut, &[], SOON).unwrap();
+    client.call(&cut, &[], TIMEOUT).unwrap();
 
     let mut expected = bytes[..2_500_000].to_vec();
     expected[100..104].copy_from_slice(b"over");
@@ -128,7 +128,7 @@ fn invalid_requests_are_refused_and_keep_connection() {
         (write_request(&token(1, 1, 1, false), 1, 0, &bytes, &[]), "no copy here"),
         (
             pb::WriteChunkRequest { checksums: vec![1], ..write_request(&good, 1, 0, &bytes, &[]) },
-            "damaged on the way",
+            "corrupted in transit",
         ),
         (write_request(&good, 1, (64 << 20) - 1, &bytes, &[]), "beyond the chunk"),
         (write_request(&good, 1, 0, &bytes, &vec![pb::ServerAddress::default(); 99]), "at most 15"),
@@ -141,8 +141,8 @@ fn invalid_requests_are_refused_and_keep_connection() {
     assert!(matches!(read(&mut client, 1, 1, 0, 2 << 20), Err(CallError::Rejected { .. })));
     assert_eq!(read(&mut client, 1, 1, 0, 1000).unwrap().1, bytes);
 
-    let foreign = saying(pb::Hello { cluster_id: vec![9; 16].into(), ..hello(Role::Client) });
-    let error = FrameStream::connect(&server.address(), &foreign, SOON).unwrap_err();
+    let foreign = caller_with(pb::Hello { cluster_id: vec![9; 16].into(), ..hello(Role::Client) });
+    let error = FrameStream::connect(&server.address(), &foreign, TIMEOUT).unwrap_err();
     assert!(error.to_string().contains("another cluster"), "{error}");
 }
 
@@ -178,8 +178,8 @@ fn clean_shutdown_leaves_all_copies_clean() {
     assert!(read(&mut client, 1, 1, 0, 64 << 10).unwrap().1 == bytes[..64 << 10]);
     let all = MovedBytes { received: 0, sent: (19 << 20) + (64 << 10), shortcut: 64 << 10 };
     // A reply may arrive before the server has counted it.
-    let (begun, moved) = (Instant::now(), || server.server.door().snapshot().moved);
-    while moved() != all && begun.elapsed() < SOON {
+    let (begun, moved) = (Instant::now(), || server.server.rpc_metrics().snapshot().moved);
+    while moved() != all && begun.elapsed() < TIMEOUT {
         std::thread::yield_now();
     }
     assert_eq!(moved(), all);
@@ -195,7 +195,7 @@ fn stalled_client_blocks_no_other_client() {
     let request = read_request(5, 1, 0, 1 << 20);
     for stream in &mut slow {
         for _ in 0..100 {
-            stream.send(&request, &[], SOON).unwrap();
+            stream.send(&request, &[], TIMEOUT).unwrap();
         }
     }
     for _ in 0..50 {

@@ -12,7 +12,7 @@ use mooseng_types::ChunkCause;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use crate::program::write_config;
-use crate::support::{SOON, caller, fault, pattern, read, token, write, write_request};
+use crate::support::{TIMEOUT, caller, fault, pattern, read, token, write, write_request};
 
 /// A chunkserver process that is killed when this is dropped.
 struct Program {
@@ -41,7 +41,7 @@ impl Program {
     }
 
     fn connect(&self) -> FrameStream {
-        let connect = || FrameStream::connect(&self.address, &caller(Role::Client), SOON);
+        let connect = || FrameStream::connect(&self.address, &caller(Role::Client), TIMEOUT);
         eventually("a connection", || unless_busy(connect())).0
     }
 
@@ -63,7 +63,7 @@ fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
         if let Some(done) = attempt() {
             return done;
         }
-        assert!(begun.elapsed() < SOON, "waited in vain for {what}");
+        assert!(begun.elapsed() < TIMEOUT, "timed out waiting for {what}");
         std::thread::park_timeout(Duration::from_millis(10));
     }
 }
@@ -91,7 +91,7 @@ fn sync_succeeds_without_free_descriptor() {
     server.set_soft_limit(3);
     // The first sync of a new copy syncs its directory.
     let sync = pb::SyncChunkRequest { token: token(1, 1, 1, false), chunk: 1, ..Default::default() };
-    client.call(&sync, &[], SOON).unwrap();
+    client.call(&sync, &[], TIMEOUT).unwrap();
     assert_eq!(unless_busy(put(&mut client, 2)), None);
     server.set_soft_limit(1024);
     put(&mut client, 2).unwrap();

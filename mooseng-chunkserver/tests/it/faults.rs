@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use mooseng_protocol::pb;
 use mooseng_types::ChunkCause;
 
-use crate::support::{SOON, Server, fault, pattern, read, read_request, start, token, write, write_request};
+use crate::support::{
+    Server, TIMEOUT, fault, pattern, read, read_request, start, token, write, write_request,
+};
 
 /// Time after which a written copy is sent from its file.
 const COOL: Duration = Duration::from_millis(1100);
@@ -34,7 +36,7 @@ fn server_with_copy(bytes: &[u8]) -> (Server, PathBuf) {
 
 fn verified(server: &Server) -> Option<(u32, ChunkCause)> {
     let request = pb::ReadChunkRequest { verify: true, ..read_request(5, 1, 0, 1 << 20) };
-    server.connect().call(&request, &[], SOON).err().and_then(|error| fault(&error))
+    server.connect().call(&request, &[], TIMEOUT).err().and_then(|error| fault(&error))
 }
 
 #[test]
@@ -42,14 +44,14 @@ fn short_file_breaks_copy_on_zero_copy_read() {
     let (server, path) = server_with_copy(&pattern(1 << 20, 1));
     assert!(read(&mut server.connect(), 5, 1, 0, 1 << 20).is_ok());
     std::fs::OpenOptions::new().write(true).open(path).unwrap().set_len(100).unwrap();
-    assert!(read(&mut server.connect(), 5, 1, 0, 1 << 20).is_err(), "half a reply cannot be taken back");
+    assert!(read(&mut server.connect(), 5, 1, 0, 1 << 20).is_err(), "a partial reply fails the connection");
     let begun = Instant::now();
     loop {
         let error = read(&mut server.connect(), 5, 1, 0, 1 << 20).unwrap_err();
         if fault(&error) == Some((0, ChunkCause::Damaged)) {
             return;
         }
-        assert!(begun.elapsed() < SOON, "{error}");
+        assert!(begun.elapsed() < TIMEOUT, "{error}");
     }
 }
 
@@ -61,9 +63,9 @@ fn verifying_read_detects_damage() {
     assert_eq!(verified(&server), Some((0, ChunkCause::Damaged)));
     let after = read(&mut server.connect(), 5, 1, 500_000, 10).unwrap_err();
     assert_eq!(fault(&after), Some((0, ChunkCause::Damaged)));
-    let made = write_request(&token(5, 1, 1, true), 5, 0, b"again", &[]);
-    let made = write(&mut server.connect(), &made, b"again").unwrap_err();
-    assert_eq!(fault(&made), Some((0, ChunkCause::Damaged)), "never made again");
+    let created = write_request(&token(5, 1, 1, true), 5, 0, b"again", &[]);
+    let created = write(&mut server.connect(), &created, b"again").unwrap_err();
+    assert_eq!(fault(&created), Some((0, ChunkCause::Damaged)), "never recreated");
 }
 
 #[test]
@@ -73,12 +75,12 @@ fn unconsumed_reply_is_stable_and_writer_gets_busy() {
     let mut reader = server.connect();
     let request = read_request(5, 1, 0, 1 << 20);
     // More than the sockets hold, so that the last replies stay with the server.
-    let ids: Vec<u64> = (0..4).map(|_| reader.send(&request, &[], SOON).unwrap()).collect();
+    let ids: Vec<u64> = (0..4).map(|_| reader.send(&request, &[], TIMEOUT).unwrap()).collect();
     let mut writer = server.connect();
     let change = write_request(&token(5, 1, 1, true), 5, 0, b"new", &[]);
     let busy = write(&mut writer, &change, b"new").err();
     for id in ids {
-        let reply = reader.receive_reply::<pb::ReadChunkRequest>(id, SOON);
+        let reply = reader.receive_reply::<pb::ReadChunkRequest>(id, TIMEOUT);
         let Ok(reply) = reply else { break };
         let mut got = vec![0; reader.reader().payload_left()];
         reader.reader().read_payload(&mut got).unwrap();
@@ -92,7 +94,7 @@ fn unconsumed_reply_is_stable_and_writer_gets_busy() {
         assert_eq!(fault(&error), Some((0, ChunkCause::Busy)), "{error}");
         let begun = Instant::now();
         while let Err(error) = write(&mut writer, &change, b"new") {
-            assert!(begun.elapsed() < SOON, "{error}");
+            assert!(begun.elapsed() < TIMEOUT, "{error}");
         }
     }
 }

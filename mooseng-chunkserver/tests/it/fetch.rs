@@ -33,7 +33,7 @@ fn fetch_failures_are_reported_promptly_with_reason() {
     let data = |disk: &str| source.dir.path().join(disk).join("02/0000000000000002.data");
     let data = ["disk-a", "disk-b"].map(data).into_iter().find(|path| path.exists()).unwrap();
     std::fs::OpenOptions::new().write(true).open(&data).unwrap().write_all_at(b"x", 250_000).unwrap();
-    let nobody = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let unreachable = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
 
     let mut master = Master::new();
     let server = start(vec![master.address()]);
@@ -42,20 +42,20 @@ fn fetch_failures_are_reported_promptly_with_reason() {
     master.push(&copy(1, 1, &source.address()));
     master.push(&copy(2, 1, &source.address()));
     master.push(&copy(3, 2, &source.address()));
-    master.push(&copy(4, 1, &nobody));
+    master.push(&copy(4, 1, &unreachable));
     master.push(&copy(99, 1, &source.address()));
-    let (mut here, mut failed) = (Vec::new(), BTreeMap::new());
-    while here.len() + failed.len() < 5 {
+    let (mut present, mut failed) = (Vec::new(), BTreeMap::new());
+    while present.len() + failed.len() < 5 {
         let report = master.next_report(3);
-        here.extend(report.chunks.iter().map(|copy| (copy.chunk, copy.verified)));
+        present.extend(report.chunks.iter().map(|copy| (copy.chunk, copy.verified)));
         failed.extend(report.failed.into_iter().map(|it| (it.chunk, (it.reason(), it.source))));
     }
-    assert_eq!(here, [(1, true)]);
+    assert_eq!(present, [(1, true)]);
     use pb::FetchFailureReason::{Damaged, Older, Other, Unreachable};
     let expected = [
         (2, (Damaged, source.address())),
         (3, (Older, source.address())),
-        (4, (Unreachable, nobody)),
+        (4, (Unreachable, unreachable)),
         (99, (Other, source.address())),
     ];
     assert_eq!(failed, BTreeMap::from(expected));
@@ -63,7 +63,7 @@ fn fetch_failures_are_reported_promptly_with_reason() {
     assert!(read(&mut source.connect(), 2, 1, 250_000, 1).is_err());
     for disk in ["disk-a", "disk-b"] {
         let left = std::fs::read_dir(server.dir.path().join(disk).join("incoming")).unwrap().count();
-        assert_eq!(left, 0, "nothing is left of what did not come");
+        assert_eq!(left, 0, "failed fetches leave no files");
     }
     drop(master);
     server.server.stop();
@@ -84,11 +84,11 @@ fn concurrent_fetches_respect_bandwidth_limit() {
     for chunk in (1..=12).chain(1..=12) {
         master.push(&copy(chunk, 1, &source.address()));
     }
-    let mut here = BTreeMap::new();
-    while here.len() < 12 {
+    let mut present = BTreeMap::new();
+    while present.len() < 12 {
         let report = master.next_report(3);
         assert!(report.failed.is_empty(), "{report:?}");
-        here.extend(report.chunks.iter().map(|copy| (copy.chunk, copy.version)));
+        present.extend(report.chunks.iter().map(|copy| (copy.chunk, copy.version)));
     }
     // Of 3.6 MB, one second's worth is burst, and no sleep follows the last pieces.
     assert!(begun.elapsed() >= Duration::from_millis(900), "{:?}", begun.elapsed());

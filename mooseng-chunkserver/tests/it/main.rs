@@ -1,17 +1,17 @@
 //! Whole chunkservers on the loopback interface, with a scripted client and a scripted master.
 #![expect(clippy::unwrap_used, reason = "tests; the lint knows only functions marked as such")]
 
+mod authentication;
 mod chain;
 mod descriptors;
 mod faults;
 mod fetch;
-mod lend;
 mod master;
-mod parts;
 mod program;
 mod quarantine;
 mod salvage;
-mod silence;
-mod strangers;
+mod shards;
+mod short_circuit;
+mod slow_peers;
 mod support;
 mod verify;

@@ -13,7 +13,7 @@ use mooseng_protocol::transport::{FrameStream, Socket};
 use prost::Message;
 
 use crate::support::{
-    CLUSTER, SOON, cluster, hello, keys, pattern, read, start, token, write, write_request,
+    CLUSTER, TIMEOUT, cluster, hello, keys, pattern, read, start, token, write, write_request,
 };
 
 /// A scripted master that handles one request at a time.
@@ -41,7 +41,7 @@ impl Master {
         };
         let principal = stream.welcome(&keys(), mooseng_env::nonce(), greet).unwrap();
         assert_eq!(principal.role, Role::Chunkserver);
-        stream.reader().set_timeout(Some(SOON)).unwrap();
+        stream.reader().set_timeout(Some(TIMEOUT)).unwrap();
         self.stream = Some(stream);
     }
 
@@ -53,13 +53,13 @@ impl Master {
         reply_to(self.stream.as_mut().unwrap(), to, flags, body);
     }
 
-    pub(crate) fn push<R: Rpc>(&mut self, order: &R) {
+    pub(crate) fn push<R: Rpc>(&mut self, command: &R) {
         let header = Header { kind: R::KIND, flags: FLAG_PUSH, ..Header::default() };
-        self.stream.as_mut().unwrap().writer().send(header, order, &[]).unwrap();
+        self.stream.as_mut().unwrap().writer().send(header, command, &[]).unwrap();
     }
 
     /// Replies as a follower until a heartbeat carries RPC metrics.
-    fn next_door(&mut self) -> Snapshot {
+    fn next_rpc_metrics(&mut self) -> Snapshot {
         loop {
             let frame = self.next();
             match frame.header.kind {
@@ -68,8 +68,8 @@ impl Master {
                 }
                 pb::HeartbeatRequest::KIND => {
                     self.reply(frame.header, 0, &pb::HeartbeatReply::default());
-                    if let Some(door) = pb::HeartbeatRequest::decode(frame.body).unwrap().door {
-                        return door.into();
+                    if let Some(rpc_metrics) = pb::HeartbeatRequest::decode(frame.body).unwrap().door {
+                        return rpc_metrics.into();
                     }
                 }
                 kind => panic!("a chunkserver sent {kind:#x} to a follower"),
@@ -190,7 +190,7 @@ fn heartbeats_carry_rpc_counts_and_outcomes() {
     let mut master = Master::new();
     let server = start(vec![master.address()]);
     master.accept();
-    assert_eq!(master.next_door(), Snapshot::default(), "nothing has come yet");
+    assert_eq!(master.next_rpc_metrics(), Snapshot::default(), "no request has arrived yet");
     let mut client = server.connect();
     for _ in 0..3 {
         write(&mut client, &write_request(&token(5, 1, 1, true), 5, 0, b"bytes", &[]), b"bytes").unwrap();
@@ -199,22 +199,24 @@ fn heartbeats_carry_rpc_counts_and_outcomes() {
     assert!(read(&mut client, 6, 1, 0, 1).is_err());
     assert!(read(&mut client, 5, 1, 0, 5).is_ok());
     let delete = pb::DeleteChunks { chunks: vec![5], parts: vec![] };
-    assert!(matches!(client.call(&delete, &[], SOON), Err(CallError::Forbidden { .. })));
+    assert!(matches!(client.call(&delete, &[], TIMEOUT), Err(CallError::Forbidden { .. })));
     let keys = Keyring::derive(&[9; 32]);
-    let stranger = Caller::new(hello(Role::Client), keys.of(Role::Client).clone(), mooseng_env::nonce);
-    assert!(FrameStream::connect(&server.address(), &stranger, SOON).is_err());
+    let intruder = Caller::new(hello(Role::Client), keys.of(Role::Client).clone(), mooseng_env::nonce);
+    assert!(FrameStream::connect(&server.address(), &intruder, TIMEOUT).is_err());
     // Every request that the client got a reply to is counted in the next metrics heartbeat.
-    let door = std::iter::repeat_with(|| master.next_door()).find(|door| door.strangers > 0).unwrap();
+    let rpc_metrics = std::iter::repeat_with(|| master.next_rpc_metrics())
+        .find(|rpc_metrics| rpc_metrics.strangers > 0)
+        .unwrap();
     let counts = |kind| {
-        let row = door.of(kind).unwrap();
+        let row = rpc_metrics.of(kind).unwrap();
         assert!(row.max_us > 0 && row.percentile_us(99) > 0, "{row:?}");
         [row.requests, row.refused, row.failed, row.lost, row.under_way()]
     };
     assert_eq!(counts(pb::WriteChunkRequest::KIND), [3, 0, 0, 0, 0]);
     assert_eq!(counts(pb::ReadChunkRequest::KIND), [2, 0, 1, 0, 0]);
     assert_eq!(counts(pb::DeleteChunks::KIND), [1, 1, 0, 0, 0]);
-    assert_eq!((door.strangers, door.forbidden), (1, 1));
-    assert_eq!(door.moved, MovedBytes { received: 15, sent: 5, shortcut: 0 });
+    assert_eq!((rpc_metrics.strangers, rpc_metrics.forbidden), (1, 1));
+    assert_eq!(rpc_metrics.moved, MovedBytes { received: 15, sent: 5, shortcut: 0 });
     drop((client, master));
     server.server.stop();
 }

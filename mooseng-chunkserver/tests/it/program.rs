@@ -24,7 +24,7 @@ fn command(dir: &Path, config: &str) -> Command {
     command
 }
 
-fn complaint(output: &Output) -> String {
+fn stderr_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).trim_end().to_owned()
 }
 
@@ -43,20 +43,20 @@ fn bad_config_prints_one_line_and_exits_2() {
         let output =
             command(dir.path(), &config).stdin(Stdio::null()).arg("--check-config").output().unwrap();
         if expected == "choose another address" || expected.is_empty() {
-            assert!(output.status.success(), "{}", complaint(&output));
+            assert!(output.status.success(), "{}", stderr_text(&output));
             continue;
         }
         assert_eq!(output.status.code(), Some(2));
-        assert!(complaint(&output).contains(expected), "{}", complaint(&output));
-        assert_eq!(complaint(&output).lines().count(), 1, "{}", complaint(&output));
+        assert!(stderr_text(&output).contains(expected), "{}", stderr_text(&output));
+        assert_eq!(stderr_text(&output).lines().count(), 1, "{}", stderr_text(&output));
     }
     let output = command(dir.path(), &good.replace("127.0.0.1:0", &busy)).output().unwrap();
-    assert_eq!(output.status.code(), Some(2), "{}", complaint(&output));
-    assert!(complaint(&output).lines().last().unwrap().contains("choose another address"));
+    assert_eq!(output.status.code(), Some(2), "{}", stderr_text(&output));
+    assert!(stderr_text(&output).lines().last().unwrap().contains("choose another address"));
     let other = good.replace(CLUSTER, &"ab".repeat(16));
     let output = command(dir.path(), &other).output().unwrap();
     assert_eq!(output.status.code(), Some(2));
-    assert!(complaint(&output).contains("belongs to cluster"), "{}", complaint(&output));
+    assert!(stderr_text(&output).contains("belongs to cluster"), "{}", stderr_text(&output));
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn sigterm_shuts_down_cleanly() {
     // While it runs, a second one on the same directories is refused.
     let second = command(dir.path(), &config).output().unwrap();
     assert_eq!(second.status.code(), Some(2));
-    assert!(complaint(&second).contains("in use by another process"), "{}", complaint(&second));
+    assert!(stderr_text(&second).contains("in use by another process"), "{}", stderr_text(&second));
     let pid = rustix::process::Pid::from_child(&child);
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(0));

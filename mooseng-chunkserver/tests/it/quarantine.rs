@@ -6,7 +6,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::FrameStream;
 
 use crate::master::Master;
-use crate::support::{SOON, caller, read, start, token, write, write_request};
+use crate::support::{TIMEOUT, caller, read, start, token, write, write_request};
 
 #[test]
 fn only_admin_lists_and_restores_quarantined_copies() {
@@ -29,26 +29,26 @@ fn only_admin_lists_and_restores_quarantined_copies() {
     assert!(read(&mut server.connect(), 2, 4, 0, 5).is_err());
 
     let list = pb::ListQuarantineRequest { after: None, limit: 2 };
-    let forbidden = server.connect().call(&list, &[], SOON);
+    let forbidden = server.connect().call(&list, &[], TIMEOUT);
     assert!(matches!(forbidden, Err(CallError::Forbidden { .. })), "{forbidden:?}");
-    let mut admin = FrameStream::connect(&server.address(), &caller(Role::Admin), SOON).unwrap().0;
-    let first = admin.call(&list, &[], SOON).unwrap();
+    let mut admin = FrameStream::connect(&server.address(), &caller(Role::Admin), TIMEOUT).unwrap().0;
+    let first = admin.call(&list, &[], TIMEOUT).unwrap();
     let chunks = |reply: &pb::ListQuarantineReply| reply.copies.iter().map(|it| it.chunk).collect::<Vec<_>>();
     assert_eq!((chunks(&first), first.more), (vec![1, 2], true));
     let second = pb::ListQuarantineRequest { after: first.copies.last().cloned(), limit: 0 };
-    let second = admin.call(&second, &[], SOON).unwrap();
+    let second = admin.call(&second, &[], TIMEOUT).unwrap();
     assert_eq!((chunks(&second), second.more), (vec![3], false));
     let one = &second.copies[0];
     assert_eq!((one.version, one.length_bytes), (4, 5));
     assert!(one.until_unix_s > 1_700_000_000 && one.disk.contains("disk-"), "{one:?}");
 
     let restore = |version| pb::RestoreQuarantinedRequest { chunk: 2, index: 0, version };
-    let unknown = admin.call(&restore(5), &[], SOON).unwrap_err().to_string();
+    let unknown = admin.call(&restore(5), &[], TIMEOUT).unwrap_err().to_string();
     assert!(unknown.contains("no copy of version v5 is in quarantine here"), "{unknown}");
-    admin.call(&restore(4), &[], SOON).unwrap();
+    admin.call(&restore(4), &[], TIMEOUT).unwrap();
     assert_eq!(master.next_report(3).chunks.len(), 1);
     assert_eq!(read(&mut server.connect(), 2, 4, 0, 5).unwrap().1, b"bytes");
-    assert!(admin.call(&restore(4), &[], SOON).is_err());
+    assert!(admin.call(&restore(4), &[], TIMEOUT).is_err());
     drop((admin, master));
     server.server.stop();
 }

@@ -13,7 +13,7 @@ use mooseng_protocol::transport::FrameStream;
 use mooseng_protocol::{PROTOCOL_VERSION, checksum, pb};
 use mooseng_types::{ChunkCause, ChunkId, ChunkVersion, Part, ServerId, SessionId};
 
-pub(crate) const SOON: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const CLUSTER: &str = "000102030405060708090a0b0c0d0e0f";
 
 /// A server and the directory that it lives in.
@@ -52,7 +52,7 @@ impl Server {
     }
 
     pub(crate) fn connect(&self) -> FrameStream {
-        FrameStream::connect(&self.address(), &caller(Role::Client), SOON).unwrap().0
+        FrameStream::connect(&self.address(), &caller(Role::Client), TIMEOUT).unwrap().0
     }
 }
 
@@ -75,22 +75,22 @@ pub(crate) fn keys() -> Keyring {
 }
 
 /// Builds a caller with this hello and the key of its role.
-pub(crate) fn saying(hello: pb::Hello) -> Caller {
+pub(crate) fn caller_with(hello: pb::Hello) -> Caller {
     let role = Role::said(hello.role()).unwrap();
     Caller::new(hello, keys().of(role).clone(), mooseng_env::nonce)
 }
 
 pub(crate) fn caller(role: Role) -> Caller {
-    saying(hello(role))
+    caller_with(hello(role))
 }
 
 pub(crate) fn token(chunk: u64, base: u32, version: u32, create: bool) -> bytes::Bytes {
     token_for(Part::whole(ChunkId::from_raw(chunk)), base, version, create)
 }
 
-pub(crate) fn token_for(part: Part, base: u32, version: u32, create: bool) -> bytes::Bytes {
+pub(crate) fn token_for(replica: Part, base: u32, version: u32, create: bool) -> bytes::Bytes {
     let token = Token {
-        part,
+        part: replica,
         base_version: ChunkVersion::from_raw(base),
         version: ChunkVersion::from_raw(version),
         read: true,
@@ -128,7 +128,7 @@ pub(crate) fn write(
     request: &pb::WriteChunkRequest,
     bytes: &[u8],
 ) -> Result<(), CallError> {
-    stream.call(request, &[IoSlice::new(bytes)], SOON).map(drop)
+    stream.call(request, &[IoSlice::new(bytes)], TIMEOUT).map(drop)
 }
 
 /// Asks for a range of a copy.
@@ -155,7 +155,7 @@ pub(crate) fn read(
     length: u32,
 ) -> Result<(pb::ReadChunkReply, Vec<u8>), CallError> {
     let request = read_request(chunk, version, offset, length);
-    let reply = stream.call(&request, &[], SOON)?;
+    let reply = stream.call(&request, &[], TIMEOUT)?;
     let mut bytes = vec![0; stream.reader().payload_left()];
     stream.reader().read_payload(&mut bytes)?;
     let id = Part::whole(ChunkId::from_raw(chunk));

@@ -8,7 +8,7 @@ use mooseng_protocol::principal::Role;
 use mooseng_protocol::transport::FrameStream;
 
 use crate::master::Master;
-use crate::support::{SOON, caller, start, token, write, write_request};
+use crate::support::{TIMEOUT, caller, start, token, write, write_request};
 
 #[test]
 fn leader_verifies_copies_and_admin_controls_scrub() {
@@ -36,20 +36,20 @@ fn leader_verifies_copies_and_admin_controls_scrub() {
     let good = pb::CopyStatus { chunk: 1, version: 4, verified: true, ..Default::default() };
     assert_eq!((verified, lost), (vec![good], vec![2, 3]));
 
-    let mut admin = FrameStream::connect(&server.address(), &caller(Role::Admin), SOON).unwrap().0;
+    let mut admin = FrameStream::connect(&server.address(), &caller(Role::Admin), TIMEOUT).unwrap().0;
     let scrub =
         |action: pb::ScrubAction, disk: &str| pb::ScrubRequest { action: action.into(), disk: disk.into() };
     for action in [pb::ScrubAction::Pause, pb::ScrubAction::Resume, pb::ScrubAction::Start] {
-        admin.call(&scrub(action, ""), &[], SOON).unwrap();
+        admin.call(&scrub(action, ""), &[], TIMEOUT).unwrap();
     }
     let unknown =
-        admin.call(&scrub(pb::ScrubAction::Start, "/elsewhere"), &[], SOON).unwrap_err().to_string();
-    assert!(unknown.contains("no disk of this server is /elsewhere"), "{unknown}");
-    assert!(admin.call(&scrub(pb::ScrubAction::Unknown, ""), &[], SOON).is_err());
+        admin.call(&scrub(pb::ScrubAction::Start, "/elsewhere"), &[], TIMEOUT).unwrap_err().to_string();
+    assert!(unknown.contains("this server has no disk /elsewhere"), "{unknown}");
+    assert!(admin.call(&scrub(pb::ScrubAction::Unknown, ""), &[], TIMEOUT).is_err());
     drop((admin, master));
     server.server.stop();
     for disk in ["disk-a", "disk-b"] {
-        let note = std::fs::read_to_string(server.dir.path().join(disk).join("scrub")).unwrap();
-        assert!(note.starts_with("mooseng scrub, format 1\nstarted "), "{note}");
+        let record = std::fs::read_to_string(server.dir.path().join(disk).join("scrub")).unwrap();
+        assert!(record.starts_with("mooseng scrub, format 1\nstarted "), "{record}");
     }
 }

@@ -8,7 +8,7 @@ use mooseng_protocol::checksum;
 use proptest::prelude::*;
 
 use super::{ROOT, flip, get, id, memory, open, put, token, version};
-use crate::store::{Incoming, Store};
+use crate::store::{StagedCopy, Store};
 
 #[test]
 fn clean_restart_skips_sidecars_and_detects_damage_on_use() {
@@ -49,7 +49,7 @@ fn catalogue_is_ignored_for_changed_copies() {
         }
         let (store, _) = open(&disk, Path::new(ROOT));
         let found: Vec<_> =
-            store.list().iter().map(|copy| (copy.part, copy.version.raw(), copy.in_doubt)).collect();
+            store.list().iter().map(|copy| (copy.replica, copy.version.raw(), copy.in_doubt)).collect();
         assert_eq!(found, [(id(1), 2, loses_power), (id(3), 1, false), (id(0x102), 1, loses_power)]);
     }
 }
@@ -71,16 +71,17 @@ fn in_doubt_flag_survives_clean_shutdown() {
 fn parallel_scan_matches_sidecars_to_copies() {
     let (_, disk, store, _) = memory(u64::MAX);
     let ids: Vec<_> = (1..600).map(|chunk| id(chunk << 8)).collect();
-    for (part, version) in ids.iter().zip(1..) {
-        put(&store.find_or_place(*part).unwrap(), &token(*part, 1, version, true), 0, b"x").unwrap();
+    for (replica, version) in ids.iter().zip(1..) {
+        put(&store.find_or_place(*replica).unwrap(), &token(*replica, 1, version, true), 0, b"x").unwrap();
     }
     store.close(Duration::ZERO);
     drop(store);
     disk.remove(&Path::new(ROOT).join("incoming/catalogue")).unwrap();
     flip(&*disk, &Path::new(ROOT).join("00/0000000000010000.meta"), 20);
     let (store, _) = open(&disk, Path::new(ROOT));
-    let found: Vec<_> = store.list().iter().map(|copy| (copy.part, copy.version.raw())).collect();
-    let expected: Vec<_> = ids.iter().copied().zip(1..).filter(|(part, _)| *part != id(0x1_0000)).collect();
+    let found: Vec<_> = store.list().iter().map(|copy| (copy.replica, copy.version.raw())).collect();
+    let expected: Vec<_> =
+        ids.iter().copied().zip(1..).filter(|(replica, _)| *replica != id(0x1_0000)).collect();
     assert_eq!(found, expected);
 }
 
@@ -88,33 +89,33 @@ fn parallel_scan_matches_sidecars_to_copies() {
 const CHUNKS: [u64; 5] = [1, 2, 5000, 5001, 9000];
 
 /// Applies an operation to a copy or the catalogue, ignoring refusals.
-fn change(store: &Store, what: u8, chunk: usize, at: u32) {
-    let part = id(CHUNKS[chunk]);
-    let found = store.find(part);
-    match (what, &found) {
+fn change(store: &Store, case: u8, chunk: usize, at: u32) {
+    let replica = id(CHUNKS[chunk]);
+    let found = store.find(replica);
+    match (case, &found) {
         (0..=2, _) => {
-            let chunk = store.find_or_place(part).unwrap();
-            put(&chunk, &token(part, 1, at, true), 0, b"bytes").ok();
+            let chunk = store.find_or_place(replica).unwrap();
+            put(&chunk, &token(replica, 1, at, true), 0, b"bytes").ok();
         }
-        (8, Some(chunk)) => drop(chunk.settle_on(Duration::ZERO, version(at))),
+        (8, Some(chunk)) => drop(chunk.reconcile(Duration::ZERO, version(at))),
         (3, Some(chunk)) => chunk.clean_if_idle(Duration::ZERO, Duration::ZERO).unwrap(),
         (4, _) => {
-            let place = store.find_or_place_whole(part).unwrap();
-            let mut incoming = Incoming::begin(Arc::clone(&place)).unwrap();
-            incoming.append(b"more", &checksum::of_range(part, 0, b"more")).unwrap();
+            let place = store.find_or_place_for_fetch(replica).unwrap();
+            let mut incoming = StagedCopy::begin(Arc::clone(&place)).unwrap();
+            incoming.append(b"more", &checksum::of_range(replica, 0, b"more")).unwrap();
             incoming.publish(version(at), false).ok();
-            store.forget_if_gone(&place);
+            store.remove_if_gone(&place);
         }
         (5, Some(chunk)) => chunk.delete().unwrap(),
         (6, Some(chunk)) => drop(chunk.quarantine(version(at), u64::MAX)),
         (7, _) => {
             let kept =
-                store.in_quarantine().into_iter().map(|(kept, ..)| kept).find(|kept| kept.part == part);
-            kept.into_iter().for_each(|kept| drop(store.restore(part, kept.version)));
+                store.in_quarantine().into_iter().map(|(kept, ..)| kept).find(|kept| kept.replica == replica);
+            kept.into_iter().for_each(|kept| drop(store.restore(replica, kept.version)));
         }
         _ => store.renew_catalogue(&store.disks()[0], 0),
     }
-    found.iter().for_each(|chunk| store.forget_if_gone(chunk));
+    found.iter().for_each(|chunk| store.remove_if_gone(chunk));
 }
 
 proptest! {
@@ -122,15 +123,15 @@ proptest! {
 
     #[test]
     fn catalogue_agrees_with_sidecars_after_any_shutdown(
-        lives in prop::collection::vec((prop::collection::vec((0..11u8, 0..CHUNKS.len()), 0..12), 0..4u8), 1..5),
+        runs in prop::collection::vec((prop::collection::vec((0..11u8, 0..CHUNKS.len()), 0..12), 0..4u8), 1..5),
     ) {
         let (power, disk, mut store, _) = memory(u64::MAX);
         let catalogue = Path::new(ROOT).join("incoming/catalogue");
         let mut at = 1;
-        for (changes, end) in lives {
-            for (what, chunk) in changes {
+        for (changes, end) in runs {
+            for (case, chunk) in changes {
                 at += 1;
-                change(&store, what, chunk, at);
+                change(&store, case, chunk, at);
             }
             if end == 0 {
                 store.close(Duration::ZERO);

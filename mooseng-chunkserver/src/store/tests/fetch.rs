@@ -8,17 +8,17 @@ use mooseng_protocol::pb;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_types::ChunkCause;
 
-use super::{ROOT, check_whole, id, memory, pattern, verified_here};
-use crate::copy_events::{CopyEvents, FailedFetch, FetchReason, ToTell};
-use crate::fetch::{Fetch, FetchError};
+use super::{ROOT, check_content, id, memory, pattern, verified_event};
+use crate::copy_events::{CopyEvents, FailedFetch, FetchReason, PendingReport};
+use crate::repair::fetch::{Fetch, FetchError};
 use crate::store::{Store, StoreError};
 
-fn order() -> pb::CopyChunk {
+fn command() -> pb::CopyChunk {
     pb::CopyChunk { chunk: 1, version: 3, source: "s:2".into(), ..Default::default() }
 }
 
 fn begin(store: &Arc<Store>, events: &Arc<CopyEvents>) -> Result<Option<Fetch>, FetchError> {
-    Fetch::begin(store, events, id(1), order(), 0)
+    Fetch::begin(store, events, id(1), command(), 0)
 }
 
 fn piece(bytes: &[u8]) -> pb::ReadChunkReply {
@@ -36,7 +36,7 @@ fn failed_fetch_reports_reason_and_leaves_no_files() {
     let store = Arc::new(store);
     let chunk = |cause| CallError::Chunk { server: None, cause, message: String::new() };
     let closed = CallError::Transport(TransportError::Closed { peer: "s:2".into() });
-    let answers = [
+    let errors = [
         (closed, FetchReason::Unreachable),
         (chunk(ChunkCause::Stopping), FetchReason::Unreachable),
         (chunk(ChunkCause::Damaged), FetchReason::Damaged),
@@ -44,7 +44,7 @@ fn failed_fetch_reports_reason_and_leaves_no_files() {
         (chunk(ChunkCause::NoCopy), FetchReason::Other),
         (CallError::Rejected { message: String::new() }, FetchReason::Other),
     ];
-    for (answer, reason) in answers {
+    for (answer, reason) in errors {
         let fetch = begin(&store, &events).unwrap().unwrap();
         fetch.source_failed(answer);
         let failed = FailedFetch { source: "s:2".into(), reason };
@@ -56,7 +56,7 @@ fn failed_fetch_reports_reason_and_leaves_no_files() {
         assert!(matches!(fetch.take(&reply, b"bytes"), Err(FetchError::Version { .. })));
         assert_eq!(events.take_failed(9)[0].1.reason, reason);
     }
-    assert_eq!(events.take(9), ToTell::Some(vec![]));
+    assert_eq!(events.take(9), PendingReport::Incremental(vec![]));
     assert!(store.find(id(1)).is_none());
     assert!(disk.list(&Path::new(ROOT).join("incoming")).unwrap().is_empty());
 }
@@ -73,10 +73,10 @@ fn checksum_mismatch_retries_with_source_verification() {
     assert!(!fetch.take(&piece(&bytes), &damaged).unwrap());
     assert_eq!((fetch.request().verify, fetch.request().offset), (true, 0));
     assert!(fetch.take(&piece(&bytes), &bytes).unwrap());
-    assert_eq!(events.take(9), ToTell::Some(vec![(id(1), verified_here(3))]));
-    check_whole(&store.find(id(1)).unwrap(), &bytes);
+    assert_eq!(events.take(9), PendingReport::Incremental(vec![(id(1), verified_event(3))]));
+    check_content(&store.find(id(1)).unwrap(), &bytes);
     store.find(id(1)).unwrap().delete().unwrap();
-    store.forget_if_gone(&store.find(id(1)).unwrap());
+    store.remove_if_gone(&store.find(id(1)).unwrap());
 
     let mut fetch = begin(&store, &events).unwrap().unwrap();
     assert!(!fetch.take(&piece(&bytes), &damaged).unwrap());
@@ -95,11 +95,11 @@ fn fetch_to_full_disk_reports_no_space() {
     let reason = || events.take_failed(9).pop().unwrap().1.reason;
     assert!(matches!(begin(&store, &events), Err(FetchError::Store(StoreError::NoSpace { .. }))));
     assert_eq!(reason(), FetchReason::NoSpace, "less than a chunk");
-    store.disks()[0].use_room(u64::MAX);
+    store.disks()[0].consume_space(u64::MAX);
     assert!(begin(&store, &events).is_err());
     assert_eq!(reason(), FetchReason::NoSpace);
     memory.set_device(9);
-    store.disks()[0].look();
+    store.disks()[0].probe();
     assert!(begin(&store, &events).is_err());
     assert_eq!(reason(), FetchReason::Other, "no disk at all");
 }
@@ -109,12 +109,12 @@ fn requeued_failure_yields_to_newer_one() {
     let events = CopyEvents::default();
     let failed = |source: &str| FailedFetch { source: source.into(), reason: FetchReason::Damaged };
     for chunk in [1, 2] {
-        events.not_fetched(id(chunk), &failed("old"));
+        events.fetch_failed(id(chunk), &failed("old"));
     }
     let taken = events.take_failed(9);
     assert_eq!(taken.len(), 2);
-    events.not_fetched(id(1), &failed("new"));
-    events.put_back_failed(taken);
+    events.fetch_failed(id(1), &failed("new"));
+    events.requeue_failed(taken);
     assert_eq!(events.take_failed(1), [(id(1), failed("new"))]);
     assert_eq!(events.take_failed(9), [(id(2), failed("old"))]);
 }

@@ -8,10 +8,10 @@ use mooseng_env::disk::OpenMode;
 use proptest::prelude::*;
 
 use super::{
-    CLUSTER, ROOT, Step, check_whole, flip, get, id, memory, open, pattern, put, put_after, steps, token,
+    CLUSTER, ROOT, Step, check_content, flip, get, id, memory, open, pattern, put, put_after, steps, token,
     write_model,
 };
-use crate::store::{Follows, Store, StoreError};
+use crate::store::{Store, StoreError, WriteDependency};
 
 #[test]
 fn writer_continues_after_kill_and_sync_covers_all() {
@@ -23,7 +23,7 @@ fn writer_continues_after_kill_and_sync_covers_all() {
     let (store, _) = open(&disk, Path::new(ROOT));
     assert!(!store.list()[0].in_doubt);
     let chunk = store.find(id(1)).unwrap();
-    put_after(&chunk, &lease, Follows::Unsynced, 11, b"not synced").unwrap();
+    put_after(&chunk, &lease, WriteDependency::Unsynced, 11, b"not synced").unwrap();
     chunk.sync(Duration::ZERO, &lease).unwrap();
     drop((chunk, store));
     power.power_cut(|| false);
@@ -91,7 +91,7 @@ fn corrupt_dirty_copy_is_in_doubt_after_kill() {
     drop((chunk, store));
     flip(&*disk, &Path::new(ROOT).join("01/0000000000000001.data"), 70_000);
     let (store, _) = open(&disk, Path::new(ROOT));
-    assert!(store.list()[0].in_doubt, "the others may have what was there");
+    assert!(store.list()[0].in_doubt, "other copies may be intact");
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn kill_during_startup_causes_doubt_only_while_checking_writeback() {
         memory.kill_after(i64::MAX);
         let (store, _) = open(&disk, Path::new(ROOT));
         let copies = store.list();
-        assert!(copies[1].in_doubt, "damage is not vouched for: killed after {killed_at} changes");
+        assert!(copies[1].in_doubt, "a damaged copy must be in doubt: killed after {killed_at} changes");
         in_doubt += u32::from(copies[0].in_doubt);
     }
     assert!((1..8).contains(&in_doubt), "{in_doubt}");
@@ -150,12 +150,12 @@ fn copy_creation_is_atomic_under_kill() {
         let (memory, disk, store, _) = memory(u64::MAX);
         let lease = token(id(1), 1, 1, true);
         memory.kill_after(changes);
-        let answered = put(&store.find_or_place(id(1)).unwrap(), &lease, 0, b"first").is_ok();
+        let acknowledged = put(&store.find_or_place(id(1)).unwrap(), &lease, 0, b"first").is_ok();
         drop(store);
         memory.kill_after(i64::MAX);
         let (store, _) = open(&disk, Path::new(ROOT));
         assert!(store.list().iter().all(|copy| !copy.in_doubt), "killed after {changes} changes");
-        assert!(!answered || store.list().len() == 1);
+        assert!(!acknowledged || store.list().len() == 1);
         put(&store.find_or_place(id(1)).unwrap(), &lease, 0, b"first").unwrap();
         assert_eq!(get(&store.find(id(1)).unwrap(), 0, 99).unwrap(), b"first");
         assert!(disk.open(&Path::new(ROOT).join("damaged"), OpenMode::Read).is_err());
@@ -178,7 +178,7 @@ proptest! {
         let (mut before, mut after, mut cut_short) = (Vec::new(), Vec::new(), false);
         for step in &steps {
             before.clone_from(&after);
-            let answered = match step {
+            let acknowledged = match step {
                 Step::Write { offset, length, fill } => {
                     write_model(&mut after, *offset, &pattern(*length, *fill));
                     put(&chunk, &lease, *offset, &pattern(*length, *fill))
@@ -191,7 +191,7 @@ proptest! {
                 Step::Clean => chunk.clean_if_idle(Duration::from_secs(200), Duration::ZERO),
                 Step::Read { .. } | Step::Reopen => Ok(()),
             };
-            if answered.is_err() {
+            if acknowledged.is_err() {
                 cut_short = matches!(step, Step::Write { .. } | Step::Truncate(_));
                 break;
             }
@@ -203,19 +203,19 @@ proptest! {
         let in_doubt = store.list()[0].in_doubt;
         prop_assert!(cut_short || !in_doubt);
         let chunk = store.find(id(1)).unwrap();
-        let left = get(&chunk, 0, 1 << 20).unwrap();
-        prop_assert!(left.len() >= before.len().min(after.len()) && left.len() <= before.len().max(after.len()));
+        let remaining = get(&chunk, 0, 1 << 20).unwrap();
+        prop_assert!(remaining.len() >= before.len().min(after.len()) && remaining.len() <= before.len().max(after.len()));
         let byte = |of: &[u8], at: usize| of.get(at).copied().unwrap_or(0);
-        for (at, found) in left.iter().enumerate() {
+        for (at, found) in remaining.iter().enumerate() {
             prop_assert!([byte(&before, at), byte(&after, at)].contains(found), "byte {}", at);
         }
         if !in_doubt {
-            put_after(&chunk, &lease, Follows::Unsynced, 0, b"").unwrap();
+            put_after(&chunk, &lease, WriteDependency::Unsynced, 0, b"").unwrap();
             chunk.sync(Duration::ZERO, &lease).unwrap();
         }
         drop((chunk, store));
         memory.power_cut(|| false);
         let (store, _) = open(&disk, Path::new(ROOT));
-        check_whole(&store.find(id(1)).unwrap(), &left);
+        check_content(&store.find(id(1)).unwrap(), &remaining);
     }
 }

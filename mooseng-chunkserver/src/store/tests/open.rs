@@ -9,7 +9,7 @@ use mooseng_types::Part;
 
 use super::{damaged, flip, get, id, memory, put, request, token, version};
 use crate::store::open_copies::Closable;
-use crate::store::{Incoming, Store, StoreError};
+use crate::store::{StagedCopy, Store, StoreError};
 use mooseng_env::BufferPool;
 
 fn opened(store: &Store) -> Vec<Part> {
@@ -20,10 +20,10 @@ fn opened(store: &Store) -> Vec<Part> {
 fn copy_is_listed_as_open_until_closed() {
     let (_, _, store, _) = memory(u64::MAX);
     let chunk = store.find_or_place(id(1)).unwrap();
-    assert!(opened(&store).is_empty(), "nothing was made yet");
+    assert!(opened(&store).is_empty(), "no file exists yet");
     put(&chunk, &token(id(1), 1, 1, true), 0, b"x").unwrap();
     assert_eq!(opened(&store), [id(1)]);
-    let mut incoming = Incoming::begin(Arc::clone(&chunk)).unwrap();
+    let mut incoming = StagedCopy::begin(Arc::clone(&chunk)).unwrap();
     incoming.append(b"y", &checksum::of_range(id(1), 0, b"y")).unwrap();
     incoming.publish(version(2), false).unwrap();
     assert!(opened(&store).is_empty(), "another one has taken its place");
@@ -57,6 +57,6 @@ fn busy_or_dirty_copy_stays_open_unless_disk_failed() {
     put(&chunk, &token(id(1), 1, 1, false), 0, b"y").unwrap();
     chunk.disk().fail(&std::io::Error::other("gone"));
     assert!(chunk.try_close(), "it does not become clean any more");
-    let answer = chunk.read(Duration::from_secs(200), &request(0, 0, 1), &BufferPool::new(1 << 20));
-    assert!(matches!(answer, Err(StoreError::Disk { .. })), "{answer:?}");
+    let result = chunk.read(Duration::from_secs(200), &request(0, 0, 1), &BufferPool::new(1 << 20));
+    assert!(matches!(result, Err(StoreError::Disk { .. })), "{result:?}");
 }

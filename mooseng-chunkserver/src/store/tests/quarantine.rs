@@ -1,5 +1,7 @@
 //! Tests quarantine and restore under power cuts at every step, on full disks and next to foreign files.
 
+mod model;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,32 +12,35 @@ use std::time::Duration;
 use mooseng_env::disk::OpenMode;
 use mooseng_env::{Disk, DiskFile, MemoryDisk};
 use mooseng_types::Part;
-use proptest::prelude::*;
 
-use super::{ROOT, check_whole, damaged, flip, get, here, id, memory, open, pattern, put, token, version};
-use crate::copy_events::{CopyEvent, CopyEvents, ToTell};
-use crate::order::{self, Condemned};
+use super::{
+    ROOT, check_content, damaged, flip, get, id, memory, open, pattern, present_event, put, token, version,
+};
+use crate::control::command::{self, QuarantineTarget};
+use crate::copy_events::{CopyEvent, CopyEvents, PendingReport};
 use crate::store::{Store, StoreError};
 
 const UNTIL: u64 = 1_790_000_000;
 
 /// A disk that fails after a given number of directory operations.
 #[derive(Debug)]
-struct Stopping {
+struct FailingDisk {
     memory: MemoryDisk,
-    left: AtomicU32,
+    remaining: AtomicU32,
     /// File names with this suffix fail for lack of space.
     full_for: Mutex<Option<&'static str>>,
 }
 
-impl Stopping {
+impl FailingDisk {
     fn spend(&self) -> io::Result<()> {
-        let spent = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+        let spent = self
+            .remaining
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| remaining.checked_sub(1));
         spent.map(drop).map_err(|_| io::Error::other("the power is gone"))
     }
 }
 
-impl Disk for Stopping {
+impl Disk for FailingDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         self.memory.open(path, mode)
     }
@@ -72,19 +77,19 @@ impl Disk for Stopping {
     }
 }
 
-fn stopping(memory: &MemoryDisk) -> Arc<Stopping> {
-    let (memory, left) = (memory.clone(), AtomicU32::new(u32::MAX));
-    Arc::new(Stopping { memory, left, full_for: Mutex::default() })
+fn failing_disk(memory: &MemoryDisk) -> Arc<FailingDisk> {
+    let (memory, remaining) = (memory.clone(), AtomicU32::new(u32::MAX));
+    Arc::new(FailingDisk { memory, remaining, full_for: Mutex::default() })
 }
 
-fn quarantine(store: &Store, events: &CopyEvents, part: Part, at: u32) {
-    order::quarantine(store, events, Condemned { part, version: version(at) }, UNTIL);
+fn quarantine(store: &Store, events: &CopyEvents, replica: Part, at: u32) {
+    command::quarantine(store, events, QuarantineTarget { replica, version: version(at) }, UNTIL);
 }
 
 /// Writes a clean copy.
-fn fill(store: &Store, part: Part, at: u32, bytes: &[u8]) {
-    let chunk = store.find_or_place(part).unwrap();
-    put(&chunk, &token(part, at, at, true), 0, bytes).unwrap();
+fn fill(store: &Store, replica: Part, at: u32, bytes: &[u8]) {
+    let chunk = store.find_or_place(replica).unwrap();
+    put(&chunk, &token(replica, at, at, true), 0, bytes).unwrap();
     chunk.clean_if_idle(Duration::from_secs(500), Duration::ZERO).unwrap();
 }
 
@@ -92,22 +97,22 @@ fn files(disk: &dyn Disk, directory: &str) -> Vec<PathBuf> {
     disk.list(&Path::new(ROOT).join(directory)).unwrap()
 }
 
-fn kept(store: &Store) -> Vec<(Part, u32, u64)> {
-    let mut kept: Vec<_> =
-        store.in_quarantine().iter().map(|(it, length, _)| (it.part, it.version.raw(), *length)).collect();
-    kept.sort_unstable();
-    kept
+fn list_quarantined(store: &Store) -> Vec<(Part, u32, u64)> {
+    let mut entries: Vec<_> =
+        store.in_quarantine().iter().map(|(it, length, _)| (it.replica, it.version.raw(), *length)).collect();
+    entries.sort_unstable();
+    entries
 }
 
 #[test]
 fn quarantined_copy_is_unusable_and_restores_unchanged() {
     let (_, disk, store, events) = memory(u64::MAX);
-    let part = Part::new(id(0x2a).chunk(), 7).unwrap();
-    for part in [id(0x2a), part] {
-        fill(&store, part, 3, &pattern(100_000, part.index()));
-        quarantine(&store, &events, part, 3);
-        assert_eq!(events.take(9), ToTell::Some(vec![(part, CopyEvent::Lost)]));
-        assert!(store.find(part).is_none());
+    let replica = Part::new(id(0x2a).chunk(), 7).unwrap();
+    for replica in [id(0x2a), replica] {
+        fill(&store, replica, 3, &pattern(100_000, replica.index()));
+        quarantine(&store, &events, replica, 3);
+        assert_eq!(events.take(9), PendingReport::Incremental(vec![(replica, CopyEvent::Lost)]));
+        assert!(store.find(replica).is_none());
     }
     assert!(store.list().is_empty() && files(&*disk, "2a").is_empty());
     assert_eq!(store.disks()[0].copies(), 0);
@@ -120,10 +125,10 @@ fn quarantined_copy_is_unusable_and_restores_unchanged() {
     let (store, events) = open(&disk, Path::new(ROOT));
     assert_eq!(store.disks()[0].quarantine().totals(), (200_000, 2));
     assert!(matches!(store.restore(id(0x2a), version(4)), Err(StoreError::NotKept { .. })));
-    for part in [id(0x2a), part] {
-        store.restore(part, version(3)).unwrap();
-        assert_eq!(events.take(9), ToTell::Some(vec![(part, here(3, false))]));
-        check_whole(&store.find(part).unwrap(), &pattern(100_000, part.index()));
+    for replica in [id(0x2a), replica] {
+        store.restore(replica, version(3)).unwrap();
+        assert_eq!(events.take(9), PendingReport::Incremental(vec![(replica, present_event(3, false))]));
+        check_content(&store.find(replica).unwrap(), &pattern(100_000, replica.index()));
     }
     assert_eq!((store.disks()[0].copies(), store.disks()[0].quarantine().totals()), (2, (0, 0)));
     assert!(files(&*disk, "quarantine").is_empty());
@@ -135,10 +140,14 @@ fn quarantine_skips_newer_copy() {
     let (_, _, store, events) = memory(u64::MAX);
     fill(&store, id(1), 5, b"newer");
     quarantine(&store, &events, id(1), 4);
-    assert_eq!(events.take(9), ToTell::Some(vec![(id(1), here(5, false))]));
+    assert_eq!(events.take(9), PendingReport::Incremental(vec![(id(1), present_event(5, false))]));
     assert_eq!(get(&store.find(id(1)).unwrap(), 0, 9).unwrap(), b"newer");
     quarantine(&store, &events, id(2), 4);
-    assert_eq!(events.take(9), ToTell::Some(vec![(id(2), CopyEvent::Lost)]), "it is not here at all");
+    assert_eq!(
+        events.take(9),
+        PendingReport::Incremental(vec![(id(2), CopyEvent::Lost)]),
+        "it is not here at all"
+    );
 }
 
 #[test]
@@ -152,7 +161,7 @@ fn quarantine_preserves_dirty_data_and_in_doubt_flag() {
     power.power_cut(|| false);
     let (store, _) = open(&disk, Path::new(ROOT));
     store.restore(id(1), version(1)).unwrap();
-    check_whole(&store.find(id(1)).unwrap(), &pattern(70_000, 1));
+    check_content(&store.find(id(1)).unwrap(), &pattern(70_000, 1));
     put(&store.find(id(1)).unwrap(), &token(id(1), 1, 2, false), 0, b"x").unwrap();
     drop(store);
     power.power_cut(|| true);
@@ -160,7 +169,7 @@ fn quarantine_preserves_dirty_data_and_in_doubt_flag() {
     quarantine(&store, &events, id(1), 2);
     events.take_all();
     store.restore(id(1), version(2)).unwrap();
-    assert_eq!(events.take(9), ToTell::Some(vec![(id(1), here(2, true))]));
+    assert_eq!(events.take(9), PendingReport::Incremental(vec![(id(1), present_event(2, true))]));
 }
 
 #[test]
@@ -176,41 +185,41 @@ fn quarantine_move_is_atomic_under_power_cut() {
         let mut outcomes = BTreeMap::new();
         for steps in 0..20 {
             let memory = MemoryDisk::new(u64::MAX);
-            let stopping = stopping(&memory);
-            let disk: Arc<dyn Disk> = stopping.clone();
+            let failing_disk = failing_disk(&memory);
+            let disk: Arc<dyn Disk> = failing_disk.clone();
             let (store, events) = open(&disk, Path::new(ROOT));
             fill(&store, id(0x2a), 3, &pattern(100_000, 5));
             if is_restore {
                 quarantine(&store, &events, id(0x2a), 3);
             }
-            stopping.left.store(steps, Ordering::Relaxed);
+            failing_disk.remaining.store(steps, Ordering::Relaxed);
             if is_restore {
                 drop(store.restore(id(0x2a), version(3)));
             } else {
                 quarantine(&store, &events, id(0x2a), 3);
             }
-            let finished = stopping.left.load(Ordering::Relaxed) > 0;
+            let finished = failing_disk.remaining.load(Ordering::Relaxed) > 0;
             drop(store);
             if cut {
                 memory.power_cut(|| survives);
             }
             let disk: Arc<dyn Disk> = Arc::new(memory);
             let (store, events) = open(&disk, Path::new(ROOT));
-            let what = format!("restore {is_restore}, after {steps} steps");
+            let case = format!("restore {is_restore}, after {steps} steps");
             let in_place = store.find(id(0x2a)).is_some();
-            assert_eq!(kept(&store).len(), usize::from(!in_place), "{what}");
-            assert_eq!(files(&*disk, "quarantine").len(), 2 * usize::from(!in_place), "{what}");
-            assert_eq!(files(&*disk, "2a").len(), 2 * usize::from(in_place), "{what}");
-            assert!(files(&*disk, "damaged").is_empty(), "{what}");
-            assert_eq!(events.take(9), ToTell::Some(vec![]), "{what}");
+            assert_eq!(list_quarantined(&store).len(), usize::from(!in_place), "{case}");
+            assert_eq!(files(&*disk, "quarantine").len(), 2 * usize::from(!in_place), "{case}");
+            assert_eq!(files(&*disk, "2a").len(), 2 * usize::from(in_place), "{case}");
+            assert!(files(&*disk, "damaged").is_empty(), "{case}");
+            assert_eq!(events.take(9), PendingReport::Incremental(vec![]), "{case}");
             if finished {
-                assert_eq!(in_place, is_restore, "{what}");
+                assert_eq!(in_place, is_restore, "{case}");
                 break;
             }
             if !in_place {
                 store.restore(id(0x2a), version(3)).unwrap();
             }
-            check_whole(&store.find(id(0x2a)).unwrap(), &pattern(100_000, 5));
+            check_content(&store.find(id(0x2a)).unwrap(), &pattern(100_000, 5));
             *outcomes.entry(in_place).or_insert(0) += 1;
         }
         assert_eq!(outcomes.len(), 2, "both are seen: {outcomes:?}");
@@ -222,22 +231,22 @@ fn power_cut_during_purge_leaves_only_complete_copies() {
     for steps in 0..8 {
         for survives in [false, true] {
             let memory = MemoryDisk::new(u64::MAX);
-            let stopping = stopping(&memory);
-            let disk: Arc<dyn Disk> = stopping.clone();
+            let failing_disk = failing_disk(&memory);
+            let disk: Arc<dyn Disk> = failing_disk.clone();
             let (store, events) = open(&disk, Path::new(ROOT));
             for chunk in [1, 2] {
                 fill(&store, id(chunk), 3, b"kept");
                 quarantine(&store, &events, id(chunk), 3);
             }
-            stopping.left.store(steps, Ordering::Relaxed);
-            store.disks()[0].tidy_quarantine(UNTIL);
+            failing_disk.remaining.store(steps, Ordering::Relaxed);
+            store.disks()[0].purge_quarantine(UNTIL);
             drop(store);
             memory.power_cut(|| survives);
             let disk: Arc<dyn Disk> = Arc::new(memory);
             let (store, _) = open(&disk, Path::new(ROOT));
-            for (part, at, _) in kept(&store) {
-                store.restore(part, version(at)).unwrap();
-                assert_eq!(get(&store.find(part).unwrap(), 0, 9).unwrap(), b"kept");
+            for (replica, at, _) in list_quarantined(&store) {
+                store.restore(replica, version(at)).unwrap();
+                assert_eq!(get(&store.find(replica).unwrap(), 0, 9).unwrap(), b"kept");
             }
             assert!(files(&*disk, "quarantine").is_empty(), "nothing is left over");
         }
@@ -252,13 +261,13 @@ fn purge_is_rate_limited_and_takes_only_expired_copies() {
         quarantine(&store, &events, id(chunk), 1);
     }
     let disk = &store.disks()[0];
-    disk.tidy_quarantine(UNTIL - 1);
+    disk.purge_quarantine(UNTIL - 1);
     assert_eq!(disk.quarantine().totals(), (40, 40));
-    let left = [0, 1, 2, 3].map(|_| {
-        disk.tidy_quarantine(u64::MAX);
+    let remaining = [0, 1, 2, 3].map(|_| {
+        disk.purge_quarantine(u64::MAX);
         disk.quarantine().totals().1
     });
-    assert_eq!(left, [24, 8, 0, 0]);
+    assert_eq!(remaining, [24, 8, 0, 0]);
 }
 
 #[test]
@@ -266,20 +275,20 @@ fn write_purges_quarantine_instead_of_failing() {
     let (memory, disk, store, events) = memory(10 << 20);
     for chunk in 0..8 {
         fill(&store, id(chunk), 1, &pattern(1 << 20, 1));
-        let copy = Condemned { part: id(chunk), version: version(1) };
-        order::quarantine(&store, &events, copy, UNTIL + chunk);
+        let copy = QuarantineTarget { replica: id(chunk), version: version(1) };
+        command::quarantine(&store, &events, copy, UNTIL + chunk);
     }
     let chunk_disk = &store.disks()[0];
-    chunk_disk.look();
-    chunk_disk.tidy_quarantine(0);
-    assert_eq!(chunk_disk.quarantine().totals().1, 8, "there is room, and nobody has asked for more");
+    chunk_disk.probe();
+    chunk_disk.purge_quarantine(0);
+    assert_eq!(chunk_disk.quarantine().totals().1, 8, "free space suffices, so nothing is purged");
     let chunk = store.find_or_place(id(100)).unwrap();
     let create = token(id(100), 1, 1, true);
     let big = pattern(4 << 20, 2);
     put(&chunk, &create, 0, &big).unwrap();
-    let left: Vec<_> = kept(&store).iter().map(|(part, ..)| *part).collect();
-    assert_eq!(left, [4, 5, 6, 7].map(id), "the first of them made room");
-    chunk_disk.use_room(u64::MAX);
+    let remaining: Vec<_> = list_quarantined(&store).iter().map(|(replica, ..)| *replica).collect();
+    assert_eq!(remaining, [4, 5, 6, 7].map(id), "the earliest to expire were purged");
+    chunk_disk.consume_space(u64::MAX);
     let next = store.find_or_place(id(101)).unwrap();
     put(&next, &token(id(101), 1, 1, true), 0, &big[..3 << 20]).unwrap();
     assert_eq!(chunk_disk.quarantine().totals(), (0, 0));
@@ -287,9 +296,9 @@ fn write_purges_quarantine_instead_of_failing() {
         store.find_or_place(id(102)).and_then(|chunk| put(&chunk, &token(id(102), 1, 1, true), 0, &big));
     assert!(matches!(refused, Err(StoreError::NoSpace { .. })), "{refused:?}");
     memory.set_capacity(5 << 20);
-    chunk_disk.look();
+    chunk_disk.probe();
     assert!(files(&*disk, "quarantine").is_empty() && !chunk_disk.failed());
-    check_whole(&chunk, &big);
+    check_content(&chunk, &big);
 }
 
 #[test]
@@ -297,16 +306,16 @@ fn low_space_purges_earliest_expiry_first() {
     let (memory, _, store, events) = memory(10 << 20);
     for chunk in 0..8 {
         fill(&store, id(chunk), 1, &pattern(1 << 20, 1));
-        let copy = Condemned { part: id(chunk), version: version(1) };
-        order::quarantine(&store, &events, copy, UNTIL + chunk);
+        let copy = QuarantineTarget { replica: id(chunk), version: version(1) };
+        command::quarantine(&store, &events, copy, UNTIL + chunk);
     }
     let disk = &store.disks()[0];
-    disk.look();
+    disk.probe();
     let (total, free) = disk.space();
     memory.set_capacity(total - free + 300_000);
-    disk.look();
-    assert!(disk.room() > 0);
-    disk.tidy_quarantine(0);
+    disk.probe();
+    assert!(disk.free_space() > 0);
+    disk.purge_quarantine(0);
     assert_eq!(disk.quarantine().totals().1, 4);
 }
 
@@ -315,26 +324,26 @@ fn quarantine_works_on_full_disk() {
     let (memory, _, store, events) = memory(10 << 20);
     fill(&store, id(1), 1, &pattern(100_000, 1));
     memory.set_capacity(0);
-    store.disks()[0].look();
+    store.disks()[0].probe();
     quarantine(&store, &events, id(1), 1);
-    assert_eq!(kept(&store), [(id(1), 1, 100_000)]);
+    assert_eq!(list_quarantined(&store), [(id(1), 1, 100_000)]);
     store.restore(id(1), version(1)).unwrap();
-    check_whole(&store.find(id(1)).unwrap(), &pattern(100_000, 1));
+    check_content(&store.find(id(1)).unwrap(), &pattern(100_000, 1));
 }
 
 #[test]
 fn failed_second_rename_rolls_back_first() {
     let memory = MemoryDisk::new(u64::MAX);
-    let stopping = stopping(&memory);
-    let disk: Arc<dyn Disk> = stopping.clone();
+    let failing_disk = failing_disk(&memory);
+    let disk: Arc<dyn Disk> = failing_disk.clone();
     let (store, events) = open(&disk, Path::new(ROOT));
-    let full = |end| *stopping.full_for.lock().unwrap() = end;
+    let full = |end| *failing_disk.full_for.lock().unwrap() = end;
     fill(&store, id(0x2a), 3, b"bytes");
     for end in [".meta", ".data"] {
         full(Some(end));
         quarantine(&store, &events, id(0x2a), 3);
-        let told = events.take_all();
-        assert!(!told.values().any(|event| *event == CopyEvent::Lost), "it is not done: {told:?}");
+        let reported = events.take_all();
+        assert!(!reported.values().any(|event| *event == CopyEvent::Lost), "it is not done: {reported:?}");
         assert_eq!(get(&store.find(id(0x2a)).unwrap(), 0, 9).unwrap(), b"bytes");
         assert!(files(&*disk, "quarantine").is_empty());
     }
@@ -344,7 +353,7 @@ fn failed_second_rename_rolls_back_first() {
     for end in [".data", ".meta"] {
         full(Some(end));
         assert!(matches!(store.restore(id(0x2a), version(4)), Err(StoreError::NoSpace { .. })));
-        assert_eq!(kept(&store), [(id(0x2a), 4, 5)]);
+        assert_eq!(list_quarantined(&store), [(id(0x2a), 4, 5)]);
         assert!(store.find(id(0x2a)).is_none() && files(&*disk, "2a").is_empty());
     }
     full(None);
@@ -364,14 +373,14 @@ fn restore_replaces_only_older_copy() {
         assert!(matches!(refused, Err(StoreError::NotOlder { have, .. }) if have == version(at)));
         assert_eq!(get(&store.find(id(1)).unwrap(), 0, 9).unwrap(), bytes);
         store.find(id(1)).unwrap().delete().unwrap();
-        store.forget_if_gone(&store.find(id(1)).unwrap());
+        store.remove_if_gone(&store.find(id(1)).unwrap());
     }
     fill(&store, id(1), 4, b"four");
     events.take_all();
     store.restore(id(1), version(5)).unwrap();
-    assert_eq!(events.take(9), ToTell::Some(vec![(id(1), here(5, false))]));
+    assert_eq!(events.take(9), PendingReport::Incremental(vec![(id(1), present_event(5, false))]));
     assert_eq!(get(&store.find(id(1)).unwrap(), 0, 9).unwrap(), b"five");
-    assert_eq!(kept(&store), [(id(1), 4, 4)]);
+    assert_eq!(list_quarantined(&store), [(id(1), 4, 4)]);
     assert_eq!(store.disks()[0].copies(), 1);
     drop(store);
     let (store, _) = open(&disk, Path::new(ROOT));
@@ -383,13 +392,13 @@ fn broken_copy_survives_quarantine_and_yields_to_restore() {
     let (disk, store, events) = damaged(|disk, data, _| flip(disk, &data, 66_000));
     quarantine(&store, &events, id(0x2a), 1);
     store.restore(id(0x2a), version(1)).unwrap();
-    assert!(get(&store.find(id(0x2a)).unwrap(), 66_000, 10).is_err(), "it went there damaged");
+    assert!(get(&store.find(id(0x2a)).unwrap(), 66_000, 10).is_err(), "it was damaged before the quarantine");
     events.take_all();
     quarantine(&store, &events, id(0x2a), 1);
-    assert_eq!(events.take(9), ToTell::Some(vec![(id(0x2a), CopyEvent::Lost)]));
+    assert_eq!(events.take(9), PendingReport::Incremental(vec![(id(0x2a), CopyEvent::Lost)]));
     let create = token(id(0x2a), 1, 1, true);
-    let made = put(&store.find(id(0x2a)).unwrap(), &create, 0, b"x");
-    assert!(matches!(made, Err(StoreError::Broken { .. })), "{made:?}");
+    let created = put(&store.find(id(0x2a)).unwrap(), &create, 0, b"x");
+    assert!(matches!(created, Err(StoreError::Broken { .. })), "{created:?}");
 
     // A good older copy is in quarantine; it is not restored while its sidecar is damaged.
     let [data, meta] = ["data", "meta"]
@@ -404,8 +413,8 @@ fn broken_copy_survives_quarantine_and_yields_to_restore() {
     flip(&*disk, &meta, 24);
     let (store, _) = open(&disk, Path::new(ROOT));
     assert!(matches!(store.restore(id(0x2a), version(0)), Err(StoreError::Broken { .. })));
-    let made = put(&store.find(id(0x2a)).unwrap(), &create, 0, b"x");
-    assert!(matches!(made, Err(StoreError::Broken { .. })), "{made:?}");
+    let created = put(&store.find(id(0x2a)).unwrap(), &create, 0, b"x");
+    assert!(matches!(created, Err(StoreError::Broken { .. })), "{created:?}");
     flip(&*disk, &meta, 24);
     store.restore(id(0x2a), version(0)).unwrap();
     assert_eq!(get(&store.find(id(0x2a)).unwrap(), 0, 9).unwrap(), b"good");
@@ -431,96 +440,13 @@ fn foreign_files_in_quarantine_are_ignored() {
         disk.open(&Path::new(ROOT).join("quarantine").join(name), OpenMode::CreateNew).unwrap();
     }
     let (store, events) = open(&disk, Path::new(ROOT));
-    assert_eq!(kept(&store), [(id(1), 1, 1)]);
-    store.disks()[0].tidy_quarantine(u64::MAX);
+    assert_eq!(list_quarantined(&store), [(id(1), 1, 1)]);
+    store.disks()[0].purge_quarantine(u64::MAX);
     assert_eq!(files(&*disk, "quarantine").len(), names.len());
     // Two copies with the same name get expiry times one second apart.
     for _ in 0..2 {
         fill(&store, id(3), 1, b"y");
         quarantine(&store, &events, id(3), 1);
     }
-    assert_eq!(kept(&store).len(), 2);
-}
-
-#[derive(Clone, Debug)]
-enum Step {
-    Write(u64, u32),
-    Quarantine(u64, u32),
-    Restore(u64, u32),
-    Reopen,
-    Cut,
-}
-
-fn step() -> impl Strategy<Value = Step> {
-    let (chunk, at) = (0u64..2, 1u32..5);
-    prop_oneof![
-        3 => (chunk.clone(), at.clone()).prop_map(|(chunk, at)| Step::Write(chunk, at)),
-        3 => (chunk.clone(), at.clone()).prop_map(|(chunk, at)| Step::Quarantine(chunk, at)),
-        3 => (chunk, at).prop_map(|(chunk, at)| Step::Restore(chunk, at)),
-        1 => Just(Step::Reopen),
-        1 => Just(Step::Cut),
-    ]
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
-
-    #[test]
-    fn quarantine_and_restore_match_model(
-        steps in prop::collection::vec(step(), 1..40),
-    ) {
-        let (power, disk, mut store, mut events) = memory(u64::MAX);
-        // Versions in use and in quarantine, by chunk; the content encodes the version.
-        let mut used: BTreeMap<u64, u32> = BTreeMap::new();
-        let mut away: BTreeMap<(u64, u32), u32> = BTreeMap::new();
-        for step in steps {
-            match step {
-                Step::Write(chunk, at) => {
-                    if used.get(&chunk).is_some_and(|have| *have >= at) {
-                        continue;
-                    }
-                    let place = store.find_or_place(id(chunk)).unwrap();
-                    let lease = token(id(chunk), 0, at, true);
-                    place.truncate(Duration::ZERO, &lease, 0).unwrap();
-                    put(&place, &lease, 0, &[at as u8; 10]).unwrap();
-                    place.clean_if_idle(Duration::from_secs(900), Duration::ZERO).unwrap();
-                    used.insert(chunk, at);
-                }
-                Step::Quarantine(chunk, at) => {
-                    quarantine(&store, &events, id(chunk), at);
-                    if let Some(have) = used.get(&chunk).copied().filter(|have| *have <= at) {
-                        used.remove(&chunk);
-                        *away.entry((chunk, have)).or_default() += 1;
-                    }
-                }
-                Step::Restore(chunk, at) => {
-                    let there = away.get(&(chunk, at)).is_some_and(|count| *count > 0);
-                    let comes = there && used.get(&chunk).is_none_or(|have| *have < at);
-                    prop_assert_eq!(store.restore(id(chunk), version(at)).is_ok(), comes);
-                    if comes {
-                        *away.entry((chunk, at)).or_default() -= 1;
-                        if let Some(older) = used.insert(chunk, at) {
-                            *away.entry((chunk, older)).or_default() += 1;
-                        }
-                    }
-                }
-                Step::Reopen | Step::Cut => {
-                    drop(store);
-                    if matches!(step, Step::Cut) {
-                        power.power_cut(|| false);
-                    }
-                    (store, events) = open(&disk, Path::new(ROOT));
-                }
-            }
-            let there: BTreeMap<_, _> =
-                store.list().iter().map(|copy| (copy.part.chunk().raw(), copy.version.raw())).collect();
-            prop_assert_eq!(&there, &used);
-            for (chunk, at) in &used {
-                prop_assert_eq!(get(&store.find(id(*chunk)).unwrap(), 0, 99).unwrap(), vec![*at as u8; 10]);
-            }
-            let count = away.values().sum::<u32>();
-            prop_assert_eq!(store.disks()[0].quarantine().totals().1, u64::from(count));
-            prop_assert_eq!(store.disks()[0].copies(), used.len() as u64);
-        }
-    }
+    assert_eq!(list_quarantined(&store).len(), 2);
 }

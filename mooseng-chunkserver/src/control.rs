@@ -1,0 +1,6 @@
+//! The control plane: heartbeats and reports to the masters, and the commands they send. Uses no sockets, threads or
+//! clocks.
+
+pub(crate) mod command;
+pub(crate) mod epoch;
+pub(crate) mod heartbeat;

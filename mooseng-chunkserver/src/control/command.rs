@@ -1,0 +1,182 @@
+//! Applies the leader's commands to the store: delete, quarantine, verify and reconcile. Fetching is in `repair/fetch.rs`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_protocol::rpc::Rpc as _;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::{convert, pb};
+use mooseng_types::{ChunkVersion, Part};
+use prost::Message as _;
+
+use crate::copy_events::{CopyEvent, CopyEvents};
+use crate::scrub::scrubber::Scrubbers;
+use crate::store::Store;
+
+/// A decoded command.
+#[derive(Debug)]
+pub(crate) enum Command {
+    Delete(Vec<Part>),
+    /// The copies and their retention time in seconds.
+    Quarantine(Vec<QuarantineTarget>, u64),
+    Verify(Vec<Part>),
+    Reconcile(ReconcileTarget),
+    Copy(Part, Box<pb::CopyChunk>),
+}
+
+/// A copy that the leader wants quarantined.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct QuarantineTarget {
+    pub(crate) replica: Part,
+    /// A newer version is not affected.
+    pub(crate) version: ChunkVersion,
+}
+
+/// A copy chosen by the leader, and the version it must adopt.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct ReconcileTarget {
+    pub(crate) replica: Part,
+    pub(crate) version: ChunkVersion,
+}
+
+impl Command {
+    /// Decodes a push from a master. Returns `None` if it is not a command.
+    pub(crate) fn decode(kind: u16, body: &Bytes) -> Option<Self> {
+        let decoded = match kind {
+            pb::DeleteChunks::KIND => Self::decode_delete(body),
+            pb::QuarantineChunks::KIND => Self::decode_quarantine(body),
+            pb::VerifyChunks::KIND => Self::decode_verify(body),
+            pb::SettleChunk::KIND => Self::decode_reconcile(body),
+            pb::CopyChunk::KIND => Self::decode_copy(body),
+            _ => return None,
+        };
+        decoded
+            .inspect_err(|error| tracing::warn!(%error, kind, "failed to decode a command; ignoring it"))
+            .ok()
+    }
+
+    fn decode_delete(body: &Bytes) -> Result<Self, CallError> {
+        let command = pb::DeleteChunks::decode(body.clone()).map_err(malformed)?;
+        let full = command.chunks.into_iter().map(|chunk| convert::part(chunk, 0));
+        let victims = full.chain(command.parts.into_iter().map(Part::try_from));
+        Ok(Self::Delete(victims.collect::<Result<_, _>>()?))
+    }
+
+    fn decode_quarantine(body: &Bytes) -> Result<Self, CallError> {
+        let command = pb::QuarantineChunks::decode(body.clone()).map_err(malformed)?;
+        let target = |copy: pb::CondemnedCopy| {
+            let version = ChunkVersion::from_raw(copy.version);
+            convert::part(copy.chunk, copy.index).map(|replica| QuarantineTarget { replica, version })
+        };
+        let copies = command.copies.into_iter().map(target).collect::<Result<_, _>>()?;
+        Ok(Self::Quarantine(copies, command.keep_s))
+    }
+
+    fn decode_verify(body: &Bytes) -> Result<Self, CallError> {
+        let command = pb::VerifyChunks::decode(body.clone()).map_err(malformed)?;
+        let replicas = command.parts.into_iter().map(Part::try_from);
+        Ok(Self::Verify(replicas.collect::<Result<_, _>>()?))
+    }
+
+    fn decode_reconcile(body: &Bytes) -> Result<Self, CallError> {
+        let command = pb::SettleChunk::decode(body.clone()).map_err(malformed)?;
+        let replica = convert::part(command.chunk, command.index)?;
+        Ok(Self::Reconcile(ReconcileTarget { replica, version: ChunkVersion::from_raw(command.version) }))
+    }
+
+    fn decode_copy(body: &Bytes) -> Result<Self, CallError> {
+        let command = pb::CopyChunk::decode(body.clone()).map_err(malformed)?;
+        Ok(Self::Copy(convert::part(command.chunk, command.part)?, Box::new(command)))
+    }
+}
+
+fn malformed(error: prost::DecodeError) -> CallError {
+    CallError::Rejected { message: error.to_string() }
+}
+
+/// Deletes a copy and reports it lost, even if it was not present.
+pub(crate) fn delete(store: &Store, events: &CopyEvents, id: Part) {
+    let Some(chunk) = store.find(id) else { return events.record(id, CopyEvent::Lost) };
+    match chunk.delete() {
+        Ok(()) => events.record(id, CopyEvent::Lost),
+        Err(error) => tracing::warn!(%error, "failed to delete a copy; the leader will resend the command"),
+    }
+    store.remove_if_gone(&chunk);
+}
+
+/// Quarantines a copy until `until_unix_s`. The result is reported to the leader, also if the copy is missing or newer
+/// than the leader knew.
+pub(crate) fn quarantine(store: &Store, events: &CopyEvents, copy: QuarantineTarget, until_unix_s: u64) {
+    let Some(chunk) = store.find(copy.replica) else { return events.record(copy.replica, CopyEvent::Lost) };
+    if let Err(error) = chunk.quarantine(copy.version, until_unix_s) {
+        tracing::warn!(%error, "failed to quarantine a copy; the leader will resend the command");
+    }
+    store.remove_if_gone(&chunk);
+}
+
+/// Makes a copy adopt a version. The result is reported to the leader, also if the copy is missing.
+pub(crate) fn reconcile(store: &Store, events: &CopyEvents, copy: ReconcileTarget, now: Duration) {
+    let Some(chunk) = store.find(copy.replica) else { return events.record(copy.replica, CopyEvent::Lost) };
+    if let Err(error) = chunk.reconcile(now, copy.version) {
+        tracing::warn!(%error, "failed to reconcile a copy; the leader will resend the command");
+    }
+}
+
+/// Queues a copy for verification by its disk's scrubber and returns the disk index. A missing copy is reported
+/// immediately.
+pub(crate) fn verify(
+    store: &Store,
+    events: &CopyEvents,
+    scrubbers: &Scrubbers,
+    replica: Part,
+) -> Option<usize> {
+    let Some(chunk) = store.find(replica) else {
+        events.record(replica, CopyEvent::Lost);
+        return None;
+    };
+    let disk = store.disk_index(&chunk);
+    match scrubbers.get(disk)?.enqueue(replica) {
+        Ok(()) => Some(disk),
+        Err(error) => {
+            tracing::warn!(copy = %replica, %error, "dropped a verify command; the leader will resend it");
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_types::ChunkId;
+
+    use super::*;
+
+    fn decode<R: mooseng_protocol::rpc::Rpc>(command: &R) -> Option<Command> {
+        Command::decode(R::KIND, &command.encode_to_vec().into())
+    }
+
+    #[test]
+    fn commands_decode_replicas_and_reject_invalid_index() {
+        let replica = |index| Part::new(ChunkId::from_raw(7), index).unwrap();
+        let reference = |index| pb::PartRef { chunk: 7, index };
+        let command = pb::DeleteChunks { chunks: vec![7], parts: vec![reference(1), reference(48)] };
+        let Some(Command::Delete(victims)) = decode(&command) else { panic!() };
+        assert_eq!(victims, [replica(0), replica(1), replica(48)]);
+        assert!(decode(&pb::DeleteChunks { chunks: vec![7], parts: vec![reference(49)] }).is_none());
+        let copy = |index| pb::CondemnedCopy { chunk: 7, index, version: 4 };
+        let command = pb::QuarantineChunks { copies: vec![copy(0), copy(2)], keep_s: 60 };
+        let Some(Command::Quarantine(targets, 60)) = decode(&command) else { panic!() };
+        let version = ChunkVersion::from_raw(4);
+        assert_eq!(targets, [0, 2].map(|index| QuarantineTarget { replica: replica(index), version }));
+        assert!(decode(&pb::QuarantineChunks { copies: vec![copy(49)], keep_s: 60 }).is_none());
+        let command = pb::SettleChunk { chunk: 7, index: 2, version: 9 };
+        let Some(Command::Reconcile(target)) = decode(&command) else { panic!() };
+        assert_eq!(target, ReconcileTarget { replica: replica(2), version: ChunkVersion::from_raw(9) });
+        assert!(decode(&pb::SettleChunk { index: 49, ..command }).is_none());
+        let command = pb::VerifyChunks { parts: vec![reference(0), reference(48)] };
+        let Some(Command::Verify(replicas)) = decode(&command) else { panic!() };
+        assert_eq!(replicas, [replica(0), replica(48)]);
+        let command = pb::CopyChunk { chunk: 7, part: 3, ..Default::default() };
+        assert!(matches!(decode(&command), Some(Command::Copy(one, _)) if one == replica(3)));
+        assert!(decode(&pb::CopyChunk { part: 49, ..command }).is_none());
+    }
+}

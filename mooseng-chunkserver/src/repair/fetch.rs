@@ -1,0 +1,476 @@
+//! Fetches a copy or shard on the leader's command, and either stores it or reports the failure. The caller provides
+//! the transport: a connection or the simulated network.
+//!
+//! Data that no server stores is computed. A server with a full copy encodes a shard as it sends it. Shards are decoded
+//! locally, a few rows at a time, reading one server after another. The chunk's patch is then applied on top.
+//!
+//! A range that is damaged on one source is read from the command's spare sources. If too few can supply all of it, it
+//! is fetched one block at a time.
+
+use std::sync::Arc;
+
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::{checksum, convert};
+use mooseng_types::{BLOCK_SIZE, ChunkCause, ChunkVersion, Part};
+
+use crate::copy_events::{CopyEvents, FailedFetch, FetchReason};
+use crate::erasure::{ShardPieces, rows_per_request, trim_to_chunk};
+use crate::repair::delivery::Deliveries;
+use crate::repair::patch::Patch;
+use crate::store::{Chunk, Relocation, StagedCopy, Store, StoreError};
+
+/// Bytes per read request.
+const READ_LENGTH: u32 = 256 << 10;
+/// Seconds that a copy stays in quarantine after moving to another disk; the same as for a surplus copy.
+const RETENTION_S: u64 = 24 * 3600;
+
+/// Why a copy was not fetched.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum FetchError {
+    /// The local store failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The source failed the read.
+    #[error("from {address}")]
+    Source {
+        /// The source's address.
+        address: String,
+        /// The source's error, or the transport error.
+        source: CallError,
+    },
+    /// The source has another version, so the result would mix versions.
+    #[error("the source has version {found}, expected {wanted}")]
+    Version {
+        /// The version at the source.
+        found: u32,
+        /// The version in the command.
+        wanted: u32,
+    },
+    /// The source sent less data than its copy's length.
+    #[error("the source sent fewer bytes than its copy holds")]
+    Short,
+    /// The command is invalid.
+    #[error("the command has an invalid erasure code or shard list")]
+    Code,
+}
+
+impl FetchError {
+    /// Returns the reason to report to the leader.
+    fn reason(&self) -> FetchReason {
+        match self {
+            Self::Store(StoreError::NoSpace { .. }) => FetchReason::NoSpace,
+            Self::Version { found, wanted } if found < wanted => FetchReason::Older,
+            Self::Store(_) | Self::Version { .. } | Self::Short | Self::Code => FetchReason::Other,
+            Self::Source { source, .. } => match source {
+                CallError::Transport(_) => FetchReason::Unreachable,
+                CallError::Chunk { cause, .. } => match cause {
+                    ChunkCause::Damaged => FetchReason::Damaged,
+                    ChunkCause::Stale => FetchReason::Older,
+                    ChunkCause::Stopping | ChunkCause::Silent | ChunkCause::Unreachable => {
+                        FetchReason::Unreachable
+                    }
+                    _ => FetchReason::Other,
+                },
+                _ => FetchReason::Other,
+            },
+        }
+    }
+}
+
+/// A fetch in progress. Dropping it before completion removes its files, on the dropping thread.
+#[derive(Debug)]
+pub struct Fetch {
+    store: Arc<Store>,
+    events: Arc<CopyEvents>,
+    chunk: Arc<Chunk>,
+    /// The copy on a draining disk that this one replaces.
+    relocation: Option<Relocation>,
+    command: pb::CopyChunk,
+    incoming: Option<StagedCopy>,
+    /// Pieces gathered from shards, which are read in turn.
+    gathered: Option<ShardPieces>,
+    /// The patch to apply over the shards.
+    patch: Option<Patch>,
+    deliveries: Deliveries,
+    /// The length of the longest shard read.
+    shard_length: u64,
+    /// Whether the current range is the last one decoded from shards.
+    is_last: bool,
+    /// Bytes fetched so far.
+    length: u64,
+    /// The current piece failed its checksums, so the retry asks the source to verify it.
+    verify_at_source: bool,
+    /// A source has reported damage, so the spare sources are in use.
+    found_damage: bool,
+    /// Sources that have failed to supply the current range.
+    failures: usize,
+    /// Below this length, each request is for one block.
+    by_block_until: u64,
+}
+
+impl Fetch {
+    /// Starts fetching `replica`. Returns `None`, and reports the copy again, if it is already present.
+    pub(crate) fn begin(
+        store: &Arc<Store>,
+        events: &Arc<CopyEvents>,
+        replica: Part,
+        command: pb::CopyChunk,
+        unix_s: u64,
+    ) -> Result<Option<Self>, FetchError> {
+        let Some(mut fetch) = Self::prepare(store, events, replica, command, unix_s)? else {
+            return Ok(None);
+        };
+        fetch.open()?;
+        Ok(Some(fetch))
+    }
+
+    /// Like [`Self::begin`], but only chooses the disk and does no I/O. Call [`Self::open`] next.
+    pub(crate) fn prepare(
+        store: &Arc<Store>,
+        events: &Arc<CopyEvents>,
+        replica: Part,
+        command: pb::CopyChunk,
+        unix_s: u64,
+    ) -> Result<Option<Self>, FetchError> {
+        let deliveries = Deliveries::of(&command)
+            .ok_or_else(|| report_failure(events, replica, &command.source, FetchError::Code))?;
+        let mut chunk = match store.find_or_place_for_fetch(replica) {
+            Ok(chunk) => chunk,
+            Err(error) => return Err(report_failure(events, replica, &command.source, error.into())),
+        };
+        let version = ChunkVersion::from_raw(command.version);
+        let mut relocation = None;
+        if let Some((have, in_doubt)) = chunk.has(version)
+            && !(command.replace && in_doubt && have == version)
+        {
+            if !(command.replace && have == version && chunk.is_leaving()) {
+                events.report_again(replica, have, in_doubt);
+                return Ok(None);
+            }
+            let old = Relocation::new(&chunk, version, unix_s.saturating_add(RETENTION_S));
+            let placed = old.and_then(|old| Ok((old, store.place_on_other_disk(&chunk)?)));
+            let (old, target) =
+                placed.map_err(|error| report_failure(events, replica, &command.source, error.into()))?;
+            (relocation, chunk) = (Some(old), target);
+        }
+        let gathered = match command.parts[..] {
+            [] => None,
+            _ => match convert::code(command.data_parts, command.parity_parts) {
+                Ok(code) if command.parts.len() >= code.data().into() => Some(ShardPieces::new(code)),
+                _ => return Err(report_failure(events, replica, &command.source, FetchError::Code)),
+            },
+        };
+        let patch = command.patch.clone().filter(|_| replica.is_whole()).map(Patch::new).transpose();
+        let patch = patch.map_err(|_| report_failure(events, replica, &command.source, FetchError::Code))?;
+        let (store, events) = (Arc::clone(store), Arc::clone(events));
+        Ok(Some(Self {
+            store,
+            events,
+            chunk,
+            relocation,
+            command,
+            incoming: None,
+            gathered,
+            patch,
+            deliveries,
+            shard_length: 0,
+            is_last: false,
+            length: 0,
+            verify_at_source: false,
+            found_damage: false,
+            failures: 0,
+            by_block_until: 0,
+        }))
+    }
+
+    /// Creates the files.
+    pub(crate) fn open(&mut self) -> Result<(), FetchError> {
+        let incoming = StagedCopy::begin(Arc::clone(&self.chunk));
+        self.incoming = Some(incoming.map_err(|error| self.report_failure(error.into()))?);
+        Ok(())
+    }
+
+    /// Returns the id of the copy or shard.
+    pub(crate) fn replica(&self) -> Part {
+        self.chunk.id()
+    }
+
+    /// Whether writes to the chunk are blocked until the copy arrives.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.command.awaited
+    }
+
+    /// Returns the store index of the target disk.
+    pub(crate) fn disk(&self) -> usize {
+        self.store.disk_index(&self.chunk)
+    }
+
+    /// Returns the address to read from next.
+    #[must_use]
+    pub fn source(&self) -> &str {
+        let patch = self.patch.as_ref().and_then(Patch::source);
+        patch.unwrap_or_else(|| self.shard_source().map_or(&self.command.source, |shard| &shard.address))
+    }
+
+    /// Returns the shard to read next, when decoding.
+    fn shard_source(&self) -> Option<&pb::PartSource> {
+        self.command.parts.get(self.gathered.as_ref()?.len())
+    }
+
+    /// Returns the next range to read from each shard, when decoding.
+    fn shard_range(&self) -> Option<(u64, u64)> {
+        let code = self.gathered.as_ref()?.code();
+        let is_whole = self.replica().is_whole();
+        Some(if is_whole {
+            let rows = rows_per_request(code, self.read_length());
+            (self.length.div_ceil(code.row_bytes()) * BLOCK_SIZE, rows * BLOCK_SIZE)
+        } else {
+            (self.length, self.read_length())
+        })
+    }
+
+    fn read_length(&self) -> u64 {
+        if self.length < self.by_block_until { BLOCK_SIZE } else { READ_LENGTH.into() }
+    }
+
+    /// The version that the source must have.
+    fn source_version(&self) -> u32 {
+        if self.command.data_parts == 0 { self.command.version } else { self.command.made_of }
+    }
+
+    /// Builds the next read request.
+    #[must_use]
+    pub fn request(&self) -> pb::ReadChunkRequest {
+        if let Some(patch_request) = self.patch.as_ref().and_then(Patch::request) {
+            return pb::ReadChunkRequest { verify: self.verify_at_source, ..patch_request };
+        }
+        let (offset, length) = self.shard_range().unwrap_or((self.length, self.read_length()));
+        let source_encodes = self.gathered.is_none();
+        pb::ReadChunkRequest {
+            token: self.command.token.clone(),
+            chunk: self.command.chunk,
+            version: self.source_version(),
+            offset: u32::try_from(offset).unwrap_or(u32::MAX),
+            length: u32::try_from(length).unwrap_or(u32::MAX),
+            verify: self.verify_at_source,
+            intact: false,
+            // Data derived from a copy in doubt would be taken for good.
+            whole: true,
+            part: self.shard_source().map_or(self.command.part, |shard| shard.index),
+            data_parts: if source_encodes { self.command.data_parts } else { 0 },
+            parity_parts: if source_encodes { self.command.parity_parts } else { 0 },
+            made_length: if source_encodes { self.command.length } else { 0 },
+        }
+    }
+
+    /// Bytes fetched so far.
+    #[must_use]
+    pub fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// Returns the pieces rebuilt for other servers. The caller sends all of them after each [`Self::take`], including
+    /// the last.
+    pub fn deliveries(&mut self) -> &mut Deliveries {
+        &mut self.deliveries
+    }
+
+    /// Processes a reply. Returns `true` once the copy is complete and published. An error ends the fetch and is
+    /// reported to the leader.
+    pub fn take(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> Result<bool, FetchError> {
+        let taken = self.take_piece(reply, piece).map_err(|error| self.report_failure(error))?;
+        if taken {
+            self.events.fetched(self.replica());
+        }
+        Ok(taken)
+    }
+
+    fn take_piece(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> Result<bool, FetchError> {
+        if self.patch.as_ref().is_some_and(|patch| patch.source().is_some()) {
+            return self.take_patch_piece(reply, piece);
+        }
+        let (wanted, version) = (self.source_version(), self.command.version);
+        if reply.version != wanted {
+            // The copy is being written under a newer lease.
+            return Err(FetchError::Version { found: reply.version, wanted });
+        }
+        if self.gathered.is_some() {
+            return self.gather(reply, piece);
+        }
+        let Some(incoming) = self.incoming.as_mut() else { return Ok(true) };
+        if piece.is_empty() && incoming.length() < u64::from(reply.copy_length) {
+            return Err(FetchError::Short);
+        }
+        match incoming.append(piece, &reply.checksums) {
+            // The source sends its file unverified, so the damage may be on its disk or in transit. On the retry it
+            // verifies the piece itself.
+            Err(StoreError::DamagedOnTheWay { .. }) if !self.verify_at_source => {
+                self.verify_at_source = true;
+                return Ok(false);
+            }
+            appended => appended?,
+        }
+        (self.verify_at_source, self.failures) = (false, 0);
+        self.length = incoming.length();
+        if incoming.length() < u64::from(reply.copy_length) {
+            return Ok(false);
+        }
+        self.publish(version)?;
+        Ok(true)
+    }
+
+    fn publish(&mut self, version: u32) -> Result<(), FetchError> {
+        if let Some(incoming) = self.incoming.take() {
+            match self.relocation.take() {
+                Some(old) => self.store.relocate(old, &self.chunk, incoming)?,
+                None => incoming.publish(ChunkVersion::from_raw(version), self.command.replace)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds one shard's piece of a range, and decodes the range once enough are present.
+    fn gather(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> Result<bool, FetchError> {
+        let requested = self.shard_source().map(|shard| shard.index);
+        let source = requested.and_then(|index| convert::part(self.command.chunk, index).ok());
+        let (source, Some((from, length))) = (source.ok_or(FetchError::Code)?, self.shard_range()) else {
+            return Ok(true);
+        };
+        if !checksum::matches(source, reply.offset.into(), piece, &reply.checksums) {
+            if std::mem::replace(&mut self.verify_at_source, true) {
+                return Err(StoreError::DamagedOnTheWay { part: source }.into());
+            }
+            return Ok(false);
+        }
+        self.verify_at_source = false;
+        self.shard_length = self.shard_length.max(reply.copy_length.into());
+        let until = (from + length).min(reply.copy_length.into());
+        if !piece.is_empty() && u64::from(reply.offset) != from
+            || (reply.offset as usize + piece.len()) < usize::try_from(until).unwrap_or(0) && from < until
+        {
+            return Err(FetchError::Short);
+        }
+        let (index, replica) = (source.index(), self.replica());
+        let Some(gathered) = self.gathered.as_mut() else { return Ok(true) };
+        gathered.add(index, &piece[..piece.len().min(length as usize)]);
+        if !gathered.is_complete() {
+            return Ok(false);
+        }
+        self.failures = 0;
+        self.is_last = from + length >= self.shard_length;
+        if !replica.is_whole() {
+            let wanted: Vec<u8> = self.deliveries.indexes().chain([replica.index()]).collect();
+            let mut decoded = gathered.rebuild_shards(&wanted).ok_or(FetchError::Code)?;
+            let local = decoded.pop().ok_or(FetchError::Code)?;
+            self.deliveries.add(from, decoded, self.is_last);
+            return self.append_decoded(&local);
+        }
+        let span_bytes = length * u64::from(gathered.code().data());
+        let decoded = gathered.decode_chunk().ok_or(FetchError::Code)?;
+        let decoded = trim_to_chunk(self.length, &decoded);
+        if let Some(patch) = &mut self.patch {
+            self.is_last = patch.is_last(self.length + span_bytes, self.is_last);
+            patch.begin(self.length, decoded, span_bytes);
+            return self.append_patched();
+        }
+        self.append_decoded(decoded)
+    }
+
+    /// Processes patch data for the current span.
+    fn take_patch_piece(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> Result<bool, FetchError> {
+        let Some(patch) = &mut self.patch else { return Ok(true) };
+        let (wanted, replica) = (patch.version(), patch.replica());
+        if reply.version != wanted {
+            return Err(FetchError::Version { found: reply.version, wanted });
+        }
+        if !checksum::matches(replica, reply.offset.into(), piece, &reply.checksums) {
+            if std::mem::replace(&mut self.verify_at_source, true) {
+                return Err(StoreError::DamagedOnTheWay { part: replica }.into());
+            }
+            return Ok(false);
+        }
+        self.verify_at_source = false;
+        if !patch.take(reply.offset, piece) {
+            return Err(FetchError::Short);
+        }
+        self.append_patched()
+    }
+
+    /// Appends the current span once the patch is fully applied.
+    fn append_patched(&mut self) -> Result<bool, FetchError> {
+        match self.patch.as_mut().filter(|patch| patch.source().is_none()).map(Patch::finish) {
+            Some(span) => self.append_decoded(&span),
+            None => Ok(false),
+        }
+    }
+
+    /// Appends locally decoded data. Returns `true` if the copy is complete.
+    fn append_decoded(&mut self, decoded: &[u8]) -> Result<bool, FetchError> {
+        let replica = self.replica();
+        let Some(incoming) = self.incoming.as_mut() else { return Ok(true) };
+        incoming.append(decoded, &checksum::of_range(replica, self.length, decoded))?;
+        self.length = incoming.length();
+        if self.is_last {
+            self.publish(self.command.version)?;
+        }
+        Ok(self.is_last)
+    }
+
+    /// Handles a failed request. Returns whether the fetch continues, with another source or a shorter range; if not,
+    /// call [`Self::source_failed`]. Only damage starts a fallback: for any other failure the leader picks a new
+    /// source.
+    pub fn fall_back(&mut self, error: &CallError) -> bool {
+        self.found_damage |= matches!(error, CallError::Chunk { cause: ChunkCause::Damaged, .. });
+        if !self.found_damage || self.patch.as_ref().is_some_and(|patch| patch.source().is_some()) {
+            return false;
+        }
+        // Move the source to the back so that later ranges start with one that works.
+        let command = &mut self.command;
+        let spares = match &self.gathered {
+            Some(gathered) => {
+                command.parts[gathered.len()..].rotate_left(1);
+                command.parts.len() - usize::from(gathered.code().data())
+            }
+            None => {
+                command.fallbacks.push(std::mem::take(&mut command.source));
+                command.source = command.fallbacks.remove(0);
+                command.fallbacks.len()
+            }
+        };
+        self.verify_at_source = false;
+        self.failures += 1;
+        if self.failures <= spares {
+            return true;
+        }
+        if self.length < self.by_block_until {
+            return false;
+        }
+        (self.failures, self.by_block_until) = (0, self.length + u64::from(READ_LENGTH));
+        self.gathered = self.gathered.take().map(|gathered| ShardPieces::new(gathered.code()));
+        true
+    }
+
+    /// Ends the fetch after a timeout or an error from the source, and reports it to the leader.
+    pub fn source_failed(&self, error: CallError) -> FetchError {
+        self.report_failure(FetchError::Source { address: self.source().to_owned(), source: error })
+    }
+
+    fn report_failure(&self, error: FetchError) -> FetchError {
+        report_failure(&self.events, self.replica(), self.source(), error)
+    }
+}
+
+/// Reports a failed fetch to the leader.
+fn report_failure(events: &CopyEvents, replica: Part, source: &str, error: FetchError) -> FetchError {
+    events.fetch_failed(replica, &FailedFetch { source: source.to_owned(), reason: error.reason() });
+    error
+}
+
+impl Drop for Fetch {
+    fn drop(&mut self) {
+        self.chunk.cancel_placement();
+        self.store.remove_if_gone(&self.chunk);
+    }
+}

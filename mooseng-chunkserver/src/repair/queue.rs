@@ -1,0 +1,236 @@
+//! Schedules fetches, without threads or I/O. Each disk has its own lane with a concurrency limit, so a hung disk
+//! blocks only its own fetches.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use mooseng_types::Part;
+
+/// Maximum number of queued fetches per disk.
+const WAITING_MAX: usize = 1024;
+/// Extra concurrent fetches per disk for copies that writers are waiting for.
+const AWAITED_MAX: usize = 4;
+
+/// The queue of fetch commands.
+#[derive(Debug)]
+pub(crate) struct FetchQueue<O> {
+    lanes: Vec<Lane>,
+    /// The queued commands, each also listed in a lane.
+    waiting: BTreeMap<Part, O>,
+    /// The disk to consider first.
+    next_disk: usize,
+    running: BTreeSet<Part>,
+}
+
+#[derive(Debug)]
+struct Lane {
+    /// Writers wait for these.
+    awaited: VecDeque<Part>,
+    waiting: VecDeque<Part>,
+    running: usize,
+}
+
+/// A disk's fetch queue is full.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("the disk's fetch queue is full")]
+pub(crate) struct QueueFull;
+
+impl<O> FetchQueue<O> {
+    /// Creates a queue with one lane per disk.
+    pub(crate) fn new(disks: usize) -> Self {
+        let lane = || Lane { awaited: VecDeque::new(), waiting: VecDeque::new(), running: 0 };
+        let lanes = std::iter::repeat_with(lane).take(disks).collect();
+        let (waiting, running) = (BTreeMap::new(), BTreeSet::new());
+        Self { lanes, waiting, next_disk: 0, running }
+    }
+
+    /// Queues a command for a disk, replacing a queued one for the same copy. If that copy is already being fetched,
+    /// the command is ignored; the leader resends it if needed. `awaited` commands go before all others.
+    pub(crate) fn push(
+        &mut self,
+        disk: usize,
+        replica: Part,
+        command: O,
+        awaited: bool,
+    ) -> Result<(), QueueFull> {
+        if self.running.contains(&replica) {
+            return Ok(());
+        }
+        if let Some(old) = self.waiting.get_mut(&replica) {
+            *old = command;
+            if awaited && let Some(lane) = self.lanes.iter_mut().find(|lane| lane.waiting.contains(&replica))
+            {
+                lane.waiting.retain(|other| *other != replica);
+                lane.awaited.push_back(replica);
+            }
+            return Ok(());
+        }
+        let lane = self.lanes.get_mut(disk).ok_or(QueueFull)?;
+        let queue = if awaited { &mut lane.awaited } else { &mut lane.waiting };
+        if queue.len() >= WAITING_MAX {
+            return Err(QueueFull);
+        }
+        queue.push_back(replica);
+        self.waiting.insert(replica, command);
+        Ok(())
+    }
+
+    /// Starts the next command and returns it with its lane. Returns `None` while every disk with queued commands has
+    /// at least `limit` running. Awaited commands may exceed the limit.
+    pub(crate) fn start(&mut self, limit: usize) -> Option<(usize, Part, O)> {
+        let disks = self.lanes.len();
+        for step in 0..disks {
+            let disk = (self.next_disk + step) % disks;
+            let lane = self.lanes.get_mut(disk)?;
+            let awaited = if lane.running < limit + AWAITED_MAX { lane.awaited.pop_front() } else { None };
+            let next = awaited.or_else(|| if lane.running < limit { lane.waiting.pop_front() } else { None });
+            if let Some((replica, command)) = next.and_then(|replica| self.waiting.remove_entry(&replica)) {
+                lane.running += 1;
+                self.running.insert(replica);
+                self.next_disk = (disk + 1) % disks;
+                return Some((disk, replica, command));
+            }
+        }
+        None
+    }
+
+    /// Moves a running fetch to another disk's lane.
+    pub(crate) fn moved(&mut self, from: usize, to: usize) {
+        self.count(from, |running| running.saturating_sub(1));
+        self.count(to, |running| running + 1);
+    }
+
+    /// Records the end of a fetch, successful or not.
+    pub(crate) fn finished(&mut self, disk: usize, replica: Part) {
+        if self.running.remove(&replica) {
+            self.count(disk, |running| running.saturating_sub(1));
+        }
+    }
+
+    /// Drops all queued commands.
+    pub(crate) fn clear(&mut self) {
+        self.waiting.clear();
+        for lane in &mut self.lanes {
+            lane.waiting.clear();
+            lane.awaited.clear();
+        }
+    }
+
+    fn count(&mut self, disk: usize, change: impl FnOnce(usize) -> usize) {
+        if let Some(lane) = self.lanes.get_mut(disk) {
+            lane.running = change(lane.running);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_types::ChunkId;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn replica(chunk: u64) -> Part {
+        Part::whole(ChunkId::from_raw(chunk))
+    }
+
+    #[test]
+    fn hung_disk_blocks_only_its_own_fetches() {
+        let mut queue = FetchQueue::new(2);
+        for chunk in 0..6 {
+            queue.push(0, replica(chunk), (), false).unwrap();
+            queue.push(1, replica(10 + chunk), (), false).unwrap();
+        }
+        let mut of_other = 0;
+        for _ in 0..8 {
+            while let Some((disk, replica, ())) = queue.start(2) {
+                // Fetches on disk 0 never finish.
+                if disk == 1 {
+                    of_other += 1;
+                    queue.finished(1, replica);
+                }
+            }
+        }
+        assert_eq!(of_other, 6);
+    }
+
+    #[test]
+    fn command_replaces_queued_but_not_running_fetch() {
+        let mut queue = FetchQueue::new(1);
+        queue.push(0, replica(1), 1, false).unwrap();
+        assert_eq!(queue.start(1), Some((0, replica(1), 1)));
+        for command in [1, 2] {
+            queue.push(0, replica(1), command, false).unwrap();
+            queue.push(0, replica(2), command, false).unwrap();
+        }
+        queue.finished(0, replica(1));
+        assert_eq!(queue.start(1), Some((0, replica(2), 2)));
+        queue.finished(0, replica(2));
+        assert_eq!(queue.start(1), None);
+        for chunk in 0..WAITING_MAX as u64 {
+            queue.push(0, replica(chunk), 3, false).unwrap();
+        }
+        assert_eq!(queue.push(0, replica(9999), 3, false), Err(QueueFull));
+        queue.clear();
+        assert_eq!(queue.start(1), None);
+    }
+
+    #[test]
+    fn awaited_fetches_go_first_and_exceed_limit() {
+        let mut queue = FetchQueue::new(1);
+        (1..4).for_each(|chunk| queue.push(0, replica(chunk), (), false).unwrap());
+        let started =
+            |queue: &mut FetchQueue<()>| queue.start(1).map(|(_, replica, ())| replica.chunk().raw());
+        assert_eq!(started(&mut queue), Some(1));
+        queue.push(0, replica(9), (), true).unwrap();
+        queue.push(0, replica(3), (), true).unwrap();
+        assert_eq!([(); 3].map(|()| started(&mut queue)), [Some(9), Some(3), None]);
+        [1, 9, 3].into_iter().for_each(|chunk| queue.finished(0, replica(chunk)));
+        assert_eq!(started(&mut queue), Some(2));
+        (10..20).for_each(|chunk| queue.push(0, replica(chunk), (), true).unwrap());
+        assert_eq!((0..20).filter_map(|_| started(&mut queue)).count(), AWAITED_MAX, "bounded");
+    }
+
+    proptest! {
+        #[test]
+        fn queue_respects_limit_and_starves_no_command(
+            steps in prop::collection::vec((0u8..3, 0usize..3, 0u64..20), 1..200), limit in 1usize..4,
+        ) {
+            let mut queue = FetchQueue::new(3);
+            let mut running: BTreeMap<Part, usize> = BTreeMap::new();
+            let mut waiting = BTreeSet::new();
+            for (action, disk, chunk) in steps {
+                match action {
+                    0 => {
+                        queue.push(disk, replica(chunk), (), false).unwrap();
+                        if !running.contains_key(&replica(chunk)) {
+                            waiting.insert(replica(chunk));
+                        }
+                    }
+                    1 => {
+                        if let Some((disk, replica, ())) = queue.start(limit) {
+                            prop_assert!(waiting.remove(&replica));
+                            running.insert(replica, disk);
+                        }
+                    }
+                    _ => {
+                        if let Some((replica, disk)) = running.pop_first() {
+                            queue.finished(disk, replica);
+                        }
+                    }
+                }
+                for disk in 0..3 {
+                    prop_assert!(running.values().filter(|it| **it == disk).count() <= limit);
+                }
+            }
+            while !(waiting.is_empty() && running.is_empty()) {
+                while let Some((replica, disk)) = running.pop_first() {
+                    queue.finished(disk, replica);
+                }
+                while let Some((disk, replica, ())) = queue.start(limit) {
+                    prop_assert!(waiting.remove(&replica));
+                    running.insert(replica, disk);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! The runtime: the sockets, threads and clocks that drive the rest of the crate.
+
+pub(crate) mod connection;
+pub(crate) mod connection_table;
+pub(crate) mod descriptors;
+pub(crate) mod dispatch;
+pub(crate) mod fetcher;
+pub(crate) mod housekeeping;
+pub(crate) mod io_pool;
+pub(crate) mod master_link;
+pub(crate) mod outbox;
+pub(crate) mod program;
+pub(crate) mod server;
+pub(crate) mod write_chain;

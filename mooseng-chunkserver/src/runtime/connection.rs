@@ -1,0 +1,343 @@
+//! Serves one connection. Its reader receives requests and payloads, forwards them down the chain and queues the work
+//! on the disk's threads. The reader blocks on a full queue, never on disk I/O. Request semantics are in `service/request.rs`.
+
+use std::io::IoSlice;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use mooseng_env::{Clock, Threads, nonce};
+use mooseng_protocol::door::Door;
+use mooseng_protocol::frame::Frame;
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::{Keyring, Principal, Role};
+use mooseng_protocol::status::{CallError, TransportError};
+use mooseng_protocol::token::TokenKey;
+use mooseng_protocol::transport::{FrameReader, FrameStream, NotWelcome, Socket, greet};
+use mooseng_types::ChunkCause;
+
+use crate::copy_events::CopyEvents;
+use crate::disk_set::DiskSet;
+use crate::repair::client_latency::ClientLatency;
+use crate::runtime::io_pool::IoPool;
+use crate::runtime::outbox::{InFlight, Outbox, Reply};
+use crate::runtime::write_chain::WriteChain;
+use crate::scrub::scrubber::Scrubbers;
+use crate::service::admin::{Admin, AdminReply};
+use crate::service::completion::{Completion, fault};
+use crate::service::disk_admin::{DiskAdmin, DiskReply};
+use crate::service::request::{Change, Read, Request, Tokens, Work};
+use crate::service::short_circuit::ShortCircuitRequest;
+use crate::store::{Chunk, ReadBytes, ReadResult, Store};
+use crate::time::Now;
+use mooseng_env::BufferPool;
+
+/// State shared by all connections.
+#[derive(Debug)]
+pub(crate) struct Service {
+    pub(crate) store: Arc<Store>,
+    /// The directories of the disks.
+    pub(crate) disk_set: DiskSet,
+    /// Events to report to the masters.
+    pub(crate) events: Arc<CopyEvents>,
+    pub(crate) scrubbers: Arc<Scrubbers>,
+    /// In the order of the store's disks.
+    pub(crate) pools: Vec<IoPool>,
+    pub(crate) chain: WriteChain,
+    pub(crate) key: TokenKey,
+    pub(crate) keys: Keyring,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) greeting: pb::HelloReply,
+    /// RPC metrics.
+    pub(crate) rpc_metrics: Arc<Door>,
+    /// Client request latency.
+    pub(crate) clients: Arc<ClientLatency>,
+    /// Allowed difference in disk usage, in percentage points, as set by the leader; 0 for unlimited.
+    pub(crate) balance_percent: AtomicU64,
+}
+
+impl Service {
+    /// Returns the thread pool of a chunk's disk.
+    pub(crate) fn pool(&self, chunk: &Chunk) -> Option<&IoPool> {
+        self.pools.get(self.store.disk_index(chunk))
+    }
+
+    /// Reads the monotonic and wall clocks.
+    pub(crate) fn now(&self) -> Now {
+        let unix_s = u64::try_from(self.clock.wall().raw() / 1_000_000_000).unwrap_or(0);
+        Now { mono: self.clock.monotonic(), unix_s }
+    }
+}
+
+/// Serves a connection until it ends or its socket is shut down, then waits for requests in flight. Calls `on_authenticated` once
+/// the peer has authenticated.
+pub(crate) fn serve(
+    service: &Arc<Service>,
+    socket: Arc<Socket>,
+    on_authenticated: impl FnOnce(Role, &Arc<Outbox>),
+) {
+    let mut stream = match FrameStream::new(socket) {
+        Ok(stream) => stream,
+        Err(error) => return tracing::debug!(%error, "connection lost before its first frame"),
+    };
+    let greet = |hello: &pb::Hello| greet(hello, &service.greeting).map(|()| service.greeting.clone());
+    let principal = match stream.welcome(&service.keys, nonce(), greet) {
+        Ok(principal) => principal,
+        Err(NotWelcome::Stranger(error)) => {
+            return service.rpc_metrics.refused().stranger(&stream.reader().peer(), &error);
+        }
+        Err(NotWelcome::Known(error)) => {
+            return tracing::warn!(peer = stream.reader().peer(), %error, "connection refused");
+        }
+    };
+    let (mut reader, writer) = stream.split();
+    let (rpc_metrics, clock) = (Arc::clone(&service.rpc_metrics), Arc::clone(&service.clock));
+    let clients = Arc::clone(&service.clients);
+    let outbox = Arc::new(Outbox::new(writer, rpc_metrics, clock, (clients, principal.role)));
+    on_authenticated(principal.role, &outbox);
+    let sender = Threads::default();
+    let sending = Arc::clone(&outbox);
+    if let Err(error) = sender.spawn("send", move || sending.send_until_closed()) {
+        return tracing::error!(%error, "failed to start a connection thread; closing the connection");
+    }
+    let tokens = Tokens::new(service.key.clone());
+    let mut connection =
+        Connection { service: Arc::clone(service), outbox: Arc::clone(&outbox), principal, tokens };
+    match connection.run(&mut reader) {
+        Err(TransportError::Closed { .. }) | Ok(()) => {}
+        Err(error) => tracing::info!(%error, "connection ended"),
+    }
+    outbox.wait_until_idle();
+    outbox.close();
+    sender.join();
+}
+
+struct Connection {
+    service: Arc<Service>,
+    outbox: Arc<Outbox>,
+    principal: Principal,
+    tokens: Tokens,
+}
+
+impl Connection {
+    fn run(&mut self, reader: &mut FrameReader) -> Result<(), TransportError> {
+        loop {
+            let frame = reader.receive()?;
+            let request = self.outbox.begin_request(frame.header);
+            if self.outbox.is_retired() {
+                // The client repeats the request on a new connection. A write that ran here too could overtake a later one.
+                self.outbox.refuse(request, &fault(ChunkCause::Busy, "the idle connection was closed"));
+                return Ok(());
+            }
+            match self.handle(request, &frame, reader) {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => self.outbox.refuse(request, &error),
+                Err(error) => {
+                    // The payload was cut short. The reply is unlikely to arrive, but it completes the request locally.
+                    self.outbox.refuse(request, &stopping());
+                    return Err(error);
+                }
+            }
+        }
+    }
+
+    /// Handles one request. The outer error fails the connection, the inner one only the request.
+    fn handle(
+        &mut self,
+        in_flight: InFlight,
+        frame: &Frame,
+        reader: &mut FrameReader,
+    ) -> Result<Result<(), CallError>, TransportError> {
+        if let Err(error) = self.principal.may_send(frame.header.kind) {
+            self.service.rpc_metrics.refused().forbidden(&self.principal.name, &error);
+            return Ok(Err(error));
+        }
+        if let Some(admin) = Admin::decode(frame.header.kind, &frame.body) {
+            return Ok(admin.and_then(|admin| self.administer(in_flight, admin)));
+        }
+        if let Some(admin) = DiskAdmin::decode(frame.header.kind, &frame.body) {
+            return Ok(admin.and_then(|admin| self.administer_disk(in_flight, admin)));
+        }
+        let now = self.service.now().unix_s;
+        let (store, tokens) = (&self.service.store, &mut self.tokens);
+        if let Some(short_circuit) =
+            ShortCircuitRequest::admit(frame.header.kind, &frame.body, store, tokens, now)
+        {
+            return Ok(
+                short_circuit.and_then(|short_circuit| self.open_short_circuit(in_flight, short_circuit))
+            );
+        }
+        let admitted = Request::decode(frame.header.kind, &frame.body).and_then(|mut request| {
+            let work = request.admit(store, tokens, now, frame.payload_length)?;
+            let next = request.take_next()?;
+            Ok((request, work, next))
+        });
+        let (request, change, next) = match admitted {
+            Ok((_, Work::Read(read), _)) => return Ok(self.read(in_flight, read)),
+            Ok((request, Work::Change(change), next)) => (request, change, next),
+            Err(error) => return Ok(Err(error)),
+        };
+        let Some(pool) = self.service.pool(&change.chunk) else { return Ok(Err(stopping())) };
+        let payload = if matches!(request, Request::Write(_) | Request::Deliver(_)) {
+            let mut buffer = pool.write_buffers.take(frame.payload_length);
+            reader.read_payload(&mut buffer)?;
+            self.service.rpc_metrics.moved().received(buffer.len());
+            Some(Arc::new(buffer))
+        } else {
+            None
+        };
+        let completion = PendingReply::new(Arc::clone(&self.outbox), in_flight, &request, next.is_some());
+        let (service, local) = (Arc::clone(&self.service), Arc::clone(&completion));
+        let (id, bytes) = (change.chunk.id(), payload.clone());
+        let job = move || local.finish_local(execute(&service, &change, bytes.as_deref()));
+        // Queue the local write first so that it overlaps with forwarding.
+        if pool.submit(Some(id), job).is_err() {
+            return Ok(Err(stopping()));
+        }
+        if let Some(next) = next {
+            let slices = payload.as_deref().map(|bytes| [IoSlice::new(bytes)]);
+            let slices = slices.as_ref().map_or(&[][..], |slices| slices);
+            self.service
+                .chain
+                .forward(&next, &request, slices, move |done| completion.finish_downstream(done));
+        }
+        Ok(Ok(()))
+    }
+
+    fn administer(&self, in_flight: InFlight, admin: Admin) -> Result<(), CallError> {
+        let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
+        let disk = admin.disk(&service.store)?;
+        let job = move || match admin.execute(&service.store, &service.scrubbers, service.now()) {
+            Ok(AdminReply::Done) => outbox.reply(in_flight, Reply::Done),
+            Ok(AdminReply::List(list)) => outbox.reply(in_flight, Reply::Quarantine(list)),
+            Err(error) => outbox.refuse(in_flight, &error),
+        };
+        self.run_on_disk(disk, job)
+    }
+
+    fn administer_disk(&self, in_flight: InFlight, admin: DiskAdmin) -> Result<(), CallError> {
+        let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
+        let disk = admin.disk(&service.store)?;
+        let job = move || match admin.execute(&service.store, &service.scrubbers, &service.disk_set) {
+            Ok(DiskReply::Done) => outbox.reply(in_flight, Reply::Done),
+            Ok(DiskReply::List(list)) => outbox.reply(in_flight, Reply::Disks(list)),
+            Err(error) => outbox.refuse(in_flight, &error),
+        };
+        self.run_on_disk(disk, job)
+    }
+
+    /// Runs an admin job on a disk's threads, or inline if it accesses no disk.
+    fn run_on_disk(&self, disk: Option<usize>, job: impl FnOnce() + Send + 'static) -> Result<(), CallError> {
+        match disk {
+            None => job(),
+            Some(disk) => {
+                let pool = self.service.pools.get(disk).ok_or_else(stopping)?;
+                pool.submit(None, job).map_err(|_| stopping())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn open_short_circuit(
+        &self,
+        in_flight: InFlight,
+        short_circuit: ShortCircuitRequest,
+    ) -> Result<(), CallError> {
+        let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
+        let pool = self.service.pool(&short_circuit.chunk).ok_or_else(stopping)?;
+        let job = move || match short_circuit.execute(service.clock.monotonic()) {
+            Ok(reply) => outbox.reply(in_flight, Reply::ShortCircuit(reply)),
+            Err(error) => outbox.refuse(in_flight, &error),
+        };
+        pool.submit(None, job).map_err(|_| stopping())
+    }
+
+    fn read(&self, in_flight: InFlight, read: Read) -> Result<(), CallError> {
+        let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
+        let pool = self.service.pool(&read.chunk).ok_or_else(stopping)?;
+        let buffers = Arc::clone(&pool.read_buffers);
+        let job = move || {
+            let done = read
+                .execute(&service.store, service.clock.monotonic(), &buffers)
+                .and_then(|result| reply_to_read(&outbox, in_flight, result, &buffers));
+            if let Err(error) = done {
+                outbox.refuse(in_flight, &error);
+            }
+        };
+        pool.submit(None, job).map_err(|_| stopping())
+    }
+}
+
+fn execute(
+    service: &Service,
+    change: &Change,
+    payload: Option<&mooseng_env::Buffer>,
+) -> Result<(), CallError> {
+    let payload = payload.map_or(&[][..], |buffer| buffer);
+    change.execute(&service.store, service.clock.monotonic(), payload)
+}
+
+fn reply_to_read(
+    outbox: &Outbox,
+    in_flight: InFlight,
+    result: ReadResult,
+    buffers: &Arc<BufferPool>,
+) -> Result<(), CallError> {
+    let small = |n: u64| u32::try_from(n).unwrap_or(u32::MAX);
+    let reply = pb::ReadChunkReply {
+        version: result.version.raw(),
+        copy_length: small(result.copy_length),
+        offset: small(result.offset),
+        checksums: result.checksums,
+    };
+    let payload = match result.bytes {
+        ReadBytes::Nothing => None,
+        ReadBytes::Memory { buffer, from, length } => Some((buffer, from, length)),
+        ReadBytes::File(bytes) => return Ok(outbox.reply_with_file(in_flight, reply, bytes, buffers)?),
+    };
+    outbox.reply(in_flight, Reply::Read(reply, payload));
+    Ok(())
+}
+
+/// Sends the reply to a modification once it has completed locally and downstream.
+struct PendingReply {
+    outbox: Arc<Outbox>,
+    in_flight: InFlight,
+    state: Mutex<(Completion, Option<Reply>)>,
+}
+
+impl PendingReply {
+    fn new(outbox: Arc<Outbox>, in_flight: InFlight, request: &Request, forwarded: bool) -> Arc<Self> {
+        let reply = match request {
+            Request::Write(_) | Request::Read(_) => Reply::Write,
+            Request::Sync(_) => Reply::Sync,
+            Request::Truncate(_) => Reply::Truncate,
+            Request::Deliver(_) => Reply::Done,
+        };
+        let state = Mutex::new((Completion::new(forwarded), Some(reply)));
+        Arc::new(Self { outbox, in_flight, state })
+    }
+
+    fn finish_local(&self, result: Result<(), CallError>) {
+        self.finish(|completion| completion.finish_local(result));
+    }
+
+    fn finish_downstream(&self, result: Result<(), CallError>) {
+        self.finish(|completion| completion.finish_downstream(result));
+    }
+
+    fn finish(&self, update: impl FnOnce(&mut Completion) -> Option<Result<(), CallError>>) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let outcome = update(&mut state.0);
+        let reply = if outcome.is_some() { state.1.take() } else { None };
+        drop(state);
+        match (outcome, reply) {
+            (Some(Ok(())), Some(reply)) => self.outbox.reply(self.in_flight, reply),
+            (Some(Err(error)), Some(_)) => self.outbox.refuse(self.in_flight, &error),
+            _ => {}
+        }
+    }
+}
+
+fn stopping() -> CallError {
+    fault(ChunkCause::Stopping, "the server is stopping")
+}

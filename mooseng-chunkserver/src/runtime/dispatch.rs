@@ -1,0 +1,109 @@
+//! Dispatches the leader's commands to the disk threads. Commands are dropped when a queue is full; the leader resends
+//! each until a report confirms it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use mooseng_types::Part;
+
+use mooseng_protocol::pb;
+
+use crate::control::command::{self, Command};
+use crate::copy_events::{CopyEvent, CopyEvents};
+use crate::repair::throttle::ThrottleLimits;
+use crate::runtime::connection::Service;
+use crate::runtime::fetcher::Fetcher;
+use crate::runtime::housekeeping::start_scrubber;
+use crate::store::Store;
+
+/// Copies removed per disk job: enough to be fast, few enough to let other jobs interleave.
+const REMOVE_BATCH: usize = 64;
+
+/// The command dispatcher.
+#[derive(Debug)]
+pub(crate) struct Dispatcher {
+    service: Arc<Service>,
+    fetcher: Arc<Fetcher>,
+}
+
+impl Dispatcher {
+    /// Creates the dispatcher.
+    pub(crate) fn new(service: Arc<Service>, fetcher: Arc<Fetcher>) -> Self {
+        Self { service, fetcher }
+    }
+
+    /// Applies the cluster-wide settings from a heartbeat reply.
+    pub(crate) fn apply_settings(&self, reply: &pb::HeartbeatReply) {
+        self.service.balance_percent.store(reply.balance_percent, Ordering::Relaxed);
+        self.fetcher.set_limits(ThrottleLimits {
+            bytes_per_s: reply.fetch_bytes_per_s,
+            adaptive: reply.fetch_gives_way,
+        });
+    }
+
+    /// Dispatches a push from a master without blocking.
+    pub(crate) fn dispatch(&self, kind: u16, body: &Bytes) {
+        match Command::decode(kind, body) {
+            Some(Command::Delete(replicas)) => {
+                self.run_per_disk(&replicas, |replica| *replica, command::delete)
+            }
+            Some(Command::Quarantine(copies, keep_s)) => {
+                let until_unix_s = self.service.now().unix_s.saturating_add(keep_s);
+                self.run_per_disk(
+                    &copies,
+                    |copy| copy.replica,
+                    move |store, events, copy| command::quarantine(store, events, copy, until_unix_s),
+                );
+            }
+            Some(Command::Verify(replicas)) => {
+                let Service { store, events, scrubbers, .. } = &*self.service;
+                let queued = replicas
+                    .into_iter()
+                    .filter_map(|replica| command::verify(store, events, scrubbers, replica));
+                let disks: BTreeSet<usize> = queued.collect();
+                disks.into_iter().for_each(|disk| start_scrubber(&self.service, disk));
+            }
+            Some(Command::Reconcile(copy)) => {
+                let now = self.service.now().mono;
+                self.run_per_disk(
+                    &[copy],
+                    |copy| copy.replica,
+                    move |store, events, copy| command::reconcile(store, events, copy, now),
+                );
+            }
+            Some(Command::Copy(replica, command)) => self.fetcher.enqueue(replica, *command),
+            None => {}
+        }
+    }
+
+    /// Runs `act` for each copy on its disk's threads. Missing copies are reported lost.
+    fn run_per_disk<T: Copy + Send + 'static>(
+        &self,
+        all: &[T],
+        replica: impl Fn(&T) -> Part,
+        act: impl Fn(&Store, &CopyEvents, T) + Copy + Send + 'static,
+    ) {
+        let Service { store, events, pools, .. } = &*self.service;
+        let mut of_disk: Vec<Vec<T>> = pools.iter().map(|_| Vec::new()).collect();
+        for one in all {
+            match store.find(replica(one)).map(|chunk| store.disk_index(&chunk)) {
+                Some(disk) => of_disk.get_mut(disk).into_iter().for_each(|of_this| of_this.push(*one)),
+                None => events.record(replica(one), CopyEvent::Lost),
+            }
+        }
+        for (pool, of_this) in pools.iter().zip(of_disk) {
+            for batch in of_this.chunks(REMOVE_BATCH) {
+                let (batch, service) = (batch.to_vec(), Arc::clone(&self.service));
+                let queued = pool.submit_background(move || {
+                    batch.into_iter().for_each(|one| act(&service.store, &service.events, one));
+                });
+                if queued.is_err() {
+                    tracing::warn!("a disk's queue is full; dropped a command that the leader will resend");
+                    break;
+                }
+            }
+        }
+    }
+}

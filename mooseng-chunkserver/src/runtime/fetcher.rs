@@ -1,0 +1,283 @@
+//! Runs fetches. Network threads read from the sources, and disk threads do the disk I/O as background work. A fetch
+//! alternates between them piece by piece, so network threads never block on a disk.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+use std::io::IoSlice;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mooseng_protocol::handshake::Caller;
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::transport::FrameStream;
+use mooseng_types::Part;
+
+use crate::repair::fetch::{Fetch, FetchError};
+use crate::repair::queue::FetchQueue;
+use crate::repair::throttle::{Throttle, ThrottleLimits};
+use crate::runtime::connection::Service;
+use crate::service::completion::error_chain;
+use mooseng_env::{Buffer, BufferPool};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Fetches copies for all disks.
+#[derive(Debug)]
+pub(crate) struct Fetcher {
+    service: Arc<Service>,
+    caller: Caller,
+    state: Mutex<State>,
+    /// Signalled when a transfer is ready or the server is stopping.
+    work: Condvar,
+    /// Maximum concurrent fetches per disk.
+    limit: usize,
+    /// The locally configured limit in bytes per second; 0 for unlimited.
+    local_limit: u64,
+    throttle: Mutex<Throttle>,
+}
+
+#[derive(Debug)]
+struct State {
+    queue: FetchQueue<pb::CopyChunk>,
+    /// Transfers ready to request their next piece.
+    ready: VecDeque<Transfer>,
+    stopping: bool,
+}
+
+/// A fetch in progress.
+#[derive(Debug)]
+struct Transfer {
+    fetch: Fetch,
+    /// The lane in which it is counted.
+    disk: usize,
+    /// Connections to sources and targets by address, opened on first use.
+    streams: BTreeMap<String, FrameStream>,
+    /// The local copy is published; only deliveries remain.
+    published: bool,
+}
+
+/// A reply from a source.
+struct Piece {
+    reply: pb::ReadChunkReply,
+    bytes: Buffer,
+}
+
+impl Fetcher {
+    /// Creates a fetcher that runs up to `limit` fetches per disk, or one while clients are active, at `bytes_per_s` in
+    /// total (0 for unlimited).
+    pub(crate) fn new(service: Arc<Service>, caller: Caller, limit: usize, bytes_per_s: u64) -> Arc<Self> {
+        let queue = FetchQueue::new(service.pools.len());
+        let state = State { queue, ready: VecDeque::new(), stopping: false };
+        Arc::new(Self {
+            service,
+            caller,
+            state: Mutex::new(state),
+            work: Condvar::new(),
+            limit: limit.max(1),
+            local_limit: bytes_per_s,
+            throttle: Mutex::new(Throttle::new(ThrottleLimits { bytes_per_s, adaptive: false })),
+        })
+    }
+
+    /// Applies the leader's limit, or the local one if that is lower.
+    pub(crate) fn set_limits(&self, leader_limits: ThrottleLimits) {
+        let limits = [self.local_limit, leader_limits.bytes_per_s].into_iter().filter(|limit| *limit > 0);
+        let limits_in_force = ThrottleLimits { bytes_per_s: limits.min().unwrap_or(0), ..leader_limits };
+        self.lock_throttle().set_limits(limits_in_force);
+    }
+
+    /// Queues a command without blocking. If the queue is full it is dropped, and the leader resends it.
+    pub(crate) fn enqueue(self: &Arc<Self>, replica: Part, command: pb::CopyChunk) {
+        let disk = self.service.store.disk_for_fetch(replica).unwrap_or_default();
+        let awaited = command.awaited;
+        if let Err(error) = self.lock().queue.push(disk, replica, command, awaited) {
+            return tracing::warn!(copy = %replica, %error, "dropped a fetch command; the leader will resend it");
+        }
+        self.start_queued();
+    }
+
+    /// Runs a network thread until [`Self::stop`].
+    pub(crate) fn work(self: &Arc<Self>) {
+        loop {
+            let idle = |state: &mut State| state.ready.is_empty() && !state.stopping;
+            let waited = self.work.wait_while(self.lock(), idle);
+            let mut state = waited.unwrap_or_else(PoisonError::into_inner);
+            if state.stopping {
+                return;
+            }
+            let Some(transfer) = state.ready.pop_front() else { continue };
+            drop(state);
+            self.fetch_piece(transfer);
+        }
+    }
+
+    /// Stops the network threads after their current piece.
+    pub(crate) fn stop(&self) {
+        let mut state = self.lock();
+        state.stopping = true;
+        state.queue.clear();
+        drop(state);
+        self.work.notify_all();
+    }
+
+    /// Drops unfinished transfers. Call after the disk threads have stopped.
+    pub(crate) fn clear(&self) {
+        let ready = std::mem::take(&mut self.lock().ready);
+        drop(ready);
+    }
+
+    /// Starts queued fetches up to the limit.
+    fn start_queued(self: &Arc<Self>) {
+        let limit = {
+            let (throttle, clients) = (self.lock_throttle(), self.service.clients.sample());
+            if throttle.must_serialize(clients) { 1 } else { self.limit }
+        };
+        loop {
+            let next = self.lock().queue.start(limit);
+            let Some((lane, replica, command)) = next else { return };
+            let (store, events) = (&self.service.store, &self.service.events);
+            match Fetch::prepare(store, events, replica, command, self.service.now().unix_s) {
+                Ok(Some(fetch)) => {
+                    let disk = fetch.disk();
+                    if disk != lane {
+                        self.lock().queue.moved(lane, disk);
+                    }
+                    self.open(Transfer { fetch, disk, streams: BTreeMap::new(), published: false });
+                }
+                Ok(None) => self.lock().queue.finished(lane, replica),
+                Err(error) => {
+                    tracing::warn!(copy = %replica, error = error_chain(&error), "failed to fetch a copy; the leader will schedule it again");
+                    self.lock().queue.finished(lane, replica);
+                }
+            }
+        }
+    }
+
+    fn open(self: &Arc<Self>, transfer: Transfer) {
+        self.on_disk(transfer, |this, mut transfer| match transfer.fetch.open() {
+            Ok(()) => this.requeue(transfer),
+            Err(error) => this.end(transfer, Err(error)),
+        });
+    }
+
+    /// Sends pending deliveries, reads the next piece and passes it to the disk.
+    fn fetch_piece(self: &Arc<Self>, mut transfer: Transfer) {
+        deliver(&mut transfer, &self.caller);
+        if transfer.published {
+            return self.on_disk(transfer, |this, transfer| this.end(transfer, Ok(())));
+        }
+        let Some(pool) = self.service.pools.get(transfer.disk) else { return };
+        match receive(&mut transfer, &self.caller, &pool.write_buffers) {
+            Ok(piece) => {
+                let (bytes, awaited) = (piece.bytes.len() as u64, transfer.fetch.is_awaited());
+                self.on_disk(transfer, move |this, mut transfer| {
+                    match transfer.fetch.take(&piece.reply, &piece.bytes) {
+                        Ok(false) => this.requeue(transfer),
+                        Ok(true) if !transfer.fetch.deliveries().is_empty() => {
+                            this.requeue(Transfer { published: true, ..transfer })
+                        }
+                        ended => this.end(transfer, ended.map(drop)),
+                    }
+                });
+                self.throttle_after(bytes, awaited);
+            }
+            Err(error) => {
+                if matches!(error, CallError::Transport(_)) {
+                    transfer.streams.remove(transfer.fetch.source());
+                }
+                if transfer.fetch.fall_back(&error) {
+                    return self.requeue(transfer);
+                }
+                let error = transfer.fetch.source_failed(error);
+                // The disk's threads remove the files.
+                self.on_disk(transfer, move |this, transfer| this.end(transfer, Err(error)));
+            }
+        }
+    }
+
+    /// Sleeps as the throttle requires, unless writers are waiting for the copy.
+    fn throttle_after(&self, bytes: u64, awaited: bool) {
+        let now = self.service.clock.monotonic();
+        let clients = self.service.clients.sample();
+        let delay = self.lock_throttle().spend(now, bytes, clients);
+        if !delay.is_zero() && !awaited {
+            self.service.events.wait_for_stop(delay);
+        }
+    }
+
+    /// Runs a step of a transfer on its disk's threads.
+    fn on_disk(
+        self: &Arc<Self>,
+        transfer: Transfer,
+        step: impl FnOnce(&Arc<Self>, Transfer) + Send + 'static,
+    ) {
+        let Some(pool) = self.service.pools.get(transfer.disk) else { return };
+        let this = Arc::clone(self);
+        // The lane has already admitted the job. A stopped pool drops it, which ends the fetch.
+        if let Err(error) = pool.continue_background(move || step(&this, transfer)) {
+            tracing::debug!(%error, "cancelled a fetch because the server is stopping");
+        }
+    }
+
+    /// Queues the transfer to request its next piece.
+    fn requeue(&self, transfer: Transfer) {
+        self.lock().ready.push_back(transfer);
+        self.work.notify_one();
+    }
+
+    fn end(self: &Arc<Self>, transfer: Transfer, ended: Result<(), FetchError>) {
+        let Transfer { fetch, disk, .. } = transfer;
+        let (copy, length, source) = (fetch.replica(), fetch.length(), fetch.source().to_owned());
+        drop(fetch);
+        match ended {
+            Ok(()) => tracing::info!(%copy, length, source, "copy fetched"),
+            Err(error) => {
+                tracing::warn!(%copy, error = error_chain(&error), "failed to fetch a copy; the leader will schedule it again")
+            }
+        }
+        self.lock().queue.finished(disk, copy);
+        self.start_queued();
+    }
+
+    fn lock_throttle(&self) -> MutexGuard<'_, Throttle> {
+        self.throttle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn stream_to<'a>(
+    streams: &'a mut BTreeMap<String, FrameStream>,
+    address: &str,
+    caller: &Caller,
+) -> Result<&'a mut FrameStream, CallError> {
+    Ok(match streams.entry(address.to_owned()) {
+        Entry::Occupied(known) => known.into_mut(),
+        Entry::Vacant(new) => new.insert(FrameStream::connect(address, caller, CONNECT_TIMEOUT)?.0),
+    })
+}
+
+fn deliver(transfer: &mut Transfer, caller: &Caller) {
+    let deliveries = transfer.fetch.deliveries();
+    while let Some(delivery) = deliveries.pop() {
+        let sent = stream_to(&mut transfer.streams, &delivery.address, caller).and_then(|stream| {
+            stream.call(&delivery.request, &[IoSlice::new(&delivery.bytes)], CALL_TIMEOUT)
+        });
+        if let Err(error) = sent {
+            transfer.streams.remove(&delivery.address);
+            deliveries.failed(&delivery, &error);
+        }
+    }
+}
+
+fn receive(transfer: &mut Transfer, caller: &Caller, buffers: &Arc<BufferPool>) -> Result<Piece, CallError> {
+    let stream = stream_to(&mut transfer.streams, transfer.fetch.source(), caller)?;
+    let reply = stream.call(&transfer.fetch.request(), &[], CALL_TIMEOUT)?;
+    let mut bytes = buffers.take(stream.reader().payload_left());
+    stream.reader().read_payload(&mut bytes)?;
+    Ok(Piece { reply, bytes })
+}

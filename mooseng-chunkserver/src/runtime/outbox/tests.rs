@@ -1,0 +1,156 @@
+//! Tests the outbox on loopback sockets.
+
+use std::io::Read as _;
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+
+use mooseng_env::{Disk, FsDisk, SystemClock, SystemEntropy};
+use mooseng_protocol::checksum;
+use mooseng_protocol::token::Token;
+use mooseng_protocol::transport::{FrameStream, Socket};
+use mooseng_types::{ChunkId, ChunkVersion, ClusterId, Part, SessionId};
+
+use super::*;
+use crate::identity::mark_disk;
+use crate::store::{ReadBytes, ReadRequest, Store, WriteDependency};
+
+const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
+
+fn token() -> Token {
+    Token {
+        part: Part::whole(ChunkId::from_raw(1)),
+        base_version: ChunkVersion::from_raw(1),
+        version: ChunkVersion::from_raw(1),
+        read: true,
+        write: true,
+        create: true,
+        session: SessionId::from_raw(1),
+        expiry_unix_s: u64::MAX,
+    }
+}
+
+/// The bytes of a copy on a real disk, to be sent from its file.
+fn file_bytes(root: &Path) -> FileBytes {
+    let disk: Arc<dyn Disk> = Arc::new(FsDisk);
+    mark_disk(&*disk, &SystemEntropy, root, CLUSTER, CLUSTER).unwrap();
+    let store = Store::open(vec![(disk, root.to_owned())], CLUSTER, 0, Arc::default()).unwrap();
+    let chunk = store.find_or_place(token().part).unwrap();
+    let (bytes, begun) = ([7; 100_000], Duration::from_secs(1));
+    let sums = checksum::of_range(chunk.id(), 0, &bytes);
+    chunk.write(begun, &token(), WriteDependency::Nothing, 0, &bytes, &sums).unwrap();
+    let request = ReadRequest {
+        oldest: ChunkVersion::from_raw(1),
+        offset: 0,
+        length: 100_000,
+        verify: false,
+        intact: false,
+        not_in_doubt: false,
+    };
+    match chunk.read(begun * 10, &request, &BufferPool::new(0)).unwrap().bytes {
+        ReadBytes::File(bytes) => bytes,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn unconsumed(outbox: &Outbox) -> usize {
+    outbox.lock().unconsumed.len()
+}
+
+#[test]
+fn file_bytes_are_held_until_next_request_or_tcp_ack() {
+    let dir = tempfile::tempdir().unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut receiver = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let (_, writer) = FrameStream::new(Socket::accepted(listener.accept().unwrap().0)).unwrap().split();
+    let rpc_metrics = Arc::<Door>::default();
+    let (clock, clients) = (Arc::new(SystemClock::default()), (Arc::default(), Role::Client));
+    let outbox = Arc::new(Outbox::new(writer, Arc::clone(&rpc_metrics), clock, clients));
+    let read = Header { kind: pb::ReadChunkRequest::KIND, ..Header::default() };
+    let send = |name: &str| {
+        let root = dir.path().join(name);
+        std::fs::create_dir(&root).unwrap();
+        let read = outbox.begin_request(read);
+        outbox.reply(read, Reply::File(pb::ReadChunkReply::default(), file_bytes(&root)));
+        // No other thread sends in this test.
+        outbox.lock().busy = true;
+        outbox.send_pending(false);
+    };
+    send("a");
+    assert_eq!(unconsumed(&outbox), 1, "the socket refers to the file's pages");
+    outbox.release_consumed(false);
+    assert_eq!(unconsumed(&outbox), 1, "it had no time to read them");
+    outbox.release_consumed(true);
+    assert_eq!(unconsumed(&outbox), 0, "a new request releases the bytes");
+    let sent = Instant::now();
+    send("b");
+    // Read all but what the receive buffer can hold.
+    receiver.read_exact(&mut vec![0; 180_000]).unwrap();
+    while unconsumed(&outbox) > 0 {
+        outbox.release_consumed(false);
+        assert!(sent.elapsed() < CONSUME_TIMEOUT, "the receiver has acknowledged the bytes");
+    }
+    assert!(sent.elapsed() >= CONSUMED_AFTER);
+    let passed = &rpc_metrics.snapshot().requests[0];
+    assert_eq!((passed.requests, passed.under_way(), passed.errors()), (2, 0, 0));
+}
+
+#[test]
+fn request_is_counted_once_on_reply_or_disconnect() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let (_, writer) = FrameStream::new(Socket::accepted(listener.accept().unwrap().0)).unwrap().split();
+    let rpc_metrics = Arc::<Door>::default();
+    let (clock, clients) = (Arc::new(SystemClock::default()), (Arc::default(), Role::Client));
+    let outbox = Outbox::new(writer, Arc::clone(&rpc_metrics), clock, clients);
+    let counts = || {
+        let row = &rpc_metrics.snapshot().requests[0];
+        (row.requests, row.refused, row.failed, row.lost, row.under_way())
+    };
+    let begin = || outbox.begin_request(Header { kind: pb::SyncChunkRequest::KIND, ..Header::default() });
+    let (done, failed, late) = (begin(), begin(), begin());
+    outbox.reply(done, Reply::Sync);
+    outbox.refuse(failed, &CallError::Unavailable { message: String::new() });
+    outbox.send_pending(false);
+    assert_eq!(counts(), (3, 0, 1, 0, 1));
+    // One reply is queued when the connection fails; another is produced afterwards.
+    outbox.lock_writer().socket().shutdown(Shutdown::Both).unwrap();
+    let (sent, waits) = (begin(), begin());
+    outbox.lock().busy = true;
+    outbox.reply(sent, Reply::Sync);
+    outbox.reply(waits, Reply::Sync);
+    outbox.send_pending(false);
+    assert_eq!(counts(), (5, 0, 1, 2, 1));
+    outbox.reply(late, Reply::Sync);
+    assert_eq!(counts(), (5, 0, 1, 3, 0));
+    drop(peer);
+}
+
+#[test]
+fn long_reply_never_blocks_its_producer() {
+    const LENGTH: usize = 1 << 20;
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let peer = Socket::accepted(TcpStream::connect(listener.local_addr().unwrap()).unwrap());
+    let (_, writer) = FrameStream::new(Socket::accepted(listener.accept().unwrap().0)).unwrap().split();
+    let clients = (Arc::default(), Role::Client);
+    let outbox = Outbox::new(writer, Arc::default(), Arc::new(SystemClock::default()), clients);
+    let content = |number: usize| (0..LENGTH).map(|at| ((at + number) % 251) as u8).collect::<Vec<_>>();
+    let mut replies = 0;
+    while outbox.lock().pending.len() < 2 {
+        let mut buffer = BufferPool::new(0).take(LENGTH);
+        buffer.copy_from_slice(&content(replies));
+        let request = outbox.begin_request(Header::default());
+        outbox.reply(request, Reply::Read(pb::ReadChunkReply::default(), Some((buffer, 7, LENGTH - 7))));
+        replies += 1;
+    }
+    assert!(matches!(outbox.lock().pending[0].1, Reply::Remainder(..)), "the socket is full");
+    outbox.close();
+    std::thread::scope(|scope| {
+        scope.spawn(|| outbox.send_until_closed());
+        let (mut reader, _) = FrameStream::new(peer).unwrap().split();
+        for number in 0..replies {
+            let mut payload = vec![0; reader.receive().unwrap().payload_length];
+            reader.read_payload(&mut payload).unwrap();
+            assert!(payload == content(number)[7..], "reply {number}");
+        }
+    });
+}

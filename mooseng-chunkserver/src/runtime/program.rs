@@ -1,0 +1,67 @@
+//! The chunkserver program: reads the configuration, starts the server and stops it on a signal.
+
+use std::ffi::OsString;
+use std::io::Write as _;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Parser;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+
+use crate::config::Config;
+use crate::error::StartError;
+use crate::runtime::server::ChunkServer;
+
+/// Run a MooseNG chunkserver, which stores file data on local disks
+#[derive(Debug, Parser)]
+#[command(name = "mooseng-chunkserver", version)]
+struct Arguments {
+    /// Read the configuration from this TOML file
+    #[arg(long, value_name = "FILE", default_value = "/etc/mooseng/mooseng-chunkserver.toml")]
+    config: PathBuf,
+    /// Check the configuration file and exit
+    #[arg(long)]
+    check_config: bool,
+}
+
+/// Runs a chunkserver with command-line arguments (program name first) until `SIGTERM` or `SIGINT`. Exits with 0 after
+/// a clean shutdown, 2 for a configuration error and 1 for any other error; errors are one line on standard error.
+pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let arguments = match Arguments::try_parse_from(args) {
+        Ok(arguments) => arguments,
+        Err(error) => {
+            // Help and version also arrive here, with exit code 0. A failure to print cannot be reported.
+            drop(error.print());
+            return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
+        }
+    };
+    match serve_until_signal(&arguments) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            drop(writeln!(std::io::stderr(), "mooseng-chunkserver: {error}"));
+            ExitCode::from(if matches!(error, StartError::Config(_) | StartError::Named { .. }) {
+                2
+            } else {
+                1
+            })
+        }
+    }
+}
+
+fn serve_until_signal(arguments: &Arguments) -> Result<(), StartError> {
+    let config = Config::read(&arguments.config)?;
+    if arguments.check_config {
+        config.read_key()?;
+        return Ok(());
+    }
+    mooseng_env::daemon::start_logging(config.json_logs);
+    let signals = Signals::new([SIGTERM, SIGINT]);
+    let mut signals = signals.map_err(StartError::io("listen for signals"))?;
+    let server = ChunkServer::start(config)?;
+    mooseng_env::daemon::notify("READY=1");
+    signals.forever().next();
+    mooseng_env::daemon::notify("STOPPING=1");
+    server.stop();
+    Ok(())
+}

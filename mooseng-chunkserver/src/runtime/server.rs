@@ -1,0 +1,243 @@
+//! Assembles the chunkserver. Components start in order and stop in reverse order.
+
+use std::net::{SocketAddr, TcpListener};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use mooseng_env::daemon::{open_files_limit, raise_open_files};
+use mooseng_env::{Clock, Disk, FsDisk, SystemClock, SystemEntropy, Threads, nonce};
+use mooseng_protocol::door::Door;
+use mooseng_protocol::handshake::Caller;
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::{Keyring, Role};
+use mooseng_protocol::token::TokenKey;
+use mooseng_protocol::transport::Socket;
+use mooseng_types::ClusterId;
+
+use crate::config::Config;
+use crate::control::epoch::Epoch;
+use crate::control::heartbeat::{Reporter, Topology};
+use crate::copy_events::CopyEvents;
+use crate::disk_set::DiskSet;
+use crate::error::StartError;
+use crate::identity::{Identity, ServerUuid};
+use crate::runtime::connection::Service;
+use crate::runtime::connection_table::Connections;
+use crate::runtime::descriptors::Descriptors;
+use crate::runtime::dispatch::Dispatcher;
+use crate::runtime::fetcher::Fetcher;
+use crate::runtime::housekeeping::run_housekeeping;
+use crate::runtime::io_pool::IoPool;
+use crate::runtime::master_link::{self, LinkContext};
+use crate::runtime::write_chain::WriteChain;
+use crate::scrub::scrubber::Scrubbers;
+use crate::store::{DiskState, Store};
+
+/// Interval between checks for overdue downstream replies.
+const CHAIN_ROUND: Duration = Duration::from_millis(250);
+
+/// A running chunkserver. Dropping it stops it.
+#[derive(Debug)]
+pub struct ChunkServer {
+    service: Arc<Service>,
+    events: Arc<CopyEvents>,
+    fetcher: Arc<Fetcher>,
+    connections: Arc<Connections>,
+    listener: Arc<TcpListener>,
+    address: SocketAddr,
+    threads: Threads,
+    stopped: AtomicBool,
+}
+
+impl ChunkServer {
+    /// Starts a chunkserver. It is serving on return, and connects to the masters in the background.
+    pub fn start(config: Config) -> Result<Self, StartError> {
+        config.check()?;
+        let secret = config.read_key()?;
+        let keys = Keyring::derive(secret.bytes());
+        let disk: Arc<dyn Disk> = Arc::new(FsDisk);
+        let identity =
+            Identity::load(&*disk, &SystemEntropy, &config.data, ClusterId::parse(&config.cluster_id))?;
+        let epoch = Epoch::load(Arc::clone(&disk), &config.data)?;
+        let (uuid, cluster) = (identity.uuid, identity.cluster);
+        let (disk_set, states) =
+            DiskSet::open(identity, Arc::clone(&disk), &SystemEntropy, &config.data, &config.disks)?;
+        let listener = listen(&config.listen)?;
+        let address = listener.local_addr().map_err(StartError::io("get the listen address"))?;
+        raise_open_files();
+        let descriptors = Descriptors::of(open_files_limit());
+
+        let events = Arc::<CopyEvents>::default();
+        let store = open_store(&config, states, &disk, cluster, Arc::clone(&events));
+        let store = Arc::new(store.map_err(StartError::io("open the disks"))?);
+        store.limit_open_copies(descriptors.open_copies);
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
+        let levels = config.levels()?;
+        let hello = pb::Hello::new(pb::Role::Chunkserver, &config.name, Some(cluster), levels);
+        let caller = Caller::new(hello, keys.of(Role::Chunkserver).clone(), nonce);
+        let pools = start_pools(&config)?;
+        let scrubbers = Arc::new(Scrubbers::new(&store, config.scrub_period()));
+        let service = Arc::new(Service {
+            store,
+            disk_set,
+            events: Arc::clone(&events),
+            scrubbers,
+            pools,
+            chain: WriteChain::new(caller.clone(), Arc::clone(&clock)),
+            key: TokenKey::new(secret.bytes()),
+            keys,
+            clock,
+            greeting: pb::HelloReply::new(&config.name, cluster, levels),
+            rpc_metrics: Arc::default(),
+            clients: Arc::default(),
+            balance_percent: AtomicU64::new(0),
+        });
+        let fetcher =
+            Fetcher::new(Arc::clone(&service), caller.clone(), config.fetches, config.fetch_bytes_per_s);
+        let context = Arc::new(LinkContext {
+            reporter: reporter(&service, &config, uuid, address),
+            dispatcher: Dispatcher::new(Arc::clone(&service), Arc::clone(&fetcher)),
+            caller,
+            heartbeat: Duration::from_millis(config.heartbeat_ms),
+            configured: config.masters.iter().cloned().collect(),
+            discovered: Mutex::default(),
+            epoch,
+        });
+        let server = Self {
+            service,
+            events,
+            fetcher,
+            connections: Arc::new(Connections::new(descriptors.connections)),
+            listener: Arc::new(listener),
+            address,
+            threads: Threads::default(),
+            stopped: AtomicBool::new(false),
+        };
+        server.spawn_all(&context, config.fetches).map_err(StartError::io("start threads"))?;
+        tracing::info!(name = config.name, %address, copies = server.service.store.list().len(), "serving");
+        Ok(server)
+    }
+
+    /// Returns the RPC metrics since startup, including refusals.
+    #[must_use]
+    pub fn rpc_metrics(&self) -> &Door {
+        &self.service.rpc_metrics
+    }
+
+    /// Returns the listen address.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Shuts down cleanly: refuses new requests, finishes those in flight, and makes every copy clean and durable.
+    /// Idempotent.
+    pub fn stop(&self) {
+        if self.stopped.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        self.connections.stop(&self.listener);
+        self.fetcher.stop();
+        self.events.stop();
+        self.threads.join();
+        self.service.chain.close();
+        for pool in &self.service.pools {
+            pool.stop();
+        }
+        self.fetcher.clear();
+        let now = self.service.clock.monotonic();
+        self.service.store.close(now);
+        for scrubber in self.service.scrubbers.iter() {
+            scrubber.save(&self.service.store, now, true);
+        }
+        self.service.disk_set.release_all();
+        tracing::info!("stopped");
+    }
+
+    fn spawn_all(&self, context: &Arc<LinkContext>, fetches: usize) -> std::io::Result<()> {
+        let (service, connections) = (Arc::clone(&self.service), Arc::clone(&self.connections));
+        let listener = Arc::clone(&self.listener);
+        self.threads.spawn("accept", move || accept(&service, &connections, &listener))?;
+        let (service, events) = (Arc::clone(&self.service), Arc::clone(&self.events));
+        let connections = Arc::clone(&self.connections);
+        self.threads.spawn("housekeeping", move || run_housekeeping(&service, &connections, &events))?;
+        let (service, events) = (Arc::clone(&self.service), Arc::clone(&self.events));
+        self.threads.spawn("chain", move || {
+            while !events.stopping() {
+                service.chain.check_health();
+                events.wait_for_stop(CHAIN_ROUND);
+            }
+        })?;
+        for _ in 0..fetches {
+            let fetcher = Arc::clone(&self.fetcher);
+            self.threads.spawn("fetch", move || fetcher.work())?;
+        }
+        let context = Arc::clone(context);
+        self.threads.spawn("master-links", move || master_link::maintain_links(&context))
+    }
+}
+
+impl Drop for ChunkServer {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+/// Builds the reporter for this server, which listens on `address`.
+fn reporter(service: &Service, config: &Config, uuid: ServerUuid, address: SocketAddr) -> Reporter {
+    Reporter {
+        store: Arc::clone(&service.store),
+        events: Arc::clone(&service.events),
+        scrubbers: Arc::clone(&service.scrubbers),
+        uuid: uuid.bytes(),
+        name: config.name.clone(),
+        topology: Topology::of(config),
+        address: config.advertised(address),
+        number: AtomicU32::new(0),
+        rpc_metrics: Arc::clone(&service.rpc_metrics),
+    }
+}
+
+fn open_store(
+    config: &Config,
+    states: Vec<DiskState>,
+    disk: &Arc<dyn Disk>,
+    cluster: ClusterId,
+    events: Arc<CopyEvents>,
+) -> std::io::Result<Store> {
+    let disks = config.disks.iter().zip(states).map(|(root, state)| (Arc::clone(disk), root.clone(), state));
+    Store::open_as(disks.collect(), cluster, config.reserve_bytes, events)
+}
+
+fn start_pools(config: &Config) -> Result<Vec<IoPool>, StartError> {
+    (0..config.disks.len())
+        .map(|number| IoPool::start(&format!("disk{number}"), config.io_threads_per_disk))
+        .collect::<Result<_, _>>()
+        .map_err(StartError::io("start the disks' threads"))
+}
+
+fn listen(address: &str) -> Result<TcpListener, StartError> {
+    TcpListener::bind(address).map_err(|error| {
+        StartError::named(format!(
+            "listen: {address}: {error}: stop what uses the port, or choose another address"
+        ))
+    })
+}
+
+fn accept(service: &Arc<Service>, connections: &Arc<Connections>, listener: &TcpListener) {
+    loop {
+        let accepted = listener.accept();
+        if connections.is_stopping() {
+            return;
+        }
+        match accepted {
+            Ok((socket, _)) => connections.begin(service, Arc::new(Socket::accepted(socket))),
+            Err(error) => {
+                tracing::warn!(%error, "failed to accept a connection; retrying");
+                // The likely cause is a lack of descriptors, so an immediate retry would only burn CPU.
+                service.clock.sleep(Duration::from_millis(50));
+            }
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! Request handling for clients, other chunkservers and administrators, shared by the runtime and the simulator.
+
+pub(crate) mod admin;
+pub(crate) mod completion;
+pub(crate) mod disk_admin;
+pub(crate) mod request;
+pub(crate) mod short_circuit;

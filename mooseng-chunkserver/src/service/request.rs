@@ -1,0 +1,462 @@
+//! Executes data requests: decodes them, checks the token, finds or places the chunk, and calls the store. Uses no
+//! sockets, threads or clocks, so connections and the simulator share it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_protocol::convert;
+use mooseng_protocol::frame::PAYLOAD_MAX;
+use mooseng_protocol::pb;
+use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::token::{TOKEN_SIZE, Token, TokenError, TokenKey};
+use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkCause, ChunkVersion, Part};
+
+use crate::erasure_storage::EncodedShard;
+use crate::service::completion::fault;
+use crate::store::{
+    Chunk, DeliveredPiece, READ_MAX, ReadRequest, ReadResult, Store, StoreError, WriteDependency,
+};
+use mooseng_env::BufferPool;
+
+/// Maximum number of servers after the first in a chain.
+const CHAIN_MAX: usize = 15;
+/// Verified tokens cached per peer; a client writes to few chunks at a time.
+const TOKENS_CACHED: usize = 16;
+/// Maximum number of checksums in a payload split at block boundaries.
+const CHECKSUMS_MAX: usize = PAYLOAD_MAX / BLOCK_SIZE as usize + 1;
+
+const _: () = assert!(PAYLOAD_MAX <= mooseng_env::buffer::LENGTH_MAX, "a payload fits into a buffer");
+
+/// A request, decoded.
+#[derive(Clone, Debug)]
+#[expect(missing_docs, reason = "each is the message of its name")]
+pub enum Request {
+    Write(pb::WriteChunkRequest),
+    Sync(pb::SyncChunkRequest),
+    Truncate(pb::TruncateChunkRequest),
+    Read(pb::ReadChunkRequest),
+    Deliver(pb::DeliverPartRequest),
+}
+
+impl Request {
+    /// Decodes the body of a frame.
+    pub fn decode(kind: u16, body: &Bytes) -> Result<Self, CallError> {
+        match kind {
+            pb::WriteChunkRequest::KIND => decode(body).map(Self::Write),
+            pb::SyncChunkRequest::KIND => decode(body).map(Self::Sync),
+            pb::TruncateChunkRequest::KIND => decode(body).map(Self::Truncate),
+            pb::ReadChunkRequest::KIND => decode(body).map(Self::Read),
+            pb::DeliverPartRequest::KIND => decode(body).map(Self::Deliver),
+            kind => Err(CallError::Rejected {
+                message: format!("a chunkserver does not support request kind {kind:#x}"),
+            }),
+        }
+    }
+
+    /// Returns the number of downstream servers in the chain.
+    #[must_use]
+    pub fn downstream_count(&self) -> usize {
+        match self {
+            Self::Write(it) => it.chain.len(),
+            Self::Sync(it) => it.chain.len(),
+            Self::Truncate(it) => it.chain.len(),
+            Self::Read(_) | Self::Deliver(_) => 0,
+        }
+    }
+
+    /// Removes and returns the next server of the chain.
+    pub fn take_next(&mut self) -> Result<Option<pb::ServerAddress>, CallError> {
+        let chain = match self {
+            Self::Write(it) => &mut it.chain,
+            Self::Sync(it) => &mut it.chain,
+            Self::Truncate(it) => &mut it.chain,
+            Self::Read(_) | Self::Deliver(_) => return Ok(None),
+        };
+        if chain.len() > CHAIN_MAX {
+            return Err(CallError::Rejected {
+                message: format!("a chain has at most {CHAIN_MAX} more servers"),
+            });
+        }
+        Ok(if chain.is_empty() { None } else { Some(chain.remove(0)) })
+    }
+
+    /// Checks the token and finds or places the copy. A payload of `payload_length` bytes follows.
+    pub(crate) fn admit(
+        &self,
+        store: &Store,
+        tokens: &mut Tokens,
+        now_unix_s: u64,
+        payload_length: usize,
+    ) -> Result<Work, CallError> {
+        let (token, chunk, index, version) = match self {
+            Self::Write(it) => (&it.token, it.chunk, it.part, it.version),
+            Self::Sync(it) => (&it.token, it.chunk, it.part, it.version),
+            Self::Truncate(it) => (&it.token, it.chunk, it.part, it.version),
+            Self::Read(it) => (&it.token, it.chunk, it.part, it.version),
+            Self::Deliver(it) => (&it.token, it.chunk, it.part, 0),
+        };
+        let id = convert::part(chunk, index)?;
+        let token = tokens.check(token, id, now_unix_s)?;
+        let kind = match self {
+            Self::Read(it) => return admit_read(store, &token, it).map(Work::Read),
+            Self::Write(it) => {
+                // An empty write only makes the copy adopt the token's version.
+                check_payload(payload_length, &it.checksums)?;
+                ChangeKind::Write {
+                    offset: it.offset.into(),
+                    checksums: it.checksums.clone(),
+                    sync: it.sync,
+                    dependency: match (it.continues, it.exists) {
+                        (true, _) => WriteDependency::Unsynced,
+                        (false, true) => WriteDependency::Existing,
+                        (false, false) => WriteDependency::Nothing,
+                    },
+                }
+            }
+            Self::Deliver(it) => {
+                check_payload(payload_length, &it.checksums)?;
+                return admit_delivery(store, token, it).map(Work::Change);
+            }
+            Self::Sync(_) => ChangeKind::Sync,
+            Self::Truncate(it) => ChangeKind::Truncate { length: it.length.into() },
+        };
+        // Version 0 means the token's version.
+        if !token.write || (version != 0 && version != token.version.raw()) {
+            let message = "the token does not allow writing this version of the chunk";
+            return Err(fault(ChunkCause::TokenInvalid, message));
+        }
+        let expects_data =
+            matches!(&kind, ChangeKind::Write { dependency, .. } if *dependency != WriteDependency::Nothing);
+        let chunk = match store.find(id) {
+            Some(chunk) => chunk,
+            None if token.create && !expects_data => store.find_or_place(id)?,
+            None => return Err(StoreError::NotFound { part: id }.into()),
+        };
+        Ok(Work::Change(Change { chunk, token, kind }))
+    }
+}
+
+pub(crate) fn decode<R: Rpc>(body: &Bytes) -> Result<R, CallError> {
+    R::decode(body.clone()).map_err(|error| CallError::Rejected { message: format!("{}: {error}", R::NAME) })
+}
+
+fn check_payload(length: usize, checksums: &[u32]) -> Result<(), CallError> {
+    if length > PAYLOAD_MAX || checksums.len() > CHECKSUMS_MAX {
+        let message = format!("a write has at most 1 MiB, not {length} bytes");
+        return Err(CallError::Rejected { message });
+    }
+    Ok(())
+}
+
+fn admit_delivery(store: &Store, token: Token, it: &pb::DeliverPartRequest) -> Result<Change, CallError> {
+    if !token.write || !token.create || token.part.is_whole() {
+        return Err(fault(ChunkCause::TokenInvalid, "the token does not allow creating a shard"));
+    }
+    let replica = token.part;
+    let chunk = match it.offset {
+        0 => store.find_or_place_for_fetch(replica)?,
+        _ => store.find(replica).ok_or(StoreError::NotFound { part: replica })?,
+    };
+    let (offset, checksums) = (it.offset.into(), it.checksums.clone());
+    let piece = DeliveredPiece { version: token.version, offset, checksums, is_last: it.last };
+    Ok(Change { chunk, token, kind: ChangeKind::Deliver(piece) })
+}
+
+fn admit_read(store: &Store, token: &Token, read: &pb::ReadChunkRequest) -> Result<Read, CallError> {
+    if !token.read {
+        return Err(fault(ChunkCause::TokenInvalid, "the token does not allow reading"));
+    }
+    let encoded = shard_to_encode(token.part, read)?;
+    let replica = if encoded.is_some() { Part::whole(token.part.chunk()) } else { token.part };
+    let chunk = store.find(replica).ok_or(StoreError::NotFound { part: replica })?;
+    let range = ReadRequest {
+        oldest: ChunkVersion::from_raw(read.version).max(token.base_version),
+        offset: read.offset.into(),
+        length: read.length.into(),
+        verify: read.verify,
+        intact: read.intact,
+        not_in_doubt: read.whole,
+    };
+    Ok(Read { chunk, range, encoded })
+}
+
+/// Returns the shard to encode from a full copy, or `None` for a read of stored data.
+fn shard_to_encode(replica: Part, read: &pb::ReadChunkRequest) -> Result<Option<EncodedShard>, CallError> {
+    if read.data_parts == 0 {
+        return Ok(None);
+    }
+    let code = convert::code(read.data_parts, read.parity_parts)?;
+    let length = u64::from(read.made_length);
+    if replica.is_whole() || replica.index() > code.parts() || length > CHUNK_SIZE {
+        let message = format!("cannot encode {replica} from a chunk of {length} bytes with code {code}");
+        return Err(CallError::Rejected { message });
+    }
+    if u64::from(read.length) > READ_MAX {
+        let message = format!("a read has at most 1 MiB, not {} bytes", read.length);
+        return Err(CallError::Rejected { message });
+    }
+    Ok(Some(EncodedShard { shard: replica, code, length }))
+}
+
+/// The local work for an admitted request.
+#[derive(Debug)]
+pub(crate) enum Work {
+    Change(Change),
+    Read(Read),
+}
+
+/// A modification of a chunk. Modifications of one chunk must run in arrival order.
+#[derive(Debug)]
+pub(crate) struct Change {
+    pub(crate) chunk: Arc<Chunk>,
+    token: Token,
+    kind: ChangeKind,
+}
+
+#[derive(Debug)]
+enum ChangeKind {
+    Write { offset: u64, checksums: Vec<u32>, sync: bool, dependency: WriteDependency },
+    Sync,
+    Truncate { length: u64 },
+    Deliver(DeliveredPiece),
+}
+
+impl Change {
+    /// Applies the modification. `payload` is the data of a write or a delivery.
+    pub(crate) fn execute(&self, store: &Store, now: Duration, payload: &[u8]) -> Result<(), CallError> {
+        let (chunk, token) = (&self.chunk, &self.token);
+        let done = match &self.kind {
+            ChangeKind::Write { offset, checksums, sync, dependency } => chunk
+                .write(now, token, *dependency, *offset, payload, checksums)
+                .and_then(|()| if *sync { chunk.sync(now, token) } else { Ok(()) }),
+            // A shard is written once, so a sync finishes it. Marking it clean keeps a power cut from leaving it in
+            // doubt.
+            ChangeKind::Sync if !chunk.id().is_whole() => {
+                chunk.sync(now, token).and_then(|()| chunk.clean_if_idle(now, Duration::ZERO))
+            }
+            ChangeKind::Sync => chunk.sync(now, token),
+            ChangeKind::Truncate { length } => chunk.truncate(now, token, *length),
+            ChangeKind::Deliver(piece) => store.deliveries.take(now, chunk, piece, payload),
+        };
+        if done.is_err() {
+            store.remove_if_gone(chunk);
+        }
+        Ok(done?)
+    }
+}
+
+/// A read of a chunk.
+#[derive(Debug)]
+pub(crate) struct Read {
+    pub(crate) chunk: Arc<Chunk>,
+    range: ReadRequest,
+    encoded: Option<EncodedShard>,
+}
+
+impl Read {
+    /// Executes the read.
+    pub(crate) fn execute(
+        &self,
+        store: &Store,
+        now: Duration,
+        buffers: &Arc<BufferPool>,
+    ) -> Result<ReadResult, CallError> {
+        if let Some(replica) = self.encoded {
+            return Ok(replica.read(&self.chunk, now, &self.range, buffers)?);
+        }
+        Ok(match self.chunk.read(now, &self.range, buffers) {
+            broken @ Err(StoreError::Broken { .. }) => {
+                store.read_salvaged(&self.chunk, &self.range, buffers).unwrap_or(broken)?
+            }
+            answer => answer?,
+        })
+    }
+}
+
+/// A cache of one peer's verified tokens.
+#[derive(Debug)]
+pub struct Tokens {
+    key: TokenKey,
+    known: Vec<([u8; TOKEN_SIZE], Token)>,
+    /// The slot to evict next.
+    next: usize,
+}
+
+impl Tokens {
+    /// Creates an empty cache.
+    #[must_use]
+    pub fn new(key: TokenKey) -> Self {
+        Self { key, known: Vec::new(), next: 0 }
+    }
+
+    /// Verifies a token for `replica` and returns it.
+    pub(crate) fn check(&mut self, bytes: &[u8], replica: Part, now_unix_s: u64) -> Result<Token, CallError> {
+        let known = self.known.iter().find(|(known, _)| known == bytes).map(|(_, token)| *token);
+        let token = match known.filter(|token| token.expiry_unix_s >= now_unix_s) {
+            Some(token) => token,
+            None => {
+                let token = self.key.verify(bytes, now_unix_s).map_err(|bad| {
+                    let expired = bad == TokenError::Expired;
+                    let cause = if expired { ChunkCause::TokenExpired } else { ChunkCause::TokenInvalid };
+                    fault(cause, bad.to_string())
+                })?;
+                self.remember(bytes, token);
+                token
+            }
+        };
+        // A read token for a full copy covers all shards of the chunk.
+        let reads_all = token.part.is_whole() && token.part.chunk() == replica.chunk() && !token.write;
+        if token.part != replica && !reads_all {
+            let message = format!("the token is for {}, not for {replica}", token.part);
+            return Err(fault(ChunkCause::TokenInvalid, message));
+        }
+        Ok(Token { part: replica, ..token })
+    }
+
+    fn remember(&mut self, bytes: &[u8], token: Token) {
+        let Ok(bytes) = <[u8; TOKEN_SIZE]>::try_from(bytes) else { return };
+        if self.known.len() < TOKENS_CACHED {
+            self.known.push((bytes, token));
+        } else if let Some(slot) = self.known.get_mut(self.next) {
+            *slot = (bytes, token);
+            self.next = (self.next + 1) % TOKENS_CACHED;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_types::{ChunkId, SessionId};
+
+    use super::*;
+
+    fn full(chunk: u64) -> Part {
+        Part::whole(ChunkId::from_raw(chunk))
+    }
+
+    fn token(chunk: u64, expiry_unix_s: u64) -> Token {
+        Token {
+            part: full(chunk),
+            base_version: ChunkVersion::from_raw(1),
+            version: ChunkVersion::from_raw(1),
+            read: true,
+            write: true,
+            create: true,
+            session: SessionId::from_raw(1),
+            expiry_unix_s,
+        }
+    }
+
+    fn cause(error: CallError) -> ChunkCause {
+        match error {
+            CallError::Chunk { server: None, cause, .. } => cause,
+            other => panic!("{other}"),
+        }
+    }
+
+    #[test]
+    fn token_cache_distinguishes_expired_from_invalid() {
+        let key = TokenKey::new(&[1; 32]);
+        let signed = key.sign(&token(1, 100));
+        let mut tokens = Tokens::new(key);
+        let chunk = full(1);
+        for _ in 0..2 {
+            tokens.check(&signed, chunk, 100).unwrap();
+        }
+        assert_eq!(cause(tokens.check(&signed, chunk, 101).unwrap_err()), ChunkCause::TokenExpired);
+        let other = tokens.check(&signed, full(2), 100).unwrap_err();
+        assert_eq!(cause(other), ChunkCause::TokenInvalid);
+        let mut forged = signed;
+        forged[8] ^= 1;
+        assert_eq!(cause(tokens.check(&forged, chunk, 0).unwrap_err()), ChunkCause::TokenInvalid);
+        for other in 2..100 {
+            let bytes = TokenKey::new(&[1; 32]).sign(&token(other, 100));
+            tokens.check(&bytes, full(other), 1).unwrap();
+        }
+        assert_eq!(tokens.known.len(), TOKENS_CACHED);
+    }
+
+    #[test]
+    fn write_token_covers_only_its_replica() {
+        let key = TokenKey::new(&[1; 32]);
+        let replicas = [0, 1, 2].map(|index| Part::new(full(1).chunk(), index).unwrap());
+        let mut tokens = Tokens::new(key.clone());
+        for own in replicas {
+            let signed = key.sign(&Token { part: own, ..token(1, 100) });
+            for replica in replicas {
+                match tokens.check(&signed, replica, 1) {
+                    Ok(token) => assert_eq!((token.part, replica), (own, own)),
+                    Err(error) => {
+                        assert_ne!(replica, own);
+                        assert!(
+                            error
+                                .to_string()
+                                .ends_with(&format!("the token is for {own}, not for {replica}"))
+                        );
+                        assert_eq!(cause(error), ChunkCause::TokenInvalid);
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn full_copy_read_token_covers_its_shards_only() {
+        let key = TokenKey::new(&[1; 32]);
+        let reads = Token { write: false, create: false, ..token(1, 100) };
+        let (signed, mut tokens) = (key.sign(&reads), Tokens::new(key));
+        let replica = Part::new(full(1).chunk(), 3).unwrap();
+        assert_eq!(tokens.check(&signed, replica, 1).unwrap(), Token { part: replica, ..reads });
+        assert!(tokens.check(&signed, Part::new(full(2).chunk(), 3).unwrap(), 1).is_err());
+    }
+
+    #[test]
+    fn encoding_read_validates_shard_index_and_length() {
+        let request = pb::ReadChunkRequest {
+            data_parts: 4,
+            parity_parts: 2,
+            made_length: CHUNK_SIZE as u32,
+            length: READ_MAX as u32,
+            ..Default::default()
+        };
+        let encoded = |index, request: &pb::ReadChunkRequest| {
+            shard_to_encode(Part::new(full(1).chunk(), index).unwrap(), request)
+        };
+        assert!(encoded(6, &request).unwrap().is_some());
+        assert!(encoded(7, &request).is_err() && encoded(0, &request).is_err());
+        for wrong in [
+            pb::ReadChunkRequest { length: u32::MAX, ..request.clone() },
+            pb::ReadChunkRequest { made_length: u32::MAX, ..request.clone() },
+            pb::ReadChunkRequest { parity_parts: 300, ..request.clone() },
+        ] {
+            assert!(encoded(1, &wrong).is_err(), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn invalid_shard_index_is_rejected_before_token_check() {
+        let store = Store::open(Vec::new(), mooseng_types::ClusterId::from_bytes([1; 16]), 0, Arc::default());
+        let (store, mut tokens) = (store.unwrap(), Tokens::new(TokenKey::new(&[1; 32])));
+        for replica in [49, 256, u32::MAX] {
+            let requests = [
+                Request::Write(pb::WriteChunkRequest { chunk: 1, part: replica, ..Default::default() }),
+                Request::Sync(pb::SyncChunkRequest { chunk: 1, part: replica, ..Default::default() }),
+                Request::Truncate(pb::TruncateChunkRequest { chunk: 1, part: replica, ..Default::default() }),
+                Request::Read(pb::ReadChunkRequest { chunk: 1, part: replica, ..Default::default() }),
+            ];
+            for request in requests {
+                match request.admit(&store, &mut tokens, 1, 0) {
+                    Err(CallError::Rejected { message }) => assert_eq!(
+                        message,
+                        format!(
+                            "c1 has no part {replica}: 0 is a whole copy, parts have numbers from 1 to 48"
+                        )
+                    ),
+                    other => panic!("{other:?}"),
+                }
+            }
+        }
+    }
+}

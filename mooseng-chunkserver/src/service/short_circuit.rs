@@ -1,0 +1,71 @@
+//! Serves short-circuit reads. A reader on the same machine receives a read-only descriptor and the checksums of a
+//! copy, and reads it directly. Data written later fails those checksums, and the reader asks the server again.
+
+use std::os::fd::AsFd as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_env::handover;
+use mooseng_protocol::rpc::Rpc as _;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::{convert, pb};
+use mooseng_types::{ChunkCause, ChunkVersion};
+
+use crate::service::completion::fault;
+use crate::service::request::{Tokens, decode};
+use crate::store::{Chunk, Store, StoreError};
+
+/// A request for a short-circuit descriptor.
+#[derive(Debug)]
+pub(crate) struct ShortCircuitRequest {
+    pub(crate) chunk: Arc<Chunk>,
+    oldest: ChunkVersion,
+    not_in_doubt: bool,
+    mailbox: Bytes,
+}
+
+impl ShortCircuitRequest {
+    /// Decodes the request and checks its token. Returns `None` for other request kinds.
+    pub(crate) fn admit(
+        kind: u16,
+        body: &Bytes,
+        store: &Store,
+        tokens: &mut Tokens,
+        now_unix_s: u64,
+    ) -> Option<Result<Self, CallError>> {
+        (kind == pb::LendCopyRequest::KIND)
+            .then(|| decode(body).and_then(|it| Self::of(it, store, tokens, now_unix_s)))
+    }
+
+    fn of(
+        it: pb::LendCopyRequest,
+        store: &Store,
+        tokens: &mut Tokens,
+        now_unix_s: u64,
+    ) -> Result<Self, CallError> {
+        let replica = convert::part(it.chunk, it.part)?;
+        let token = tokens.check(&it.token, replica, now_unix_s)?;
+        if !token.read {
+            return Err(fault(ChunkCause::TokenInvalid, "the token does not allow reading"));
+        }
+        let chunk = store.find(replica).ok_or(StoreError::NotFound { part: replica })?;
+        let oldest = ChunkVersion::from_raw(it.version).max(token.base_version);
+        Ok(Self { chunk, oldest, not_in_doubt: it.whole, mailbox: it.mailbox })
+    }
+
+    /// Sends the descriptor and returns the copy's version, length and checksums.
+    pub(crate) fn execute(&self, now: Duration) -> Result<pb::LendCopyReply, CallError> {
+        let opened = self.chunk.open_short_circuit(now, self.oldest, self.not_in_doubt)?;
+        if let Err(error) = handover::send(opened.file.as_fd(), &self.mailbox) {
+            tracing::debug!(copy = %self.chunk.id(), %error, "failed to pass a short-circuit descriptor; the client reads over the network");
+            return Ok(pb::LendCopyReply::default());
+        }
+        Ok(pb::LendCopyReply {
+            lent: true,
+            version: opened.version.raw(),
+            copy_length: u32::try_from(opened.copy_length).unwrap_or(u32::MAX),
+            checksums: opened.checksums,
+        })
+    }
+}

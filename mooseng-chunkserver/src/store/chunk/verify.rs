@@ -1,0 +1,251 @@
+//! Verifies every block of a copy against its checksum, piece by piece so that other work can interleave.
+
+use std::io;
+use std::sync::Arc;
+
+use mooseng_env::DiskFile;
+use mooseng_erasure::{Sketch, Sketcher};
+use mooseng_protocol::checksum;
+use mooseng_types::{BLOCK_SIZE, ChunkVersion, Part};
+
+use super::{Chunk, ReadPermit, State};
+use crate::copy_events::CopyEvent;
+use crate::mmap::read_cached;
+use crate::store::error::StoreError;
+use crate::store::open_copies::Closable as _;
+
+/// Bytes of a piece.
+const PIECE: u64 = 1 << 20;
+/// Maximum attempts for a copy that changes while it is read.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// A verification in progress.
+#[derive(Debug)]
+pub(crate) struct Verification {
+    chunk: Arc<Chunk>,
+    /// The copy's state when reading began; `None` before that.
+    snapshot: Option<Snapshot>,
+    /// Bytes verified so far.
+    at: u64,
+    attempts: u32,
+    /// Builds the sketch of a shard along the way.
+    sketcher: Option<Sketcher>,
+    /// The buffer for pieces read from disk.
+    buffer: Vec<u8>,
+    /// The copy was not open before, so it is closed again and its pages are dropped.
+    cold: bool,
+    last_used_ms: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Snapshot {
+    version: ChunkVersion,
+    changes: u64,
+}
+
+/// The result of a verification step.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum VerifyStatus {
+    /// There is more to read.
+    InProgress,
+    /// The copy, of this length, is unchanged since reading began and all blocks match.
+    Verified(u64),
+    /// The copy was written during every attempt.
+    Unstable,
+}
+
+/// A piece to read, planned under the copy's lock.
+struct Piece {
+    from: u64,
+    to: u64,
+    copy_length: u64,
+    checksums: Vec<u32>,
+    file: Arc<dyn DiskFile>,
+    /// Blocks writes to the copy.
+    permit: ReadPermit,
+}
+
+impl Piece {
+    /// Applies `read` to the bytes. Cached data is mapped; from disk, `pread(2)` into `buffer` is faster.
+    fn read<T>(&self, buffer: &mut Vec<u8>, read: impl Fn(&[u8]) -> T) -> io::Result<T> {
+        let length = usize::try_from(self.to - self.from).unwrap_or(0);
+        if let Some(result) = read_cached(&*self.file, self.from, length, &read) {
+            return Ok(result);
+        }
+        buffer.resize(length, 0);
+        self.file.read_exact_at(buffer, self.from)?;
+        Ok(read(buffer))
+    }
+}
+
+impl Verification {
+    /// Starts verifying a copy.
+    pub(crate) fn new(chunk: Arc<Chunk>) -> Self {
+        let last_used_ms = chunk.last_used_ms();
+        let sketcher = chunk.sketcher();
+        Self {
+            chunk,
+            snapshot: None,
+            at: 0,
+            attempts: 0,
+            sketcher,
+            buffer: Vec::new(),
+            cold: false,
+            last_used_ms,
+        }
+    }
+
+    /// Returns the id of the copy or shard.
+    pub(crate) fn replica(&self) -> Part {
+        self.chunk.id()
+    }
+
+    /// Verifies the next piece. Copy and disk errors are already handled on return: a damaged copy is moved aside and
+    /// reported lost.
+    pub(crate) fn step(&mut self) -> Result<VerifyStatus, StoreError> {
+        let piece = match self.plan() {
+            Err(StoreError::Busy { .. }) | Ok(None) => return Ok(self.restart()),
+            Err(error) => return Err(error),
+            Ok(Some(piece)) => piece,
+        };
+        if piece.from == piece.to {
+            let length = piece.copy_length;
+            drop(piece);
+            return Ok(self.end(length));
+        }
+        if self.cold && piece.from == 0 {
+            // Drop cached pages so that the data comes from the disk.
+            drop_cached_pages(&*piece.file, 0, piece.copy_length);
+        }
+        let (replica, from, to) = (self.chunk.id(), piece.from, piece.to);
+        let read = piece.read(&mut self.buffer, |bytes| {
+            let mut sketcher = self.sketcher.clone();
+            sketcher.iter_mut().for_each(|sketcher| sketcher.add(bytes));
+            (checksum::of_range(replica, from, bytes), sketcher)
+        });
+        if self.cold {
+            drop_cached_pages(&*piece.file, from, to - from);
+        }
+        let Piece { checksums, permit, .. } = piece;
+        // Error handling waits for all permits.
+        drop(permit);
+        let (sums, sketcher) = read.map_err(|source| self.chunk.read_failed(source))?;
+        if sums == checksums {
+            (self.at, self.sketcher) = (to, sketcher);
+            return Ok(VerifyStatus::InProgress);
+        }
+        let good = sums.iter().zip(&checksums).take_while(|(found, expected)| found == expected).count();
+        let why = format!("block {} does not match its checksum", from / BLOCK_SIZE + good as u64);
+        match self.chunk.handle_error_unlocked(StoreError::Broken { part: replica, why }) {
+            // A slow reader prevents moving the copy aside; the retry finds the damage again.
+            StoreError::Busy { .. } => Ok(self.restart()),
+            error => Err(error),
+        }
+    }
+
+    /// Plans the next piece. Returns `None` if the copy has changed.
+    fn plan(&mut self) -> Result<Option<Piece>, StoreError> {
+        let chunk = &self.chunk;
+        let mut state = chunk.lock_for_read();
+        chunk.check_present(&state)?;
+        let now = Snapshot { version: state.version, changes: state.changes };
+        if self.snapshot.is_some_and(|snapshot| snapshot != now) {
+            return Ok(None);
+        }
+        if self.snapshot.is_none() {
+            self.cold = state.open.is_none();
+            self.snapshot = Some(now);
+        }
+        let piece = chunk.piece(&mut state, self.at);
+        chunk.handle_error(&mut state, piece).map(Some)
+    }
+
+    fn restart(&mut self) -> VerifyStatus {
+        self.attempts += 1;
+        if self.attempts >= ATTEMPTS_MAX {
+            return VerifyStatus::Unstable;
+        }
+        (self.snapshot, self.at) = (None, 0);
+        self.sketcher = self.chunk.sketcher();
+        VerifyStatus::InProgress
+    }
+
+    /// Completes the verification, or restarts it if the copy has changed.
+    fn end(&mut self, length: u64) -> VerifyStatus {
+        let state = self.chunk.lock();
+        let now = Snapshot { version: state.version, changes: state.changes };
+        let same = self.chunk.check_present(&state).is_ok() && self.snapshot == Some(now);
+        drop(state);
+        if !same {
+            return self.restart();
+        }
+        if self.cold && self.chunk.last_used_ms() == self.last_used_ms {
+            // The copy stays open if another user has just taken it.
+            self.chunk.try_close();
+        }
+        VerifyStatus::Verified(length)
+    }
+
+    /// Reports the copy to the leader, as verified unless it has changed.
+    pub(crate) fn report(&self, status: VerifyStatus) {
+        let mut state = self.chunk.lock();
+        if self.chunk.check_present(&state).is_err() {
+            // The code that removed the copy has reported that.
+            return;
+        }
+        let now = Snapshot { version: state.version, changes: state.changes };
+        if matches!(status, VerifyStatus::Verified(_)) && self.snapshot == Some(now) {
+            self.chunk.mark_verified(&mut state, self.sketcher.as_ref().map(Sketcher::finish));
+        } else {
+            self.chunk.report_again(&state);
+        }
+    }
+}
+
+impl Chunk {
+    /// Returns the piece at `from`, empty past the end. Opens the copy without marking it as used.
+    fn piece(self: &Arc<Self>, state: &mut State, from: u64) -> Result<Piece, StoreError> {
+        let copy = self.open_unused(state)?;
+        let copy_length = copy.length;
+        let (from, to) = (from.min(copy_length), (from + PIECE).min(copy_length));
+        let blocks = (from / BLOCK_SIZE) as usize..to.div_ceil(BLOCK_SIZE) as usize;
+        let checksums = copy.table.get(blocks).unwrap_or_default().to_vec();
+        let file = Arc::clone(&copy.data);
+        Ok(Piece { from, to, copy_length, checksums, file, permit: self.permit(state) })
+    }
+
+    /// Marks the copy as verified, and stores the sketch of a shard.
+    pub(super) fn mark_verified(&self, state: &mut State, sketch: Option<Sketch>) {
+        state.verified = true;
+        self.set_sketch(sketch);
+        let event = CopyEvent::Present { version: state.version, in_doubt: state.in_doubt, verified: true };
+        self.disk().events.record(self.id(), event);
+    }
+
+    /// Reports the copy's current state, replacing any queued event.
+    pub(in crate::store) fn report(&self) {
+        let state = self.lock();
+        let (version, in_doubt, verified) = (state.version, state.in_doubt, state.verified);
+        self.disk().events.record(self.id(), CopyEvent::Present { version, in_doubt, verified });
+    }
+
+    /// Clears the verified state before the copy changes.
+    pub(super) fn begin_change(&self, state: &mut State) {
+        state.changes += 1;
+        self.set_sketch(None);
+        if std::mem::take(&mut state.verified) {
+            let event =
+                CopyEvent::Present { version: state.version, in_doubt: state.in_doubt, verified: false };
+            self.disk().events.record(self.id(), event);
+        }
+    }
+}
+
+/// Lets the kernel drop a range from the page cache. This is only a hint, so errors are ignored.
+fn drop_cached_pages(file: &dyn DiskFile, from: u64, length: u64) {
+    if let (Some(fd), Some(length)) = (file.fd(), std::num::NonZeroU64::new(length))
+        && let Err(error) = rustix::fs::fadvise(fd, from, Some(length), rustix::fs::Advice::DontNeed)
+    {
+        tracing::trace!(%error, "failed to drop cached pages");
+    }
+}

@@ -1,0 +1,4 @@
+//! Startup recovery: finds the copies on a disk from its catalogue and its sidecars.
+
+pub(super) mod catalogue;
+pub(super) mod scan;

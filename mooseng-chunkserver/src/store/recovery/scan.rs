@@ -1,0 +1,227 @@
+//! Scans a disk at startup for copies with a valid sidecar, fetched copies that a crash left unpublished, and invalid
+//! files.
+
+use std::io;
+use std::panic::resume_unwind;
+use std::path::{Path, PathBuf};
+use std::thread;
+
+use mooseng_env::disk::OpenMode;
+use mooseng_types::Part;
+
+use super::catalogue::Catalogue;
+use crate::store::disk::ChunkDisk;
+use crate::store::name::{DATA, META, Stem};
+use crate::store::sidecar::{HEADER_SIZE, Header, HeaderFlags};
+
+/// Directories, and sidecars within each, per reader thread. Disks are faster with several requests in flight.
+const DIRECTORIES_PER_READER: usize = 32;
+const SIDECARS_PER_READER: usize = 256;
+/// Maximum number of reader threads.
+const READERS_MAX: usize = 16;
+
+/// The state of a copy, known without reading its data.
+#[derive(Debug)]
+pub(in crate::store) struct ScannedCopy {
+    pub(in crate::store) replica: Part,
+    pub(in crate::store) flags: HeaderFlags,
+    /// The copy may have changed since its sidecar was stored.
+    pub(in crate::store) dirty: bool,
+}
+
+impl ScannedCopy {
+    /// Takes the state from a sidecar header.
+    pub(in crate::store) fn new(header: &Header) -> Self {
+        Self { replica: header.part, flags: header.flags(), dirty: header.dirty }
+    }
+}
+
+/// The staging files of a fetched copy.
+struct StagedFiles {
+    replica: Part,
+    data: PathBuf,
+    meta: PathBuf,
+}
+
+/// Completes operations interrupted by a crash and scans the directories. Returns the copies with a valid header and
+/// moves the others aside.
+pub(in crate::store) fn scan_disk(disk: &ChunkDisk) -> io::Result<Vec<ScannedCopy>> {
+    let catalogue = Catalogue::read(disk);
+    finish_publishing(disk)?;
+    let is_needed = |path: &PathBuf| catalogue.needs(disk, path) || disk.create_log.is_log_file(path);
+    for leftover in disk.list_incoming()?.iter().filter(|leftover| !is_needed(leftover)) {
+        disk.disk.remove(leftover)?;
+    }
+    disk.sync_incoming()?;
+    disk.recreate_logged_copies()?;
+    disk.measure()?;
+    let mut found = Vec::new();
+    let all: Vec<u8> = (0..=255).collect();
+    for (low, names) in all.iter().zip(parallel_map(&all, DIRECTORIES_PER_READER, |low| names_in(disk, *low)))
+    {
+        let names = names?;
+        if !names.is_empty() {
+            // A killed process may have left unsynced directory entries.
+            disk.disk.sync_dir(&directory(disk, *low))?;
+        }
+        let mut unlisted = Vec::new();
+        for (replica, seen) in names {
+            let listed = catalogue.find(disk, replica).filter(|_| disk.create_log.version(replica).is_none());
+            match (seen, listed) {
+                ((true, true), Some(version)) => {
+                    let flags = HeaderFlags { version, interrupted: false, in_doubt: false };
+                    found.push(ScannedCopy { replica, flags, dirty: false });
+                }
+                ((true, true), None) => unlisted.push(replica),
+                ((true, false), _) => discard_invalid(disk, replica, "the sidecar is missing")?,
+                _ => discard_invalid(disk, replica, "the data file is missing")?,
+            }
+        }
+        let headers = parallel_map(&unlisted, SIDECARS_PER_READER, |replica| load_header(disk, *replica));
+        for (replica, header) in unlisted.iter().zip(headers) {
+            match header? {
+                Ok(header) => found.push(ScannedCopy::new(&header)),
+                Err(why) => discard_invalid(disk, *replica, &why)?,
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Maps `read` over the items in order, using several threads for more than `each` items.
+fn parallel_map<T: Sync, R: Send>(of: &[T], each: usize, read: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    if of.len() <= each {
+        return of.iter().map(read).collect();
+    }
+    let read = &read;
+    thread::scope(|scope| {
+        let some = of.chunks(each.max(of.len().div_ceil(READERS_MAX)));
+        let readers: Vec<_> =
+            some.map(|some| scope.spawn(move || some.iter().map(read).collect::<Vec<R>>())).collect();
+        let done =
+            readers.into_iter().map(|reader| reader.join().unwrap_or_else(|panic| resume_unwind(panic)));
+        done.flatten().collect()
+    })
+}
+
+fn directory(disk: &ChunkDisk, low: u8) -> PathBuf {
+    disk.root().join(format!("{low:02x}"))
+}
+
+/// Lists the copies in a directory, with whether each has a data file and a sidecar. Sorted, so that startup is
+/// deterministic.
+fn names_in(disk: &ChunkDisk, low: u8) -> io::Result<Vec<(Part, (bool, bool))>> {
+    let mut names: Vec<(Part, (bool, bool))> = Vec::new();
+    for path in disk.disk.list(&directory(disk, low))? {
+        match name_of(&path, low) {
+            Some((replica, is_data)) => names.push((replica, (is_data, !is_data))),
+            None => tracing::warn!(path = %path.display(), "ignoring an unexpected file"),
+        }
+    }
+    names.sort_unstable();
+    names.dedup_by(|next, first| {
+        let is_same = next.0 == first.0;
+        if is_same {
+            first.1 = (first.1.0 | next.1.0, first.1.1 | next.1.1);
+        }
+        is_same
+    });
+    Ok(names)
+}
+
+/// Removes the leftovers of an interrupted creation, and moves other invalid files aside.
+fn discard_invalid(disk: &ChunkDisk, replica: Part, why: &str) -> io::Result<()> {
+    if never_written(disk, replica)? {
+        return remove_incomplete(disk, replica);
+    }
+    disk.move_aside(replica, why);
+    Ok(())
+}
+
+/// Publishes fetched copies whose placement a crash interrupted: they are complete, and the sidecar of the copy they
+/// replace is already gone.
+fn finish_publishing(disk: &ChunkDisk) -> io::Result<()> {
+    for fetched in incoming_sidecars(disk)? {
+        let file = match disk.disk.open(&fetched.meta, OpenMode::Read) {
+            Ok(file) => file,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            // Skipping it would delete a copy that may be complete.
+            Err(error) => return Err(error),
+        };
+        let Ok(header) = disk.read_header(fetched.replica, &*file)? else { continue };
+        let length = |path: &Path| match disk.disk.open(path, OpenMode::Read) {
+            Ok(file) => file.len().map(Some),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        };
+        let (data, meta) = (disk.data_path(fetched.replica), disk.meta_path(fetched.replica));
+        if length(&meta)?.is_some() {
+            continue;
+        }
+        disk.change_log.record(fetched.replica)?;
+        let expected = Some(u64::from(header.length));
+        match length(&fetched.data)? {
+            found if found.is_some() && found == expected => disk.disk.rename(&fetched.data, &data)?,
+            None if length(&data)? == expected => {}
+            _ => continue,
+        }
+        disk.disk.rename(&fetched.meta, &meta)?;
+        disk.disk.sync_dir(&disk.directory(fetched.replica))?;
+        disk.damaged().unmark(fetched.replica);
+        tracing::info!(copy = %fetched.replica, disk = %disk.root().display(), "finished publishing a fetched copy");
+    }
+    Ok(())
+}
+
+/// Fetched copies that had their sidecar when the process stopped.
+fn incoming_sidecars(disk: &ChunkDisk) -> io::Result<Vec<StagedFiles>> {
+    let fetched = |meta: &PathBuf| {
+        let (replica, rest) = Stem::split(meta.file_name()?.to_str()?)?;
+        let number = rest.strip_suffix(META)?.strip_suffix('.')?.parse().ok()?;
+        let data = disk.incoming_path(replica, number, DATA);
+        Some(StagedFiles { replica, data, meta: meta.clone() })
+    };
+    Ok(disk.list_incoming()?.iter().filter_map(fetched).collect())
+}
+
+/// Returns the header of a copy, or why it is invalid.
+fn load_header(disk: &ChunkDisk, replica: Part) -> io::Result<Result<Header, String>> {
+    let file = disk.disk.open(&disk.meta_path(replica), OpenMode::Read)?;
+    disk.read_header(replica, &*file)
+}
+
+/// Whether files without a valid sidecar are leftovers of an interrupted creation. Data is written only after the
+/// creation is logged or both files are durable. A sidecar that was written and is damaged proves nothing, since a
+/// power cut may have lost the data.
+fn never_written(disk: &ChunkDisk, replica: Part) -> io::Result<bool> {
+    let open = |path: &Path| match disk.disk.open(path, OpenMode::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        opened => opened.map(Some),
+    };
+    let mut sector = [0; HEADER_SIZE];
+    if let Some(meta) = open(&disk.meta_path(replica))? {
+        meta.read_at(&mut sector, 0)?;
+    }
+    let is_empty = match open(&disk.data_path(replica))? {
+        Some(data) => data.is_empty()?,
+        None => true,
+    };
+    Ok(sector == [0; HEADER_SIZE] && is_empty)
+}
+
+fn remove_incomplete(disk: &ChunkDisk, replica: Part) -> io::Result<()> {
+    tracing::info!(copy = %replica, disk = %disk.root().display(), "removing an incompletely created copy");
+    disk.remove_if_exists(&disk.meta_path(replica))?;
+    disk.remove_if_exists(&disk.data_path(replica))
+}
+
+/// Parses a file name in directory `low`. Returns its copy, and whether it is the data file rather than the sidecar.
+fn name_of(path: &Path, low: u8) -> Option<(Part, bool)> {
+    let (replica, extension) = Stem::split(path.file_name()?.to_str()?)?;
+    let is_data = match extension {
+        DATA => true,
+        META => false,
+        _ => return None,
+    };
+    (replica.chunk().raw() & 0xff == u64::from(low)).then_some((replica, is_data))
+}

@@ -1,0 +1,73 @@
+//! Tests unauthenticated peers, and requests that a peer's role does not allow.
+
+use std::io::{IoSlice, Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use mooseng_protocol::handshake::{Caller, HANDSHAKE_MAX};
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::{Keyring, Role};
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::transport::FrameStream;
+
+use crate::support::{TIMEOUT, caller, hello, read, start, token, write, write_request};
+
+/// Extra time allowed on a busy machine.
+const SLACK: Duration = Duration::from_secs(4);
+
+#[test]
+fn unauthenticated_peer_is_refused_and_counted() {
+    let server = start(vec![]);
+    let keys = Keyring::derive(&[8; 32]);
+    for role in Role::ALL {
+        let intruder = Caller::new(hello(role), keys.of(role).clone(), mooseng_env::nonce);
+        let begun = Instant::now();
+        let error = FrameStream::connect(&server.address(), &intruder, TIMEOUT).unwrap_err();
+        assert!(matches!(&error, CallError::Rejected { message } if message.contains("key_file")), "{error}");
+        assert!(begun.elapsed() < HANDSHAKE_MAX + SLACK);
+    }
+    let mut silent = TcpStream::connect(server.address()).unwrap();
+    let mut garbage = TcpStream::connect(server.address()).unwrap();
+    garbage.write_all(&[b'x'; 4096]).unwrap();
+    let begun = Instant::now();
+    for socket in [&mut garbage, &mut silent] {
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        assert!(matches!(socket.read(&mut [0; 100]), Ok(0) | Err(_)));
+    }
+    assert!(begun.elapsed() < HANDSHAKE_MAX + SLACK, "{:?}", begun.elapsed());
+    server.server.stop();
+    assert_eq!(server.server.rpc_metrics().snapshot().strangers, 6);
+}
+
+#[test]
+fn chunk_requests_need_client_or_chunkserver_role() {
+    let server = start(vec![]);
+    let request = write_request(&token(1, 1, 1, true), 1, 0, b"x", &[]);
+    for role in [Role::Master, Role::Admin] {
+        let mut stream = FrameStream::connect(&server.address(), &caller(role), TIMEOUT).unwrap().0;
+        for _ in 0..2 {
+            let error = stream.call(&request, &[IoSlice::new(b"x")], TIMEOUT).unwrap_err();
+            assert!(matches!(error, CallError::Forbidden { role: refused, kind: 0x401 } if refused == role));
+        }
+    }
+    assert_eq!(server.server.rpc_metrics().snapshot().forbidden, 4);
+    for role in [Role::Client, Role::Chunkserver] {
+        let mut stream = FrameStream::connect(&server.address(), &caller(role), TIMEOUT).unwrap().0;
+        write(&mut stream, &request, b"x").unwrap();
+        assert_eq!(read(&mut stream, 1, 1, 0, 1).unwrap().1, b"x");
+        // No role may send master commands over an incoming connection.
+        let error =
+            stream.call(&pb::DeleteChunks { chunks: vec![1], parts: vec![] }, &[], TIMEOUT).unwrap_err();
+        assert!(matches!(error, CallError::Forbidden { .. }), "{error}");
+    }
+}
+
+#[test]
+fn unauthenticated_flood_does_not_block_clients() {
+    let server = start(vec![]);
+    let flood: Vec<_> = (0..400).map(|_| TcpStream::connect(server.address()).unwrap()).collect();
+    let mut client = server.connect();
+    let request = write_request(&token(1, 1, 1, true), 1, 0, b"x", &[]);
+    write(&mut client, &request, b"x").unwrap();
+    drop(flood);
+}
