@@ -139,7 +139,7 @@ impl Config {
             return bad("heartbeat_ms", "give 10 to 60000".into());
         }
         if self.scrub_days > 365 {
-            return bad("scrub_days", "give 1 to 365, or 0 for no passes".into());
+            return bad("scrub_days", "give 1 to 365, or 0 to disable scrubbing".into());
         }
         if !(1..=64).contains(&self.fetches) {
             return bad("fetches", "give 1 to 64".into());
@@ -177,13 +177,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_example_file_says_what_the_defaults_are() {
+    fn example_file_matches_defaults() {
         let example = include_str!("../../examples/mooseng-chunkserver.toml");
         assert_eq!(Config::parse(example).unwrap(), Config::default());
     }
 
     #[test]
-    fn a_bad_configuration_is_refused_in_one_line_that_names_the_key() {
+    fn invalid_config_error_is_one_line_naming_key() {
         for (text, expected) in [
             ("nmae = 'x'", "unknown field `nmae`"),
             ("\nname = 7", "line 2"),

@@ -10,6 +10,7 @@ use mooseng_env::Disk;
 use mooseng_env::disk::OpenMode;
 use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE};
 
+use crate::store::META;
 use crate::store::sidecar::{HEADER_SIZE, Header, TABLE_OFFSET};
 
 /// Converts all sidecars below `root`.
@@ -19,7 +20,7 @@ pub(super) fn convert_sidecars(disk: &dyn Disk, root: &Path) -> io::Result<()> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             listed => listed?,
         };
-        for path in files.iter().filter(|path| path.extension().is_some_and(|end| end == "meta")) {
+        for path in files.iter().filter(|path| path.extension().is_some_and(|end| end == META)) {
             convert(disk, path)?;
         }
     }
@@ -56,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_torn_table_makes_a_copy_dirty_and_an_interrupted_copy_is_in_doubt() {
+    fn conversion_marks_torn_table_dirty_and_interrupted_copy_in_doubt() {
         let table = [1, 2, 3, 4];
         let clean = Header {
             part: Part::whole(ChunkId::from_raw(1)),

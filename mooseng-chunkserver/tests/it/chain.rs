@@ -12,7 +12,7 @@ use std::io::IoSlice;
 use std::time::Instant;
 
 use crate::support::{
-    SOON, Server, config, fault, hello, pattern, read, read_request, saying, start, token, write,
+    Server, TIMEOUT, caller_with, config, fault, hello, pattern, read, read_request, start, token, write,
     write_request,
 };
 
@@ -22,7 +22,7 @@ fn chain_of(servers: &[Server]) -> Vec<pb::ServerAddress> {
 }
 
 #[test]
-fn what_is_written_down_a_chain_reads_back_from_each_server_and_a_dead_one_is_named() {
+fn chain_write_reaches_all_servers_and_names_dead_one() {
     let mut servers: Vec<Server> = (0..3).map(|_| start(vec![])).collect();
     let chain = chain_of(&servers);
     let token_1 = token(7, 1, 1, true);
@@ -32,7 +32,7 @@ fn what_is_written_down_a_chain_reads_back_from_each_server_and_a_dead_one_is_na
     let mut ids = Vec::new();
     for (i, piece) in bytes.chunks(1 << 20).enumerate() {
         let request = write_request(&token_1, 7, (i << 20) as u32, piece, &chain);
-        ids.push(client.send(&request, &[IoSlice::new(piece)], SOON).unwrap());
+        ids.push(client.send(&request, &[IoSlice::new(piece)], TIMEOUT).unwrap());
     }
     // Replies arrive in any order.
     while !ids.is_empty() {
@@ -45,7 +45,7 @@ fn what_is_written_down_a_chain_reads_back_from_each_server_and_a_dead_one_is_na
     write(&mut client, &synced, b"over").unwrap();
     let sync =
         pb::SyncChunkRequest { token: token_1.clone(), chunk: 7, version: 1, chain: chain.clone(), part: 0 };
-    client.call(&sync, &[], SOON).unwrap();
+    client.call(&sync, &[], TIMEOUT).unwrap();
     let cut = pb::TruncateChunkRequest {
         token: token_1.clone(),
         chunk: 7,
@@ -54,7 +54,7 @@ fn what_is_written_down_a_chain_reads_back_from_each_server_and_a_dead_one_is_na
         chain: chain.clone(),
         part: 0,
     };
-    client.call(&cut, &[], SOON).unwrap();
+    client.call(&cut, &[], TIMEOUT).unwrap();
 
     let mut expected = bytes[..2_500_000].to_vec();
     expected[100..104].copy_from_slice(b"over");
@@ -91,7 +91,7 @@ fn what_is_written_down_a_chain_reads_back_from_each_server_and_a_dead_one_is_na
 }
 
 #[test]
-fn a_failure_further_down_names_the_server_that_failed_and_the_connection_goes_on() {
+fn downstream_failure_names_server_and_keeps_connection() {
     let servers: Vec<Server> = (0..3).map(|_| start(vec![])).collect();
     let chain = chain_of(&servers);
     let mut client = servers[0].connect();
@@ -114,7 +114,7 @@ fn a_failure_further_down_names_the_server_that_failed_and_the_connection_goes_o
 }
 
 #[test]
-fn what_is_not_allowed_is_refused_and_the_connection_goes_on() {
+fn invalid_requests_are_refused_and_keep_connection() {
     let server = start(vec![]);
     let mut client = server.connect();
     let good = token(1, 1, 1, true);
@@ -128,7 +128,7 @@ fn what_is_not_allowed_is_refused_and_the_connection_goes_on() {
         (write_request(&token(1, 1, 1, false), 1, 0, &bytes, &[]), "no copy here"),
         (
             pb::WriteChunkRequest { checksums: vec![1], ..write_request(&good, 1, 0, &bytes, &[]) },
-            "damaged on the way",
+            "corrupted in transit",
         ),
         (write_request(&good, 1, (64 << 20) - 1, &bytes, &[]), "beyond the chunk"),
         (write_request(&good, 1, 0, &bytes, &vec![pb::ServerAddress::default(); 99]), "at most 15"),
@@ -141,13 +141,13 @@ fn what_is_not_allowed_is_refused_and_the_connection_goes_on() {
     assert!(matches!(read(&mut client, 1, 1, 0, 2 << 20), Err(CallError::Rejected { .. })));
     assert_eq!(read(&mut client, 1, 1, 0, 1000).unwrap().1, bytes);
 
-    let foreign = saying(pb::Hello { cluster_id: vec![9; 16].into(), ..hello(Role::Client) });
-    let error = FrameStream::connect(&server.address(), &foreign, SOON).unwrap_err();
+    let foreign = caller_with(pb::Hello { cluster_id: vec![9; 16].into(), ..hello(Role::Client) });
+    let error = FrameStream::connect(&server.address(), &foreign, TIMEOUT).unwrap_err();
     assert!(error.to_string().contains("another cluster"), "{error}");
 }
 
 #[test]
-fn a_stopped_server_has_everything_clean_when_it_starts_again() {
+fn clean_shutdown_leaves_all_copies_clean() {
     let mut server = start(vec![]);
     let bytes = pattern(1 << 20, 9);
     {
@@ -178,15 +178,15 @@ fn a_stopped_server_has_everything_clean_when_it_starts_again() {
     assert!(read(&mut client, 1, 1, 0, 64 << 10).unwrap().1 == bytes[..64 << 10]);
     let all = MovedBytes { received: 0, sent: (19 << 20) + (64 << 10), shortcut: 64 << 10 };
     // A reply may arrive before the server has counted it.
-    let (begun, moved) = (Instant::now(), || server.server.door().snapshot().moved);
-    while moved() != all && begun.elapsed() < SOON {
+    let (begun, moved) = (Instant::now(), || server.server.rpc_metrics().snapshot().moved);
+    while moved() != all && begun.elapsed() < TIMEOUT {
         std::thread::yield_now();
     }
     assert_eq!(moved(), all);
 }
 
 #[test]
-fn a_client_that_takes_nothing_holds_up_nobody_else() {
+fn stalled_client_blocks_no_other_client() {
     let server = start(vec![]);
     let bytes = pattern(1 << 20, 4);
     let mut good = server.connect();
@@ -195,7 +195,7 @@ fn a_client_that_takes_nothing_holds_up_nobody_else() {
     let request = read_request(5, 1, 0, 1 << 20);
     for stream in &mut slow {
         for _ in 0..100 {
-            stream.send(&request, &[], SOON).unwrap();
+            stream.send(&request, &[], TIMEOUT).unwrap();
         }
     }
     for _ in 0..50 {
@@ -222,7 +222,7 @@ fn walk(dir: &std::path::Path) -> Vec<std::path::PathBuf> {
 }
 
 #[test]
-fn an_empty_write_makes_every_copy_of_a_chain_take_on_the_leases_version() {
+fn empty_write_adopts_lease_version_on_whole_chain() {
     let servers: Vec<Server> = (0..2).map(|_| start(vec![])).collect();
     let chain = chain_of(&servers);
     let mut client = servers[0].connect();

@@ -8,10 +8,10 @@ use mooseng_protocol::checksum;
 use proptest::prelude::*;
 
 use super::{ROOT, flip, get, id, memory, open, put, token, version};
-use crate::store::{Incoming, Store};
+use crate::store::{StagedCopy, Store};
 
 #[test]
-fn a_start_after_an_orderly_stop_reads_no_sidecar_and_damage_is_found_when_the_copy_is_used() {
+fn clean_restart_skips_sidecars_and_detects_damage_on_use() {
     let (_, disk, store, _) = memory(u64::MAX);
     for chunk in [1, 2] {
         put(&store.find_or_place(id(chunk)).unwrap(), &token(id(chunk), 1, 3, true), 0, b"bytes").unwrap();
@@ -28,7 +28,7 @@ fn a_start_after_an_orderly_stop_reads_no_sidecar_and_damage_is_found_when_the_c
 }
 
 #[test]
-fn a_catalogue_never_speaks_of_copies_that_have_changed_since() {
+fn catalogue_is_ignored_for_changed_copies() {
     for loses_power in [false, true] {
         let (power, disk, store, _) = memory(u64::MAX);
         let chunks = [1, 2, 3].map(|chunk| store.find_or_place(id(chunk)).unwrap());
@@ -49,13 +49,13 @@ fn a_catalogue_never_speaks_of_copies_that_have_changed_since() {
         }
         let (store, _) = open(&disk, Path::new(ROOT));
         let found: Vec<_> =
-            store.list().iter().map(|copy| (copy.part, copy.version.raw(), copy.in_doubt)).collect();
+            store.list().iter().map(|copy| (copy.replica, copy.version.raw(), copy.in_doubt)).collect();
         assert_eq!(found, [(id(1), 2, loses_power), (id(3), 1, false), (id(0x102), 1, loses_power)]);
     }
 }
 
 #[test]
-fn copies_in_doubt_are_so_after_an_orderly_stop_too() {
+fn in_doubt_flag_survives_clean_shutdown() {
     let (power, disk, store, _) = memory(u64::MAX);
     put(&store.find_or_place(id(1)).unwrap(), &token(id(1), 1, 1, true), 0, b"x").unwrap();
     drop(store);
@@ -68,19 +68,20 @@ fn copies_in_doubt_are_so_after_an_orderly_stop_too() {
 }
 
 #[test]
-fn the_sidecars_of_a_full_directory_are_read_side_by_side_and_each_speaks_for_its_copy() {
+fn parallel_scan_matches_sidecars_to_copies() {
     let (_, disk, store, _) = memory(u64::MAX);
     let ids: Vec<_> = (1..600).map(|chunk| id(chunk << 8)).collect();
-    for (part, version) in ids.iter().zip(1..) {
-        put(&store.find_or_place(*part).unwrap(), &token(*part, 1, version, true), 0, b"x").unwrap();
+    for (replica, version) in ids.iter().zip(1..) {
+        put(&store.find_or_place(*replica).unwrap(), &token(*replica, 1, version, true), 0, b"x").unwrap();
     }
     store.close(Duration::ZERO);
     drop(store);
     disk.remove(&Path::new(ROOT).join("incoming/catalogue")).unwrap();
     flip(&*disk, &Path::new(ROOT).join("00/0000000000010000.meta"), 20);
     let (store, _) = open(&disk, Path::new(ROOT));
-    let found: Vec<_> = store.list().iter().map(|copy| (copy.part, copy.version.raw())).collect();
-    let expected: Vec<_> = ids.iter().copied().zip(1..).filter(|(part, _)| *part != id(0x1_0000)).collect();
+    let found: Vec<_> = store.list().iter().map(|copy| (copy.replica, copy.version.raw())).collect();
+    let expected: Vec<_> =
+        ids.iter().copied().zip(1..).filter(|(replica, _)| *replica != id(0x1_0000)).collect();
     assert_eq!(found, expected);
 }
 
@@ -88,49 +89,49 @@ fn the_sidecars_of_a_full_directory_are_read_side_by_side_and_each_speaks_for_it
 const CHUNKS: [u64; 5] = [1, 2, 5000, 5001, 9000];
 
 /// Applies an operation to a copy or the catalogue, ignoring refusals.
-fn change(store: &Store, what: u8, chunk: usize, at: u32) {
-    let part = id(CHUNKS[chunk]);
-    let found = store.find(part);
-    match (what, &found) {
+fn change(store: &Store, case: u8, chunk: usize, at: u32) {
+    let replica = id(CHUNKS[chunk]);
+    let found = store.find(replica);
+    match (case, &found) {
         (0..=2, _) => {
-            let chunk = store.find_or_place(part).unwrap();
-            put(&chunk, &token(part, 1, at, true), 0, b"bytes").ok();
+            let chunk = store.find_or_place(replica).unwrap();
+            put(&chunk, &token(replica, 1, at, true), 0, b"bytes").ok();
         }
-        (8, Some(chunk)) => drop(chunk.settle_on(Duration::ZERO, version(at))),
+        (8, Some(chunk)) => drop(chunk.reconcile(Duration::ZERO, version(at))),
         (3, Some(chunk)) => chunk.clean_if_idle(Duration::ZERO, Duration::ZERO).unwrap(),
         (4, _) => {
-            let place = store.find_or_place_whole(part).unwrap();
-            let mut incoming = Incoming::begin(Arc::clone(&place)).unwrap();
-            incoming.append(b"more", &checksum::of_range(part, 0, b"more")).unwrap();
+            let place = store.find_or_place_for_fetch(replica).unwrap();
+            let mut incoming = StagedCopy::begin(Arc::clone(&place)).unwrap();
+            incoming.append(b"more", &checksum::of_range(replica, 0, b"more")).unwrap();
             incoming.publish(version(at), false).ok();
-            store.forget_if_gone(&place);
+            store.remove_if_gone(&place);
         }
         (5, Some(chunk)) => chunk.delete().unwrap(),
         (6, Some(chunk)) => drop(chunk.quarantine(version(at), u64::MAX)),
         (7, _) => {
             let kept =
-                store.in_quarantine().into_iter().map(|(kept, ..)| kept).find(|kept| kept.part == part);
-            kept.into_iter().for_each(|kept| drop(store.restore(part, kept.version)));
+                store.in_quarantine().into_iter().map(|(kept, ..)| kept).find(|kept| kept.replica == replica);
+            kept.into_iter().for_each(|kept| drop(store.restore(replica, kept.version)));
         }
         _ => store.renew_catalogue(&store.disks()[0], 0),
     }
-    found.iter().for_each(|chunk| store.forget_if_gone(chunk));
+    found.iter().for_each(|chunk| store.remove_if_gone(chunk));
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn a_start_with_a_catalogue_finds_what_the_sidecars_say_however_the_server_has_ended(
-        lives in prop::collection::vec((prop::collection::vec((0..11u8, 0..CHUNKS.len()), 0..12), 0..4u8), 1..5),
+    fn catalogue_agrees_with_sidecars_after_any_shutdown(
+        runs in prop::collection::vec((prop::collection::vec((0..11u8, 0..CHUNKS.len()), 0..12), 0..4u8), 1..5),
     ) {
         let (power, disk, mut store, _) = memory(u64::MAX);
         let catalogue = Path::new(ROOT).join("incoming/catalogue");
         let mut at = 1;
-        for (changes, end) in lives {
-            for (what, chunk) in changes {
+        for (changes, end) in runs {
+            for (case, chunk) in changes {
                 at += 1;
-                change(&store, what, chunk, at);
+                change(&store, case, chunk, at);
             }
             if end == 0 {
                 store.close(Duration::ZERO);

@@ -8,17 +8,17 @@ use mooseng_protocol::pb;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_types::ChunkCause;
 
-use super::{ROOT, check_whole, id, memory, pattern, verified_here};
-use crate::copy_events::{CopyEvents, FailedFetch, FetchReason, ToTell};
-use crate::fetch::{Fetch, FetchError};
+use super::{ROOT, check_content, id, memory, pattern, verified_event};
+use crate::copy_events::{CopyEvents, FailedFetch, FetchReason, PendingReport};
+use crate::repair::fetch::{Fetch, FetchError};
 use crate::store::{Store, StoreError};
 
-fn order() -> pb::CopyChunk {
+fn command() -> pb::CopyChunk {
     pb::CopyChunk { chunk: 1, version: 3, source: "s:2".into(), ..Default::default() }
 }
 
 fn begin(store: &Arc<Store>, events: &Arc<CopyEvents>) -> Result<Option<Fetch>, FetchError> {
-    Fetch::begin(store, events, id(1), order(), 0)
+    Fetch::begin(store, events, id(1), command(), 0)
 }
 
 fn piece(bytes: &[u8]) -> pb::ReadChunkReply {
@@ -31,12 +31,12 @@ fn piece(bytes: &[u8]) -> pb::ReadChunkReply {
 }
 
 #[test]
-fn the_leader_hears_why_a_copy_was_not_fetched_and_nothing_of_it_is_left() {
+fn failed_fetch_reports_reason_and_leaves_no_files() {
     let (_, disk, store, events) = memory(1 << 30);
     let store = Arc::new(store);
     let chunk = |cause| CallError::Chunk { server: None, cause, message: String::new() };
     let closed = CallError::Transport(TransportError::Closed { peer: "s:2".into() });
-    let answers = [
+    let errors = [
         (closed, FetchReason::Unreachable),
         (chunk(ChunkCause::Stopping), FetchReason::Unreachable),
         (chunk(ChunkCause::Damaged), FetchReason::Damaged),
@@ -44,7 +44,7 @@ fn the_leader_hears_why_a_copy_was_not_fetched_and_nothing_of_it_is_left() {
         (chunk(ChunkCause::NoCopy), FetchReason::Other),
         (CallError::Rejected { message: String::new() }, FetchReason::Other),
     ];
-    for (answer, reason) in answers {
+    for (answer, reason) in errors {
         let fetch = begin(&store, &events).unwrap().unwrap();
         fetch.source_failed(answer);
         let failed = FailedFetch { source: "s:2".into(), reason };
@@ -56,13 +56,13 @@ fn the_leader_hears_why_a_copy_was_not_fetched_and_nothing_of_it_is_left() {
         assert!(matches!(fetch.take(&reply, b"bytes"), Err(FetchError::Version { .. })));
         assert_eq!(events.take_failed(9)[0].1.reason, reason);
     }
-    assert_eq!(events.take(9), ToTell::Some(vec![]));
+    assert_eq!(events.take(9), PendingReport::Incremental(vec![]));
     assert!(store.find(id(1)).is_none());
     assert!(disk.list(&Path::new(ROOT).join("incoming")).unwrap().is_empty());
 }
 
 #[test]
-fn a_piece_that_does_not_match_is_asked_for_again_to_be_verified_there() {
+fn checksum_mismatch_retries_with_source_verification() {
     let (_, _, store, events) = memory(1 << 30);
     let store = Arc::new(store);
     let bytes = pattern(100_000, 1);
@@ -73,10 +73,10 @@ fn a_piece_that_does_not_match_is_asked_for_again_to_be_verified_there() {
     assert!(!fetch.take(&piece(&bytes), &damaged).unwrap());
     assert_eq!((fetch.request().verify, fetch.request().offset), (true, 0));
     assert!(fetch.take(&piece(&bytes), &bytes).unwrap());
-    assert_eq!(events.take(9), ToTell::Some(vec![(id(1), verified_here(3))]));
-    check_whole(&store.find(id(1)).unwrap(), &bytes);
+    assert_eq!(events.take(9), PendingReport::Incremental(vec![(id(1), verified_event(3))]));
+    check_content(&store.find(id(1)).unwrap(), &bytes);
     store.find(id(1)).unwrap().delete().unwrap();
-    store.forget_if_gone(&store.find(id(1)).unwrap());
+    store.remove_if_gone(&store.find(id(1)).unwrap());
 
     let mut fetch = begin(&store, &events).unwrap().unwrap();
     assert!(!fetch.take(&piece(&bytes), &damaged).unwrap());
@@ -89,32 +89,32 @@ fn a_piece_that_does_not_match_is_asked_for_again_to_be_verified_there() {
 }
 
 #[test]
-fn a_server_without_room_says_so() {
+fn fetch_to_full_disk_reports_no_space() {
     let (memory, _, store, events) = memory(10 << 20);
     let store = Arc::new(store);
     let reason = || events.take_failed(9).pop().unwrap().1.reason;
     assert!(matches!(begin(&store, &events), Err(FetchError::Store(StoreError::NoSpace { .. }))));
     assert_eq!(reason(), FetchReason::NoSpace, "less than a chunk");
-    store.disks()[0].use_room(u64::MAX);
+    store.disks()[0].consume_space(u64::MAX);
     assert!(begin(&store, &events).is_err());
     assert_eq!(reason(), FetchReason::NoSpace);
     memory.set_device(9);
-    store.disks()[0].look();
+    store.disks()[0].probe();
     assert!(begin(&store, &events).is_err());
     assert_eq!(reason(), FetchReason::Other, "no disk at all");
 }
 
 #[test]
-fn failures_that_were_not_told_are_told_later_unless_there_is_newer_news() {
+fn requeued_failure_yields_to_newer_one() {
     let events = CopyEvents::default();
     let failed = |source: &str| FailedFetch { source: source.into(), reason: FetchReason::Damaged };
     for chunk in [1, 2] {
-        events.not_fetched(id(chunk), &failed("old"));
+        events.fetch_failed(id(chunk), &failed("old"));
     }
     let taken = events.take_failed(9);
     assert_eq!(taken.len(), 2);
-    events.not_fetched(id(1), &failed("new"));
-    events.put_back_failed(taken);
+    events.fetch_failed(id(1), &failed("new"));
+    events.requeue_failed(taken);
     assert_eq!(events.take_failed(1), [(id(1), failed("new"))]);
     assert_eq!(events.take_failed(9), [(id(2), failed("old"))]);
 }

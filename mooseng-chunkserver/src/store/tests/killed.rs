@@ -8,13 +8,13 @@ use mooseng_env::disk::OpenMode;
 use proptest::prelude::*;
 
 use super::{
-    CLUSTER, ROOT, Step, check_whole, flip, get, id, memory, open, pattern, put, put_after, steps, token,
+    CLUSTER, ROOT, Step, check_content, flip, get, id, memory, open, pattern, put, put_after, steps, token,
     write_model,
 };
-use crate::store::{Follows, Store, StoreError};
+use crate::store::{Store, StoreError, WriteDependency};
 
 #[test]
-fn a_writer_goes_on_with_a_copy_whose_server_was_killed_and_its_next_sync_covers_all() {
+fn writer_continues_after_kill_and_sync_covers_all() {
     let (power, disk, store, _) = memory(u64::MAX);
     let lease = token(id(1), 1, 1, true);
     let chunk = store.find_or_place(id(1)).unwrap();
@@ -23,7 +23,7 @@ fn a_writer_goes_on_with_a_copy_whose_server_was_killed_and_its_next_sync_covers
     let (store, _) = open(&disk, Path::new(ROOT));
     assert!(!store.list()[0].in_doubt);
     let chunk = store.find(id(1)).unwrap();
-    put_after(&chunk, &lease, Follows::Unsynced, 11, b"not synced").unwrap();
+    put_after(&chunk, &lease, WriteDependency::Unsynced, 11, b"not synced").unwrap();
     chunk.sync(Duration::ZERO, &lease).unwrap();
     drop((chunk, store));
     power.power_cut(|| false);
@@ -33,7 +33,7 @@ fn a_writer_goes_on_with_a_copy_whose_server_was_killed_and_its_next_sync_covers
 }
 
 #[test]
-fn a_sync_after_a_kill_answers_for_what_was_written_before_it_also_if_nobody_has_opened_the_copy() {
+fn sync_after_kill_covers_unopened_copy() {
     let (power, disk, store, _) = memory(u64::MAX);
     let lease = token(id(1), 1, 1, true);
     put(&store.find_or_place(id(1)).unwrap(), &lease, 0, b"written").unwrap();
@@ -47,7 +47,7 @@ fn a_sync_after_a_kill_answers_for_what_was_written_before_it_also_if_nobody_has
 }
 
 #[test]
-fn write_backs_that_failed_before_a_start_leave_copies_in_doubt_over_all_that_follow() {
+fn failed_writeback_leaves_copies_in_doubt() {
     for killed_at in 0..12 {
         let (memory, disk, store, _) = memory(u64::MAX);
         let lease = token(id(1), 1, 1, true);
@@ -66,7 +66,7 @@ fn write_backs_that_failed_before_a_start_leave_copies_in_doubt_over_all_that_fo
 }
 
 #[test]
-fn a_disk_that_failed_is_not_believed_by_the_next_process() {
+fn failed_disk_leaves_copies_in_doubt_after_restart() {
     let (memory, disk, store, _) = memory(u64::MAX);
     let (first, other) = (token(id(1), 1, 1, true), token(id(2), 1, 1, true));
     put(&store.find_or_place(id(1)).unwrap(), &first, 0, b"x").unwrap();
@@ -81,7 +81,7 @@ fn a_disk_that_failed_is_not_believed_by_the_next_process() {
 }
 
 #[test]
-fn damage_to_a_copy_that_was_being_written_is_not_vouched_for_after_a_kill() {
+fn corrupt_dirty_copy_is_in_doubt_after_kill() {
     let (_, disk, store, _) = memory(u64::MAX);
     let lease = token(id(1), 1, 1, true);
     let chunk = store.find_or_place(id(1)).unwrap();
@@ -91,11 +91,11 @@ fn damage_to_a_copy_that_was_being_written_is_not_vouched_for_after_a_kill() {
     drop((chunk, store));
     flip(&*disk, &Path::new(ROOT).join("01/0000000000000001.data"), 70_000);
     let (store, _) = open(&disk, Path::new(ROOT));
-    assert!(store.list()[0].in_doubt, "the others may have what was there");
+    assert!(store.list()[0].in_doubt, "other copies may be intact");
 }
 
 #[test]
-fn a_doubt_that_a_truncation_has_ended_does_not_come_back_with_a_kill() {
+fn cleared_doubt_stays_cleared_after_kill() {
     let (power, disk, store, _) = memory(u64::MAX);
     put(&store.find_or_place(id(1)).unwrap(), &token(id(1), 1, 1, true), 0, b"x").unwrap();
     drop(store);
@@ -108,7 +108,7 @@ fn a_doubt_that_a_truncation_has_ended_does_not_come_back_with_a_kill() {
 }
 
 #[test]
-fn what_an_earlier_release_was_writing_is_in_doubt_after_a_kill_since_it_has_noted_nothing() {
+fn dirty_copy_of_older_release_is_in_doubt_after_kill() {
     let (_, disk, store, _) = memory(u64::MAX);
     let lease = token(id(1), 1, 1, true);
     put(&store.find_or_place(id(1)).unwrap(), &lease, 0, b"as it is").unwrap();
@@ -121,7 +121,7 @@ fn what_an_earlier_release_was_writing_is_in_doubt_after_a_kill_since_it_has_not
 }
 
 #[test]
-fn a_start_that_is_killed_in_its_turn_leaves_doubt_only_where_it_was_asking_the_kernel() {
+fn kill_during_startup_causes_doubt_only_while_checking_writeback() {
     let mut in_doubt = 0;
     for killed_at in 0..40 {
         let (memory, disk, store, _) = memory(u64::MAX);
@@ -138,24 +138,24 @@ fn a_start_that_is_killed_in_its_turn_leaves_doubt_only_where_it_was_asking_the_
         memory.kill_after(i64::MAX);
         let (store, _) = open(&disk, Path::new(ROOT));
         let copies = store.list();
-        assert!(copies[1].in_doubt, "damage is not vouched for: killed after {killed_at} changes");
+        assert!(copies[1].in_doubt, "a damaged copy must be in doubt: killed after {killed_at} changes");
         in_doubt += u32::from(copies[0].in_doubt);
     }
     assert!((1..8).contains(&in_doubt), "{in_doubt}");
 }
 
 #[test]
-fn a_copy_that_was_just_being_made_is_there_or_not() {
+fn copy_creation_is_atomic_under_kill() {
     for changes in 0..12 {
         let (memory, disk, store, _) = memory(u64::MAX);
         let lease = token(id(1), 1, 1, true);
         memory.kill_after(changes);
-        let answered = put(&store.find_or_place(id(1)).unwrap(), &lease, 0, b"first").is_ok();
+        let acknowledged = put(&store.find_or_place(id(1)).unwrap(), &lease, 0, b"first").is_ok();
         drop(store);
         memory.kill_after(i64::MAX);
         let (store, _) = open(&disk, Path::new(ROOT));
         assert!(store.list().iter().all(|copy| !copy.in_doubt), "killed after {changes} changes");
-        assert!(!answered || store.list().len() == 1);
+        assert!(!acknowledged || store.list().len() == 1);
         put(&store.find_or_place(id(1)).unwrap(), &lease, 0, b"first").unwrap();
         assert_eq!(get(&store.find(id(1)).unwrap(), 0, 99).unwrap(), b"first");
         assert!(disk.open(&Path::new(ROOT).join("damaged"), OpenMode::Read).is_err());
@@ -167,7 +167,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn what_was_answered_before_a_kill_is_there_and_in_doubt_is_only_a_copy_whose_change_was_cut_short(
+    fn kill_keeps_acknowledged_writes_and_doubts_only_torn_ones(
         steps in steps(14), changes in 0i64..70,
     ) {
         let (memory, disk, store, _) = memory(u64::MAX);
@@ -178,7 +178,7 @@ proptest! {
         let (mut before, mut after, mut cut_short) = (Vec::new(), Vec::new(), false);
         for step in &steps {
             before.clone_from(&after);
-            let answered = match step {
+            let acknowledged = match step {
                 Step::Write { offset, length, fill } => {
                     write_model(&mut after, *offset, &pattern(*length, *fill));
                     put(&chunk, &lease, *offset, &pattern(*length, *fill))
@@ -191,7 +191,7 @@ proptest! {
                 Step::Clean => chunk.clean_if_idle(Duration::from_secs(200), Duration::ZERO),
                 Step::Read { .. } | Step::Reopen => Ok(()),
             };
-            if answered.is_err() {
+            if acknowledged.is_err() {
                 cut_short = matches!(step, Step::Write { .. } | Step::Truncate(_));
                 break;
             }
@@ -203,19 +203,19 @@ proptest! {
         let in_doubt = store.list()[0].in_doubt;
         prop_assert!(cut_short || !in_doubt);
         let chunk = store.find(id(1)).unwrap();
-        let left = get(&chunk, 0, 1 << 20).unwrap();
-        prop_assert!(left.len() >= before.len().min(after.len()) && left.len() <= before.len().max(after.len()));
+        let remaining = get(&chunk, 0, 1 << 20).unwrap();
+        prop_assert!(remaining.len() >= before.len().min(after.len()) && remaining.len() <= before.len().max(after.len()));
         let byte = |of: &[u8], at: usize| of.get(at).copied().unwrap_or(0);
-        for (at, found) in left.iter().enumerate() {
+        for (at, found) in remaining.iter().enumerate() {
             prop_assert!([byte(&before, at), byte(&after, at)].contains(found), "byte {}", at);
         }
         if !in_doubt {
-            put_after(&chunk, &lease, Follows::Unsynced, 0, b"").unwrap();
+            put_after(&chunk, &lease, WriteDependency::Unsynced, 0, b"").unwrap();
             chunk.sync(Duration::ZERO, &lease).unwrap();
         }
         drop((chunk, store));
         memory.power_cut(|| false);
         let (store, _) = open(&disk, Path::new(ROOT));
-        check_whole(&store.find(id(1)).unwrap(), &left);
+        check_content(&store.find(id(1)).unwrap(), &remaining);
     }
 }
