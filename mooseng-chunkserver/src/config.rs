@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mooseng_env::config::{self, ConfigError};
 use mooseng_env::secret::{self, Secret};
-use mooseng_types::{ClusterId, Labels, Levels};
+use mooseng_types::{ClusterId, Labels, FormatVersions};
 
 /// The configuration of a chunkserver; `examples/mooseng-chunkserver.toml` explains each key.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Deserialize)]
@@ -148,8 +148,8 @@ impl Config {
     }
 
     /// Returns the supported format levels.
-    pub(crate) fn levels(&self) -> Result<Levels, ConfigError> {
-        config::levels(self.level_max)
+    pub(crate) fn levels(&self) -> Result<FormatVersions, ConfigError> {
+        config::format_versions(self.level_max)
     }
 
     /// Returns the duration of a scrub pass, or `None` if scrubbing is disabled.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use mooseng_types::{ChunkVersion, Part};
+use mooseng_types::{ChunkVersion, ReplicaId};
 
 /// Maximum number of queued events; beyond it a full report is sent instead, which is not much longer.
 const EVENTS_MAX: usize = 100_000;
@@ -84,8 +84,8 @@ pub(crate) struct Subscription {
 
 #[derive(Debug, Default)]
 struct Inbox {
-    by_replica: BTreeMap<Part, CopyEvent>,
-    failed: BTreeMap<Part, FailedFetch>,
+    by_replica: BTreeMap<ReplicaId, CopyEvent>,
+    failed: BTreeMap<ReplicaId, FailedFetch>,
     overflowed: bool,
     /// Whether an event must be reported before the next heartbeat.
     urgent: bool,
@@ -95,7 +95,7 @@ struct Inbox {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum PendingReport {
     /// These events.
-    Incremental(Vec<(Part, CopyEvent)>),
+    Incremental(Vec<(ReplicaId, CopyEvent)>),
     /// The queue overflowed, so a full report is due.
     Full,
 }
@@ -112,17 +112,17 @@ impl Default for CopyEvents {
 
 impl CopyEvents {
     /// Records an event.
-    pub(crate) fn record(&self, replica: Part, event: CopyEvent) {
+    pub(crate) fn record(&self, replica: ReplicaId, event: CopyEvent) {
         self.for_all(|inbox| inbox.record(replica, event));
     }
 
     /// Records an event that may wait for the next heartbeat, such as a routine version change by a writer.
-    pub(crate) fn record_lazily(&self, replica: Part, event: CopyEvent) {
+    pub(crate) fn record_lazily(&self, replica: ReplicaId, event: CopyEvent) {
         self.lock().inboxes.values_mut().for_each(|inbox| inbox.put(replica, event));
     }
 
     /// Reports a known copy again, preserving an unreported `verified` flag.
-    pub(crate) fn report_again(&self, replica: Part, version: ChunkVersion, in_doubt: bool) {
+    pub(crate) fn report_again(&self, replica: ReplicaId, version: ChunkVersion, in_doubt: bool) {
         self.for_all(|inbox| {
             let verified = inbox.by_replica.get(&replica).is_some_and(|pending| pending.verifies(version));
             inbox.record(replica, CopyEvent::Present { version, in_doubt, verified });
@@ -130,12 +130,12 @@ impl CopyEvents {
     }
 
     /// Records a failed fetch.
-    pub(crate) fn fetch_failed(&self, replica: Part, failed: &FailedFetch) {
+    pub(crate) fn fetch_failed(&self, replica: ReplicaId, failed: &FailedFetch) {
         self.for_all(|inbox| inbox.put_failed(replica, failed.clone()));
     }
 
     /// Drops the record of an earlier failed fetch, because the copy has arrived.
-    pub(crate) fn fetched(&self, replica: Part) {
+    pub(crate) fn fetched(&self, replica: ReplicaId) {
         self.for_all(|inbox| drop(inbox.failed.remove(&replica)));
     }
 
@@ -190,17 +190,17 @@ impl Subscription {
     }
 
     /// Takes all events; a full report built afterwards covers them.
-    pub(crate) fn take_all(&self) -> BTreeMap<Part, CopyEvent> {
+    pub(crate) fn take_all(&self) -> BTreeMap<ReplicaId, CopyEvent> {
         self.inbox(Inbox::take_all)
     }
 
     /// Takes up to `max` failed fetches. The caller requeues them if the report fails.
-    pub(crate) fn take_failed(&self, max: usize) -> Vec<(Part, FailedFetch)> {
+    pub(crate) fn take_failed(&self, max: usize) -> Vec<(ReplicaId, FailedFetch)> {
         self.inbox(|inbox| inbox.take_failed(max))
     }
 
     /// Requeues unreported failures. Newer records win.
-    pub(crate) fn requeue_failed(&self, failed: Vec<(Part, FailedFetch)>) {
+    pub(crate) fn requeue_failed(&self, failed: Vec<(ReplicaId, FailedFetch)>) {
         self.inbox(|inbox| inbox.requeue_failed(failed));
     }
 
@@ -226,12 +226,12 @@ impl Default for PendingReport {
 }
 
 impl Inbox {
-    fn record(&mut self, replica: Part, event: CopyEvent) {
+    fn record(&mut self, replica: ReplicaId, event: CopyEvent) {
         self.urgent = true;
         self.put(replica, event);
     }
 
-    fn put(&mut self, replica: Part, event: CopyEvent) {
+    fn put(&mut self, replica: ReplicaId, event: CopyEvent) {
         self.by_replica.insert(replica, event);
         self.bound();
     }
@@ -257,16 +257,16 @@ impl Inbox {
         }
     }
 
-    fn take_all(&mut self) -> BTreeMap<Part, CopyEvent> {
+    fn take_all(&mut self) -> BTreeMap<ReplicaId, CopyEvent> {
         self.overflowed = false;
         std::mem::take(&mut self.by_replica)
     }
 
-    fn take_failed(&mut self, max: usize) -> Vec<(Part, FailedFetch)> {
+    fn take_failed(&mut self, max: usize) -> Vec<(ReplicaId, FailedFetch)> {
         std::iter::from_fn(|| self.failed.pop_first()).take(max).collect()
     }
 
-    fn requeue_failed(&mut self, failed: Vec<(Part, FailedFetch)>) {
+    fn requeue_failed(&mut self, failed: Vec<(ReplicaId, FailedFetch)>) {
         for (replica, failed) in failed {
             if !self.failed.contains_key(&replica) {
                 self.put_failed(replica, failed);
@@ -275,7 +275,7 @@ impl Inbox {
     }
 
     /// Failures beyond the limit are dropped; the leader detects them later by itself.
-    fn put_failed(&mut self, replica: Part, failed: FailedFetch) {
+    fn put_failed(&mut self, replica: ReplicaId, failed: FailedFetch) {
         self.urgent = true;
         if self.failed.len() < EVENTS_MAX || self.failed.contains_key(&replica) {
             self.failed.insert(replica, failed);
@@ -313,21 +313,21 @@ mod tests {
             self.test_inbox(|inbox| inbox.requeue(events));
         }
 
-        pub(crate) fn take_all(&self) -> BTreeMap<Part, CopyEvent> {
+        pub(crate) fn take_all(&self) -> BTreeMap<ReplicaId, CopyEvent> {
             self.test_inbox(Inbox::take_all)
         }
 
-        pub(crate) fn take_failed(&self, max: usize) -> Vec<(Part, FailedFetch)> {
+        pub(crate) fn take_failed(&self, max: usize) -> Vec<(ReplicaId, FailedFetch)> {
             self.test_inbox(|inbox| inbox.take_failed(max))
         }
 
-        pub(crate) fn requeue_failed(&self, failed: Vec<(Part, FailedFetch)>) {
+        pub(crate) fn requeue_failed(&self, failed: Vec<(ReplicaId, FailedFetch)>) {
             self.test_inbox(|inbox| inbox.requeue_failed(failed));
         }
     }
 
-    fn replica(chunk: u64) -> Part {
-        Part::whole(ChunkId::from_raw(chunk))
+    fn replica(chunk: u64) -> ReplicaId {
+        ReplicaId::whole(ChunkId::from_raw(chunk))
     }
 
     #[test]

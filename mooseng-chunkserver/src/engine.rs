@@ -11,7 +11,7 @@ use bytes::Bytes;
 use mooseng_env::{Disk, Entropy};
 use mooseng_protocol::frame::PAYLOAD_MAX;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{ChunkVersion, ClusterId, Part};
+use mooseng_types::{ChunkVersion, ClusterId, ReplicaId};
 use prost::Message as _;
 
 use crate::control::command::{self, Command};
@@ -157,7 +157,7 @@ impl ChunkEngine {
 
     /// Lists the copies: id, version, and whether in doubt.
     #[must_use]
-    pub fn copies(&self) -> Vec<(Part, ChunkVersion, bool)> {
+    pub fn copies(&self) -> Vec<(ReplicaId, ChunkVersion, bool)> {
         self.reporter
             .store
             .list()

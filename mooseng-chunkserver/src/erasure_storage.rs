@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_protocol::checksum;
-use mooseng_types::{BLOCK_SIZE, Code, Part};
+use mooseng_types::{BLOCK_SIZE, Code, ReplicaId};
 
 use crate::erasure::parity_block;
 use crate::store::{Chunk, READ_MAX, ReadBytes, ReadRequest, ReadResult, StoreError};
@@ -14,7 +14,7 @@ use mooseng_env::BufferPool;
 /// A shard to compute from a full copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct EncodedShard {
-    pub(crate) shard: Part,
+    pub(crate) shard: ReplicaId,
     pub(crate) code: Code,
     /// The length of the copy to encode; bytes beyond it count as zeros, whatever the copy holds.
     pub(crate) length: u64,

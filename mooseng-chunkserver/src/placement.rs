@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use mooseng_types::{CHUNK_SIZE, Part};
+use mooseng_types::{CHUNK_SIZE, ReplicaId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Maximum number of copies moving between disks at once.
@@ -52,7 +52,7 @@ impl Space {
 /// Chooses the disk for a new copy; the choice is stable while free space is unchanged. Disks receive copies in
 /// proportion to their free space, so all are written concurrently (weighted rendezvous hashing). A disk without space
 /// for a full chunk is chosen only if no disk has that space.
-pub(crate) fn choose(replica: Part, spaces: &[Space]) -> Option<usize> {
+pub(crate) fn choose(replica: ReplicaId, spaces: &[Space]) -> Option<usize> {
     let key = [&replica.chunk().raw().to_le_bytes()[..], &[replica.index()]].concat();
     let score = |space: &Space| {
         let chance = (xxh3_64_with_seed(&key, space.disk as u64) >> 11) as f64 / (1_u64 << 53) as f64;
@@ -105,8 +105,8 @@ mod tests {
         Space { disk, device: disk as u64, total_bytes, used_bytes, free_space }
     }
 
-    fn replica(chunk: u64) -> Part {
-        Part::whole(ChunkId::from_raw(chunk))
+    fn replica(chunk: u64) -> ReplicaId {
+        ReplicaId::whole(ChunkId::from_raw(chunk))
     }
 
     #[test]

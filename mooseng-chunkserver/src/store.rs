@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use mooseng_env::Disk;
 use mooseng_erasure::Sketch;
-use mooseng_types::{ChunkVersion, ClusterId, Part};
+use mooseng_types::{ChunkVersion, ClusterId, ReplicaId};
 
 use crate::copy_events::{CopyEvent, CopyEvents};
 use crate::placement::{self, Space};
@@ -55,7 +55,7 @@ pub(crate) use relocate::Relocation;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct CopyInfo {
     /// The id of the copy or shard.
-    pub(crate) replica: Part,
+    pub(crate) replica: ReplicaId,
     /// The copy's version.
     pub(crate) version: ChunkVersion,
     /// It was being written when the server crashed and has not been repaired since.
@@ -69,7 +69,7 @@ pub(crate) struct CopyInfo {
 impl CopyInfo {
     /// Builds the report for this version of a copy. `chunk` is `None` if the copy has gone meanwhile.
     pub(crate) fn new(
-        replica: Part,
+        replica: ReplicaId,
         chunk: Option<&Arc<Chunk>>,
         version: ChunkVersion,
         in_doubt: bool,
@@ -84,7 +84,7 @@ impl CopyInfo {
 #[derive(Debug)]
 pub(crate) struct Store {
     disks: Vec<Arc<ChunkDisk>>,
-    index: Mutex<HashMap<Part, Arc<Chunk>>>,
+    index: Mutex<HashMap<ReplicaId, Arc<Chunk>>>,
     open_copies: Arc<OpenCopies<Chunk>>,
     events: Arc<CopyEvents>,
     failure_reported: Mutex<Vec<bool>>,
@@ -164,12 +164,12 @@ impl Store {
     }
 
     /// Looks up a copy, which may be broken or not yet created.
-    pub(crate) fn find(&self, replica: Part) -> Option<Arc<Chunk>> {
+    pub(crate) fn find(&self, replica: ReplicaId) -> Option<Arc<Chunk>> {
         self.lock().get(&replica).cloned()
     }
 
     /// Looks up a copy, or chooses a disk for it.
-    pub(crate) fn find_or_place(&self, replica: Part) -> Result<Arc<Chunk>, StoreError> {
+    pub(crate) fn find_or_place(&self, replica: ReplicaId) -> Result<Arc<Chunk>, StoreError> {
         let mut index = self.lock();
         if let Some(found) = index.get(&replica) {
             return Ok(Arc::clone(found));
@@ -178,7 +178,7 @@ impl Store {
     }
 
     /// Looks up or places a copy that will be fetched in full. Chooses another disk if the copy's disk has failed.
-    pub(crate) fn find_or_place_for_fetch(&self, replica: Part) -> Result<Arc<Chunk>, StoreError> {
+    pub(crate) fn find_or_place_for_fetch(&self, replica: ReplicaId) -> Result<Arc<Chunk>, StoreError> {
         let mut index = self.lock();
         match index.get(&replica) {
             Some(found) if found.may_be_fetched() => Ok(Arc::clone(found)),
@@ -189,7 +189,7 @@ impl Store {
     }
 
     /// Returns the index of the disk that a fetched copy would go to, without placing it.
-    pub(crate) fn disk_for_fetch(&self, replica: Part) -> Option<usize> {
+    pub(crate) fn disk_for_fetch(&self, replica: ReplicaId) -> Option<usize> {
         match self.find(replica) {
             Some(found) if found.may_be_fetched() => Some(self.disk_index(&found)),
             _ => placement::choose(replica, &self.spaces()),
@@ -204,9 +204,9 @@ impl Store {
     /// Places a copy on a disk that accepts new copies.
     fn place(
         &self,
-        index: &mut HashMap<Part, Arc<Chunk>>,
-        replica: Part,
-        make: impl FnOnce(Part, Arc<ChunkDisk>, Arc<OpenCopies<Chunk>>) -> Chunk,
+        index: &mut HashMap<ReplicaId, Arc<Chunk>>,
+        replica: ReplicaId,
+        make: impl FnOnce(ReplicaId, Arc<ChunkDisk>, Arc<OpenCopies<Chunk>>) -> Chunk,
     ) -> Result<Arc<Chunk>, StoreError> {
         if self.disks.iter().all(|disk| disk.failed()) {
             return Err(StoreError::NoDisk { part: replica });
@@ -252,7 +252,7 @@ impl Store {
     /// Finds the quarantined copy to restore, and the index of its disk in [`Store::disks`].
     pub(crate) fn find_quarantined(
         &self,
-        replica: Part,
+        replica: ReplicaId,
         version: ChunkVersion,
     ) -> Result<(usize, QuarantineEntry), StoreError> {
         let disks = self.disks.iter().enumerate().filter(|(_, disk)| !disk.failed());
@@ -264,7 +264,7 @@ impl Store {
     }
 
     /// Restores a copy from quarantine, replacing an older one if present.
-    pub(crate) fn restore(&self, replica: Part, version: ChunkVersion) -> Result<(), StoreError> {
+    pub(crate) fn restore(&self, replica: ReplicaId, version: ChunkVersion) -> Result<(), StoreError> {
         let (index, entry) = self.find_quarantined(replica, version)?;
         let disk = self.disks.get(index).ok_or(StoreError::NotKept { part: replica, version })?;
         let read = disk.quarantined_header(&entry).map_err(|source| disk.classify_error(replica, source))?;
@@ -319,7 +319,7 @@ impl Store {
     }
 
     /// Returns up to `max` copies of a disk after `after`, in order, and the total number after it.
-    pub(crate) fn copies_after(&self, disk: usize, after: Option<Part>, max: usize) -> (Vec<Part>, u64) {
+    pub(crate) fn copies_after(&self, disk: usize, after: Option<ReplicaId>, max: usize) -> (Vec<ReplicaId>, u64) {
         let Some(disk) = self.disks.get(disk) else { return (Vec::new(), 0) };
         let index = self.lock();
         let later = index.values().filter(|chunk| {
@@ -391,12 +391,12 @@ impl Store {
         }
     }
 
-    fn entries(&self, disk: &Arc<ChunkDisk>) -> Vec<(Part, ChunkVersion)> {
+    fn entries(&self, disk: &Arc<ChunkDisk>) -> Vec<(ReplicaId, ChunkVersion)> {
         let chunks = self.chunks_of(disk);
         chunks.into_iter().filter_map(|chunk| chunk.entry()).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<Part, Arc<Chunk>>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<ReplicaId, Arc<Chunk>>> {
         self.index.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -405,7 +405,7 @@ impl Store {
 fn index_disk(
     disk: &Arc<ChunkDisk>,
     open_copies: &Arc<OpenCopies<Chunk>>,
-    index: &mut HashMap<Part, Arc<Chunk>>,
+    index: &mut HashMap<ReplicaId, Arc<Chunk>>,
 ) -> io::Result<()> {
     let found = recovery::scan::scan_disk(disk)?;
     let recovered = found.iter().filter(|found| found.dirty).count();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{convert, pb};
-use mooseng_types::{ChunkVersion, Part};
+use mooseng_types::{ChunkVersion, ReplicaId};
 use prost::Message as _;
 
 use crate::copy_events::{CopyEvent, CopyEvents};
@@ -16,18 +16,18 @@ use crate::store::Store;
 /// A decoded command.
 #[derive(Debug)]
 pub(crate) enum Command {
-    Delete(Vec<Part>),
+    Delete(Vec<ReplicaId>),
     /// The copies and their retention time in seconds.
     Quarantine(Vec<QuarantineTarget>, u64),
-    Verify(Vec<Part>),
+    Verify(Vec<ReplicaId>),
     Reconcile(ReconcileTarget),
-    Copy(Part, Box<pb::CopyChunk>),
+    Copy(ReplicaId, Box<pb::CopyChunk>),
 }
 
 /// A copy that the leader wants quarantined.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct QuarantineTarget {
-    pub(crate) replica: Part,
+    pub(crate) replica: ReplicaId,
     /// A newer version is not affected.
     pub(crate) version: ChunkVersion,
 }
@@ -35,7 +35,7 @@ pub(crate) struct QuarantineTarget {
 /// A copy chosen by the leader, and the version it must adopt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ReconcileTarget {
-    pub(crate) replica: Part,
+    pub(crate) replica: ReplicaId,
     pub(crate) version: ChunkVersion,
 }
 
@@ -57,8 +57,8 @@ impl Command {
 
     fn decode_delete(body: &Bytes) -> Result<Self, CallError> {
         let command = pb::DeleteChunks::decode(body.clone()).map_err(malformed)?;
-        let full = command.chunks.into_iter().map(|chunk| convert::part(chunk, 0));
-        let victims = full.chain(command.parts.into_iter().map(Part::try_from));
+        let full = command.chunks.into_iter().map(|chunk| convert::replica(chunk, 0));
+        let victims = full.chain(command.parts.into_iter().map(ReplicaId::try_from));
         Ok(Self::Delete(victims.collect::<Result<_, _>>()?))
     }
 
@@ -66,7 +66,7 @@ impl Command {
         let command = pb::QuarantineChunks::decode(body.clone()).map_err(malformed)?;
         let target = |copy: pb::CondemnedCopy| {
             let version = ChunkVersion::from_raw(copy.version);
-            convert::part(copy.chunk, copy.index).map(|replica| QuarantineTarget { replica, version })
+            convert::replica(copy.chunk, copy.index).map(|replica| QuarantineTarget { replica, version })
         };
         let copies = command.copies.into_iter().map(target).collect::<Result<_, _>>()?;
         Ok(Self::Quarantine(copies, command.keep_s))
@@ -74,19 +74,19 @@ impl Command {
 
     fn decode_verify(body: &Bytes) -> Result<Self, CallError> {
         let command = pb::VerifyChunks::decode(body.clone()).map_err(malformed)?;
-        let replicas = command.parts.into_iter().map(Part::try_from);
+        let replicas = command.parts.into_iter().map(ReplicaId::try_from);
         Ok(Self::Verify(replicas.collect::<Result<_, _>>()?))
     }
 
     fn decode_reconcile(body: &Bytes) -> Result<Self, CallError> {
         let command = pb::SettleChunk::decode(body.clone()).map_err(malformed)?;
-        let replica = convert::part(command.chunk, command.index)?;
+        let replica = convert::replica(command.chunk, command.index)?;
         Ok(Self::Reconcile(ReconcileTarget { replica, version: ChunkVersion::from_raw(command.version) }))
     }
 
     fn decode_copy(body: &Bytes) -> Result<Self, CallError> {
         let command = pb::CopyChunk::decode(body.clone()).map_err(malformed)?;
-        Ok(Self::Copy(convert::part(command.chunk, command.part)?, Box::new(command)))
+        Ok(Self::Copy(convert::replica(command.chunk, command.part)?, Box::new(command)))
     }
 }
 
@@ -95,7 +95,7 @@ fn malformed(error: prost::DecodeError) -> CallError {
 }
 
 /// Deletes a copy and reports it lost, even if it was not present.
-pub(crate) fn delete(store: &Store, events: &CopyEvents, id: Part) {
+pub(crate) fn delete(store: &Store, events: &CopyEvents, id: ReplicaId) {
     let Some(chunk) = store.find(id) else { return events.record(id, CopyEvent::Lost) };
     match chunk.delete() {
         Ok(()) => events.record(id, CopyEvent::Lost),
@@ -128,7 +128,7 @@ pub(crate) fn verify(
     store: &Store,
     events: &CopyEvents,
     scrubbers: &Scrubbers,
-    replica: Part,
+    replica: ReplicaId,
 ) -> Option<usize> {
     let Some(chunk) = store.find(replica) else {
         events.record(replica, CopyEvent::Lost);
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn commands_decode_replicas_and_reject_invalid_index() {
-        let replica = |index| Part::new(ChunkId::from_raw(7), index).unwrap();
+        let replica = |index| ReplicaId::new(ChunkId::from_raw(7), index).unwrap();
         let reference = |index| pb::PartRef { chunk: 7, index };
         let command = pb::DeleteChunks { chunks: vec![7], parts: vec![reference(1), reference(48)] };
         let Some(Command::Delete(victims)) = decode(&command) else { panic!() };

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use mooseng_protocol::door::Door;
+use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::Part;
+use mooseng_types::ReplicaId;
 
 use crate::config::Config;
 use crate::copy_events::{CopyEvent, CopyEvents, FailedFetch, FetchReason, PendingReport, Subscription};
@@ -37,7 +37,7 @@ pub struct Reporter {
     /// The number that the masters gave this server; 0 for none yet.
     pub(crate) number: AtomicU32,
     /// RPC metrics.
-    pub(crate) rpc_metrics: Arc<Door>,
+    pub(crate) rpc_metrics: Arc<RpcMetrics>,
 }
 
 /// The server's labels and location.
@@ -82,7 +82,7 @@ pub struct HeartbeatState {
     /// The events in the report in flight.
     in_flight: Option<PendingReport>,
     /// The fetch failures in the report in flight.
-    failed_in_flight: Vec<(Part, FailedFetch)>,
+    failed_in_flight: Vec<(ReplicaId, FailedFetch)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -275,7 +275,7 @@ fn status(copy: &CopyInfo, verified: bool) -> pb::CopyStatus {
     }
 }
 
-fn damaged((replica, damaged_copy): &(Part, Salvageable)) -> pb::DamagedReplica {
+fn damaged((replica, damaged_copy): &(ReplicaId, Salvageable)) -> pb::DamagedReplica {
     pb::DamagedReplica {
         chunk: replica.chunk().raw(),
         index: replica.index().into(),
@@ -284,7 +284,7 @@ fn damaged((replica, damaged_copy): &(Part, Salvageable)) -> pb::DamagedReplica 
     }
 }
 
-fn fetch_failure((replica, failed): &(Part, FailedFetch)) -> pb::FetchFailure {
+fn fetch_failure((replica, failed): &(ReplicaId, FailedFetch)) -> pb::FetchFailure {
     let reason = match failed.reason {
         FetchReason::Unreachable => pb::FetchFailureReason::Unreachable,
         FetchReason::Damaged => pb::FetchFailureReason::Damaged,
@@ -384,8 +384,8 @@ mod tests {
 
         let present =
             CopyEvent::Present { version: ChunkVersion::from_raw(3), in_doubt: true, verified: true };
-        let whole = Part::whole(ChunkId::from_raw(9));
-        let shards = [1, 2].map(|index| Part::new(whole.chunk(), index).unwrap());
+        let whole = ReplicaId::whole(ChunkId::from_raw(9));
+        let shards = [1, 2].map(|index| ReplicaId::new(whole.chunk(), index).unwrap());
         state.on_heartbeat_reply(&reporter, &pb::HeartbeatReply::default());
         assert!(matches!(state.next(&reporter), MasterMessage::Wait));
         state.start_round();

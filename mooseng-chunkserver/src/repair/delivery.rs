@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{checksum, convert, pb};
-use mooseng_types::Part;
+use mooseng_types::ReplicaId;
 
 /// A piece to send to another server.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub struct Delivery {
 /// The delivery targets and their unsent pieces, at most one per target.
 #[derive(Debug)]
 pub struct Deliveries {
-    targets: Vec<(Part, pb::PartTarget)>,
+    targets: Vec<(ReplicaId, pb::PartTarget)>,
     unsent: Vec<Delivery>,
 }
 
@@ -28,9 +28,9 @@ impl Deliveries {
     /// Reads the targets from a command. Returns `None` if it names a shard twice, or one outside its code.
     pub(crate) fn of(command: &pb::CopyChunk) -> Option<Self> {
         let indexes = 1..=command.data_parts.saturating_add(command.parity_parts);
-        let mut targets: Vec<(Part, pb::PartTarget)> = Vec::new();
+        let mut targets: Vec<(ReplicaId, pb::PartTarget)> = Vec::new();
         for target in &command.others {
-            let shard = convert::part(command.chunk, target.index).ok()?;
+            let shard = convert::replica(command.chunk, target.index).ok()?;
             let is_twice = target.index == command.part || targets.iter().any(|(other, _)| *other == shard);
             if is_twice || !indexes.contains(&target.index) {
                 return None;

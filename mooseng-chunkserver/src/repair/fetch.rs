@@ -12,7 +12,7 @@ use std::sync::Arc;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{checksum, convert};
-use mooseng_types::{BLOCK_SIZE, ChunkCause, ChunkVersion, Part};
+use mooseng_types::{BLOCK_SIZE, ChunkCause, ChunkVersion, ReplicaId};
 
 use crate::copy_events::{CopyEvents, FailedFetch, FetchReason};
 use crate::erasure::{ShardPieces, rows_per_request, trim_to_chunk};
@@ -115,7 +115,7 @@ impl Fetch {
     pub(crate) fn begin(
         store: &Arc<Store>,
         events: &Arc<CopyEvents>,
-        replica: Part,
+        replica: ReplicaId,
         command: pb::CopyChunk,
         unix_s: u64,
     ) -> Result<Option<Self>, FetchError> {
@@ -130,7 +130,7 @@ impl Fetch {
     pub(crate) fn prepare(
         store: &Arc<Store>,
         events: &Arc<CopyEvents>,
-        replica: Part,
+        replica: ReplicaId,
         command: pb::CopyChunk,
         unix_s: u64,
     ) -> Result<Option<Self>, FetchError> {
@@ -193,7 +193,7 @@ impl Fetch {
     }
 
     /// Returns the id of the copy or shard.
-    pub(crate) fn replica(&self) -> Part {
+    pub(crate) fn replica(&self) -> ReplicaId {
         self.chunk.id()
     }
 
@@ -334,7 +334,7 @@ impl Fetch {
     /// Adds one shard's piece of a range, and decodes the range once enough are present.
     fn gather(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> Result<bool, FetchError> {
         let requested = self.shard_source().map(|shard| shard.index);
-        let source = requested.and_then(|index| convert::part(self.command.chunk, index).ok());
+        let source = requested.and_then(|index| convert::replica(self.command.chunk, index).ok());
         let (source, Some((from, length))) = (source.ok_or(FetchError::Code)?, self.shard_range()) else {
             return Ok(true);
         };
@@ -463,7 +463,7 @@ impl Fetch {
 }
 
 /// Reports a failed fetch to the leader.
-fn report_failure(events: &CopyEvents, replica: Part, source: &str, error: FetchError) -> FetchError {
+fn report_failure(events: &CopyEvents, replica: ReplicaId, source: &str, error: FetchError) -> FetchError {
     events.fetch_failed(replica, &FailedFetch { source: source.to_owned(), reason: error.reason() });
     error
 }

@@ -3,7 +3,7 @@
 
 use mooseng_protocol::convert::{self, BadMessage};
 use mooseng_protocol::pb;
-use mooseng_types::{ByteRanges, ChunkId, Part};
+use mooseng_types::{ByteRanges, ChunkId, ReplicaId};
 
 /// Bytes per read request.
 const READ_LENGTH: u32 = 256 << 10;
@@ -69,8 +69,8 @@ impl Patch {
     }
 
     /// Returns the id of the copy to read.
-    pub(crate) fn replica(&self) -> Part {
-        Part::whole(ChunkId::from_raw(self.source.chunk))
+    pub(crate) fn replica(&self) -> ReplicaId {
+        ReplicaId::whole(ChunkId::from_raw(self.source.chunk))
     }
 
     /// Builds the next read request.

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use mooseng_types::Part;
+use mooseng_types::ReplicaId;
 
 /// Maximum number of queued fetches per disk.
 const WAITING_MAX: usize = 1024;
@@ -15,17 +15,17 @@ const AWAITED_MAX: usize = 4;
 pub(crate) struct FetchQueue<O> {
     lanes: Vec<Lane>,
     /// The queued commands, each also listed in a lane.
-    waiting: BTreeMap<Part, O>,
+    waiting: BTreeMap<ReplicaId, O>,
     /// The disk to consider first.
     next_disk: usize,
-    running: BTreeSet<Part>,
+    running: BTreeSet<ReplicaId>,
 }
 
 #[derive(Debug)]
 struct Lane {
     /// Writers wait for these.
-    awaited: VecDeque<Part>,
-    waiting: VecDeque<Part>,
+    awaited: VecDeque<ReplicaId>,
+    waiting: VecDeque<ReplicaId>,
     running: usize,
 }
 
@@ -48,7 +48,7 @@ impl<O> FetchQueue<O> {
     pub(crate) fn push(
         &mut self,
         disk: usize,
-        replica: Part,
+        replica: ReplicaId,
         command: O,
         awaited: bool,
     ) -> Result<(), QueueFull> {
@@ -76,7 +76,7 @@ impl<O> FetchQueue<O> {
 
     /// Starts the next command and returns it with its lane. Returns `None` while every disk with queued commands has
     /// at least `limit` running. Awaited commands may exceed the limit.
-    pub(crate) fn start(&mut self, limit: usize) -> Option<(usize, Part, O)> {
+    pub(crate) fn start(&mut self, limit: usize) -> Option<(usize, ReplicaId, O)> {
         let disks = self.lanes.len();
         for step in 0..disks {
             let disk = (self.next_disk + step) % disks;
@@ -100,7 +100,7 @@ impl<O> FetchQueue<O> {
     }
 
     /// Records the end of a fetch, successful or not.
-    pub(crate) fn finished(&mut self, disk: usize, replica: Part) {
+    pub(crate) fn finished(&mut self, disk: usize, replica: ReplicaId) {
         if self.running.remove(&replica) {
             self.count(disk, |running| running.saturating_sub(1));
         }
@@ -129,8 +129,8 @@ mod tests {
 
     use super::*;
 
-    fn replica(chunk: u64) -> Part {
-        Part::whole(ChunkId::from_raw(chunk))
+    fn replica(chunk: u64) -> ReplicaId {
+        ReplicaId::whole(ChunkId::from_raw(chunk))
     }
 
     #[test]
@@ -196,7 +196,7 @@ mod tests {
             steps in prop::collection::vec((0u8..3, 0usize..3, 0u64..20), 1..200), limit in 1usize..4,
         ) {
             let mut queue = FetchQueue::new(3);
-            let mut running: BTreeMap<Part, usize> = BTreeMap::new();
+            let mut running: BTreeMap<ReplicaId, usize> = BTreeMap::new();
             let mut waiting = BTreeSet::new();
             for (action, disk, chunk) in steps {
                 match action {

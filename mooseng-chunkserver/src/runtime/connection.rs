@@ -6,13 +6,13 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use mooseng_env::{Clock, Threads, nonce};
-use mooseng_protocol::door::Door;
+use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::frame::Frame;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Principal, Role};
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::token::TokenKey;
-use mooseng_protocol::transport::{FrameReader, FrameStream, NotWelcome, Socket, greet};
+use mooseng_protocol::transport::{FrameReader, FrameStream, AcceptError, Socket, greet};
 use mooseng_types::ChunkCause;
 
 use crate::copy_events::CopyEvents;
@@ -48,7 +48,7 @@ pub(crate) struct Service {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) greeting: pb::HelloReply,
     /// RPC metrics.
-    pub(crate) rpc_metrics: Arc<Door>,
+    pub(crate) rpc_metrics: Arc<RpcMetrics>,
     /// Client request latency.
     pub(crate) clients: Arc<ClientLatency>,
     /// Allowed difference in disk usage, in percentage points, as set by the leader; 0 for unlimited.
@@ -82,10 +82,10 @@ pub(crate) fn serve(
     let greet = |hello: &pb::Hello| greet(hello, &service.greeting).map(|()| service.greeting.clone());
     let principal = match stream.welcome(&service.keys, nonce(), greet) {
         Ok(principal) => principal,
-        Err(NotWelcome::Stranger(error)) => {
+        Err(AcceptError::Stranger(error)) => {
             return service.rpc_metrics.refused().stranger(&stream.reader().peer(), &error);
         }
-        Err(NotWelcome::Known(error)) => {
+        Err(AcceptError::Known(error)) => {
             return tracing::warn!(peer = stream.reader().peer(), %error, "connection refused");
         }
     };

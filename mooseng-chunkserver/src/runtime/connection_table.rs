@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mooseng_env::Threads;
-use mooseng_protocol::door::Door;
+use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY, Header};
 use mooseng_protocol::principal::Role;
 use mooseng_protocol::transport::{FrameStream, Socket};
@@ -155,7 +155,7 @@ impl Connections {
 }
 
 /// Replies to the hello of an excess connection with an error, so that the peer knows the reason.
-fn refuse(rpc_metrics: &Door, socket: Arc<Socket>, max: usize) {
+fn refuse(rpc_metrics: &RpcMetrics, socket: Arc<Socket>, max: usize) {
     let Ok(mut stream) = FrameStream::new(socket) else { return };
     rpc_metrics.refused().stranger(&stream.reader().peer(), &"too many connections are open");
     let Ok(frame) = stream.reader().receive_within(REFUSAL_TIMEOUT) else { return };
@@ -204,7 +204,7 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let server = std::thread::spawn(move || {
             let socket = Socket::accepted(listener.accept().unwrap().0);
-            refuse(&Door::default(), Arc::new(socket), 1024);
+            refuse(&RpcMetrics::default(), Arc::new(socket), 1024);
         });
         let caller = Caller::new(pb::Hello::default(), PrincipalKey::new(&[7; 32]), nonce);
         let refused = FrameStream::connect(&address, &caller, Duration::from_secs(5)).unwrap_err();

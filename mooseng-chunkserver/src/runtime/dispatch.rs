@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use mooseng_types::Part;
+use mooseng_types::ReplicaId;
 
 use mooseng_protocol::pb;
 
@@ -82,7 +82,7 @@ impl Dispatcher {
     fn run_per_disk<T: Copy + Send + 'static>(
         &self,
         all: &[T],
-        replica: impl Fn(&T) -> Part,
+        replica: impl Fn(&T) -> ReplicaId,
         act: impl Fn(&Store, &CopyEvents, T) + Copy + Send + 'static,
     ) {
         let Service { store, events, pools, .. } = &*self.service;

@@ -11,7 +11,7 @@ use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::FrameStream;
-use mooseng_types::Part;
+use mooseng_types::ReplicaId;
 
 use crate::repair::fetch::{Fetch, FetchError};
 use crate::repair::queue::FetchQueue;
@@ -89,7 +89,7 @@ impl Fetcher {
     }
 
     /// Queues a command without blocking. If the queue is full it is dropped, and the leader resends it.
-    pub(crate) fn enqueue(self: &Arc<Self>, replica: Part, command: pb::CopyChunk) {
+    pub(crate) fn enqueue(self: &Arc<Self>, replica: ReplicaId, command: pb::CopyChunk) {
         let disk = self.service.store.disk_for_fetch(replica).unwrap_or_default();
         let awaited = command.awaited;
         if let Err(error) = self.lock().queue.push(disk, replica, command, awaited) {

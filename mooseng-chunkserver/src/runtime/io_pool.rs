@@ -13,7 +13,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mooseng_env::{Signal, Threads};
-use mooseng_types::Part;
+use mooseng_types::ReplicaId;
 
 use mooseng_env::BufferPool;
 use priority::{Arbiter, Class};
@@ -57,7 +57,7 @@ struct Shared {
 struct Queue {
     ready: VecDeque<Ready>,
     /// Ordered jobs by copy. A copy listed here is either in `ready` or running, never both.
-    ordered: HashMap<Part, VecDeque<Job>>,
+    ordered: HashMap<ReplicaId, VecDeque<Job>>,
     waiting: usize,
     background: VecDeque<Job>,
     background_running: usize,
@@ -69,7 +69,7 @@ struct Queue {
 
 enum Ready {
     Any(Job),
-    NextOf(Part),
+    NextOf(ReplicaId),
 }
 
 impl std::fmt::Debug for Queue {
@@ -98,7 +98,7 @@ impl IoPool {
     /// Queues a job, blocking while the queue is full. Jobs for one copy run in order.
     pub(crate) fn submit(
         &self,
-        replica: Option<Part>,
+        replica: Option<ReplicaId>,
         job: impl FnOnce() + Send + 'static,
     ) -> Result<(), QueueError> {
         let full = |queue: &mut Queue| queue.waiting >= QUEUE_MAX && !queue.stopping;
@@ -109,7 +109,7 @@ impl IoPool {
     /// Queues a job unless the queue is full.
     pub(crate) fn try_submit(
         &self,
-        replica: Option<Part>,
+        replica: Option<ReplicaId>,
         job: impl FnOnce() + Send + 'static,
     ) -> Result<(), QueueError> {
         let queue = self.shared.lock();
@@ -151,7 +151,7 @@ impl Shared {
     fn add(
         &self,
         mut queue: MutexGuard<'_, Queue>,
-        replica: Option<Part>,
+        replica: Option<ReplicaId>,
         job: Job,
     ) -> Result<(), QueueError> {
         if queue.stopping {
@@ -270,7 +270,7 @@ mod tests {
             for chunk in 0..3 {
                 let done = Arc::clone(&done);
                 let job = move || done.lock().unwrap().entry(chunk).or_default().push(turn);
-                pool.submit(Some(Part::whole(ChunkId::from_raw(chunk))), job).unwrap();
+                pool.submit(Some(ReplicaId::whole(ChunkId::from_raw(chunk))), job).unwrap();
             }
         }
         pool.stop();

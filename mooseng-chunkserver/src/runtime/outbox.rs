@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use mooseng_env::{Clock, Signal};
-use mooseng_protocol::door::{Door, Entered, Outcome};
+use mooseng_protocol::rpc_metrics::{RpcMetrics, InFlight, Outcome};
 use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY, Header};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
@@ -53,7 +53,7 @@ pub(crate) struct Outbox {
     /// The server is closing the connection. Set under the lock of `state`, while no request is in flight.
     retired: AtomicBool,
     writer: Mutex<FrameWriter>,
-    rpc_metrics: Arc<Door>,
+    rpc_metrics: Arc<RpcMetrics>,
     clock: Arc<dyn Clock>,
     /// The client latency counters, and the peer's role.
     clients: (Arc<ClientLatency>, Role),
@@ -63,7 +63,7 @@ pub(crate) struct Outbox {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InFlight {
     header: Header,
-    entered: Entered,
+    entered: InFlight,
 }
 
 #[derive(Debug, Default)]
@@ -123,7 +123,7 @@ impl Outbox {
     /// Creates the sending side of a new connection.
     pub(crate) fn new(
         writer: FrameWriter,
-        rpc_metrics: Arc<Door>,
+        rpc_metrics: Arc<RpcMetrics>,
         clock: Arc<dyn Clock>,
         clients: (Arc<ClientLatency>, Role),
     ) -> Self {

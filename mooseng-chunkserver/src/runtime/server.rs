@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mooseng_env::daemon::{open_files_limit, raise_open_files};
 use mooseng_env::{Clock, Disk, FsDisk, SystemClock, SystemEntropy, Threads, nonce};
-use mooseng_protocol::door::Door;
+use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Role};
@@ -121,7 +121,7 @@ impl ChunkServer {
 
     /// Returns the RPC metrics since startup, including refusals.
     #[must_use]
-    pub fn rpc_metrics(&self) -> &Door {
+    pub fn rpc_metrics(&self) -> &RpcMetrics {
         &self.service.rpc_metrics
     }
 

@@ -1,7 +1,7 @@
 //! Encodes the scrub checkpoint stored on each disk: a few lines of text, written atomically. See
 //! `docs/formats/scrub.md`.
 
-use mooseng_types::{ChunkId, Part};
+use mooseng_types::{ChunkId, ReplicaId};
 
 use crate::scrub::schedule::Progress;
 
@@ -51,13 +51,13 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<Progress> {
 
 /// Parses a position. The outer `None` is a syntax error, the inner one means no position yet.
 #[expect(clippy::option_option, reason = "the text can state that there is no position yet")]
-fn position(text: &str) -> Option<Option<Part>> {
+fn position(text: &str) -> Option<Option<ReplicaId>> {
     if text == "none" {
         return Some(None);
     }
     let (chunk, index) = text.split_once(' ')?;
     let chunk = ChunkId::from_raw(u64::from_str_radix(chunk, 16).ok()?);
-    Part::new(chunk, index.parse().ok()?).map(Some)
+    ReplicaId::new(chunk, index.parse().ok()?).map(Some)
 }
 
 #[cfg(test)]
@@ -71,7 +71,7 @@ mod tests {
             started_unix_s: 1_790_000_000,
             in_progress: true,
             paused: false,
-            position: Part::new(ChunkId::from_raw(0x123f), 7),
+            position: ReplicaId::new(ChunkId::from_raw(0x123f), 7),
             done: 12,
             remaining: 88,
             last_complete_unix_s: 1_789_000_000,
@@ -104,11 +104,11 @@ mod tests {
     proptest! {
         #[test]
         fn checkpoint_round_trips(
-            numbers: [u64; 5], flags: [bool; 2], position in prop::option::of((any::<u64>(), 0..=Part::INDEX_MAX)),
+            numbers: [u64; 5], flags: [bool; 2], position in prop::option::of((any::<u64>(), 0..=ReplicaId::INDEX_MAX)),
         ) {
             let [started_unix_s, done, remaining, last_complete_unix_s, damaged_found] = numbers;
             let [in_progress, paused] = flags;
-            let position = position.and_then(|(chunk, index)| Part::new(ChunkId::from_raw(chunk), index));
+            let position = position.and_then(|(chunk, index)| ReplicaId::new(ChunkId::from_raw(chunk), index));
             let progress = Progress {
                 started_unix_s, in_progress, paused, position, done, remaining, last_complete_unix_s, damaged_found,
             };

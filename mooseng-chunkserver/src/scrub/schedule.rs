@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use mooseng_types::Part;
+use mooseng_types::ReplicaId;
 
 use crate::time::Now;
 
@@ -28,7 +28,7 @@ pub(crate) struct Progress {
     /// Whether an administrator has paused scrubbing.
     pub(crate) paused: bool,
     /// The last copy that was read.
-    pub(crate) position: Option<Part>,
+    pub(crate) position: Option<ReplicaId>,
     /// Copies read in this pass.
     pub(crate) done: u64,
     /// Copies remaining as of the last listing.
@@ -54,9 +54,9 @@ pub(crate) enum ScrubStep {
     /// Do nothing, and ask again in a second.
     Wait,
     /// List the copies after this one.
-    List(Option<Part>),
+    List(Option<ReplicaId>),
     /// Read this copy.
-    Read(Part),
+    Read(ReplicaId),
 }
 
 /// The scrub schedule of one disk.
@@ -66,7 +66,7 @@ pub(crate) struct ScrubSchedule {
     period: Option<Duration>,
     progress: Progress,
     /// The copies that come next.
-    batch: VecDeque<Part>,
+    batch: VecDeque<ReplicaId>,
     /// The earliest time to read the next copy.
     next_read_at: Duration,
     saved: Option<Duration>,
@@ -147,7 +147,7 @@ impl ScrubSchedule {
     }
 
     /// Supplies the next copies and the number remaining, including them. An empty list ends the pass.
-    pub(crate) fn listed(&mut self, now: Now, next: Vec<Part>, remaining: u64) {
+    pub(crate) fn listed(&mut self, now: Now, next: Vec<ReplicaId>, remaining: u64) {
         self.progress.remaining = remaining;
         self.batch = next.into();
         if self.batch.is_empty() && self.progress.in_progress {
@@ -158,7 +158,7 @@ impl ScrubSchedule {
     }
 
     /// Records that a copy was read or is unavailable.
-    pub(crate) fn read(&mut self, now: Now, replica: Part, damaged: bool) {
+    pub(crate) fn read(&mut self, now: Now, replica: ReplicaId, damaged: bool) {
         // The pass may have been restarted meanwhile.
         if self.batch.front() != Some(&replica) {
             return;
@@ -217,8 +217,8 @@ mod tests {
     const DAY: u64 = 86_400;
     const START: u64 = 1_790_000_000;
 
-    fn replica(chunk: u64) -> Part {
-        Part::whole(ChunkId::from_raw(chunk))
+    fn replica(chunk: u64) -> ReplicaId {
+        ReplicaId::whole(ChunkId::from_raw(chunk))
     }
 
     fn now(s: u64) -> Now {
@@ -226,7 +226,7 @@ mod tests {
     }
 
     /// Runs the schedule once a second until `until`. Returns which copy was read when.
-    fn run(scrub: &mut ScrubSchedule, copies: &BTreeSet<Part>, from: u64, until: u64) -> Vec<(u64, Part)> {
+    fn run(scrub: &mut ScrubSchedule, copies: &BTreeSet<ReplicaId>, from: u64, until: u64) -> Vec<(u64, ReplicaId)> {
         let mut read = Vec::new();
         for s in from..until {
             loop {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use mooseng_types::Part;
+use mooseng_types::ReplicaId;
 
 use crate::copy_events::{CopyEvent, CopyEvents};
 use crate::scrub::checkpoint;
@@ -65,7 +65,7 @@ pub(crate) struct Scrubber {
 #[derive(Debug)]
 struct State {
     /// Copies that the leader asked to verify.
-    requested: BTreeSet<Part>,
+    requested: BTreeSet<ReplicaId>,
     verifying: Option<Verification>,
     scrub: ScrubSchedule,
     scrubbed: Option<Verification>,
@@ -75,7 +75,7 @@ struct State {
 enum Work {
     Requested(Verification),
     Scrubbed(Verification),
-    List(Option<Part>),
+    List(Option<ReplicaId>),
     Nothing,
 }
 
@@ -91,7 +91,7 @@ impl Scrubber {
     }
 
     /// Queues a copy on this disk for verification.
-    pub(crate) fn enqueue(&self, replica: Part) -> Result<(), QueueFull> {
+    pub(crate) fn enqueue(&self, replica: ReplicaId) -> Result<(), QueueFull> {
         let mut state = self.lock();
         if state.verifying.as_ref().is_some_and(|running| running.replica() == replica) {
             return Ok(());

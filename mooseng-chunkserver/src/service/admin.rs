@@ -6,7 +6,7 @@ use mooseng_protocol::convert;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{ChunkVersion, Part};
+use mooseng_types::{ChunkVersion, ReplicaId};
 
 use crate::scrub::scrubber::Scrubbers;
 use crate::store::{QuarantineEntry, Store};
@@ -21,13 +21,13 @@ pub(crate) enum Admin {
     /// Lists the quarantined copies.
     List { after: Option<SortKey>, limit: usize },
     /// Restores a copy from quarantine.
-    Restore { replica: Part, version: ChunkVersion },
+    Restore { replica: ReplicaId, version: ChunkVersion },
     /// Restarts, pauses or resumes scrubbing of one disk or all disks.
     Scrub { action: pb::ScrubAction, disk: Option<String> },
 }
 
 /// The sort key of a copy in a listing.
-type SortKey = (Part, ChunkVersion, u64, String);
+type SortKey = (ReplicaId, ChunkVersion, u64, String);
 
 /// The reply to an admin request.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Admin {
 
     fn list(request: pb::ListQuarantineRequest) -> Result<Self, CallError> {
         let key = |it: pb::QuarantinedCopy| {
-            let replica = convert::part(it.chunk, it.index)?;
+            let replica = convert::replica(it.chunk, it.index)?;
             Ok::<_, CallError>((replica, ChunkVersion::from_raw(it.version), it.until_unix_s, it.disk))
         };
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit != 0).unwrap_or(LIST_MAX);
@@ -59,7 +59,7 @@ impl Admin {
     }
 
     fn restore(request: pb::RestoreQuarantinedRequest) -> Result<Self, CallError> {
-        let replica = convert::part(request.chunk, request.index)?;
+        let replica = convert::replica(request.chunk, request.index)?;
         Ok(Self::Restore { replica, version: ChunkVersion::from_raw(request.version) })
     }
 

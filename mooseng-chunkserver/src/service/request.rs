@@ -11,7 +11,7 @@ use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::{TOKEN_SIZE, Token, TokenError, TokenKey};
-use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkCause, ChunkVersion, Part};
+use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkCause, ChunkVersion, ReplicaId};
 
 use crate::erasure_storage::EncodedShard;
 use crate::service::completion::fault;
@@ -97,7 +97,7 @@ impl Request {
             Self::Read(it) => (&it.token, it.chunk, it.part, it.version),
             Self::Deliver(it) => (&it.token, it.chunk, it.part, 0),
         };
-        let id = convert::part(chunk, index)?;
+        let id = convert::replica(chunk, index)?;
         let token = tokens.check(token, id, now_unix_s)?;
         let kind = match self {
             Self::Read(it) => return admit_read(store, &token, it).map(Work::Read),
@@ -169,7 +169,7 @@ fn admit_read(store: &Store, token: &Token, read: &pb::ReadChunkRequest) -> Resu
         return Err(fault(ChunkCause::TokenInvalid, "the token does not allow reading"));
     }
     let encoded = shard_to_encode(token.part, read)?;
-    let replica = if encoded.is_some() { Part::whole(token.part.chunk()) } else { token.part };
+    let replica = if encoded.is_some() { ReplicaId::whole(token.part.chunk()) } else { token.part };
     let chunk = store.find(replica).ok_or(StoreError::NotFound { part: replica })?;
     let range = ReadRequest {
         oldest: ChunkVersion::from_raw(read.version).max(token.base_version),
@@ -183,7 +183,7 @@ fn admit_read(store: &Store, token: &Token, read: &pb::ReadChunkRequest) -> Resu
 }
 
 /// Returns the shard to encode from a full copy, or `None` for a read of stored data.
-fn shard_to_encode(replica: Part, read: &pb::ReadChunkRequest) -> Result<Option<EncodedShard>, CallError> {
+fn shard_to_encode(replica: ReplicaId, read: &pb::ReadChunkRequest) -> Result<Option<EncodedShard>, CallError> {
     if read.data_parts == 0 {
         return Ok(None);
     }
@@ -292,7 +292,7 @@ impl Tokens {
     }
 
     /// Verifies a token for `replica` and returns it.
-    pub(crate) fn check(&mut self, bytes: &[u8], replica: Part, now_unix_s: u64) -> Result<Token, CallError> {
+    pub(crate) fn check(&mut self, bytes: &[u8], replica: ReplicaId, now_unix_s: u64) -> Result<Token, CallError> {
         let known = self.known.iter().find(|(known, _)| known == bytes).map(|(_, token)| *token);
         let token = match known.filter(|token| token.expiry_unix_s >= now_unix_s) {
             Some(token) => token,
@@ -332,8 +332,8 @@ mod tests {
 
     use super::*;
 
-    fn full(chunk: u64) -> Part {
-        Part::whole(ChunkId::from_raw(chunk))
+    fn full(chunk: u64) -> ReplicaId {
+        ReplicaId::whole(ChunkId::from_raw(chunk))
     }
 
     fn token(chunk: u64, expiry_unix_s: u64) -> Token {
@@ -381,7 +381,7 @@ mod tests {
     #[test]
     fn write_token_covers_only_its_replica() {
         let key = TokenKey::new(&[1; 32]);
-        let replicas = [0, 1, 2].map(|index| Part::new(full(1).chunk(), index).unwrap());
+        let replicas = [0, 1, 2].map(|index| ReplicaId::new(full(1).chunk(), index).unwrap());
         let mut tokens = Tokens::new(key.clone());
         for own in replicas {
             let signed = key.sign(&Token { part: own, ..token(1, 100) });
@@ -407,9 +407,9 @@ mod tests {
         let key = TokenKey::new(&[1; 32]);
         let reads = Token { write: false, create: false, ..token(1, 100) };
         let (signed, mut tokens) = (key.sign(&reads), Tokens::new(key));
-        let replica = Part::new(full(1).chunk(), 3).unwrap();
+        let replica = ReplicaId::new(full(1).chunk(), 3).unwrap();
         assert_eq!(tokens.check(&signed, replica, 1).unwrap(), Token { part: replica, ..reads });
-        assert!(tokens.check(&signed, Part::new(full(2).chunk(), 3).unwrap(), 1).is_err());
+        assert!(tokens.check(&signed, ReplicaId::new(full(2).chunk(), 3).unwrap(), 1).is_err());
     }
 
     #[test]
@@ -422,7 +422,7 @@ mod tests {
             ..Default::default()
         };
         let encoded = |index, request: &pb::ReadChunkRequest| {
-            shard_to_encode(Part::new(full(1).chunk(), index).unwrap(), request)
+            shard_to_encode(ReplicaId::new(full(1).chunk(), index).unwrap(), request)
         };
         assert!(encoded(6, &request).unwrap().is_some());
         assert!(encoded(7, &request).is_err() && encoded(0, &request).is_err());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_env::handover;
+use mooseng_env::fd_passing;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{convert, pb};
@@ -44,7 +44,7 @@ impl ShortCircuitRequest {
         tokens: &mut Tokens,
         now_unix_s: u64,
     ) -> Result<Self, CallError> {
-        let replica = convert::part(it.chunk, it.part)?;
+        let replica = convert::replica(it.chunk, it.part)?;
         let token = tokens.check(&it.token, replica, now_unix_s)?;
         if !token.read {
             return Err(fault(ChunkCause::TokenInvalid, "the token does not allow reading"));
@@ -57,7 +57,7 @@ impl ShortCircuitRequest {
     /// Sends the descriptor and returns the copy's version, length and checksums.
     pub(crate) fn execute(&self, now: Duration) -> Result<pb::LendCopyReply, CallError> {
         let opened = self.chunk.open_short_circuit(now, self.oldest, self.not_in_doubt)?;
-        if let Err(error) = handover::send(opened.file.as_fd(), &self.mailbox) {
+        if let Err(error) = fd_passing::send(opened.file.as_fd(), &self.mailbox) {
             tracing::debug!(copy = %self.chunk.id(), %error, "failed to pass a short-circuit descriptor; the client reads over the network");
             return Ok(pb::LendCopyReply::default());
         }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_types::Part;
+use mooseng_types::ReplicaId;
 
 use super::Store;
 use super::chunk::Chunk;
@@ -19,7 +19,7 @@ pub(crate) struct DiskBalancer {
     marked: Vec<Arc<Chunk>>,
     until: Duration,
     /// The disk being scanned, and the last copy considered.
-    at: Option<(usize, Part)>,
+    at: Option<(usize, ReplicaId)>,
 }
 
 impl DiskBalancer {

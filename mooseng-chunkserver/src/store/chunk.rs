@@ -20,14 +20,14 @@ use std::time::Duration;
 use mooseng_env::{DiskFile, Signal};
 use mooseng_erasure::{Sketch, Sketcher};
 use mooseng_protocol::token::Token;
-use mooseng_types::{BLOCK_SIZE, ChunkVersion, Part};
+use mooseng_types::{BLOCK_SIZE, ChunkVersion, ReplicaId};
 
 use super::disk::{ChunkDisk, DiskState};
 use super::error::StoreError;
 use super::open_copies::{Closable, OpenCopies};
 use super::recovery::scan::ScannedCopy;
 use crate::copy_events::CopyEvent;
-use mooseng_env::disk::PastCache;
+use mooseng_env::disk::CacheBypass;
 
 /// How long a change waits for readers of the copy.
 const READERS_WAIT: Duration = Duration::from_secs(2);
@@ -38,7 +38,7 @@ const IN_DOUBT: u64 = 1 << 33;
 /// One full copy or shard of a chunk.
 #[derive(Debug)]
 pub(crate) struct Chunk {
-    id: Part,
+    id: ReplicaId,
     pub(super) disk: Arc<ChunkDisk>,
     pub(super) open_copies: Arc<OpenCopies<Chunk>>,
     /// Version, `PRESENT`, `IN_DOUBT`: for reports, which must not wait for a disk.
@@ -104,7 +104,7 @@ pub(super) struct OpenCopy {
     /// Where the last read ended, to detect sequential readers.
     pub(super) read_end: u64,
     /// Tracks reads that bypassed the page cache.
-    pub(super) past_cache: PastCache,
+    pub(super) past_cache: CacheBypass,
     /// The sidecar of a dirty copy, kept open for its running checksums.
     pub(super) sidecar: Option<Arc<dyn DiskFile>>,
 }
@@ -146,17 +146,17 @@ pub(super) fn blocks(length: u64) -> usize {
 
 impl Chunk {
     /// Creates the entry for a copy to be created on `disk`.
-    pub(super) fn absent(id: Part, disk: Arc<ChunkDisk>, open_copies: Arc<OpenCopies<Self>>) -> Self {
+    pub(super) fn absent(id: ReplicaId, disk: Arc<ChunkDisk>, open_copies: Arc<OpenCopies<Self>>) -> Self {
         Self::without_copy(id, disk, open_copies, Phase::Absent)
     }
 
     /// Creates the entry for a copy that was moved aside before startup.
-    pub(super) fn broken(id: Part, disk: Arc<ChunkDisk>, open_copies: Arc<OpenCopies<Self>>) -> Self {
+    pub(super) fn broken(id: ReplicaId, disk: Arc<ChunkDisk>, open_copies: Arc<OpenCopies<Self>>) -> Self {
         Self::without_copy(id, disk, open_copies, Phase::Broken)
     }
 
     fn without_copy(
-        id: Part,
+        id: ReplicaId,
         disk: Arc<ChunkDisk>,
         open_copies: Arc<OpenCopies<Self>>,
         phase: Phase,
@@ -229,7 +229,7 @@ impl Chunk {
         }
     }
 
-    pub(crate) fn id(&self) -> Part {
+    pub(crate) fn id(&self) -> ReplicaId {
         self.id
     }
 
@@ -282,7 +282,7 @@ impl Chunk {
     }
 
     /// Returns the copy's catalogue entry, or `None` if its sidecar has more state or it is locked.
-    pub(super) fn entry(&self) -> Option<(Part, ChunkVersion)> {
+    pub(super) fn entry(&self) -> Option<(ReplicaId, ChunkVersion)> {
         let state = self.try_lock()?;
         let is_dirty = state.open.as_ref().is_some_and(|copy| copy.dirty);
         let is_plain = state.phase == Phase::Present && !is_dirty && !state.interrupted && !state.in_doubt;

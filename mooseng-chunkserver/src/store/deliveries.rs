@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use mooseng_types::{ChunkVersion, Part};
+use mooseng_types::{ChunkVersion, ReplicaId};
 
 use super::chunk::Chunk;
 use super::chunk::staging::StagedCopy;
@@ -28,7 +28,7 @@ pub(crate) struct DeliveredPiece {
 
 /// The incomplete deliveries.
 #[derive(Debug, Default)]
-pub(crate) struct DeliveryReceiver(Mutex<BTreeMap<Part, PartialDelivery>>);
+pub(crate) struct DeliveryReceiver(Mutex<BTreeMap<ReplicaId, PartialDelivery>>);
 
 #[derive(Debug)]
 struct PartialDelivery {
@@ -86,14 +86,14 @@ impl DeliveryReceiver {
 
     /// Removes a disk's timed-out deliveries and returns their chunks.
     pub(super) fn expire(&self, now: Duration, disk: &Arc<ChunkDisk>) -> Vec<Arc<Chunk>> {
-        let is_expired = |_: &Part, it: &mut PartialDelivery| {
+        let is_expired = |_: &ReplicaId, it: &mut PartialDelivery| {
             Arc::ptr_eq(&it.chunk.disk, disk) && now >= it.last_piece_at + TIMEOUT
         };
         let expired: Vec<_> = self.lock().extract_if(.., is_expired).collect();
         expired.into_iter().map(|(_, it)| it.chunk).inspect(|chunk| chunk.cancel_placement()).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Part, PartialDelivery>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, PartialDelivery>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mooseng_env::{Disk, disk::OpenMode};
-use mooseng_types::{ClusterId, Part};
+use mooseng_types::{ClusterId, ReplicaId};
 
 use self::anchor::{AnchoredDisk, out_of_files};
 use self::change_log::ChangeLog;
@@ -273,7 +273,7 @@ impl ChunkDisk {
     }
 
     /// Records a refusal for lack of space and returns the error.
-    pub(super) fn no_space(&self, replica: Part) -> StoreError {
+    pub(super) fn no_space(&self, replica: ReplicaId) -> StoreError {
         self.refused_for_space.store(true, Ordering::Relaxed);
         StoreError::NoSpace { part: replica }
     }
@@ -329,7 +329,7 @@ impl ChunkDisk {
     }
 
     /// Classifies an I/O error on `replica`. Some errors concern the copy or the process; any other fails the disk.
-    pub(crate) fn classify_error(&self, replica: Part, source: io::Error) -> StoreError {
+    pub(crate) fn classify_error(&self, replica: ReplicaId, source: io::Error) -> StoreError {
         use io::ErrorKind::{AlreadyExists, NotFound, UnexpectedEof};
         match source.kind() {
             _ if is_full(&source) => self.no_space(replica),
@@ -348,7 +348,7 @@ impl ChunkDisk {
     }
 
     /// Classifies an I/O error on a staging file, whose directory is missing only if the disk is.
-    pub(super) fn classify_staging_error(&self, replica: Part, source: io::Error) -> StoreError {
+    pub(super) fn classify_staging_error(&self, replica: ReplicaId, source: io::Error) -> StoreError {
         let error = match source.kind() {
             io::ErrorKind::NotFound => StoreError::Disk { part: replica, path: self.root.clone(), source },
             _ => self.classify_error(replica, source),
@@ -360,20 +360,20 @@ impl ChunkDisk {
     }
 
     /// The directory of a copy's files.
-    pub(super) fn directory(&self, replica: Part) -> PathBuf {
+    pub(super) fn directory(&self, replica: ReplicaId) -> PathBuf {
         self.root.join(format!("{:02x}", replica.chunk().raw() & 0xff))
     }
 
-    pub(super) fn data_path(&self, replica: Part) -> PathBuf {
+    pub(super) fn data_path(&self, replica: ReplicaId) -> PathBuf {
         self.directory(replica).join(format!("{}.{DATA}", Stem(replica)))
     }
 
-    pub(super) fn meta_path(&self, replica: Part) -> PathBuf {
+    pub(super) fn meta_path(&self, replica: ReplicaId) -> PathBuf {
         self.directory(replica).join(format!("{}.{META}", Stem(replica)))
     }
 
     /// Returns the regular paths of a copy's files.
-    pub(super) fn paths(&self, replica: Part) -> CopyPaths {
+    pub(super) fn paths(&self, replica: ReplicaId) -> CopyPaths {
         CopyPaths {
             directory: self.directory(replica),
             data: self.data_path(replica),
@@ -382,7 +382,7 @@ impl ChunkDisk {
     }
 
     /// Returns the staging path of a copy. `number` distinguishes two fetches of the same copy.
-    pub(super) fn incoming_path(&self, replica: Part, number: u64, extension: &str) -> PathBuf {
+    pub(super) fn incoming_path(&self, replica: ReplicaId, number: u64, extension: &str) -> PathBuf {
         self.root.join(INCOMING).join(format!("{}.{number}.{extension}", Stem(replica)))
     }
 
@@ -410,7 +410,7 @@ impl ChunkDisk {
     }
 
     /// Moves a copy's remaining files to `damaged/` and reports it lost. It stays broken across restarts.
-    pub(super) fn move_aside(&self, replica: Part, why: &str) {
+    pub(super) fn move_aside(&self, replica: ReplicaId, why: &str) {
         self.damaged.mark(replica);
         self.move_to_damaged(replica, false);
         tracing::error!(
@@ -421,12 +421,12 @@ impl ChunkDisk {
     }
 
     /// Moves aside a duplicate of a copy that is at least as good on another local disk.
-    pub(super) fn move_duplicate_aside(&self, replica: Part) {
+    pub(super) fn move_duplicate_aside(&self, replica: ReplicaId) {
         self.move_to_damaged(replica, true);
         tracing::error!(copy = %replica, disk = %self.root.display(), "found a duplicate copy on this server; moved it aside");
     }
 
-    fn move_to_damaged(&self, replica: Part, is_old: bool) {
+    fn move_to_damaged(&self, replica: ReplicaId, is_old: bool) {
         match self.damaged.move_in(replica, &self.paths(replica), is_old) {
             Ok(()) => self.create_log.erase(replica),
             Err(error) => self.fail(&error),

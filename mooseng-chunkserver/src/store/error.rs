@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use mooseng_protocol::status::CallError;
-use mooseng_types::{ChunkCause, ChunkVersion, Part};
+use mooseng_types::{ChunkCause, ChunkVersion, ReplicaId};
 
 /// Why a store operation failed.
 #[derive(Debug, thiserror::Error)]
@@ -14,13 +14,13 @@ pub enum StoreError {
     #[error("{part}: no copy here")]
     NotFound {
         /// The copy or shard.
-        part: Part,
+        part: ReplicaId,
     },
     /// The copy missed a lease and must not be used.
     #[error("{part}: the copy has version {have}, older than {need}")]
     Stale {
         /// The copy or shard.
-        part: Part,
+        part: ReplicaId,
         /// The copy's version.
         have: ChunkVersion,
         /// The oldest acceptable version.
@@ -30,7 +30,7 @@ pub enum StoreError {
     #[error("{part}: the shard has version {have} and belongs to another layout than version {need}")]
     OtherLayout {
         /// Which shard.
-        part: Part,
+        part: ReplicaId,
         /// The shard's version.
         have: ChunkVersion,
         /// The version that the reader named.
@@ -40,7 +40,7 @@ pub enum StoreError {
     #[error("{part}: the copy has version {have}, the lease is of version {lease}")]
     Fenced {
         /// The copy or shard.
-        part: Part,
+        part: ReplicaId,
         /// The copy's version.
         have: ChunkVersion,
         /// The version of the outdated lease.
@@ -51,7 +51,7 @@ pub enum StoreError {
     #[error("{part}: the server stopped while it was written under version {version}")]
     Interrupted {
         /// The copy or shard.
-        part: Part,
+        part: ReplicaId,
         /// The version of the lease.
         version: ChunkVersion,
     },
@@ -59,25 +59,25 @@ pub enum StoreError {
     #[error("{part}: the copy is in doubt since a crash")]
     InDoubt {
         /// The copy or shard.
-        part: Part,
+        part: ReplicaId,
     },
     /// The disk is full up to its reserve.
     #[error("{part}: no space on the disk")]
     NoSpace {
         /// The copy or shard.
-        part: Part,
+        part: ReplicaId,
     },
     /// The data was corrupted in transit.
     #[error("{part}: corrupted in transit, send it again")]
     DamagedOnTheWay {
         /// The copy or shard.
-        part: Part,
+        part: ReplicaId,
     },
     /// The copy is damaged. It has been moved aside and reported lost.
     #[error("{part}: the copy is broken: {why}")]
     Broken {
         /// The copy or shard.
-        part: Part,
+        part: ReplicaId,
         /// What is wrong with it.
         why: String,
     },
@@ -85,7 +85,7 @@ pub enum StoreError {
     #[error("{part}: the disk at {} has failed", path.display())]
     Disk {
         /// The copy or shard.
-        part: Part,
+        part: ReplicaId,
         /// The disk's directory.
         path: PathBuf,
         /// The underlying error.
@@ -95,13 +95,13 @@ pub enum StoreError {
     #[error("{part}: every disk of the server has failed")]
     NoDisk {
         /// The copy or shard.
-        part: Part,
+        part: ReplicaId,
     },
     /// A transient condition; a retry may succeed.
     #[error("{part}: {why}")]
     Busy {
         /// The copy or shard.
-        part: Part,
+        part: ReplicaId,
         /// The reason.
         why: &'static str,
     },
@@ -109,7 +109,7 @@ pub enum StoreError {
     #[error("{part}: the copy here has version {have}, which is not older")]
     NotOlder {
         /// The copy or shard.
-        part: Part,
+        part: ReplicaId,
         /// The version of the current copy.
         have: ChunkVersion,
     },
@@ -117,7 +117,7 @@ pub enum StoreError {
     #[error("{part}: no copy of version {version} is in quarantine here")]
     NotKept {
         /// The copy or shard.
-        part: Part,
+        part: ReplicaId,
         /// The version that was asked for.
         version: ChunkVersion,
     },
@@ -125,7 +125,7 @@ pub enum StoreError {
     #[error("{part}: {what}")]
     Invalid {
         /// The copy or shard.
-        part: Part,
+        part: ReplicaId,
         /// What is wrong.
         what: &'static str,
     },

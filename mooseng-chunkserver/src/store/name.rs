@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use mooseng_types::{ChunkId, Part};
+use mooseng_types::{ChunkId, ReplicaId};
 
 /// The extension of a data file.
 pub(super) const DATA: &str = "data";
@@ -15,7 +15,7 @@ const CHUNK_DIGITS: usize = 16;
 
 /// The common prefix of a copy's file names.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stem(pub(super) Part);
+pub(super) struct Stem(pub(super) ReplicaId);
 
 impl fmt::Display for Stem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -26,16 +26,16 @@ impl fmt::Display for Stem {
 
 impl Stem {
     /// Splits `name` into its copy and the text after the stem's dot.
-    pub(super) fn split(name: &str) -> Option<(Part, &str)> {
+    pub(super) fn split(name: &str) -> Option<(ReplicaId, &str)> {
         let (digits, rest) = name.split_once('.')?;
         let canonical = digits.len() == CHUNK_DIGITS
             && digits.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
         let chunk = ChunkId::from_raw(u64::from_str_radix(digits, 16).ok().filter(|_| canonical)?);
-        let Some(replica) = rest.strip_prefix('p') else { return Some((Part::whole(chunk), rest)) };
+        let Some(replica) = rest.strip_prefix('p') else { return Some((ReplicaId::whole(chunk), rest)) };
         let (digits, rest) = replica.split_once('.')?;
         let canonical = digits.len() == 2 && digits.bytes().all(|digit| digit.is_ascii_digit());
         let index = digits.parse().ok().filter(|index| canonical && *index != 0)?;
-        Some((Part::new(chunk, index)?, rest))
+        Some((ReplicaId::new(chunk, index)?, rest))
     }
 }
 
@@ -45,8 +45,8 @@ mod tests {
 
     use super::*;
 
-    fn replica(chunk: u64, index: u8) -> Part {
-        Part::new(ChunkId::from_raw(chunk), index).unwrap()
+    fn replica(chunk: u64, index: u8) -> ReplicaId {
+        ReplicaId::new(ChunkId::from_raw(chunk), index).unwrap()
     }
 
     #[test]
@@ -78,7 +78,7 @@ mod tests {
     proptest! {
         #[test]
         fn only_canonical_names_round_trip(
-            chunk: u64, index in 0..=Part::INDEX_MAX,
+            chunk: u64, index in 0..=ReplicaId::INDEX_MAX,
             other in "[0-9a-fA-F+]{15,17}\\.(p[0-9+]{0,3}\\.)?(data|0\\.meta)",
         ) {
             let name = format!("{}.0.data", Stem(replica(chunk, index)));

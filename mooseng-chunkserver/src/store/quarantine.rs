@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mooseng_env::{Disk, disk::OpenMode};
-use mooseng_types::{ChunkVersion, Part};
+use mooseng_types::{ChunkVersion, ReplicaId};
 
 use super::name::{DATA, META, Stem};
 use super::sidecar::{HEADER_SIZE, Header};
@@ -27,7 +27,7 @@ pub(crate) struct QuarantineEntry {
     /// The expiry time in Unix seconds.
     pub(crate) until_unix_s: u64,
     /// The id of the copy or shard.
-    pub(crate) replica: Part,
+    pub(crate) replica: ReplicaId,
     /// The copy's version.
     pub(crate) version: ChunkVersion,
 }
@@ -107,7 +107,7 @@ impl Quarantine {
     }
 
     /// Finds the copy of this version that expires last.
-    pub(crate) fn find(&self, replica: Part, version: ChunkVersion) -> Option<QuarantineEntry> {
+    pub(crate) fn find(&self, replica: ReplicaId, version: ChunkVersion) -> Option<QuarantineEntry> {
         let state = self.lock();
         let fits = |entry: &&QuarantineEntry| entry.replica == replica && entry.version == version;
         state.entries.iter().rev().filter(|(_, it)| !it.claimed).map(|(entry, _)| entry).find(fits).copied()
@@ -266,7 +266,7 @@ impl Quarantine {
 
     /// Scans the quarantine and completes moves interrupted by a crash. `paths` gives a copy's regular paths. The
     /// directory must exist durably.
-    pub(super) fn recover(&self, paths: impl Fn(Part) -> CopyPaths) -> io::Result<()> {
+    pub(super) fn recover(&self, paths: impl Fn(ReplicaId) -> CopyPaths) -> io::Result<()> {
         *self.lock() = State::default();
         let mut found: BTreeMap<QuarantineEntry, (bool, bool)> = BTreeMap::new();
         for path in self.disk.list(&self.directory)? {
@@ -385,7 +385,7 @@ mod tests {
     use super::*;
 
     fn entry(chunk: u64, index: u8, version: u32, until_unix_s: u64) -> QuarantineEntry {
-        let replica = Part::new(ChunkId::from_raw(chunk), index).unwrap();
+        let replica = ReplicaId::new(ChunkId::from_raw(chunk), index).unwrap();
         QuarantineEntry { until_unix_s, replica, version: ChunkVersion::from_raw(version) }
     }
 
@@ -423,7 +423,7 @@ mod tests {
     proptest! {
         #[test]
         fn file_name_round_trips(
-            chunk: u64, index in 0..=Part::INDEX_MAX, version: u32, until: u64, data: bool,
+            chunk: u64, index in 0..=ReplicaId::INDEX_MAX, version: u32, until: u64, data: bool,
         ) {
             let entry = entry(chunk, index, version, until);
             let name = entry.file_name(if data { "data" } else { "meta" });

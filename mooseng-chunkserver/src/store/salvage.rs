@@ -9,7 +9,7 @@ use std::sync::Arc;
 use mooseng_env::BufferPool;
 use mooseng_env::disk::OpenMode;
 use mooseng_protocol::checksum;
-use mooseng_types::{BLOCK_SIZE, Part};
+use mooseng_types::{BLOCK_SIZE, ReplicaId};
 
 use super::Store;
 use super::chunk::read::{ReadBytes, ReadRequest, ReadResult};
@@ -23,18 +23,18 @@ use crate::copy_events::CopyEvent;
 
 impl Store {
     /// The damaged replica of `replica` that can be read block by block, unless this server has a good one.
-    pub(crate) fn salvageable(&self, replica: Part) -> Option<Salvageable> {
+    pub(crate) fn salvageable(&self, replica: ReplicaId) -> Option<Salvageable> {
         let (_, damaged_copy) = self.find_salvageable(replica)?;
         self.find(replica).is_none_or(|chunk| chunk.published().is_none()).then_some(damaged_copy)
     }
 
     /// All such replicas, for a full report.
-    pub(crate) fn list_salvageable(&self) -> Vec<(Part, Salvageable)> {
+    pub(crate) fn list_salvageable(&self) -> Vec<(ReplicaId, Salvageable)> {
         let broken = self.disks().iter().flat_map(|disk| disk.damaged().list());
         broken.filter_map(|replica| Some((replica, self.salvageable(replica)?))).collect()
     }
 
-    fn find_salvageable(&self, replica: Part) -> Option<(&ChunkDisk, Salvageable)> {
+    fn find_salvageable(&self, replica: ReplicaId) -> Option<(&ChunkDisk, Salvageable)> {
         let disks = self.disks().iter().filter(|disk| !disk.failed());
         let found = disks.filter_map(|disk| Some((&**disk, disk.damaged().salvageable(replica)?)));
         found.max_by_key(|(_, damaged_copy)| damaged_copy.version)
@@ -83,7 +83,7 @@ impl Store {
 /// Reads and verifies blocks. The inner error is the first bad block; a truncated block or checksum counts as bad.
 fn read_blocks(
     disk: &ChunkDisk,
-    replica: Part,
+    replica: ReplicaId,
     damaged_copy: &Salvageable,
     request: &ReadRequest,
     buffers: &Arc<BufferPool>,

@@ -1,7 +1,7 @@
 //! The sidecar format: identity and state in one sector, block checksums in a separate page.
 //! `docs/formats/chunk-file.md` gives the layout and rationale.
 
-use mooseng_types::{BLOCKS_PER_CHUNK, ChunkId, ChunkVersion, ClusterId, Part};
+use mooseng_types::{BLOCKS_PER_CHUNK, ChunkId, ChunkVersion, ClusterId, ReplicaId};
 
 /// Bytes of the header; one sector, so that a write of it is never torn.
 pub const HEADER_SIZE: usize = 512;
@@ -24,7 +24,7 @@ const CRC_AT: usize = HEADER_SIZE - 4;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
     /// The id of the copy or shard.
-    pub part: Part,
+    pub part: ReplicaId,
     /// The newest write lease that has written to the copy.
     pub version: ChunkVersion,
     /// The owning cluster.
@@ -60,7 +60,7 @@ pub enum BadSidecar {
     Format(u16),
     /// The checksum is valid, but the shard index does not fit the format.
     #[error("the sidecar has format {format}, which does not allow shard index {part:#x}")]
-    Part {
+    ReplicaId {
         /// Its format.
         format: u16,
         /// The four bytes of the shard index.
@@ -104,7 +104,7 @@ impl Header {
             return Err(BadSidecar::Torn);
         }
         let chunk = ChunkId::from_raw(u64::from(word(16)) | u64::from(word(20)) << 32);
-        let named = || u8::try_from(word(12)).ok().and_then(|index| Part::new(chunk, index));
+        let named = || u8::try_from(word(12)).ok().and_then(|index| ReplicaId::new(chunk, index));
         let part = match half(8) {
             FORMAT_FULL => named().filter(|part| part.is_whole()),
             FORMAT_SHARD => named().filter(|part| !part.is_whole()),
@@ -144,7 +144,7 @@ mod tests {
 
     fn header() -> Header {
         Header {
-            part: Part::whole(ChunkId::from_raw(0x0102_0304_0506_0708)),
+            part: ReplicaId::whole(ChunkId::from_raw(0x0102_0304_0506_0708)),
             version: ChunkVersion::from_raw(9),
             cluster: ClusterId::from_bytes([0xcc; 16]),
             dirty: true,
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn shard_header_format_is_stable() {
         let whole = header();
-        let part = Header { part: Part::new(whole.part.chunk(), 7).unwrap(), ..whole };
+        let part = Header { part: ReplicaId::new(whole.part.chunk(), 7).unwrap(), ..whole };
         let bytes = part.encode();
         assert_eq!(bytes[..16], *b"MNGCHUNK\x02\0\x07\0\x07\0\0\0");
         assert_eq!(bytes[16..CRC_AT], whole.encode()[16..CRC_AT]);
@@ -225,7 +225,7 @@ mod tests {
             let refused = Header::decode(&with(&header(), format, bytes));
             assert_eq!(refused, Err(BadSidecar::Part { format, part }), "{bytes:?}");
         }
-        let last = Header::decode(&with(&header(), 2, [Part::INDEX_MAX, 0, 0, 0])).unwrap();
-        assert_eq!(last.part.index(), Part::INDEX_MAX);
+        let last = Header::decode(&with(&header(), 2, [ReplicaId::INDEX_MAX, 0, 0, 0])).unwrap();
+        assert_eq!(last.part.index(), ReplicaId::INDEX_MAX);
     }
 }

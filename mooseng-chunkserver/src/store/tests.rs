@@ -25,7 +25,7 @@ use mooseng_env::disk::OpenMode;
 use mooseng_env::{Disk, FsDisk, MemoryDisk, SystemEntropy};
 use mooseng_protocol::checksum;
 use mooseng_protocol::token::Token;
-use mooseng_types::{BLOCK_SIZE, ChunkId, ChunkVersion, ClusterId, Part, SessionId};
+use mooseng_types::{BLOCK_SIZE, ChunkId, ChunkVersion, ClusterId, ReplicaId, SessionId};
 use proptest::prelude::*;
 
 use super::{Chunk, ReadBytes, ReadRequest, ReadResult, StagedCopy, Store, StoreError, WriteDependency};
@@ -64,15 +64,15 @@ fn memory(capacity: u64) -> (MemoryDisk, Arc<dyn Disk>, Store, Arc<CopyEvents>) 
     (memory, disk, store, events)
 }
 
-fn id(raw: u64) -> Part {
-    Part::whole(ChunkId::from_raw(raw))
+fn id(raw: u64) -> ReplicaId {
+    ReplicaId::whole(ChunkId::from_raw(raw))
 }
 
 fn version(raw: u32) -> ChunkVersion {
     ChunkVersion::from_raw(raw)
 }
 
-fn token(replica: Part, base: u32, at: u32, create: bool) -> Token {
+fn token(replica: ReplicaId, base: u32, at: u32, create: bool) -> Token {
     Token {
         part: replica,
         base_version: version(base),
@@ -105,7 +105,7 @@ fn request(oldest: u32, offset: u64, length: u64) -> ReadRequest {
 }
 
 /// Returns the bytes of a read, verified as a client would.
-fn verified(replica: Part, result: ReadResult) -> (u64, Vec<u8>) {
+fn verified(replica: ReplicaId, result: ReadResult) -> (u64, Vec<u8>) {
     let bytes = match result.bytes {
         ReadBytes::Nothing => vec![],
         ReadBytes::Memory { buffer, from, length } => buffer[from..from + length].to_vec(),
@@ -184,7 +184,7 @@ proptest! {
         steps in steps(60), owner in prop::collection::vec(0usize..3, 60),
     ) {
         let (_, disk, mut store, _) = memory(u64::MAX);
-        let replicas = [0, 1, 48].map(|index| Part::new(id(0x1ff).chunk(), index).unwrap());
+        let replicas = [0, 1, 48].map(|index| ReplicaId::new(id(0x1ff).chunk(), index).unwrap());
         let tokens = replicas.map(|replica| token(replica, 1, 1, true));
         let mut chunks = replicas.map(|replica| store.find_or_place(replica).unwrap());
         let mut models: [Vec<u8>; 3] = Default::default();

@@ -1,7 +1,7 @@
 //! Clients and chains of servers.
 
 use mooseng_chunkserver::ChunkServer;
-use mooseng_protocol::door::MovedBytes;
+use mooseng_protocol::rpc_metrics::ByteCounts;
 use mooseng_protocol::frame::FLAG_REPLY;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
@@ -176,7 +176,7 @@ fn clean_shutdown_leaves_all_copies_clean() {
     }
     // A short read goes through the kernel's cache, and straight from there into the socket.
     assert!(read(&mut client, 1, 1, 0, 64 << 10).unwrap().1 == bytes[..64 << 10]);
-    let all = MovedBytes { received: 0, sent: (19 << 20) + (64 << 10), shortcut: 64 << 10 };
+    let all = ByteCounts { received: 0, sent: (19 << 20) + (64 << 10), shortcut: 64 << 10 };
     // A reply may arrive before the server has counted it.
     let (begun, moved) = (Instant::now(), || server.server.rpc_metrics().snapshot().moved);
     while moved() != all && begun.elapsed() < TIMEOUT {

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use mooseng_protocol::door::{MovedBytes, Snapshot};
+use mooseng_protocol::rpc_metrics::{ByteCounts, Snapshot};
 use mooseng_protocol::frame::{FLAG_ERROR, FLAG_PUSH, FLAG_REPLY, Frame, Header};
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
@@ -216,7 +216,7 @@ fn heartbeats_carry_rpc_counts_and_outcomes() {
     assert_eq!(counts(pb::ReadChunkRequest::KIND), [2, 0, 1, 0, 0]);
     assert_eq!(counts(pb::DeleteChunks::KIND), [1, 1, 0, 0, 0]);
     assert_eq!((rpc_metrics.strangers, rpc_metrics.forbidden), (1, 1));
-    assert_eq!(rpc_metrics.moved, MovedBytes { received: 15, sent: 5, shortcut: 0 });
+    assert_eq!(rpc_metrics.moved, ByteCounts { received: 15, sent: 5, shortcut: 0 });
     drop((client, master));
     server.server.stop();
 }

@@ -7,18 +7,18 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::{Token, TokenKey};
 use mooseng_protocol::transport::FrameStream;
 use mooseng_protocol::{checksum, pb};
-use mooseng_types::{ChunkCause, ChunkId, ChunkVersion, Part, SessionId};
+use mooseng_types::{ChunkCause, ChunkId, ChunkVersion, ReplicaId, SessionId};
 
 use crate::master::Master;
 use crate::support::{
     TIMEOUT, fault, pattern, read, read_request, start, token, token_for, write, write_request,
 };
 
-fn shard(index: u8) -> Part {
-    Part::new(ChunkId::from_raw(7), index).unwrap()
+fn shard(index: u8) -> ReplicaId {
+    ReplicaId::new(ChunkId::from_raw(7), index).unwrap()
 }
 
-fn write_shard(of: Part, bytes: &[u8], chain: &[pb::ServerAddress]) -> pb::WriteChunkRequest {
+fn write_shard(of: ReplicaId, bytes: &[u8], chain: &[pb::ServerAddress]) -> pb::WriteChunkRequest {
     pb::WriteChunkRequest {
         part: of.index().into(),
         checksums: checksum::of_range(of, 0, bytes),
@@ -26,7 +26,7 @@ fn write_shard(of: Part, bytes: &[u8], chain: &[pb::ServerAddress]) -> pb::Write
     }
 }
 
-fn read_shard(stream: &mut FrameStream, of: Part) -> Result<Vec<u8>, CallError> {
+fn read_shard(stream: &mut FrameStream, of: ReplicaId) -> Result<Vec<u8>, CallError> {
     let request = pb::ReadChunkRequest {
         part: of.index().into(),
         token: token_for(of, 1, 1, false),

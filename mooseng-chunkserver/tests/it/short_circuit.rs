@@ -4,9 +4,9 @@ use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
 use std::time::{Duration, Instant};
 
-use mooseng_env::handover::Mailbox;
+use mooseng_env::fd_passing::Mailbox;
 use mooseng_protocol::{checksum, pb};
-use mooseng_types::{ChunkCause, ChunkId, Part};
+use mooseng_types::{ChunkCause, ChunkId, ReplicaId};
 
 use crate::support::{TIMEOUT, fault, pattern, start, token, write, write_request};
 
@@ -38,7 +38,7 @@ fn local_reader_gets_read_only_descriptor_of_idle_copy() {
     let mut file = mailbox.take().unwrap();
     let mut read = vec![0; bytes.len()];
     file.read_exact_at(&mut read, 0).unwrap();
-    assert!(checksum::matches(Part::whole(ChunkId::from_raw(7)), 0, &read, &lent.checksums) && read == bytes);
+    assert!(checksum::matches(ReplicaId::whole(ChunkId::from_raw(7)), 0, &read, &lent.checksums) && read == bytes);
     assert!(file.write_all(b"x").is_err());
 
     drop(mailbox);

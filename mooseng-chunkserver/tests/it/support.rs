@@ -11,7 +11,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::{Token, TokenKey};
 use mooseng_protocol::transport::FrameStream;
 use mooseng_protocol::{PROTOCOL_VERSION, checksum, pb};
-use mooseng_types::{ChunkCause, ChunkId, ChunkVersion, Part, ServerId, SessionId};
+use mooseng_types::{ChunkCause, ChunkId, ChunkVersion, ReplicaId, ServerId, SessionId};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const CLUSTER: &str = "000102030405060708090a0b0c0d0e0f";
@@ -85,10 +85,10 @@ pub(crate) fn caller(role: Role) -> Caller {
 }
 
 pub(crate) fn token(chunk: u64, base: u32, version: u32, create: bool) -> bytes::Bytes {
-    token_for(Part::whole(ChunkId::from_raw(chunk)), base, version, create)
+    token_for(ReplicaId::whole(ChunkId::from_raw(chunk)), base, version, create)
 }
 
-pub(crate) fn token_for(replica: Part, base: u32, version: u32, create: bool) -> bytes::Bytes {
+pub(crate) fn token_for(replica: ReplicaId, base: u32, version: u32, create: bool) -> bytes::Bytes {
     let token = Token {
         part: replica,
         base_version: ChunkVersion::from_raw(base),
@@ -114,7 +114,7 @@ pub(crate) fn write_request(
         chunk,
         version: 0,
         offset,
-        checksums: checksum::of_range(Part::whole(ChunkId::from_raw(chunk)), offset.into(), bytes),
+        checksums: checksum::of_range(ReplicaId::whole(ChunkId::from_raw(chunk)), offset.into(), bytes),
         chain: chain.to_vec(),
         sync: false,
         continues: false,
@@ -158,7 +158,7 @@ pub(crate) fn read(
     let reply = stream.call(&request, &[], TIMEOUT)?;
     let mut bytes = vec![0; stream.reader().payload_left()];
     stream.reader().read_payload(&mut bytes)?;
-    let id = Part::whole(ChunkId::from_raw(chunk));
+    let id = ReplicaId::whole(ChunkId::from_raw(chunk));
     assert!(checksum::matches(id, reply.offset.into(), &bytes, &reply.checksums), "bytes do not verify");
     Ok((reply, bytes))
 }

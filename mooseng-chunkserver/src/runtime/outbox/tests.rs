@@ -8,7 +8,7 @@ use mooseng_env::{Disk, FsDisk, SystemClock, SystemEntropy};
 use mooseng_protocol::checksum;
 use mooseng_protocol::token::Token;
 use mooseng_protocol::transport::{FrameStream, Socket};
-use mooseng_types::{ChunkId, ChunkVersion, ClusterId, Part, SessionId};
+use mooseng_types::{ChunkId, ChunkVersion, ClusterId, ReplicaId, SessionId};
 
 use super::*;
 use crate::identity::mark_disk;
@@ -18,7 +18,7 @@ const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
 
 fn token() -> Token {
     Token {
-        part: Part::whole(ChunkId::from_raw(1)),
+        part: ReplicaId::whole(ChunkId::from_raw(1)),
         base_version: ChunkVersion::from_raw(1),
         version: ChunkVersion::from_raw(1),
         read: true,
@@ -62,7 +62,7 @@ fn file_bytes_are_held_until_next_request_or_tcp_ack() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut receiver = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let (_, writer) = FrameStream::new(Socket::accepted(listener.accept().unwrap().0)).unwrap().split();
-    let rpc_metrics = Arc::<Door>::default();
+    let rpc_metrics = Arc::<RpcMetrics>::default();
     let (clock, clients) = (Arc::new(SystemClock::default()), (Arc::default(), Role::Client));
     let outbox = Arc::new(Outbox::new(writer, Arc::clone(&rpc_metrics), clock, clients));
     let read = Header { kind: pb::ReadChunkRequest::KIND, ..Header::default() };
@@ -99,7 +99,7 @@ fn request_is_counted_once_on_reply_or_disconnect() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let peer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let (_, writer) = FrameStream::new(Socket::accepted(listener.accept().unwrap().0)).unwrap().split();
-    let rpc_metrics = Arc::<Door>::default();
+    let rpc_metrics = Arc::<RpcMetrics>::default();
     let (clock, clients) = (Arc::new(SystemClock::default()), (Arc::default(), Role::Client));
     let outbox = Outbox::new(writer, Arc::clone(&rpc_metrics), clock, clients);
     let counts = || {

@@ -13,7 +13,7 @@ use crate::copy_events::CopyEvent;
 use crate::store::disk::anchor::out_of_files;
 use crate::store::error::StoreError;
 use crate::store::sidecar::{Header, HeaderFlags, SIDECAR_SIZE, TABLE_OFFSET, decode_table, encode_table};
-use mooseng_env::disk::PastCache;
+use mooseng_env::disk::CacheBypass;
 
 impl State {
     pub(in crate::store) fn flags(&self) -> HeaderFlags {
@@ -33,7 +33,7 @@ impl OpenCopy {
             last_write: now,
             cold_range: (0, 0),
             read_end: 0,
-            past_cache: PastCache::default(),
+            past_cache: CacheBypass::default(),
             sidecar: None,
         }
     }

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use mooseng_env::DiskFile;
 use mooseng_protocol::checksum;
-use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkVersion, Part};
+use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkVersion, ReplicaId};
 
 use super::{Chunk, ReadPermit, State};
 use crate::mmap::read_cached;
 use crate::store::error::StoreError;
-use mooseng_env::disk::{PastCache, READ_MAX};
+use mooseng_env::disk::{CacheBypass, READ_MAX};
 use mooseng_env::{Buffer, BufferPool};
 
 /// Reads of at least this length are sent zero-copy, in whole blocks.
@@ -41,7 +41,7 @@ pub(crate) struct ReadRequest {
 
 impl ReadRequest {
     /// Rejects a range that no reply can hold.
-    pub(in crate::store) fn check_range(&self, replica: Part) -> Result<(), StoreError> {
+    pub(in crate::store) fn check_range(&self, replica: ReplicaId) -> Result<(), StoreError> {
         if self.length > READ_MAX || self.offset > CHUNK_SIZE {
             return Err(StoreError::Invalid {
                 part: replica,
@@ -54,7 +54,7 @@ impl ReadRequest {
     /// Rejects a replica whose version does not have the bytes that the reader expects.
     pub(in crate::store) fn check_version(
         &self,
-        replica: Part,
+        replica: ReplicaId,
         have: ChunkVersion,
     ) -> Result<(), StoreError> {
         let need = self.oldest;
@@ -137,7 +137,7 @@ pub(crate) struct ShortCircuitFile {
 
 /// A read plan, made under the copy's lock.
 struct Plan {
-    replica: Part,
+    replica: ReplicaId,
     version: ChunkVersion,
     copy_length: u64,
     /// The requested range, clamped to the copy.
@@ -278,7 +278,7 @@ impl Chunk {
     fn is_read_past_cache(&self, plan: &Plan, now: Duration) -> bool {
         let (start, end) = plan.aligned;
         let length = end - start;
-        let is_long = PastCache::is_for(length, plan.replica.is_whole()) || end >= plan.copy_length;
+        let is_long = CacheBypass::is_for(length, plan.replica.is_whole()) || end >= plan.copy_length;
         if !is_long || plan.file.is_cached(start, length) {
             return false;
         }

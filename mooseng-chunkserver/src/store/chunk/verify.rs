@@ -6,7 +6,7 @@ use std::sync::Arc;
 use mooseng_env::DiskFile;
 use mooseng_erasure::{Sketch, Sketcher};
 use mooseng_protocol::checksum;
-use mooseng_types::{BLOCK_SIZE, ChunkVersion, Part};
+use mooseng_types::{BLOCK_SIZE, ChunkVersion, ReplicaId};
 
 use super::{Chunk, ReadPermit, State};
 use crate::copy_events::CopyEvent;
@@ -96,7 +96,7 @@ impl Verification {
     }
 
     /// Returns the id of the copy or shard.
-    pub(crate) fn replica(&self) -> Part {
+    pub(crate) fn replica(&self) -> ReplicaId {
         self.chunk.id()
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mooseng_protocol::checksum;
 use mooseng_protocol::token::Token;
-use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, Part};
+use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ReplicaId};
 
 use super::{Chunk, OpenCopy, Phase, State, WriteDependency, blocks};
 use crate::copy_events::CopyEvent;
@@ -355,7 +355,7 @@ impl Chunk {
 }
 
 /// Updates the table for growth by zeros from `from` to `to`, if any.
-fn extend_with_zeros(replica: Part, table: &mut Vec<u32>, from: u64, to: u64) {
+fn extend_with_zeros(replica: ReplicaId, table: &mut Vec<u32>, from: u64, to: u64) {
     let mut at = from;
     while at < to {
         let index = at / BLOCK_SIZE;

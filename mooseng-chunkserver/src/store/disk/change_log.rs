@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use mooseng_env::{Disk, DiskFile, disk::OpenMode};
-use mooseng_types::Part;
+use mooseng_types::ReplicaId;
 
 /// The name of the catalogue on disk.
 const CATALOGUE_FILE: &str = "catalogue";
@@ -41,7 +41,7 @@ struct Log {
     ranges: BTreeSet<u64>,
 }
 
-fn range(replica: Part) -> u64 {
+fn range(replica: ReplicaId) -> u64 {
     replica.chunk().raw() >> RANGE_BITS
 }
 
@@ -97,7 +97,7 @@ impl ChangeLog {
     }
 
     /// Whether a copy may have changed since the catalogue read at startup.
-    pub(in crate::store) fn contains(&self, replica: Part) -> bool {
+    pub(in crate::store) fn contains(&self, replica: ReplicaId) -> bool {
         self.read().first().is_none_or(|log| log.ranges.contains(&range(replica)))
     }
 
@@ -127,7 +127,7 @@ impl ChangeLog {
 
     /// Durably logs that a copy is about to change. If the disk is full, the catalogue is deleted instead, so that the
     /// change can proceed.
-    pub(in crate::store) fn record(&self, replica: Part) -> io::Result<()> {
+    pub(in crate::store) fn record(&self, replica: ReplicaId) -> io::Result<()> {
         let range = range(replica);
         if self.read().iter().all(|log| log.ranges.contains(&range)) {
             return Ok(());
@@ -184,8 +184,8 @@ mod tests {
 
     use super::*;
 
-    fn replica(chunk: u64) -> Part {
-        Part::whole(ChunkId::from_raw(chunk))
+    fn replica(chunk: u64) -> ReplicaId {
+        ReplicaId::whole(ChunkId::from_raw(chunk))
     }
 
     #[test]

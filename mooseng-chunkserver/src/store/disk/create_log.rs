@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mooseng_env::{Disk, DiskFile, disk::OpenMode};
-use mooseng_types::{ChunkId, ChunkVersion, Part};
+use mooseng_types::{ChunkId, ChunkVersion, ReplicaId};
 
 /// The name of the log on disk.
 const LOG_FILE: &str = "births";
@@ -34,7 +34,7 @@ struct State {
     /// Created for the first record.
     file: Option<Arc<dyn DiskFile>>,
     free: Vec<usize>,
-    records: BTreeMap<Part, CreateRecord>,
+    records: BTreeMap<ReplicaId, CreateRecord>,
 }
 
 #[derive(Debug)]
@@ -45,7 +45,7 @@ struct CreateRecord {
     names_durable: bool,
 }
 
-fn encode(replica: Part, version: ChunkVersion) -> [u8; RECORD] {
+fn encode(replica: ReplicaId, version: ChunkVersion) -> [u8; RECORD] {
     let mut record = [0; RECORD];
     record[..8].copy_from_slice(&replica.chunk().raw().to_le_bytes());
     record[8..12].copy_from_slice(&version.raw().to_le_bytes());
@@ -56,10 +56,10 @@ fn encode(replica: Part, version: ChunkVersion) -> [u8; RECORD] {
 }
 
 /// Returns `None` for a free slot or a torn record, in which case no write was acknowledged.
-fn decode(record: &[u8; RECORD]) -> Option<(Part, ChunkVersion)> {
+fn decode(record: &[u8; RECORD]) -> Option<(ReplicaId, ChunkVersion)> {
     let (chunk, rest) = record.split_first_chunk()?;
     let (version, rest) = rest.split_first_chunk()?;
-    let replica = Part::new(ChunkId::from_raw(u64::from_le_bytes(*chunk)), *rest.first()?)?;
+    let replica = ReplicaId::new(ChunkId::from_raw(u64::from_le_bytes(*chunk)), *rest.first()?)?;
     let version = ChunkVersion::from_raw(u32::from_le_bytes(*version));
     (encode(replica, version) == *record).then_some((replica, version))
 }
@@ -80,7 +80,7 @@ impl CreateLog {
     }
 
     /// Loads the log left by an earlier process and returns the copies in it.
-    pub(in crate::store) fn resume(&self) -> io::Result<Vec<Part>> {
+    pub(in crate::store) fn resume(&self) -> io::Result<Vec<ReplicaId>> {
         let state = &mut *self.lock();
         *state = State::default();
         let file = match self.disk.open(&self.path(), OpenMode::Write) {
@@ -115,7 +115,7 @@ impl CreateLog {
     }
 
     /// Durably records that a copy was created under the lease of `version`. Returns `false` if there is no space.
-    pub(in crate::store) fn record(&self, replica: Part, version: ChunkVersion) -> io::Result<bool> {
+    pub(in crate::store) fn record(&self, replica: ReplicaId, version: ChunkVersion) -> io::Result<bool> {
         let (file, slot) = {
             let mut state = self.lock();
             if state.file.is_none() {
@@ -156,23 +156,23 @@ impl CreateLog {
     }
 
     /// Returns the lease version under which a logged copy was created.
-    pub(in crate::store) fn version(&self, replica: Part) -> Option<ChunkVersion> {
+    pub(in crate::store) fn version(&self, replica: ReplicaId) -> Option<ChunkVersion> {
         self.lock().records.get(&replica).map(|entry| entry.version)
     }
 
     /// Whether a power cut could lose the copy's file names.
-    pub(in crate::store) fn has_unsynced_names(&self, replica: Part) -> bool {
+    pub(in crate::store) fn has_unsynced_names(&self, replica: ReplicaId) -> bool {
         self.lock().records.get(&replica).is_some_and(|entry| !entry.names_durable)
     }
 
     /// Records that the copy's file names are durable.
-    pub(in crate::store) fn mark_names_durable(&self, replica: Part) {
+    pub(in crate::store) fn mark_names_durable(&self, replica: ReplicaId) {
         self.lock().records.get_mut(&replica).into_iter().for_each(|entry| entry.names_durable = true);
     }
 
     /// Erases a copy's record once its files are durable or deleted. The erasure is not synced: at worst a stale record
     /// brings back the name of a deleted copy, as an unsynced deletion does.
-    pub(in crate::store) fn erase(&self, replica: Part) {
+    pub(in crate::store) fn erase(&self, replica: ReplicaId) {
         let mut state = self.lock();
         let Some(entry) = state.records.remove(&replica) else { return };
         if let Some(file) = &state.file {
@@ -197,8 +197,8 @@ mod tests {
 
     use super::*;
 
-    fn replica(chunk: u64, index: u8) -> Part {
-        Part::new(ChunkId::from_raw(chunk), index).unwrap()
+    fn replica(chunk: u64, index: u8) -> ReplicaId {
+        ReplicaId::new(ChunkId::from_raw(chunk), index).unwrap()
     }
 
     fn version(raw: u32) -> ChunkVersion {

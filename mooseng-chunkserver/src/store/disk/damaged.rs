@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mooseng_env::Disk;
 use mooseng_env::disk::OpenMode;
-use mooseng_types::{CHUNK_SIZE, ChunkVersion, ClusterId, Part};
+use mooseng_types::{CHUNK_SIZE, ChunkVersion, ClusterId, ReplicaId};
 
 use crate::store::name::{DATA, META, Stem};
 use crate::store::quarantine::CopyPaths;
@@ -44,7 +44,7 @@ pub(in crate::store) struct Damaged {
     /// Counts the copies moved here, to give each a unique name.
     moved: AtomicU64,
     /// The broken copies that have not been replaced.
-    broken: Mutex<BTreeMap<Part, Option<Salvageable>>>,
+    broken: Mutex<BTreeMap<ReplicaId, Option<Salvageable>>>,
 }
 
 impl Damaged {
@@ -73,7 +73,7 @@ impl Damaged {
     }
 
     /// Records a replica as salvageable if its header is clean and shows no lost writes.
-    fn inspect(&self, replica: Part, number: u64) {
+    fn inspect(&self, replica: ReplicaId, number: u64) {
         let mut sector = [0; HEADER_SIZE];
         let meta = self.disk.open(&self.path(replica, number, META), OpenMode::Read);
         let read = meta.and_then(|meta| meta.read_exact_at(&mut sector, 0));
@@ -90,14 +90,14 @@ impl Damaged {
         }
     }
 
-    fn path(&self, replica: Part, number: u64, extension: &str) -> PathBuf {
+    fn path(&self, replica: ReplicaId, number: u64, extension: &str) -> PathBuf {
         self.directory.join(format!("{}.{number}.{extension}", Stem(replica)))
     }
 
     /// The path of the data file (`data`) or the sidecar (`meta`) of a salvageable replica.
     pub(in crate::store) fn path_of(
         &self,
-        replica: Part,
+        replica: ReplicaId,
         damaged_copy: &Salvageable,
         extension: &str,
     ) -> PathBuf {
@@ -105,12 +105,12 @@ impl Damaged {
     }
 
     /// The replica, if its intact blocks can be read.
-    pub(in crate::store) fn salvageable(&self, replica: Part) -> Option<Salvageable> {
+    pub(in crate::store) fn salvageable(&self, replica: ReplicaId) -> Option<Salvageable> {
         self.lock().get(&replica).cloned().flatten()
     }
 
     /// Records that a block is damaged. Returns whether that is new.
-    pub(in crate::store) fn record_bad_block(&self, replica: Part, block: u32) -> bool {
+    pub(in crate::store) fn record_bad_block(&self, replica: ReplicaId, block: u32) -> bool {
         let mut broken = self.lock();
         let Some(Some(Salvageable { bad_blocks, .. })) = broken.get_mut(&replica) else { return false };
         let is_new = !bad_blocks.contains(&block);
@@ -121,17 +121,17 @@ impl Damaged {
     }
 
     /// Records that a file of the replica is gone. Returns whether that is new.
-    pub(in crate::store) fn mark_unsalvageable(&self, replica: Part) -> bool {
+    pub(in crate::store) fn mark_unsalvageable(&self, replica: ReplicaId) -> bool {
         self.lock().get_mut(&replica).and_then(Option::take).is_some()
     }
 
     /// Marks a copy as broken.
-    pub(in crate::store) fn mark(&self, replica: Part) {
+    pub(in crate::store) fn mark(&self, replica: ReplicaId) {
         self.lock().entry(replica).or_default();
     }
 
     /// Moves a copy's remaining files here. With `is_old`, they do not mark the copy as broken.
-    pub(in crate::store) fn move_in(&self, replica: Part, paths: &CopyPaths, is_old: bool) -> io::Result<()> {
+    pub(in crate::store) fn move_in(&self, replica: ReplicaId, paths: &CopyPaths, is_old: bool) -> io::Result<()> {
         let number = self.moved.fetch_add(1, Ordering::Relaxed);
         let suffix = if is_old { format!(".{OLD}") } else { String::new() };
         let mut result = Ok(());
@@ -150,17 +150,17 @@ impl Damaged {
     }
 
     /// Lists the broken copies.
-    pub(in crate::store) fn list(&self) -> Vec<Part> {
+    pub(in crate::store) fn list(&self) -> Vec<ReplicaId> {
         self.lock().keys().copied().collect()
     }
 
     /// Whether the copy is broken.
-    pub(in crate::store) fn has(&self, replica: Part) -> bool {
+    pub(in crate::store) fn has(&self, replica: ReplicaId) -> bool {
         self.lock().contains_key(&replica)
     }
 
     /// Clears the broken mark of a replaced or deleted copy. Its files remain for manual inspection.
-    pub(in crate::store) fn unmark(&self, replica: Part) {
+    pub(in crate::store) fn unmark(&self, replica: ReplicaId) {
         if self.lock().remove(&replica).is_none() {
             return;
         }
@@ -177,13 +177,13 @@ impl Damaged {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Part, Option<Salvageable>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, Option<Salvageable>>> {
         self.broken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Returns the copy that a file marks as broken and the number in its name, or `None` if it marks none.
-fn broken_by(path: &Path) -> Option<(Part, u64)> {
+fn broken_by(path: &Path) -> Option<(ReplicaId, u64)> {
     let (replica, rest) = Stem::split(path.file_name()?.to_str()?)?;
     let (number, extension) = rest.split_once('.')?;
     [DATA, META].contains(&extension).then_some((replica, number.parse().ok()?))

@@ -4,7 +4,7 @@
 use std::io;
 
 use mooseng_env::{DiskFile, disk::OpenMode};
-use mooseng_types::{BLOCK_SIZE, Part};
+use mooseng_types::{BLOCK_SIZE, ReplicaId};
 
 use super::ChunkDisk;
 use crate::store::sidecar::{HEADER_SIZE, Header, TABLE_OFFSET};
@@ -33,7 +33,7 @@ impl ChunkDisk {
     }
 
     /// Makes a new copy's file names durable.
-    pub(in crate::store) fn sync_names(&self, replica: Part) -> io::Result<()> {
+    pub(in crate::store) fn sync_names(&self, replica: ReplicaId) -> io::Result<()> {
         if self.create_log.has_unsynced_names(replica) {
             self.disk.sync_dir(&self.directory(replica))?;
             self.create_log.mark_names_durable(replica);
@@ -42,7 +42,7 @@ impl ChunkDisk {
     }
 
     /// Makes a copy's names durable and erases its create-intent record. The sidecar must already be durable.
-    pub(in crate::store) fn retire_create_record(&self, replica: Part) -> io::Result<()> {
+    pub(in crate::store) fn retire_create_record(&self, replica: ReplicaId) -> io::Result<()> {
         self.sync_names(replica)?;
         self.create_log.erase(replica);
         Ok(())
@@ -52,7 +52,7 @@ impl ChunkDisk {
     /// means that the copy was being written.
     pub(in crate::store) fn read_header(
         &self,
-        replica: Part,
+        replica: ReplicaId,
         file: &dyn DiskFile,
     ) -> io::Result<Result<Header, String>> {
         let logged = self.create_log.version(replica).map(|version| Header {

@@ -7,7 +7,7 @@
 use std::io;
 use std::path::Path;
 
-use mooseng_types::{ChunkId, ChunkVersion, Part};
+use mooseng_types::{ChunkId, ChunkVersion, ReplicaId};
 
 use crate::store::disk::ChunkDisk;
 
@@ -22,12 +22,12 @@ const ENTRY: usize = 16;
 pub(in crate::store) struct Catalogue {
     /// Increases with each catalogue; 0 means valid for one start only.
     generation: u64,
-    copies: Vec<(Part, ChunkVersion)>,
+    copies: Vec<(ReplicaId, ChunkVersion)>,
 }
 
 impl Catalogue {
     /// Builds a catalogue from unsorted copies.
-    fn new(generation: u64, mut copies: Vec<(Part, ChunkVersion)>) -> Self {
+    fn new(generation: u64, mut copies: Vec<(ReplicaId, ChunkVersion)>) -> Self {
         copies.sort_unstable_by_key(|(replica, _)| *replica);
         Self { generation, copies }
     }
@@ -46,7 +46,7 @@ impl Catalogue {
     /// Writes a new catalogue, calling `list` after its change log has started. If the disk is full, the old one stays.
     pub(in crate::store) fn renew(
         disk: &ChunkDisk,
-        list: impl FnOnce() -> Vec<(Part, ChunkVersion)>,
+        list: impl FnOnce() -> Vec<(ReplicaId, ChunkVersion)>,
     ) -> io::Result<()> {
         let generation = Self::load(disk).map_or(1, |old| old.generation + 1);
         let path = disk.change_log.path(generation);
@@ -70,12 +70,12 @@ impl Catalogue {
     }
 
     /// Returns the version of a listed copy, unless it may have changed since.
-    pub(in crate::store) fn find(&self, disk: &ChunkDisk, replica: Part) -> Option<ChunkVersion> {
+    pub(in crate::store) fn find(&self, disk: &ChunkDisk, replica: ReplicaId) -> Option<ChunkVersion> {
         let may_have_changed = self.generation > 0 && disk.change_log.contains(replica);
         if may_have_changed { None } else { self.listed(replica) }
     }
 
-    fn listed(&self, replica: Part) -> Option<ChunkVersion> {
+    fn listed(&self, replica: ReplicaId) -> Option<ChunkVersion> {
         let at = self.copies.binary_search_by_key(&replica, |(listed, _)| *listed).ok()?;
         self.copies.get(at).map(|(_, version)| *version)
     }
@@ -114,7 +114,7 @@ impl Catalogue {
             let (version, index) = rest.split_first_chunk()?;
             let index = u32::from_le_bytes(index.try_into().ok()?);
             let chunk = ChunkId::from_raw(u64::from_le_bytes(*chunk));
-            let replica = Part::new(chunk, u8::try_from(index).ok()?)?;
+            let replica = ReplicaId::new(chunk, u8::try_from(index).ok()?)?;
             Some((replica, ChunkVersion::from_raw(u32::from_le_bytes(*version))))
         };
         let copies: Vec<_> = entries.iter().map(entry).collect::<Option<_>>()?;
@@ -128,8 +128,8 @@ mod tests {
 
     use super::*;
 
-    fn replica(chunk: u64, index: u8) -> Part {
-        Part::new(ChunkId::from_raw(chunk), index).unwrap()
+    fn replica(chunk: u64, index: u8) -> ReplicaId {
+        ReplicaId::new(ChunkId::from_raw(chunk), index).unwrap()
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 
 use mooseng_env::disk::OpenMode;
-use mooseng_types::Part;
+use mooseng_types::ReplicaId;
 
 use super::catalogue::Catalogue;
 use crate::store::disk::ChunkDisk;
@@ -23,7 +23,7 @@ const READERS_MAX: usize = 16;
 /// The state of a copy, known without reading its data.
 #[derive(Debug)]
 pub(in crate::store) struct ScannedCopy {
-    pub(in crate::store) replica: Part,
+    pub(in crate::store) replica: ReplicaId,
     pub(in crate::store) flags: HeaderFlags,
     /// The copy may have changed since its sidecar was stored.
     pub(in crate::store) dirty: bool,
@@ -38,7 +38,7 @@ impl ScannedCopy {
 
 /// The staging files of a fetched copy.
 struct StagedFiles {
-    replica: Part,
+    replica: ReplicaId,
     data: PathBuf,
     meta: PathBuf,
 }
@@ -110,8 +110,8 @@ fn directory(disk: &ChunkDisk, low: u8) -> PathBuf {
 
 /// Lists the copies in a directory, with whether each has a data file and a sidecar. Sorted, so that startup is
 /// deterministic.
-fn names_in(disk: &ChunkDisk, low: u8) -> io::Result<Vec<(Part, (bool, bool))>> {
-    let mut names: Vec<(Part, (bool, bool))> = Vec::new();
+fn names_in(disk: &ChunkDisk, low: u8) -> io::Result<Vec<(ReplicaId, (bool, bool))>> {
+    let mut names: Vec<(ReplicaId, (bool, bool))> = Vec::new();
     for path in disk.disk.list(&directory(disk, low))? {
         match name_of(&path, low) {
             Some((replica, is_data)) => names.push((replica, (is_data, !is_data))),
@@ -130,7 +130,7 @@ fn names_in(disk: &ChunkDisk, low: u8) -> io::Result<Vec<(Part, (bool, bool))>> 
 }
 
 /// Removes the leftovers of an interrupted creation, and moves other invalid files aside.
-fn discard_invalid(disk: &ChunkDisk, replica: Part, why: &str) -> io::Result<()> {
+fn discard_invalid(disk: &ChunkDisk, replica: ReplicaId, why: &str) -> io::Result<()> {
     if never_written(disk, replica)? {
         return remove_incomplete(disk, replica);
     }
@@ -185,7 +185,7 @@ fn incoming_sidecars(disk: &ChunkDisk) -> io::Result<Vec<StagedFiles>> {
 }
 
 /// Returns the header of a copy, or why it is invalid.
-fn load_header(disk: &ChunkDisk, replica: Part) -> io::Result<Result<Header, String>> {
+fn load_header(disk: &ChunkDisk, replica: ReplicaId) -> io::Result<Result<Header, String>> {
     let file = disk.disk.open(&disk.meta_path(replica), OpenMode::Read)?;
     disk.read_header(replica, &*file)
 }
@@ -193,7 +193,7 @@ fn load_header(disk: &ChunkDisk, replica: Part) -> io::Result<Result<Header, Str
 /// Whether files without a valid sidecar are leftovers of an interrupted creation. Data is written only after the
 /// creation is logged or both files are durable. A sidecar that was written and is damaged proves nothing, since a
 /// power cut may have lost the data.
-fn never_written(disk: &ChunkDisk, replica: Part) -> io::Result<bool> {
+fn never_written(disk: &ChunkDisk, replica: ReplicaId) -> io::Result<bool> {
     let open = |path: &Path| match disk.disk.open(path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         opened => opened.map(Some),
@@ -209,14 +209,14 @@ fn never_written(disk: &ChunkDisk, replica: Part) -> io::Result<bool> {
     Ok(sector == [0; HEADER_SIZE] && is_empty)
 }
 
-fn remove_incomplete(disk: &ChunkDisk, replica: Part) -> io::Result<()> {
+fn remove_incomplete(disk: &ChunkDisk, replica: ReplicaId) -> io::Result<()> {
     tracing::info!(copy = %replica, disk = %disk.root().display(), "removing an incompletely created copy");
     disk.remove_if_exists(&disk.meta_path(replica))?;
     disk.remove_if_exists(&disk.data_path(replica))
 }
 
 /// Parses a file name in directory `low`. Returns its copy, and whether it is the data file rather than the sidecar.
-fn name_of(path: &Path, low: u8) -> Option<(Part, bool)> {
+fn name_of(path: &Path, low: u8) -> Option<(ReplicaId, bool)> {
     let (replica, extension) = Stem::split(path.file_name()?.to_str()?)?;
     let is_data = match extension {
         DATA => true,

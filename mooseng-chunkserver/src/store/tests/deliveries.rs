@@ -4,15 +4,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use mooseng_protocol::checksum;
-use mooseng_types::{BLOCK_SIZE, ChunkId, Part};
+use mooseng_types::{BLOCK_SIZE, ChunkId, ReplicaId};
 
 use super::{ROOT, check_content, memory, open, pattern, version};
 use crate::store::{DeliveredPiece, Store, StoreError};
 
 const BLOCK: usize = BLOCK_SIZE as usize;
 
-fn shard() -> Part {
-    Part::new(ChunkId::from_raw(1), 2).unwrap()
+fn shard() -> ReplicaId {
+    ReplicaId::new(ChunkId::from_raw(1), 2).unwrap()
 }
 
 /// Returns three blocks, the last one short.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mooseng_env::disk::OpenMode;
 use mooseng_protocol::checksum;
-use mooseng_types::{ChunkId, Part};
+use mooseng_types::{ChunkId, ReplicaId};
 
 use super::{
     ROOT, ReadRequest, check_content, get, id, memory, open, pattern, present_event, put, put_after, token,
@@ -95,7 +95,7 @@ fn sync_requires_adopted_version() {
 
 #[test]
 fn rewritten_shard_is_no_longer_in_doubt() {
-    let replica = Part::new(ChunkId::from_raw(1), 4).unwrap();
+    let replica = ReplicaId::new(ChunkId::from_raw(1), 4).unwrap();
     let (power, disk, store, _) = memory(u64::MAX);
     let chunk = store.find_or_place(replica).unwrap();
     put(&chunk, &token(replica, 0, 1, true), 0, &pattern(200_000, 1)).unwrap();

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_protocol::checksum;
-use mooseng_types::Part;
+use mooseng_types::ReplicaId;
 
 use super::{damaged, flip, get, id, memory, put, request, token, version};
 use crate::store::open_copies::Closable;
 use crate::store::{StagedCopy, Store, StoreError};
 use mooseng_env::BufferPool;
 
-fn opened(store: &Store) -> Vec<Part> {
+fn opened(store: &Store) -> Vec<ReplicaId> {
     store.open_copies.list().iter().map(|chunk| chunk.id()).collect()
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use mooseng_env::disk::OpenMode;
 use mooseng_env::{Disk, DiskFile, MemoryDisk};
-use mooseng_types::Part;
+use mooseng_types::ReplicaId;
 
 use super::{
     ROOT, check_content, damaged, flip, get, id, memory, open, pattern, present_event, put, token, version,
@@ -82,12 +82,12 @@ fn failing_disk(memory: &MemoryDisk) -> Arc<FailingDisk> {
     Arc::new(FailingDisk { memory, remaining, full_for: Mutex::default() })
 }
 
-fn quarantine(store: &Store, events: &CopyEvents, replica: Part, at: u32) {
+fn quarantine(store: &Store, events: &CopyEvents, replica: ReplicaId, at: u32) {
     command::quarantine(store, events, QuarantineTarget { replica, version: version(at) }, UNTIL);
 }
 
 /// Writes a clean copy.
-fn fill(store: &Store, replica: Part, at: u32, bytes: &[u8]) {
+fn fill(store: &Store, replica: ReplicaId, at: u32, bytes: &[u8]) {
     let chunk = store.find_or_place(replica).unwrap();
     put(&chunk, &token(replica, at, at, true), 0, bytes).unwrap();
     chunk.clean_if_idle(Duration::from_secs(500), Duration::ZERO).unwrap();
@@ -97,7 +97,7 @@ fn files(disk: &dyn Disk, directory: &str) -> Vec<PathBuf> {
     disk.list(&Path::new(ROOT).join(directory)).unwrap()
 }
 
-fn list_quarantined(store: &Store) -> Vec<(Part, u32, u64)> {
+fn list_quarantined(store: &Store) -> Vec<(ReplicaId, u32, u64)> {
     let mut entries: Vec<_> =
         store.in_quarantine().iter().map(|(it, length, _)| (it.replica, it.version.raw(), *length)).collect();
     entries.sort_unstable();
@@ -107,7 +107,7 @@ fn list_quarantined(store: &Store) -> Vec<(Part, u32, u64)> {
 #[test]
 fn quarantined_copy_is_unusable_and_restores_unchanged() {
     let (_, disk, store, events) = memory(u64::MAX);
-    let replica = Part::new(id(0x2a).chunk(), 7).unwrap();
+    let replica = ReplicaId::new(id(0x2a).chunk(), 7).unwrap();
     for replica in [id(0x2a), replica] {
         fill(&store, replica, 3, &pattern(100_000, replica.index()));
         quarantine(&store, &events, replica, 3);

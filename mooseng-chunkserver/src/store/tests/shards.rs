@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use mooseng_env::disk::OpenMode;
 use mooseng_protocol::checksum;
-use mooseng_types::Part;
+use mooseng_types::ReplicaId;
 
 use super::{ROOT, check_content, get, id, memory, open, pattern, put, token, verified_event, version};
 use crate::copy_events::{CopyEvent, PendingReport};
 use crate::store::{CopyInfo, StagedCopy, Store, StoreError};
 
-fn shard(index: u8) -> Part {
-    Part::new(id(0x2a).chunk(), index).unwrap()
+fn shard(index: u8) -> ReplicaId {
+    ReplicaId::new(id(0x2a).chunk(), index).unwrap()
 }
 
 /// Returns the path for a stem and extension.
@@ -22,7 +22,7 @@ fn file(stem: &str, extension: &str) -> PathBuf {
 }
 
 /// Writes the full copy and two shards, each with different data.
-fn fill(store: &Store) -> [Part; 3] {
+fn fill(store: &Store) -> [ReplicaId; 3] {
     let all = [id(0x2a), shard(1), shard(48)];
     for one in all {
         let chunk = store.find_or_place(one).unwrap();
@@ -32,7 +32,7 @@ fn fill(store: &Store) -> [Part; 3] {
     all
 }
 
-fn holds(store: &Store, one: Part) -> bool {
+fn holds(store: &Store, one: ReplicaId) -> bool {
     store.find(one).is_some_and(|chunk| {
         get(&chunk, 0, 100_000).is_ok_and(|bytes| bytes == pattern(100_000, one.index()))
     })

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mooseng_erasure::Sketcher;
 use mooseng_protocol::checksum;
-use mooseng_types::Part;
+use mooseng_types::ReplicaId;
 
 use super::{ROOT, flip, get, id, memory, open, pattern, present_event, put, token, verified_event, version};
 use crate::control::command;
@@ -22,14 +22,14 @@ fn now(s: u64) -> Now {
     Now { mono: Duration::from_secs(s), unix_s: 1_790_000_000 + s }
 }
 
-fn fill(store: &Store, replica: Part) -> Arc<Chunk> {
+fn fill(store: &Store, replica: ReplicaId) -> Arc<Chunk> {
     let chunk = store.find_or_place(replica).unwrap();
     put(&chunk, &token(replica, 1, 1, true), 0, &pattern(BYTES, 1)).unwrap();
     chunk.clean_if_idle(Duration::from_secs(900), Duration::ZERO).unwrap();
     chunk
 }
 
-fn reported(events: &CopyEvents) -> Vec<(Part, CopyEvent)> {
+fn reported(events: &CopyEvents) -> Vec<(ReplicaId, CopyEvent)> {
     match events.take(100) {
         PendingReport::Incremental(reported) => reported,
         PendingReport::Full => panic!("overflowed"),
@@ -73,7 +73,7 @@ fn verified_flag_is_reported_once_and_cleared_by_write() {
 #[test]
 fn scrub_reports_shard_sketch_until_shard_changes() {
     let (_, _, store, events) = memory(u64::MAX);
-    let replica = Part::new(id(1).chunk(), 3).unwrap();
+    let replica = ReplicaId::new(id(1).chunk(), 3).unwrap();
     let (whole, chunk) = (fill(&store, id(1)), fill(&store, replica));
     let scrubbers = Scrubbers::new(&store, Some(DAY));
     assert_eq!((reported(&events).len(), chunk.sketch()), (2, None));
