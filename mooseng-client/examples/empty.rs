@@ -20,7 +20,7 @@ use fuser::{
 };
 
 /// How long the kernel caches names and attributes.
-const BELIEVED: Duration = Duration::from_secs(1);
+const CACHE_TTL: Duration = Duration::from_secs(1);
 const REQUEST_MAX: u32 = 1 << 20;
 const BACKGROUND_MAX: u16 = 64;
 const CAPABILITIES: [InitFlags; 8] = [
@@ -205,7 +205,7 @@ impl Memory {
 
 fn entry(result: Result<FileAttr>, reply: ReplyEntry) {
     match result {
-        Ok(attr) => reply.entry(&BELIEVED, &attr, GENERATION),
+        Ok(attr) => reply.entry(&CACHE_TTL, &attr, GENERATION),
         Err(error) => reply.error(error),
     }
 }
@@ -244,7 +244,7 @@ impl Filesystem for Memory {
 
     fn getattr(&self, _req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
         match self.tree().node(ino) {
-            Ok(node) => reply.attr(&BELIEVED, &node.attr),
+            Ok(node) => reply.attr(&CACHE_TTL, &node.attr),
             Err(error) => reply.error(error),
         }
     }
@@ -290,7 +290,7 @@ impl Filesystem for Memory {
         attr.atime = atime.map_or(attr.atime, time);
         attr.mtime = mtime.map_or(attr.mtime, time);
         attr.ctime = now;
-        reply.attr(&BELIEVED, attr);
+        reply.attr(&CACHE_TTL, attr);
     }
 
     /// Always creates a regular file; the kernel rejects the reply if it asked for another type.
@@ -367,7 +367,7 @@ impl Filesystem for Memory {
         reply: ReplyCreate,
     ) {
         match self.tree().make(owner, parent, name, FileType::RegularFile, mode) {
-            Ok(attr) => reply.created(&BELIEVED, &attr, GENERATION, NO_HANDLE, FopenFlags::empty()),
+            Ok(attr) => reply.created(&CACHE_TTL, &attr, GENERATION, NO_HANDLE, FopenFlags::empty()),
             Err(error) => reply.error(error),
         }
     }
@@ -435,7 +435,7 @@ impl Filesystem for Memory {
         mut reply: ReplyDirectoryPlus,
     ) {
         let add = |attr: &FileAttr, name: &OsStr| {
-            reply.add(attr.ino, attr.ino.0, name, &BELIEVED, attr, GENERATION)
+            reply.add(attr.ino, attr.ino.0, name, &CACHE_TTL, attr, GENERATION)
         };
         match self.tree().list(ino, offset, add) {
             Ok(()) => reply.ok(),

@@ -65,7 +65,7 @@ fn ask(
         // A leader that is unsure of its leadership refuses, and clients retry.
         if stream.call(&request, &[], TIMEOUT).is_err() {
             stream = leader(masters, caller)?;
-            stream.call(&request, &[], TIMEOUT).context("ask for attributes again")?;
+            stream.call(&request, &[], TIMEOUT).context("repeat getattr")?;
         }
         times.push(start.elapsed());
     }

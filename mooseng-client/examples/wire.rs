@@ -69,11 +69,11 @@ fn main() -> anyhow::Result<()> {
     make_directories(&mut callers, layout == "shared")?;
     let first =
         callers.first().map(|caller| (caller.directory.raw(), caller.next_name())).unwrap_or_default();
-    let (barrier, made) = (Barrier::new(count + 1), AtomicU64::new(0));
+    let (barrier, created) = (Barrier::new(count + 1), AtomicU64::new(0));
     let (begun, since_1970, ended) = std::thread::scope(|scope| {
         let threads: Vec<_> = callers
             .into_iter()
-            .map(|caller| scope.spawn(|| caller.work(&barrier, &made, limit, most)))
+            .map(|caller| scope.spawn(|| caller.work(&barrier, &created, limit, most)))
             .collect();
         barrier.wait();
         let (begun, since_1970) = (Instant::now(), SystemTime::now().duration_since(SystemTime::UNIX_EPOCH));
@@ -109,12 +109,12 @@ fn write_times(
     begun: Instant,
     since_1970: Duration,
 ) -> anyhow::Result<()> {
-    let mut file = std::io::BufWriter::new(std::fs::File::create(path).context("make the file of times")?);
+    let mut file = std::io::BufWriter::new(std::fs::File::create(path).context("create the latency file")?);
     for (start, took) in times {
         let start = since_1970 + start.saturating_duration_since(begun);
         writeln!(file, "{} {}", start.as_micros(), took.as_micros())?;
     }
-    file.flush().context("write the file of times")
+    file.flush().context("write the latency file")
 }
 
 fn make_directories(callers: &mut [Caller<'_>], shared: bool) -> anyhow::Result<()> {
@@ -195,14 +195,14 @@ impl<'a> Caller<'a> {
     fn work(
         mut self,
         barrier: &Barrier,
-        made: &AtomicU64,
+        created: &AtomicU64,
         limit: Duration,
         most: u64,
     ) -> anyhow::Result<Vec<(Instant, Duration)>> {
         let mut times = Vec::new();
         barrier.wait();
         let begun = Instant::now();
-        while begun.elapsed() < limit && made.fetch_add(1, Ordering::Relaxed) < most {
+        while begun.elapsed() < limit && created.fetch_add(1, Ordering::Relaxed) < most {
             let start = Instant::now();
             if let Err(error) = self.create(FileKind::File, self.next_name()) {
                 let next = Self::connect(self.masters).with_context(|| format!("after {error:#}"))?;

@@ -10,6 +10,10 @@ use mooseng_types::{
     Attr, ByteRanges, ChunkCause, ChunkId, ChunkIndex, ChunkVersion, Code, FsError, ServerId, TimeNs,
 };
 
+#[doc(hidden)]
+#[expect(deprecated, reason = "released names")]
+pub use crate::compat::aliases::{Below, GrantedParts};
+
 /// A chunkserver and its address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement {
@@ -47,12 +51,12 @@ pub struct Grant {
     /// is no longer written.
     pub servers: Vec<Placement>,
     /// Set if the chunk is written as shards; `None` for full copies.
-    pub parts: Option<GrantedParts>,
+    pub parts: Option<GrantedShards>,
 }
 
 /// The parameters for writing a chunk's shards.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GrantedParts {
+pub struct GrantedShards {
     /// Their code.
     pub code: Code,
     /// The capability for each.
@@ -86,12 +90,12 @@ pub struct Granted {
     /// The file's attributes as of the grant.
     pub attr: Option<Attr>,
     /// Set if the chunk is a patch.
-    pub below: Option<Below>,
+    pub below: Option<PatchBase>,
 }
 
 /// The erasure-coded chunk beneath a patch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Below {
+pub struct PatchBase {
     /// The erasure-coded chunk.
     pub chunk: Arc<Located>,
     /// The ranges stored in the patch; all others are in the shards.
@@ -116,7 +120,7 @@ pub struct Located {
     /// The code if the servers hold shards, in shard order; `None` for full copies.
     pub code: Option<Code>,
     /// Set if the chunk is a patch.
-    pub below: Option<Below>,
+    pub below: Option<PatchBase>,
 }
 
 /// The result of opening or locating a file.
@@ -206,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_server_that_is_named_is_at_fault_and_else_the_one_that_was_asked() {
+    fn fault_names_reported_server_or_else_the_called_one() {
         let third = Some(ServerId::from_raw(3));
         let named = CallError::Chunk { server: third, cause: ChunkCause::Full, message: String::new() };
         assert_eq!(Fault::of(&named), Fault { server: third, cause: ChunkCause::Full });

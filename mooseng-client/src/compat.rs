@@ -1,7 +1,12 @@
-//! Deprecated items that release 113c388 exported. They keep programs written for that release compiling.
+//! Deprecated items that earlier releases exported. They keep programs written for those releases compiling.
 //!
 //! `Client::connect` and `Client::connect_with` cannot have their old signatures back: the cluster refuses a client without a
 //! key. Pass the result of [`ClientConfig::read_key`](crate::ClientConfig::read_key).
+
+pub(crate) mod aliases;
+mod methods;
+#[doc(hidden)]
+pub mod session;
 
 use crate::OpenFile;
 use crate::file::Pages;

@@ -166,7 +166,7 @@ impl ClientConfig {
 
     /// Returns how long a name and its attributes may be cached together.
     #[must_use]
-    pub fn believed(&self) -> Duration {
+    pub fn cache_ttl(&self) -> Duration {
         Duration::from_millis(self.attr_timeout_ms.min(self.entry_timeout_ms))
     }
 
@@ -179,7 +179,7 @@ impl ClientConfig {
     pub fn check(&self) -> Result<(), ConfigError> {
         let bad = |key, problem: String| Err(ConfigError::value(key, problem));
         if self.masters.is_empty() {
-            return bad("masters", "name at least one, as \"host:port\"".into());
+            return bad("masters", "specify at least one, as \"host:port\"".into());
         }
         if let Some(wrong) = self.masters.iter().find(|address| !has_port(address)) {
             return bad("masters", format!("{wrong:?} is not \"host:port\""));
@@ -211,7 +211,7 @@ impl ClientConfig {
 
     /// Returns the supported format levels. For a configuration that was not [checked](ClientConfig::check), these may
     /// exceed `level_max`.
-    pub(crate) fn levels(&self) -> Levels {
+    pub(crate) fn format_versions(&self) -> Levels {
         config::levels(self.level_max).unwrap_or(SUPPORTED)
     }
 
@@ -230,13 +230,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shipped_example_says_what_the_defaults_are() {
+    fn example_config_matches_defaults() {
         let example = include_str!("../../examples/mooseng-mount.toml");
         assert_eq!(ClientConfig::parse(example).unwrap(), ClientConfig::default());
     }
 
     #[test]
-    fn a_mount_is_read_only_by_either_word() {
+    fn read_only_is_set_by_key_or_flag() {
         for text in ["options = [\"ro\"]", "read_only = true"] {
             assert!(ClientConfig::parse(text).unwrap().read_only, "{text}");
         }
@@ -244,8 +244,8 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_named() {
-        for (text, says) in [
+    fn invalid_settings_are_named_in_the_error() {
+        for (text, expected) in [
             ("mastres = []", "mastres"),
             ("masters = []", "masters"),
             ("masters = [\"host\"]", "host:port"),
@@ -258,7 +258,7 @@ mod tests {
             ("options = [\"exec\"]", "exec"),
         ] {
             let error = ClientConfig::parse(text).unwrap_err().to_string();
-            assert!(error.contains(says), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

@@ -68,7 +68,7 @@ pub enum ClientError {
         last: String,
     },
     /// The session expired while the request was in flight; it may or may not have been applied.
-    #[error("{what}: the session expired while it was under way")]
+    #[error("{what}: the session expired while the request was in flight")]
     InDoubt {
         /// The operation.
         what: &'static str,
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_keeps_its_errno_and_anything_else_is_an_input_output_error() {
+    fn refusal_keeps_errno_and_other_errors_are_eio() {
         assert_eq!(ClientError::from(FsError::NotEmpty).errno(), 39);
         assert_eq!(ClientError::from(Loss::Unwritable(ChunkCause::Full)).errno(), 28);
         assert_eq!(ClientError::from(Loss::Refused(FsError::NoSpace)).errno(), 28);

@@ -6,8 +6,8 @@
 //! ```text
 //! loop {
 //!     match operation.next(&mut file, now) {
-//!         Step::Do(action) => { let event = edge.carry_out(action); file.happened(event, now)?; }
-//!         Step::Wait(until) => /* something of this file is under way elsewhere */,
+//!         Step::Do(action) => { let event = runtime.execute(action); file.apply(event, now)?; }
+//!         Step::Wait(until) => /* another operation is working on this file */,
 //!         Step::Done(result) => return result,
 //!     }
 //! }
@@ -17,28 +17,13 @@
 //! work, not on which operation started it. A mount's threads therefore do the work of their own callers, and the
 //! simulator runs the same code.
 
-pub(crate) mod ahead;
-mod append;
-pub(crate) mod buffer;
+mod action;
 mod content;
+pub(crate) mod erasure;
 mod event;
-mod fence;
-mod flush;
-mod give_back;
-mod lease;
-pub(crate) mod losses;
 mod open;
-mod pace;
-pub(crate) mod part;
-mod patch;
-mod pieces;
-mod read;
-mod split;
-mod steps;
-mod stripe;
-mod trouble;
-mod truncate;
-mod write_back;
+pub(crate) mod read;
+pub(crate) mod write;
 
 #[cfg(test)]
 mod tests;
@@ -49,33 +34,40 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_env::BufferPool;
-use mooseng_types::{Attr, ByteRanges, ChunkCause, ChunkIndex, INLINE_MAX, InodeId, SetAttr, TimeNs};
+use mooseng_types::{Attr, ChunkCause, ChunkIndex, INLINE_MAX, InodeId, TimeNs};
 
+pub use self::action::{
+    Action, CommitJob, Event, InlineJob, LeaseKey, LocateJob, ReleaseJob, SyncJob, WriteJob,
+};
+use self::content::Content;
+pub use self::content::{Layout, Pages};
+pub use self::erasure::split::Split;
+pub use self::event::EventTime;
+pub use self::open::AwaitChange;
+pub use self::read::hedge::HedgePolicy;
+pub use self::read::range::{RangeRead, RangeStep, ReadReply, ReadRequest};
+pub use self::read::{Plan, ReadStep, Source, Span};
+pub use self::write::append::{Append, Appended};
+pub use self::write::buffer::Piece;
+use self::write::buffer::{Take, WriteBuffer};
+pub use self::write::expiry::WriteBack;
+use self::write::failures::FailureHistory;
+use self::write::fence::Fence;
+pub use self::write::flush::{Flush, SendFull};
+use self::write::lease::WriteLease;
+pub use self::write::lease::{GrantParams, Prepare};
+use self::write::losses::Losses;
+pub use self::write::losses::{ErrorCursor, KeptLosses, Syscall};
+pub use self::write::release::LeaseRelease;
+use self::write::steps::Progress;
+pub use self::write::truncate::Truncate;
 use crate::ClientError;
-use crate::chunk::{Commit, Fault, Grant, Granted, Located, Opened};
 
-pub use append::{Append, Appended};
-pub use buffer::Piece;
-pub use content::{Layout, Pages};
-pub use event::At;
-pub use flush::{Flush, SendFull};
-pub use give_back::GiveBack;
-pub use lease::{Prepare, Wish};
-pub use losses::{KeptLosses, Occasion, Told};
-pub use open::Explained;
-pub use pace::Pace;
-pub use part::{Ask, PartAnswer, PartRead, PartStep};
-pub use read::{Plan, ReadStep, Source, Span};
-pub use split::Split;
-pub use truncate::Truncate;
-pub use write_back::WriteBack;
-
-use buffer::WriteBuffer;
-use content::Content;
-use fence::Fence;
-use lease::Lease;
-use losses::Losses;
-use trouble::Trouble;
+#[doc(hidden)]
+#[expect(deprecated, reason = "released names")]
+pub use crate::compat::aliases::{
+    Ask, At, Explained, GiveBack, Occasion, Pace, PartAnswer, PartRead, PartStep, Rules, Told, Wish,
+};
 
 /// An operation on a file that takes several actions.
 pub trait Operation {
@@ -100,148 +92,9 @@ pub enum Step<T> {
     Done(Result<T, ClientError>),
 }
 
-/// Identifies the lease of an action: the chunk and the lease number.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LeaseKey {
-    /// The chunk's index in the file.
-    pub index: ChunkIndex,
-    number: u64,
-}
-
-/// An action for the runtime to perform.
-#[derive(Debug)]
-pub enum Action {
-    /// Ask the masters for a write lease.
-    Grant(LeaseKey, Wish),
-    /// Prepare the copies for a new lease.
-    Prepare(LeaseKey, Arc<Grant>, Prepare),
-    /// Send a piece down the chain.
-    Write(WriteJob),
-    /// Make the chain adopt the lease's version with an empty write, and sync if requested.
-    Adopt(SyncJob),
-    /// Sync the chain.
-    Sync(SyncJob),
-    /// Write inline, into the metadata.
-    WriteInline(InlineJob),
-    /// Commit written data to the masters.
-    Commit(CommitJob),
-    /// Release leases that have no uncommitted data.
-    ReleaseLeases(ReleaseJob),
-    /// Ask the masters for chunk locations.
-    Locate(LocateJob),
-    /// Change the file's length and any accompanying attributes.
-    SetSize(SetAttr),
-}
-
-/// Leases to release.
-#[derive(Debug)]
-pub struct ReleaseJob {
-    /// The leases.
-    pub leases: Vec<LeaseKey>,
-    /// Whether this client holds them. If not, only the masters record them, and may refuse a concurrent change of the
-    /// file until they are released.
-    pub(super) held: bool,
-}
-
-/// A piece to be written.
-#[derive(Debug)]
-pub struct WriteJob {
-    /// The lease.
-    pub lease: LeaseKey,
-    /// The lease's chain.
-    pub grant: Arc<Grant>,
-    /// The bytes.
-    pub piece: Piece,
-    /// Data acknowledged under an earlier version is not yet synced.
-    pub continues: bool,
-    /// A write was acknowledged under the lease, so every copy either exists or has been lost.
-    pub exists: bool,
-    begun: Duration,
-}
-
-impl WriteJob {
-    /// Returns the piece's offset in the chunk.
-    #[must_use]
-    pub fn offset_in_chunk(&self) -> u64 {
-        self.piece.offset - self.lease.index.start()
-    }
-}
-
-/// A chain to be synced.
-#[derive(Debug)]
-pub struct SyncJob {
-    /// The lease.
-    pub lease: LeaseKey,
-    /// The lease's chain.
-    pub grant: Arc<Grant>,
-    /// As in [`WriteJob::continues`].
-    pub continues: bool,
-    /// As in [`WriteJob::exists`].
-    pub exists: bool,
-    /// Whether to sync to disk; otherwise only the version is adopted.
-    pub durable: bool,
-    covers: u64,
-    /// For a patch, the ranges that the sync covers.
-    written: ByteRanges,
-    begun: Duration,
-}
-
-/// An inline write.
-#[derive(Debug)]
-pub struct InlineJob {
-    /// The data, and its offset unless it is appended.
-    pub piece: Piece,
-    /// Append at the current end of the file; the number identifies the append.
-    pub append: Option<u64>,
-}
-
-/// A commit, and what it covers.
-#[derive(Debug)]
-pub struct CommitJob {
-    /// The commit to send to the masters.
-    pub commit: Commit,
-    leases: Vec<(LeaseKey, u64)>,
-    /// Whether this is the final commit, which includes size and time.
-    whole: bool,
-}
-
-/// A request for chunk locations.
-#[derive(Debug)]
-pub struct LocateJob {
-    /// The first chunk.
-    pub first: ChunkIndex,
-    /// The number of chunks.
-    pub count: u32,
-    /// The location generation at request time; a reply from before the last change is ignored.
-    asked: u64,
-}
-
-/// The result of an action, with the masters' reply and the time of the request (see [`File::learn`]).
-#[derive(Debug)]
-pub enum Event {
-    /// The result of [`Action::Grant`].
-    Granted(LeaseKey, Result<Granted, ClientError>),
-    /// The result of [`Action::Prepare`].
-    Prepared(LeaseKey, Arc<Grant>, Result<(), Fault>),
-    /// The result of [`Action::Write`].
-    Wrote(WriteJob, Result<(), Fault>),
-    /// The result of [`Action::Adopt`] and [`Action::Sync`].
-    Synced(SyncJob, Result<(), Fault>),
-    /// The result of [`Action::WriteInline`].
-    WroteInline(InlineJob, Result<Attr, ClientError>),
-    /// The result of [`Action::Commit`].
-    Committed(CommitJob, Result<Attr, ClientError>),
-    /// The result of [`Action::ReleaseLeases`].
-    Released(ReleaseJob, Result<(), ClientError>),
-    /// The result of [`Action::Locate`].
-    Located(LocateJob, Result<(Opened, Vec<Located>), ClientError>),
-    /// The result of [`Action::SetSize`].
-    SizeSet(Result<Attr, ClientError>),
-}
-
 /// The mount options that affect a file.
 #[derive(Debug, Clone, Copy)]
-pub struct Rules {
+pub struct FileOptions {
     /// How long an operation is retried.
     pub patience: Duration,
     /// Whether `fsync` syncs to disk.
@@ -254,19 +107,19 @@ pub struct Rules {
 #[derive(Debug)]
 pub struct File {
     id: InodeId,
-    rules: Rules,
+    options: FileOptions,
     content: Content,
     /// The file size that local programs see.
     size: u64,
     /// The time of the last uncommitted local write.
     mtime: Option<TimeNs>,
     /// The highest end offset that chunkservers have acknowledged since the last commit.
-    landed: u64,
+    acked_end: u64,
     buffer: WriteBuffer,
-    leases: BTreeMap<ChunkIndex, Lease>,
-    leases_made: u64,
+    leases: BTreeMap<ChunkIndex, WriteLease>,
+    lease_count: u64,
     /// Failure history of released leases, so that a prompt new request inherits the time already waited.
-    troubles: BTreeMap<ChunkIndex, Trouble>,
+    past_failures: BTreeMap<ChunkIndex, FailureHistory>,
     /// The number of chunks abandoned because no copy was writable, and the latest of them.
     given_up: (u64, Option<(ChunkIndex, ChunkCause)>),
     losses: Losses,
@@ -277,7 +130,7 @@ pub struct File {
     /// A resize is in progress; no new work starts.
     resizing: bool,
     /// Attributes received during a local change that may explain them, with their request and reply stamps.
-    unexplained: Option<(Attr, u64, u64)>,
+    deferred_reply: Option<(Attr, u64, u64)>,
     appends: u64,
     /// Offsets that the masters assigned to appends, until their callers collect them.
     placed: BTreeMap<u64, u64>,
@@ -292,31 +145,31 @@ pub struct File {
     /// The first content of a small file is written only if no other client has written before.
     is_guarded: bool,
     /// Whether something has changed that other operations may wait for.
-    news: bool,
+    wakeup: bool,
 }
 
 impl File {
     /// Creates a file with no cached state. `seed` identifies its content in the piece cache and must differ for each
     /// `File` of one inode; `session` counts the sessions that the client has lost.
     #[must_use]
-    pub fn new(id: InodeId, rules: Rules, seed: u32, session: u64) -> Self {
+    pub fn new(id: InodeId, options: FileOptions, seed: u32, session: u64) -> Self {
         Self {
             id,
-            rules,
+            options,
             content: Content::new(seed),
             size: 0,
             mtime: None,
-            landed: 0,
+            acked_end: 0,
             buffer: WriteBuffer::default(),
             leases: BTreeMap::new(),
-            leases_made: 0,
-            troubles: BTreeMap::new(),
+            lease_count: 0,
+            past_failures: BTreeMap::new(),
             given_up: (0, None),
             losses: Losses::default(),
             changing: false,
             writing_inline: false,
             resizing: false,
-            unexplained: None,
+            deferred_reply: None,
             appends: 0,
             placed: BTreeMap::new(),
             commit_width: mooseng_protocol::limits::COMMIT_MAX,
@@ -325,7 +178,7 @@ impl File {
             dirty_since: BTreeMap::new(),
             streams: true,
             is_guarded: false,
-            news: false,
+            wakeup: false,
         }
     }
 
@@ -336,8 +189,8 @@ impl File {
     }
 
     /// Sets the pool for write buffers.
-    pub fn grow_in(&mut self, pool: Arc<BufferPool>) {
-        self.buffer.grow_in(pool);
+    pub fn set_buffer_pool(&mut self, pool: Arc<BufferPool>) {
+        self.buffer.set_buffer_pool(pool);
     }
 
     /// Returns the inode number.
@@ -367,14 +220,16 @@ impl File {
     /// Whether all local changes are committed.
     #[must_use]
     pub fn is_clean(&self) -> bool {
-        self.buffer.is_empty() && self.mtime.is_none() && !self.leases.values().any(Lease::is_uncommitted)
+        self.buffer.is_empty()
+            && self.mtime.is_none()
+            && !self.leases.values().any(WriteLease::is_uncommitted)
     }
 
     /// Whether a flush has work: dirty data, or, for a handle that `wrote`, checking that data committed in the
     /// background is still there.
     #[must_use]
     pub fn owes_flush(&self, wrote: bool) -> bool {
-        !self.is_clean() || (wrote && self.leases.values().any(Lease::is_unsynced))
+        !self.is_clean() || (wrote && self.leases.values().any(WriteLease::is_unsynced))
     }
 
     /// Whether the file has leases or dirty data.
@@ -397,20 +252,20 @@ impl File {
 
     /// Whether the file can be evicted without losing anything except unreported errors ([`KeptLosses`]).
     #[must_use]
-    pub fn may_be_forgotten(&self) -> bool {
+    pub fn is_evictable(&self) -> bool {
         !self.holds_anything() && !self.changing && !self.resizing
     }
 
     /// Whether something that other operations may wait for has changed since the last call. A step that only waits is
     /// not a change; otherwise waiters would wake each other forever.
-    pub fn take_news(&mut self) -> bool {
-        std::mem::take(&mut self.news)
+    pub fn take_wakeup(&mut self) -> bool {
+        std::mem::take(&mut self.wakeup)
     }
 
     /// Whether a write-back error has not been reported by any sync or close.
     #[must_use]
-    pub fn has_untold_losses(&self) -> bool {
-        self.losses.are_untold()
+    pub fn has_unreported_losses(&self) -> bool {
+        self.losses.are_unreported()
     }
 
     /// Takes the last write-back error that neither a program nor an earlier call has received.
@@ -427,30 +282,30 @@ impl File {
     /// Whether all written data is committed and, if `fsync` syncs to disk, synced.
     #[must_use]
     pub fn is_durable(&self) -> bool {
-        self.is_clean() && !(self.rules.durable && self.leases.values().any(Lease::is_unsynced))
+        self.is_clean() && !(self.options.durable && self.leases.values().any(WriteLease::is_unsynced))
     }
 
     /// Whether the last request for some chunk failed and is waiting to be retried.
     #[must_use]
     pub fn is_stalled(&self) -> bool {
-        self.leases.values().any(|lease| lease.trouble.since.is_some())
+        self.leases.values().any(|lease| lease.failures.since.is_some())
     }
 
     /// Whether a full piece waits to be sent in the background.
     #[must_use]
     pub fn has_full_piece(&self) -> bool {
-        !self.buffer.waiting_chunks(buffer::Take::Full).is_empty()
+        !self.buffer.waiting_chunks(Take::Full).is_empty()
     }
 
     /// Returns the initial error cursor for a new open file.
     #[must_use]
-    pub fn begin_told(&self) -> Told {
+    pub fn error_cursor(&self) -> ErrorCursor {
         self.losses.begin()
     }
 
-    /// Returns a write-back error that `told` has not seen yet.
-    pub fn tell(&mut self, told: &mut Told, occasion: Occasion) -> Result<(), ClientError> {
-        self.losses.tell(told, occasion)
+    /// Returns a write-back error that `cursor` has not seen yet.
+    pub fn report_error(&mut self, cursor: &mut ErrorCursor, syscall: Syscall) -> Result<(), ClientError> {
+        self.losses.report_error(cursor, syscall)
     }
 
     /// Returns the last write-back error and the error count, at most once a second.
@@ -460,10 +315,10 @@ impl File {
 
     /// Buffers a write. Returns whether a full piece is now ready to send.
     pub fn write(&mut self, offset: u64, data: &[u8], mtime: TimeNs) -> bool {
-        self.take_in(offset, data, mtime, false)
+        self.accept(offset, data, mtime, false)
     }
 
-    fn take_in(&mut self, offset: u64, data: &[u8], mtime: TimeNs, appended: bool) -> bool {
+    fn accept(&mut self, offset: u64, data: &[u8], mtime: TimeNs, appended: bool) -> bool {
         if self.buffer.is_empty() {
             self.fence.dirtied(self.content.others());
         }
@@ -481,7 +336,7 @@ impl File {
 
     /// Whether other clients still see the file as created: no written data has left this client.
     #[must_use]
-    pub fn is_untold(&self) -> bool {
+    pub fn is_unpublished(&self) -> bool {
         let is_new = self.content.attr().is_some_and(|attr| attr.content_version == 0);
         is_new && self.leases.is_empty() && !self.changing && !self.resizing && !self.buffer.is_sending()
     }
@@ -490,26 +345,26 @@ impl File {
     /// files.
     pub fn begin_inline(&mut self) -> Option<InlineJob> {
         match self.inline_step(self.buffer.last_write()) {
-            steps::Brought::Do(Action::WriteInline(job)) => Some(job),
+            Progress::Do(Action::WriteInline(job)) => Some(job),
             _ => None,
         }
     }
 
     /// Whether all dirty data will be stored inline.
     #[must_use]
-    pub fn goes_inline(&self) -> bool {
+    pub fn fits_inline(&self) -> bool {
         !self.buffer.is_empty() && self.is_small()
     }
 
-    fn lease(&mut self, key: LeaseKey) -> Option<&mut Lease> {
+    fn lease(&mut self, key: LeaseKey) -> Option<&mut WriteLease> {
         self.leases.get_mut(&key.index).filter(|lease| lease.number == key.number)
     }
 
-    fn lease_of(&mut self, index: ChunkIndex) -> &mut Lease {
-        let number = &mut self.leases_made;
+    fn lease_of(&mut self, index: ChunkIndex) -> &mut WriteLease {
+        let number = &mut self.lease_count;
         self.leases.entry(index).or_insert_with(|| {
             *number += 1;
-            Lease::new(*number)
+            WriteLease::new(*number)
         })
     }
 

@@ -7,19 +7,16 @@ mod calls;
 pub(crate) mod control;
 mod convert;
 mod dir;
+mod dispatch;
+mod entry;
 mod files;
 mod handles;
-mod kernel;
-mod lists;
-mod notice;
-pub(crate) mod pages;
-mod polling;
+mod invalidate;
+mod listings;
 mod privileges;
 mod reply;
 mod short_read;
 mod stale;
-mod told;
-mod turns;
 mod unreported;
 
 use std::sync::{Arc, Mutex};
@@ -27,21 +24,22 @@ use std::time::Duration;
 
 use fuser::{InitFlags, KernelConfig, Version};
 
-use crate::client::Client;
-use crate::edge::inode::OpenFile;
-pub(crate) use adapter::Adapter;
-use bypass::Bypass;
-use calls::{Call, Kind, Request, Ticket};
-pub(crate) use calls::{Calls, Phase};
-use dir::OpenDir;
-use handles::Handles;
-use kernel::Kernel;
-use lists::Lists;
-use polling::Polling;
-use reply::Reply;
-use stale::ToldStale;
-pub(crate) use turns::Turns;
-pub(crate) use unreported::{Scope, Unreported};
+pub(crate) use self::adapter::Adapter;
+use self::bypass::Bypass;
+use self::calls::{Call, Kind, Request, Ticket};
+pub(crate) use self::calls::{Calls, Phase};
+use self::dir::OpenDir;
+pub(crate) use self::dispatch::Dispatcher;
+use self::dispatch::polling::Polling;
+use self::handles::Handles;
+use self::invalidate::Kernel;
+pub(crate) use self::invalidate::pages;
+use self::listings::Listings;
+use self::reply::Reply;
+use self::stale::StaleRetries;
+pub(crate) use self::unreported::{Scope, Unreported};
+use crate::fs::Client;
+use crate::fs::inode::OpenFile;
 
 /// The largest write and read of one request.
 const REQUEST_MAX: u32 = 1 << 20;
@@ -70,13 +68,13 @@ pub(crate) struct FuseFs {
     client: Arc<Client>,
     files: Handles<OpenFile>,
     dirs: Handles<Mutex<OpenDir>>,
-    lists: Lists,
+    listings: Listings,
     bypass: Mutex<Bypass>,
     attr_timeout: Duration,
     entry_timeout: Duration,
     kernel: Arc<Kernel>,
-    told_stale: ToldStale,
-    turns: Arc<Turns>,
+    stale_retries: StaleRetries,
+    dispatcher: Arc<Dispatcher>,
     calls: Arc<Calls>,
     unreported: Arc<Unreported>,
     /// Whether handles that bypass the page cache can be mapped.
@@ -84,7 +82,7 @@ pub(crate) struct FuseFs {
     /// Whether we clear set-user-ID and set-group-ID on changes, instead of the kernel.
     drops_privileges: bool,
     /// Whether kernel leases are on: the kernel caches under read leases and is invalidated when they end.
-    subleases: bool,
+    kernel_leases: bool,
     /// Whether the kernel caches writes. Only it then knows a file's size, so no handle bypasses the page cache.
     writes_back: bool,
 }
@@ -93,27 +91,28 @@ impl FuseFs {
     pub(crate) fn new(client: Arc<Client>) -> Self {
         let attr_timeout = Duration::from_millis(client.config().attr_timeout_ms);
         let entry_timeout = Duration::from_millis(client.config().entry_timeout_ms);
-        let kernel = Arc::new(Kernel::new(attr_timeout.max(told::BRIEFLY), Arc::clone(&client.clock)));
-        let (files, dirs, lists) = (Handles::new(), Handles::new(), Lists::default());
+        let kernel = Arc::new(Kernel::new(attr_timeout.max(entry::SHORT_TTL), Arc::clone(&client.clock)));
+        let (files, dirs, listings) = (Handles::new(), Handles::new(), Listings::default());
         let polling = Polling::new(Duration::from_micros(client.config().poll_us.into()));
-        let (told_stale, turns) = (ToldStale::default(), Turns::new(polling, turns::STUCK));
-        let (direct_maps, drops_privileges, subleases) = (false, false, false);
+        let (stale_retries, dispatcher) =
+            (StaleRetries::default(), Dispatcher::new(polling, dispatch::STUCK));
+        let (direct_maps, drops_privileges, kernel_leases) = (false, false, false);
         Self {
             calls: Calls::new(client.config().threads, Arc::clone(&client.clock)),
             unreported: Arc::default(),
             client,
             files,
             dirs,
-            lists,
+            listings,
             bypass: Mutex::default(),
             attr_timeout,
             entry_timeout,
             kernel,
-            told_stale,
-            turns,
+            stale_retries,
+            dispatcher,
             direct_maps,
             drops_privileges,
-            subleases,
+            kernel_leases,
             writes_back: false,
         }
     }
@@ -124,8 +123,8 @@ impl FuseFs {
     }
 
     /// Returns the scheduler of the reader threads.
-    pub(crate) fn turns(&self) -> Arc<Turns> {
-        Arc::clone(&self.turns)
+    pub(crate) fn dispatcher(&self) -> Arc<Dispatcher> {
+        Arc::clone(&self.dispatcher)
     }
 
     /// The requests in progress.
@@ -148,13 +147,13 @@ impl FuseFs {
         self.writes_back = self.client.config().exclusive
             && config.add_capabilities(InitFlags::FUSE_WRITEBACK_CACHE).is_ok();
         let Version(major, minor) = config.kernel_abi();
-        let can_expire = (major, minor) >= notice::EXPIRES_SINCE;
+        let can_expire = (major, minor) >= invalidate::notify::EXPIRES_SINCE;
         if !can_expire {
             tracing::info!(
-                "before Linux 6.2 the kernel cannot be told to forget names: it asks each time, which is slower"
+                "kernels before Linux 6.2 cannot expire dentries; kernel leases are off, so lookups are slower"
             );
         }
-        self.subleases = can_expire && self.client.config().kernel_leases;
+        self.kernel_leases = can_expire && self.client.config().kernel_leases;
         config.set_max_write(REQUEST_MAX).ok();
         if let Err(most) = config.set_max_readahead(REQUEST_MAX) {
             config.set_max_readahead(most).ok();
@@ -171,7 +170,7 @@ impl FuseFs {
         arguments: [&[u8]; N],
         handler: impl FnOnce(&Self, &Call<'_, R>, [&[u8]; N]) + Send + 'static,
     ) {
-        let _answering = self.turns.answer();
+        let _guard = self.dispatcher.begin_request();
         let bytes = arguments.iter().map(|argument| argument.len()).sum();
         let Some(ticket) = self.calls.admit(request.clone(), reply.into_any(), bytes) else { return };
         if !ticket.needs_worker {
@@ -189,10 +188,10 @@ impl FuseFs {
             if call.is_abandoned() && request.kind == Kind::Change {
                 // The kernel considers the change failed, and the masters send no invalidation for a client's own
                 // change.
-                self.client.beliefs.enter().begin_anew();
+                self.client.meta_cache.enter().new_epoch();
                 for object in request.objects {
-                    self.kernel.ask_anew(object);
-                    self.client.foreign.note(object);
+                    self.kernel.invalidate_own_change(object);
+                    self.client.stale_pages.note(object);
                 }
             }
         });

@@ -1,37 +1,49 @@
 //! The MooseNG client: a file system library, and its FUSE mount.
 //!
-//! [`Client`] is the file system without FUSE: tests and gateways use it as the mount does. The logic is in two pure
-//! cores, which the simulator drives too: [`file`](mod@file) (the state machine of a file) and [`session`] (leader
-//! tracking, retries, open files and the metadata cache). [`chunk`] has their shared types; `silence` decides when to
-//! give up on a chunkserver. `fs` builds the file system operations on the cores, `edge` is the runtime that performs
-//! their actions, and `fuse` and `mount` interface with the kernel. Lower layers never depend on higher ones.
+//! [`Client`] is the file system without FUSE: tests and gateways use it as the mount does. Each layer imports only
+//! from those above it in this table. The pure modules have no I/O, threads or clocks; the simulator drives them too.
+//!
+//! | module | content |
+//! |---|---|
+//! | `types`, [`chunk`] | shared types |
+//! | [`rpc`] | pure: the leader hint, retries, request numbers and server liveness |
+//! | [`lease`] | pure: the rights on an inode, recalls and open files |
+//! | [`cache`] | pure: cached attributes, entries and listings, and kernel leases |
+//! | [`writeback`] | pure: buffered operations and closed files that await write-back |
+//! | [`file`](mod@file) | pure: the state machine of one file's data |
+//! | `runtime` | connections, threads and queues |
+//! | `fs` | [`Client`] and its operations |
+//! | `fuse`, `mount` | the kernel interface and the mount daemon |
 
+pub mod cache;
 pub mod chunk;
-mod client;
 mod compat;
 mod config;
-mod edge;
 mod error;
 pub mod file;
-mod foreign;
 mod fs;
 mod fuse;
 mod interrupt;
+pub mod lease;
 mod mount;
-pub mod session;
-mod silence;
+pub mod rpc;
+mod runtime;
+mod types;
+pub mod writeback;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use client::Client;
 #[expect(deprecated, reason = "exported for programs that still use it")]
 pub use compat::ConfigError;
+#[doc(hidden)]
+pub use compat::session;
 pub use config::{ClientConfig, ClientOptions, FsyncMode};
-pub use edge::inode::OpenFile;
-pub use edge::messages;
 pub use error::{ClientError, Loss, Unreadable};
-pub use fs::{Caller, DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMode};
+pub use fs::Client;
+pub use fs::inode::OpenFile;
 pub use mount::{ControlError, is_dead_mount, run, sync_mount, unmount};
+pub use runtime::messages;
+pub use types::{Caller, DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMode};
 
 /// The result of a file system operation.
 pub type Result<T> = std::result::Result<T, ClientError>;

@@ -24,11 +24,10 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 pub use self::control::{ControlError, sync_mount, unmount};
 pub use self::point::is_dead_mount;
 use self::stop::{Event, Mount};
-
-use crate::client::Client;
 use crate::config::{ClientConfig, ClientOptions, MountFlag};
-use crate::edge::subleases::Subleases;
+use crate::fs::Client;
 use crate::fuse::{Adapter, FuseFs, pages};
+use crate::runtime::kernel_leases::KernelLeases;
 
 /// Mount a MooseNG file system and serve it until it is unmounted or stopped by a signal.
 #[derive(Debug, Parser)]
@@ -68,7 +67,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     };
     let (options, key) = match configure(&args) {
         Ok(configured) => configured,
-        Err(error) => return complain(&error, 2),
+        Err(error) => return report_error(&error, 2),
     };
     if args.check_config {
         return ExitCode::SUCCESS;
@@ -77,11 +76,11 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     daemon::raise_open_files();
     match serve(options, key, args.stop_timeout()) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => complain(&error, 1),
+        Err(error) => report_error(&error, 1),
     }
 }
 
-fn complain(error: &anyhow::Error, code: u8) -> ExitCode {
+fn report_error(error: &anyhow::Error, code: u8) -> ExitCode {
     // If stderr is unwritable, only the exit code reports the error.
     drop(writeln!(io::stderr(), "mooseng-mount: {error:#}"));
     ExitCode::from(code)
@@ -164,21 +163,23 @@ fn start_session(
     options.n_threads = Some(config.threads + 1);
     options.clone_fd = true;
     let fs = FuseFs::new(Arc::clone(client));
-    let (kernel, turns, calls, unreported) = (fs.kernel(), fs.turns(), fs.calls(), fs.unreported());
+    let (kernel, dispatcher, calls, unreported) = (fs.kernel(), fs.dispatcher(), fs.calls(), fs.unreported());
     // After mounting, resolving the path would send a request to this very process.
     let resolved =
         mount_point.canonicalize().with_context(|| format!("resolve {}", mount_point.display()))?;
     let mut session = Session::new(Adapter::new(fs), mount_point, &options)
         .map_err(|error| point::explain(mount_point, &error, config.allow_other && !root))?;
     kernel.connect(session.as_fd())?;
-    client.beliefs.feed(Subleases::start(Arc::clone(&kernel) as _, Arc::clone(&client.foreign))?);
+    client
+        .meta_cache
+        .attach_kernel(KernelLeases::start(Arc::clone(&kernel) as _, Arc::clone(&client.stale_pages))?);
     let for_names = Arc::clone(client);
-    threads.spawn("names", move || for_names.beliefs.keep_kernel_current())?;
-    turns.connect(session.as_fd())?;
-    client.foreign.listen();
+    threads.spawn("inval-names", move || for_names.meta_cache.run_kernel_invalidator())?;
+    dispatcher.connect(session.as_fd())?;
+    client.stale_pages.listen();
     let (for_pages, reads) = (Arc::clone(client), Arc::clone(&calls));
-    threads.spawn("forget", move || {
-        pages::keep_current(&for_pages.foreign, &kernel, &reads, &for_pages.clock)
+    threads.spawn("inval-pages", move || {
+        pages::run_invalidator(&for_pages.stale_pages, &kernel, &reads, &for_pages.clock)
     })?;
     let monitored = Arc::clone(&calls);
     threads.spawn("fuse-monitor", move || monitored.monitor())?;
@@ -188,8 +189,8 @@ fn start_session(
     let ended = Arc::clone(client);
     threads.spawn("fuse", move || {
         let outcome = session.run();
-        ended.foreign.stop();
-        ended.beliefs.close();
+        ended.stale_pages.stop();
+        ended.meta_cache.close();
         // The receiver may be gone after a stop signal.
         drop(events.send(Event::Unmounted(outcome)));
     })?;
@@ -222,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn devices_and_set_user_id_count_only_where_they_are_asked_for() {
+    fn dev_and_suid_are_opt_in() {
         let options = |text: &str| mount_options(&ClientConfig::parse(text).unwrap());
         let usual = options("");
         assert!(usual.contains(&MountOption::NoAtime) && !usual.contains(&MountOption::RO));
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_checked_without_mounting() {
+    fn check_config_does_not_mount() {
         let dir = tempfile::tempdir().unwrap();
         let (path, key) = (dir.path().join("mount.toml"), dir.path().join("client.key"));
         std::fs::write(&path, format!("client_key_file = {key:?}")).unwrap();

@@ -137,19 +137,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_example_file_shows_the_defaults() {
+    fn example_options_match_defaults() {
         let example = include_str!("../../../examples/mooseng-mount.toml");
         assert_eq!(ClientOptions::parse(example).unwrap(), ClientOptions::default());
     }
 
     #[test]
-    fn one_file_sets_the_keys_of_both_types() {
+    fn one_file_sets_config_and_options() {
         let options = ClientOptions::parse("threads = 3\ndirty_expire_ms = 700\nretry_ms = 9").unwrap();
         assert_eq!((options.config.threads, options.dirty_expire_ms, options.config.retry_ms), (3, 700, 9));
     }
 
     #[test]
-    fn an_error_names_the_line_or_the_range() {
+    fn error_names_line_or_range() {
         for (text, expected) in [
             ("dirty_expire_ms = 0", "100 to 3600000"),
             ("threads = 3\ndirty_expire_ms = \"5s\"", "line 2"),

@@ -36,25 +36,25 @@ pub enum Pages {
 
 /// The location of one chunk, as reported by the masters.
 #[derive(Debug, Clone)]
-pub(super) enum Place {
+pub(crate) enum Location {
     /// The chunk reads as zeros.
     Hole,
     /// The chunk is stored in these copies.
     Copies(Arc<Located>),
     /// The chunk is stored inline.
-    Here(Bytes),
+    Inline(Bytes),
 }
 
 /// The cached state of the content.
 #[derive(Debug)]
-pub(super) struct Content {
+pub(crate) struct Content {
     attr: Option<Attr>,
     /// The client's stamp of the reply that carried the attributes.
-    told: u64,
+    reply_stamp: u64,
     layout: Layout,
-    located: BTreeMap<ChunkIndex, Place>,
+    located: BTreeMap<ChunkIndex, Location>,
     /// Incremented whenever cached locations may be stale.
-    places: u64,
+    location_generation: u64,
     cache_key: u64,
     /// Whether another client has changed the content since this flag was last taken.
     foreign: bool,
@@ -65,13 +65,13 @@ pub(super) struct Content {
 }
 
 impl Content {
-    pub(super) fn new(seed: u32) -> Self {
+    pub(crate) fn new(seed: u32) -> Self {
         Self {
             attr: None,
-            told: 0,
+            reply_stamp: 0,
             layout: Layout::Chunks,
             located: BTreeMap::new(),
-            places: 0,
+            location_generation: 0,
             cache_key: u64::from(seed) << 32,
             foreign: false,
             others: 0,
@@ -79,31 +79,31 @@ impl Content {
         }
     }
 
-    pub(super) fn attr(&self) -> Option<Attr> {
+    pub(crate) fn attr(&self) -> Option<Attr> {
         self.attr
     }
 
     /// Returns the number of observed changes by other clients.
-    pub(super) fn others(&self) -> u64 {
+    pub(crate) fn others(&self) -> u64 {
         self.others
     }
 
     /// Whether, according to the attributes `now`, no other client has changed the file since the count was `others`.
-    pub(super) fn is_unchanged_since(&self, others: u64, now: Option<&Attr>) -> bool {
+    pub(crate) fn is_unchanged_since(&self, others: u64, now: Option<&Attr>) -> bool {
         let version = |attr: &Attr| attr.content_version;
         self.others == others && now.is_some() && now.map(version) == self.attr.as_ref().map(version)
     }
 
-    pub(super) fn cache_key(&self) -> u64 {
+    pub(crate) fn cache_key(&self) -> u64 {
         self.cache_key
     }
 
     /// Records a local change of the content.
-    pub(super) fn touch(&mut self) {
+    pub(crate) fn touch(&mut self) {
         self.cache_key += 1;
     }
 
-    pub(super) fn inline(&self) -> Option<&Bytes> {
+    pub(crate) fn inline(&self) -> Option<&Bytes> {
         match &self.layout {
             Layout::Inline(content) => Some(content),
             Layout::Chunks => None,
@@ -111,35 +111,35 @@ impl Content {
     }
 
     /// Whether the next write may be stored inline.
-    pub(super) fn may_be_inline(&self) -> bool {
+    pub(crate) fn may_be_inline(&self) -> bool {
         matches!(self.layout, Layout::Inline(_))
     }
 
-    pub(super) fn set_layout(&mut self, layout: Layout) {
+    pub(crate) fn set_layout(&mut self, layout: Layout) {
         self.layout = layout;
     }
 
-    pub(super) fn located(&self, index: ChunkIndex) -> Option<&Place> {
+    pub(crate) fn located(&self, index: ChunkIndex) -> Option<&Location> {
         self.located.get(&index)
     }
 
-    pub(super) fn places(&self) -> u64 {
-        self.places
+    pub(crate) fn location_generation(&self) -> u64 {
+        self.location_generation
     }
 
-    pub(super) fn forget_place(&mut self, index: ChunkIndex) {
+    pub(crate) fn invalidate_location(&mut self, index: ChunkIndex) {
         self.located.remove(&index);
-        self.places += 1;
+        self.location_generation += 1;
     }
 
     /// Invalidates all cached locations, and the reply to any request in flight.
-    pub(super) fn forget_places(&mut self) {
+    pub(crate) fn invalidate_locations(&mut self) {
         self.located.clear();
-        self.places += 1;
+        self.location_generation += 1;
     }
 
     /// Caches chunk locations. `inline` is the inline content of chunk 0.
-    pub(super) fn locate(
+    pub(crate) fn locate(
         &mut self,
         first: ChunkIndex,
         count: u32,
@@ -150,23 +150,29 @@ impl Content {
             self.located.clear();
         }
         for number in first.raw()..first.raw().saturating_add(count) {
-            self.located.insert(ChunkIndex::from_raw(number), Place::Hole);
+            self.located.insert(ChunkIndex::from_raw(number), Location::Hole);
         }
         if let Some(content) = inline {
-            self.located.insert(ChunkIndex::from_raw(0), Place::Here(content));
+            self.located.insert(ChunkIndex::from_raw(0), Location::Inline(content));
         }
         for chunk in chunks {
-            self.located.insert(chunk.index, Place::Copies(Arc::new(chunk)));
+            self.located.insert(chunk.index, Location::Copies(Arc::new(chunk)));
         }
     }
 
-    /// Caches attributes requested at `asked`; `mine` marks the reply to a local change. Returns whether they were
+    /// Caches attributes requested at `request_stamp`; `is_local` marks the reply to a local change. Returns whether they were
     /// accepted.
-    pub(super) fn learn(&mut self, attr: Attr, asked: u64, told: u64, mine: bool) -> bool {
+    pub(crate) fn apply_attr(
+        &mut self,
+        attr: Attr,
+        request_stamp: u64,
+        reply_stamp: u64,
+        is_local: bool,
+    ) -> bool {
         let known = self.attr.map(|known| known.content_version);
         let newer = known.is_none_or(|known| attr.content_version > known);
         let older = known.is_some_and(|known| attr.content_version < known);
-        if older || (!newer && !mine && self.told > asked) {
+        if older || (!newer && !is_local && self.reply_stamp > request_stamp) {
             return false;
         }
         let expected = known;
@@ -174,27 +180,27 @@ impl Content {
             None => (false, false),
             Some(version) => {
                 let next = attr.content_version == version.wrapping_add(1);
-                (true, attr.content_version == version || (mine && next))
+                (true, attr.content_version == version || (is_local && next))
             }
         };
         if !same {
-            self.forget_places();
+            self.invalidate_locations();
             self.cache_key += 1;
             self.layout = if attr.size == 0 { Layout::Inline(Bytes::new()) } else { Layout::Chunks };
             self.foreign |= known;
             self.others += 1;
         }
-        if mine && same && self.pages == expected {
+        if is_local && same && self.pages == expected {
             self.pages = Some(attr.content_version);
         }
         self.attr = Some(attr);
-        self.told = told;
+        self.reply_stamp = reply_stamp;
         true
     }
 
     /// Records an open. Returns the state of the kernel's pages, and assumes that they are dropped unless they are
     /// valid.
-    pub(super) fn opened(&mut self, remembered: Option<u64>) -> Pages {
+    pub(crate) fn opened(&mut self, remembered: Option<u64>) -> Pages {
         let now = self.attr.map(|attr| attr.content_version);
         let before = self.pages.or(remembered);
         self.pages = now;
@@ -205,28 +211,28 @@ impl Content {
         }
     }
 
-    pub(super) fn pages(&self) -> Option<u64> {
+    pub(crate) fn pages(&self) -> Option<u64> {
         self.pages
     }
 
     /// Records that the content is stored inline.
-    pub(super) fn learn_inline(&mut self, content: Bytes) {
+    pub(crate) fn set_inline(&mut self, content: Bytes) {
         self.layout = Layout::Inline(content);
     }
 
     /// Applies a local write to the cached inline content, if no other client has changed it meanwhile.
-    pub(super) fn written_inline(&mut self, offset: usize, data: &[u8]) {
+    pub(crate) fn written_inline(&mut self, offset: usize, data: &[u8]) {
         let Layout::Inline(before) = &self.layout else { return };
         let end = offset + data.len();
         let mut content = BytesMut::zeroed(before.len().max(end));
         content[..before.len()].copy_from_slice(before);
         content[offset..end].copy_from_slice(data);
         self.layout = Layout::Inline(content.freeze());
-        debug_assert!(end as u64 <= INLINE_MAX, "more than the metadata takes");
+        debug_assert!(end as u64 <= INLINE_MAX, "exceeds the inline size limit");
     }
 
     /// Whether another client has changed the content since the last call.
-    pub(super) fn take_foreign(&mut self) -> bool {
+    pub(crate) fn take_foreign(&mut self) -> bool {
         std::mem::take(&mut self.foreign)
     }
 }

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use mooseng_types::{Attr, ChunkCause, FsError};
 
-use super::buffer::Piece;
 use super::content::{Layout, Pages};
-use super::lease::{Arrival, Verdict};
+use super::write::buffer::Piece;
+use super::write::lease::{GrantEffect, Verdict};
 use super::{CommitJob, Event, File, InlineJob, LeaseKey, LocateJob, ReleaseJob, SyncJob, WriteJob};
 use crate::chunk::{Fault, Granted, Located, Opened};
 use crate::{ClientError, Loss};
 
 /// The time of an event, by the clock and by the client's stamp counter.
 #[derive(Debug, Clone, Copy)]
-pub struct At {
+pub struct EventTime {
     /// The monotonic time.
     pub now: Duration,
     /// The stamp taken before the action.
@@ -22,8 +22,23 @@ pub struct At {
     pub told: u64,
 }
 
+impl EventTime {
+    /// Creates the time of an event from the stamps taken before and after its action.
+    pub fn new(now: Duration, request_stamp: u64, reply_stamp: u64) -> Self {
+        Self { now, asked: request_stamp, told: reply_stamp }
+    }
+
+    fn request_stamp(self) -> u64 {
+        self.asked
+    }
+
+    fn reply_stamp(self) -> u64 {
+        self.told
+    }
+}
+
 /// Maximum number of chunks per file whose failure history outlives their leases.
-const TROUBLES_MAX: usize = 64;
+const FAILURE_HISTORIES_MAX: usize = 64;
 
 /// Maps the error of a failed commit or grant to the loss of its data.
 fn loss_of(error: &ClientError) -> Loss {
@@ -36,9 +51,9 @@ fn loss_of(error: &ClientError) -> Loss {
 
 impl File {
     /// Applies the result of an action. A returned error belongs to the operation that ran the action, and ends it;
-    /// other errors are recorded for programs (see [`File::tell`]).
-    pub fn happened(&mut self, event: Event, at: At) -> Result<(), ClientError> {
-        self.news = true;
+    /// other errors are recorded for programs (see [`File::report_error`]).
+    pub fn apply(&mut self, event: Event, at: EventTime) -> Result<(), ClientError> {
+        self.wakeup = true;
         match event {
             Event::Granted(key, result) => self.granted(key, result, at),
             Event::Prepared(key, grant, result) => {
@@ -81,8 +96,8 @@ impl File {
     /// Handles the reply to a local change. Attributes received meanwhile that are still newer come from another
     /// client.
     fn changed(&mut self, outcome: Result<(), ClientError>) -> Result<(), ClientError> {
-        if let Some((attr, asked, told)) = self.unexplained.take() {
-            self.take_attr(attr, asked, told, false);
+        if let Some((attr, request_stamp, reply_stamp)) = self.deferred_reply.take() {
+            self.take_attr(attr, request_stamp, reply_stamp, false);
         }
         outcome
     }
@@ -91,7 +106,7 @@ impl File {
         &mut self,
         key: LeaseKey,
         result: Result<Granted, ClientError>,
-        at: At,
+        at: EventTime,
     ) -> Result<(), ClientError> {
         if self.lease(key).is_none() {
             return Ok(());
@@ -105,9 +120,9 @@ impl File {
         let is_unchanged = self.content.is_unchanged_since(others, attr.as_ref());
         let arrival = self.lease_of(key.index).granted(granted);
         if let Some(attr) = attr {
-            self.take_attr(attr, at.asked, at.told, false);
+            self.take_attr(attr, at.request_stamp(), at.reply_stamp(), false);
         }
-        if let Arrival::Anew { lost } = arrival {
+        if let GrantEffect::Reset { lost } = arrival {
             self.fence_chunk(key.index);
             // Appended data was placed at the old end of the file, which may have moved or been lost.
             let appended = (lost || !is_unchanged) && self.buffer.discard_chunk(key.index, true);
@@ -115,7 +130,7 @@ impl File {
                 self.losses.note(Loss::LeaseTaken);
             }
             if let Some(attr) = attr.filter(|_| appended) {
-                self.size = attr.size.max(self.buffer.end()).max(self.landed);
+                self.size = attr.size.max(self.buffer.end()).max(self.acked_end);
             }
         }
         self.lease_of(key.index).others = self.content.others();
@@ -123,14 +138,14 @@ impl File {
     }
 
     fn not_granted(&mut self, key: LeaseKey, error: &ClientError, now: Duration) -> Result<(), ClientError> {
-        let patience = self.rules.patience;
+        let time_limit = self.options.patience;
         let lease = self.lease_of(key.index);
         lease.not_granted(now);
-        let may_pass = matches!(
+        let is_transient = matches!(
             error,
             ClientError::GaveUp { .. } | ClientError::Interrupted | ClientError::Refused(FsError::LeaseHeld)
         );
-        if may_pass && lease.trouble.lasts(now) < patience {
+        if is_transient && lease.failures.lasts(now) < time_limit {
             return Ok(());
         }
         let at_stake = lease.is_uncommitted() || lease.is_unsynced();
@@ -158,13 +173,13 @@ impl File {
             return self.buffer.put_back(&job.piece);
         };
         match result {
-            Ok(()) if lease.is_newest(granted.identity()) && !lease.may_be_made_anew() => {
+            Ok(()) if lease.is_newest(granted.identity()) && !lease.may_be_recreated() => {
                 lease.confirm(granted.version, job.begun);
                 lease.pieces.add(job.offset_in_chunk());
                 if let Some(patch) = &mut lease.patch {
                     patch.confirm(job.offset_in_chunk(), job.piece.data.len());
                 }
-                self.landed = self.landed.max(job.piece.offset + job.piece.data.len() as u64);
+                self.acked_end = self.acked_end.max(job.piece.offset + job.piece.data.len() as u64);
                 if job.lease.index.raw() == 0 {
                     self.content.set_layout(Layout::Chunks);
                 }
@@ -175,7 +190,7 @@ impl File {
             Err(fault) => match lease.failed(&job.grant, fault, now) {
                 Verdict::Again => self.buffer.put_back(&job.piece),
                 Verdict::Full => self.lose_piece(&job.piece, Loss::Unwritable(fault.cause)),
-                Verdict::Hopeless => {
+                Verdict::NoWritableCopy => {
                     self.lose_piece(&job.piece, Loss::Unwritable(fault.cause));
                     self.lose_all(job.lease, fault.cause);
                 }
@@ -204,7 +219,7 @@ impl File {
         &mut self,
         job: &InlineJob,
         result: Result<Attr, ClientError>,
-        at: At,
+        at: EventTime,
     ) -> Result<(), ClientError> {
         (self.changing, self.writing_inline) = (false, false);
         match result {
@@ -218,7 +233,10 @@ impl File {
                     self.mtime = None;
                 }
                 let known = self.inline().is_some();
-                if self.take_attr(attr, at.told, at.told, true) && known && self.inline().is_some() {
+                if self.take_attr(attr, at.reply_stamp(), at.reply_stamp(), true)
+                    && known
+                    && self.inline().is_some()
+                {
                     self.content.written_inline(offset as usize, &job.piece.data);
                 }
                 Ok(())
@@ -228,7 +246,7 @@ impl File {
                 FsError::Invalid | FsError::NotSupported | FsError::FileTooLarge | FsError::LeaseHeld,
             )) => {
                 self.content.set_layout(Layout::Chunks);
-                self.content.forget_places();
+                self.content.invalidate_locations();
                 self.buffer.put_back(&job.piece);
                 Ok(())
             }
@@ -236,7 +254,7 @@ impl File {
             Err(ClientError::Refused(FsError::Stale)) => {
                 self.fence.rescue([job.piece.clone()]);
                 self.lose_piece(&job.piece, Loss::Conflict);
-                self.forget_dropped();
+                self.hide_dropped();
                 Ok(())
             }
             Err(error) => {
@@ -250,7 +268,7 @@ impl File {
         &mut self,
         job: &CommitJob,
         result: Result<Attr, ClientError>,
-        at: At,
+        at: EventTime,
     ) -> Result<(), ClientError> {
         self.changing = false;
         match result {
@@ -261,21 +279,21 @@ impl File {
                         lease.patch.iter_mut().for_each(|patch| patch.commit(&chunk.written));
                     }
                     // Drop the old location, which would be used again after the lease ends.
-                    self.content.forget_place(key.index);
+                    self.content.invalidate_location(key.index);
                     if job.commit.release {
                         self.end_lease(*key);
                     }
                 }
-                if job.whole {
+                if job.is_final {
                     self.commit_width = mooseng_protocol::limits::COMMIT_MAX;
                     if self.buffer.is_empty() && self.mtime == job.commit.mtime {
                         self.mtime = None;
                     }
-                    if self.landed == job.commit.size_at_least {
-                        self.landed = 0;
+                    if self.acked_end == job.commit.size_at_least {
+                        self.acked_end = 0;
                     }
                 }
-                self.take_attr(attr, at.told, at.told, true);
+                self.take_attr(attr, at.reply_stamp(), at.reply_stamp(), true);
                 Ok(())
             }
             Err(ClientError::Refused(refusal)) => {
@@ -298,13 +316,13 @@ impl File {
         let mut lost = job.leases.is_empty();
         for (key, _) in &job.leases {
             if let Some(lease) = self.lease(*key) {
-                lost |= lease.is_gone();
+                lost |= lease.reset();
             }
-            self.content.forget_place(key.index);
+            self.content.invalidate_location(key.index);
         }
-        if job.whole {
+        if job.is_final {
             self.mtime = None;
-            self.landed = 0;
+            self.acked_end = 0;
         }
         if lost {
             let taken = refusal == FsError::LeaseLost;
@@ -325,7 +343,7 @@ impl File {
     }
 
     /// Ends a lease. Its failure history carries over to the next one.
-    pub(super) fn end_lease(&mut self, key: LeaseKey) {
+    pub(crate) fn end_lease(&mut self, key: LeaseKey) {
         if self.lease(key).is_none() {
             return;
         }
@@ -333,38 +351,38 @@ impl File {
         // Stop erasure-coding directly: a further write would wait for this chunk, and for each later one left
         // incomplete.
         self.streams &= lease.code().is_none() || lease.pieces.are_all();
-        if lease.trouble.since.is_some() {
-            if self.troubles.len() >= TROUBLES_MAX {
-                self.troubles.clear();
+        if lease.failures.since.is_some() {
+            if self.past_failures.len() >= FAILURE_HISTORIES_MAX {
+                self.past_failures.clear();
             }
-            self.troubles.insert(key.index, lease.trouble);
+            self.past_failures.insert(key.index, lease.failures);
         }
-        self.content.forget_place(key.index);
+        self.content.invalidate_location(key.index);
     }
 
     fn located(
         &mut self,
         job: &LocateJob,
         result: Result<(Opened, Vec<Located>), ClientError>,
-        at: At,
+        at: EventTime,
     ) -> Result<(), ClientError> {
         let (opened, chunks) = result?;
-        if job.asked != self.content.places() {
-            self.take_attr(opened.attr, at.asked, at.told, false);
+        if job.request_stamp != self.content.location_generation() {
+            self.take_attr(opened.attr, at.request_stamp(), at.reply_stamp(), false);
             return Ok(());
         }
         let inline = opened.inline.clone();
-        self.learn_opened(opened, at.asked, at.told);
+        self.apply_opened(opened, at.request_stamp(), at.reply_stamp());
         self.content.locate(job.first, job.count, chunks, inline);
         Ok(())
     }
 
-    fn size_set(&mut self, result: Result<Attr, ClientError>, at: At) -> Result<(), ClientError> {
+    fn size_set(&mut self, result: Result<Attr, ClientError>, at: EventTime) -> Result<(), ClientError> {
         (self.changing, self.resizing) = (false, false);
         let attr = result?;
-        self.content.forget_places();
+        self.content.invalidate_locations();
         self.content.touch();
-        self.landed = 0;
+        self.acked_end = 0;
         // An emptied file may be written with a different access pattern.
         self.streams |= attr.size == 0;
         if attr.size == 0 {
@@ -373,50 +391,50 @@ impl File {
         if self.buffer.is_empty() {
             self.mtime = None;
         }
-        if !self.take_attr(attr, at.told, at.told, true) {
+        if !self.take_attr(attr, at.reply_stamp(), at.reply_stamp(), true) {
             return Ok(());
         }
         // If another client changed the file first, its content is no longer known.
         let cut = self.inline().filter(|content| attr.size <= content.len() as u64);
         match cut.map(|content| content.slice(..attr.size as usize)) {
-            Some(content) => self.content.learn_inline(content),
-            None if attr.size == 0 => self.content.learn_inline(bytes::Bytes::new()),
+            Some(content) => self.content.set_inline(content),
+            None if attr.size == 0 => self.content.set_inline(bytes::Bytes::new()),
             None => self.content.set_layout(Layout::Chunks),
         }
         Ok(())
     }
 
-    /// Applies attributes requested at `asked`, which may be older than the cached ones.
-    pub fn learn(&mut self, attr: Attr, asked: u64, told: u64) {
-        self.take_attr(attr, asked, told, false);
+    /// Applies attributes requested at `request_stamp`, which may be older than the cached ones.
+    pub fn apply_attr(&mut self, attr: Attr, request_stamp: u64, reply_stamp: u64) {
+        self.take_attr(attr, request_stamp, reply_stamp, false);
     }
 
-    /// Like `learn`, with the content that an open or a locate returned.
-    pub fn learn_opened(&mut self, opened: Opened, asked: u64, told: u64) {
-        let counts = self.take_attr(opened.attr, asked, told, false);
+    /// Like `apply_attr`, with the content that an open or a locate returned.
+    pub fn apply_opened(&mut self, opened: Opened, request_stamp: u64, reply_stamp: u64) {
+        let counts = self.take_attr(opened.attr, request_stamp, reply_stamp, false);
         if let Some(content) = opened.inline
             && counts
             && !self.changing
             && self.is_clean()
             && self.leases.is_empty()
         {
-            self.content.learn_inline(content);
+            self.content.set_inline(content);
         }
     }
 
-    fn take_attr(&mut self, attr: Attr, asked: u64, told: u64, mine: bool) -> bool {
+    fn take_attr(&mut self, attr: Attr, request_stamp: u64, reply_stamp: u64, is_local: bool) -> bool {
         let next = self.content.attr().map(|known| known.content_version.wrapping_add(1));
-        if self.changing && !mine && next == Some(attr.content_version) {
-            self.unexplained = Some((attr, asked, told));
+        if self.changing && !is_local && next == Some(attr.content_version) {
+            self.deferred_reply = Some((attr, request_stamp, reply_stamp));
             return false;
         }
-        if !self.content.learn(attr, asked, told, mine) {
+        if !self.content.apply_attr(attr, request_stamp, reply_stamp, is_local) {
             return false;
         }
         // Uncommitted writes extend the file. The previous size is ignored, because the file may have been truncated.
         self.size = match self.is_clean() {
             true => attr.size,
-            false => attr.size.max(self.buffer.end()).max(self.landed),
+            false => attr.size.max(self.buffer.end()).max(self.acked_end),
         };
         true
     }
@@ -424,7 +442,7 @@ impl File {
     /// Returns the attributes that local programs see: the newest known ones plus uncommitted writes. `None` if none
     /// are known.
     #[must_use]
-    pub fn seen(&self) -> Option<Attr> {
+    pub fn visible(&self) -> Option<Attr> {
         let mut attr = self.content.attr()?;
         if !self.is_clean() {
             attr.size = attr.size.max(self.size);

@@ -1,16 +1,21 @@
 //! Read planning: the locally available data, and the location of the rest. Pure.
 
+pub(crate) mod ahead;
+pub(crate) mod hedge;
+pub(crate) mod range;
+
 use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_types::geometry::{CHUNK_SIZE, ChunkExtent, chunk_extents};
 use mooseng_types::{ChunkIndex, Code, ServerId};
 
-use super::buffer::{self, Piece};
-use super::content::Place;
-use super::lease::Phase;
-use super::steps::{Brought, Need};
-use super::{Action, File, LocateJob, patch};
+use super::content::Location;
+use super::erasure::patch;
+use super::write::buffer::{self, Piece};
+use super::write::lease::Phase;
+use super::write::steps::{Need, Progress};
+use super::{Action, File, LocateJob};
 use crate::chunk::{ChunkRef, Located, Placement};
 
 /// Chunks that are located with one request: 1 GiB of the file.
@@ -37,7 +42,7 @@ pub struct Source {
 
 impl Source {
     /// Builds the source from a location that the masters reported.
-    pub(super) fn of(located: &Located) -> Self {
+    pub(crate) fn of(located: &Located) -> Self {
         Self {
             chunk: located.chunk.clone(),
             servers: located.servers.clone(),
@@ -139,15 +144,15 @@ impl File {
         for extent in chunk_extents(offset, length) {
             match self.spans(extent, now) {
                 Ok(spans) => plan.base.extend(spans),
-                Err(Brought::Do(action)) => return ReadStep::Do(action),
-                Err(Brought::Wait(until)) => return ReadStep::Wait(until),
-                Err(Brought::Ready) => return ReadStep::Wait(Some(now)),
+                Err(Progress::Do(action)) => return ReadStep::Do(action),
+                Err(Progress::Wait(until)) => return ReadStep::Wait(until),
+                Err(Progress::Ready) => return ReadStep::Wait(Some(now)),
             }
         }
         ReadStep::Ready(plan)
     }
 
-    fn spans(&mut self, extent: ChunkExtent, now: Duration) -> Result<Vec<Span>, Brought> {
+    fn spans(&mut self, extent: ChunkExtent, now: Duration) -> Result<Vec<Span>, Progress> {
         if let Some(source) = self.leased(extent.index, now)? {
             let Some(patch) = self.leases.get_mut(&extent.index).and_then(|lease| lease.patch.as_mut())
             else {
@@ -155,7 +160,7 @@ impl File {
             };
             if patch.may_have_moved() {
                 let Some(place) = self.content.located(extent.index) else {
-                    return Err(Brought::Do(Action::Locate(self.locate_job(extent.index))));
+                    return Err(Progress::Do(Action::Locate(self.locate_job(extent.index))));
                 };
                 patch.located(place);
             }
@@ -165,27 +170,29 @@ impl File {
             return Ok(vec![Span::Here(cut(content, extent.offset, extent.length))]);
         }
         match self.content.located(extent.index) {
-            Some(Place::Copies(located)) => {
+            Some(Location::Copies(located)) => {
                 let source = Source::of(located);
                 Ok(match &located.below {
                     Some(below) => patch::spans(extent, &below.patched, &source, &Source::of(&below.chunk)),
                     None => vec![Span::Copies(extent, source)],
                 })
             }
-            Some(Place::Here(content)) => Ok(vec![Span::Here(cut(content, extent.offset, extent.length))]),
-            Some(Place::Hole) => Ok(vec![Span::Zeros(extent.length)]),
-            None => Err(Brought::Do(Action::Locate(self.locate_job(extent.index)))),
+            Some(Location::Inline(content)) => {
+                Ok(vec![Span::Here(cut(content, extent.offset, extent.length))])
+            }
+            Some(Location::Hole) => Ok(vec![Span::Zeros(extent.length)]),
+            None => Err(Progress::Do(Action::Locate(self.locate_job(extent.index)))),
         }
     }
 
-    pub(super) fn locate_job(&self, index: ChunkIndex) -> LocateJob {
+    pub(crate) fn locate_job(&self, index: ChunkIndex) -> LocateJob {
         let first = ChunkIndex::from_raw(index.raw() - index.raw() % LOCATE_WINDOW);
-        LocateJob { first, count: LOCATE_WINDOW, asked: self.content.places() }
+        LocateJob { first, count: LOCATE_WINDOW, request_stamp: self.content.location_generation() }
     }
 
     /// Returns the copies of a chunk that this client is writing. While its chain is being repaired, it is unknown
     /// which of them have the written data.
-    fn leased(&mut self, index: ChunkIndex, now: Duration) -> Result<Option<Source>, Brought> {
+    fn leased(&mut self, index: ChunkIndex, now: Duration) -> Result<Option<Source>, Progress> {
         let Some(lease) = self.leases.get(&index) else { return Ok(None) };
         let written = lease.is_uncommitted() || lease.is_unsynced();
         if lease.adopted.is_none() && !written {
@@ -193,10 +200,10 @@ impl File {
         }
         if !lease.is_adopted() {
             return match lease.phase {
-                Phase::Granting | Phase::Preparing { running: true } => Err(Brought::Wait(None)),
+                Phase::Granting | Phase::Preparing { running: true } => Err(Progress::Wait(None)),
                 _ => match self.sync_step(index, Need::Version, now) {
                     // The lease was abandoned meanwhile.
-                    Brought::Ready => Err(Brought::Wait(Some(now))),
+                    Progress::Ready => Err(Progress::Wait(Some(now))),
                     other => Err(other),
                 },
             };
@@ -216,7 +223,7 @@ impl File {
     /// Handles a failed read by invalidating the chunk's location. Under a lease the chain is repaired instead, without
     /// the `lost` server if its copy is unusable.
     pub fn unreadable(&mut self, index: ChunkIndex, source: &Source, lost: Option<ServerId>, now: Duration) {
-        self.content.forget_place(index);
+        self.content.invalidate_location(index);
         let Some(lease) = self.leases.get_mut(&index) else { return };
         if let Some(patch) = &mut lease.patch {
             patch.unreadable(source);
@@ -235,11 +242,11 @@ fn cut(content: &Bytes, offset: u64, length: u64) -> Bytes {
     let have = content.len() as u64;
     let from = offset.min(have) as usize;
     let to = (offset + length).min(have) as usize;
-    let part = content.slice(from..to);
-    if part.len() as u64 == length {
-        return part;
+    let slice = content.slice(from..to);
+    if slice.len() as u64 == length {
+        return slice;
     }
-    let mut whole = part.to_vec();
-    whole.resize(length as usize, 0);
-    whole.into()
+    let mut out = slice.to_vec();
+    out.resize(length as usize, 0);
+    out.into()
 }

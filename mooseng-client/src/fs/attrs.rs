@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_types::{Attr, FsError, InodeId, SetAttr, SetTime, XATTR_VALUE_MAX};
 
-use super::XattrMode;
-use crate::client::Client;
-use crate::edge::inode::Inode;
-use crate::edge::operate::WAIT_MAX;
+use super::Client;
+use super::executor::WAIT_MAX;
+use super::inode::Inode;
 use crate::file::Truncate;
+use crate::types::XattrMode;
 use crate::{ClientError, Result};
 
 /// The extended attribute with the capabilities of a program.
@@ -20,55 +20,55 @@ const CAPABILITIES: &[u8] = b"security.capability";
 impl Client {
     /// Returns an object's attributes, including this client's uncommitted writes.
     pub fn getattr(&self, inode: InodeId) -> Result<Attr> {
-        let asked = self.beliefs.ask();
-        let told = self.masters.get_attr(inode)?;
-        self.beliefs.learn(&told, asked);
-        Ok(self.seen(told.attr, asked.stamp))
+        let requested_at = self.meta_cache.stamp();
+        let reply = self.masters.get_attr(inode)?;
+        self.meta_cache.insert_attr(&reply, requested_at);
+        Ok(self.visible(reply.attr, requested_at.stamp))
     }
 
     /// Like `getattr`, for callers that cache the result. Also returns how long it may be cached, if less than
     /// configured.
-    pub fn getattr_believed(&self, inode: InodeId) -> Result<(Attr, Duration)> {
-        match self.attr_from_memory(inode) {
-            Some(known) => Ok(known),
+    pub fn getattr_cached(&self, inode: InodeId) -> Result<(Attr, Duration)> {
+        match self.cached_attr(inode) {
+            Some(loaded) => Ok(loaded),
             None => Ok((self.getattr(inode)?, Duration::MAX)),
         }
     }
 
     /// Returns cached attributes, if no request is needed.
-    pub(crate) fn attr_from_memory(&self, inode: InodeId) -> Option<(Attr, Duration)> {
-        self.beliefs.attr(inode, |attr, asked| self.seen(attr, asked))
+    pub(crate) fn cached_attr(&self, inode: InodeId) -> Option<(Attr, Duration)> {
+        self.meta_cache.attr(inode, |attr, requested_at| self.visible(attr, requested_at))
     }
 
     /// Changes attributes. A size change first flushes and commits written data and releases the leases.
     pub fn setattr(self: &Arc<Self>, inode: InodeId, change: SetAttr) -> Result<Attr> {
         self.writable()?;
         if change.size.is_some() {
-            self.settle_closed(Some(inode));
+            self.flush_closed(Some(inode));
         }
-        let Some(known) = self.known(inode) else {
+        let Some(loaded) = self.loaded_inode(inode) else {
             let (attr, _) = self.set_attributes(inode, change)?;
             if change.size == Some(0) {
                 crate::lock(&self.kept_losses).emptied(inode);
             }
             return Ok(attr);
         };
-        if self.waits_for_content(&known, change)? {
-            return known.enter(self).seen().ok_or_else(|| FsError::Stale.into());
+        if self.waits_for_content(&loaded, change)? {
+            return loaded.enter(self).visible().ok_or_else(|| FsError::Stale.into());
         }
         if change.size.is_some() {
-            let truncate = Truncate::new(&mut known.enter(self).file, change, self.clock.monotonic());
-            let truncated = self.run(&known, truncate);
-            self.beliefs.forget([inode]);
+            let truncate = Truncate::new(&mut loaded.enter(self).file, change, self.clock.monotonic());
+            let truncated = self.run(&loaded, truncate);
+            self.meta_cache.invalidate([inode]);
             truncated?;
-            return known.enter(self).seen().ok_or_else(|| FsError::Stale.into());
+            return loaded.enter(self).visible().ok_or_else(|| FsError::Stale.into());
         }
         // The commit of an earlier write must not override a time that a program sets.
-        if change.mtime.is_some() && !known.enter(self).file.is_clean() {
-            self.flush_and_commit(&known, false)?;
+        if change.mtime.is_some() && !loaded.enter(self).file.is_clean() {
+            self.flush_and_commit(&loaded, false)?;
         }
-        let (attr, asked) = self.set_attributes(inode, change)?;
-        Ok(self.seen(attr, asked))
+        let (attr, requested_at) = self.set_attributes(inode, change)?;
+        Ok(self.visible(attr, requested_at))
     }
 
     /// Removes a file's capabilities on write (`capabilities(7)`). The kernel does so only for writes through its page
@@ -89,12 +89,12 @@ impl Client {
 
     /// Whether a new file's attribute change is deferred to be sent with its content. If not, deferred changes are
     /// flushed first.
-    fn waits_for_content(self: &Arc<Self>, known: &Arc<Inode>, change: SetAttr) -> Result<bool> {
-        let mut core = known.enter(self);
-        let may_wait = core.file.seen().is_some_and(|told| core.new.takes(&change, &told));
-        if may_wait && self.beliefs.are_leased() {
+    fn waits_for_content(self: &Arc<Self>, loaded: &Arc<Inode>, change: SetAttr) -> Result<bool> {
+        let mut core = loaded.enter(self);
+        let may_wait = core.file.visible().is_some_and(|reply| core.attrs.may_defer(&change, &reply));
+        if may_wait && self.meta_cache.are_leased() {
             let now = self.clock.wall();
-            core.new.add(change, now);
+            core.attrs.add(change, now);
             match change.mtime {
                 Some(SetTime::At(mtime)) => core.file.set_mtime(mtime),
                 Some(SetTime::Now) => core.file.set_mtime(now),
@@ -102,38 +102,38 @@ impl Client {
             }
             return Ok(true);
         }
-        let is_told = core.new.is_told();
+        let is_sent = core.attrs.is_sent();
         drop(core);
-        if !is_told {
-            self.flush_and_commit(known, false)?;
+        if !is_sent {
+            self.flush_and_commit(loaded, false)?;
         }
         Ok(false)
     }
 
     /// Sends a new file's deferred attributes and defers no further ones.
-    pub(crate) fn show_attributes(&self, known: &Inode) -> Result<()> {
-        known.enter(self).new.shown();
-        self.send_attributes(known)
+    pub(crate) fn publish_attributes(&self, loaded: &Inode) -> Result<()> {
+        loaded.enter(self).attrs.publish();
+        self.send_attributes(loaded)
     }
 
     /// Sends a new file's deferred attributes.
-    pub(crate) fn send_attributes(&self, known: &Inode) -> Result<()> {
+    pub(crate) fn send_attributes(&self, loaded: &Inode) -> Result<()> {
         let change = {
-            let mut core = known.enter(self);
-            while core.new.is_sending() {
+            let mut core = loaded.enter(self);
+            while core.attrs.is_sending() {
                 crate::interrupt::check()?;
                 core.wait(WAIT_MAX);
             }
-            let Some(change) = core.new.begin() else { return Ok(()) };
+            let Some(change) = core.attrs.begin() else { return Ok(()) };
             change
         };
-        let sent = self.set_attributes(known.id, change);
-        let mut core = known.enter(self);
+        let sent = self.set_attributes(loaded.id, change);
+        let mut core = loaded.enter(self);
         // A refused change is not retried, because it would be refused again.
-        core.new.end(!matches!(&sent, Err(error) if !matches!(error, ClientError::Refused(_))));
-        known.wake();
+        core.attrs.end(!matches!(&sent, Err(error) if !matches!(error, ClientError::Refused(_))));
+        loaded.wake();
         match sent {
-            Ok((attr, asked)) => core.file.learn(attr, asked, self.next_stamp()),
+            Ok((attr, requested_at)) => core.file.apply_attr(attr, requested_at, self.next_stamp()),
             // The file was removed meanwhile.
             Err(error) if error.is(FsError::NotFound) => {}
             Err(error) => return Err(error),
@@ -142,10 +142,10 @@ impl Client {
     }
 
     /// Like `send_attributes`, but ignores a refusal, so that the content that follows is still saved.
-    pub(crate) fn send_attributes_once(&self, known: &Inode) -> Result<()> {
-        match self.send_attributes(known) {
+    pub(crate) fn send_attributes_once(&self, loaded: &Inode) -> Result<()> {
+        match self.send_attributes(loaded) {
             Err(ClientError::Refused(refusal)) => {
-                tracing::warn!(inode = %known.id, %refusal, "attributes of a new file were refused");
+                tracing::warn!(inode = %loaded.id, %refusal, "the masters refused the attributes of a new file; dropping them");
                 Ok(())
             }
             sent => sent,
@@ -154,35 +154,35 @@ impl Client {
 
     /// Changes attributes. Returns the new attributes and the stamp of the request.
     fn set_attributes(&self, inode: InodeId, change: SetAttr) -> Result<(Attr, u64)> {
-        if let Some(changed) = self.set_own_attributes(inode, change)? {
+        if let Some(changed) = self.set_delegated_attributes(inode, change)? {
             return Ok(changed);
         }
-        let begun = self.beliefs.ask();
+        let begun = self.meta_cache.stamp();
         let changed = self.masters.set_attr(inode, change);
-        self.beliefs.changed(inode, changed.as_ref().ok(), begun);
+        self.meta_cache.changed(inode, changed.as_ref().ok(), begun);
         Ok((changed?.attr, begun.stamp))
     }
 
     /// Requests a delegation for a file or directory, and returns whether it was granted.
-    pub(super) fn ask_to_own(&self, object: InodeId) -> Result<bool> {
+    pub(super) fn request_delegation(&self, object: InodeId) -> Result<bool> {
         // Take the stamp before checking for pending operations, so that later changes are newer than the reply.
-        let asked = self.beliefs.ask();
-        if !self.masters.teller().wants_to_own(object, asked.at) {
+        let requested_at = self.meta_cache.stamp();
+        if !self.masters.op_queue().wants_delegation(object, requested_at.at) {
             return Ok(false);
         }
-        let told = self.masters.own_attr(object)?;
-        self.beliefs.left_object(&told, asked);
-        Ok(told.delegated)
+        let reply = self.masters.get_attr_delegated(object)?;
+        self.meta_cache.apply_delegation(&reply, requested_at);
+        Ok(reply.delegated)
     }
 
     /// Changes attributes locally if the object is delegated. Files in use are excluded, because their writes in flight
     /// could not be distinguished from another client's change.
-    fn set_own_attributes(&self, inode: InodeId, change: SetAttr) -> Result<Option<(Attr, u64)>> {
-        if change.size.is_some() || self.known(inode).is_some() {
+    fn set_delegated_attributes(&self, inode: InodeId, change: SetAttr) -> Result<Option<(Attr, u64)>> {
+        if change.size.is_some() || self.loaded_inode(inode).is_some() {
             return Ok(None);
         }
-        match self.masters.teller().set(inode, change) {
-            None if self.ask_to_own(inode)? => Ok(self.masters.teller().set(inode, change)),
+        match self.masters.op_queue().set(inode, change) {
+            None if self.request_delegation(inode)? => Ok(self.masters.op_queue().set(inode, change)),
             changed => Ok(changed),
         }
     }
@@ -194,9 +194,9 @@ impl Client {
             return Err(FsError::AttributeTooBig.into());
         }
         let changed = self.masters.set_xattr(inode, name, value, mode);
-        self.beliefs.forget([inode]);
-        if let Some(known) = self.known(inode).filter(|_| name == CAPABILITIES) {
-            known.may_be_capable.store(true, Ordering::Release);
+        self.meta_cache.invalidate([inode]);
+        if let Some(loaded) = self.loaded_inode(inode).filter(|_| name == CAPABILITIES) {
+            loaded.may_be_capable.store(true, Ordering::Release);
         }
         changed
     }
@@ -212,7 +212,7 @@ impl Client {
 
     /// Whether an object is known to have no extended attributes.
     fn is_bare(&self, inode: InodeId) -> bool {
-        self.beliefs.attr(inode, |attr, _| attr).is_some_and(|(attr, _)| attr.bare)
+        self.meta_cache.attr(inode, |attr, _| attr).is_some_and(|(attr, _)| attr.bare)
     }
 
     /// The names of all extended attributes.
@@ -227,7 +227,7 @@ impl Client {
     pub fn removexattr(&self, inode: InodeId, name: &[u8]) -> Result<()> {
         self.writable()?;
         let changed = self.masters.remove_xattr(inode, name);
-        self.beliefs.forget([inode]);
+        self.meta_cache.invalidate([inode]);
         changed
     }
 }

@@ -2,24 +2,24 @@
 
 use mooseng_types::InodeId;
 
-use super::{DirPage, FsStats};
+use super::Client;
 use crate::Result;
-use crate::client::Client;
-use crate::session::Asked;
+use crate::cache::RequestStamp;
+use crate::types::{DirPage, FsStats};
 
 /// A page of a directory listing that is not cached yet.
 #[derive(Debug)]
-pub(crate) struct ToldPage {
+pub(crate) struct FetchedPage {
     page: DirPage,
-    asked: Asked,
+    requested_at: RequestStamp,
     /// Set if the page came from the masters: the cookie that it follows.
-    is_news_after: Option<u64>,
+    fetched_after: Option<u64>,
 }
 
-impl ToldPage {
+impl FetchedPage {
     /// Returns the earliest request time of the attributes.
-    pub(crate) fn asked(&self) -> Asked {
-        self.asked
+    pub(crate) fn requested_at(&self) -> RequestStamp {
+        self.requested_at
     }
 
     /// Returns the cookie for the next page, if there is one.
@@ -31,53 +31,53 @@ impl ToldPage {
 impl Client {
     /// Up to `entries_max` entries of a directory after `cookie` (0: from the start); with attributes if `plus`.
     pub fn readdir(&self, inode: InodeId, cookie: u64, entries_max: u32, plus: bool) -> Result<DirPage> {
-        let told = self.ask_page(inode, cookie, entries_max, plus)?;
-        Ok(self.learn_page(inode, told).0)
+        let fetched = self.fetch_page(inode, cookie, entries_max, plus)?;
+        Ok(self.insert_page(inode, fetched).0)
     }
 
-    fn ask_page(&self, inode: InodeId, cookie: u64, entries_max: u32, plus: bool) -> Result<ToldPage> {
-        let asked = self.beliefs.ask();
+    fn fetch_page(&self, inode: InodeId, cookie: u64, entries_max: u32, plus: bool) -> Result<FetchedPage> {
+        let requested_at = self.meta_cache.stamp();
         let page = self.masters.readdir(inode, cookie, entries_max, plus)?;
-        Ok(ToldPage { page, asked, is_news_after: Some(cookie) })
+        Ok(FetchedPage { page, requested_at, fetched_after: Some(cookie) })
     }
 
     /// Returns a page for callers that cache the result, from the metadata cache if possible.
-    pub(crate) fn page_believed(
+    pub(crate) fn page_cached(
         &self,
         inode: InodeId,
         cookie: u64,
         entries_max: u32,
         plus: bool,
-    ) -> Result<ToldPage> {
-        let asked = self.beliefs.ask();
-        let known = self.beliefs.enter().list(inode, cookie, entries_max as usize, plus, asked.at);
+    ) -> Result<FetchedPage> {
+        let requested_at = self.meta_cache.stamp();
+        let known = self.meta_cache.enter().list(inode, cookie, entries_max as usize, plus, requested_at.at);
         let Some((mut page, stamps)) = known else {
-            return self.ask_page(inode, cookie, entries_max, plus);
+            return self.fetch_page(inode, cookie, entries_max, plus);
         };
         for (entry, stamp) in page.entries.iter_mut().zip(&stamps) {
-            entry.attr = entry.attr.map(|attr| self.seen(attr, *stamp));
+            entry.attr = entry.attr.map(|attr| self.visible(attr, *stamp));
         }
-        let stamp = stamps.into_iter().fold(asked.stamp, u64::min);
-        Ok(ToldPage { page, asked: Asked { stamp, ..asked }, is_news_after: None })
+        let stamp = stamps.into_iter().fold(requested_at.stamp, u64::min);
+        Ok(FetchedPage { page, requested_at: RequestStamp { stamp, ..requested_at }, fetched_after: None })
     }
 
     /// Caches a page and returns it with its request time. Pages of a listing must be passed in order.
-    pub(crate) fn learn_page(&self, inode: InodeId, told: ToldPage) -> (DirPage, Asked) {
-        let ToldPage { mut page, asked, is_news_after } = told;
-        if let Some(cookie) = is_news_after {
-            let now = self.beliefs.ask();
-            self.beliefs.enter().listed(inode, cookie, &page, asked, now.stamp, now.at);
+    pub(crate) fn insert_page(&self, inode: InodeId, fetched: FetchedPage) -> (DirPage, RequestStamp) {
+        let FetchedPage { mut page, requested_at, fetched_after } = fetched;
+        if let Some(cookie) = fetched_after {
+            let now = self.meta_cache.stamp();
+            self.meta_cache.enter().listed(inode, cookie, &page, requested_at, now.stamp, now.at);
             for entry in &mut page.entries {
-                entry.attr = entry.attr.map(|attr| self.seen(attr, asked.stamp));
+                entry.attr = entry.attr.map(|attr| self.visible(attr, requested_at.stamp));
             }
         }
-        (page, asked)
+        (page, requested_at)
     }
 
     /// Makes every change of names before the call durable. Fails once if the masters rejected a delegated operation.
     pub fn sync_names(&self) -> Result<()> {
-        self.masters.tell_changes()?;
-        self.masters.teller().check_rejections(None)
+        self.masters.flush_ops()?;
+        self.masters.op_queue().check_rejections(None)
     }
 
     /// Returns the file system statistics.

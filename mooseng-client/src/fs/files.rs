@@ -1,4 +1,4 @@
-//! Open files: create, open, write, flush, sync, release. Reads are in `edge/reader.rs`.
+//! Open files: create, open, write, flush, sync, release. Reads are in `read.rs`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,19 +7,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_types::{Attr, FILE_SIZE_MAX, FileKind, FileName, FsError, InodeId, SetAttr};
 
-use super::{NewFile, NewNode};
-use crate::client::Client;
-use crate::edge::budget::Permit;
-use crate::edge::inode::{Inode, OpenFile};
-use crate::edge::operate::Patience;
-use crate::file::buffer::PIECE_SIZE;
-use crate::file::{Append, Explained, Flush, Occasion};
+use super::Client;
+use super::executor::WaitLimit;
+use super::inode::{Inode, OpenFile};
+use crate::file::write::buffer::PIECE_SIZE;
+use crate::file::{Append, AwaitChange, Flush, Syscall};
+use crate::runtime::budget::Permit;
+use crate::types::NewNode;
+use crate::writeback::deferred_attrs::DeferredAttrs;
 use crate::{ClientError, Result, interrupt};
 
 /// Attempts at create and lookup while other clients keep creating and removing the name.
 const CREATE_TRIES: u32 = 8;
 /// How long a writer waits for buffer space before it flushes data itself.
-const ROOM_PATIENCE: Duration = Duration::from_millis(100);
+const BUFFER_WAIT: Duration = Duration::from_millis(100);
 
 impl Client {
     /// Creates and opens a regular file. An existing file is opened as it is, unless `exclusive`.
@@ -34,16 +35,16 @@ impl Client {
         let mut tries = 0;
         loop {
             let number = self.opens().begin_create();
-            let asked = self.next_stamp();
-            let created = match self.masters.teller().make(parent, name, node, Some(number)) {
-                Some(made) => Ok(made),
+            let requested_at = self.next_stamp();
+            let created = match self.masters.op_queue().make(parent, name, node, Some(number)) {
+                Some(created) => Ok(created),
                 None => {
                     self.change_name(parent, name, || self.masters.create(parent, name, node, Some(number)))
                 }
             };
             self.opens().end_create(number, created.as_ref().ok().map(|attr| attr.inode));
             match created {
-                Ok(attr) => return Ok((attr, self.opened_by_create(attr, asked))),
+                Ok(attr) => return Ok((attr, self.opened_by_create(attr, requested_at))),
                 Err(error) if !error.is(FsError::Exists) || exclusive => return Err(error),
                 Err(_) => {}
             }
@@ -57,19 +58,19 @@ impl Client {
         }
     }
 
-    fn opened_by_create(&self, attr: Attr, asked: u64) -> Arc<OpenFile> {
-        let inode = self.hold(attr.inode);
+    fn opened_by_create(&self, attr: Attr, requested_at: u64) -> Arc<OpenFile> {
+        let inode = self.load_inode(attr.inode);
         let mut core = inode.enter(self);
-        core.file.learn(attr, asked, self.next_stamp());
+        core.file.apply_attr(attr, requested_at, self.next_stamp());
         core.file.opened(None);
-        core.new = NewFile::made();
-        if self.masters.take_late_changes() {
+        core.attrs = DeferredAttrs::created();
+        if self.masters.supports_deferred_changes() {
             core.file.guard();
         }
         core.last_used = self.clock.monotonic();
-        let told = core.file.begin_told();
+        let cursor = core.file.error_cursor();
         drop(core);
-        OpenFile::new(inode, told, None)
+        OpenFile::new(inode, cursor, None)
     }
 
     /// Opens a file with close-to-open consistency.
@@ -80,7 +81,7 @@ impl Client {
     /// Opens a file found through a cached name. Like [`Client::open`], but fails as stale if the file has no links,
     /// because another may have replaced it. A read-only open under a read lease needs no request.
     pub fn open_named(self: &Arc<Self>, inode: InodeId, only_reads: bool) -> Result<Arc<OpenFile>> {
-        if only_reads && let Some(opened) = self.open_believed(inode) {
+        if only_reads && let Some(opened) = self.open_cached(inode) {
             return opened;
         }
         let is_gone = |error: &ClientError| error.is(FsError::NotFound);
@@ -88,26 +89,26 @@ impl Client {
     }
 
     /// Opens a file from the cache; returns `None` if the masters must be asked.
-    fn open_believed(self: &Arc<Self>, inode: InodeId) -> Option<Result<Arc<OpenFile>>> {
+    fn open_cached(self: &Arc<Self>, inode: InodeId) -> Option<Result<Arc<OpenFile>>> {
         // Register the open before checking the read lease, so that a later recall finds the file open.
-        if !self.opens().begin_untold(inode) {
+        if !self.opens().begin_local(inode) {
             return None;
         }
-        let known = self.beliefs.enter().attr(inode, self.beliefs.now());
+        let known = self.meta_cache.enter().attr(inode, self.meta_cache.now());
         let known = known
             .filter(|known| known.is_leased() && known.attr.kind == FileKind::File && known.attr.nlink > 0);
-        let held = known.is_some().then(|| self.hold(inode));
-        self.opens().end_untold(inode, known.is_some());
+        let held = known.is_some().then(|| self.load_inode(inode));
+        self.opens().end_local(inode, known.is_some());
         let (known, held) = known.zip(held)?;
-        held.enter(self).file.learn(known.attr, known.asked, self.next_stamp());
+        held.enter(self).file.apply_attr(known.attr, known.asked, self.next_stamp());
         Some(self.opened(held, known.attr))
     }
 
     fn open_with(self: &Arc<Self>, inode: InodeId, links_min: u32) -> Result<Arc<OpenFile>> {
         let number = self.opens().begin(inode);
-        let asked = self.next_stamp();
+        let requested_at = self.next_stamp();
         let opened = self.masters.open(inode, number);
-        let held = self.hold(inode);
+        let held = self.load_inode(inode);
         self.opens().end(inode, opened.is_ok());
         let opened = opened?;
         let attr = opened.attr;
@@ -116,14 +117,14 @@ impl Client {
             self.opens().closed(inode);
             return Err(FsError::Stale.into());
         }
-        held.enter(self).file.learn_opened(opened, asked, self.next_stamp());
+        held.enter(self).file.apply_opened(opened, requested_at, self.next_stamp());
         self.opened(held, attr)
     }
 
     /// Creates a new handle for a file with these attributes.
     fn opened(self: &Arc<Self>, held: Arc<Inode>, attr: Attr) -> Result<Arc<OpenFile>> {
-        let explained = Explained::new(&held.enter(self).file, self.clock.monotonic());
-        if let Err(error) = self.run(&held, explained) {
+        let await_change = AwaitChange::new(&held.enter(self).file, self.clock.monotonic());
+        if let Err(error) = self.run(&held, await_change) {
             self.opens().closed(held.id);
             return Err(error);
         }
@@ -132,16 +133,16 @@ impl Client {
         // Opening a changed file drops its pages at once.
         core.file.take_foreign_change();
         let pages = core.file.opened(self.remembered(held.id));
-        let seen = core.seen().unwrap_or(attr);
+        let visible = core.visible().unwrap_or(attr);
         core.last_used = self.clock.monotonic();
-        let told = core.file.begin_told();
+        let cursor = core.file.error_cursor();
         drop(core);
-        Ok(OpenFile::new(held, told, Some((seen, pages))))
+        Ok(OpenFile::new(held, cursor, Some((visible, pages))))
     }
 
     /// Closes an open file. Write errors are reported by [`Client::flush`] or [`Client::fsync`].
     pub fn release(self: &Arc<Self>, file: &OpenFile) {
-        self.let_go(&file.inode);
+        self.release_handle(&file.inode);
     }
 
     /// Writes into the buffer, waiting while it is full. Reports errors of earlier writes.
@@ -152,28 +153,28 @@ impl Client {
             return Err(FsError::FileTooLarge.into());
         }
         let mut at = offset;
-        for part in data.chunks(PIECE_SIZE as usize) {
-            self.write_part(file, at, part)?;
-            at += part.len() as u64;
+        for slice in data.chunks(PIECE_SIZE as usize) {
+            self.write_piece(file, at, slice)?;
+            at += slice.len() as u64;
         }
         Ok(())
     }
 
-    fn write_part(self: &Arc<Self>, file: &OpenFile, offset: u64, part: &[u8]) -> Result<()> {
+    fn write_piece(self: &Arc<Self>, file: &OpenFile, offset: u64, slice: &[u8]) -> Result<()> {
         let inode = &file.inode;
-        let permit = self.room(inode, part.len())?;
+        let permit = self.reserve_buffer(inode, slice.len())?;
         let mut core = inode.enter(self);
-        file.tell(&mut core, Occasion::Write)?;
+        file.report_error(&mut core, Syscall::Write)?;
         file.writes();
-        core.give_room(permit);
-        core.new.written();
-        let full = core.file.write(offset, part, self.clock.wall());
+        core.add_permit(permit);
+        core.attrs.written();
+        let full = core.file.write(offset, slice, self.clock.wall());
         let now = self.clock.monotonic();
-        core.file.mark_dirty(offset, part.len() as u64, now);
+        core.file.mark_dirty(offset, slice.len() as u64, now);
         core.last_used = now;
         drop(core);
         if full {
-            self.kick(inode);
+            self.flush_in_background(inode);
         }
         Ok(())
     }
@@ -183,22 +184,22 @@ impl Client {
         self.writable()?;
         let inode = &file.inode;
         let mut begins = None;
-        for part in data.chunks(PIECE_SIZE as usize) {
-            let permit = self.room(inode, part.len())?;
+        for slice in data.chunks(PIECE_SIZE as usize) {
+            let permit = self.reserve_buffer(inode, slice.len())?;
             let append = {
                 let mut core = inode.enter(self);
-                file.tell(&mut core, Occasion::Write)?;
+                file.report_error(&mut core, Syscall::Write)?;
                 file.writes();
                 core.last_used = self.clock.monotonic();
-                core.new.written();
-                let data = Bytes::copy_from_slice(part);
+                core.attrs.written();
+                let data = Bytes::copy_from_slice(slice);
                 Append::new(&core.file, data, self.clock.wall(), self.clock.monotonic())
             };
             let appended = self.run(inode, append)?;
-            inode.enter(self).give_room(permit);
+            inode.enter(self).add_permit(permit);
             begins.get_or_insert(appended.offset);
             if appended.full {
-                self.kick(inode);
+                self.flush_in_background(inode);
             }
         }
         Ok(begins.unwrap_or(0))
@@ -206,11 +207,11 @@ impl Client {
 
     /// Reserves space in the write buffer. After waiting in vain, it flushes this file's dirty data and then that of
     /// all others.
-    fn room(self: &Arc<Self>, inode: &Arc<Inode>, bytes: usize) -> Result<Permit> {
+    fn reserve_buffer(self: &Arc<Self>, inode: &Arc<Inode>, bytes: usize) -> Result<Permit> {
         let start = self.clock.monotonic();
         let mut growing = true;
         loop {
-            if let Some(permit) = self.write_budget.acquire(bytes, ROOM_PATIENCE) {
+            if let Some(permit) = self.write_budget.acquire(bytes, BUFFER_WAIT) {
                 return Ok(permit);
             }
             interrupt::check()?;
@@ -219,7 +220,7 @@ impl Client {
             if let Some(permit) = self.write_budget.acquire(bytes, Duration::ZERO) {
                 return Ok(permit);
             }
-            for other in self.known_inodes() {
+            for other in self.loaded_inodes() {
                 if other.id != inode.id && other.enter(self).file.buffered() > 0 {
                     self.send_all(&other, growing);
                 }
@@ -227,7 +228,7 @@ impl Client {
             // The growing extents of many files add up to too much, so send them too.
             growing = false;
             let since = self.clock.monotonic().saturating_sub(start);
-            if since > 2 * self.patience() {
+            if since > 2 * self.time_limit() {
                 let after_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
                 let last = "the write buffer stays full".to_owned();
                 return Err(ClientError::GaveUp { what: "write", after_ms, last });
@@ -242,8 +243,8 @@ impl Client {
             true => Flush::only_send(&inode.enter(self).file, now),
             false => Flush::new(&inode.enter(self).file, false, now),
         };
-        if let Err(error) = self.run_with(inode, send, Patience::Slice) {
-            tracing::debug!(inode = %inode.id, %error, "unsent bytes could not be sent to make room");
+        if let Err(error) = self.run_with(inode, send, WaitLimit::Slice) {
+            tracing::debug!(inode = %inode.id, %error, "failed to flush dirty data to free buffer space");
         }
     }
 
@@ -253,29 +254,35 @@ impl Client {
     pub fn flush(self: &Arc<Self>, file: &OpenFile) -> Result<()> {
         let wrote = file.take_wrote();
         let must_sync = wrote && self.write_back.is_behind();
-        if !must_sync && self.hold_back(&file.inode) {
-            return self.answered(file, wrote, Ok(()), Occasion::Close);
+        if !must_sync && self.defer_write_back(&file.inode) {
+            return self.flush_result(file, wrote, Ok(()), Syscall::Close);
         }
         let owes = {
             let mut core = file.inode.enter(self);
-            core.new.shown();
-            core.file.owes_flush(wrote) || !core.new.is_told()
+            core.attrs.publish();
+            core.file.owes_flush(wrote) || !core.attrs.is_sent()
         };
         let outcome = if owes { self.flush_and_commit(&file.inode, must_sync) } else { Ok(()) };
-        self.answered(file, wrote, outcome, Occasion::Close)
+        self.flush_result(file, wrote, outcome, Syscall::Close)
     }
 
     /// Implements `fsync(2)`: everything written before the call is durable as configured.
     pub fn fsync(self: &Arc<Self>, file: &OpenFile) -> Result<()> {
         let wrote = file.take_wrote();
         // Also make the file's name and its ancestors durable.
-        let outcome = self.masters.tell_changes().and_then(|()| self.flush_and_commit(&file.inode, true));
-        let outcome = outcome.and_then(|()| self.masters.teller().check_rejections(Some(file.inode())));
-        self.answered(file, wrote, outcome, Occasion::Sync)
+        let outcome = self.masters.flush_ops().and_then(|()| self.flush_and_commit(&file.inode, true));
+        let outcome = outcome.and_then(|()| self.masters.op_queue().check_rejections(Some(file.inode())));
+        self.flush_result(file, wrote, outcome, Syscall::Sync)
     }
 
     /// Returns the result of a flush or sync. After a failure, the next one covers the same writes.
-    fn answered(&self, file: &OpenFile, wrote: bool, outcome: Result<()>, occasion: Occasion) -> Result<()> {
+    fn flush_result(
+        &self,
+        file: &OpenFile,
+        wrote: bool,
+        outcome: Result<()>,
+        syscall: Syscall,
+    ) -> Result<()> {
         if wrote && outcome.is_err() {
             file.writes();
         }
@@ -283,7 +290,7 @@ impl Client {
             // The program may never see this result, so an error has to wait for the next call.
             return outcome;
         }
-        file.tell(&mut file.inode.enter(self), occasion).and(outcome)
+        file.report_error(&mut file.inode.enter(self), syscall).and(outcome)
     }
 
     /// Reserves nothing, but makes the file at least `offset + length` long, as `posix_fallocate(3)` promises.

@@ -2,26 +2,12 @@
 
 use std::sync::Arc;
 
-use mooseng_types::{Attr, FileKind, FileName, InodeId};
+use mooseng_types::{FileKind, FileName, InodeId};
 
-use super::{Caller, NewNode};
+use super::Client;
 use crate::Result;
-use crate::client::Client;
-use crate::file::Piece;
-
-/// Dirty data that cannot be written to its file.
-#[derive(Debug)]
-pub(crate) struct Rescue {
-    /// The file.
-    pub(crate) attr: Attr,
-    pub(crate) pieces: Vec<Piece>,
-}
-
-impl Rescue {
-    pub(crate) fn bytes(&self) -> usize {
-        self.pieces.iter().map(|piece| piece.data.len()).sum()
-    }
-}
+use crate::runtime::flusher::Rescue;
+use crate::types::{Caller, NewNode};
 
 impl Client {
     /// Saves the data and logs the result. The file itself reports the loss to programs.
@@ -33,7 +19,7 @@ impl Client {
                 tracing::error!(%inode, "dirty data conflicts with another client's change; saved it as /lost+found/{name}")
             }
             Err(error) => {
-                self.masters.teller().incidents.add(self.clock.monotonic());
+                self.masters.op_queue().incidents.add(self.clock.monotonic());
                 tracing::error!(%inode, %error, "failed to save conflicting dirty data in /lost+found; it is lost");
             }
         }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use mooseng_types::{FileName, FsError, InodeId};
 
-use super::RenameMode;
-use crate::client::Client;
+use super::Client;
+use crate::types::RenameMode;
 use crate::{Result, lock};
 
 impl Client {
     /// Flushes and syncs all files and names. Every file is tried. Fails once if accepted data was lost without a program being notified.
     pub fn sync_all(self: &Arc<Self>) -> Result<()> {
-        let mut outcome = self.masters.tell_changes();
-        for inode in self.known_inodes() {
+        let mut outcome = self.masters.flush_ops();
+        for inode in self.loaded_inodes() {
             outcome = outcome.and(self.flush_and_commit(&inode, true));
         }
         // An interrupted call must not consume the error report.
@@ -25,17 +25,19 @@ impl Client {
         while let Some(rescue) = self.write_back.take_rescue() {
             crate::interrupt::masked(|| self.save_to_lost_and_found(&rescue));
         }
-        let known =
-            self.known_inodes().into_iter().filter_map(|inode| inode.enter(self).file.take_unreported_loss());
-        let loss = known.last().or(lock(&self.kept_losses).take_unreported());
-        self.masters.teller().check_rejections(None).and(loss.map_or(Ok(()), Err))
+        let loaded = self
+            .loaded_inodes()
+            .into_iter()
+            .filter_map(|inode| inode.enter(self).file.take_unreported_loss());
+        let loss = loaded.last().or(lock(&self.kept_losses).take_unreported());
+        self.masters.op_queue().check_rejections(None).and(loss.map_or(Ok(()), Err))
     }
 
     /// Implements `fsync(2)` on a directory: every change of names before the call is durable. Fails once if the
     /// masters rejected a delegated operation in this directory.
     pub fn sync_directory(&self, directory: InodeId) -> Result<()> {
-        self.masters.tell_changes()?;
-        self.masters.teller().check_rejections(Some(directory))
+        self.masters.flush_ops()?;
+        self.masters.op_queue().check_rejections(Some(directory))
     }
 
     /// Before a rename destroys the file at `to`, waits until the file at `from` is durable, and fails if it has lost data.
@@ -46,7 +48,7 @@ impl Client {
         mode: RenameMode,
     ) -> Result<()> {
         match mode {
-            _ if self.knows_no_file() => Ok(()),
+            _ if self.has_no_inodes() => Ok(()),
             RenameMode::NoReplace => Ok(()),
             RenameMode::Replace => self.secure(from, to),
             RenameMode::Exchange => self.secure(from, to).and_then(|()| self.secure(to, from)),
@@ -55,12 +57,12 @@ impl Client {
 
     fn secure(self: &Arc<Self>, from: (InodeId, &FileName), to: (InodeId, &FileName)) -> Result<()> {
         let Some(moved) = self.resolve(from)? else { return Ok(()) };
-        let known = self.known(moved);
-        let damage = || match &known {
+        let loaded = self.loaded_inode(moved);
+        let damage = || match &loaded {
             Some(inode) => inode.enter(self).file.damage(),
             None => lock(&self.kept_losses).damage(moved),
         };
-        let dirty = known.as_ref().filter(|inode| !inode.enter(self).file.is_durable());
+        let dirty = loaded.as_ref().filter(|inode| !inode.enter(self).file.is_durable());
         if (dirty.is_none() && damage().is_none()) || self.resolve(to)?.is_none() {
             return Ok(());
         }
@@ -74,7 +76,7 @@ impl Client {
     }
 
     fn resolve(&self, (directory, name): (InodeId, &FileName)) -> Result<Option<InodeId>> {
-        match self.lookup_believed(directory, name) {
+        match self.lookup_cached(directory, name) {
             Ok((attr, _)) => Ok(Some(attr.inode)),
             Err(error) if error.is(FsError::NotFound) => Ok(None),
             Err(error) => Err(error),

@@ -28,7 +28,7 @@ use super::reply::Sent;
 use super::unreported::Scope;
 use super::{FuseFs, control, short_read};
 use crate::Result;
-use crate::fs::{Caller, NewNode, RenameMode, XattrMode};
+use crate::types::{Caller, NewNode, RenameMode, XattrMode};
 
 /// The block size that `statfs(2)` reports.
 const STAT_BLOCK: u64 = 4096;
@@ -47,14 +47,14 @@ impl Adapter {
     /// Makes a directory entry for a new object that is not opened.
     fn make(&self, req: &Request, parent: INodeNo, name: &OsStr, node: NewNode, reply: ReplyEntry) {
         self.0.serve(on(req, Kind::Change, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
-            let made = file_name(name).and_then(|name| fs.client.make(id(parent), &name, &node));
-            fs.entry(parent, name, made, call);
+            let created = file_name(name).and_then(|name| fs.client.make(id(parent), &name, &node));
+            fs.entry(parent, name, created, call);
         });
     }
 
     /// Rejects a request without calling the client.
     fn reject<R: super::Reply>(&self, reply: R, error: Errno) {
-        let _answering = self.0.turns.answer();
+        let _guard = self.0.dispatcher.begin_request();
         reply.into_any().error(error);
     }
 
@@ -141,17 +141,17 @@ impl Filesystem for Adapter {
         let thread = req.pid();
         self.0.serve(on(req, Kind::Query, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
             let found = file_name(name).and_then(|name| {
-                if !fs.told_stale.has(thread, fs.now()) {
-                    return fs.client.lookup_believed(id(parent), &name);
+                if !fs.stale_retries.has(thread, fs.now()) {
+                    return fs.client.lookup_cached(id(parent), &name);
                 }
                 // Prefetched entries may be stale too.
                 let attr = fs.client.lookup(id(parent), &name)?;
-                fs.told_stale.found(thread, attr);
+                fs.stale_retries.found(thread, attr);
                 Ok((attr, Duration::ZERO))
             });
             if let Err(error) = &found {
-                fs.told_stale.end(thread);
-                if error.is(FsError::NotFound) && fs.subleases {
+                fs.stale_retries.end(thread);
+                if error.is(FsError::NotFound) && fs.kernel_leases {
                     return fs.absent(parent, name, call);
                 }
             }
@@ -162,8 +162,8 @@ impl Filesystem for Adapter {
     fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
         let thread = req.pid();
         self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            call.finish(fs.attributes(id(ino), thread), |reply, (attr, left)| {
-                reply.attr(&fs.believed(&attr, None, left).0, &fs.tell(&attr));
+            call.finish(fs.attributes(id(ino), thread), |reply, (attr, ttl)| {
+                reply.attr(&fs.timeouts(&attr, None, ttl).0, &fs.record_attr(&attr));
             });
         });
     }
@@ -213,7 +213,7 @@ impl Filesystem for Adapter {
                 }
             });
             call.finish(result, |reply, attr| {
-                reply.attr(&fs.believed(&attr, None, Duration::MAX).0, &fs.tell(&attr));
+                reply.attr(&fs.timeouts(&attr, None, Duration::MAX).0, &fs.record_attr(&attr));
             });
         });
     }
@@ -311,10 +311,10 @@ impl Filesystem for Adapter {
                 });
                 fs.names_changed(parent);
                 fs.names_changed(newparent);
-                if fs.subleases && result.is_ok() {
+                if fs.kernel_leases && result.is_ok() {
                     let names = [(id(newparent), newname), (id(parent), name)];
                     let moved = if mode == RenameMode::Exchange { &names[..] } else { &names[..1] };
-                    fs.client.beliefs.sublease_moved(moved);
+                    fs.client.meta_cache.kernel_lease_renamed(moved);
                 }
                 empty(result, call);
             },
@@ -358,9 +358,9 @@ impl Filesystem for Adapter {
             fs.names_changed(parent);
             let late = call.deliver(created, |reply, (attr, handle, how)| {
                 // The kernel takes one timeout for both.
-                let (of_attributes, of_name) = fs.believed(&attr, Some((id(parent), name)), Duration::MAX);
+                let (of_attributes, of_name) = fs.timeouts(&attr, Some((id(parent), name)), Duration::MAX);
                 let generation = Generation(attr.generation);
-                reply.created(&of_attributes.min(of_name), &fs.tell(&attr), generation, handle, how);
+                reply.created(&of_attributes.min(of_name), &fs.record_attr(&attr), generation, handle, how);
             });
             if let Some(Ok((attr, handle, _))) = late {
                 fs.undo_open(attr.inode, handle, OpenFlags(flags));
@@ -476,8 +476,8 @@ impl Filesystem for Adapter {
     }
 
     fn opendir(&self, _req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        let _answering = self.0.turns.answer();
-        if self.0.subleases {
+        let _guard = self.0.dispatcher.begin_request();
+        if self.0.kernel_leases {
             // The kernel then opens directories by itself and caches their listings.
             return reply.error(Errno::ENOSYS);
         }
@@ -511,7 +511,7 @@ impl Filesystem for Adapter {
                 let Some(attr) = &entry.attr else { return false };
                 let (name, generation) = (OsStr::from_bytes(entry.name), Generation(attr.generation));
                 let add = |reply: &mut ReplyDirectoryPlus| {
-                    reply.add(entry.ino, entry.cookie, name, &entry.left, &fs.tell(attr), generation)
+                    reply.add(entry.ino, entry.cookie, name, &entry.ttl, &fs.record_attr(attr), generation)
                 };
                 call.fill(!entry.is_dot(), add).unwrap_or(true)
             });
@@ -527,7 +527,7 @@ impl Filesystem for Adapter {
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
-        let _answering = self.0.turns.answer();
+        let _guard = self.0.dispatcher.begin_request();
         drop(self.0.dirs.remove(fh));
         reply.ok();
     }

@@ -58,7 +58,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_lone_writer_bypasses_the_cache_and_nobody_uses_the_cache_beside_it(
+        fn sole_writer_and_later_handles_bypass_cache(
             steps in prop::collection::vec((0..6_usize, any::<prop::sample::Index>()), 0..60),
         ) {
             let (mut bypass, mut open) = (Bypass::default(), Vec::new());

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unknown_thread_is_judged_by_its_ids() {
+    fn unknown_thread_falls_back_to_request_ids() {
         let of = |uid| Ids { thread: 0, uid: Some(uid), gid: Some(5) }.credentials();
         assert_eq!(of(0), Credentials { groups: vec![5], keeps_set_id: true, acts_as_owner: true });
         assert_eq!(of(1), Credentials { groups: vec![5], keeps_set_id: false, acts_as_owner: false });
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_killed_process_is_recognised() {
+    fn killed_process_is_detected() {
         let mut child = std::process::Command::new("sleep").arg("100").spawn().unwrap();
         assert!(!is_killed(child.id()));
         child.kill().unwrap();

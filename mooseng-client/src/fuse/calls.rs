@@ -240,8 +240,8 @@ impl Calls {
         let mut state = lock(&self.state);
         let received = state.table.received();
         while let Some(stalls_at) = state.table.read_stalls_at(inode, received) {
-            let Some(left) = stalls_at.checked_sub(self.clock.monotonic()) else { return false };
-            state = wait(&self.ended, state, left);
+            let Some(remaining) = stalls_at.checked_sub(self.clock.monotonic()) else { return false };
+            state = wait(&self.ended, state, remaining);
         }
         true
     }

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_survives_encoding_and_further_keys() {
+    fn status_round_trips_and_ignores_unknown_keys() {
         let status = Status { received: 9, in_progress: 2, open_files: 1 };
         assert_eq!(Status::decode(&format!("new=x {}", status.encode())), Some(status));
         assert_eq!(Status::decode("received=1"), None);

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_before_and_after_the_epoch_pass_unchanged() {
+    fn times_round_trip_around_epoch() {
         for ns in [0, 1, -1, 1_700_000_000_123_456_789, -5_000_000_001] {
             let time = TimeNs::from_raw(ns);
             assert_eq!(time_ns(system_time(time)), time);
@@ -102,15 +102,15 @@ mod tests {
     }
 
     #[test]
-    fn only_a_label_that_is_not_there_says_that_there_are_none() {
-        let told = |name: &str, error: FsError| unlabelled(name.as_bytes(), error.into()).errno();
-        assert_eq!(told("security.selinux", FsError::NoAttribute), libc::EOPNOTSUPP);
-        assert_eq!(told("user.selinux", FsError::NoAttribute), libc::ENODATA);
-        assert_eq!(told("security.selinux", FsError::Io), libc::EIO);
+    fn only_missing_selinux_label_maps_to_unsupported() {
+        let reply = |name: &str, error: FsError| unlabelled(name.as_bytes(), error.into()).errno();
+        assert_eq!(reply("security.selinux", FsError::NoAttribute), libc::EOPNOTSUPP);
+        assert_eq!(reply("user.selinux", FsError::NoAttribute), libc::ENODATA);
+        assert_eq!(reply("security.selinux", FsError::Io), libc::EIO);
     }
 
     #[test]
-    fn a_mode_without_a_type_is_a_regular_file() {
+    fn mode_without_type_is_regular_file() {
         assert_eq!(kind_of_mode(0o644).unwrap(), FileKind::File);
         assert_eq!(kind_of_mode(libc::S_IFIFO | 0o600).unwrap(), FileKind::Fifo);
         assert!(kind_of_mode(0o030_000).is_err());

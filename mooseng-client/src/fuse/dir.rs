@@ -13,10 +13,10 @@ use mooseng_types::{Attr, FileKind, InodeId, TimeNs};
 
 use super::FuseFs;
 use super::convert::id;
-use super::told::{BRIEFLY, SUBLEASED};
-use crate::client::Client;
-use crate::fs::{DirPage, ToldPage};
-use crate::session::{Asked, Sublease};
+use super::entry::{KERNEL_LEASE_TTL, SHORT_TTL};
+use crate::cache::{KernelLease, RequestStamp};
+use crate::fs::{Client, FetchedPage};
+use crate::types::DirPage;
 use crate::{Result, lock};
 
 /// Entries per page.
@@ -31,7 +31,7 @@ const WAITED_FOR: u32 = 256;
 const PAGES_AHEAD: usize = 8;
 /// A prefetched page that takes longer is requested directly, because the fetcher thread may be waiting for a
 /// chunkserver.
-const AHEAD_PATIENCE: Duration = Duration::from_millis(20);
+const PREFETCH_WAIT: Duration = Duration::from_millis(20);
 const DOT: u64 = 1;
 const DOT_DOT: u64 = 2;
 
@@ -43,7 +43,7 @@ pub(super) struct Listed<'a> {
     pub(super) name: &'a [u8],
     pub(super) attr: Option<Attr>,
     /// How long the name and the attributes may be cached.
-    pub(super) left: Duration,
+    pub(super) ttl: Duration,
 }
 
 impl Listed<'_> {
@@ -67,18 +67,18 @@ struct Ahead {
     /// The cookie that the first of them follows.
     cookie: u64,
     plus: bool,
-    pages: Receiver<Answer>,
+    pages: Receiver<FetchResult>,
 }
 
 /// A fetched page, and a time that its names are no older than.
-type Answer = Result<(ToldPage, Asked)>;
+type FetchResult = Result<(FetchedPage, RequestStamp)>;
 
 #[derive(Debug)]
 struct Page {
     page: DirPage,
     plus: bool,
-    asked: Asked,
-    listed: Asked,
+    requested_at: RequestStamp,
+    listed: RequestStamp,
     /// The cookie that the page follows.
     start: u64,
     /// The last cookie returned, and the index of the next entry.
@@ -106,7 +106,7 @@ impl Page {
     }
 
     /// Whether entries with the last returned cookie remain, which a new page would omit.
-    fn is_parted(&self, position: usize) -> bool {
+    fn splits_cookie(&self, position: usize) -> bool {
         position > 0 && self.page.entries.get(position).is_some_and(|next| next.cookie == self.place.0)
     }
 }
@@ -122,10 +122,10 @@ impl FuseFs {
         mut add: impl FnMut(&Listed<'_>) -> bool,
     ) -> Result<()> {
         let (thread, directory, handle) = (at.0, id(at.1), at.2);
-        if !self.subleases {
+        if !self.kernel_leases {
             return self.list_from(&mut lock(&*self.dirs.get(handle)?), offset, plus, add);
         }
-        let dir = self.lists.get(thread, directory);
+        let dir = self.listings.get(thread, directory);
         let mut dir = lock(&dir);
         let mut has_more = false;
         let listed = self.list_from(&mut dir, offset, plus, |entry| {
@@ -133,11 +133,11 @@ impl FuseFs {
             add(entry)
         });
         if !has_more {
-            self.lists.end(thread, directory);
+            self.listings.end(thread, directory);
         }
         // The kernel caches the listing. It is invalidated when the directory changes, or at once if there is no lease.
         if let Some(page) = &dir.page {
-            self.client.beliefs.sublease_list(directory, page.listed);
+            self.client.meta_cache.kernel_lease_listing(directory, page.listed);
         }
         listed
     }
@@ -166,20 +166,20 @@ impl FuseFs {
         }
         let directory = dir.inode;
         let (page, from) = self.page(dir, offset, plus)?;
-        let age = self.client.beliefs.now().saturating_sub(page.asked.at);
-        let left = self.client.config().believed().saturating_sub(age);
+        let age = self.client.meta_cache.now().saturating_sub(page.requested_at.at);
+        let ttl = self.client.config().cache_ttl().saturating_sub(age);
         for position in from..page.page.entries.len() {
             let entry = &page.page.entries[position];
-            let attr = entry.attr.map(|attr| self.client.seen(attr, page.asked.stamp));
-            let left = attr.map_or(left, |attr| {
+            let attr = entry.attr.map(|attr| self.client.visible(attr, page.requested_at.stamp));
+            let ttl = attr.map_or(ttl, |attr| {
                 // Entries changed locally since the page was fetched must not be cached, so the kernel asks again.
                 let changed = [directory, entry.inode];
-                let is_old = || self.client.beliefs.is_any_changed_since(&changed, page.asked);
-                match self.sublease(&attr, Some((directory, &entry.name))) {
-                    Sublease { attributes: true, name: true, .. } => SUBLEASED,
+                let is_old = || self.client.meta_cache.is_any_changed_since(&changed, page.requested_at);
+                match self.kernel_lease(&attr, Some((directory, &entry.name))) {
+                    KernelLease { attributes: true, name: true, .. } => KERNEL_LEASE_TTL,
                     _ if is_old() => Duration::ZERO,
-                    Sublease { attributes_briefly: true, name: true, .. } => BRIEFLY,
-                    _ => left,
+                    KernelLease { attributes_briefly: true, name: true, .. } => SHORT_TTL,
+                    _ => ttl,
                 }
             });
             let listed = Listed {
@@ -188,7 +188,7 @@ impl FuseFs {
                 kind: entry.kind,
                 name: &entry.name,
                 attr,
-                left,
+                ttl,
             };
             if add(&listed) {
                 break;
@@ -200,79 +200,86 @@ impl FuseFs {
 
     /// Returns the page that continues after `offset` and the position in it, fetching one if needed.
     fn page<'a>(&self, dir: &'a mut OpenDir, offset: u64, plus: bool) -> Result<(&'a mut Page, usize)> {
-        let at_hand = dir.page.take().and_then(|page| {
+        let cached_page = dir.page.take().and_then(|page| {
             let position = page.position(offset)?;
             // The kernel's cached listing must be consistent, even if different callers read its pages.
-            let is_kept_old =
-                || self.subleases && self.client.beliefs.is_any_changed_since(&[dir.inode], page.listed);
-            let fresh = self.is_fresh(&page.asked, plus) && !is_kept_old();
-            let usable = (page.plus || !plus) && (fresh || page.is_parted(position));
+            let is_kept_old = || {
+                self.kernel_leases && self.client.meta_cache.is_any_changed_since(&[dir.inode], page.listed)
+            };
+            let fresh = self.is_fresh(&page.requested_at, plus) && !is_kept_old();
+            let usable = (page.plus || !plus) && (fresh || page.splits_cookie(position));
             usable.then_some((page, position))
         });
-        let (page, position) = match at_hand {
+        let (page, position) = match cached_page {
             Some(found) => found,
             None => {
                 let cookie = if offset <= DOT_DOT { 0 } else { offset };
-                let (told, listed) = match self.take_ahead(dir, cookie, plus) {
-                    Some(come) => come,
+                let (fetched, listed) = match self.take_prefetched(dir, cookie, plus) {
+                    Some(prefetched) => prefetched,
                     None => {
-                        let entries_max = if self.subleases { WAITED_FOR } else { PAGE };
-                        ask(&self.client, dir.inode, cookie, plus, entries_max)?
+                        let entries_max = if self.kernel_leases { WAITED_FOR } else { PAGE };
+                        fetch_page(&self.client, dir.inode, cookie, plus, entries_max)?
                     }
                 };
-                let (page, asked) = self.client.learn_page(dir.inode, told);
-                (Page { page, plus, asked, listed, start: offset, place: (offset, 0) }, 0)
+                let (page, requested_at) = self.client.insert_page(dir.inode, fetched);
+                (Page { page, plus, requested_at, listed, start: offset, place: (offset, 0) }, 0)
             }
         };
         // Only a request that continues the listing shows whether the caller wants attributes.
-        if offset > DOT_DOT && dir.ahead.is_none() && self.subleases && !page.page.end {
+        if offset > DOT_DOT && dir.ahead.is_none() && self.kernel_leases && !page.page.end {
             let last = page.page.entries.last().map(|last| last.cookie);
-            dir.ahead = last.and_then(|last| ask_ahead(&self.client, dir.inode, last, plus));
+            dir.ahead = last.and_then(|last| prefetch_pages(&self.client, dir.inode, last, plus));
         }
         Ok((dir.page.insert(page), position))
     }
 
     /// Whether attributes requested at that time, if any are wanted, are still fresh.
-    fn is_fresh(&self, asked: &Asked, plus: bool) -> bool {
-        let at_least = if self.subleases { BRIEFLY } else { Duration::ZERO };
-        !plus || self.client.beliefs.now().saturating_sub(asked.at) <= self.attr_timeout.max(at_least)
+    fn is_fresh(&self, requested_at: &RequestStamp, plus: bool) -> bool {
+        let at_least = if self.kernel_leases { SHORT_TTL } else { Duration::ZERO };
+        !plus
+            || self.client.meta_cache.now().saturating_sub(requested_at.at) <= self.attr_timeout.max(at_least)
     }
 
     /// Returns the prefetched page and its listing time, if it is the wanted one and still current.
-    fn take_ahead(&self, dir: &mut OpenDir, cookie: u64, plus: bool) -> Option<(ToldPage, Asked)> {
+    fn take_prefetched(
+        &self,
+        dir: &mut OpenDir,
+        cookie: u64,
+        plus: bool,
+    ) -> Option<(FetchedPage, RequestStamp)> {
         let ahead = dir.ahead.take().filter(|ahead| ahead.cookie == cookie && ahead.plus == plus)?;
         waits::begin();
-        let (told, listed) = ahead.pages.recv_timeout(AHEAD_PATIENCE).ok()?.ok()?;
-        let is_old = self.client.beliefs.is_any_changed_since(&[dir.inode], listed);
-        if is_old || !self.is_fresh(&told.asked(), plus) {
+        let (fetched, listed) = ahead.pages.recv_timeout(PREFETCH_WAIT).ok()?.ok()?;
+        let is_old = self.client.meta_cache.is_any_changed_since(&[dir.inode], listed);
+        if is_old || !self.is_fresh(&fetched.requested_at(), plus) {
             return None;
         }
-        dir.ahead = told.next().map(|cookie| Ahead { cookie, ..ahead });
-        Some((told, listed))
+        dir.ahead = fetched.next().map(|cookie| Ahead { cookie, ..ahead });
+        Some((fetched, listed))
     }
 }
 
 /// Requests the page after `cookie`. Its names are no older than the returned time.
-fn ask(client: &Client, directory: InodeId, cookie: u64, plus: bool, entries_max: u32) -> Answer {
-    let listed = client.beliefs.ask();
+fn fetch_page(client: &Client, directory: InodeId, cookie: u64, plus: bool, entries_max: u32) -> FetchResult {
+    let listed = client.meta_cache.stamp();
     let entries_max = match (plus, cookie) {
         (false, _) => entries_max,
         (true, 0) => FIRST_PAGE,
         (true, _) => entries_max.min(FULL_PAGE),
     };
-    Ok((client.page_believed(directory, cookie, entries_max, plus)?, listed))
+    Ok((client.page_cached(directory, cookie, entries_max, plus)?, listed))
 }
 
 /// Prefetches that page and the following ones in sequence.
-fn ask_ahead(client: &Arc<Client>, directory: InodeId, cookie: u64, plus: bool) -> Option<Ahead> {
+fn prefetch_pages(client: &Arc<Client>, directory: InodeId, cookie: u64, plus: bool) -> Option<Ahead> {
     let (for_job, (sender, pages)) = (Arc::clone(client), sync_channel(PAGES_AHEAD));
     let is_queued = client.fetchers.try_submit(move || {
         let mut next = Some(cookie);
         for number in 1..=PAGES_AHEAD {
             let Some(cookie) = next else { return };
-            let answer = ask(&for_job, directory, cookie, plus, PAGE.min(WAITED_FOR << number));
-            next = answer.as_ref().ok().and_then(|(told, _)| told.next());
-            if sender.send(answer).is_err() {
+            let result = fetch_page(&for_job, directory, cookie, plus, PAGE.min(WAITED_FOR << number));
+            next = result.as_ref().ok().and_then(|(fetched, _)| fetched.next());
+            if sender.send(result).is_err() {
                 // The listing was abandoned.
                 return;
             }
@@ -286,7 +293,7 @@ fn ask_ahead(client: &Arc<Client>, directory: InodeId, cookie: u64, plus: bool) 
 fn dot(inode: InodeId, cookie: u64, name: &[u8], plus: bool) -> Listed<'_> {
     let attr = plus.then(|| bare_directory(inode));
     let ino = INodeNo(if plus { 0 } else { inode.raw() });
-    Listed { ino, cookie, kind: FileKind::Directory, name, attr, left: Duration::ZERO }
+    Listed { ino, cookie, kind: FileKind::Directory, name, attr, ttl: Duration::ZERO }
 }
 
 /// Returns dummy directory attributes in which only the inode number matters.
@@ -313,7 +320,7 @@ pub(super) fn bare_directory(inode: InodeId) -> Attr {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fs::DirEntry;
+    use crate::types::DirEntry;
 
     fn page(cookies: &[u64], end: bool) -> Page {
         let entry = |cookie: &u64| DirEntry {
@@ -326,17 +333,17 @@ mod tests {
         };
         let entries = cookies.iter().map(entry).collect();
         let page = DirPage { entries, end, parent: InodeId::ROOT, leased: false };
-        let asked = Asked { stamp: 0, at: Duration::ZERO };
-        Page { page, plus: false, asked, listed: asked, start: 2, place: (2, 0) }
+        let requested_at = RequestStamp { stamp: 0, at: Duration::ZERO };
+        Page { page, plus: false, requested_at, listed: requested_at, start: 2, place: (2, 0) }
     }
 
     #[test]
-    fn a_list_goes_on_where_it_stopped_also_between_entries_of_one_cookie() {
+    fn listing_resumes_within_shared_cookie() {
         let mut page = page(&[10, 20, 20, 20, 30], false);
         assert_eq!(page.position(2), Some(0));
         page.place = (20, 2);
         assert_eq!(page.position(20), Some(2));
-        assert!(page.is_parted(2));
+        assert!(page.splits_cookie(2));
         assert_eq!(page.position(10), Some(1));
         page.place = (30, 5);
         assert_eq!(page.position(30), None);
@@ -345,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_the_last_page_needs_no_other() {
+    fn end_of_last_page_needs_no_fetch() {
         let mut page = page(&[10], true);
         page.place = (10, 1);
         assert_eq!(page.position(10), Some(1));

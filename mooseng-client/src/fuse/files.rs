@@ -11,10 +11,10 @@ use super::calls::Call;
 use super::convert::{file_name, id};
 use super::privileges::Cause;
 use super::unreported::Scope;
-use crate::edge::inode::OpenFile;
-use crate::edge::subleases::KernelCache as _;
 use crate::file::Pages;
-use crate::fs::NewNode;
+use crate::fs::inode::OpenFile;
+use crate::runtime::kernel_leases::KernelCache as _;
+use crate::types::NewNode;
 use crate::{Result, interrupt, lock};
 
 /// A write request without its data.
@@ -29,14 +29,14 @@ pub(super) struct Write {
 
 impl FuseFs {
     fn open_current(&self, ino: INodeNo, only_reads: bool, thread: u32) -> Result<Arc<OpenFile>> {
-        if self.told_stale.again(thread, id(ino), self.now()).is_some() {
+        if self.stale_retries.again(thread, id(ino), self.now()).is_some() {
             // The kernel does not retry again once it has found an object.
-            self.told_stale.end(thread);
+            self.stale_retries.end(thread);
             return self.client.open(id(ino));
         }
         self.client.open_named(id(ino), only_reads).inspect_err(|error| {
             if error.is(FsError::Stale) {
-                self.told_stale.note(thread, self.now());
+                self.stale_retries.note(thread, self.now());
             }
         })
     }
@@ -49,32 +49,32 @@ impl FuseFs {
     ) -> Result<(FileHandle, FopenFlags)> {
         let only_reads = flags.acc_mode() == OpenAccMode::O_RDONLY;
         let file = self.open_current(ino, only_reads, thread)?;
-        let mut answer = self.cache_flags(id(ino), flags);
+        let mut open_flags = self.cache_flags(id(ino), flags);
         if let Some((attr, pages)) = file.as_opened() {
             // Check this before the kernel cache state: an invalidation that finishes in between is marked as doubted
             // there.
-            let noted = self.client.foreign.is_noted(attr.inode);
+            let noted = self.client.stale_pages.is_noted(attr.inode);
             let trusted = self.kernel.opens(&attr, pages, self.client.clock.monotonic());
             if pages == Pages::Right {
-                answer |= FopenFlags::FOPEN_KEEP_CACHE;
+                open_flags |= FopenFlags::FOPEN_KEEP_CACHE;
             }
             if (noted || !trusted) && self.direct_maps && !self.writes_back {
-                answer |= FopenFlags::FOPEN_DIRECT_IO;
+                open_flags |= FopenFlags::FOPEN_DIRECT_IO;
             }
         }
         // A read-only handle has nothing to flush at close.
         if only_reads {
-            answer |= FopenFlags::FOPEN_NOFLUSH;
+            open_flags |= FopenFlags::FOPEN_NOFLUSH;
         }
-        Ok((self.files.add(file), answer))
+        Ok((self.files.add(file), open_flags))
     }
 
     /// Appends. If the end is not where the kernel expected, its cached length and pages are invalidated.
-    fn append(&self, file: &OpenFile, believed: u64, data: &[u8]) -> Result<()> {
+    fn append(&self, file: &OpenFile, expected_offset: u64, data: &[u8]) -> Result<()> {
         let offset = self.client.append(file, data)?;
-        if offset != believed {
-            self.kernel.forget_attributes(file.inode());
-            self.client.foreign.note(file.inode());
+        if offset != expected_offset {
+            self.kernel.invalidate_attributes(file.inode());
+            self.client.stale_pages.note(file.inode());
         }
         Ok(())
     }
@@ -116,21 +116,21 @@ impl FuseFs {
             if is_write_back {
                 // A kernel that writes back sets the time afterwards, which commits.
                 if !self.writes_back && self.client.written_by_mapping(file.inode()) {
-                    self.kernel.ask_anew(file.inode());
+                    self.kernel.invalidate_own_change(file.inode());
                 }
                 return self.client.write(&file, write.offset, data);
             }
             self.client.drop_capabilities(&file.inode)?;
             if appends {
                 if self.unreported.take_append(write.handle.0, data) {
-                    self.kernel.forget_attributes(file.inode());
+                    self.kernel.invalidate_attributes(file.inode());
                     return Ok(());
                 }
                 return self.append(&file, write.offset, data);
             }
             // The kernel may cache these bytes, so the masters must report when other clients overwrite them.
             if !lock(&self.bypass).is_bypassed(file.inode()) {
-                self.client.look_again(&file.inode);
+                self.client.revalidate(&file.inode);
             }
             interrupt::check()?;
             self.client.write(&file, write.offset, data)
@@ -165,7 +165,7 @@ impl FuseFs {
 
     /// Undoes an open whose reply did not reach the kernel. That reply may have been the one to invalidate old pages.
     pub(super) fn undo_open(&self, inode: InodeId, handle: FileHandle, flags: OpenFlags) {
-        self.client.foreign.note(inode);
+        self.client.stale_pages.note(inode);
         self.release(handle, flags);
     }
 }

@@ -31,10 +31,10 @@ impl FuseFs {
         if !self.drops_privileges {
             return Ok(None);
         }
-        let open = self.client.known(inode).and_then(|file| file.enter(&self.client).seen());
+        let open = self.client.loaded_inode(inode).and_then(|file| file.enter(&self.client).visible());
         let attr = match open {
             Some(attr) => attr,
-            None => self.client.getattr_believed(inode)?.0,
+            None => self.client.getattr_cached(inode)?.0,
         };
         if attr.mode & (SET_UID | SET_GID) == 0 {
             return Ok(None);
@@ -47,7 +47,7 @@ impl FuseFs {
     pub(super) fn clear_set_id(&self, inode: InodeId, cause: Cause, ids: Ids) -> Result<()> {
         if let mode @ Some(_) = self.reduced_mode(inode, cause, ids)? {
             self.client.setattr(inode, SetAttr { mode, ..SetAttr::default() })?;
-            self.kernel.ask_anew(inode);
+            self.kernel.invalidate_own_change(inode);
         }
         Ok(())
     }

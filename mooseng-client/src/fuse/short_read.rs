@@ -17,7 +17,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_read_ahead_with_whole_pages_beyond_the_end_is_failed() {
+    fn only_read_ahead_far_past_end_fails() {
         for page in [4096, 65_536] {
             assert!(is_stale_read_ahead(32 * page, 0, page));
             assert!(is_stale_read_ahead(32 * page, 31 * page, page));

@@ -16,7 +16,7 @@ const THREADS_MAX: usize = 4096;
 const TRIES_FOR: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy)]
-struct Told {
+struct Retry {
     at: Duration,
     /// The result of the last lookup. The kernel caches it only for the call that looked it up.
     found: Option<Attr>,
@@ -24,7 +24,7 @@ struct Told {
 
 /// How a retrying thread reached an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Again {
+pub(super) enum RetryPath {
     /// By a lookup just now, which returned these attributes.
     ByName(Attr),
     /// Without a lookup.
@@ -32,22 +32,22 @@ pub(super) enum Again {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct ToldStale(Mutex<HashMap<u32, Told>>);
+pub(super) struct StaleRetries(Mutex<HashMap<u32, Retry>>);
 
-impl ToldStale {
+impl StaleRetries {
     /// Records that the thread receives `ESTALE`.
     pub(super) fn note(&self, thread: u32, now: Duration) {
         let mut threads = lock(&self.0);
         if threads.len() >= THREADS_MAX {
             threads.clear();
         }
-        threads.insert(thread, Told { at: now, found: None });
+        threads.insert(thread, Retry { at: now, found: None });
     }
 
     /// Whether the thread received `ESTALE` and may be about to retry.
     pub(super) fn has(&self, thread: u32, now: Duration) -> bool {
         let mut threads = lock(&self.0);
-        let is_over = threads.get(&thread).is_some_and(|told| now >= told.at + TRIES_FOR);
+        let is_over = threads.get(&thread).is_some_and(|retry| now >= retry.at + TRIES_FOR);
         if is_over {
             threads.remove(&thread);
         }
@@ -56,8 +56,8 @@ impl ToldStale {
 
     /// Records the result of the retrying thread's lookup.
     pub(super) fn found(&self, thread: u32, attr: Attr) {
-        if let Some(told) = lock(&self.0).get_mut(&thread) {
-            told.found = Some(attr);
+        if let Some(retry) = lock(&self.0).get_mut(&thread) {
+            retry.found = Some(attr);
         }
     }
 
@@ -67,13 +67,13 @@ impl ToldStale {
     }
 
     /// Returns how the thread reached this object, if it is retrying.
-    pub(super) fn again(&self, thread: u32, inode: InodeId, now: Duration) -> Option<Again> {
+    pub(super) fn again(&self, thread: u32, inode: InodeId, now: Duration) -> Option<RetryPath> {
         if !self.has(thread, now) {
             return None;
         }
         match lock(&self.0).get(&thread)?.found {
-            Some(found) => (found.inode == inode).then_some(Again::ByName(found)),
-            None => Some(Again::Directly),
+            Some(found) => (found.inode == inode).then_some(RetryPath::ByName(found)),
+            None => Some(RetryPath::Directly),
         }
     }
 }
@@ -89,30 +89,26 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_that_was_told_gets_what_it_finds_when_it_tries_again_and_nothing_that_it_knew_before() {
-        let (told, inode) = (ToldStale::default(), InodeId::from_raw(7));
-        assert_eq!(told.again(1, inode, NOW), None);
-        told.note(1, NOW);
-        assert_eq!(told.again(2, inode, NOW), None, "another thread");
-        assert_eq!(told.again(1, inode, NOW), Some(Again::Directly));
-        told.found(1, attr(8));
-        assert_eq!(told.again(1, inode, NOW), None, "the name leads to something else now");
-        told.found(1, attr(7));
-        assert_eq!(
-            [told.again(1, inode, NOW); 2],
-            [Some(Again::ByName(attr(7))); 2],
-            "looked at, and opened"
-        );
-        assert_eq!(told.again(1, inode, NOW + TRIES_FOR), None, "that is another call");
-        told.note(1, NOW);
-        told.end(1);
-        assert!(!told.has(1, NOW));
+    fn estale_retry_accepts_only_its_own_lookup() {
+        let (retry, inode) = (StaleRetries::default(), InodeId::from_raw(7));
+        assert_eq!(retry.again(1, inode, NOW), None);
+        retry.note(1, NOW);
+        assert_eq!(retry.again(2, inode, NOW), None, "another thread");
+        assert_eq!(retry.again(1, inode, NOW), Some(RetryPath::Directly));
+        retry.found(1, attr(8));
+        assert_eq!(retry.again(1, inode, NOW), None, "the name has another target now");
+        retry.found(1, attr(7));
+        assert_eq!([retry.again(1, inode, NOW); 2], [Some(RetryPath::ByName(attr(7))); 2], "stat, then open");
+        assert_eq!(retry.again(1, inode, NOW + TRIES_FOR), None, "that is another call");
+        retry.note(1, NOW);
+        retry.end(1);
+        assert!(!retry.has(1, NOW));
     }
 
     #[test]
-    fn no_more_threads_are_remembered_than_there_is_room_for() {
-        let told = ToldStale::default();
-        (0..3 * THREADS_MAX as u32).for_each(|thread| told.note(thread, NOW));
-        assert!(lock(&told.0).len() <= THREADS_MAX);
+    fn tracked_threads_are_bounded() {
+        let retry = StaleRetries::default();
+        (0..3 * THREADS_MAX as u32).for_each(|thread| retry.note(thread, NOW));
+        assert!(lock(&retry.0).len() <= THREADS_MAX);
     }
 }

@@ -71,7 +71,7 @@ mod tests {
     use crate::Loss;
 
     #[test]
-    fn a_loss_reaches_the_next_sync_of_its_scope_once() {
+    fn loss_reaches_next_sync_of_its_scope_once() {
         let unreported = Unreported::default();
         unreported.keep(Scope::Handle(1), Loss::LeaseTaken.into());
         unreported.keep(Scope::Handle(1), ClientError::Interrupted);
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_next_append_of_the_same_data_is_a_retry() {
+    fn only_next_identical_append_is_a_retry() {
         let unreported = Unreported::default();
         unreported.keep_append(1, b"record");
         assert!(!unreported.take_append(2, b"record"));

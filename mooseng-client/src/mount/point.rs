@@ -1,9 +1,8 @@
 //! Mount point checks, with one-line errors that include a remedy.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::{fs, io};
 
 use anyhow::{Context as _, anyhow, bail};
 use rustix::io::Errno;
@@ -17,23 +16,23 @@ pub(super) fn check(path: &Path) -> anyhow::Result<()> {
     if !Path::new("/dev/fuse").exists() {
         bail!("/dev/fuse is missing: load the module (modprobe fuse), or give the container the device");
     }
-    let shown = path.display();
+    let publish = path.display();
     if is_dead_mount(path) {
         if !rustix::process::geteuid().is_root() {
-            bail!("{shown} is the mount of a process that is gone: run fusermount3 -u {shown}");
+            bail!("{publish} is the mount of a process that is gone: run fusermount3 -u {publish}");
         }
         unmount(path, UnmountFlags::DETACH)
-            .with_context(|| format!("{shown} is a dead mount; run fusermount3 -u {shown}"))?;
-        tracing::warn!(mount_point = %shown, "a dead mount was taken away");
+            .with_context(|| format!("{publish} is a dead mount; run fusermount3 -u {publish}"))?;
+        tracing::warn!(mount_point = %publish, "detached a dead mount");
     }
     let metadata = fs::metadata(path)
-        .with_context(|| format!("{shown} cannot be used; create it (mkdir -p {shown})"))?;
+        .with_context(|| format!("{publish} cannot be used; create it (mkdir -p {publish})"))?;
     if !metadata.is_dir() {
-        bail!("{shown} is not a directory: name one to mount at");
+        bail!("{publish} is not a directory: name one to mount at");
     }
     let above = path.canonicalize().ok().and_then(|path| fs::metadata(path.parent()?).ok());
     if above.is_some_and(|above| above.dev() != metadata.dev()) {
-        bail!("{shown} is in use: something is mounted there (fusermount3 -u {shown} takes it away)");
+        bail!("{publish} is in use: something is mounted there (fusermount3 -u {publish} takes it away)");
     }
     if !rustix::process::geteuid().is_root() && !has_fusermount() {
         bail!("fusermount3 is missing: install the package fuse3, or mount as root");
@@ -55,24 +54,24 @@ fn has_fusermount() -> bool {
 }
 
 /// Adds advice to the error of a failed mount.
-pub(super) fn explain(path: &Path, error: &io::Error, asks_for_others: bool) -> anyhow::Error {
-    let shown = path.display();
+pub(super) fn explain(path: &Path, error: &io::Error, wants_allow_other: bool) -> anyhow::Error {
+    let publish = path.display();
     let advice = match error.raw_os_error() {
-        Some(libc::EPERM | libc::EACCES) if asks_for_others => {
+        Some(libc::EPERM | libc::EACCES) if wants_allow_other => {
             "; allow_other needs the line user_allow_other in /etc/fuse.conf"
         }
         Some(libc::EPERM | libc::EACCES) => "; mount as root, or give the container CAP_SYS_ADMIN",
-        _ if asks_for_others => "; is user_allow_other in /etc/fuse.conf?",
+        _ if wants_allow_other => "; is user_allow_other in /etc/fuse.conf?",
         _ => "",
     };
-    anyhow!("mount at {shown}: {error}{advice}")
+    anyhow!("mount at {publish}: {error}{advice}")
 }
 
 /// Raises the kernel's read-ahead. This needs root and is optional.
 pub(super) fn raise_read_ahead(device: &str) {
     let knob = format!("/sys/class/bdi/{device}/read_ahead_kb");
     if let Err(error) = fs::write(knob, READ_AHEAD_KB) {
-        tracing::debug!(%error, "the kernel's reading ahead stays as it is");
+        tracing::debug!(%error, "failed to raise the kernel's read-ahead; keeping the default");
     }
 }
 
@@ -81,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wrong_with_a_mount_point_is_said_with_what_to_do() {
+    fn mount_point_errors_include_remedy() {
         if !Path::new("/dev/fuse").exists() {
             return;
         }

@@ -13,7 +13,7 @@ use mooseng_env::{Threads, daemon};
 use mooseng_types::InodeId;
 
 use super::table::{self, Entry};
-use crate::client::Client;
+use crate::fs::Client;
 use crate::fuse::{Calls, Phase, Scope, Unreported};
 use crate::lock;
 
@@ -62,8 +62,8 @@ struct Deadline {
 impl Deadline {
     fn signalled(&mut self, now: Duration, timeout: Option<Duration>) {
         let first = *self.first_signal.get_or_insert(now);
-        let left = if now >= first + SAME_SIGNAL { Some(LAST_CHANCE) } else { timeout };
-        left.into_iter().for_each(|left| self.limit(now + left));
+        let remaining = if now >= first + SAME_SIGNAL { Some(LAST_CHANCE) } else { timeout };
+        remaining.into_iter().for_each(|remaining| self.limit(now + remaining));
     }
 
     fn limit(&mut self, at: Duration) {
@@ -85,8 +85,8 @@ impl Mount {
         let (mut unstarted, mut deadline) = (Some((events, connection)), Deadline::default());
         let (mut served, mut saved) = (Ok(()), None);
         loop {
-            let left = deadline.at.map_or(Duration::MAX, |at| at.saturating_sub(clock.monotonic()));
-            match received.recv_timeout(left) {
+            let remaining = deadline.at.map_or(Duration::MAX, |at| at.saturating_sub(clock.monotonic()));
+            match received.recv_timeout(remaining) {
                 Ok(Event::Signal) => {
                     tracing::info!("received a signal; saving unwritten data before exiting");
                     deadline.signalled(clock.monotonic(), timeout);
@@ -150,8 +150,8 @@ impl Mount {
         for _ in 0..WRITE_BACK_PASSES {
             let before = self.calls.write_backs();
             let files = self.open_files();
-            files.iter().for_each(|file| self.client.foreign.note(*file));
-            while !self.client.foreign.await_dropped(&files, LINGER) {}
+            files.iter().for_each(|file| self.client.stale_pages.note(*file));
+            while !self.client.stale_pages.await_dropped(&files, LINGER) {}
             if self.calls.write_backs() == before {
                 return Ok(());
             }
@@ -160,14 +160,14 @@ impl Mount {
     }
 
     fn open_files(&self) -> Vec<InodeId> {
-        self.client.known_inodes().iter().map(|file| file.id).collect()
+        self.client.loaded_inodes().iter().map(|file| file.id).collect()
     }
 
     fn give_up(&self) -> Result<()> {
         self.calls.enter(Phase::Stopped);
         // A thread that is invalidating pages waits in the kernel for replies, and would keep the process from exiting.
-        self.client.foreign.await_dropped(&self.open_files(), LAST_CHANCE);
-        for file in self.client.known_inodes() {
+        self.client.stale_pages.await_dropped(&self.open_files(), LAST_CHANCE);
+        for file in self.client.loaded_inodes() {
             let bytes = Some(file.enter(&self.client)).filter(|core| !core.file.is_clean());
             if let Some(bytes) = bytes.map(|core| core.file.buffered()) {
                 tracing::error!(inode = %file.id, bytes, "exiting with unsaved data");
@@ -184,7 +184,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_second_signal_shortens_the_timeout_unless_it_repeats_the_first() {
+    fn second_signal_shortens_timeout_unless_duplicate() {
         for timeout in [None, Some(60 * SECOND)] {
             let mut deadline = Deadline::default();
             deadline.signalled(SECOND, timeout);

@@ -2,11 +2,10 @@
 //! or this very process.
 
 use std::ffi::OsString;
-use std::fs;
-use std::io;
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 /// One mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_gives_device_mount_point_and_type() {
+    fn mountinfo_line_is_parsed() {
         let line = "36 35 0:52 / /mnt/a\\040b\\134040 rw shared:1 - fuse.mooseng mooseng rw";
         let entry = Entry { id: 36, device: "0:52".into(), point: "/mnt/a b\\040".into(), is_mooseng: true };
         assert_eq!(parse(line.as_bytes()), Some(entry));
@@ -78,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mount_of_an_open_file_is_found() {
+    fn mount_of_open_file_is_found() {
         let entry = of(fs::File::open("/proc/self/status").unwrap().as_fd()).unwrap();
         assert_eq!(entry.as_ref().map(|entry| &*entry.point), Some(Path::new("/proc")));
         assert_eq!(at(Path::new("/proc")), entry);

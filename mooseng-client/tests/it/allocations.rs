@@ -13,15 +13,15 @@ fn allocations(mut call: impl FnMut()) -> u64 {
 }
 
 #[test]
-fn warm_lookups_attributes_and_small_writes_allocate_nothing_for_each_request() {
+fn hot_paths_do_not_allocate() {
     let world = World::new(2);
-    let believing =
+    let caching =
         ClientConfig { attr_timeout_ms: 60_000, entry_timeout_ms: 60_000, ..config(vec![world.master()]) };
-    let client = Client::connect(believing, fake::key()).unwrap();
+    let client = Client::connect(caching, fake::key()).unwrap();
     let (attr, file) = create(&client, "a name of usual length");
-    let lookup = || assert!(client.lookup_believed(InodeId::ROOT, &name("a name of usual length")).is_ok());
+    let lookup = || assert!(client.lookup_cached(InodeId::ROOT, &name("a name of usual length")).is_ok());
     assert_eq!(allocations(lookup), 0);
-    assert_eq!(allocations(|| assert!(client.getattr_believed(attr.inode).is_ok())), 0);
+    assert_eq!(allocations(|| assert!(client.getattr_cached(attr.inode).is_ok())), 0);
     let mut offsets = (0..).step_by(4096);
     let written = allocations(|| client.write(&file, offsets.next().unwrap(), &[1; 4096]).unwrap());
     assert!(written <= 10, "{written} allocations; only the piece may grow");

@@ -13,7 +13,7 @@ use crate::fake::{Fault, World, key};
 use crate::{client, config, create, file_node, name, pattern, read_all};
 
 #[test]
-fn a_request_whose_answer_is_lost_is_sent_again_under_its_number_and_done_once() {
+fn lost_reply_is_retried_exactly_once() {
     let world = World::new(0);
     let client = client(&world);
     world.fault("CreateRequest", Fault::DoAndReset);
@@ -26,7 +26,7 @@ fn a_request_whose_answer_is_lost_is_sent_again_under_its_number_and_done_once()
 }
 
 #[test]
-fn a_client_follows_the_leader_and_keeps_the_number() {
+fn request_keeps_its_number_across_leader_change() {
     let world = World::new(0);
     let (old, new) = (world.master(), world.master());
     let client = Client::connect(config(vec![old, new.clone()]), key()).unwrap();
@@ -41,7 +41,7 @@ fn a_client_follows_the_leader_and_keeps_the_number() {
 }
 
 #[test]
-fn a_frozen_leader_costs_no_time_out_once_another_has_announced_itself() {
+fn announcement_avoids_timeout_on_frozen_leader() {
     let world = World::new(0);
     let (old, new) = (world.master(), world.master());
     let client = Client::connect(config(vec![old, new.clone()]), key()).unwrap();
@@ -65,14 +65,14 @@ fn a_frozen_leader_costs_no_time_out_once_another_has_announced_itself() {
 }
 
 #[test]
-fn any_master_that_answers_is_enough_to_begin() {
+fn one_reachable_master_suffices_to_connect() {
     let world = World::new(0);
-    let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    Client::connect(config(vec![nobody, world.master()]), key()).unwrap();
+    let closed_port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    Client::connect(config(vec![closed_port, world.master()]), key()).unwrap();
 }
 
 #[test]
-fn acknowledgements_follow_the_answers() {
+fn acknowledgements_follow_replies() {
     let world = World::new(0);
     let client = client(&world);
     for i in 0..3 {
@@ -85,7 +85,7 @@ fn acknowledgements_follow_the_answers() {
 }
 
 #[test]
-fn a_lease_held_by_another_client_is_waited_for_and_a_refusal_is_final() {
+fn held_lease_is_retried_and_refusal_is_final() {
     let world = World::new(0);
     let client = client(&world);
     world.fault("CreateRequest", Fault::Refuse(FsError::LeaseHeld));
@@ -96,7 +96,7 @@ fn a_lease_held_by_another_client_is_waited_for_and_a_refusal_is_final() {
 }
 
 #[test]
-fn an_expired_session_is_replaced_and_the_request_done_under_the_new_one() {
+fn request_is_retried_under_new_session() {
     let world = World::new(0);
     let client = client(&world);
     create(&client, "before");
@@ -109,7 +109,7 @@ fn an_expired_session_is_replaced_and_the_request_done_under_the_new_one() {
 }
 
 #[test]
-fn masters_that_never_answer_make_an_input_output_error_at_the_limit() {
+fn unresponsive_masters_cause_eio_at_limit() {
     let world = World::new(0);
     let client =
         Client::connect(mooseng_client::ClientConfig { retry_ms: 50, ..config(vec![world.master()]) }, key())
@@ -121,7 +121,7 @@ fn masters_that_never_answer_make_an_input_output_error_at_the_limit() {
 }
 
 #[test]
-fn a_name_stays_if_the_masters_cannot_be_told_that_its_file_is_open() {
+fn unlink_fails_if_open_cannot_be_reported() {
     let world = World::new(0);
     world.state().gives_read_leases = true;
     let (attr, _file) = create(&client(&world), "kept");
@@ -143,7 +143,7 @@ fn a_name_stays_if_the_masters_cannot_be_told_that_its_file_is_open() {
 }
 
 #[test]
-fn closing_the_client_saves_what_was_written_and_ends_the_session() {
+fn close_saves_data_and_ends_session() {
     let world = World::new(2);
     let client = client(&world);
     let (attr, file) = create(&client, "saved");
@@ -156,13 +156,13 @@ fn closing_the_client_saves_what_was_written_and_ends_the_session() {
 
 /// Counts of requests of a kind: sent, refused, failed, lost, in flight.
 fn passed<R: Rpc>(client: &Client) -> [u64; 5] {
-    let door = client.requests();
+    let metrics = client.requests();
     let counts = |row: &Requests| [row.requests, row.refused, row.failed, row.lost, row.under_way()];
-    door.of(R::KIND).map_or([0; 5], counts)
+    metrics.of(R::KIND).map_or([0; 5], counts)
 }
 
 #[test]
-fn each_request_that_goes_out_is_counted_once_with_what_came_back() {
+fn metrics_count_each_request_once() {
     let world = World::new(2);
     let client = client(&world);
     let (attr, file) = create(&client, "f");

@@ -12,7 +12,7 @@ use crate::{config, create, fake, name, pattern, read_all};
 
 /// Longer than most tests take; expiring earlier does not change their outcome.
 const LONG_MS: u64 = 500;
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 
 fn client(world: &Arc<World>, close_delay_ms: u64) -> Arc<Client> {
     {
@@ -37,7 +37,7 @@ fn write_and_close(client: &Arc<Client>, text: &str, data: &[u8]) -> InodeId {
 fn log_until(world: &World, last: &str, meanwhile: impl Fn()) -> Vec<&'static str> {
     let (begun, mut log) = (Instant::now(), Vec::new());
     while !log.contains(&last) {
-        assert!(begun.elapsed() < PATIENCE, "{last} does not come, but {log:?}");
+        assert!(begun.elapsed() < WAIT_LIMIT, "{last} does not come, but {log:?}");
         meanwhile();
         std::thread::yield_now();
         log.extend(world.take_log());
@@ -50,9 +50,9 @@ fn log_until(world: &World, last: &str, meanwhile: impl Fn()) -> Vec<&'static st
 /// Simulates another client's access. The recall is resent until acknowledged, because the connection may not exist
 /// yet.
 fn look(world: &World, number: u64, inode: InodeId) -> Vec<&'static str> {
-    let forget =
+    let invalidation =
         pb::Forget { session: 1, number, inodes: vec![inode.raw()], read_epoch: 1, changed: Vec::new() };
-    log_until(world, "AcknowledgeForgetRequest", || world.push(&forget))
+    log_until(world, "AcknowledgeForgetRequest", || world.push(&invalidation))
 }
 
 fn content(world: &World, inode: InodeId) -> Option<Vec<u8>> {
@@ -60,7 +60,7 @@ fn content(world: &World, inode: InodeId) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn contents_of_files_that_are_closed_one_after_the_other_are_saved_with_one_request() {
+fn closed_files_are_saved_in_one_batch() {
     let world = World::new(2);
     let client = client(&world, 200);
     let files: Vec<_> =
@@ -75,7 +75,7 @@ fn contents_of_files_that_are_closed_one_after_the_other_are_saved_with_one_requ
 }
 
 #[test]
-fn a_closed_file_is_read_here_before_it_is_saved_and_its_times_stay() {
+fn dirty_closed_file_is_readable_and_keeps_times() {
     let world = World::new(2);
     let client = client(&world, LONG_MS);
     let (attr, file) = create(&client, "f");
@@ -84,7 +84,7 @@ fn a_closed_file_is_read_here_before_it_is_saved_and_its_times_stay() {
     client.setattr(attr.inode, old).unwrap();
     client.flush(&file).unwrap();
     client.release(&file);
-    let seen = client.getattr_believed(attr.inode).unwrap().0;
+    let seen = client.getattr_cached(attr.inode).unwrap().0;
     assert_eq!((seen.size, seen.mtime), (7, TimeNs::from_raw(5)));
     assert_eq!(read_all(&client, attr.inode), b"content");
     client.close().unwrap();
@@ -93,7 +93,7 @@ fn a_closed_file_is_read_here_before_it_is_saved_and_its_times_stay() {
 }
 
 #[test]
-fn who_looks_at_a_closed_file_is_answered_when_the_masters_have_its_content() {
+fn recall_flushes_dirty_data_before_ack() {
     let world = World::new(2);
     let client = client(&world, LONG_MS);
     let small = write_and_close(&client, "small", b"content");
@@ -115,7 +115,7 @@ fn who_looks_at_a_closed_file_is_answered_when_the_masters_have_its_content() {
 }
 
 #[test]
-fn what_was_closed_is_safe_before_something_is_taken_away_or_moved() {
+fn unlink_and_rename_flush_closed_files_first() {
     let world = World::new(2);
     let client = client(&world, LONG_MS);
     let root = InodeId::ROOT;
@@ -130,7 +130,7 @@ fn what_was_closed_is_safe_before_something_is_taken_away_or_moved() {
 }
 
 #[test]
-fn a_sync_waits_for_the_content_and_so_does_a_close_if_that_is_wanted() {
+fn fsync_and_undeferred_close_wait_for_data() {
     let world = World::new(2);
     let client = client(&world, LONG_MS);
     let (attr, file) = create(&client, "synced");
@@ -143,7 +143,7 @@ fn a_sync_waits_for_the_content_and_so_does_a_close_if_that_is_wanted() {
 }
 
 #[test]
-fn the_loss_of_what_was_closed_is_told_to_who_opens_the_file_next() {
+fn loss_after_close_is_reported_to_next_open() {
     let world = World::new(2);
     let client = client(&world, LONG_MS);
     world.state().faults.push_back(("BatchRequest", Fault::Refuse(FsError::NoSpace)));

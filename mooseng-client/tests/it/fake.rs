@@ -171,7 +171,7 @@ impl World {
                 return;
             }
             if frame.header.flags & FLAG_ONE_WAY == 0 {
-                answer_with(&mut writer.lock().unwrap(), &frame, answer, &[]);
+                reply_with(&mut writer.lock().unwrap(), &frame, answer, &[]);
             }
         }
     }
@@ -194,7 +194,7 @@ impl World {
             let mut back = Vec::new();
             let answer = state.chunk_request(id, &frame, &payload, &mut back);
             drop(state);
-            answer_with(stream.writer(), &frame, answer, &back);
+            reply_with(stream.writer(), &frame, answer, &back);
         }
     }
 }
@@ -223,7 +223,7 @@ fn listen(
     address
 }
 
-fn answer_with(writer: &mut FrameWriter, to: &Frame, answer: Answer, payload: &[u8]) {
+fn reply_with(writer: &mut FrameWriter, to: &Frame, answer: Answer, payload: &[u8]) {
     let (flags, body) = match answer {
         Ok(body) => (FLAG_REPLY, body),
         Err(error) => (FLAG_REPLY | FLAG_ERROR, error.to_reply().encode_to_vec().into()),
@@ -371,8 +371,8 @@ impl State {
                 other => panic!("{other:?}"),
             };
             let mut attr = pb::AttrReply::decode(answer).unwrap().attr.unwrap();
-            if let Some(made) = change.made_ns {
-                attr.ctime_ns = made;
+            if let Some(created) = change.made_ns {
+                attr.ctime_ns = created;
                 self.node(attr.inode)?.attr = attr;
             }
             answers.push(pb::BatchAnswer { attr: Some(attr), ..Default::default() });

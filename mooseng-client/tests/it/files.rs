@@ -13,7 +13,7 @@ use crate::{client, create, pattern, read_all};
 const MIB: usize = 1 << 20;
 
 #[test]
-fn a_small_file_costs_two_requests_to_write_and_one_to_read() {
+fn small_file_takes_two_requests_to_write_and_one_to_read() {
     let world = World::new(2);
     let writer = client(&world);
     let data = pattern(4096, 1);
@@ -33,7 +33,7 @@ fn a_small_file_costs_two_requests_to_write_and_one_to_read() {
 }
 
 #[test]
-fn attributes_of_a_new_file_go_to_the_masters_with_its_content() {
+fn deferred_attributes_are_sent_with_inline_data() {
     let world = World::new(2);
     world.state().gives_read_leases = true;
     let client = client(&world);
@@ -43,7 +43,7 @@ fn attributes_of_a_new_file_go_to_the_masters_with_its_content() {
     for change in modes {
         assert_eq!(Some(client.setattr(attr.inode, change).unwrap().mode), change.mode);
     }
-    assert_eq!(client.getattr_believed(attr.inode).unwrap().0.mode, 0o664);
+    assert_eq!(client.getattr_cached(attr.inode).unwrap().0.mode, 0o664);
     assert_eq!(world.take_log(), ["CreateRequest"]);
     client.flush(&file).unwrap();
     assert_eq!(world.take_log(), ["BatchRequest"]);
@@ -61,11 +61,11 @@ fn attributes_of_a_new_file_go_to_the_masters_with_its_content() {
     let private = SetAttr { mode: Some(0o600), ..SetAttr::default() };
     client.setattr(attr.inode, private).unwrap();
     client.write(&file, 0, b"content").unwrap();
-    assert_eq!(world.take_log(), ["CreateRequest", "SetAttrRequest"], "nobody may open it meanwhile");
+    assert_eq!(world.take_log(), ["CreateRequest", "SetAttrRequest"], "no other user may open it meanwhile");
 }
 
 #[test]
-fn attributes_of_a_new_file_with_a_chunk_are_there_before_its_content_is_committed() {
+fn deferred_attributes_precede_chunk_commit() {
     let world = World::new(2);
     world.state().gives_read_leases = true;
     let client = client(&world);
@@ -84,7 +84,7 @@ fn attributes_of_a_new_file_with_a_chunk_are_there_before_its_content_is_committ
 }
 
 #[test]
-fn a_large_file_is_written_synced_and_committed_and_reads_back_elsewhere() {
+fn large_file_reads_back_on_another_client() {
     let world = World::new(3);
     let writer = client(&world);
     let data = pattern(5 * MIB + 777, 2);
@@ -105,7 +105,7 @@ fn a_large_file_is_written_synced_and_committed_and_reads_back_elsewhere() {
 }
 
 #[test]
-fn a_write_over_a_chunk_border_with_a_hole_before_it_reads_back() {
+fn sparse_write_across_chunk_boundary_reads_back() {
     let world = World::new(2);
     let writer = client(&world);
     let data = pattern(2 * MIB, 3);
@@ -123,7 +123,7 @@ fn a_write_over_a_chunk_border_with_a_hole_before_it_reads_back() {
 }
 
 #[test]
-fn a_broken_chain_goes_on_with_the_survivors_and_loses_nothing() {
+fn broken_chain_continues_without_loss() {
     let world = World::new(3);
     let writer = client(&world);
     let (attr, file) = create(&writer, "chain");
@@ -139,7 +139,7 @@ fn a_broken_chain_goes_on_with_the_survivors_and_loses_nothing() {
 }
 
 #[test]
-fn a_first_server_that_is_frozen_leaves_the_chain_long_before_the_time_of_a_write_is_over() {
+fn frozen_chain_head_is_excluded_before_write_timeout() {
     let world = World::new(2);
     let writer = client(&world);
     let (attr, file) = create(&writer, "silent");
@@ -157,7 +157,7 @@ fn a_first_server_that_is_frozen_leaves_the_chain_long_before_the_time_of_a_writ
 }
 
 #[test]
-fn a_chain_that_breaks_at_the_sync_is_mended_before_fsync_returns() {
+fn chain_is_repaired_during_fsync() {
     let world = World::new(2);
     let writer = client(&world);
     let (attr, file) = create(&writer, "sync");
@@ -171,7 +171,7 @@ fn a_chain_that_breaks_at_the_sync_is_mended_before_fsync_returns() {
 }
 
 #[test]
-fn a_damaged_copy_is_never_returned_while_another_is_whole() {
+fn read_prefers_intact_copy_to_damaged_one() {
     let world = World::new(2);
     let writer = client(&world);
     let (attr, file) = create(&writer, "damaged");
@@ -187,7 +187,7 @@ fn a_damaged_copy_is_never_returned_while_another_is_whole() {
 }
 
 #[test]
-fn a_full_cluster_is_told_at_fsync_once_to_each_open_file() {
+fn enospc_is_reported_once_per_handle() {
     let world = World::new(2);
     let writer = client(&world);
     let (attr, file) = create(&writer, "full");
@@ -203,7 +203,7 @@ fn a_full_cluster_is_told_at_fsync_once_to_each_open_file() {
 }
 
 #[test]
-fn a_small_file_that_grows_takes_its_content_along() {
+fn growing_inline_file_keeps_its_content() {
     let world = World::new(2);
     let writer = client(&world);
     let (attr, file) = create(&writer, "grows");
@@ -217,7 +217,7 @@ fn a_small_file_that_grows_takes_its_content_along() {
 }
 
 #[test]
-fn a_frozen_server_delays_reads_a_little_and_its_late_answers_are_taken_for_no_others() {
+fn frozen_server_is_hedged_and_late_replies_are_skipped() {
     let world = World::new(2);
     let writer = client(&world);
     let (attr, file) = create(&writer, "frozen");
@@ -247,7 +247,7 @@ fn a_frozen_server_delays_reads_a_little_and_its_late_answers_are_taken_for_no_o
 }
 
 #[test]
-fn a_truncate_gives_the_leases_back_first_and_what_it_cut_stays_zero() {
+fn truncate_releases_leases_and_extension_reads_zeros() {
     let world = World::new(2);
     let writer = client(&world);
     let (attr, file) = create(&writer, "cut");
@@ -284,7 +284,7 @@ fn holder(world: &World, inode: InodeId) -> Option<u64> {
 }
 
 /// Recalls the lease of a file's first chunk until its holder changes.
-fn recall_until_given_back(world: &World, inode: InodeId) {
+fn recall_until_released(world: &World, inode: InodeId) {
     let first = holder(world, inode);
     let what = Recalled::Chunk { inode, index: ChunkIndex::from_raw(0) };
     let recall = Recall { session: SessionId::from_raw(first.unwrap()), number: 1, what };
@@ -295,7 +295,7 @@ fn recall_until_given_back(world: &World, inode: InodeId) {
 }
 
 #[test]
-fn a_recall_does_not_wait_behind_what_the_masters_leave_unanswered() {
+fn recall_does_not_wait_for_pending_requests() {
     let world = World::new(2);
     let config = ClientConfig { retry_ms: 60_000, ..crate::config(vec![world.master()]) };
     let holder = Client::connect(config, crate::fake::key()).unwrap();
@@ -306,22 +306,22 @@ fn a_recall_does_not_wait_behind_what_the_masters_leave_unanswered() {
     // The keep-alive thread reports the closed file and blocks on a master that does not reply.
     (0..100).for_each(|_| world.fault("ReleaseRequest", Fault::Hang));
     holder.release(&closed);
-    let told = || world.state().log.iter().filter(|name| **name == "ReleaseRequest").count();
-    while told() == 0 {
+    let reported = || world.state().log.iter().filter(|name| **name == "ReleaseRequest").count();
+    while reported() == 0 {
         std::thread::yield_now();
     }
-    recall_until_given_back(&world, attr.inode);
-    assert_eq!(told(), 1, "that thread still waits for the first answer");
+    recall_until_released(&world, attr.inode);
+    assert_eq!(reported(), 1, "that thread still waits for the first answer");
 }
 
 #[test]
-fn a_recalled_lease_is_given_back_with_what_was_written_under_it() {
+fn recall_commits_and_releases_write_lease() {
     let world = World::new(2);
     let (_first, second, other) = held_by_another(&world);
     // The first client's control connection may not be established yet, so the recall is repeated.
     let recalling = std::thread::spawn({
         let (world, inode) = (Arc::clone(&world), other.inode());
-        move || recall_until_given_back(&world, inode)
+        move || recall_until_released(&world, inode)
     });
     second.fsync(&other).unwrap();
     recalling.join().unwrap();
@@ -343,7 +343,7 @@ fn waits_of(threads: &[std::path::PathBuf]) -> u64 {
 }
 
 #[test]
-fn threads_that_wait_for_the_same_file_do_not_keep_each_other_awake() {
+fn waiters_on_one_file_do_not_spin() {
     let world = World::new(2);
     let (_first, second, other) = held_by_another(&world);
     let asked = || world.state().log.iter().filter(|name| **name == "GrantWriteRequest").count();
@@ -370,7 +370,7 @@ fn threads_that_wait_for_the_same_file_do_not_keep_each_other_awake() {
 }
 
 #[test]
-fn data_written_under_a_lost_lease_is_reported_lost_and_the_file_goes_on() {
+fn lost_lease_is_reported_and_file_stays_usable() {
     let world = World::new(2);
     let writer = client(&world);
     let (_, file) = create(&writer, "lost");
@@ -385,7 +385,7 @@ fn data_written_under_a_lost_lease_is_reported_lost_and_the_file_goes_on() {
 }
 
 #[test]
-fn a_session_that_expires_with_uncommitted_data_is_told_and_the_next_write_works() {
+fn session_expiry_is_reported_and_next_write_works() {
     let world = World::new(2);
     let writer = client(&world);
     let (attr, file) = create(&writer, "expired");
@@ -407,7 +407,7 @@ fn a_session_that_expires_with_uncommitted_data_is_told_and_the_next_write_works
 }
 
 #[test]
-fn writers_wait_for_room_and_all_is_written() {
+fn writers_block_on_full_buffer_without_loss() {
     let world = World::new(1);
     let masters = vec![world.master()];
     let config = ClientConfig { write_buffer_bytes: 4 << 20, ..crate::config(masters) };

@@ -12,7 +12,7 @@ use crate::fake::{World, key};
 use crate::pattern;
 
 #[test]
-fn programs_see_a_file_system() {
+fn mount_serves_file_operations() {
     if !Path::new("/dev/fuse").exists() || !rustix::process::geteuid().is_root() {
         return;
     }

@@ -9,75 +9,75 @@ use mooseng_types::{
     InodeId, ServerId, TimeNs,
 };
 
-use crate::chunk::{ChunkRef, Fault, Grant, Granted, GrantedParts, Located, Opened, Placement};
+use crate::chunk::{ChunkRef, Fault, Grant, Granted, GrantedShards, Located, Opened, Placement};
 use crate::file::{
-    Action, Ask, At, Event, File, Operation, Pace, PartAnswer, PartRead, PartStep, Prepare, ReadStep, Rules,
-    Source, Span, Step, Wish,
+    Action, Event, EventTime, File, FileOptions, GrantParams, HedgePolicy, Operation, Prepare, RangeRead,
+    RangeStep, ReadReply, ReadRequest, ReadStep, Source, Span, Step,
 };
 use crate::{ClientError, Result};
 
 /// The masters' record of a chunk.
 #[derive(Debug, Clone)]
-pub(super) struct Row {
-    pub(super) chunk: u64,
-    pub(super) committed: u32,
-    pub(super) granted: u32,
-    pub(super) servers: Vec<u32>,
-    pub(super) valid_length: u64,
+pub(crate) struct Row {
+    pub(crate) chunk: u64,
+    pub(crate) committed: u32,
+    pub(crate) granted: u32,
+    pub(crate) servers: Vec<u32>,
+    pub(crate) valid_length: u64,
     /// Which client holds the lease.
-    pub(super) lease: Option<u32>,
+    pub(crate) lease: Option<u32>,
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Copy {
-    pub(super) version: u32,
-    pub(super) interrupted: bool,
+pub(crate) struct Copy {
+    pub(crate) version: u32,
+    pub(crate) interrupted: bool,
     /// Why no version of it can be written.
-    pub(super) refused: Option<ChunkCause>,
-    pub(super) bytes: Vec<u8>,
+    pub(crate) refused: Option<ChunkCause>,
+    pub(crate) bytes: Vec<u8>,
     synced: Vec<u8>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Server {
-    pub(super) copies: BTreeMap<u64, Copy>,
-    pub(super) down: bool,
+pub(crate) struct Server {
+    pub(crate) copies: BTreeMap<u64, Copy>,
+    pub(crate) down: bool,
     /// The server accepts requests and never replies.
-    pub(super) silent: bool,
-    pub(super) full: bool,
+    pub(crate) silent: bool,
+    pub(crate) full: bool,
 }
 
 /// One file in a cluster.
 #[derive(Debug)]
-pub(super) struct Cluster {
-    pub(super) now: Duration,
-    pub(super) size: u64,
-    pub(super) content_version: u64,
-    pub(super) inline: Option<Vec<u8>>,
-    pub(super) rows: BTreeMap<ChunkIndex, Row>,
-    pub(super) servers: BTreeMap<u32, Server>,
+pub(crate) struct Cluster {
+    pub(crate) now: Duration,
+    pub(crate) size: u64,
+    pub(crate) content_version: u64,
+    pub(crate) inline: Option<Vec<u8>>,
+    pub(crate) rows: BTreeMap<ChunkIndex, Row>,
+    pub(crate) servers: BTreeMap<u32, Server>,
     /// Names of the actions performed.
-    pub(super) log: Vec<&'static str>,
+    pub(crate) log: Vec<&'static str>,
     /// A chunk for which no server has space.
-    pub(super) no_room_for: Option<ChunkIndex>,
+    pub(crate) no_space_for: Option<ChunkIndex>,
     /// The number of upcoming commits to refuse.
-    pub(super) refuse_commits: u32,
+    pub(crate) refuse_commits: u32,
     /// The erasure code for eligible new chunks. In this model each server still stores all the data.
-    pub(super) code: Option<Code>,
+    pub(crate) code: Option<Code>,
     next_chunk: u64,
     stamp: u64,
 }
 
 /// How long a client waits for a chain.
 const TIMEOUT: Duration = Duration::from_secs(10);
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_LIMIT: Duration = Duration::from_secs(60);
 
-pub(super) fn file() -> File {
-    File::new(InodeId::from_raw(7), Rules { patience: PATIENCE, durable: true, parts_from: 1 }, 1, 0)
+pub(crate) fn file() -> File {
+    File::new(InodeId::from_raw(7), FileOptions { patience: WAIT_LIMIT, durable: true, parts_from: 1 }, 1, 0)
 }
 
 impl Cluster {
-    pub(super) fn new(servers: u32) -> Self {
+    pub(crate) fn new(servers: u32) -> Self {
         Self {
             now: Duration::from_secs(1),
             size: 0,
@@ -86,7 +86,7 @@ impl Cluster {
             rows: BTreeMap::new(),
             servers: (1..=servers).map(|number| (number, Server::default())).collect(),
             log: Vec::new(),
-            no_room_for: None,
+            no_space_for: None,
             refuse_commits: 0,
             code: None,
             next_chunk: 100,
@@ -99,7 +99,7 @@ impl Cluster {
         self.stamp
     }
 
-    pub(super) fn attr(&self) -> Attr {
+    pub(crate) fn attr(&self) -> Attr {
         let time = TimeNs::from_raw(1);
         Attr {
             inode: InodeId::from_raw(7),
@@ -121,18 +121,18 @@ impl Cluster {
     }
 
     /// Opens the file through this client.
-    pub(super) fn open(&mut self, file: &mut File) {
-        let (asked, told) = (self.stamp(), self.stamp());
+    pub(crate) fn open(&mut self, file: &mut File) {
+        let (request_stamp, reply_stamp) = (self.stamp(), self.stamp());
         let inline = self.inline.clone().map(Bytes::from);
-        file.learn_opened(Opened { attr: self.attr(), inline }, asked, told);
+        file.apply_opened(Opened { attr: self.attr(), inline }, request_stamp, reply_stamp);
     }
 
-    pub(super) fn write(&mut self, file: &mut File, offset: u64, data: &[u8]) {
+    pub(crate) fn write(&mut self, file: &mut File, offset: u64, data: &[u8]) {
         file.write(offset, data, TimeNs::from_raw(2));
     }
 
     /// Runs an operation to completion, with no other running.
-    pub(super) fn run<O: Operation>(
+    pub(crate) fn run<O: Operation>(
         &mut self,
         client: u32,
         file: &mut File,
@@ -144,7 +144,7 @@ impl Cluster {
                     operation.abandon(file);
                     return result;
                 }
-                Step::Wait(until) => self.now = until.expect("nobody else is at work").max(self.now),
+                Step::Wait(until) => self.now = until.expect("no other operation is running").max(self.now),
                 Step::Do(action) => {
                     if let Err(error) = self.step(client, file, action) {
                         operation.abandon(file);
@@ -156,23 +156,25 @@ impl Cluster {
     }
 
     /// Delivers the reply to an earlier request.
-    pub(super) fn happened(&mut self, file: &mut File, answer: Event) {
-        let at = At { now: self.now, asked: self.stamp(), told: self.stamp() };
-        file.happened(answer, at).unwrap();
+    pub(crate) fn apply(&mut self, file: &mut File, result: Event) {
+        let at = EventTime::new(self.now, self.stamp(), self.stamp());
+        file.apply(result, at).unwrap();
     }
 
-    pub(super) fn step(&mut self, client: u32, file: &mut File, action: Action) -> Result<()> {
-        let asked = self.stamp();
-        let event = self.carry_out(client, action);
-        let at = At { now: self.now, asked, told: self.stamp() };
-        file.happened(event, at)
+    pub(crate) fn step(&mut self, client: u32, file: &mut File, action: Action) -> Result<()> {
+        let request_stamp = self.stamp();
+        let event = self.execute(client, action);
+        let at = EventTime::new(self.now, request_stamp, self.stamp());
+        file.apply(event, at)
     }
 
     /// Reads as a client does.
-    pub(super) fn read(&mut self, client: u32, file: &mut File, offset: u64, length: u64) -> Result<Vec<u8>> {
+    pub(crate) fn read(&mut self, client: u32, file: &mut File, offset: u64, length: u64) -> Result<Vec<u8>> {
         loop {
             match file.read(offset, length, self.now) {
-                ReadStep::Wait(until) => self.now = until.expect("nobody else is at work").max(self.now),
+                ReadStep::Wait(until) => {
+                    self.now = until.expect("no other operation is running").max(self.now)
+                }
                 ReadStep::Do(action) => self.step(client, file, action)?,
                 ReadStep::Ready(plan) => {
                     let mut base = Vec::new();
@@ -181,7 +183,7 @@ impl Cluster {
                             Span::Zeros(length) => base.extend(vec![0; *length as usize]),
                             Span::Here(bytes) => base.extend_from_slice(bytes),
                             Span::Copies(extent, source) => {
-                                base.extend(self.read_part(extent.offset, extent.length, source)?);
+                                base.extend(self.read_from_copies(extent.offset, extent.length, source)?);
                             }
                         }
                     }
@@ -191,31 +193,31 @@ impl Cluster {
         }
     }
 
-    fn read_part(&self, offset: u64, length: u64, source: &Source) -> Result<Vec<u8>> {
-        let mut read = PartRead::new(offset, length, self.now, Duration::ZERO);
-        let mut pace = Pace::default();
-        read.begin(source, &mut pace, self.now);
+    fn read_from_copies(&self, offset: u64, length: u64, source: &Source) -> Result<Vec<u8>> {
+        let mut read = RangeRead::new(offset, length, self.now, Duration::ZERO);
+        let mut hedging = HedgePolicy::default();
+        read.begin(source, &mut hedging, self.now);
         loop {
-            match read.next(&mut pace, self.now)? {
+            match read.next(&mut hedging, self.now)? {
                 // Replies are immediate in this model.
-                PartStep::Listen(_) => return Err(ClientError::Closed),
-                PartStep::Done(bytes) => return Ok(bytes.to_vec()),
-                PartStep::Again(_) => return Err(ClientError::Closed),
-                PartStep::Ask(Ask { place, offset, length, .. }) => {
+                RangeStep::Listen(_) => return Err(ClientError::Closed),
+                RangeStep::Done(bytes) => return Ok(bytes.to_vec()),
+                RangeStep::Again(_) => return Err(ClientError::Closed),
+                RangeStep::Ask(ReadRequest { place, offset, length, .. }) => {
                     let server = &self.servers[&source.servers[place].server.raw()];
                     let copy = server.copies.get(&source.chunk.chunk.raw()).filter(|_| !server.down);
-                    let answer = match copy {
-                        None => PartAnswer::Fault(ChunkCause::Unreachable),
+                    let result = match copy {
+                        None => ReadReply::Fault(ChunkCause::Unreachable),
                         Some(copy) if copy.version < source.chunk.version.raw() => {
-                            PartAnswer::Fault(ChunkCause::Stale)
+                            ReadReply::Fault(ChunkCause::Stale)
                         }
                         Some(copy) if source.intact && copy.interrupted => {
-                            PartAnswer::Fault(ChunkCause::Interrupted)
+                            ReadReply::Fault(ChunkCause::Interrupted)
                         }
                         Some(copy) => {
                             let from = copy.bytes.len().min(offset as usize);
                             let to = copy.bytes.len().min((offset + length) as usize);
-                            PartAnswer::Bytes {
+                            ReadReply::Bytes {
                                 offset,
                                 bytes: Bytes::copy_from_slice(&copy.bytes[from..to]),
                                 damaged: Vec::new(),
@@ -223,25 +225,25 @@ impl Cluster {
                             }
                         }
                     };
-                    read.answered(place, answer, &mut pace, self.now);
+                    read.on_reply(place, result, &mut hedging, self.now);
                 }
             }
         }
     }
 
     /// Restarts the server, which loses its unsynced data.
-    pub(super) fn power_cut(&mut self, server: u32) {
+    pub(crate) fn power_cut(&mut self, server: u32) {
         for copy in self.servers.get_mut(&server).unwrap().copies.values_mut() {
             copy.interrupted |= copy.bytes != copy.synced;
             copy.bytes = copy.synced.clone();
         }
     }
 
-    pub(super) fn carry_out(&mut self, client: u32, action: Action) -> Event {
+    pub(crate) fn execute(&mut self, client: u32, action: Action) -> Event {
         match action {
-            Action::Grant(key, wish) => {
+            Action::Grant(key, params) => {
                 self.log.push("grant");
-                Event::Granted(key, self.grant(client, key.index, &wish))
+                Event::Granted(key, self.grant(client, key.index, &params))
             }
             Action::Prepare(key, grant, Prepare::Cut(length)) => {
                 self.log.push("cut");
@@ -310,19 +312,19 @@ impl Cluster {
         }
     }
 
-    fn grant(&mut self, client: u32, index: ChunkIndex, wish: &Wish) -> Result<Granted> {
+    fn grant(&mut self, client: u32, index: ChunkIndex, params: &GrantParams) -> Result<Granted> {
         let up = |servers: &BTreeMap<u32, Server>, number: &u32| !servers[number].down;
-        let failed: BTreeSet<u32> = wish.failed.iter().map(|server| server.raw()).collect();
+        let failed: BTreeSet<u32> = params.failed.iter().map(|server| server.raw()).collect();
         let mut fresh = false;
         let is_hurt = |row: &Row| row.committed == 0 && row.servers.iter().any(|it| failed.contains(it));
-        if wish.nothing_written && self.rows.get(&index).is_some_and(is_hurt) {
+        if params.nothing_written && self.rows.get(&index).is_some_and(is_hurt) {
             // A new chunk replaces it, with versions starting over.
             self.rows.remove(&index);
         }
         if !self.rows.contains_key(&index) {
             let servers: Vec<u32> =
                 self.servers.keys().copied().filter(|number| !failed.contains(number)).take(2).collect();
-            if servers.is_empty() || self.no_room_for == Some(index) {
+            if servers.is_empty() || self.no_space_for == Some(index) {
                 return Err(FsError::NoSpace.into());
             }
             self.next_chunk += 1;
@@ -337,7 +339,7 @@ impl Cluster {
         }
         let left: Vec<u32> = row.servers.iter().copied().filter(|number| !failed.contains(number)).collect();
         let some_up = left.iter().any(|number| up(&self.servers, number));
-        let renew = !wish.failed.is_empty() || wish.renew || row.lease != Some(client);
+        let renew = !params.failed.is_empty() || params.renew || row.lease != Some(client);
         if some_up {
             row.servers = left;
         }
@@ -356,8 +358,8 @@ impl Cluster {
         let valid_length = row.valid_length;
         let inline = self.inline.clone().filter(|_| index.raw() == 0).map(Bytes::from);
         let is_uncommitted = row.committed == 0;
-        let code = self.code.filter(|_| if fresh { wish.piece > 0 } else { is_uncommitted });
-        let parts = code.map(|code| GrantedParts { code, tokens: Vec::new() });
+        let code = self.code.filter(|_| if fresh { params.piece > 0 } else { is_uncommitted });
+        let parts = code.map(|code| GrantedShards { code, tokens: Vec::new() });
         let grant = Grant { chunk, servers, parts };
         Ok(Granted { grant, valid_length, inline, fresh, attr: Some(self.attr()), below: None })
     }
@@ -450,7 +452,7 @@ impl Cluster {
     }
 
     /// Ends the lease without a commit.
-    pub(super) fn end_lease(&mut self, client: u32, index: ChunkIndex) {
+    pub(crate) fn end_lease(&mut self, client: u32, index: ChunkIndex) {
         let size = self.size;
         if let Some(row) = self.rows.get_mut(&index).filter(|row| row.lease == Some(client)) {
             row.lease = None;

@@ -21,7 +21,7 @@ fn opened(cluster: &mut Cluster) -> File {
 }
 
 #[test]
-fn a_file_that_is_written_all_the_time_is_committed_and_synced_within_the_age() {
+fn busy_file_is_synced_within_dirty_age() {
     let mut cluster = Cluster::new(2);
     let mut file = opened(&mut cluster);
     for second in 0..30u64 {
@@ -35,7 +35,7 @@ fn a_file_that_is_written_all_the_time_is_committed_and_synced_within_the_age() 
 }
 
 #[test]
-fn write_back_leaves_a_young_chunk_alone() {
+fn write_back_skips_young_chunk() {
     let mut cluster = Cluster::new(2);
     let mut file = opened(&mut cluster);
     write(&mut cluster, &mut file, 0, &pattern(10_000, 1));
@@ -53,14 +53,14 @@ fn first_flush_action(cluster: &Cluster, file: &mut File) -> Action {
 }
 
 #[test]
-fn a_grant_that_times_out_or_is_interrupted_keeps_the_dirty_data() {
+fn failed_grant_keeps_dirty_data() {
     let gave_up = ClientError::GaveUp { what: "grant", after_ms: 1, last: String::new() };
     for error in [gave_up, ClientError::Interrupted, FsError::LeaseHeld.into()] {
         let (mut cluster, data) = (Cluster::new(2), pattern(10_000, 1));
         let mut file = opened(&mut cluster);
         write(&mut cluster, &mut file, 0, &data);
         let Action::Grant(key, _) = first_flush_action(&cluster, &mut file) else { panic!("no grant") };
-        cluster.happened(&mut file, Event::Granted(key, Err(error)));
+        cluster.apply(&mut file, Event::Granted(key, Err(error)));
         fsync(&mut cluster, 1, &mut file).unwrap();
         assert!(file.damage().is_none());
         let mut reader = opened(&mut cluster);
@@ -69,7 +69,7 @@ fn a_grant_that_times_out_or_is_interrupted_keeps_the_dirty_data() {
 }
 
 #[test]
-fn sent_and_unsent_data_survive_a_lapse() {
+fn dirty_data_survives_session_lapse() {
     let (mut cluster, data) = (Cluster::new(2), pattern(20_000, 1));
     let mut file = opened(&mut cluster);
     write(&mut cluster, &mut file, 0, &data[..10_000]);
@@ -83,12 +83,12 @@ fn sent_and_unsent_data_survive_a_lapse() {
 }
 
 #[test]
-fn after_a_lapse_dirty_data_is_rescued_and_does_not_overwrite_another_clients() {
+fn conflicting_dirty_data_is_rescued_after_lapse() {
     let (mut cluster, old, new) = (Cluster::new(2), pattern(10_000, 1), pattern(9000, 2));
     let (mut a, mut b) = (opened(&mut cluster), opened(&mut cluster));
     write(&mut cluster, &mut a, 0, &old);
     write(&mut cluster, &mut b, 0, &new);
-    give_back_all(&mut cluster, &mut b);
+    release_all(&mut cluster, &mut b);
     a.session_lapsed(1);
     fsync(&mut cluster, 1, &mut a).unwrap();
     assert!(matches!(a.damage(), Some(ClientError::Lost(Loss::Conflict))));
@@ -96,13 +96,13 @@ fn after_a_lapse_dirty_data_is_rescued_and_does_not_overwrite_another_clients() 
     assert_eq!(cluster.read(1, &mut a, 0, 10_000).unwrap(), new);
 }
 
-fn give_back_all(cluster: &mut Cluster, file: &mut File) {
+fn release_all(cluster: &mut Cluster, file: &mut File) {
     fsync(cluster, 2, file).unwrap();
-    give_back(cluster, 2, file).unwrap();
+    release(cluster, 2, file).unwrap();
 }
 
 #[test]
-fn a_truncation_that_is_abandoned_keeps_the_dirty_data_behind_the_new_end() {
+fn abandoned_truncate_restores_dirty_data() {
     let (mut cluster, data) = (Cluster::new(2), pattern(10_000, 1));
     let mut file = opened(&mut cluster);
     write(&mut cluster, &mut file, 0, &data);
@@ -113,12 +113,12 @@ fn a_truncation_that_is_abandoned_keeps_the_dirty_data_behind_the_new_end() {
 }
 
 #[test]
-fn a_small_write_goes_to_the_chunk_if_another_client_holds_its_lease() {
+fn small_write_uses_chunk_if_its_lease_is_held() {
     let mut cluster = Cluster::new(2);
     let mut file = opened(&mut cluster);
     write(&mut cluster, &mut file, 0, b"ten bytes!");
     let Action::WriteInline(job) = first_flush_action(&cluster, &mut file) else { panic!("not inline") };
-    cluster.happened(&mut file, Event::WroteInline(job, Err(FsError::LeaseHeld.into())));
+    cluster.apply(&mut file, Event::WroteInline(job, Err(FsError::LeaseHeld.into())));
     fsync(&mut cluster, 1, &mut file).unwrap();
     assert!(file.damage().is_none() && cluster.read(1, &mut file, 0, 10).unwrap() == b"ten bytes!");
 }

@@ -26,7 +26,7 @@ fn is_raised(token: &Interrupt) -> bool {
 }
 
 #[test]
-fn an_interrupted_request_completes_within_the_grace_period_and_fails_after_it() {
+fn interrupt_takes_effect_after_grace_period() {
     let mut table = Table::new(2);
     let [(quick, _), (slow, token)] = [1, 2].map(|id| insert(&mut table, id, Kind::Query, START));
     insert(&mut table, 3, Kind::Query, START);
@@ -42,7 +42,7 @@ fn an_interrupted_request_completes_within_the_grace_period_and_fails_after_it()
 }
 
 #[test]
-fn an_abandoned_change_blocks_later_requests_on_its_objects_until_it_ends() {
+fn abandoned_change_blocks_requests_on_its_objects() {
     let mut table = Table::new(2);
     let (change, token) = insert(&mut table, 1, Kind::Change, START);
     table.interrupt(1);
@@ -58,7 +58,7 @@ fn an_abandoned_change_blocks_later_requests_on_its_objects_until_it_ends() {
 }
 
 #[test]
-fn an_abandoned_sync_blocks_the_next_sync_but_no_read() {
+fn abandoned_sync_blocks_syncs_but_not_reads() {
     let mut table = Table::new(2);
     insert(&mut table, 1, Kind::Sync, START);
     table.interrupt(1);
@@ -69,7 +69,7 @@ fn an_abandoned_sync_blocks_the_next_sync_but_no_read() {
 }
 
 #[test]
-fn a_killed_process_does_not_wait_a_grace_period_for_each_of_its_files() {
+fn killed_process_gets_short_grace_on_close() {
     let mut table = Table::new(2);
     let mut now = START;
     for (id, grace) in [(1, GRACE), (2, EXIT_GRACE), (3, EXIT_GRACE)] {
@@ -85,7 +85,7 @@ fn a_killed_process_does_not_wait_a_grace_period_for_each_of_its_files() {
 }
 
 #[test]
-fn stalled_read_ahead_fails_and_the_reads_that_follow_it_wait() {
+fn stalled_read_ahead_fails_and_its_retries_wait() {
     let mut table = Table::new(2);
     insert(&mut table, 1, Kind::ReadPages(0..1 << 20), START);
     assert_eq!(tick(&mut table, START + READ_AHEAD_TIMEOUT - MS), NONE);
@@ -96,7 +96,7 @@ fn stalled_read_ahead_fails_and_the_reads_that_follow_it_wait() {
 }
 
 #[test]
-fn page_reads_and_direct_io_depend_on_the_calling_thread() {
+fn page_read_and_direct_io_cancellation_depends_on_thread() {
     let mut table = Table::new(2);
     let (page, _) = insert(&mut table, 1, Kind::ReadPage, START);
     let (direct, _) = table.insert(Request { is_direct: true, ..request(2, Kind::Query, 1) }, 2, START);
@@ -108,7 +108,7 @@ fn page_reads_and_direct_io_depend_on_the_calling_thread() {
 }
 
 #[test]
-fn a_reply_that_is_being_built_is_not_abandoned() {
+fn committed_reply_is_not_abandoned() {
     let mut table = Table::new(2);
     let (key, _) = insert(&mut table, 1, Kind::Query, START);
     table.interrupt(1);
@@ -118,7 +118,7 @@ fn a_reply_that_is_being_built_is_not_abandoned() {
 }
 
 #[test]
-fn the_last_reader_hands_requests_to_workers_once_the_others_have_stalled() {
+fn last_reader_offloads_when_others_stall() {
     let mut table = Table::new(2);
     let keys = [1, 2, 3, 4, 5].map(|id| insert(&mut table, id, Kind::Query, START).0);
     assert_eq!([0, 1].map(|at| table.admit(keys[at], 9, START)), [Ok(Place::Reader); 2]);
@@ -131,7 +131,7 @@ fn the_last_reader_hands_requests_to_workers_once_the_others_have_stalled() {
 }
 
 #[test]
-fn the_data_that_workers_hold_is_bounded() {
+fn offloaded_bytes_are_bounded() {
     let mut table = Table::new(1);
     let places: Vec<_> = (0..600)
         .map(|id| {
@@ -144,7 +144,7 @@ fn the_data_that_workers_hold_is_bounded() {
 }
 
 #[test]
-fn stopping_ends_everything_but_saving_first() {
+fn shutdown_serves_saving_requests_longest() {
     let mut table = Table::new(2);
     for (id, kind) in [(1, Kind::Change), (2, Kind::ReadPage), (3, Kind::WriteBack), (4, Kind::Sync)] {
         insert(&mut table, id, kind, START);

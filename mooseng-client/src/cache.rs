@@ -1,0 +1,521 @@
+//! The metadata cache: names and attributes that the client can serve without a request. Pure.
+//!
+//! An entry is valid either under a read lease, until the masters invalidate it (docs/design/leases.md), or for the
+//! kernel's cache timeout, counted from the request. No entry is valid if this client has changed the object since the
+//! request, so all programs on the mount see a local change at once.
+
+mod changes;
+mod delegated;
+mod entry;
+pub(crate) mod inline;
+mod invalidate;
+mod kernel;
+mod listing;
+pub(crate) mod prefetch;
+mod query;
+
+use std::time::Duration;
+
+use ahash::HashMap;
+use bytes::Bytes;
+use mooseng_types::{Attr, InodeId};
+
+use self::changes::Changes;
+pub use self::changes::RequestStamp;
+pub use self::delegated::{AppliedOp, OpTime};
+pub use self::entry::{AttrReply, CachedAttr, Dentry, LookupResult, PostOpAttrs, Target};
+pub use self::invalidate::Invalidation;
+pub use self::kernel::{EndedLease, IN_FLIGHT, KernelLease};
+use self::listing::Listing;
+use crate::lease::{Buffered, InodeLease};
+use crate::types::DirPage;
+
+/// Maximum number of cached objects and names. On overflow the whole cache is dropped.
+const ENTRIES_MAX: usize = 1 << 18;
+/// Changes are tracked for at least this long; a slower reply is not cached under a read lease.
+const CHANGES_FOR: Duration = Duration::from_secs(2);
+/// Read leases that are in use are renewed when they end within this time.
+const RENEW: Duration = Duration::from_millis(1200);
+
+/// The expiry of an entry, in microseconds to save memory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Until(u64);
+
+impl Until {
+    /// Valid as long as the read lease on the object.
+    const LEASE: Self = Self(u64::MAX);
+    const NEVER: Self = Self(0);
+
+    fn at(time: Duration) -> Self {
+        Self(u64::try_from(time.as_micros()).unwrap_or(u64::MAX - 1))
+    }
+
+    fn time(self) -> Duration {
+        Duration::from_micros(self.0)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+struct CacheEntry<T> {
+    value: T,
+    /// The client's stamp of the request.
+    requested_at: u64,
+    until: Until,
+}
+
+#[derive(Debug, Default)]
+struct Object {
+    lease: InodeLease,
+    /// When the kernel last got a kernel lease on it; zero if never.
+    kernel_leased_at: Duration,
+    /// The same for the attributes of a directory.
+    attrs_kernel_leased_at: Duration,
+    attr: Option<CacheEntry<Attr>>,
+    directory: Option<Box<Directory>>,
+}
+
+/// The cached entries of a directory.
+#[derive(Debug, Default)]
+struct Directory {
+    names: HashMap<Box<[u8]>, CacheEntry<Option<InodeId>>>,
+    /// How much of the listing is cached under the read lease.
+    listed: Listed,
+    /// The listing in order; dropped at the next change.
+    in_order: Option<Listing>,
+}
+
+impl Object {
+    fn names(&self) -> usize {
+        self.directory.as_ref().map_or(0, |directory| directory.names.len())
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Listed {
+    #[default]
+    Unknown,
+    /// Up to this cookie.
+    To(u64),
+    Complete,
+}
+
+/// The metadata cache.
+#[derive(Debug)]
+pub struct MetaCache {
+    /// The timeout of entries without a read lease.
+    cache_ttl: Duration,
+    objects: HashMap<InodeId, Object>,
+    /// The number of cached objects and names.
+    entry_count: usize,
+    changes: Changes,
+    /// Incremented when all read leases are given up.
+    epoch: u64,
+    /// The stamp at which the masters accepted the epoch; later requests are covered by it.
+    since: Option<u64>,
+    until: Duration,
+    /// Whether the cache was used since the last renewal.
+    used: bool,
+    /// Whether the masters grant read leases, as far as is known.
+    are_given: bool,
+    /// No attribute delegation is requested before this time.
+    next_delegation_request: Duration,
+    /// The number of objects with a kernel lease.
+    kernel_leases: usize,
+    /// Objects whose kernel lease has ended, awaiting invalidation in the kernel.
+    ended: Vec<EndedLease>,
+    /// The number of objects and names in `ended`.
+    ended_entries: usize,
+}
+
+/// Stamps the result of a change as if it had been requested right after it.
+fn after(stamp: u64, now: Duration) -> RequestStamp {
+    RequestStamp { stamp: stamp + 1, at: now }
+}
+
+impl MetaCache {
+    /// The epoch of a new client.
+    pub const FIRST_EPOCH: u64 = 1;
+
+    /// Creates an empty cache. Without a read lease, a reply is valid for `cache_ttl`.
+    pub fn new(cache_ttl: Duration) -> Self {
+        Self {
+            cache_ttl,
+            objects: HashMap::default(),
+            entry_count: 0,
+            changes: Changes::new(cache_ttl.max(CHANGES_FOR)),
+            epoch: Self::FIRST_EPOCH,
+            since: None,
+            until: Duration::ZERO,
+            used: false,
+            are_given: true,
+            next_delegation_request: Duration::ZERO,
+            kernel_leases: 0,
+            ended: Vec::new(),
+            ended_entries: 0,
+        }
+    }
+
+    /// Returns the epoch of the read leases.
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// Whether the read leases are valid.
+    #[must_use]
+    pub fn are_leased(&self, now: Duration) -> bool {
+        self.since.is_some() && now < self.until
+    }
+
+    /// Marks the read leases as needed even though the cache is idle.
+    pub fn need_leases(&mut self) {
+        self.used = true;
+    }
+
+    /// Whether a keep-alive is due: the client's or the kernel's cache is in use, and the read leases are about to end.
+    pub fn wants_renewal(&self, now: Duration) -> bool {
+        (self.used || self.kernel_leases > 0) && self.are_given && self.until < now + RENEW
+    }
+
+    /// Applies the reply to a resume of this epoch: read leases are valid for `term` after `sent`. Returns whether a
+    /// new epoch has begun, which must be reported to the masters.
+    pub fn renewed(&mut self, epoch: u64, sent: Duration, term: Option<Duration>, stamp: u64) -> bool {
+        if epoch != self.epoch {
+            return false;
+        }
+        self.used = false;
+        self.are_given = term.is_some();
+        match term {
+            Some(term) if !term.is_zero() => {
+                self.since.get_or_insert(stamp);
+                self.until = self.until.max(sent + term);
+                false
+            }
+            Some(_) => {
+                self.new_epoch();
+                true
+            }
+            // The masters grant no read leases.
+            None => {
+                self.end();
+                false
+            }
+        }
+    }
+
+    /// Gives up all read leases and starts a new epoch.
+    pub fn new_epoch(&mut self) {
+        self.end();
+        self.epoch += 1;
+    }
+
+    fn end(&mut self) {
+        (self.since, self.until) = (None, Duration::ZERO);
+        let objects = std::mem::take(&mut self.objects);
+        self.entry_count = 0;
+        if self.kernel_leases > 0 {
+            objects.into_iter().for_each(|(inode, object)| self.end_kernel_lease(inode, object));
+        }
+    }
+
+    fn evict_if_full(&mut self) {
+        if self.entry_count >= ENTRIES_MAX {
+            self.new_epoch();
+            // Report the new epoch to the masters soon.
+            self.used = true;
+        }
+    }
+
+    /// Ends a file's delegation before the client reports that it has no pending data for it.
+    pub fn undelegate(&mut self, inode: InodeId) {
+        if let Some(object) = self.objects.get_mut(&inode) {
+            object.lease.revoke_buffer(Buffered::Content);
+        }
+    }
+
+    /// Caches a file's attributes after the masters have stored this client's writes.
+    pub fn saved(&mut self, attr: Attr, begun: RequestStamp, stamp: u64, now: Duration) {
+        // A change by another client would have invalidated the lease.
+        let leased = self.objects.get(&attr.inode).is_some_and(|object| object.lease.may_cache());
+        self.changed(attr.inode, Some(&AttrReply { attr, leased, delegated: false }), begun, stamp, now);
+    }
+
+    /// Whether the object may have been changed locally or invalidated since the request.
+    pub fn is_changed_since(&self, inode: InodeId, requested_at: RequestStamp, now: Duration) -> bool {
+        self.changes.is_since(inode, requested_at, now)
+    }
+
+    /// Whether a read lease granted in reply to this request is valid.
+    fn may_lease(&self, requested_at: RequestStamp) -> bool {
+        self.since.is_some_and(|since| since < requested_at.stamp)
+    }
+
+    /// Caches an object's attributes from a reply to a request made at `requested_at`.
+    pub fn insert_attr(&mut self, reply: &AttrReply, requested_at: RequestStamp, stamp: u64, now: Duration) {
+        self.evict_if_full();
+        if !self.changes.is_since(reply.attr.inode, requested_at, now) {
+            self.put(reply, requested_at, stamp, now);
+        }
+    }
+
+    fn put(&mut self, reply: &AttrReply, requested_at: RequestStamp, stamp: u64, now: Duration) {
+        let leased = reply.leased && self.may_lease(requested_at);
+        let until = if leased { Until::LEASE } else { Until::at(requested_at.at + self.cache_ttl) };
+        if until.time() <= now {
+            return;
+        }
+        let object = self.object(reply.attr.inode);
+        if leased {
+            object.lease.grant_cache(stamp);
+        }
+        if object.attr.is_none_or(|known| known.requested_at < requested_at.stamp) {
+            object.attr = Some(CacheEntry { value: reply.attr, requested_at: requested_at.stamp, until });
+        }
+    }
+
+    /// Caches the reply to a local change recorded with this stamp; it is valid from then on.
+    fn put_local(&mut self, reply: &AttrReply, begun: RequestStamp, stamp: u64, now: Duration) {
+        let leased = reply.leased && self.may_lease(begun);
+        self.put(&AttrReply { leased, ..*reply }, after(stamp, now), stamp, now);
+        if leased && reply.delegated {
+            self.object(reply.attr.inode).lease.grant_buffer(Buffered::Content, now);
+        }
+    }
+
+    fn object(&mut self, inode: InodeId) -> &mut Object {
+        self.entry_count += usize::from(!self.objects.contains_key(&inode));
+        self.objects.entry(inode).or_default()
+    }
+
+    /// Caches a lookup result. With `leased`, the masters will report changes to it.
+    pub fn insert_name(
+        &mut self,
+        name: Dentry,
+        leased: bool,
+        requested_at: RequestStamp,
+        stamp: u64,
+        now: Duration,
+    ) {
+        self.evict_if_full();
+        let (directory, name, target) = name;
+        if !self.changes.is_since(directory, requested_at, now)
+            && let Some(until) = self.until_of_names(directory, leased, requested_at, stamp, now)
+        {
+            self.put_name(directory, name, target, (requested_at.stamp, until));
+        }
+    }
+
+    /// Caches the names of a page, for a directory that this client has not changed meanwhile.
+    fn insert_names(
+        &mut self,
+        directory: InodeId,
+        page: &DirPage,
+        requested_at: RequestStamp,
+        stamp: u64,
+        now: Duration,
+    ) {
+        self.evict_if_full();
+        let Some(until) = self.until_of_names(directory, page.leased, requested_at, stamp, now) else {
+            return;
+        };
+        let object = self.object(directory);
+        // A directory's size is its number of names.
+        let most = object.attr.map_or(0, |cached| cached.value.size.min(ENTRIES_MAX as u64) as usize);
+        let names = &mut object.directory.get_or_insert_default().names;
+        let known = names.len();
+        names.reserve(page.entries.len().max(most.saturating_sub(known)));
+        for entry in &page.entries {
+            let cached = CacheEntry { value: Some(entry.inode), requested_at: requested_at.stamp, until };
+            names.insert(entry.name[..].into(), cached);
+        }
+        self.entry_count += names.len() - known;
+    }
+
+    /// Returns the expiry of a directory's names requested at `requested_at`; `None` if they are not valid.
+    fn until_of_names(
+        &mut self,
+        directory: InodeId,
+        leased: bool,
+        requested_at: RequestStamp,
+        stamp: u64,
+        now: Duration,
+    ) -> Option<Until> {
+        let leased = leased && self.may_lease(requested_at);
+        let object = self.object(directory);
+        if leased {
+            object.lease.grant_cache(stamp);
+        }
+        let is_covered = leased || object.lease.covers(requested_at.stamp);
+        let until = if is_covered { Until::LEASE } else { Until::at(requested_at.at + self.cache_ttl) };
+        (until.time() > now).then_some(until)
+    }
+
+    /// Caches a dentry. Negative ones are cached only under a read lease, because they rarely stay true for long.
+    fn put_name(
+        &mut self,
+        directory: InodeId,
+        name: Bytes,
+        target: Target,
+        (requested_at, until): (u64, Until),
+    ) {
+        let Some(object) = self.objects.get_mut(&directory) else { return };
+        let directory = object.directory.get_or_insert_default();
+        let (value, until) = match target {
+            Target::To(inode) => (Some(inode), until),
+            Target::Nowhere if until == Until::LEASE => (None, until),
+            Target::Nowhere => {
+                self.entry_count -= usize::from(directory.names.remove(&name[..]).is_some());
+                directory.listed = Listed::Unknown;
+                return;
+            }
+            // The kernel has cached what it moved there, which may need invalidating.
+            Target::Somewhere => {
+                directory.listed = Listed::Unknown;
+                (None, Until::NEVER)
+            }
+        };
+        let cached = CacheEntry { value, requested_at, until };
+        self.entry_count += usize::from(directory.names.insert(name[..].into(), cached).is_none());
+    }
+
+    /// Caches the page of a directory that follows `cookie`, with its attributes.
+    pub fn listed(
+        &mut self,
+        directory: InodeId,
+        cookie: u64,
+        page: &DirPage,
+        requested_at: RequestStamp,
+        stamp: u64,
+        now: Duration,
+    ) {
+        if self.changes.is_since(directory, requested_at, now) {
+            return;
+        }
+        for entry in &page.entries {
+            if let Some(attr) = entry.attr {
+                self.insert_attr(
+                    &AttrReply { attr, leased: entry.leased, delegated: false },
+                    requested_at,
+                    stamp,
+                    now,
+                );
+            }
+        }
+        self.insert_names(directory, page, requested_at, stamp, now);
+        if !page.leased || !self.may_lease(requested_at) {
+            return;
+        }
+        let object = self.object(directory);
+        object.lease.grant_cache(stamp);
+        let directory = object.directory.get_or_insert_default();
+        let continues = cookie == 0 || directory.listed == Listed::To(cookie);
+        let next = page.entries.last().map(|last| last.cookie);
+        directory.in_order = match directory.in_order.take() {
+            _ if cookie == 0 => Listing::begin(page),
+            begun => begun.and_then(|begun| begun.resume(cookie, page)),
+        };
+        if directory.listed != Listed::Complete && continues {
+            directory.listed = match next {
+                _ if page.end => Listed::Complete,
+                Some(next) => Listed::To(next),
+                None => Listed::Unknown,
+            };
+        }
+    }
+
+    /// Records a local change of an object, and caches the new attributes if the reply has them.
+    pub fn changed(
+        &mut self,
+        inode: InodeId,
+        reply: Option<&AttrReply>,
+        begun: RequestStamp,
+        stamp: u64,
+        now: Duration,
+    ) {
+        self.evict_if_full();
+        let is_late = self.changes.is_since(inode, begun, now);
+        self.changes.note(inode, stamp, now);
+        if let Some(object) = self.objects.get_mut(&inode) {
+            object.attr = None;
+        }
+        // The order of two concurrent changes is unknown.
+        if let Some(reply) = reply.filter(|_| !is_late) {
+            self.put_local(reply, begun, stamp, now);
+        }
+    }
+
+    /// Records a local change of these names, with the directories' post-operation attributes and any created object.
+    pub fn names_changed(
+        &mut self,
+        names: Vec<Dentry>,
+        post_op: &PostOpAttrs,
+        created: Option<&AttrReply>,
+        begun: RequestStamp,
+        stamp: u64,
+        now: Duration,
+    ) {
+        self.evict_if_full();
+        // Another client may have changed the new object before the reply arrived.
+        let created = created.filter(|reply| !self.changes.is_since(reply.attr.inode, begun, now));
+        for inode in &post_op.others {
+            self.invalidate(*inode, stamp, now);
+        }
+        let is_covered = self.may_lease(begun);
+        for attr in &post_op.attrs {
+            let is_late = self.changes.is_since(attr.inode, begun, now);
+            self.changes.note(attr.inode, stamp, now);
+            if is_late {
+                self.remove(attr.inode);
+                continue;
+            }
+            let (requested_at, until) = (after(stamp, now), Until::at(now + self.cache_ttl));
+            let object = self.object(attr.inode);
+            if let Some(directory) = &mut object.directory {
+                directory.in_order = None;
+            }
+            let until = if object.lease.may_cache() { Until::LEASE } else { until };
+            if post_op.delegated && is_covered {
+                object.lease.grant_buffer(Buffered::Content, now);
+            }
+            object.attr = Some(CacheEntry { value: *attr, requested_at: requested_at.stamp, until });
+            for (_, name, target) in names.iter().filter(|(directory, ..)| *directory == attr.inode) {
+                self.put_name(attr.inode, name.clone(), *target, (requested_at.stamp, until));
+            }
+        }
+        if let Some(reply) = created {
+            self.put_local(reply, begun, stamp, now);
+        }
+    }
+
+    /// Caches the final attributes of a directory that this client has removed.
+    pub fn removed(&mut self, directory: Attr, stamp: u64) {
+        self.evict_if_full();
+        let gone = Attr { nlink: 0, size: 0, ..directory };
+        self.object(gone.inode).attr =
+            Some(CacheEntry { value: gone, requested_at: stamp, until: Until::LEASE });
+    }
+
+    /// Handles the eviction of a file with these last attributes. This cache does not see local writes, so a differing
+    /// entry is invalidated.
+    pub fn evict(&mut self, inode: InodeId, attr: Option<Attr>, stamp: u64, now: Duration) {
+        let known = self.objects.get(&inode).and_then(|object| object.attr);
+        if known.map(|known| known.value) != attr {
+            self.invalidate(inode, stamp, now);
+        }
+    }
+
+    /// Invalidates a changed object.
+    pub fn invalidate(&mut self, inode: InodeId, stamp: u64, now: Duration) {
+        self.changes.note(inode, stamp, now);
+        self.remove(inode);
+    }
+
+    fn remove(&mut self, inode: InodeId) {
+        if let Some(object) = self.objects.remove(&inode) {
+            self.entry_count -= 1 + object.names();
+            self.end_kernel_lease(inode, object);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

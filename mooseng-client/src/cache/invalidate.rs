@@ -1,0 +1,50 @@
+//! Invalidations for other clients' changes: of whole objects, or of some names in a directory whose read lease
+//! continues.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_types::InodeId;
+
+use super::{CacheEntry, Listed, MetaCache, Until};
+use crate::lease::Buffered;
+
+/// An object that another client has changed.
+#[derive(Clone, Copy, Debug)]
+pub struct Invalidation<'a> {
+    /// The object.
+    pub inode: InodeId,
+    /// Only these names and the attributes have changed. `None` ends the read lease.
+    pub names: Option<&'a [Bytes]>,
+}
+
+impl MetaCache {
+    /// Invalidates the entries that the change affects.
+    pub fn apply_invalidation(
+        &mut self,
+        Invalidation { inode, names }: Invalidation<'_>,
+        stamp: u64,
+        now: Duration,
+    ) {
+        self.evict_if_full();
+        let object = self.objects.get_mut(&inode).filter(|object| object.lease.may_cache());
+        let Some((object, names)) = object.zip(names) else { return self.invalidate(inode, stamp, now) };
+        self.changes.note(inode, stamp, now);
+        object.attr = None;
+        object.lease.revoke_buffer(Buffered::Content);
+        let directory = object.directory.get_or_insert_default();
+        directory.in_order = None;
+        if directory.listed != Listed::Complete {
+            directory.listed = Listed::Unknown;
+        }
+        // Keep an entry for each name, so that a fully cached directory does not report it as absent.
+        let unknown = CacheEntry { value: None, requested_at: stamp, until: Until::NEVER };
+        let was_known = |name: &&[u8]| directory.names.insert((*name).into(), unknown).is_some();
+        let known: Vec<&[u8]> = names.iter().map(|name| &name[..]).filter(was_known).collect();
+        self.entry_count += names.len() - known.len();
+        let last_reply_at = object.kernel_leased_at;
+        if !last_reply_at.is_zero() {
+            self.queue_kernel_invalidation(inode, known, last_reply_at);
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! The actions that a file asks the runtime to perform, and the events that report their results.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mooseng_types::{Attr, ByteRanges, ChunkIndex, SetAttr};
+
+use super::{GrantParams, Piece, Prepare};
+use crate::ClientError;
+use crate::chunk::{Commit, Fault, Grant, Granted, Located, Opened};
+
+/// Identifies the lease of an action: the chunk and the lease number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LeaseKey {
+    /// The chunk's index in the file.
+    pub index: ChunkIndex,
+    pub(crate) number: u64,
+}
+
+/// An action for the runtime to perform.
+#[derive(Debug)]
+pub enum Action {
+    /// Ask the masters for a write lease.
+    Grant(LeaseKey, GrantParams),
+    /// Prepare the copies for a new lease.
+    Prepare(LeaseKey, Arc<Grant>, Prepare),
+    /// Send a piece down the chain.
+    Write(WriteJob),
+    /// Make the chain adopt the lease's version with an empty write, and sync if requested.
+    Adopt(SyncJob),
+    /// Sync the chain.
+    Sync(SyncJob),
+    /// Write inline, into the metadata.
+    WriteInline(InlineJob),
+    /// Commit written data to the masters.
+    Commit(CommitJob),
+    /// Release leases that have no uncommitted data.
+    ReleaseLeases(ReleaseJob),
+    /// Ask the masters for chunk locations.
+    Locate(LocateJob),
+    /// Change the file's length and any accompanying attributes.
+    SetSize(SetAttr),
+}
+
+/// Leases to release.
+#[derive(Debug)]
+pub struct ReleaseJob {
+    /// The leases.
+    pub leases: Vec<LeaseKey>,
+    /// Whether this client holds them. If not, only the masters record them, and may refuse a concurrent change of the
+    /// file until they are released.
+    pub(crate) held: bool,
+}
+
+/// A piece to be written.
+#[derive(Debug)]
+pub struct WriteJob {
+    /// The lease.
+    pub lease: LeaseKey,
+    /// The lease's chain.
+    pub grant: Arc<Grant>,
+    /// The bytes.
+    pub piece: Piece,
+    /// Data acknowledged under an earlier version is not yet synced.
+    pub continues: bool,
+    /// A write was acknowledged under the lease, so every copy either exists or has been lost.
+    pub exists: bool,
+    pub(crate) begun: Duration,
+}
+
+impl WriteJob {
+    /// Returns the piece's offset in the chunk.
+    #[must_use]
+    pub fn offset_in_chunk(&self) -> u64 {
+        self.piece.offset - self.lease.index.start()
+    }
+}
+
+/// A chain to be synced.
+#[derive(Debug)]
+pub struct SyncJob {
+    /// The lease.
+    pub lease: LeaseKey,
+    /// The lease's chain.
+    pub grant: Arc<Grant>,
+    /// As in [`WriteJob::continues`].
+    pub continues: bool,
+    /// As in [`WriteJob::exists`].
+    pub exists: bool,
+    /// Whether to sync to disk; otherwise only the version is adopted.
+    pub durable: bool,
+    pub(crate) covers: u64,
+    /// For a patch, the ranges that the sync covers.
+    pub(crate) written: ByteRanges,
+    pub(crate) begun: Duration,
+}
+
+/// An inline write.
+#[derive(Debug)]
+pub struct InlineJob {
+    /// The data, and its offset unless it is appended.
+    pub piece: Piece,
+    /// Append at the current end of the file; the number identifies the append.
+    pub append: Option<u64>,
+}
+
+/// A commit, and what it covers.
+#[derive(Debug)]
+pub struct CommitJob {
+    /// The commit to send to the masters.
+    pub commit: Commit,
+    pub(crate) leases: Vec<(LeaseKey, u64)>,
+    /// Whether this is the final commit, which includes size and time.
+    pub(crate) is_final: bool,
+}
+
+/// A request for chunk locations.
+#[derive(Debug)]
+pub struct LocateJob {
+    /// The first chunk.
+    pub first: ChunkIndex,
+    /// The number of chunks.
+    pub count: u32,
+    /// The location generation at request time; a reply from before the last change is ignored.
+    pub(crate) request_stamp: u64,
+}
+
+/// The result of an action, with the masters' reply and the time of the request (see [`File::apply_attr`](super::File::learn)).
+#[derive(Debug)]
+pub enum Event {
+    /// The result of [`Action::Grant`].
+    Granted(LeaseKey, Result<Granted, ClientError>),
+    /// The result of [`Action::Prepare`].
+    Prepared(LeaseKey, Arc<Grant>, Result<(), Fault>),
+    /// The result of [`Action::Write`].
+    Wrote(WriteJob, Result<(), Fault>),
+    /// The result of [`Action::Adopt`] and [`Action::Sync`].
+    Synced(SyncJob, Result<(), Fault>),
+    /// The result of [`Action::WriteInline`].
+    WroteInline(InlineJob, Result<Attr, ClientError>),
+    /// The result of [`Action::Commit`].
+    Committed(CommitJob, Result<Attr, ClientError>),
+    /// The result of [`Action::ReleaseLeases`].
+    Released(ReleaseJob, Result<(), ClientError>),
+    /// The result of [`Action::Locate`].
+    Located(LocateJob, Result<(Opened, Vec<Located>), ClientError>),
+    /// The result of [`Action::SetSize`].
+    SizeSet(Result<Attr, ClientError>),
+}

@@ -1,0 +1,14 @@
+//! The write path of a file: the write buffer, chunk write leases, and the operations that flush, append and truncate.
+//! Pure.
+
+pub(crate) mod append;
+pub(crate) mod buffer;
+pub(crate) mod expiry;
+pub(crate) mod failures;
+pub(crate) mod fence;
+pub(crate) mod flush;
+pub(crate) mod lease;
+pub(crate) mod losses;
+pub(crate) mod release;
+pub(crate) mod steps;
+pub(crate) mod truncate;

@@ -1,0 +1,433 @@
+//! The write buffer: data written to one file that no chunkserver has acknowledged yet. Pure.
+//!
+//! Writes are merged into extents that never cross a 1 MiB boundary ([`PIECE_SIZE`]; chunks end at such boundaries
+//! too), so each extent is one chunkserver request. An extent being sent is "in flight". Data written over it meanwhile
+//! forms a separate extent that waits for the earlier one to be acknowledged, so overlapping writes apply in order. An
+//! extent whose write failed stays in flight and is resent before any extent that overlaps it.
+
+mod growing;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mooseng_env::BufferPool;
+use mooseng_types::ChunkIndex;
+use smallvec::SmallVec;
+
+use self::growing::Growing;
+
+/// The maximum size of one request, and the boundary at which extents are split.
+pub(crate) const PIECE_SIZE: u64 = 1 << 20;
+/// From this length on an extent is expected to grow to a full piece.
+const GROWING: usize = 128 << 10;
+
+/// The unacknowledged data of one file.
+#[derive(Debug, Default)]
+pub(crate) struct WriteBuffer {
+    dirty: BTreeMap<u64, Dirty>,
+    in_flight: BTreeMap<u64, InFlight>,
+    bytes: usize,
+    writes: u64,
+    /// Incremented when the buffer is cleared, so that pieces then in flight are ignored.
+    epoch: u64,
+    /// The pool for full pieces; without one, memory is allocated.
+    pool: Option<Arc<BufferPool>>,
+}
+
+#[derive(Debug)]
+struct Dirty {
+    data: Growing,
+    /// Number of the oldest write in it.
+    since: u64,
+    /// Contains appended data, which must not be written after the lease is lost.
+    appended: bool,
+}
+
+#[derive(Debug)]
+struct InFlight {
+    data: Bytes,
+    since: u64,
+    appended: bool,
+    /// A request with this extent is in progress.
+    sending: bool,
+}
+
+/// An extent to be sent.
+#[derive(Clone)]
+pub struct Piece {
+    /// The offset in the file.
+    pub offset: u64,
+    /// The data: at most 1 MiB, never crossing a 1 MiB boundary.
+    pub data: Bytes,
+    /// The buffer epoch that the piece belongs to.
+    pub(crate) epoch: u64,
+}
+
+impl fmt::Debug for Piece {
+    /// Omits the data, which belongs to the user.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes at {}", self.data.len(), self.offset)
+    }
+}
+
+impl Piece {
+    /// Creates a piece that belongs to no buffer.
+    pub(crate) fn loose(offset: u64, data: Bytes) -> Self {
+        Self { offset, data, epoch: u64::MAX }
+    }
+
+    fn end(&self) -> u64 {
+        self.offset + self.data.len() as u64
+    }
+}
+
+/// Which extents to send.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Take {
+    /// Only extents that cannot grow further.
+    Full,
+    /// All extents that hold a write up to this number.
+    UpTo(u64),
+    /// Like `UpTo`, to free buffer space. Extents that may still grow are skipped where they cannot be written twice.
+    ForSpace(u64),
+    /// Like `UpTo`, for one chunk.
+    OfChunk(ChunkIndex, u64),
+    /// Like `UpTo`, for all chunks up to this one.
+    Through(ChunkIndex, u64),
+}
+
+impl Take {
+    fn allows(self, at: u64, extent: &Dirty) -> bool {
+        match self {
+            Self::Full => extent.data.len() as u64 == PIECE_SIZE,
+            Self::UpTo(write) | Self::ForSpace(write) => extent.since <= write,
+            Self::OfChunk(index, write) => extent.since <= write && ChunkIndex::of_offset(at) == Some(index),
+            Self::Through(last, write) => extent.since <= write && ChunkIndex::of_offset(at) <= Some(last),
+        }
+    }
+
+    /// Whether more data may follow in the same piece.
+    pub(crate) fn continues(self) -> bool {
+        matches!(self, Self::Full | Self::ForSpace(_))
+    }
+
+    /// Whether an extent that was in flight before may be resent.
+    fn allows_again(self, at: u64, extent: &InFlight) -> bool {
+        !extent.sending
+            && match self {
+                Self::Full => true,
+                Self::UpTo(write) | Self::ForSpace(write) => extent.since <= write,
+                Self::OfChunk(index, write) => {
+                    extent.since <= write && ChunkIndex::of_offset(at) == Some(index)
+                }
+                Self::Through(last, write) => {
+                    extent.since <= write && ChunkIndex::of_offset(at) <= Some(last)
+                }
+            }
+    }
+}
+
+impl WriteBuffer {
+    /// Sets the pool for full pieces.
+    pub(crate) fn set_buffer_pool(&mut self, pool: Arc<BufferPool>) {
+        self.pool = Some(pool);
+    }
+
+    /// Buffers a write; `appended` marks an append. Returns whether an extent has become full.
+    pub(crate) fn write(&mut self, offset: u64, data: &[u8], appended: bool) -> bool {
+        self.writes += 1;
+        let mut full = false;
+        let (mut at, mut rest) = (offset, data);
+        while !rest.is_empty() {
+            let space = usize::try_from(PIECE_SIZE - at % PIECE_SIZE).unwrap_or(usize::MAX);
+            let (slice, tail) = rest.split_at(space.min(rest.len()));
+            full |= self.write_within_piece(at, slice, appended);
+            at += slice.len() as u64;
+            rest = tail;
+        }
+        full
+    }
+
+    /// Bytes held.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The number of the last write.
+    pub(crate) fn last_write(&self) -> u64 {
+        self.writes
+    }
+
+    /// Whether all writes up to number `write` are acknowledged.
+    pub(crate) fn is_clean_up_to(&self, write: u64) -> bool {
+        self.dirty.values().all(|extent| extent.since > write)
+            && self.in_flight.values().all(|extent| extent.since > write)
+    }
+
+    /// Like `is_clean_up_to`, for the chunks up to `last`.
+    pub(crate) fn is_clean_through(&self, last: ChunkIndex, write: u64) -> bool {
+        let end = last.start() + mooseng_types::CHUNK_SIZE;
+        self.dirty.range(..end).all(|(_, extent)| extent.since > write)
+            && self.in_flight.range(..end).all(|(_, extent)| extent.since > write)
+    }
+
+    /// Whether all writes are acknowledged.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.dirty.is_empty() && self.in_flight.is_empty()
+    }
+
+    /// Whether anything is in flight.
+    pub(crate) fn is_sending(&self) -> bool {
+        !self.in_flight.is_empty()
+    }
+
+    /// The end of the last unsent extent; 0 if there is none.
+    pub(crate) fn dirty_end(&self) -> u64 {
+        self.dirty.last_key_value().map_or(0, |(start, extent)| start + extent.data.len() as u64)
+    }
+
+    /// The end of the last extent, unsent or in flight; 0 if there is none.
+    pub(crate) fn end(&self) -> u64 {
+        let in_flight = self.in_flight.last_key_value();
+        self.dirty_end().max(in_flight.map_or(0, |(start, extent)| start + extent.data.len() as u64))
+    }
+
+    /// Returns, in order, the chunks of extents that `which` allows and that are not being sent.
+    pub(crate) fn waiting_chunks(&self, which: Take) -> Vec<ChunkIndex> {
+        let again = self.in_flight.iter().filter(|(at, extent)| which.allows_again(**at, extent));
+        let unsent = self.dirty.iter().filter(|(start, extent)| {
+            which.allows(**start, extent) && !self.is_in_flight(**start, extent.data.len())
+        });
+        let mut chunks: Vec<ChunkIndex> = again
+            .map(|(at, _)| at)
+            .chain(unsent.map(|(at, _)| at))
+            .filter_map(|at| ChunkIndex::of_offset(*at))
+            .collect();
+        chunks.sort_unstable();
+        chunks.dedup();
+        chunks
+    }
+
+    /// Takes the first extent that `which` and `usable` allow and that overlaps none in flight, and marks it in flight.
+    /// `usable` receives its offset, its length and whether it was in flight before.
+    pub(crate) fn take(&mut self, which: Take, usable: impl Fn(u64, usize, bool) -> bool) -> Option<Piece> {
+        let again = self
+            .in_flight
+            .iter_mut()
+            .find(|(at, extent)| which.allows_again(**at, extent) && usable(**at, extent.data.len(), true));
+        if let Some((offset, extent)) = again {
+            extent.sending = true;
+            return Some(Piece { offset: *offset, data: extent.data.clone(), epoch: self.epoch });
+        }
+        let start = self
+            .dirty
+            .iter()
+            .find(|(start, extent)| {
+                which.allows(**start, extent)
+                    && usable(**start, extent.data.len(), false)
+                    && !self.is_in_flight(**start, extent.data.len())
+            })
+            .map(|(start, _)| *start)?;
+        let Dirty { data, since, appended } = self.dirty.remove(&start)?;
+        let data = data.into_bytes();
+        self.in_flight.insert(start, InFlight { data: data.clone(), since, appended, sending: true });
+        Some(Piece { offset: start, data, epoch: self.epoch })
+    }
+
+    /// Whether `is_such` holds for the offset and length of some extent of the chunk that `which` allows and that is
+    /// not being sent.
+    pub(crate) fn any_waiting(
+        &self,
+        which: Take,
+        index: ChunkIndex,
+        is_such: impl Fn(u64, usize) -> bool,
+    ) -> bool {
+        let inside = index.start()..index.start() + mooseng_types::CHUNK_SIZE;
+        let mut again = self.in_flight.range(inside.clone());
+        again.any(|(at, extent)| which.allows_again(*at, extent) && is_such(*at, extent.data.len()))
+            || self.dirty.range(inside).any(|(at, extent)| {
+                let length = extent.data.len();
+                which.allows(*at, extent) && !self.is_in_flight(*at, length) && is_such(*at, length)
+            })
+    }
+
+    /// Returns the length of the unsent extent at this offset, or 0 if there is none or it was appended.
+    pub(crate) fn begins_with(&self, at: u64) -> usize {
+        self.dirty.get(&at).filter(|extent| !extent.appended).map_or(0, |extent| extent.data.len())
+    }
+
+    /// Removes a piece that was acknowledged or abandoned.
+    pub(crate) fn finish(&mut self, piece: &Piece) {
+        if piece.epoch == self.epoch {
+            self.bytes -= self.in_flight.remove(&piece.offset).map_or(0, |extent| extent.data.len());
+        }
+    }
+
+    /// Requeues a piece that was not written.
+    pub(crate) fn put_back(&mut self, piece: &Piece) {
+        if let Some(extent) = self.in_flight.get_mut(&piece.offset)
+            && piece.epoch == self.epoch
+        {
+            extent.sending = false;
+        }
+    }
+
+    /// Discards everything. Returns whether the buffer held any data.
+    pub(crate) fn clear(&mut self) -> bool {
+        let had = !self.is_empty();
+        self.dirty.clear();
+        self.in_flight.clear();
+        self.bytes = 0;
+        self.epoch += 1;
+        had
+    }
+
+    /// Discards a chunk's extents that are not being sent; with `appended`, only appended ones. Returns whether there
+    /// were any.
+    pub(crate) fn discard_chunk(&mut self, index: ChunkIndex, appended: bool) -> bool {
+        let before = self.bytes;
+        let inside = |at: u64| ChunkIndex::of_offset(at) == Some(index);
+        let bytes = &mut self.bytes;
+        self.dirty.retain(|at, extent| {
+            let keep = !inside(*at) || (appended && !extent.appended);
+            *bytes -= if keep { 0 } else { extent.data.len() };
+            keep
+        });
+        self.in_flight.retain(|at, extent| {
+            let keep = !inside(*at) || extent.sending || (appended && !extent.appended);
+            *bytes -= if keep { 0 } else { extent.data.len() };
+            keep
+        });
+        self.bytes < before
+    }
+
+    /// Whether a chunk has unacknowledged writes up to number `write`.
+    pub(crate) fn holds_of_chunk(&self, index: ChunkIndex, write: u64) -> bool {
+        let (from, to) = (index.start(), index.start() + mooseng_types::CHUNK_SIZE);
+        self.dirty.range(from..to).any(|(_, extent)| extent.since <= write)
+            || self.in_flight.range(from..to).any(|(_, extent)| extent.since <= write)
+    }
+
+    /// Discards unsent bytes from `offset` on.
+    pub(crate) fn discard_from(&mut self, offset: u64) {
+        let mut freed: usize = self.dirty.split_off(&offset).values().map(|extent| extent.data.len()).sum();
+        if let Some((start, mut last)) = self.dirty.pop_last() {
+            let keep = usize::try_from(offset - start).unwrap_or(usize::MAX).min(last.data.len());
+            freed += last.data.len() - keep;
+            last.data.truncate(keep);
+            self.dirty.insert(start, last);
+        }
+        self.bytes -= freed;
+    }
+
+    /// Returns the buffered data of a range, in the order in which it overlays the chunkservers' data.
+    pub(crate) fn overlay(&self, offset: u64, length: u64) -> Vec<Piece> {
+        if self.is_empty() {
+            return Vec::new();
+        }
+        let end = offset + length;
+        let from = offset - offset % PIECE_SIZE;
+        let cut = |start: u64, length: usize| {
+            let low = offset.max(start);
+            let high = end.min(start + length as u64);
+            (low < high).then(|| (low, (low - start) as usize..(high - start) as usize))
+        };
+        let mut found = Vec::new();
+        for (start, extent) in self.in_flight.range(from..end) {
+            if let Some((offset, range)) = cut(*start, extent.data.len()) {
+                found.push(Piece { offset, data: extent.data.slice(range), epoch: self.epoch });
+            }
+        }
+        for (start, extent) in self.dirty.range(from..end) {
+            if let Some((offset, range)) = cut(*start, extent.data.len()) {
+                let data = Bytes::copy_from_slice(&extent.data[range]);
+                found.push(Piece { offset, data, epoch: self.epoch });
+            }
+        }
+        found
+    }
+
+    fn is_in_flight(&self, start: u64, length: usize) -> bool {
+        let end = start + length as u64;
+        let from = start - start % PIECE_SIZE;
+        self.in_flight.range(from..end).any(|(at, extent)| at + extent.data.len() as u64 > start)
+    }
+
+    /// Buffers a range within one piece; returns whether its extent is full.
+    fn write_within_piece(&mut self, at: u64, slice: &[u8], appended: bool) -> bool {
+        let end = at + slice.len() as u64;
+        let from = at - at % PIECE_SIZE;
+        let touching: SmallVec<[u64; 2]> = self
+            .dirty
+            .range(from..=end.min(from + PIECE_SIZE - 1))
+            .filter(|(start, extent)| *start + extent.data.len() as u64 >= at)
+            .map(|(start, _)| *start)
+            .collect();
+        let mut extents: SmallVec<[(u64, Dirty); 2]> =
+            touching.iter().filter_map(|start| Some((*start, self.dirty.remove(start)?))).collect();
+        let before: usize = extents.iter().map(|(_, extent)| extent.data.len()).sum();
+        let since = extents.iter().map(|(_, extent)| extent.since).min().unwrap_or(self.writes);
+        let appended = appended || extents.iter().any(|(_, extent)| extent.appended);
+        let (start, mut data) = match extents.first_mut() {
+            Some((start, first)) if *start <= at => (*start, std::mem::take(&mut first.data)),
+            _ => (at, Growing::default()),
+        };
+        self.reserve(start, &mut data, slice.len());
+        let inside = (at - start) as usize;
+        let overlap = slice.len().min(data.len() - inside);
+        data[inside..inside + overlap].copy_from_slice(&slice[..overlap]);
+        data.append(&slice[overlap..]);
+        for (other, extent) in &extents {
+            let have = start + data.len() as u64;
+            if other + extent.data.len() as u64 > have {
+                data.append(&extent.data[(have - other) as usize..]);
+            }
+        }
+        self.bytes += data.len() - before;
+        let full = data.len() as u64 == PIECE_SIZE;
+        self.dirty.insert(start, Dirty { data, since, appended });
+        full
+    }
+
+    /// Reserves a full piece for an extent expected to fill one, to avoid a copy at each doubling.
+    fn reserve(&self, start: u64, data: &mut Growing, more: usize) {
+        let follows = || {
+            let before = |at: &u64, length: usize| at + length as u64 == start;
+            self.dirty.range(..start).next_back().is_some_and(|(at, e)| before(at, e.data.len()))
+                || self.in_flight.range(..start).next_back().is_some_and(|(at, e)| before(at, e.data.len()))
+        };
+        if data.has_capacity(more) || !start.is_multiple_of(PIECE_SIZE) {
+            return;
+        }
+        if data.len() + more >= GROWING || (data.is_empty() && follows()) {
+            data.become_piece(self.pool.as_ref());
+        }
+    }
+}
+
+/// Overlays `pieces` on `base`, which starts at `offset` of the file.
+pub(crate) fn apply(pieces: &[Piece], offset: u64, base: &mut [u8]) {
+    for piece in pieces {
+        let at = (piece.offset - offset) as usize;
+        base[at..at + piece.data.len()].copy_from_slice(&piece.data);
+    }
+}
+
+/// Whether `pieces` hold every byte of a range.
+pub(crate) fn covers(pieces: &[Piece], offset: u64, length: u64) -> bool {
+    let mut spans: Vec<(u64, u64)> = pieces.iter().map(|piece| (piece.offset, piece.end())).collect();
+    spans.sort_unstable();
+    let mut at = offset;
+    for (start, end) in spans {
+        if start > at {
+            return false;
+        }
+        at = at.max(end);
+    }
+    at >= offset + length
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,117 @@
+//! Fencing of a file's dirty data after the client was cut off from the masters. Pure.
+//!
+//! Dirty data is written back, however old it is, unless another client has changed the file in the meantime. Then it would overwrite newer
+//! data, so it is *fenced*: the file reports [`Loss::Conflict`] and hands the data out for `lost+found`.
+
+use mooseng_types::ChunkIndex;
+
+use super::lease::{Phase, WriteLease};
+use crate::Loss;
+use crate::file::{File, Piece};
+
+/// Tracks which dirty data may be written only to an unchanged file.
+#[derive(Debug, Default)]
+pub(crate) struct Fence {
+    /// The number of changes by other clients that were known when the buffer last became dirty.
+    base: u64,
+    /// Writes up to this number are subject to the check.
+    up_to: u64,
+    /// How often the client's session has lapsed.
+    lapses: u64,
+    /// Data that was fenced and not yet taken.
+    rescued: Vec<Piece>,
+}
+
+impl Fence {
+    pub(crate) fn dirtied(&mut self, invalidations: u64) {
+        self.base = invalidations;
+    }
+
+    pub(crate) fn rescue(&mut self, pieces: impl IntoIterator<Item = Piece>) {
+        self.rescued.extend(pieces);
+    }
+}
+
+impl File {
+    /// Marks the current dirty data so that it cannot overwrite later writes of another client. Called when its close
+    /// has returned or the session has lapsed.
+    pub fn fence(&mut self) {
+        self.fence.up_to = self.buffer.last_write();
+    }
+
+    /// Records that the session has lapsed `lapses` times. After a new lapse each lease is requested again, which shows
+    /// whether it was revoked.
+    pub fn session_lapsed(&mut self, lapses: u64) {
+        if std::mem::replace(&mut self.fence.lapses, lapses) == lapses {
+            return;
+        }
+        self.fence();
+        for lease in self.leases.values_mut().filter(|lease| lease.phase == Phase::Held) {
+            lease.phase = Phase::Wanted;
+        }
+    }
+
+    /// Handles the permanent end of the session and its leases. Uncommitted data is lost and reported.
+    pub fn session_lost(&mut self, session: u64) {
+        if self.session == session {
+            return;
+        }
+        self.session = session;
+        self.wakeup = true;
+        if self.is_guarded && self.is_unpublished() && self.is_small() {
+            // The masters write it only if the file is still empty.
+            return;
+        }
+        let at_stake = |lease: &WriteLease| lease.is_uncommitted() || lease.is_unsynced();
+        self.fence.rescue(self.buffer.overlay(0, self.buffer.end()));
+        let lost = self.buffer.clear() | self.leases.values().any(at_stake);
+        self.leases.clear();
+        self.mtime = None;
+        self.acked_end = 0;
+        self.content.invalidate_locations();
+        if let Some(attr) = self.content.attr() {
+            self.size = attr.size;
+        }
+        if lost {
+            self.losses.note(Loss::SessionExpired);
+        }
+    }
+
+    /// Returns the content version that an inline write requires, if the dirty data is subject to the check.
+    #[must_use]
+    pub fn expected_version(&self) -> Option<u64> {
+        let known = self.content.attr().filter(|_| !self.buffer.is_clean_up_to(self.fence.up_to))?;
+        // No file reaches the highest version, so a conflict that is known already is refused as well.
+        Some(if self.has_conflict() { u64::MAX } else { known.content_version })
+    }
+
+    /// Takes the data that was fenced, in the order in which it has to be written.
+    pub fn take_rescued(&mut self) -> Vec<Piece> {
+        std::mem::take(&mut self.fence.rescued)
+    }
+
+    fn has_conflict(&self) -> bool {
+        self.content.others() != self.fence.base
+    }
+
+    /// Fences a chunk's old dirty data if the file has changed. Called when a new lease is granted.
+    pub(crate) fn fence_chunk(&mut self, index: ChunkIndex) {
+        if !self.has_conflict() || !self.buffer.holds_of_chunk(index, self.fence.up_to) {
+            return;
+        }
+        self.fence.rescue(self.buffer.overlay(index.start(), mooseng_types::CHUNK_SIZE));
+        self.buffer.discard_chunk(index, false);
+        self.losses.note(Loss::Conflict);
+        self.hide_dropped();
+    }
+
+    /// Hides the length, time and cached pages of dropped dirty data from programs.
+    pub(crate) fn hide_dropped(&mut self) {
+        if self.buffer.is_empty() && self.acked_end == 0 {
+            self.mtime = None;
+        }
+        let committed = self.content.attr().map_or(0, |attr| attr.size);
+        self.size = committed.max(self.buffer.end()).max(self.acked_end);
+        self.content.touch();
+    }
+}

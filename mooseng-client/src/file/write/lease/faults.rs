@@ -1,0 +1,165 @@
+//! Fault handling of a write lease: which server to exclude, when to retry, and when data is lost. Pure.
+
+use std::time::Duration;
+
+use mooseng_types::{ChunkCause, Code, ServerId};
+
+use super::{Copies, Phase, Prepare, WriteLease};
+use crate::chunk::{Fault, Grant};
+use crate::file::erasure::patch::Patch;
+use crate::file::write::failures::{FailureHistory, GRACE};
+
+/// The consequence of a fault for the failed request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// Retry, at the time and under the grant that the lease specifies.
+    Again,
+    /// The disks are full, so the data cannot be stored.
+    Full,
+    /// No writable copy is left.
+    NoWritableCopy,
+}
+
+impl WriteLease {
+    /// Handles a failed request under `grant`. Failures under an older grant are ignored.
+    pub(crate) fn failed(&mut self, grant: &Grant, fault: Fault, now: Duration) -> Verdict {
+        let first = grant.servers.first().map(|placement| placement.server);
+        let server =
+            fault.server.filter(|server| grant.servers.iter().any(|at| at.server == *server)).or(first);
+        // Failures during a grant request are ignored too: a second request would yield yet another grant.
+        if !self.is_newest(grant.chunk.identity()) || self.phase == Phase::Granting {
+            return Verdict::Again;
+        }
+        if let Phase::Preparing { running } = &mut self.phase {
+            *running = false;
+        }
+        self.failures.pause(now, fault.cause);
+        let Some(server) = server else {
+            self.phase = Phase::Wanted;
+            return Verdict::Again;
+        };
+        if let Some(code) = grant.code() {
+            return self.shard_failed(code, server, fault.cause, now);
+        }
+        match fault.cause {
+            ChunkCause::Full if self.confirmed > 0 || self.adopted.is_some() || !self.fresh => {
+                self.failures = FailureHistory::default();
+                if grant.servers.len() > 1 {
+                    self.copies = Copies::Diverged;
+                }
+                return Verdict::Full;
+            }
+            ChunkCause::Full => {
+                self.full.insert(server);
+                self.exclude(server);
+            }
+            ChunkCause::Damaged | ChunkCause::NoCopy | ChunkCause::Stale
+                if grant.servers.len() == 1 && self.failures.lasts(now) >= GRACE =>
+            {
+                return Verdict::NoWritableCopy;
+            }
+            ChunkCause::Fenced | ChunkCause::TokenExpired | ChunkCause::TokenInvalid => {
+                self.phase = Phase::Wanted;
+            }
+            ChunkCause::Interrupted if !self.is_unsynced() => {
+                self.params.renew = true;
+                self.phase = Phase::Wanted;
+            }
+            ChunkCause::Interrupted => {
+                self.interrupted.insert(server);
+                self.exclude(server);
+            }
+            // A client-side timeout names no server; the chain is retried and then reports which one is silent.
+            ChunkCause::Silent if fault.server.is_some() => self.exclude(server),
+            ChunkCause::Busy
+            | ChunkCause::Garbled
+            | ChunkCause::Stopping
+            | ChunkCause::Unreachable
+            | ChunkCause::Silent => {
+                if self.failures.grace_is_over(server, fault.cause, now) {
+                    self.exclude(server);
+                }
+            }
+            _ => self.exclude(server),
+        }
+        Verdict::Again
+    }
+
+    /// Handles a failed shard request. As many servers may fail as there are parity shards.
+    fn shard_failed(&mut self, code: Code, server: ServerId, cause: ChunkCause, now: Duration) -> Verdict {
+        let is_transient = match cause {
+            ChunkCause::Fenced | ChunkCause::TokenExpired | ChunkCause::TokenInvalid => {
+                self.phase = Phase::Wanted;
+                return Verdict::Again;
+            }
+            ChunkCause::Interrupted if !self.is_unsynced() => {
+                (self.params.renew, self.phase) = (true, Phase::Wanted);
+                return Verdict::Again;
+            }
+            ChunkCause::Busy
+            | ChunkCause::Garbled
+            | ChunkCause::Stopping
+            | ChunkCause::Unreachable
+            | ChunkCause::Silent => true,
+            _ => false,
+        };
+        let has_capacity = self.given_up.len() < usize::from(code.parity());
+        match () {
+            () if is_transient && !(self.failures.grace_is_over(server, cause, now) && has_capacity) => {
+                Verdict::Again
+            }
+            () if has_capacity => {
+                self.given_up.insert(server);
+                self.exclude(server);
+                Verdict::Again
+            }
+            () => Verdict::NoWritableCopy,
+        }
+    }
+
+    pub(crate) fn exclude(&mut self, server: ServerId) {
+        if !self.params.failed.contains(&server) {
+            self.params.failed.push(server);
+        }
+        self.phase = Phase::Wanted;
+    }
+
+    /// Whether every server in the chain has lost the unsynced data.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.is_unsynced()
+            && self.phase == Phase::Held
+            && self.grant.as_ref().is_some_and(|grant| {
+                grant.servers.iter().all(|placement| self.interrupted.contains(&placement.server))
+            })
+    }
+
+    /// Abandons unsynced data, which is reported as lost. The copies keep what they have; the truncation is repeated if
+    /// it may have been lost, and the inline content is rewritten.
+    pub(crate) fn give_up_unsynced(&mut self) {
+        self.synced = self.confirmed;
+        self.patch.iter_mut().for_each(Patch::drop_confirmed);
+        self.interrupted.clear();
+        self.prepare.extend(self.cut.map(Prepare::Cut));
+        self.prepare.extend(self.fill.clone().map(Prepare::Fill));
+        if !self.prepare.is_empty() {
+            self.prepared = false;
+            self.phase = Phase::Preparing { running: false };
+        }
+    }
+
+    /// Records a failed grant request.
+    pub(crate) fn not_granted(&mut self, now: Duration) {
+        self.phase = Phase::Wanted;
+        self.failures.pause(now, ChunkCause::Unreachable);
+    }
+
+    /// Resets a lease that the masters report as no longer held, and returns whether acknowledged data is lost. The
+    /// failure history is kept, so that the next request does not repeat the same wait.
+    pub(crate) fn reset(&mut self) -> bool {
+        let lost = self.is_uncommitted() || self.is_unsynced();
+        let (number, failures) = (self.number, std::mem::take(&mut self.failures));
+        let (users, closing, syncing) = (self.users, self.closing, self.syncing);
+        *self = Self { users, closing, syncing, failures, ..Self::new(number) };
+        lost
+    }
+}

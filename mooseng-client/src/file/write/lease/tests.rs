@@ -1,0 +1,50 @@
+//! Tests of how a lease handles chain faults.
+
+use mooseng_types::{ChunkCause, ChunkId};
+
+use super::*;
+use crate::chunk::{ChunkRef, Fault, GrantedShards};
+use crate::file::write::buffer::PIECE_SIZE;
+
+const MIB: usize = 1 << 20;
+
+#[test]
+fn encoded_chunk_tolerates_parity_count_of_failures() {
+    let place = |raw| Placement { server: ServerId::from_raw(raw), address: format!("s{raw}") };
+    let granted = |version| {
+        let (chunk, version) = (ChunkId::from_raw(1), ChunkVersion::from_raw(version));
+        let parts = Some(GrantedShards { code: Code::new(4, 2).unwrap(), tokens: Vec::new() });
+        let chunk = ChunkRef { chunk, version, token: Bytes::new() };
+        let grant = Grant { chunk, servers: (1..=6).map(place).collect(), parts };
+        Granted {
+            grant,
+            valid_length: CHUNK_SIZE,
+            inline: None,
+            fresh: version.raw() == 1,
+            attr: None,
+            below: None,
+        }
+    };
+    let mut lease = WriteLease::new(1);
+    lease.granted(granted(1));
+    lease.confirm(ChunkVersion::from_raw(1), Duration::ZERO);
+    lease.pieces.add(0);
+    let fails = |lease: &mut WriteLease, server| {
+        let grant = lease.grant.clone().unwrap();
+        let fault = Fault { server: Some(ServerId::from_raw(server)), cause: ChunkCause::Interrupted };
+        lease.failed(&grant, fault, Duration::ZERO)
+    };
+    for (version, server) in [(2, 3), (3, 5)] {
+        assert_eq!(fails(&mut lease, server), Verdict::Again);
+        assert_eq!(lease.begin_grant().failed, [ServerId::from_raw(server)]);
+        assert_eq!(lease.granted(granted(version)), GrantEffect::Continues);
+    }
+    let left: Vec<usize> = lease.grant.as_ref().unwrap().reachable().map(|(place, _)| place).collect();
+    assert_eq!(left, [0, 1, 3, 5]);
+    assert_eq!((lease.writable(0, MIB), lease.writable(PIECE_SIZE, MIB)), (Writable::Never, Writable::Now));
+    assert_eq!(
+        (lease.writable(PIECE_SIZE, 9), lease.writable(PIECE_SIZE + 9, 9)),
+        (Writable::Last, Writable::Never)
+    );
+    assert_eq!(fails(&mut lease, 1), Verdict::NoWritableCopy);
+}

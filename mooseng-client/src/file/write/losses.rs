@@ -1,0 +1,220 @@
+//! Write-back errors, kept until a sync or a close has reported them to the writers.
+//!
+//! Each open file counts the errors reported by `write` and by `fsync` separately, so the next `fsync` repeats an error
+//! that a `write` reported. It also repeats one reported by a `close`, because a forked child closes inherited
+//! descriptors and ignores the result. A later open starts with the errors that no sync or close has reported, like the
+//! kernel's `errseq_t`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mooseng_types::InodeId;
+
+use crate::ClientError;
+use crate::file::File;
+
+/// Losses of one file are logged at most this often, with a count.
+const LOG_EVERY: Duration = Duration::from_secs(1);
+/// Maximum number of closed files whose errors are kept. All errors are logged.
+const KEPT_MAX: usize = 1 << 16;
+
+/// The errors of one file.
+#[derive(Debug, Default)]
+pub(crate) struct Losses {
+    last: Option<ClientError>,
+    count: u64,
+    /// The highest error count that a sync or close has reported.
+    carried: u64,
+    /// The highest error count that a sync of the whole mount has reported.
+    reported: u64,
+    /// The file lacks data, and no `fsync` has reported it; many programs ignore the result of `close`.
+    is_damaged: bool,
+    logged: u64,
+    logged_at: Option<Duration>,
+}
+
+/// Unreported errors of files that are not open. Such a file is also closed at the masters, because it may have been
+/// deleted and its space is needed.
+#[derive(Debug, Default)]
+pub struct KeptLosses(BTreeMap<InodeId, Losses>);
+
+impl KeptLosses {
+    /// Keeps the errors of a file that is about to be evicted.
+    pub fn keep(&mut self, file: &mut File) {
+        if !file.losses.are_unreported() && !file.losses.is_damaged {
+            return;
+        }
+        if self.0.len() >= KEPT_MAX {
+            self.0.pop_first();
+        }
+        self.0.insert(file.id, std::mem::take(&mut file.losses));
+    }
+
+    /// Whether no file has an error.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// As [`File::damage`].
+    #[must_use]
+    pub fn damage(&self, inode: InodeId) -> Option<ClientError> {
+        self.0.get(&inode)?.damage()
+    }
+
+    /// Records that the file was truncated to zero.
+    pub fn emptied(&mut self, inode: InodeId) {
+        self.0.get_mut(&inode).into_iter().for_each(Losses::emptied);
+    }
+
+    /// As [`File::take_unreported_loss`], for all files.
+    pub fn take_unreported(&mut self) -> Option<ClientError> {
+        self.0.values_mut().filter_map(Losses::take_unreported).last()
+    }
+
+    /// Restores the errors of a file that is cached again.
+    pub fn restore(&mut self, file: &mut File) {
+        if let Some(losses) = self.0.remove(&file.id) {
+            file.losses = losses;
+        }
+    }
+}
+
+/// The error cursor of one open file: how many errors were reported to it.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ErrorCursor {
+    write: u64,
+    sync: u64,
+}
+
+/// The system call that can report an error.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Syscall {
+    /// `write(2)`: reports the error, and the next sync repeats it.
+    Write,
+    /// `close(2)` of one descriptor: if others remain, the next sync repeats the error.
+    Close,
+    /// `fsync(2)`.
+    Sync,
+}
+
+impl Losses {
+    pub(crate) fn note(&mut self, error: impl Into<ClientError>) {
+        self.last = Some(error.into());
+        self.count += 1;
+        self.is_damaged = true;
+    }
+
+    pub(crate) fn damage(&self) -> Option<ClientError> {
+        self.last.clone().filter(|_| self.is_damaged)
+    }
+
+    /// The file was truncated to zero, so it lacks nothing.
+    pub(crate) fn emptied(&mut self) {
+        self.is_damaged = false;
+    }
+
+    pub(crate) fn take_unreported(&mut self) -> Option<ClientError> {
+        let known = std::mem::replace(&mut self.reported, self.count).max(self.carried);
+        self.last.clone().filter(|_| known < self.count)
+    }
+
+    /// Returns the initial cursor for a new open file.
+    pub(crate) fn begin(&self) -> ErrorCursor {
+        ErrorCursor { write: self.count, sync: self.carried }
+    }
+
+    /// Returns the last error if `cursor` has not seen it yet.
+    pub(crate) fn report_error(
+        &mut self,
+        cursor: &mut ErrorCursor,
+        syscall: Syscall,
+    ) -> Result<(), ClientError> {
+        let known = if syscall == Syscall::Write { cursor.write } else { cursor.sync };
+        if known == self.count {
+            return Ok(());
+        }
+        if syscall != Syscall::Close {
+            cursor.write = self.count;
+        }
+        if syscall == Syscall::Sync {
+            cursor.sync = self.count;
+            self.is_damaged = false;
+        }
+        if syscall != Syscall::Write {
+            self.carried = self.count;
+        }
+        self.last.clone().map_or(Ok(()), Err)
+    }
+
+    /// Whether an error has not been reported by any sync or close.
+    pub(crate) fn are_unreported(&self) -> bool {
+        self.carried < self.count
+    }
+
+    /// Returns the last error and the count since the last log message, if one is due.
+    pub(crate) fn take_log(&mut self, now: Duration) -> Option<(&ClientError, u64)> {
+        let new = self.count - self.logged;
+        if new == 0 || self.logged_at.is_some_and(|at| now.saturating_sub(at) < LOG_EVERY) {
+            return None;
+        }
+        self.logged = self.count;
+        self.logged_at = Some(now);
+        self.last.as_ref().map(|error| (error, new))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Loss;
+
+    #[test]
+    fn write_error_is_repeated_once_by_next_sync() {
+        let mut losses = Losses::default();
+        let mut cursor = losses.begin();
+        losses.note(Loss::Interrupted);
+        assert!(losses.report_error(&mut cursor, Syscall::Write).is_err());
+        assert!(losses.report_error(&mut cursor, Syscall::Write).is_ok(), "later writes succeed");
+        assert!(losses.report_error(&mut cursor, Syscall::Sync).is_err());
+        assert!(losses.report_error(&mut cursor, Syscall::Sync).is_ok());
+    }
+
+    #[test]
+    fn close_does_not_consume_error_of_next_sync() {
+        let mut losses = Losses::default();
+        let mut cursor = losses.begin();
+        losses.note(Loss::Interrupted);
+        assert!(losses.report_error(&mut cursor, Syscall::Close).is_err());
+        assert!(losses.report_error(&mut cursor, Syscall::Close).is_err());
+        assert!(
+            losses.report_error(&mut losses.begin(), Syscall::Sync).is_ok(),
+            "other handles are unaffected"
+        );
+        assert!(losses.report_error(&mut cursor, Syscall::Sync).is_err());
+        assert!(losses.report_error(&mut cursor, Syscall::Close).is_ok(), "the error was reported");
+    }
+
+    #[test]
+    fn unreported_error_reaches_next_open() {
+        let mut losses = Losses::default();
+        losses.note(Loss::Interrupted);
+        assert!(losses.are_unreported());
+        let mut next = losses.begin();
+        assert!(losses.report_error(&mut next, Syscall::Write).is_ok());
+        assert!(losses.report_error(&mut next, Syscall::Sync).is_err());
+        assert!(!losses.are_unreported());
+        assert!(losses.report_error(&mut losses.begin(), Syscall::Sync).is_ok());
+    }
+
+    #[test]
+    fn loss_log_is_rate_limited() {
+        let mut losses = Losses::default();
+        let mut logged = Vec::new();
+        for ms in 0..2500 {
+            losses.note(Loss::NoAnswer);
+            logged.extend(losses.take_log(Duration::from_millis(ms)).map(|(_, count)| count));
+        }
+        assert_eq!(logged, [1, 1000, 1000]);
+    }
+}

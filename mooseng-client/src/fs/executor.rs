@@ -1,0 +1,323 @@
+//! Runs the operations of a file's core on the caller's thread and performs the actions they request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mooseng_protocol::recall::Recalled;
+use mooseng_types::{Attr, ChunkIndex, FsError, InodeId};
+
+use super::Client;
+use super::inode::{Inode, InodeGuard};
+use crate::cache::inline::Content;
+use crate::file::{
+    Action, CommitJob, Event, EventTime, Flush, GrantParams, InlineJob, LeaseRelease, LocateJob, Operation,
+    Prepare, SendFull, Step, SyncJob,
+};
+use crate::runtime::dirty_files::SmallFile;
+use crate::runtime::messages::WriteOptions;
+use crate::{ClientError, Result, interrupt, lock};
+
+/// Longest wait before the core is polled again, in case a change is not signalled.
+pub(crate) const WAIT_MAX: Duration = interrupt::POLL_INTERVAL;
+/// How long a background thread works on a file whose servers do not reply.
+const SLICE: Duration = Duration::from_secs(1);
+/// Threads that help a flush with the syncs of further chunks.
+const HELPERS_MAX: usize = 7;
+
+/// How long an operation may wait for servers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum WaitLimit {
+    /// As long as the mount allows, or until the call is interrupted.
+    Call,
+    /// For a short time, after which a stalled operation fails and keeps its dirty data. Other files need the thread too.
+    Slice,
+}
+
+/// Whether an action may be abandoned halfway. Any other action could take effect unnoticed, and repeating it would
+/// look like a conflict.
+fn is_interruptible(action: &Action) -> bool {
+    matches!(action, Action::Locate(_) | Action::Grant(_, GrantParams { nothing_written: true, .. }))
+}
+
+impl Client {
+    /// Runs an operation to completion.
+    pub(crate) fn run<O: Operation>(&self, inode: &Inode, operation: O) -> Result<O::Output> {
+        self.run_with(inode, operation, WaitLimit::Call)
+    }
+
+    /// Runs an operation until it completes or `time_limit` runs out.
+    pub(crate) fn run_with<O: Operation>(
+        &self,
+        inode: &Inode,
+        operation: O,
+        time_limit: WaitLimit,
+    ) -> Result<O::Output> {
+        self.run_watched(inode, operation, time_limit, |_, _| {})
+    }
+
+    /// Like `run_with`, but calls `watch` with the operation and the file before each action.
+    fn run_watched<O: Operation>(
+        &self,
+        inode: &Inode,
+        mut operation: O,
+        time_limit: WaitLimit,
+        mut watch: impl FnMut(&O, &InodeGuard<'_>),
+    ) -> Result<O::Output> {
+        let mut core = inode.enter(self);
+        let mut begun = None;
+        loop {
+            let now = self.clock.monotonic();
+            let spent = now.saturating_sub(*begun.get_or_insert(now));
+            match operation.next(&mut core.file, now) {
+                Step::Done(result) => {
+                    operation.abandon(&mut core.file);
+                    return result;
+                }
+                Step::Wait(until) => {
+                    let is_over = time_limit == WaitLimit::Slice && spent >= SLICE && core.file.is_stalled();
+                    if let Err(error) = if is_over { Err(stalled(spent)) } else { interrupt::check() } {
+                        operation.abandon(&mut core.file);
+                        return Err(error);
+                    }
+                    core.wait(until.map_or(WAIT_MAX, |until| until.saturating_sub(now)).min(WAIT_MAX));
+                }
+                Step::Do(action) => {
+                    watch(&operation, &core);
+                    drop(core);
+                    let outcome;
+                    (core, outcome) = self.run_action(inode, action);
+                    if let Err(error) = outcome {
+                        operation.abandon(&mut core.file);
+                        return Err(error);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Performs an action and reports the result to the core. Called without the core's lock; returns with it held.
+    pub(crate) fn run_action<'a>(&'a self, inode: &'a Inode, action: Action) -> (InodeGuard<'a>, Result<()>) {
+        let requested_at = self.next_stamp();
+        let event = match is_interruptible(&action) {
+            true => self.execute(inode.id, action),
+            false => interrupt::masked(|| self.execute(inode.id, action)),
+        };
+        let mut core = inode.enter(self);
+        let at = EventTime::new(self.clock.monotonic(), requested_at, self.next_stamp());
+        let outcome = core.file.apply(event, at);
+        (core, outcome)
+    }
+
+    /// Performs an action. Blocks on servers and holds no lock.
+    pub(crate) fn execute(&self, inode: InodeId, action: Action) -> Event {
+        match action {
+            Action::Grant(key, params) => {
+                Event::Granted(key, self.masters.grant_write(inode, key.index, &params))
+            }
+            Action::Prepare(key, grant, step) => {
+                let done = match &step {
+                    Prepare::Cut(length) => self.chunks.truncate(&grant, *length),
+                    Prepare::Fill(content) => self.chunks.write(&grant, 0, content, WriteOptions::default()),
+                };
+                Event::Prepared(key, grant, done)
+            }
+            Action::Write(job) => {
+                let how = WriteOptions { sync: false, continues: job.continues, exists: job.exists };
+                let done = self.chunks.write(&job.grant, job.offset_in_chunk(), &job.piece.data, how);
+                Event::Wrote(job, done)
+            }
+            Action::Adopt(job) => {
+                let how = WriteOptions { sync: job.durable, continues: job.continues, exists: job.exists };
+                let done = self.chunks.write(&job.grant, 0, &[], how);
+                Event::Synced(job, done)
+            }
+            Action::Sync(job) => self.execute_sync(job),
+            Action::WriteInline(job) => self.write_inline(inode, job),
+            Action::Commit(job) => {
+                let done = self.commit(inode, &job);
+                Event::Committed(job, done)
+            }
+            Action::ReleaseLeases(job) => {
+                let indexes: Vec<_> = job.leases.iter().map(|key| key.index).collect();
+                Event::Released(job, self.masters.release_leases(inode, &indexes))
+            }
+            Action::Locate(job) => {
+                let found =
+                    self.prefetched_content(inode, &job).map_or_else(|| self.masters.locate(inode, &job), Ok);
+                Event::Located(job, found)
+            }
+            Action::SetSize(change) => {
+                Event::SizeSet(self.masters.set_attr(inode, change).map(|reply| reply.attr))
+            }
+        }
+    }
+
+    /// Returns the content that arrived with the file's name, if the file has not changed since.
+    fn prefetched_content(&self, inode: InodeId, job: &LocateJob) -> Option<Content> {
+        let loaded = self.loaded_inode(inode).filter(|_| job.first.raw() == 0)?;
+        let attr = Some(loaded.enter(self)).filter(|core| core.is_evictable())?.visible()?;
+        lock(&self.masters.contents).take(&attr, self.clock.monotonic())
+    }
+
+    /// Writes inline, together with any attributes that wait for the content.
+    fn write_inline(&self, inode: InodeId, job: InlineJob) -> Event {
+        let Some(loaded) = self.loaded_inode(inode) else {
+            let done = self.masters.write_inline(inode, &job, None, || None);
+            return Event::WroteInline(job, done);
+        };
+        let change = loaded.enter(self).attrs.begin();
+        let visible = loaded.enter(self).visible();
+        // Evaluated for each attempt, because the session may lapse while the request waits.
+        let expected = || loaded.enter(self).file.expected_version();
+        let (job, done) = match visible
+            .filter(|visible| visible.content_version == 0 && self.masters.supports_deferred_changes())
+        {
+            Some(visible) if job.append.is_none() => {
+                let file = SmallFile { inode, job, visible, change };
+                let saved = self.masters.save_small(std::iter::once(&file));
+                let done = match saved.and_then(|mut results| results.swap_remove(0)) {
+                    // Another client wrote first. A program is still waiting for this write, so it is ordered after
+                    // that one.
+                    Err(error) if error.is(FsError::Stale) && !self.dirty_files.holds(inode) => {
+                        self.masters.write_inline(inode, &file.job, change, expected)
+                    }
+                    done => done,
+                };
+                (file.job, done)
+            }
+            _ => {
+                let done = self.masters.write_inline(inode, &job, change, expected);
+                (job, done)
+            }
+        };
+        if change.is_some() {
+            loaded.enter(self).attrs.end(done.is_ok());
+            loaded.wake();
+        }
+        Event::WroteInline(job, done)
+    }
+
+    /// Commits data that the chunkservers have. The new content must never be visible with the old attributes.
+    fn commit(&self, inode: InodeId, job: &CommitJob) -> Result<Attr> {
+        let Some(loaded) = self.loaded_inode(inode) else {
+            return self.masters.commit_write(inode, &job.commit);
+        };
+        let together = {
+            let mut core = loaded.enter(self);
+            let is_new = core.file.visible().is_some_and(|attr| attr.content_version == 0);
+            let may = is_new && !core.attrs.is_sending() && self.masters.supports_deferred_changes();
+            core.visible().filter(|_| may).map(|visible| (visible.ctime, core.attrs.begin()))
+        };
+        let Some((ctime, change)) = together else {
+            self.send_attributes_once(&loaded)?;
+            return self.masters.commit_write(inode, &job.commit);
+        };
+        let done = self.masters.commit_new(inode, &job.commit, ctime, change);
+        if change.is_some() {
+            loaded.enter(self).attrs.end(done.is_ok());
+            loaded.wake();
+        }
+        done
+    }
+
+    fn execute_sync(&self, job: SyncJob) -> Event {
+        let done = self.chunks.sync(&job.grant);
+        Event::Synced(job, done)
+    }
+
+    /// Makes everything written before the call visible to all clients; with `durable`, with the guarantees of `fsync`.
+    /// Helper threads sync several chunks in parallel.
+    pub(crate) fn flush_and_commit(self: &Arc<Self>, inode: &Arc<Inode>, durable: bool) -> Result<()> {
+        self.flush_with(inode, durable, WaitLimit::Call)
+    }
+
+    /// Flushes and commits with a limit on the wait.
+    pub(crate) fn flush_with(
+        self: &Arc<Self>,
+        inode: &Arc<Inode>,
+        durable: bool,
+        time_limit: WaitLimit,
+    ) -> Result<()> {
+        let (flush, send_separately) = {
+            let mut core = inode.enter(self);
+            core.attrs.publish();
+            let send_separately = !core.attrs.is_sent()
+                && !core.file.fits_inline()
+                && !self.masters.supports_deferred_changes();
+            (Flush::new(&core.file, durable, self.clock.monotonic()), send_separately)
+        };
+        let (mut is_sent, mut helped) = (!send_separately, false);
+        let flushed = self.run_watched(inode, flush, time_limit, |flush, core| {
+            if !is_sent && core.file.has_servers() {
+                is_sent = true;
+                // Send the attributes while the content goes to the chunkservers. Any still unsent are sent before the
+                // commit.
+                let (client, inode) = (Arc::clone(self), Arc::clone(inode));
+                self.flushers.try_submit(move || drop(client.send_attributes_once(&inode)));
+            }
+            let helpers = flush.helpers(&core.file).min(HELPERS_MAX);
+            if helped || helpers == 0 {
+                return;
+            }
+            helped = true;
+            for _ in 0..helpers {
+                let (client, inode, flush) = (Arc::clone(self), Arc::clone(inode), flush.clone());
+                // If the queue is full, the caller does the work alone. The caller also sees any error.
+                self.flushers.try_submit(move || drop(client.run_with(&inode, flush, WaitLimit::Slice)));
+            }
+        });
+        flushed.and(self.send_attributes(inode))
+    }
+
+    /// Sends full pieces in the background.
+    pub(crate) fn flush_in_background(self: &Arc<Self>, inode: &Arc<Inode>) {
+        let (client, inode) = (Arc::clone(self), Arc::clone(inode));
+        // A full queue means that the threads are busy. The next flush, which a waiting writer also starts, sends the
+        // rest. The file records any errors.
+        self.flushers.try_submit(move || drop(client.run(&inode, SendFull)));
+    }
+
+    /// Releases all write leases.
+    pub(crate) fn release_leases(&self, inode: &Inode) -> Result<()> {
+        self.release_leases_with(inode, WaitLimit::Call)
+    }
+
+    /// Releases all write leases, with a limit on the wait.
+    pub(crate) fn release_leases_with(&self, inode: &Inode, time_limit: WaitLimit) -> Result<()> {
+        let now = self.clock.monotonic();
+        let release = LeaseRelease::new(&mut inode.enter(self).file, None, now);
+        self.run_with(inode, release, time_limit)
+    }
+
+    /// Releases a recalled write lease. Returns `false` if that is not possible yet.
+    pub(crate) fn release_recalled(&self, inode: &Inode, index: ChunkIndex) -> Result<bool> {
+        let now = self.clock.monotonic();
+        let release = LeaseRelease::recalled(&mut inode.enter(self).file, index, now);
+        release.map_or(Ok(false), |release| self.run_with(inode, release, WaitLimit::Slice).map(|()| true))
+    }
+}
+
+fn stalled(spent: Duration) -> ClientError {
+    let after_ms = u64::try_from(spent.as_millis()).unwrap_or(u64::MAX);
+    ClientError::GaveUp {
+        what: "write-back",
+        after_ms,
+        last: "a server does not answer, or another client holds the lease".into(),
+    }
+}
+
+impl Client {
+    /// Releases the recalled lease. Returns `false` if that is not possible yet.
+    pub(crate) fn serve_write_recall(&self, what: Recalled) -> bool {
+        let Recalled::Chunk { inode, index } = what;
+        let Some(inode) = self.loaded_inode(inode) else {
+            // The masters record a lease that this client does not hold.
+            drop(self.masters.release_leases(inode, &[index]));
+            return true;
+        };
+        self.release_recalled(&inode, index).unwrap_or_else(|error| {
+        tracing::debug!(inode = %inode.id, %error, "failed to release a recalled write lease; the leader will recall it again");
+        true
+    })
+    }
+}

@@ -1,0 +1,212 @@
+//! The in-memory inode: a core under one lock, which is never held across a request, and state shared outside that
+//! lock.
+
+use std::ops::{Deref, DerefMut};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mooseng_env::Signal;
+use mooseng_types::{Attr, InodeId};
+
+use super::Client;
+use crate::file::read::ahead::ReadAhead;
+use crate::file::{ErrorCursor, File, Pages, Syscall};
+use crate::runtime::budget::Permit;
+use crate::runtime::flusher::Rescue;
+use crate::writeback::deferred_attrs::DeferredAttrs;
+use crate::{Result, lock};
+
+/// The client's in-memory state of one file.
+#[derive(Debug)]
+pub(crate) struct Inode {
+    pub(crate) id: InodeId,
+    core: Mutex<Core>,
+    /// Signalled on changes to the file that other threads may wait for.
+    changed: Signal,
+    /// The file may have capabilities, which the next write removes.
+    pub(crate) may_be_capable: AtomicBool,
+}
+
+/// The state protected by the lock.
+#[derive(Debug)]
+pub(crate) struct Core {
+    pub(crate) file: File,
+    /// Attributes to send to the masters with the content.
+    pub(crate) attrs: DeferredAttrs,
+    /// Budget reserved for the bytes that the file buffers.
+    permit: Permit,
+    pub(crate) last_used: Duration,
+    /// Whether the file is in the write-back queue.
+    pub(crate) is_scheduled: bool,
+}
+
+/// A guard for the locked core. Dropping it releases unused buffer budget and logs data losses.
+#[derive(Debug)]
+pub(crate) struct InodeGuard<'a> {
+    guard: Option<MutexGuard<'a, Core>>,
+    inode: &'a Inode,
+    client: &'a Client,
+}
+
+impl Inode {
+    pub(crate) fn new(file: File, permit: Permit) -> Arc<Self> {
+        let core = Core {
+            file,
+            attrs: DeferredAttrs::default(),
+            permit,
+            last_used: Duration::ZERO,
+            is_scheduled: false,
+        };
+        let id = core.file.id();
+        Arc::new(Self {
+            id,
+            core: Mutex::new(core),
+            changed: Signal::default(),
+            may_be_capable: AtomicBool::new(false),
+        })
+    }
+
+    /// Locks the core and applies the effects of a lost session.
+    pub(crate) fn enter<'a>(&'a self, client: &'a Client) -> InodeGuard<'a> {
+        let mut entered = InodeGuard { guard: Some(lock(&self.core)), inode: self, client };
+        entered.follow_session();
+        entered
+    }
+
+    /// Wakes waiters after a change outside the file's core.
+    pub(crate) fn wake(&self) {
+        self.changed.notify_all();
+    }
+
+    /// Wakes waiters if the file has an event for them.
+    fn notify_waiters(&self, core: &mut Core) {
+        if core.file.take_wakeup() {
+            self.changed.notify_all();
+        }
+    }
+}
+
+impl Core {
+    /// Returns the attributes as local programs see them, or `None` if unknown.
+    pub(crate) fn visible(&self) -> Option<Attr> {
+        Some(self.attrs.visible(self.file.visible()?))
+    }
+
+    /// Whether the file can be evicted without losing anything.
+    pub(crate) fn is_evictable(&self) -> bool {
+        self.file.is_evictable() && self.attrs.is_sent()
+    }
+
+    /// Adds budget for bytes that the file is about to buffer.
+    pub(crate) fn add_permit(&mut self, permit: Permit) {
+        self.permit.merge(permit);
+    }
+
+    fn leave(&mut self, client: &Client) {
+        let now = client.clock.monotonic();
+        if !self.is_scheduled && self.file.buffered() > 0 {
+            self.is_scheduled = true;
+            client.write_back.dirtied(self.file.id(), self.file.dirty_since().unwrap_or(now));
+        }
+        let pieces = self.file.take_rescued();
+        if !pieces.is_empty()
+            && let Some(attr) = self.file.visible()
+        {
+            client.write_back.rescue(Rescue { attr, pieces });
+            client.stale_pages.note(attr.inode);
+        }
+        self.permit.keep(self.file.buffered());
+        let id = self.file.id();
+        if let Some((error, count)) = self.file.take_log(now) {
+            tracing::error!(inode = %id, %error, count, "written data was lost");
+        }
+    }
+}
+
+impl InodeGuard<'_> {
+    fn follow_session(&mut self) {
+        let masters = &self.client.masters;
+        let (lapses, lost) = (masters.lapses(), masters.sessions_lost());
+        self.file.session_lapsed(lapses);
+        self.file.session_lost(lost);
+    }
+
+    /// Releases the lock until the core changes, for at most `time`.
+    pub(crate) fn wait(&mut self, time: Duration) {
+        let Some(mut guard) = self.guard.take() else { return };
+        guard.leave(self.client);
+        self.inode.notify_waiters(&mut guard);
+        let waited = self.inode.changed.wait_timeout(guard, time);
+        self.guard = Some(waited.unwrap_or_else(PoisonError::into_inner).0);
+        self.follow_session();
+    }
+}
+
+impl Deref for InodeGuard<'_> {
+    type Target = Core;
+
+    fn deref(&self) -> &Core {
+        self.guard.as_ref().unwrap_or_else(|| unreachable!("only a wait releases the lock"))
+    }
+}
+
+impl DerefMut for InodeGuard<'_> {
+    fn deref_mut(&mut self) -> &mut Core {
+        self.guard.as_mut().unwrap_or_else(|| unreachable!("only a wait releases the lock"))
+    }
+}
+
+impl Drop for InodeGuard<'_> {
+    fn drop(&mut self) {
+        if let Some(guard) = &mut self.guard {
+            guard.leave(self.client);
+            self.inode.notify_waiters(guard);
+        }
+    }
+}
+
+/// An open file. Closed by [`Client::release`](crate::Client::release).
+#[derive(Debug)]
+pub struct OpenFile {
+    pub(crate) inode: Arc<Inode>,
+    pub(crate) read_ahead: Mutex<ReadAhead>,
+    cursor: Mutex<ErrorCursor>,
+    /// The attributes at open time, and which pages of the file the kernel may have. `None` for a newly created file.
+    as_opened: Option<(Attr, Pages)>,
+    /// Whether this handle has writes that no flush or sync of it has covered.
+    wrote: AtomicBool,
+}
+
+impl OpenFile {
+    pub(crate) fn new(inode: Arc<Inode>, cursor: ErrorCursor, as_opened: Option<(Attr, Pages)>) -> Arc<Self> {
+        let (cursor, wrote) = (Mutex::new(cursor), AtomicBool::new(false));
+        Arc::new(Self { inode, read_ahead: Mutex::default(), cursor, as_opened, wrote })
+    }
+
+    /// Returns the file's inode number.
+    #[must_use]
+    pub fn inode(&self) -> InodeId {
+        self.inode.id
+    }
+
+    /// Returns the attributes at open time and which pages the kernel may have; `None` for a newly created file.
+    pub(crate) fn as_opened(&self) -> Option<(Attr, Pages)> {
+        self.as_opened
+    }
+
+    /// Records a write through this handle.
+    pub(crate) fn writes(&self) {
+        self.wrote.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns and clears the flag for writes that no flush or sync has covered.
+    pub(crate) fn take_wrote(&self) -> bool {
+        self.wrote.swap(false, Ordering::Relaxed)
+    }
+
+    /// Reports a write-back error to this handle.
+    pub(crate) fn report_error(&self, core: &mut Core, syscall: Syscall) -> Result<()> {
+        core.file.report_error(&mut lock(&self.cursor), syscall)
+    }
+}

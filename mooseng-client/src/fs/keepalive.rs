@@ -1,0 +1,436 @@
+//! The keep-alive thread: renews the session and its read leases, tracks the leader, and releases idle write leases.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_protocol::pb;
+use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::status::{CallError, TransportError};
+use mooseng_protocol::transport::Mux;
+use mooseng_types::{FsError, InodeId, SessionId};
+use prost::Message as _;
+
+use super::Client;
+use super::executor::WaitLimit;
+use super::write_back::IDLE;
+use crate::cache::MetaCache;
+use crate::lock;
+use crate::runtime::AckChannel;
+use crate::runtime::master::MasterClient;
+use crate::runtime::metrics::RpcMetrics;
+use crate::runtime::recall::RecallHandler;
+use crate::runtime::write_recalls::WriteRecallHandler;
+
+/// Capacity of the thread's event queue.
+const EVENTS_MAX: usize = 4096;
+/// Interval for reporting closed files to the masters; a large backlog is sent sooner.
+const RELEASE_INTERVAL: Duration = Duration::from_millis(200);
+/// First retry delay for a leader that cannot serve yet; it doubles on each retry. Other clients' changes wait for
+/// this.
+const RETRY_DELAY: Duration = Duration::from_millis(5);
+/// Interval for releasing idle leases and restoring lost connections.
+const TICK: Duration = Duration::from_secs(1);
+/// Retry delay for a lost or failed control connection. Until then, a restarted master can neither notify this client
+/// nor be queried.
+const RECONNECT: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for the leader's reply. While this thread waits for a frozen leader, it reconnects to no other master.
+const CALL_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often a pending call checks whether the leader has changed.
+const SLICE: Duration = Duration::from_millis(50);
+/// Longest time the masters wait for the kernel to invalidate an epoch. After a leader change, all other clients wait
+/// too.
+const INVALIDATION_WAIT: Duration = Duration::from_millis(20);
+
+#[derive(Debug)]
+enum Event {
+    LeaderChanged,
+    /// A connection attempt to this address has finished; `None` if it failed.
+    Connected(String, Option<Arc<Mux>>),
+    ConnectionEnded,
+    Stop,
+}
+
+/// The sending end of the event queue.
+#[derive(Debug, Clone)]
+pub(crate) struct Events(SyncSender<Event>);
+
+/// The receiving end, read by the keep-alive thread.
+pub(crate) struct EventReceiver(Receiver<Event>);
+
+impl Events {
+    pub(crate) fn new() -> (Self, EventReceiver) {
+        let (sender, receiver) = sync_channel(EVENTS_MAX);
+        (Self(sender), EventReceiver(receiver))
+    }
+
+    /// Stops the thread.
+    pub(crate) fn stop(&self) {
+        // An error means that the thread has already ended.
+        drop(self.0.send(Event::Stop));
+    }
+
+    /// Sends an event that must not be dropped. Fails only if the thread has ended.
+    fn must_push(&self, event: Event) {
+        drop(self.0.send(event));
+    }
+
+    fn push(&self, event: Event) {
+        // A full queue may drop these events: every tick checks the same conditions.
+        drop(self.0.try_send(event));
+    }
+}
+
+/// A connection for pushes from a master. The client keeps one to each master, because any may become leader.
+struct Control {
+    address: String,
+    mux: Option<Arc<Mux>>,
+    /// Another thread is connecting, so a host that is down delays only that thread.
+    connecting: bool,
+    /// An unreachable master is not retried before this time.
+    retry_at: Duration,
+}
+
+struct KeepAlive<'a> {
+    masters: &'a Arc<MasterClient>,
+    events: &'a Events,
+    controls: Vec<Control>,
+    /// The leader term, session and read-lease epoch for which the open files were reported.
+    reported_for: Option<(u64, SessionId, u64)>,
+    /// The session's renewal count at that time.
+    renewals: u64,
+    /// When the leader last received a keep-alive; `None` if one is due now.
+    last_alive: Option<Duration>,
+    /// Delay before retrying a leader that could not serve yet.
+    again: Option<Duration>,
+    /// The read-lease epoch in which the open files were last revalidated.
+    revalidated_epoch: u64,
+    /// That revalidation was incomplete and must be repeated.
+    revalidation_failed: Arc<AtomicBool>,
+}
+
+/// The thread's body; returns on a stop event or when the client is dropped.
+pub(crate) fn run(
+    client: &Weak<Client>,
+    masters: &Arc<MasterClient>,
+    events: &Events,
+    receiver: &EventReceiver,
+) {
+    let mut keepalive = KeepAlive {
+        masters,
+        events,
+        controls: Vec::new(),
+        reported_for: None,
+        renewals: 0,
+        last_alive: None,
+        again: None,
+        revalidated_epoch: MetaCache::FIRST_EPOCH,
+        revalidation_failed: Arc::default(),
+    };
+    let (mut last_tick, mut pause) = (Duration::ZERO, Duration::ZERO);
+    loop {
+        let event = receiver.0.recv_timeout(pause);
+        let Some(client) = client.upgrade() else { return };
+        match event {
+            Ok(Event::Stop) | Err(RecvTimeoutError::Disconnected) => return,
+            Ok(Event::Connected(address, mux)) => keepalive.connected(&address, mux),
+            Ok(Event::LeaderChanged | Event::ConnectionEnded) | Err(RecvTimeoutError::Timeout) => {}
+        }
+        let now = client.clock.monotonic();
+        if keepalive.keep_alive(&client, now) {
+            keepalive.keep_alive(&client, now);
+        }
+        pause = keepalive.again.unwrap_or(RELEASE_INTERVAL);
+        keepalive.revalidate_open_files(&client);
+        client.dirty_files.acknowledge_despite_stalls();
+        client.release_closed();
+        commit_mapped(&client, now);
+        if now.saturating_sub(last_tick) >= TICK {
+            last_tick = now;
+            release_idle(&client, now);
+            lock(&masters.contents).trim(now);
+            client.chunks.trim();
+            client.write_memory.trim();
+        }
+    }
+}
+
+impl KeepAlive<'_> {
+    fn connected(&mut self, address: &str, mux: Option<Arc<Mux>>) {
+        let Some(control) = self.controls.iter_mut().find(|control| control.address == address) else {
+            return;
+        };
+        control.connecting = false;
+        if mux.is_some() {
+            control.mux = mux;
+        }
+    }
+
+    /// Revalidates the open files in a new epoch, in which they have no read leases and may have changed without
+    /// notice.
+    fn revalidate_open_files(&mut self, client: &Arc<Client>) {
+        let epoch = client.meta_cache.enter().epoch();
+        if !client.meta_cache.are_leased()
+            || !self.revalidation_failed.swap(false, Ordering::AcqRel) && epoch == self.revalidated_epoch
+        {
+            return;
+        }
+        self.revalidated_epoch = epoch;
+        let (open, for_job) = (client.opens().mark_all_stale(), Arc::clone(client));
+        let failed = Arc::clone(&self.revalidation_failed);
+        let revalidate = move || {
+            let counts = || for_job.meta_cache.are_leased() && for_job.meta_cache.enter().epoch() == epoch;
+            let mut loaded = open.into_iter().filter_map(|inode| for_job.loaded_inode(inode));
+            if !loaded.all(|inode| counts() && for_job.revalidate(&inode)) {
+                failed.store(true, Ordering::Release);
+            }
+        };
+        if !client.cleaners.try_submit(revalidate) {
+            self.revalidation_failed.store(true, Ordering::Release);
+        }
+    }
+
+    /// Maintains connections to all masters, including the leader.
+    fn keep_connected(&mut self, client: &Client, leader: &Arc<str>, now: Duration) {
+        let masters = self.masters.watch().masters();
+        self.controls.retain(|control| {
+            *control.address == **leader || masters.iter().any(|master| **master == *control.address)
+        });
+        for master in masters.iter().chain([leader]) {
+            if !self.controls.iter().any(|control| *control.address == **master) {
+                self.controls.push(Control::new(master));
+            }
+        }
+        for control in &mut self.controls {
+            control.keep_connected(client, self.masters, self.events, now);
+        }
+    }
+
+    /// Adds the open files and the delegations to a keep-alive.
+    fn list_files(&self, client: &Client, request: &mut pb::ResumeSessionRequest) {
+        // A new epoch confirms that everything cached in the previous one is invalidated.
+        client.meta_cache.await_pass(client.meta_cache.pass_needed(), INVALIDATION_WAIT);
+        let open = client.list_open();
+        request.open_inodes = open.inodes.iter().map(|inode| inode.raw()).collect();
+        (request.list_follows, request.as_of) = (true, open.as_of);
+        let dirty_files = client.dirty_files.list().into_iter().chain(self.masters.op_queue().directories());
+        request.delegated = dirty_files.map(InodeId::raw).collect();
+    }
+
+    /// Sends a keep-alive if one is due. Returns whether another must follow at once, because the read leases expired
+    /// and can be reacquired.
+    fn keep_alive(&mut self, client: &Client, now: Duration) -> bool {
+        let again = self.again.take();
+        let (renewals, session) = (self.masters.renewals(), self.masters.session());
+        if std::mem::replace(&mut self.renewals, renewals) != renewals {
+            self.reported_for = None;
+        }
+        let (leader, term) = self.masters.leader();
+        self.keep_connected(client, &leader, now);
+        let reads = client.opens().is_any_open();
+        if reads || !client.dirty_files.list().is_empty() || self.masters.op_queue().unsent().is_some() {
+            // Other clients wait for this kernel's cache and for pending write-back only while the masters receive
+            // keep-alives.
+            client.meta_cache.enter().need_leases();
+        }
+        let read_epoch = client.meta_cache.enter().epoch();
+        // A new leader does not know the open files, and a client that gives up its read leases must list them again.
+        let current = Some((term, session.id, read_epoch));
+        let list = self.reported_for != current || !client.opens().list_holds();
+        let is_due = self.last_alive.is_none_or(|last| now.saturating_sub(last) >= session.timeout / 3);
+        if !list && !is_due && !client.meta_cache.wants_renewal() {
+            return false;
+        }
+        let recent_losses = self.masters.op_queue().incidents.recent(now);
+        let mut request = pb::ResumeSessionRequest {
+            session: session.id.raw(),
+            read_epoch,
+            recent_losses,
+            ..Default::default()
+        };
+        if list || client.opens().has_unlisted() {
+            self.list_files(client, &mut request);
+        }
+        let sent = client.meta_cache.now();
+        // The presumed leader is tried first; if it is down, another master may lead.
+        self.controls.sort_by_key(|control| *control.address != *leader);
+        for control in &self.controls {
+            let Some(mux) = control.mux.as_ref().filter(|mux| !mux.is_closed()) else { continue };
+            let is_leader = *control.address == *leader;
+            match call(self.masters.metrics(), mux, &request, || self.masters.watch().term() == term) {
+                Ok(reply) => {
+                    self.masters.watch().set_masters(&reply.masters);
+                    self.masters.watch().claimed_under(term, &control.address);
+                    let (leader, term) = self.masters.leader();
+                    // If the leader has changed meanwhile, the next round reports to the new one.
+                    self.reported_for =
+                        (*leader == *control.address).then_some((term, session.id, read_epoch));
+                    let counts_for = reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into()));
+                    // Set the reservation before extending the read leases, which determine how long it is valid.
+                    client.dirty_files.set_reserved(reply.write_back_bytes);
+                    let stamp = client.next_stamp();
+                    let is_over = client.meta_cache.enter().renewed(read_epoch, sent, counts_for, stamp);
+                    self.last_alive = (!is_over).then_some(now);
+                    return is_over;
+                }
+                Err(CallError::Refused(FsError::SessionExpired)) => {
+                    // The next round lists the open files.
+                    if let Err(error) = self.masters.renew(session.id, renewals) {
+                        tracing::warn!(%error, "failed to reclaim the session; retrying");
+                    }
+                    self.again = Some(RETRY_DELAY);
+                    return false;
+                }
+                // A leader hint from any master but the presumed leader may be stale.
+                Err(CallError::NotLeader { leader: Some(address) }) if is_leader => {
+                    self.masters.watch().hinted(term, &address, now);
+                    return false;
+                }
+                // The master leads but cannot serve yet.
+                Err(CallError::Unavailable { .. }) => {
+                    self.again = Some(again.map_or(RETRY_DELAY, |again| RELEASE_INTERVAL.min(2 * again)));
+                    return false;
+                }
+                Err(error) => tracing::debug!(%error, "keep-alive"),
+            }
+            if self.masters.watch().term() != term {
+                return false;
+            }
+        }
+        false
+    }
+}
+
+/// Sends the request and waits for the reply while `keep_waiting` returns true.
+fn call(
+    metrics: &Arc<RpcMetrics>,
+    mux: &Arc<Mux>,
+    request: &pb::ResumeSessionRequest,
+    keep_waiting: impl Fn() -> bool,
+) -> std::result::Result<pb::ResumeSessionReply, CallError> {
+    let (sender, receiver) = sync_channel(1);
+    metrics.start(mux, request, move |reply| {
+        // An error means that the caller has stopped waiting.
+        drop(sender.try_send(reply));
+    });
+    for _ in 0..CALL_TIMEOUT.as_millis() / SLICE.as_millis() {
+        match receiver.recv_timeout(SLICE) {
+            Ok(reply) => return reply,
+            Err(RecvTimeoutError::Timeout) if keep_waiting() => {}
+            Err(_) => break,
+        }
+    }
+    let deadline_ms = u64::try_from(CALL_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
+    Err(TransportError::TimedOut { peer: mux.peer().to_owned(), deadline_ms }.into())
+}
+
+impl Control {
+    fn new(address: &str) -> Self {
+        Self { address: address.to_owned(), mux: None, connecting: false, retry_at: Duration::ZERO }
+    }
+
+    fn keep_connected(
+        &mut self,
+        client: &Client,
+        masters: &Arc<MasterClient>,
+        events: &Events,
+        now: Duration,
+    ) {
+        let lost = self.mux.as_ref().is_none_or(|mux| mux.is_closed());
+        if !lost || self.connecting || now < self.retry_at {
+            return;
+        }
+        let (address, masters, events) = (self.address.clone(), Arc::clone(masters), events.clone());
+        let channel = AckChannel::new(Arc::clone(masters.metrics()));
+        let (meta_cache, dirty_files) = (Arc::clone(&client.meta_cache), Arc::clone(&client.dirty_files));
+        let recalls =
+            RecallHandler::new(meta_cache, client.shared_opens(), dirty_files, &masters, channel.clone());
+        let write_recalls =
+            WriteRecallHandler::new(Arc::clone(client.write_recalls.queue()), channel.clone());
+        self.connecting = client.connectors.try_submit(move || {
+            let mux = connect(&address, &masters, &events, (recalls, write_recalls), &channel);
+            events.must_push(Event::Connected(address, mux));
+        });
+        self.retry_at = now + RECONNECT;
+    }
+}
+
+fn connect(
+    address: &str,
+    masters: &Arc<MasterClient>,
+    events: &Events,
+    (recalls, mut write_recalls): (RecallHandler, WriteRecallHandler),
+    channel: &AckChannel,
+) -> Option<Arc<Mux>> {
+    let (events, watch) = (events.clone(), Arc::clone(masters.watch()));
+    let on_push = move |kind, body: Bytes| match kind {
+        0 => events.push(Event::ConnectionEnded),
+        pb::Recall::KIND => write_recalls.handle(body),
+        pb::Forget::KIND => recalls.handle(body),
+        pb::LeaderChanged::KIND => {
+            if let Ok(push) = pb::LeaderChanged::decode(body) {
+                // Wake callers waiting for the old leader at once; the thread then reports the open files to the new
+                // one.
+                watch.claimed(&push.leader_address);
+                events.push(Event::LeaderChanged);
+            }
+        }
+        _ => {}
+    };
+    let caller = masters.control_caller();
+    let connect = || Mux::connect(address, &caller, CONNECT_TIMEOUT, on_push);
+    match masters.metrics().pass::<pb::Hello, _>(connect) {
+        Ok((_, reply)) if !masters.watch().is_current(reply.epoch) => {
+            tracing::debug!(address, "ignoring a master from before a forced recovery");
+            None
+        }
+        Ok((mux, _)) => {
+            channel.connect(&mux);
+            masters.watch().add_link(address, &mux);
+            Some(mux)
+        }
+        Err(error) => {
+            tracing::debug!(address, %error, "no control connection");
+            None
+        }
+    }
+}
+
+/// Commits data recently written through memory mappings.
+fn commit_mapped(client: &Arc<Client>, now: Duration) {
+    for inode in client.take_mapped(now) {
+        let for_job = Arc::clone(client);
+        // If the queue is full, the next scan for idle files finds the file.
+        client.cleaners.try_submit(move || {
+            if let Err(error) = for_job.flush_with(&inode, false, WaitLimit::Slice) {
+                tracing::debug!(inode = %inode.id, %error, "failed to commit mapped pages; write-back will retry");
+            }
+        });
+    }
+}
+
+/// Flushes idle files and releases their leases. Attributes of new files wait for their content only until the next
+/// scan.
+fn release_idle(client: &Arc<Client>, now: Duration) {
+    for inode in client.loaded_inodes() {
+        let (idle, has_unsent_attrs) = {
+            let core = inode.enter(client);
+            let idle = now.saturating_sub(core.last_used) >= IDLE && core.file.holds_anything();
+            (idle, !core.attrs.is_sent())
+        };
+        if idle {
+            client.write_back.submit(inode.id);
+        } else if has_unsent_attrs {
+            let for_job = Arc::clone(client);
+            // If the queue is full, the next tick finds the file.
+            client.cleaners.try_submit(move || {
+                if let Err(error) = for_job.publish_attributes(&inode) {
+                    tracing::warn!(inode = %inode.id, %error, "failed to save the attributes of a new file");
+                }
+            });
+        }
+    }
+}

@@ -1,0 +1,278 @@
+//! The read path: executes a read plan against the chunkservers, through the read-ahead cache while the file is clean.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_types::geometry::ChunkExtent;
+use smallvec::SmallVec;
+
+use super::Client;
+use super::inode::{Inode, OpenFile};
+use crate::file::read::ahead::Timing;
+use crate::file::write::buffer::{self, PIECE_SIZE};
+use crate::file::{Plan, RangeRead, RangeStep, ReadStep, Source, Span};
+use crate::interrupt::{self, POLL_INTERVAL};
+use crate::runtime::chunkserver::read::{PendingReads, READ_TIMEOUT};
+use crate::runtime::data_cache::PieceKey;
+use crate::{ClientError, Result, Unreadable, lock};
+
+/// Data for reads of holes and of ranges beyond the end of a copy.
+static ZEROS: [u8; PIECE_SIZE as usize] = [0; PIECE_SIZE as usize];
+
+/// Read-ahead abandons a master or chunkserver that sends nothing for this long.
+const READ_AHEAD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether a program waits for a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    /// A program waits: the read retries for as long as the mount allows.
+    Demand,
+    /// Read-ahead shares its workers and memory with other files. It never retries, and skips chunks whose servers are down.
+    Ahead,
+}
+
+impl Client {
+    /// Reads up to `length` bytes at `offset`; fewer only at the end of the file.
+    pub fn read(self: &Arc<Self>, file: &OpenFile, offset: u64, length: u64) -> Result<Bytes> {
+        let inode = &file.inode;
+        self.revalidate(inode);
+        // An interrupted revalidation must not count as a completed one.
+        interrupt::check()?;
+        let (size, key) = {
+            let core = inode.enter(self);
+            (core.file.size(), core.file.cache_key())
+        };
+        if offset >= size || length == 0 {
+            return Ok(Bytes::new());
+        }
+        let length = length.min(size - offset);
+        match key {
+            Some(key) => self.read_through_cache(file, key, (offset, length), size),
+            None => self.read_range(inode, offset, length, Mode::Demand),
+        }
+    }
+
+    /// Revalidates the file if the masters have reported a change by another client. Without a read lease, later
+    /// changes would not be reported, so every read revalidates. While no master replies, the cached state remains in
+    /// use.
+    ///
+    /// Returns `false` if no master replied.
+    pub(crate) fn revalidate(&self, inode: &Inode) -> bool {
+        let changes = self.opens().changes(inode.id);
+        let Some(changes) = changes else { return true };
+        let result = self.getattr(inode.id);
+        match &result {
+            Ok(_) if self.meta_cache.is_leased(inode.id) => self.opens().revalidated(inode.id, changes),
+            Ok(_) => {}
+            Err(error) => {
+                tracing::debug!(inode = %inode.id, %error, "revalidation failed; reading with the cached state")
+            }
+        }
+        self.opens().gets_pages(inode.id);
+        matches!(result, Ok(_) | Err(ClientError::Refused(_)))
+    }
+
+    /// Reads from the read-ahead cache and prefetches further pieces.
+    fn read_through_cache(
+        self: &Arc<Self>,
+        file: &OpenFile,
+        content: u64,
+        range: (u64, u64),
+        size: u64,
+    ) -> Result<Bytes> {
+        let (inode, (offset, length)) = (&file.inode, range);
+        let key = |number| PieceKey { inode: inode.id, state: content, number };
+        if self.config.read_ahead_bytes > 0 {
+            let timing = Timing { now: self.clock.monotonic(), fetch: self.cache.fetch_time() };
+            let ahead = lock(&file.read_ahead).on_read(offset, length, size, timing);
+            for number in ahead {
+                self.prefetch(inode, key(number), size);
+            }
+        }
+        let (first, last) = (offset / PIECE_SIZE, (offset + length - 1) / PIECE_SIZE);
+        let mut buffers = SmallVec::new();
+        for number in first..=last {
+            let start = offset.max(number * PIECE_SIZE);
+            let end = (offset + length).min((number + 1) * PIECE_SIZE);
+            let cached = self.cache.get(key(number))?.and_then(|piece| {
+                let inside = (start - number * PIECE_SIZE) as usize;
+                let until = (end - number * PIECE_SIZE) as usize;
+                (until <= piece.len()).then(|| piece.slice(inside..until))
+            });
+            match cached {
+                Some(bytes) => {
+                    if end == (number + 1) * PIECE_SIZE || end == size {
+                        self.cache.taken(key(number));
+                    }
+                    buffers.push(bytes);
+                }
+                None => {
+                    let bytes = self.read_range(inode, start, end - start, Mode::Demand)?;
+                    let is_end_of_file = (bytes.len() as u64) < end - start;
+                    buffers.push(bytes);
+                    // The file has been truncated meanwhile: later pieces in the cache are obsolete.
+                    if is_end_of_file {
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(joined(buffers, length))
+    }
+
+    fn prefetch(self: &Arc<Self>, inode: &Arc<Inode>, key: PieceKey, size: u64) {
+        let Some(loading) = self.cache.claim(key) else { return };
+        let (client, inode) = (Arc::clone(self), Arc::clone(inode));
+        let start = key.number * PIECE_SIZE;
+        let length = PIECE_SIZE.min(size.saturating_sub(start));
+        // If the queue is full, the claim is dropped with the job and readers fetch the piece themselves.
+        self.fetchers.try_submit(move || {
+            if !loading.start() {
+                return;
+            }
+            let begun = client.clock.monotonic();
+            let read = client.read_range(&inode, start, length, Mode::Ahead);
+            // Data read while the content changed matches no version of it.
+            let still = inode.enter(&client).file.cache_key() == Some(key.state);
+            if let (Ok(data), true) = (read, still) {
+                client.cache.note_fetch(client.clock.monotonic().saturating_sub(begun));
+                loading.complete(data);
+            }
+        });
+    }
+
+    /// Reads a range as the file's core plans it; fewer bytes only at the end of the file.
+    fn read_range(&self, inode: &Inode, offset: u64, length: u64, mode: Mode) -> Result<Bytes> {
+        'plan: loop {
+            let plan = self.plan(inode, offset, length, mode)?;
+            let mut buffers = SmallVec::new();
+            for span in &plan.base {
+                match span {
+                    Span::Zeros(length) => buffers.push(zeros(*length)),
+                    Span::Here(bytes) => buffers.push(bytes.clone()),
+                    Span::Copies(extent, source) => {
+                        let end = extent.offset + extent.length;
+                        let mut at = extent.offset;
+                        while at < end {
+                            let length = (PIECE_SIZE - at % PIECE_SIZE).min(end - at);
+                            let range = ChunkExtent { index: extent.index, offset: at, length };
+                            let bytes = match buffer::covers(&plan.over, range.index.start() + at, length) {
+                                true => Some(zeros(length)),
+                                false => self.read_from_copies(inode, range, source.clone(), mode)?,
+                            };
+                            let Some(bytes) = bytes else { continue 'plan };
+                            buffers.push(bytes);
+                            at += length;
+                        }
+                    }
+                }
+            }
+            let base = if plan.base.is_empty() { Bytes::new() } else { joined(buffers, plan.length) };
+            return Ok(plan.finish(base));
+        }
+    }
+
+    fn plan(&self, inode: &Inode, offset: u64, length: u64, mode: Mode) -> Result<Plan> {
+        if mode == Mode::Ahead {
+            return interrupt::within(READ_AHEAD_TIMEOUT, || self.plan(inode, offset, length, Mode::Demand));
+        }
+        let mut core = inode.enter(self);
+        loop {
+            let now = self.clock.monotonic();
+            match core.file.read(offset, length, now) {
+                ReadStep::Ready(plan) => return Ok(plan),
+                ReadStep::Wait(until) => {
+                    let wait = until.map_or(POLL_INTERVAL, |until| until.saturating_sub(now));
+                    core.wait(wait.min(POLL_INTERVAL));
+                }
+                // The core has already issued the action, so it runs even after an interrupt.
+                ReadStep::Do(action) => {
+                    drop(core);
+                    let outcome;
+                    (core, outcome) = self.run_action(inode, action);
+                    outcome?;
+                }
+            }
+            interrupt::check()?;
+        }
+    }
+
+    /// Reads at most 1 MiB of one chunk from any copy that can serve it. Returns `None` if the range has been
+    /// truncated, overwritten or stored differently meanwhile, so that the read needs a new plan.
+    fn read_from_copies(
+        &self,
+        inode: &Inode,
+        range: ChunkExtent,
+        mut source: Source,
+        mode: Mode,
+    ) -> Result<Option<Bytes>> {
+        let (time_limit, timeout) = match mode {
+            Mode::Demand => (self.time_limit(), READ_TIMEOUT),
+            Mode::Ahead => (Duration::ZERO, READ_AHEAD_TIMEOUT),
+        };
+        let mut read = RangeRead::new(range.offset, range.length, self.clock.monotonic(), time_limit);
+        read.set_pool(Arc::clone(&self.chunks.buffers));
+        let mut reads = PendingReads::new(&self.chunks, timeout);
+        self.chunks.begin(&mut read, &source);
+        if mode == Mode::Ahead && self.chunks.hedging().is_unavailable(&source) {
+            return Err(Unreadable::NoAnswer.into());
+        }
+        loop {
+            let step = read.next(&mut self.chunks.hedging(), self.clock.monotonic())?;
+            let result = match step {
+                RangeStep::Done(bytes) => return Ok(Some(bytes)),
+                RangeStep::Ask(request) => {
+                    reads.request(&source, request).map(|result| (request.place, result))
+                }
+                RangeStep::Listen(wait) => reads.wait_for_reply(&source, wait),
+                RangeStep::Again(pause) => {
+                    reads = PendingReads::new(&self.chunks, timeout);
+                    let lost = read.lost();
+                    inode.enter(self).file.unreadable(range.index, &source, lost, self.clock.monotonic());
+                    self.back_off(pause)?;
+                    let plan = self.plan(inode, range.index.start() + range.offset, range.length, mode)?;
+                    let Some(new) = plan.source_of(range.length) else { return Ok(None) };
+                    source = new.clone();
+                    self.chunks.begin(&mut read, &source);
+                    None
+                }
+            };
+            // Check before recording the result: an interrupted connect is not the server's fault.
+            interrupt::check()?;
+            if let Some((position, result)) = result {
+                read.on_reply(position, result, &mut self.chunks.hedging(), self.clock.monotonic());
+            }
+        }
+    }
+
+    fn back_off(&self, mut left: Duration) -> Result<()> {
+        while !left.is_zero() {
+            let slice = left.min(POLL_INTERVAL);
+            self.clock.sleep(slice);
+            left -= slice;
+            interrupt::check()?;
+        }
+        Ok(())
+    }
+}
+
+fn zeros(length: u64) -> Bytes {
+    if length <= PIECE_SIZE {
+        Bytes::from_static(&ZEROS[..length as usize])
+    } else {
+        Bytes::from(vec![0; length as usize])
+    }
+}
+
+/// Concatenates the buffers; a single buffer is returned without copying.
+fn joined(mut buffers: SmallVec<[Bytes; 2]>, length: u64) -> Bytes {
+    if buffers.len() == 1 {
+        return buffers.swap_remove(0);
+    }
+    let mut out = Vec::with_capacity(length as usize);
+    for buffer in buffers {
+        out.extend_from_slice(&buffer);
+    }
+    out.into()
+}

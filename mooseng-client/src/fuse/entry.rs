@@ -1,0 +1,137 @@
+//! Entry and attribute replies to the kernel, and their cache timeouts.
+
+use std::time::Duration;
+
+use fuser::{Errno, Generation, INodeNo, ReplyEntry};
+use mooseng_types::{Attr, FileKind, FsError, InodeId};
+
+use super::calls::Call;
+use super::convert::{file_attr, id};
+use super::stale::RetryPath;
+use super::{FuseFs, dir};
+use crate::Result;
+use crate::cache::KernelLease;
+
+/// The minimum timeout of attributes that come with a name, whatever is configured: one kernel clock tick. A program
+/// that has looked up a file gets these, instead of an error because another file has replaced it since.
+const ENTRY_ATTR_TTL_MIN: Duration = Duration::from_nanos(1);
+/// The timeout under a kernel lease, which is invalidated explicitly when it ends.
+pub(super) const KERNEL_LEASE_TTL: Duration = Duration::from_secs(3600);
+/// The kernel lease timeout for attributes that local programs are changing.
+pub(super) const SHORT_TTL: Duration = Duration::from_secs(1);
+
+impl FuseFs {
+    /// Records and converts attributes sent to the kernel.
+    pub(super) fn record_attr(&self, attr: &Attr) -> fuser::FileAttr {
+        self.kernel.record_attr(attr, self.client.clock.monotonic());
+        file_attr(attr)
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        self.client.clock.monotonic()
+    }
+
+    /// Returns an object's attributes and their timeout. If another client may have replaced the name that the kernel
+    /// used, `ESTALE` makes it look the name up again.
+    pub(super) fn attributes(&self, inode: InodeId, thread: u32) -> Result<(Attr, Duration)> {
+        if let Some(known) = self.client.cached_attr(inode) {
+            return Ok(known);
+        }
+        let result = self.client.getattr(inode).map(|attr| (attr, Duration::MAX));
+        let is_gone = match &result {
+            // A program may stat an open directory that was removed, and the client does not track such opens.
+            Ok((attr, _)) => {
+                attr.nlink == 0
+                    && attr.kind != FileKind::Directory
+                    && self.client.loaded_inode(inode).is_none()
+            }
+            Err(error) => error.is(FsError::NotFound),
+        };
+        if !is_gone {
+            return result;
+        }
+        match self.stale_retries.again(thread, inode, self.now()) {
+            Some(RetryPath::ByName(found)) => Ok((found, Duration::ZERO)),
+            Some(RetryPath::Directly) => result,
+            None => {
+                self.stale_retries.note(thread, self.now());
+                Err(FsError::Stale.into())
+            }
+        }
+    }
+
+    /// Returns the kernel's timeouts for attributes and for the name that led to them. `ttl` is their remaining
+    /// validity without a lease.
+    pub(super) fn timeouts(
+        &self,
+        attr: &Attr,
+        name: Option<(InodeId, &[u8])>,
+        ttl: Duration,
+    ) -> (Duration, Duration) {
+        let kernel_lease = if ttl.is_zero() { KernelLease::default() } else { self.kernel_lease(attr, name) };
+        let choose = |is_kernel_leased, timeout: Duration| {
+            if is_kernel_leased { KERNEL_LEASE_TTL } else { timeout.min(ttl) }
+        };
+        let at_least = if kernel_lease.attributes_briefly { SHORT_TTL } else { Duration::ZERO };
+        (
+            choose(kernel_lease.attributes, self.attr_timeout).max(at_least),
+            choose(kernel_lease.name, self.entry_timeout),
+        )
+    }
+
+    pub(super) fn kernel_lease(&self, attr: &Attr, name: Option<(InodeId, &[u8])>) -> KernelLease {
+        if self.kernel_leases {
+            self.client.meta_cache.kernel_lease(attr, name)
+        } else {
+            KernelLease::default()
+        }
+    }
+
+    /// Handles a change of names in a directory, before the program gets the reply.
+    pub(super) fn names_changed(&self, directory: INodeNo) {
+        if self.kernel_leases && self.client.meta_cache.may_miss_change(id(directory)) {
+            self.kernel.invalidate_own_change(id(directory));
+        }
+    }
+
+    /// Replies to a request that creates an entry.
+    pub(super) fn entry(
+        &self,
+        parent: INodeNo,
+        name: &[u8],
+        result: Result<Attr>,
+        call: &Call<'_, ReplyEntry>,
+    ) {
+        self.names_changed(parent);
+        self.entry_until(parent, name, result.map(|attr| (attr, Duration::MAX)), call);
+    }
+
+    /// Replies that the name does not exist. The kernel caches this under a kernel lease.
+    pub(super) fn absent(&self, parent: INodeNo, name: &[u8], call: &Call<'_, ReplyEntry>) {
+        let Some(reply) = call.take() else { return };
+        if !self.client.meta_cache.kernel_lease_negative(id(parent), name) {
+            return reply.error(Errno::ENOENT);
+        }
+        // Inode number 0 denotes a negative entry.
+        let nothing = file_attr(&dir::bare_directory(InodeId::from_raw(0)));
+        reply.entry_with_ttls(&Duration::ZERO, &KERNEL_LEASE_TTL, &nothing, Generation(0));
+    }
+
+    /// Replies with an entry, which without a lease may be cached for at most the given time.
+    pub(super) fn entry_until(
+        &self,
+        parent: INodeNo,
+        name: &[u8],
+        result: Result<(Attr, Duration)>,
+        call: &Call<'_, ReplyEntry>,
+    ) {
+        call.finish(result, |reply, (attr, ttl)| {
+            let (of_attributes, of_name) = self.timeouts(&attr, Some((id(parent), name)), ttl);
+            let file_attr = self.record_attr(&attr);
+            let generation = Generation(attr.generation);
+            // A cached name would expose these attributes to the next program too.
+            let at_least = if of_name == KERNEL_LEASE_TTL { Duration::ZERO } else { ENTRY_ATTR_TTL_MIN };
+            reply.entry_with_ttls(&of_attributes.max(at_least), &of_name, &file_attr, generation);
+        });
+    }
+}

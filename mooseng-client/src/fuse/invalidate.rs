@@ -1,0 +1,244 @@
+//! Tracks what the kernel may have cached, and invalidates it.
+//!
+//! The kernel caches attributes for a time. An open must see what other clients closed before it, so attributes that
+//! differ from those last sent are invalidated before the open is answered. When another client changes the content,
+//! pages are dropped on a separate thread, because dropping a page waits for its readers.
+//!
+//! Invalidation has a cost: the kernel discards any attribute reply in flight, and a read that waits for that reply
+//! ends at the old length. A file whose length the kernel may have wrong, or may fail to learn, is therefore read with
+//! direct I/O, which ignores the cached length.
+
+pub(crate) mod notify;
+pub(crate) mod pages;
+
+use std::collections::HashMap;
+use std::io;
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use mooseng_env::{Clock, waits};
+use mooseng_types::{Attr, InodeId};
+
+use self::notify::InvalidationScope;
+use crate::file::Pages;
+use crate::lock;
+use crate::runtime::kernel_leases::KernelCache;
+
+const SHARDS: usize = 16;
+/// Maximum number of tracked files per shard.
+const TRACKED_MAX: usize = 8192;
+/// The time, on a busy machine, from a reply until the kernel applies it, and from the kernel's last attribute check
+/// until the open arrives here.
+const IN_FLIGHT: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+struct Shard {
+    sent: HashMap<InodeId, SentAttr>,
+    /// Files invalidated after other clients' changes, and until when an open may arrive without a new attribute
+    /// request.
+    suspect: HashMap<InodeId, Duration>,
+    /// The same deadline for all files, set when the map overflows.
+    all_suspect_until: Duration,
+    /// Files whose invalidation waits for a stalled read, and whether another one is due after it.
+    deferred: HashMap<InodeId, bool>,
+    /// Until this time the kernel may still cache attributes dropped from the map.
+    unknown_until: Duration,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct SentAttr {
+    content_version: u64,
+    size: u64,
+    until: Duration,
+}
+
+/// The tracked state of the kernel's cache.
+#[derive(Debug)]
+pub(crate) struct Kernel {
+    device: OnceLock<OwnedFd>,
+    shards: [Mutex<Shard>; SHARDS],
+    timeout: Duration,
+    clock: Arc<dyn Clock>,
+}
+
+impl Kernel {
+    pub(super) fn new(timeout: Duration, clock: Arc<dyn Clock>) -> Self {
+        Self { device: OnceLock::new(), shards: Default::default(), timeout, clock }
+    }
+
+    /// Sets the FUSE device; called once, after the mount.
+    pub(crate) fn connect(&self, device: BorrowedFd<'_>) -> io::Result<()> {
+        // A file system is mounted only once.
+        drop(self.device.set(device.try_clone_to_owned()?));
+        Ok(())
+    }
+
+    fn shard(&self, inode: InodeId) -> &Mutex<Shard> {
+        &self.shards[inode.raw() as usize % SHARDS]
+    }
+
+    /// Records attributes sent to the kernel.
+    pub(super) fn record_attr(&self, attr: &Attr, now: Duration) {
+        let mut shard = lock(self.shard(attr.inode));
+        if shard.sent.len() >= TRACKED_MAX {
+            shard.sent.clear();
+            shard.unknown_until = now + self.timeout;
+        }
+        let until = now + self.timeout;
+        let sent = SentAttr { content_version: attr.content_version, size: attr.size, until };
+        shard.sent.insert(attr.inode, sent);
+    }
+
+    /// Handles an open with these attributes, invalidating different ones that the kernel may cache. Returns whether
+    /// its cached length and pages can be trusted.
+    pub(super) fn opens(&self, attr: &Attr, pages: Pages, now: Duration) -> bool {
+        let (stale, suspect) = {
+            let shard = lock(self.shard(attr.inode));
+            let stale = match shard.sent.get(&attr.inode) {
+                Some(sent) => {
+                    let same = (sent.content_version, sent.size) == (attr.content_version, attr.size);
+                    !same && now <= sent.until
+                }
+                None => now <= shard.unknown_until,
+            };
+            let until = shard.suspect.get(&attr.inode).copied().unwrap_or_default();
+            (stale, now <= until.max(shard.all_suspect_until) || shard.deferred.contains_key(&attr.inode))
+        };
+        // Only local programs have changed the file since the kernel learnt its length.
+        let is_local = pages == Pages::Right;
+        if pages == Pages::Old || (stale && !is_local) {
+            // This open drops the pages, but another may arrive before that is done.
+            self.mark_suspect(attr.inode, now);
+        }
+        if stale {
+            self.invalidate(attr.inode, InvalidationScope::Attributes);
+        }
+        !suspect && (is_local || !stale)
+    }
+
+    /// Invalidates attributes after a local change whose effect on them the kernel does not know.
+    pub(super) fn invalidate_own_change(&self, inode: InodeId) {
+        self.invalidate(inode, InvalidationScope::Attributes);
+    }
+
+    /// Invalidates attributes and pages after another client's change. Waits for pages that are being read.
+    pub(crate) fn invalidate_content(&self, inode: InodeId) {
+        self.invalidate(inode, InvalidationScope::Everything);
+    }
+
+    /// Records an invalidation that has to wait. Returns whether the caller must start a thread for it.
+    pub(super) fn defer(&self, inode: InodeId) -> bool {
+        lock(self.shard(inode)).deferred.insert(inode, true).is_none()
+    }
+
+    /// Whether a deferred invalidation is due. After `false` the thread must end.
+    pub(super) fn take_deferred(&self, inode: InodeId) -> bool {
+        let mut shard = lock(self.shard(inode));
+        let is_due = shard.deferred.get_mut(&inode).is_some_and(std::mem::take);
+        if !is_due {
+            shard.deferred.remove(&inode);
+        }
+        is_due
+    }
+
+    /// Records that the kernel's cache of a file is being, or was just, invalidated.
+    pub(crate) fn mark_suspect(&self, inode: InodeId, now: Duration) {
+        let mut shard = lock(self.shard(inode));
+        if shard.suspect.len() >= TRACKED_MAX {
+            shard.suspect.clear();
+            shard.all_suspect_until = now + IN_FLIGHT;
+        }
+        shard.suspect.insert(inode, now + IN_FLIGHT);
+    }
+
+    /// Returns whether the kernel knew the object.
+    fn invalidate(&self, inode: InodeId, scope: InvalidationScope) -> bool {
+        let Some(device) = self.device.get() else { return false };
+        // The kernel may first wait for one of our replies.
+        waits::begin();
+        notify::invalidate(device, inode, scope).is_ok()
+    }
+}
+
+impl KernelCache for Kernel {
+    fn invalidate_attributes(&self, inode: InodeId) -> bool {
+        self.mark_suspect(inode, self.clock.monotonic());
+        self.invalidate(inode, InvalidationScope::Attributes)
+    }
+
+    fn invalidate_listing(&self, directory: InodeId) {
+        self.invalidate(directory, InvalidationScope::Everything);
+    }
+
+    fn invalidate_name(&self, directory: InodeId, name: &[u8]) {
+        let Some(device) = self.device.get() else { return };
+        if let Err(error) = notify::expire_name(device, directory, name) {
+            // The kernel has not cached the name.
+            tracing::trace!(%directory, %error, "no dentry to invalidate");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_types::{FileKind, TimeNs};
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn attr(content_version: u64, size: u64) -> Attr {
+        let time = TimeNs::from_raw(1);
+        Attr {
+            inode: InodeId::from_raw(7),
+            generation: 1,
+            kind: FileKind::File,
+            mode: 0o644,
+            uid: 0,
+            gid: 0,
+            nlink: 1,
+            rdev: 0,
+            size,
+            atime: time,
+            mtime: time,
+            ctime: time,
+            btime: time,
+            content_version,
+            bare: false,
+        }
+    }
+
+    #[test]
+    fn remotely_changed_size_is_untrusted_while_cached() {
+        let kernel = Kernel::new(SECOND, Arc::new(mooseng_env::SystemClock::default()));
+        kernel.record_attr(&attr(1, 0), SECOND);
+        assert!(kernel.opens(&attr(1, 0), Pages::Unknown, SECOND), "the kernel has these attributes");
+        assert!(!kernel.opens(&attr(2, 9), Pages::Unknown, SECOND), "the kernel has another size");
+        kernel.record_attr(&attr(2, 9), SECOND);
+        assert!(
+            !kernel.opens(&attr(2, 9), Pages::Right, 2 * SECOND),
+            "the kernel may have discarded the reply"
+        );
+        assert!(kernel.opens(&attr(2, 9), Pages::Right, 3 * SECOND), "the kernel has revalidated since");
+        kernel.mark_suspect(InodeId::from_raw(7), 3 * SECOND);
+        assert!(!kernel.opens(&attr(2, 9), Pages::Right, 4 * SECOND), "the attributes were invalidated");
+    }
+
+    #[test]
+    fn open_racing_page_invalidation_distrusts_pages() {
+        let kernel = Kernel::new(SECOND, Arc::new(mooseng_env::SystemClock::default()));
+        kernel.record_attr(&attr(2, 9), SECOND);
+        assert!(kernel.opens(&attr(2, 9), Pages::Old, SECOND), "the pages are dropped before any read");
+        assert!(!kernel.opens(&attr(2, 9), Pages::Right, SECOND), "the pages may still be cached");
+        assert!(kernel.opens(&attr(2, 9), Pages::Right, 3 * SECOND));
+    }
+
+    #[test]
+    fn locally_changed_size_is_trusted() {
+        let kernel = Kernel::new(SECOND, Arc::new(mooseng_env::SystemClock::default()));
+        kernel.record_attr(&attr(1, 0), SECOND);
+        assert!(kernel.opens(&attr(2, 9), Pages::Right, SECOND));
+        assert!(kernel.opens(&attr(2, 9), Pages::Right, SECOND), "the invalidation proves nothing");
+    }
+}

@@ -1,0 +1,91 @@
+//! FUSE invalidation notifications (`include/uapi/linux/fuse.h`). fuser cannot expire a dentry (`FUSE_EXPIRE_ONLY`) and
+//! does not report whether the kernel knew the invalidated object.
+
+use std::io;
+use std::os::fd::AsFd;
+
+use mooseng_types::InodeId;
+
+/// The first protocol version that can expire a dentry (Linux 6.2). In earlier ones, invalidation unmounts anything
+/// mounted on or below it.
+pub(crate) const EXPIRES_SINCE: (u32, u32) = (7, 38);
+
+const FUSE_NOTIFY_INVAL_INODE: i32 = 2;
+const FUSE_NOTIFY_INVAL_ENTRY: i32 = 3;
+const FUSE_EXPIRE_ONLY: u32 = 1;
+/// `struct fuse_out_header`.
+const HEADER_BYTES: usize = 16;
+
+/// What to invalidate of an inode.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum InvalidationScope {
+    /// Only the attributes; never blocks.
+    Attributes,
+    /// The attributes and the content. Waits for readers.
+    Everything,
+}
+
+/// Invalidates an inode. Returns `NotFound` if the kernel does not know it.
+pub(crate) fn invalidate(device: impl AsFd, inode: InodeId, scope: InvalidationScope) -> io::Result<()> {
+    send(device, &inval_inode_message(inode, scope))
+}
+
+/// Expires a dentry. Returns `NotFound` if the kernel does not know it. Waits for programs that are changing the
+/// directory.
+pub(crate) fn expire_name(device: impl AsFd, directory: InodeId, name: &[u8]) -> io::Result<()> {
+    send(device, &expire_message(directory, name))
+}
+
+fn send(device: impl AsFd, message: &[u8]) -> io::Result<()> {
+    rustix::io::write(device, message)?;
+    Ok(())
+}
+
+/// Builds the header, which refers to no request. The body follows.
+fn begin(code: i32, body_bytes: usize) -> Vec<u8> {
+    let length = HEADER_BYTES + body_bytes;
+    let mut message = Vec::with_capacity(length);
+    message.extend((length as u32).to_ne_bytes());
+    message.extend(code.to_ne_bytes());
+    message.extend(0_u64.to_ne_bytes());
+    message
+}
+
+/// `struct fuse_notify_inval_inode_out`.
+fn inval_inode_message(inode: InodeId, scope: InvalidationScope) -> Vec<u8> {
+    let offset: i64 = if scope == InvalidationScope::Attributes { -1 } else { 0 };
+    let mut message = begin(FUSE_NOTIFY_INVAL_INODE, 24);
+    message.extend(inode.raw().to_ne_bytes());
+    message.extend(offset.to_ne_bytes());
+    // A length of 0 means up to the end.
+    message.extend(0_i64.to_ne_bytes());
+    message
+}
+
+/// `struct fuse_notify_inval_entry_out` and the name.
+fn expire_message(directory: InodeId, name: &[u8]) -> Vec<u8> {
+    let mut message = begin(FUSE_NOTIFY_INVAL_ENTRY, 16 + name.len() + 1);
+    message.extend(directory.raw().to_ne_bytes());
+    message.extend((name.len() as u32).to_ne_bytes());
+    message.extend(FUSE_EXPIRE_ONLY.to_ne_bytes());
+    message.extend(name);
+    message.push(0);
+    message
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[cfg(target_endian = "little")]
+    fn notifications_match_kernel_layout() {
+        let inode = InodeId::from_raw(7);
+        let golden = b"\x24\0\0\0\x03\0\0\0\0\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x03\0\0\0\x01\0\0\0abc\0";
+        assert_eq!(expire_message(inode, b"abc"), golden);
+        let golden = b"\x28\0\0\0\x02\0\0\0\0\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0";
+        let of = |scope| inval_inode_message(inode, scope);
+        assert_eq!(of(InvalidationScope::Attributes), [&golden[..], &[0xff; 8], &[0; 8]].concat());
+        assert_eq!(of(InvalidationScope::Everything), [&golden[..], &[0; 16]].concat());
+    }
+}

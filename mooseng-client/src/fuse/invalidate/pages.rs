@@ -1,0 +1,44 @@
+//! Invalidates the kernel's pages of files that other clients have changed.
+//!
+//! An invalidation waits in the kernel for every page that is being read. A file whose read is stalled gets a thread of its
+//! own, so that other files do not keep stale pages for as long as the outage lasts.
+
+use std::sync::Arc;
+
+use mooseng_env::{Clock, Threads};
+use mooseng_types::InodeId;
+
+use super::Kernel;
+use crate::fuse::Calls;
+use crate::runtime::stale_pages::StalePages;
+
+/// Runs until the mount ends. It starts at most one thread for each stalled read.
+pub(crate) fn run_invalidator(
+    changes: &StalePages,
+    kernel: &Arc<Kernel>,
+    calls: &Calls,
+    clock: &Arc<dyn Clock>,
+) {
+    let threads = Threads::default();
+    while let Some(inode) = changes.next() {
+        if calls.await_reads(inode) {
+            kernel.invalidate_content(inode);
+            kernel.mark_suspect(inode, clock.monotonic());
+        } else if kernel.defer(inode) {
+            let (for_thread, own_clock) = (Arc::clone(kernel), Arc::clone(clock));
+            if threads
+                .spawn("invalidate", move || invalidate_deferred(&for_thread, inode, &*own_clock))
+                .is_err()
+            {
+                invalidate_deferred(kernel, inode, &**clock);
+            }
+        }
+    }
+}
+
+fn invalidate_deferred(kernel: &Kernel, inode: InodeId, clock: &dyn Clock) {
+    while kernel.take_deferred(inode) {
+        kernel.invalidate_content(inode);
+        kernel.mark_suspect(inode, clock.monotonic());
+    }
+}

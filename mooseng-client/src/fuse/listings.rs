@@ -1,0 +1,54 @@
+//! Listings in progress when the kernel sends no `opendir`: it caches whole listings and requests only what it lacks.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+
+use mooseng_types::InodeId;
+
+use super::dir::OpenDir;
+use crate::lock;
+
+/// Maximum number of tracked listings. On overflow, all are refetched from where they stopped.
+const LISTINGS_MAX: usize = 64;
+
+/// A thread, and the directory that it lists.
+type Place = (u32, InodeId);
+
+#[derive(Debug, Default)]
+pub(super) struct Listings(Mutex<HashMap<Place, Arc<Mutex<OpenDir>>>>);
+
+impl Listings {
+    pub(super) fn get(&self, thread: u32, directory: InodeId) -> Arc<Mutex<OpenDir>> {
+        let mut listings = lock(&self.0);
+        if listings.len() >= LISTINGS_MAX && !listings.contains_key(&(thread, directory)) {
+            listings.clear();
+        }
+        Arc::clone(
+            listings
+                .entry((thread, directory))
+                .or_insert_with(|| Arc::new(Mutex::new(OpenDir::new(directory)))),
+        )
+    }
+
+    /// Removes a completed listing.
+    pub(super) fn end(&self, thread: u32, directory: InodeId) {
+        lock(&self.0).remove(&(thread, directory));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listings_are_per_thread_and_bounded() {
+        let listings = Listings::default();
+        let first = listings.get(1, InodeId::ROOT);
+        assert!(Arc::ptr_eq(&first, &listings.get(1, InodeId::ROOT)));
+        assert!(!Arc::ptr_eq(&first, &listings.get(2, InodeId::ROOT)));
+        listings.end(1, InodeId::ROOT);
+        assert!(!Arc::ptr_eq(&first, &listings.get(1, InodeId::ROOT)));
+        (0..3 * LISTINGS_MAX as u32).for_each(|thread| drop(listings.get(thread, InodeId::ROOT)));
+        assert!(lock(&listings.0).len() <= LISTINGS_MAX);
+    }
+}

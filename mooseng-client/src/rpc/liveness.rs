@@ -1,0 +1,111 @@
+//! Decides whether an unresponsive chunkserver is dead or only slow. Pure.
+//!
+//! A slow disk must not cost a copy, so a late reply proves nothing. The hello of a new connection, however, involves
+//! no disk and no queue; a server that does not answer this probe either is silent. The timeouts are long enough that a
+//! process paused for a second, as on a loaded machine, keeps its copies.
+
+use std::time::Duration;
+
+/// Time without a reply after which a server is probed.
+pub(crate) const PROBE_AFTER: Duration = Duration::from_millis(250);
+/// The probe timeout.
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The probe timeout for a recently silent server.
+pub(crate) const REPROBE_TIMEOUT: Duration = Duration::from_millis(50);
+/// For this long after it was found silent, a server must answer a probe before it gets requests. The masters take as
+/// long to notice, and may assign it new chunks until then.
+const REMEMBERED: Duration = Duration::from_secs(3);
+
+/// The next step of a caller that waits for a server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProbeStep {
+    /// Keep waiting: the server has responded, or a probe is in flight.
+    Wait,
+    /// Probe it on a new connection and report the result ([`Liveness::probed`]).
+    Probe,
+    /// Give up: the server is silent.
+    Silent,
+}
+
+/// The liveness state of one server.
+#[derive(Debug, Default)]
+pub(crate) struct Liveness {
+    /// When it last responded.
+    responded: Duration,
+    /// When it was found silent, unless it has responded since.
+    found: Option<Duration>,
+    is_probing: bool,
+}
+
+impl Liveness {
+    /// Decides the next step for a request sent at `since` that has no reply yet.
+    pub(crate) fn next_step(&mut self, since: Duration, now: Duration) -> ProbeStep {
+        if self.found.is_some_and(|found| found >= since) {
+            return ProbeStep::Silent;
+        }
+        if self.is_probing || now < self.responded.max(since) + PROBE_AFTER {
+            return ProbeStep::Wait;
+        }
+        self.is_probing = true;
+        ProbeStep::Probe
+    }
+
+    /// Records the result of a probe.
+    pub(crate) fn probed(&mut self, is_alive: bool, now: Duration) {
+        self.is_probing = false;
+        if is_alive { self.responded(now) } else { self.found_silent(now) }
+    }
+
+    /// Records that its predecessor in a chain found it silent.
+    pub(crate) fn found_silent(&mut self, now: Duration) {
+        self.found = Some(now);
+    }
+
+    /// Records a response.
+    pub(crate) fn responded(&mut self, now: Duration) {
+        (self.responded, self.found) = (now, None);
+    }
+
+    /// Whether it was recently found silent.
+    pub(crate) fn is_recent(&self, now: Duration) -> bool {
+        self.found.is_some_and(|found| now < found + REMEMBERED)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    #[test]
+    fn one_waiter_probes_for_all() {
+        let mut liveness = Liveness::default();
+        assert_eq!(liveness.next_step(ms(1000), ms(1100)), ProbeStep::Wait);
+        assert_eq!(liveness.next_step(ms(1000), ms(1250)), ProbeStep::Probe);
+        assert_eq!(liveness.next_step(ms(1000), ms(1250)), ProbeStep::Wait);
+        liveness.probed(true, ms(1300));
+        assert_eq!(liveness.next_step(ms(1000), ms(1500)), ProbeStep::Wait, "the server is alive but slow");
+        assert_eq!(liveness.next_step(ms(1000), ms(1550)), ProbeStep::Probe);
+        liveness.probed(false, ms(3050));
+        assert_eq!(liveness.next_step(ms(1000), ms(3050)), ProbeStep::Silent);
+        assert_eq!(liveness.next_step(ms(1200), ms(3050)), ProbeStep::Silent);
+        assert_eq!(
+            liveness.next_step(ms(3100), ms(3200)),
+            ProbeStep::Wait,
+            "later requests are judged separately"
+        );
+    }
+
+    #[test]
+    fn silence_ends_on_timeout_or_response() {
+        let mut liveness = Liveness::default();
+        assert!(!liveness.is_recent(ms(0)));
+        liveness.probed(false, ms(1000));
+        assert!(liveness.is_recent(ms(3999)) && !liveness.is_recent(ms(4000)));
+        liveness.responded(ms(1500));
+        assert!(!liveness.is_recent(ms(1500)));
+    }
+}

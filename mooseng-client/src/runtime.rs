@@ -1,0 +1,23 @@
+//! The client runtime: connections to masters and chunkservers, threads, budgets, and the locks around the pure state
+//! machines. It does not know the file system above it.
+
+mod ack;
+pub(crate) mod budget;
+pub(crate) mod chunkserver;
+pub(crate) mod data_cache;
+pub(crate) mod dirty_files;
+pub(crate) mod flusher;
+pub(crate) mod incidents;
+pub(crate) mod kernel_leases;
+pub(crate) mod master;
+pub mod messages;
+pub(crate) mod meta_cache;
+pub(crate) mod metrics;
+pub(crate) mod op_queue;
+pub(crate) mod recall;
+pub(crate) mod stale_pages;
+pub(crate) mod wire;
+pub(crate) mod workers;
+pub(crate) mod write_recalls;
+
+pub(crate) use self::ack::{Ack, AckChannel};

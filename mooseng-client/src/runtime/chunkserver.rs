@@ -1,0 +1,431 @@
+//! Calls chunkservers: connection pools and write chains. Reads are in `chunkserver/read.rs`.
+//!
+//! Each running request has its own connection, so eight pieces in flight to one server use eight connections and no
+//! reply passes through another thread.
+
+pub(crate) mod pool;
+pub(crate) mod read;
+pub(crate) mod short_circuit;
+
+use std::collections::HashMap;
+use std::io::IoSlice;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use mooseng_env::{Buffer, BufferPool, Clock, waits};
+use mooseng_protocol::door::{Entered, Outcome};
+use mooseng_protocol::pb;
+use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::status::{CallError, TransportError};
+use mooseng_protocol::transport::FrameStream;
+use mooseng_types::{ChunkCause, ServerId};
+
+use self::pool::ServerConnections;
+use self::short_circuit::LocalCopies;
+use super::messages::{self, WriteOptions};
+use super::metrics::RpcMetrics;
+use super::wire::{self, Identity};
+use crate::chunk::{Fault, Grant, Placement};
+use crate::config::ClientConfig;
+use crate::file::{HedgePolicy, RangeRead, ReadReply, ReadRequest, Source, Split};
+use crate::interrupt::POLL_INTERVAL;
+use crate::lock;
+use crate::rpc::liveness::{PROBE_AFTER, PROBE_TIMEOUT, ProbeStep, REPROBE_TIMEOUT};
+
+/// A piece has to pass every server of the chain; one that is silent is cut off by the server before it.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A sync waits for the slowest disk of the chain.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
+/// If a short-circuit descriptor does not arrive within this time, a normal read is used.
+const DESCRIPTOR_TIMEOUT: Duration = Duration::from_millis(50);
+/// Bytes of buffers kept for reuse, in addition to read-ahead data.
+const KEPT_BYTES: usize = 32 << 20;
+/// Servers remembered; more addresses than any cluster has, in case they keep changing.
+const SERVERS_MAX: usize = 4096;
+
+/// A request awaiting its reply.
+#[derive(Debug)]
+struct Sent {
+    stream: FrameStream,
+    request: u64,
+    entered: Entered,
+}
+
+/// The client of all chunkservers, shared by all threads.
+#[derive(Debug)]
+pub(crate) struct ChunkClient {
+    identity: Identity,
+    pub(crate) metrics: Arc<RpcMetrics>,
+    servers: Mutex<HashMap<String, Arc<ServerConnections>>>,
+    hedging: Mutex<HedgePolicy>,
+    clock: Arc<dyn Clock>,
+    /// Buffers for read data and for the parity of writes.
+    pub(crate) buffers: Arc<BufferPool>,
+    /// `None` if short-circuit reads are disabled.
+    local: Option<LocalCopies>,
+}
+
+impl ChunkClient {
+    pub(crate) fn new(
+        identity: Identity,
+        metrics: Arc<RpcMetrics>,
+        clock: Arc<dyn Clock>,
+        config: &ClientConfig,
+    ) -> Self {
+        let local = config.local_reads.then(|| LocalCopies::new(Arc::clone(&clock)));
+        let buffers = BufferPool::new(config.read_ahead_bytes.saturating_add(KEPT_BYTES));
+        Self {
+            identity,
+            metrics,
+            servers: Mutex::default(),
+            hedging: Mutex::default(),
+            clock,
+            buffers,
+            local,
+        }
+    }
+
+    /// Releases idle memory, connections and short-circuit descriptors.
+    pub(crate) fn trim(&self) {
+        let now = self.clock.monotonic();
+        let servers: Vec<_> = lock(&self.servers).values().cloned().collect();
+        servers.iter().for_each(|server| server.expire(now));
+        self.buffers.trim();
+        self.local.iter().for_each(LocalCopies::release);
+    }
+
+    /// Reads directly from a copy's file if it is on this machine.
+    pub(crate) fn read_locally(&self, source: &Source, wanted: ReadRequest) -> Option<ReadReply> {
+        let placement = source.servers.get(wanted.place)?;
+        let request_descriptor = |request: &pb::LendCopyRequest| self.request_descriptor(placement, request);
+        let result = self.local.as_ref()?.read(source, wanted, &self.buffers, request_descriptor);
+        if let Some(ReadReply::Bytes { bytes, .. }) = &result {
+            self.metrics.moved().received(bytes.len());
+            self.metrics.moved().took_shortcut(bytes.len());
+        }
+        result
+    }
+
+    /// Requests a short-circuit descriptor. A timeout is not held against the server, because reads handle slow servers
+    /// themselves.
+    fn request_descriptor(
+        &self,
+        placement: &Placement,
+        request: &pb::LendCopyRequest,
+    ) -> Option<pb::LendCopyReply> {
+        let server = self.server(&placement.address);
+        let mut stream =
+            server.take_idle().or_else(|| self.dial(&placement.address, DESCRIPTOR_TIMEOUT).ok())?;
+        let result = wire::call(&self.metrics, &mut stream, request, DESCRIPTOR_TIMEOUT, || false);
+        match result {
+            Err(CallError::Transport(TransportError::TimedOut { .. })) => server.park(stream),
+            Err(CallError::Transport(_)) => server.clear_idle(),
+            _ => server.release(stream),
+        }
+        result.ok()
+    }
+
+    /// Writes `data` at `offset` of a chunk on every server of the chain, or sends each server its shard.
+    pub(crate) fn write(
+        &self,
+        grant: &Grant,
+        offset: u64,
+        data: &[u8],
+        how: WriteOptions,
+    ) -> Result<(), Fault> {
+        if let Some(code) = grant.code() {
+            let split = Split::with_memory(code, data, |length| self.buffers.lend(length));
+            return self.write_shards(grant, offset, &split, how);
+        }
+        let request = messages::write_chunk(grant, offset, data, how);
+        let timeout = if how.sync { SYNC_TIMEOUT } else { WRITE_TIMEOUT };
+        self.chain_call(grant, &request, data, timeout)
+    }
+
+    /// Writes the shards. A sync finishes a shard, so it is a separate request.
+    fn write_shards(
+        &self,
+        grant: &Grant,
+        offset: u64,
+        split: &Split<'_, Buffer>,
+        how: WriteOptions,
+    ) -> Result<(), Fault> {
+        let each = WriteOptions { sync: false, ..how };
+        let blocks: Vec<_> =
+            grant.reachable().map(|(position, at)| (position, at, split.shard(position))).collect();
+        let requests = blocks.iter().map(|(position, at, blocks)| {
+            let payload = blocks.iter().map(|block| IoSlice::new(block)).collect();
+            (*at, messages::write_part(grant, *position, offset, blocks, each), payload)
+        });
+        self.call_each(grant, requests.collect(), WRITE_TIMEOUT)?;
+        if how.sync { self.sync(grant) } else { Ok(()) }
+    }
+
+    /// Sends each server its request, then receives the replies in turn.
+    fn call_each<R: Rpc>(
+        &self,
+        grant: &Grant,
+        requests: Vec<(&Placement, R, Vec<IoSlice<'_>>)>,
+        timeout: Duration,
+    ) -> Result<(), Fault> {
+        self.ensure_responsive(grant)?;
+        let sent: Vec<Option<Sent>> = requests
+            .iter()
+            .map(|(at, request, payload)| {
+                let mut stream = self.server(&at.address).take_idle()?;
+                let entered = self.metrics.enter::<R>();
+                match stream.send(request, payload, Duration::ZERO) {
+                    Ok(request) => {
+                        self.metrics.moved().sent(payload.iter().map(|shard| shard.len()).sum());
+                        Some(Sent { stream, request, entered })
+                    }
+                    Err(_) => {
+                        self.metrics.leave(entered, Outcome::Lost);
+                        None
+                    }
+                }
+            })
+            .collect();
+        // Receive all replies even after a failure, and return the first fault.
+        let mut outcome = Ok(());
+        for ((at, request, payload), sent) in requests.iter().zip(sent) {
+            let done = self.call(grant, at, request, payload, timeout, sent);
+            outcome = outcome.and(done.map_err(|fault| fault.or_of(at.server)));
+        }
+        outcome
+    }
+
+    /// Makes a chunk durable on every server of the chain, or all its shards.
+    pub(crate) fn sync(&self, grant: &Grant) -> Result<(), Fault> {
+        if grant.parts.is_some() {
+            let requests = grant
+                .reachable()
+                .map(|(position, at)| (at, messages::sync_shard(grant, position), Vec::new()));
+            return self.call_each(grant, requests.collect(), SYNC_TIMEOUT);
+        }
+        self.chain_call(grant, &messages::sync_chunk(grant), &[], SYNC_TIMEOUT)
+    }
+
+    /// Truncates or extends a chunk to `length` on every server of the chain, waiting for their disks.
+    pub(crate) fn truncate(&self, grant: &Grant, length: u64) -> Result<(), Fault> {
+        self.chain_call(grant, &messages::truncate_chunk(grant, length), &[], SYNC_TIMEOUT)
+    }
+
+    /// Locks the hedging policy, which tracks server latency.
+    pub(crate) fn hedging(&self) -> MutexGuard<'_, HedgePolicy> {
+        lock(&self.hedging)
+    }
+
+    /// Begins a round of a read. Avoided servers that have replied meanwhile become eligible again.
+    pub(crate) fn begin(&self, read: &mut RangeRead, source: &Source) {
+        let avoided: Vec<_> = {
+            let hedging = self.hedging();
+            source.servers.iter().filter(|placement| hedging.avoids(placement.server)).collect()
+        };
+        for placement in avoided {
+            if self.server(&placement.address).has_late_reply() {
+                self.hedging().responded(placement.server);
+            }
+        }
+        read.begin(source, &mut self.hedging(), self.clock.monotonic());
+    }
+
+    pub(crate) fn server(&self, address: &str) -> Arc<ServerConnections> {
+        let mut servers = lock(&self.servers);
+        if let Some(server) = servers.get(address) {
+            return Arc::clone(server);
+        }
+        if servers.len() >= SERVERS_MAX {
+            servers.clear();
+        }
+        Arc::clone(servers.entry(address.to_owned()).or_default())
+    }
+
+    fn chain_call<R: Rpc>(
+        &self,
+        grant: &Grant,
+        request: &R,
+        data: &[u8],
+        timeout: Duration,
+    ) -> Result<(), Fault> {
+        let Some(first) = grant.servers.first() else {
+            return Err(Fault { server: None, cause: ChunkCause::NoCopy });
+        };
+        self.ensure_responsive(grant)?;
+        let shards = [IoSlice::new(data)];
+        self.call(grant, first, request, if data.is_empty() { &[] } else { &shards }, timeout, None)
+    }
+
+    /// Calls the first server of a chain, or a shard's server. The request may already have been `sent`.
+    fn call<R: Rpc>(
+        &self,
+        grant: &Grant,
+        first: &Placement,
+        request: &R,
+        payload: &[IoSlice<'_>],
+        timeout: Duration,
+        sent: Option<Sent>,
+    ) -> Result<(), Fault> {
+        let begun = self.clock.monotonic();
+        let in_time = || self.clock.monotonic() < begun + timeout;
+        let mut keep_waiting = || in_time() && !self.is_silent(first, begun);
+        let after = |error| after(error, self.clock.monotonic().saturating_sub(begun));
+        let responded = sent.and_then(|sent| self.receive_reply::<R>(first, sent, &mut keep_waiting));
+        let result = responded.map(|responded| responded.map_err(after)).unwrap_or_else(|| {
+            self.with_stream(first, |stream| {
+                wire::call_while(&self.metrics, stream, request, payload, PROBE_AFTER, &mut keep_waiting)
+                    .map_err(after)
+            })
+        });
+        let Err(error) = result else {
+            lock(&self.server(&first.address).liveness).responded(self.clock.monotonic());
+            return Ok(());
+        };
+        let mut fault = Fault::of(&error);
+        if fault.cause == ChunkCause::Silent {
+            // After the full timeout, any server of the chain may be the cause.
+            fault.server = fault.server.or(in_time().then_some(first.server));
+            if let Some(at) = grant.servers.iter().find(|at| Some(at.server) == fault.server) {
+                lock(&self.server(&at.address).liveness).found_silent(self.clock.monotonic());
+            }
+        }
+        let chunk = &grant.chunk;
+        tracing::warn!(chunk = %chunk.chunk, version = %chunk.version, %fault, %error, "a write chain failed");
+        Err(fault)
+    }
+
+    /// Receives the reply to a sent request. Returns `None` if the connection was closed, as an idle one may be.
+    fn receive_reply<R: Rpc>(
+        &self,
+        at: &Placement,
+        sent: Sent,
+        keep_waiting: impl FnMut() -> bool,
+    ) -> Option<Result<R::Reply, CallError>> {
+        let Sent { mut stream, request, entered } = sent;
+        let result = stream.reader().set_timeout(Some(PROBE_AFTER)).map_err(CallError::from);
+        let result = result.and_then(|()| wire::wait_for_reply::<R>(&mut stream, request, keep_waiting));
+        self.metrics.leave(entered, Outcome::of(&result));
+        let server = self.server(&at.address);
+        match result {
+            Err(CallError::Transport(TransportError::Closed { .. } | TransportError::Io { .. })) => {
+                server.clear_idle();
+                None
+            }
+            Err(error @ CallError::Transport(_)) => Some(Err(self.lost(at, error))),
+            result => {
+                server.release(stream);
+                Some(result)
+            }
+        }
+    }
+
+    fn ensure_responsive(&self, grant: &Grant) -> Result<(), Fault> {
+        let silent = self.still_silent(grant);
+        silent.map_or(Ok(()), |silent| Err(Fault { server: Some(silent), cause: ChunkCause::Silent }))
+    }
+
+    /// Returns a server of the chain that was recently found silent and still is. A sole server is waited for instead.
+    fn still_silent(&self, grant: &Grant) -> Option<ServerId> {
+        if grant.servers.len() < 2 {
+            return None;
+        }
+        let now = self.clock.monotonic();
+        let is_recent = |at: &&Placement| lock(&self.server(&at.address).liveness).is_recent(now);
+        let mut recent = grant.servers.iter().filter(is_recent);
+        recent.find(|at| !self.is_alive(at, REPROBE_TIMEOUT)).map(|at| at.server)
+    }
+
+    /// Whether a server with a reply outstanding since `since` is dead.
+    fn is_silent(&self, placement: &Placement, since: Duration) -> bool {
+        let next_step =
+            lock(&self.server(&placement.address).liveness).next_step(since, self.clock.monotonic());
+        match next_step {
+            ProbeStep::Wait => false,
+            ProbeStep::Probe => !self.is_alive(placement, PROBE_TIMEOUT),
+            ProbeStep::Silent => true,
+        }
+    }
+
+    /// Probes a server on a new connection. A refusal also counts as a response.
+    fn is_alive(&self, placement: &Placement, timeout: Duration) -> bool {
+        use std::io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+        let server = self.server(&placement.address);
+        let is_alive = match self.dial(&placement.address, timeout) {
+            Ok(_) => true,
+            Err(CallError::Transport(TransportError::TimedOut { .. })) => false,
+            Err(CallError::Transport(TransportError::Io { source, .. })) => {
+                !matches!(source.kind(), TimedOut | HostUnreachable | NetworkUnreachable)
+            }
+            Err(_) => true,
+        };
+        lock(&server.liveness).probed(is_alive, self.clock.monotonic());
+        is_alive
+    }
+
+    /// Runs `exchange` on a connection. One that was closed while idle is replaced once.
+    fn with_stream<T>(
+        &self,
+        placement: &Placement,
+        mut exchange: impl FnMut(&mut FrameStream) -> Result<T, CallError>,
+    ) -> Result<T, CallError> {
+        let (server, address) = (self.server(&placement.address), &placement.address);
+        let mut outcome = None;
+        if let Some(mut stream) = server.take_idle() {
+            match exchange(&mut stream) {
+                Err(CallError::Transport(TransportError::Closed { .. } | TransportError::Io { .. })) => {
+                    server.clear_idle();
+                }
+                other => outcome = Some((other, stream)),
+            }
+        }
+        let (outcome, stream) = match outcome {
+            Some(done) => done,
+            None => match self.dial(address, PROBE_TIMEOUT) {
+                Ok(mut stream) => (exchange(&mut stream), stream),
+                Err(error) => return Err(self.lost(placement, error)),
+            },
+        };
+        match outcome {
+            Err(error @ CallError::Transport(_)) => Err(self.lost(placement, error)),
+            other => {
+                server.release(stream);
+                other
+            }
+        }
+    }
+
+    fn lost(&self, placement: &Placement, error: CallError) -> CallError {
+        tracing::warn!(address = placement.address, %error, "a chunkserver failed a request");
+        self.hedging().lost(placement.server, self.clock.monotonic());
+        error
+    }
+
+    pub(crate) fn dial(&self, address: &str, timeout: Duration) -> Result<FrameStream, CallError> {
+        self.dial_while(address, timeout, &mut || true)
+    }
+
+    /// Connects, and times out early if `keep_waiting` returns `false`.
+    pub(crate) fn dial_while(
+        &self,
+        address: &str,
+        timeout: Duration,
+        keep_waiting: &mut dyn FnMut() -> bool,
+    ) -> Result<FrameStream, CallError> {
+        waits::begin();
+        let caller = self.identity.caller();
+        let connect = || FrameStream::connect_while(address, &caller, timeout, POLL_INTERVAL, keep_waiting);
+        let mut stream = self.metrics.pass::<pb::Hello, _>(connect)?.0;
+        let failed = |source| TransportError::Io { action: "connect to", peer: address.to_owned(), source };
+        // A server that accepts no data is probed like one that does not reply.
+        stream.writer().socket().set_write_timeout(Some(PROBE_AFTER)).map_err(failed)?;
+        Ok(stream)
+    }
+}
+
+/// Sets a timeout error's duration to the total wait instead of the last interval.
+fn after(mut error: CallError, waited: Duration) -> CallError {
+    if let CallError::Transport(TransportError::TimedOut { deadline_ms, .. }) = &mut error {
+        *deadline_ms = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX);
+    }
+    error
+}

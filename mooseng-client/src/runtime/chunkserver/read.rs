@@ -1,0 +1,269 @@
+//! Reads copies from chunkservers. Requests are sent without waiting, and the reading thread receives the replies. A
+//! single request blocks like any other; the thread polls only after a second one is sent, as
+//! [`RangeRead`](crate::file::PartRead) decides.
+//!
+//! A read that has its data waits for no other server. A connection with a late reply is kept: its next user skips that
+//! reply, and until then the reply's arrival shows that the server is responsive again.
+
+use std::os::fd::AsFd as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_env::{Buffer, BufferPool, waits};
+use mooseng_protocol::door::{Entered, Outcome};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::{CallError, TransportError};
+use mooseng_protocol::transport::{FrameStream, Socket};
+use mooseng_types::{ChunkCause, Part};
+
+use super::ChunkClient;
+use super::pool::ServerConnections;
+use crate::chunk::Fault;
+use crate::file::{ReadReply, ReadRequest, Source};
+use crate::interrupt::{self, POLL_INTERVAL};
+use crate::runtime::{messages, wire};
+
+/// A server that sends nothing for this long has timed out.
+pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for each step of connecting.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The connect timeout when another copy is available.
+const HEDGED_CONNECT_TIMEOUT: Duration = Duration::from_millis(50);
+/// The largest read that arrives with the first bytes of its reply.
+const SHORT: u64 = 16 << 10;
+/// The longest wait for the rest of a frame while another server may answer as well.
+const FRAME_REST: Duration = Duration::from_millis(8);
+
+/// The outstanding requests of one read.
+#[derive(Debug)]
+pub(crate) struct PendingReads<'a> {
+    client: &'a ChunkClient,
+    /// A server that sends nothing for this long has failed the request.
+    timeout: Duration,
+    in_flight: Vec<Pending>,
+}
+
+#[derive(Debug)]
+struct Pending {
+    wanted: ReadRequest,
+    /// Whether the server verifies every block.
+    verify: bool,
+    server: Arc<ServerConnections>,
+    stream: FrameStream,
+    /// The connection was idle before: the server may have closed it meanwhile.
+    was_idle: bool,
+    request: u64,
+    entered: Entered,
+    reply: Option<pb::ReadChunkReply>,
+    payload: Option<Buffer>,
+    /// Payload bytes received.
+    filled: usize,
+    /// Time since data last arrived.
+    silent: Duration,
+}
+
+type Reply = (pb::ReadChunkReply, Bytes);
+
+impl Pending {
+    /// Receives available data, waiting at most `wait` per step. Returns `None` if the reply is incomplete. With `all`
+    /// it continues while data arrives; otherwise only while data is buffered in user space, which polling would not
+    /// report.
+    fn receive(
+        &mut self,
+        wait: Duration,
+        all: bool,
+        buffers: &Arc<BufferPool>,
+    ) -> Result<Option<Reply>, CallError> {
+        self.stream.reader().set_timeout(Some(wait))?;
+        loop {
+            match self.receive_step(buffers) {
+                Ok(()) => self.silent = Duration::ZERO,
+                Err(CallError::Transport(TransportError::TimedOut { .. })) => {
+                    self.silent += wait;
+                    return Ok(None);
+                }
+                Err(error) => return Err(error),
+            }
+            if self.payload.as_ref().is_some_and(|payload| self.filled == payload.len())
+                && let (Some(reply), Some(payload)) = (self.reply.take(), self.payload.take())
+            {
+                return Ok(Some((reply, Bytes::from_owner(payload))));
+            }
+            if !all && !self.stream.reader().has_buffered() {
+                return Ok(None);
+            }
+        }
+    }
+
+    fn receive_step(&mut self, buffers: &Arc<BufferPool>) -> Result<(), CallError> {
+        if let Some(payload) = &mut self.payload {
+            let rest = payload.get_mut(self.filled..).unwrap_or_default();
+            self.filled += self.stream.reader().read_some_payload(rest)?;
+        } else {
+            self.reply = Some(wire::receive_reply::<pb::ReadChunkRequest>(&mut self.stream, self.request)?);
+            self.payload = Some(buffers.lend(self.stream.reader().payload_left()));
+        }
+        Ok(())
+    }
+}
+
+impl<'a> PendingReads<'a> {
+    /// Creates a read without requests.
+    pub(crate) fn new(client: &'a ChunkClient, timeout: Duration) -> Self {
+        Self { client, timeout, in_flight: Vec::new() }
+    }
+
+    /// Requests up to 1 MiB of a chunk from one of the source's servers. Returns a result only for a short-circuit read
+    /// or a failure to send.
+    pub(crate) fn request(&mut self, source: &Source, wanted: ReadRequest) -> Option<ReadReply> {
+        let local = self.client.read_locally(source, wanted);
+        if local.is_some() {
+            return local;
+        }
+        self.send(source, wanted, false, true).err().map(ReadReply::Fault)
+    }
+
+    /// Waits for a reply, at most `wait` and [`POLL_INTERVAL`], and returns it with the server's position in the
+    /// source. Data is verified block by block; on a mismatch the server is asked to verify its copy.
+    pub(crate) fn wait_for_reply(
+        &mut self,
+        source: &Source,
+        wait: Option<Duration>,
+    ) -> Option<(usize, ReadReply)> {
+        let wait = wait.map_or(POLL_INTERVAL, |wait| wait.min(POLL_INTERVAL));
+        let (at, result) = self.receive_any(wait).or_else(|| {
+            let at = self.in_flight.iter().position(|pending| pending.silent >= self.timeout)?;
+            let peer = self.in_flight.get_mut(at)?.stream.reader().peer().to_owned();
+            let deadline_ms = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
+            Some((at, Err(TransportError::TimedOut { peer, deadline_ms }.into())))
+        })?;
+        let pending = self.in_flight.swap_remove(at);
+        self.client.metrics.leave(pending.entered, Outcome::of(&result));
+        let (wanted, placement) = (pending.wanted, source.servers.get(pending.wanted.place)?);
+        let again = match result {
+            Err(CallError::Transport(TransportError::Closed { .. } | TransportError::Io { .. }))
+                if pending.was_idle =>
+            {
+                pending.server.clear_idle();
+                self.send(source, wanted, pending.verify, false)
+            }
+            Err(error) => {
+                tracing::debug!(chunk = %source.chunk.chunk, server = %placement.server, %error, "read");
+                if !matches!(error, CallError::Transport(_)) {
+                    pending.server.release(pending.stream);
+                }
+                Err(Fault::of(&error).cause)
+            }
+            // An earlier release returns a shard of any newer layout.
+            Ok((reply, _)) if !source.accepts(reply.version) => {
+                pending.server.release(pending.stream);
+                Err(ChunkCause::Stale)
+            }
+            Ok((reply, payload)) => {
+                pending.server.release(pending.stream);
+                self.client.metrics.moved().received(payload.len());
+                let (begins, length) = (u64::from(reply.offset), u64::from(reply.copy_length));
+                let (chunk, range) = (source.chunk.chunk, (wanted.offset, wanted.length));
+                let replica = Part::new(chunk, wanted.index).unwrap_or(Part::whole(chunk));
+                let result = ReadReply::verified(replica, (begins, payload), &reply.checksums, length, range);
+                match &result {
+                    ReadReply::Bytes { damaged, .. } if !damaged.is_empty() && !pending.verify => {
+                        tracing::warn!(
+                            %chunk, server = %placement.server, blocks = ?damaged,
+                            "checksum mismatch; retrying with server-side verification"
+                        );
+                        // Retry with server-side verification. That reply is final, and the server reports any damage
+                        // itself.
+                        self.send(source, wanted, true, true)
+                    }
+                    _ => return Some((wanted.place, result)),
+                }
+            }
+        };
+        again.err().map(|cause| (wanted.place, ReadReply::Fault(cause)))
+    }
+
+    /// Returns the first complete reply and its index in `in_flight`.
+    fn receive_any(&mut self, wait: Duration) -> Option<(usize, Result<Reply, CallError>)> {
+        if let [one] = &mut self.in_flight[..] {
+            match one.wanted.length {
+                0..=SHORT => waits::begin_reading(one.stream.socket().as_fd()),
+                _ => waits::begin(),
+            }
+            return one.receive(wait, true, &self.client.buffers).transpose().map(|result| (0, result));
+        }
+        waits::begin();
+        let sockets: Vec<_> = self.in_flight.iter().map(|pending| pending.stream.socket()).collect();
+        let ready = Socket::readable(&sockets, wait).unwrap_or_default();
+        if ready.is_empty() {
+            self.in_flight.iter_mut().for_each(|pending| pending.silent += wait);
+        }
+        // Read from each in turn, so that a slow sender does not delay the others.
+        ready.into_iter().find_map(|at| {
+            let pending = self.in_flight.get_mut(at)?;
+            let result = pending.receive(FRAME_REST, false, &self.client.buffers).transpose()?;
+            Some((at, result))
+        })
+    }
+
+    /// Sends a request, reusing an idle connection if `may_be_idle`.
+    fn send(
+        &mut self,
+        source: &Source,
+        wanted: ReadRequest,
+        verify: bool,
+        may_be_idle: bool,
+    ) -> Result<(), ChunkCause> {
+        let placement = source.servers.get(wanted.place).ok_or(ChunkCause::NoCopy)?;
+        let request = messages::read_chunk(source, wanted, verify);
+        let server = self.client.server(&placement.address);
+        let sent_on = |mut stream: FrameStream| {
+            let id = stream.send(&request, &[], Duration::ZERO)?;
+            Ok::<_, CallError>((stream, id))
+        };
+        let idle = if may_be_idle { server.take_idle() } else { None };
+        let on_idle = idle.and_then(|stream| sent_on(stream).ok());
+        let was_idle = on_idle.is_some();
+        let timeout = if wanted.others { HEDGED_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
+        let entered = self.client.metrics.enter::<pb::ReadChunkRequest>();
+        let sent = match on_idle {
+            Some(sent) => Ok(sent),
+            None => {
+                let keep_waiting = &mut || interrupt::check().is_ok();
+                self.client.dial_while(&placement.address, timeout, keep_waiting).and_then(sent_on)
+            }
+        };
+        let (stream, request) = sent.map_err(|error| {
+            self.client.metrics.leave(entered, Outcome::of_error(&error));
+            // Log once per outage, not for each retry.
+            if !self.client.hedging().avoids(placement.server) {
+                tracing::warn!(address = placement.address, %error, "failed to send a read to a chunkserver; trying other copies");
+            }
+            Fault::of(&error).cause
+        })?;
+        self.in_flight.push(Pending {
+            wanted,
+            verify,
+            server,
+            stream,
+            was_idle,
+            request,
+            entered,
+            reply: None,
+            payload: None,
+            filled: 0,
+            silent: Duration::ZERO,
+        });
+        Ok(())
+    }
+}
+
+impl Drop for PendingReads<'_> {
+    fn drop(&mut self) {
+        for pending in self.in_flight.drain(..) {
+            self.client.metrics.leave(pending.entered, Outcome::Lost);
+            pending.server.park(pending.stream);
+        }
+    }
+}

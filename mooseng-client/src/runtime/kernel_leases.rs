@@ -1,0 +1,222 @@
+//! Kernel leases: invalidates what the kernel caches under read leases that have ended.
+//!
+//! The order is metadata cache, kernel, acknowledgement (docs/design/leases.md). To invalidate a name or a page, the
+//! kernel needs a lock that a local program may hold while it waits for the masters, which may in turn wait for this
+//! acknowledgement. Only in that case is the acknowledgement sent after invalidating just the attributes.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use mooseng_types::InodeId;
+
+use super::meta_cache::SharedCache;
+use super::stale_pages::StalePages;
+use super::workers::Workers;
+use crate::cache::{EndedLease, IN_FLIGHT};
+
+/// The kernel may cache a reply that was in flight during an invalidation, so the invalidation is repeated after these
+/// delays. The last one suffices on a very busy machine.
+const AGAIN: [Duration; 4] =
+    [Duration::from_millis(1), Duration::from_millis(10), Duration::from_millis(100), IN_FLIGHT];
+/// A directory with more names than this is invalidated only the first and the last time.
+const NAMES_FEW: usize = 64;
+/// A deadlock is suspected once a request has waited this long for the masters and an acknowledgement as long for the
+/// kernel.
+const DEADLOCKED: Duration = Duration::from_millis(5);
+/// Longest delay of an acknowledgement; beyond it, the masters would give up on this client.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// Maximum number of acknowledgements waiting for the kernel. Further ones are dropped, and the masters resend.
+const ACKS_MAX: usize = 4096;
+
+/// The kernel's cache of inodes and dentries.
+pub(crate) trait KernelCache: std::fmt::Debug + Send + Sync {
+    /// Invalidates the attributes, without waiting for programs that change names. This also voids any attribute reply
+    /// in flight, so it is done only when needed. Returns whether the kernel knew the inode.
+    fn invalidate_attributes(&self, inode: InodeId) -> bool;
+    /// Invalidates a dentry. Waits for programs that are changing the directory.
+    fn invalidate_name(&self, directory: InodeId, name: &[u8]);
+    /// Invalidates a directory listing.
+    fn invalidate_listing(&self, directory: InodeId);
+}
+
+/// The invalidation that an acknowledgement refers to.
+pub(crate) struct RecalledInodes {
+    /// The inodes that other clients have changed.
+    pub(crate) inodes: Vec<InodeId>,
+    /// Those that are open, whose pages must be dropped.
+    pub(crate) open: Vec<InodeId>,
+    /// Returns how long this client's oldest request has waited for the masters.
+    pub(crate) longest_wait: Box<dyn Fn() -> Duration + Send>,
+}
+
+/// The kernel cache, and the thread that waits for its invalidation.
+#[derive(Debug)]
+pub(crate) struct KernelLeases {
+    kernel: Arc<dyn KernelCache>,
+    pages: Arc<StalePages>,
+    worker: Workers,
+    /// Number of acknowledgements that the thread has yet to send.
+    waiting: Arc<AtomicUsize>,
+}
+
+impl KernelLeases {
+    pub(crate) fn start(kernel: Arc<dyn KernelCache>, pages: Arc<StalePages>) -> io::Result<Self> {
+        Ok(Self { kernel, pages, worker: Workers::start("ack", 1, ACKS_MAX)?, waiting: Arc::default() })
+    }
+
+    /// Acknowledges once the kernel has invalidated everything that the metadata cache has so far. Acknowledgements are
+    /// cumulative, so they are sent in request order.
+    pub(crate) fn queue_ack(
+        &self,
+        recalled: RecalledInodes,
+        meta_cache: &Arc<SharedCache>,
+        ack: impl FnOnce() + Send + 'static,
+    ) {
+        let RecalledInodes { inodes, open, longest_wait } = recalled;
+        open.iter().for_each(|inode| self.pages.note(*inode));
+        let (pass, until) = (meta_cache.pass_needed(), meta_cache.now() + WAIT_MAX);
+        let waiting = self.waiting.load(Ordering::Acquire);
+        if waiting == 0 && open.is_empty() && meta_cache.await_pass(pass, Duration::ZERO) {
+            return ack();
+        }
+        if waiting >= ACKS_MAX {
+            return;
+        }
+        self.waiting.fetch_add(1, Ordering::AcqRel);
+        let (kernel, pages) = (Arc::clone(&self.kernel), Arc::clone(&self.pages));
+        let (meta_cache, waiting) = (Arc::clone(meta_cache), Arc::clone(&self.waiting));
+        // This fails only at shutdown, when the kernel no longer uses its cache.
+        self.worker.try_submit(move || {
+            while !(meta_cache.await_pass(pass, DEADLOCKED) && pages.await_dropped(&open, DEADLOCKED)) {
+                if longest_wait() >= DEADLOCKED || meta_cache.now() >= until {
+                    for inode in inodes {
+                        kernel.invalidate_attributes(inode);
+                    }
+                    break;
+                }
+            }
+            ack();
+            waiting.fetch_sub(1, Ordering::AcqRel);
+        });
+    }
+
+    /// Invalidates ended kernel leases until the client is gone.
+    pub(crate) fn run_invalidator(&self, meta_cache: &SharedCache) {
+        let mut again: [VecDeque<(Duration, Vec<EndedLease>)>; AGAIN.len()] = Default::default();
+        loop {
+            let due = again.iter().filter_map(|waiting| waiting.front()).map(|(due, _)| *due).min();
+            let Some(ended) = meta_cache.next_ended(due) else { return };
+            let now = meta_cache.now();
+            let is_in_flight = |ended: &EndedLease| now < ended.last_reply_at() + IN_FLIGHT;
+            let in_flight = self.invalidate(ended).into_iter().filter(is_in_flight);
+            meta_cache.end_pass();
+            let (mut next, many): (Vec<EndedLease>, _) =
+                in_flight.partition(|ended| ended.names().count() <= NAMES_FEW);
+            let last = AGAIN.len() - 1;
+            if !many.is_empty() {
+                again[last].push_back((now + AGAIN[last], many));
+            }
+            for (waiting, after) in again.iter_mut().zip(AGAIN) {
+                if !next.is_empty() {
+                    waiting.push_back((now + after, next));
+                }
+                next = Vec::new();
+                while let Some((_, ended)) = waiting.pop_front_if(|(due, _)| *due <= now) {
+                    next.extend(self.invalidate(ended));
+                }
+            }
+        }
+    }
+
+    /// Invalidates attributes first: a dentry whose attributes must be refetched exposes no stale data.
+    fn invalidate(&self, mut ended: Vec<EndedLease>) -> Vec<EndedLease> {
+        for ended in ended.iter_mut().filter(|ended| !ended.has_no_attributes) {
+            ended.has_no_attributes = self.kernel.invalidate_attributes(ended.inode);
+        }
+        for ended in &ended {
+            if ended.is_directory() {
+                self.kernel.invalidate_listing(ended.inode);
+            }
+            ended.names().for_each(|name| self.kernel.invalidate_name(ended.inode, name));
+        }
+        ended
+    }
+
+    pub(crate) fn close(&self) {
+        self.worker.close();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+    use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+
+    use mooseng_env::SystemClock;
+
+    use super::*;
+    use crate::lock;
+
+    /// A mock kernel that logs its calls and blocks name invalidation until the directory is unlocked.
+    #[derive(Debug)]
+    struct Locked {
+        unlocked: Mutex<Receiver<()>>,
+        ack: SyncSender<&'static str>,
+    }
+
+    impl KernelCache for Locked {
+        fn invalidate_attributes(&self, inode: InodeId) -> bool {
+            inode == InodeId::ROOT || self.ack.send("attributes").is_ok()
+        }
+
+        fn invalidate_name(&self, _: InodeId, _: &[u8]) {
+            if lock(&self.unlocked).recv().is_ok() {
+                self.ack.send("name").unwrap();
+            }
+        }
+
+        fn invalidate_listing(&self, _: InodeId) {}
+    }
+
+    /// Returns the order of events when the oldest request has waited for `waited`. The directory is unlocked after the
+    /// event `unlock_after`.
+    fn order(waited: Duration, unlock_after: &str) -> Vec<&'static str> {
+        let meta_cache = Arc::new(SharedCache::new(IN_FLIGHT, Arc::new(SystemClock::default())));
+        let ((unlock, unlocked), (ack, events)) = (sync_channel(1), sync_channel(1000));
+        let kernel = Locked { unlocked: Mutex::new(unlocked), ack: ack.clone() };
+        let kernel_leases = KernelLeases::start(Arc::new(kernel), Arc::default()).unwrap();
+        meta_cache.kernel_lease_renamed(&[(InodeId::ROOT, b"moved")]);
+        let sender = ack.clone();
+        let longest_wait = Box::new(move || sender.send("waits").map(|()| waited).unwrap());
+        let recalled = RecalledInodes { inodes: vec![InodeId::from_raw(7)], open: Vec::new(), longest_wait };
+        kernel_leases.queue_ack(recalled, &meta_cache, move || ack.send("confirmed").unwrap());
+        let (mut order, mut unlock) = (Vec::new(), Some(unlock));
+        std::thread::scope(|scope| {
+            scope.spawn(|| kernel_leases.run_invalidator(&meta_cache));
+            while !(order.contains(&"name") && order.contains(&"confirmed")) {
+                let Ok(word) = events.recv_timeout(10 * WAIT_MAX) else { break };
+                order.push(word);
+                unlock.take_if(|_| word == unlock_after).iter().for_each(|unlock| unlock.send(()).unwrap());
+            }
+            drop(unlock);
+            meta_cache.close();
+        });
+        kernel_leases.close();
+        order
+    }
+
+    #[test]
+    fn ack_follows_kernel_invalidation() {
+        let mut order = order(Duration::ZERO, "waits");
+        order.retain(|word| *word != "waits");
+        assert_eq!(order, ["name", "confirmed"]);
+    }
+
+    #[test]
+    fn ack_does_not_deadlock_on_kernel_directory_lock() {
+        assert_eq!(order(DEADLOCKED, "confirmed"), ["waits", "attributes", "confirmed", "name"]);
+    }
+}

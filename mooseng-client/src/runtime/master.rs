@@ -1,0 +1,355 @@
+//! RPCs to the leader: a connection pool, and retries up to the configured limit.
+//!
+//! A caller takes a connection from the pool, sends, receives and returns it; no other thread is involved. When another
+//! master becomes leader, the caller's socket is shut down ([`watch`]) and it resends the request, with the same
+//! number, to the new leader. A frozen leader therefore costs an election, not a timeout. After every 50 ms without
+//! a reply, the caller asks the other masters whether one of them leads.
+
+mod attempts;
+mod delegated;
+mod dial;
+mod files;
+mod names;
+mod watch;
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, RwLock};
+use std::time::Duration;
+
+use mooseng_env::{Clock, Entropy};
+use mooseng_protocol::handshake::Caller;
+use mooseng_protocol::pb;
+use mooseng_protocol::rpc::Rpc;
+use mooseng_types::{FsError, SessionId};
+
+use self::watch::Connection;
+pub(crate) use self::watch::Watch;
+use super::metrics::RpcMetrics;
+use super::op_queue::SharedOpQueue;
+use super::wire::Identity;
+use crate::cache::MetaCache;
+use crate::cache::inline::Contents;
+use crate::config::ClientConfig;
+use crate::rpc::{Kind, RequestIds};
+use crate::{ClientError, Result, interrupt, lock};
+
+/// Maximum number of session expiries during one operation, so that masters that reject every session are not retried
+/// forever.
+const RENEWALS_MAX: u32 = 4;
+
+/// The session state that requests need.
+#[derive(Debug)]
+pub(crate) struct Session {
+    /// The session id.
+    pub(crate) id: SessionId,
+    /// How long the session survives without a keep-alive.
+    pub(crate) timeout: Duration,
+    /// Duration of its first read leases, measured from the request.
+    pub(crate) read_lease: Option<Duration>,
+    /// Its first reservation for closed files.
+    pub(crate) write_back_bytes: Option<u64>,
+    ids: Mutex<RequestIds>,
+}
+
+/// The client for RPCs to the leader, shared by all threads.
+#[derive(Debug)]
+pub(crate) struct MasterClient {
+    identity: Identity,
+    metrics: Arc<RpcMetrics>,
+    instance: String,
+    retry: Duration,
+    watch: Arc<Watch>,
+    idle: Mutex<Vec<Connection>>,
+    session: RwLock<Arc<Session>>,
+    renewing: Mutex<()>,
+    sessions_lost: AtomicU64,
+    /// Incremented before the client tries to reclaim its session.
+    lapses: AtomicU64,
+    /// Incremented after the client has reclaimed or replaced its session.
+    renewals: AtomicU64,
+    is_closing: AtomicBool,
+    supports_deferred: AtomicBool,
+    /// Delegated operations that must reach the masters before any other request.
+    op_queue: Arc<SharedOpQueue>,
+    /// File contents that arrived with lookups and listings.
+    pub(crate) contents: Mutex<Contents>,
+    /// Start times of the pending requests.
+    pending_since: Mutex<Vec<Duration>>,
+    clock: Arc<dyn Clock>,
+    entropy: Arc<dyn Entropy>,
+}
+
+impl MasterClient {
+    /// Opens a session at the first leader found. Tries for at most `time_limit`.
+    pub(crate) fn connect(
+        config: &ClientConfig,
+        identity: Identity,
+        time_limit: Duration,
+        metrics: Arc<RpcMetrics>,
+        op_queue: Arc<SharedOpQueue>,
+        clock: Arc<dyn Clock>,
+        entropy: Arc<dyn Entropy>,
+    ) -> Result<Self> {
+        let mut client = Self {
+            identity,
+            instance: config.instance.clone(),
+            retry: time_limit,
+            watch: Watch::new(&config.masters, Arc::clone(&metrics)),
+            metrics,
+            idle: Mutex::new(Vec::new()),
+            session: RwLock::new(Arc::new(Session {
+                id: SessionId::from_raw(0),
+                timeout: Duration::ZERO,
+                read_lease: None,
+                write_back_bytes: None,
+                ids: Mutex::default(),
+            })),
+            renewing: Mutex::new(()),
+            sessions_lost: AtomicU64::new(0),
+            lapses: AtomicU64::new(0),
+            renewals: AtomicU64::new(0),
+            is_closing: AtomicBool::new(false),
+            supports_deferred: AtomicBool::new(false),
+            op_queue,
+            contents: Mutex::default(),
+            pending_since: Mutex::default(),
+            clock,
+            entropy,
+        };
+        client.open_session(MetaCache::FIRST_EPOCH)?;
+        client.retry = Duration::from_millis(config.retry_ms);
+        Ok(client)
+    }
+
+    /// Returns the current session.
+    pub(crate) fn session(&self) -> Arc<Session> {
+        Arc::clone(&self.session.read().unwrap_or_else(std::sync::PoisonError::into_inner))
+    }
+
+    /// Returns how many of this client's sessions have expired. Leases end with their session.
+    pub(crate) fn sessions_lost(&self) -> u64 {
+        self.sessions_lost.load(Ordering::Acquire)
+    }
+
+    /// Returns how often the masters have reported that the session timed out.
+    pub(crate) fn lapses(&self) -> u64 {
+        self.lapses.load(Ordering::Acquire)
+    }
+
+    /// How often the session has been reclaimed or replaced.
+    pub(crate) fn renewals(&self) -> u64 {
+        self.renewals.load(Ordering::Acquire)
+    }
+
+    /// All data is stored: from here on no request waits out an outage.
+    pub(crate) fn begin_closing(&self) {
+        self.is_closing.store(true, Ordering::Release);
+    }
+
+    /// Whether the cluster's format level is known to support deferred changes. Never reverts to `false`.
+    pub(crate) fn supports_deferred_changes(&self) -> bool {
+        self.supports_deferred.load(Ordering::Relaxed)
+    }
+
+    /// Returns the queue of delegated operations not yet sent to the masters.
+    pub(crate) fn op_queue(&self) -> &Arc<SharedOpQueue> {
+        &self.op_queue
+    }
+
+    /// Returns the RPC metrics, which record every request.
+    pub(crate) fn metrics(&self) -> &Arc<RpcMetrics> {
+        &self.metrics
+    }
+
+    /// The caller of a connection that receives the session's pushes.
+    pub(crate) fn control_caller(&self) -> Caller {
+        self.identity.caller_of_masters(self.session().id.raw(), self.watch.epoch())
+    }
+
+    /// Returns the presumed leader and a number that increases with each leader change.
+    pub(crate) fn leader(&self) -> (Arc<str>, u64) {
+        let view = self.watch.view();
+        (view.leader, view.term)
+    }
+
+    /// Returns the shared leader hint.
+    pub(crate) fn watch(&self) -> &Arc<Watch> {
+        &self.watch
+    }
+
+    /// Reclaims a session that has timed out, or opens a new one if it has ended; once, however many callers notice. `renewals` is the count
+    /// from before the request that was refused.
+    pub(crate) fn renew(&self, expired: SessionId, renewals: u64) -> Result<()> {
+        let _renewing = lock(&self.renewing);
+        if self.session().id != expired || self.renewals() != renewals {
+            return Ok(());
+        }
+        tracing::warn!(session = %expired, "the session has timed out; reclaiming it");
+        self.lapses.fetch_add(1, Ordering::AcqRel);
+        // The client requests read leases later, when it reports its open files.
+        self.open_session(0)?;
+        self.renewals.fetch_add(1, Ordering::AcqRel);
+        Ok(())
+    }
+
+    fn open_session(&self, read_epoch: u64) -> Result<()> {
+        let request = pb::OpenSessionRequest {
+            client_id: self.identity.client_id.to_vec().into(),
+            name: if self.instance.is_empty() { self.identity.name.clone() } else { self.instance.clone() },
+            replaces: !self.instance.is_empty(),
+            cell: 0,
+            read_epoch,
+        };
+        let reply = self.attempts(self.retry, "open a session", || request.clone()).0?;
+        let old = self.session().id;
+        if old.raw() == reply.session {
+            tracing::info!(session = %old, "reclaimed the session");
+            return Ok(());
+        }
+        if old.raw() != 0 {
+            tracing::warn!(session = %old, "the session has ended; its leases and uncommitted data are lost");
+            self.sessions_lost.fetch_add(1, Ordering::AcqRel);
+        }
+        let session = Session {
+            id: SessionId::from_raw(reply.session),
+            timeout: Duration::from_millis(reply.timeout_ms.max(300).into()),
+            read_lease: reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into())),
+            write_back_bytes: reply.write_back_bytes,
+            ids: Mutex::default(),
+        };
+        tracing::info!(session = %session.id, timeout_ms = reply.timeout_ms, "session opened");
+        *self.session.write().unwrap_or_else(std::sync::PoisonError::into_inner) = Arc::new(session);
+        Ok(())
+    }
+
+    /// Sends a read-only request.
+    fn query<R: Rpc>(&self, what: &'static str, make: impl Fn(u64) -> R) -> Result<R::Reply> {
+        self.flush_ops()?;
+        self.query_now(what, make)
+    }
+
+    /// Sends a read-only request without flushing delegated operations first.
+    fn query_now<R: Rpc>(&self, what: &'static str, make: impl Fn(u64) -> R) -> Result<R::Reply> {
+        self.request(Kind::Query, what, |session| {
+            self.attempts_in(session, self.retry, what, || make(session.id.raw()))
+        })
+    }
+
+    /// Sends a mutating request. It is numbered, and every retry uses the same number.
+    fn mutate<R: Rpc>(&self, what: &'static str, make: impl Fn(pb::RequestMeta) -> R) -> Result<R::Reply> {
+        self.flush_ops()?;
+        self.numbered(Kind::Change, what, make)
+    }
+
+    /// Sends a mutating request that is never retried under another session.
+    fn mutate_bound<R: Rpc>(
+        &self,
+        what: &'static str,
+        make: impl Fn(pb::RequestMeta) -> R,
+    ) -> Result<R::Reply> {
+        self.flush_ops()?;
+        self.numbered(Kind::Bound, what, make)
+    }
+
+    fn numbered<R: Rpc>(
+        &self,
+        kind: Kind,
+        what: &'static str,
+        make: impl Fn(pb::RequestMeta) -> R,
+    ) -> Result<R::Reply> {
+        self.numbered_within(self.retry, kind, what, make)
+    }
+
+    fn numbered_within<R: Rpc>(
+        &self,
+        limit: Duration,
+        kind: Kind,
+        what: &'static str,
+        make: impl Fn(pb::RequestMeta) -> R,
+    ) -> Result<R::Reply> {
+        self.request(kind, what, |session| {
+            let number = SequenceNumber::begin(session);
+            let attempts = || self.attempts_in(session, limit, what, || make(number.meta()));
+            match attempts() {
+                // A master may still apply it, and only the reply updates this client's cache. The FUSE layer has released the caller.
+                (Err(ClientError::Interrupted), true) => (interrupt::masked(attempts).0, true),
+                other => other,
+            }
+        })
+    }
+
+    /// Tries a request under one session, which is reclaimed if it has lapsed. The request keeps its number, so it
+    /// still runs exactly once.
+    fn attempts_in<R: Rpc>(
+        &self,
+        session: &Session,
+        limit: Duration,
+        what: &'static str,
+        make: impl Fn() -> R,
+    ) -> (Result<R::Reply>, bool) {
+        let mut in_doubt = false;
+        for _ in 0..RENEWALS_MAX {
+            let renewals = self.renewals();
+            let (result, is_in_doubt) = self.attempts(limit, what, &make);
+            in_doubt |= is_in_doubt;
+            if !result.as_ref().is_err_and(|error| error.is(FsError::SessionExpired)) {
+                return (result, in_doubt);
+            }
+            if let Err(error) = self.renew(session.id, renewals) {
+                return (Err(error), in_doubt);
+            }
+            if self.session().id != session.id {
+                break;
+            }
+        }
+        (Err(FsError::SessionExpired.into()), in_doubt)
+    }
+
+    /// Sends a request under the current session, and under later ones if its kind permits.
+    fn request<T>(
+        &self,
+        kind: Kind,
+        what: &'static str,
+        make: impl Fn(&Session) -> (Result<T>, bool),
+    ) -> Result<T> {
+        for _ in 0..RENEWALS_MAX {
+            let session = self.session();
+            match make(&session) {
+                (Err(error), in_doubt) if error.is(FsError::SessionExpired) => {
+                    if let Some(error) = kind.expired(what, in_doubt) {
+                        return Err(error);
+                    }
+                }
+                (other, _) => return other,
+            }
+        }
+        Err(FsError::SessionExpired.into())
+    }
+}
+
+/// The sequence number of one request. Dropping it marks the request as completed.
+struct SequenceNumber<'a> {
+    session: &'a Session,
+    seq: u64,
+}
+
+impl<'a> SequenceNumber<'a> {
+    fn begin(session: &'a Session) -> Self {
+        let seq = lock(&session.ids).begin();
+        Self { session, seq }
+    }
+
+    fn meta(&self) -> pb::RequestMeta {
+        let acked_below = lock(&self.session.ids).acked_below();
+        pb::RequestMeta { session: self.session.id.raw(), seq: self.seq, acked_below }
+    }
+}
+
+impl Drop for SequenceNumber<'_> {
+    fn drop(&mut self) {
+        lock(&self.session.ids).end(self.seq);
+    }
+}

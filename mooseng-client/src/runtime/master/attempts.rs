@@ -1,0 +1,168 @@
+//! The attempts of one request to the leader: pooled connections, timeouts and retries.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use mooseng_protocol::pb;
+use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::status::CallError;
+
+use super::watch::Connection;
+use super::{MasterClient, dial};
+use crate::rpc::{LeaderView, Next, Retry};
+use crate::runtime::wire;
+use crate::{ClientError, Result, interrupt, lock};
+
+/// How long a caller waits before checking whether the leader has changed, and between checks.
+const SLICE: Duration = Duration::from_millis(50);
+/// Timeout of one attempt.
+const TRY_MAX: Duration = Duration::from_secs(10);
+/// Timeout of one attempt if no other master can be asked who leads.
+const TRY_ALONE_MAX: Duration = Duration::from_secs(3);
+/// How long to wait for a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of idle connections.
+const IDLE_MAX: usize = 32;
+/// How long a request is retried once the client is closing and has stored everything.
+const CLOSING_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl MasterClient {
+    /// Retries until a reply arrives or the limit passes. Also returns whether an attempt without a reply may have been
+    /// applied.
+    pub(super) fn attempts<R: Rpc>(
+        &self,
+        limit: Duration,
+        what: &'static str,
+        make: impl Fn() -> R,
+    ) -> (Result<R::Reply>, bool) {
+        let start = self.clock.monotonic();
+        lock(&self.pending_since).push(start);
+        let result = self.attempts_since(start, limit, what, make);
+        let mut pending_since = lock(&self.pending_since);
+        if let Some(at) = pending_since.iter().position(|since| *since == start) {
+            pending_since.swap_remove(at);
+        }
+        result
+    }
+
+    /// Returns how long the oldest pending request has waited.
+    pub(crate) fn longest_wait(&self) -> Duration {
+        let oldest = lock(&self.pending_since).iter().min().copied();
+        oldest.map_or(Duration::ZERO, |since| self.clock.monotonic().saturating_sub(since))
+    }
+
+    fn attempts_since<R: Rpc>(
+        &self,
+        start: Duration,
+        limit: Duration,
+        what: &'static str,
+        make: impl Fn() -> R,
+    ) -> (Result<R::Reply>, bool) {
+        let mut retry = Retry::new(what, start, limit);
+        let mut lacks_reply = false;
+        loop {
+            let view = self.watch.view();
+            let (outcome, reused) = self.attempt(&view, &make(), &mut lacks_reply);
+            let now = self.clock.monotonic();
+            let error = match outcome {
+                Ok(reply) => {
+                    if retry.has_stalled() {
+                        let stall_ms = now.saturating_sub(start).as_millis() as u64;
+                        tracing::info!(what, stall_ms, "the masters answer again");
+                    }
+                    return (Ok(reply), retry.is_in_doubt());
+                }
+                Err(error) => error,
+            };
+            let had_stalled = retry.has_stalled();
+            let next = self.watch.failed(&mut retry, &view, &error, reused, (now, self.entropy.next_u64()));
+            if retry.has_stalled() && !had_stalled {
+                tracing::warn!(what, %error, "waiting for the masters");
+            }
+            let is_closed = self.is_closing.load(Ordering::Acquire) && now >= start + CLOSING_TIMEOUT;
+            let stop = if is_closed { Err(ClientError::Closed) } else { interrupt::check() };
+            match next {
+                Next::End(error) => return (Err(error), retry.is_in_doubt()),
+                _ if let Err(error) = stop => return (Err(error), lacks_reply),
+                Next::Again => {}
+                Next::Pause(time) => self.clock.sleep(time),
+                Next::Await(time) => self.watch.wait(view.news, time),
+            }
+        }
+    }
+
+    /// Makes one attempt on one connection. Also returns whether the connection was reused. Sets `lacks_reply` if the
+    /// request was sent and got no reply.
+    fn attempt<R: Rpc>(
+        &self,
+        view: &LeaderView,
+        request: &R,
+        lacks_reply: &mut bool,
+    ) -> (std::result::Result<R::Reply, CallError>, bool) {
+        let begun = (self.clock.monotonic(), self.watch.probe_replies());
+        let keep_waiting = || self.may_wait(view.term, begun, TRY_MAX);
+        let idle = self.take_idle(&view.leader);
+        let reused = idle.is_some();
+        let mut connection = match idle.map_or_else(|| self.dial(view, begun), Ok) {
+            Ok(connection) => connection,
+            Err(error) => return (Err(error), false),
+        };
+        let stream = &mut connection.stream;
+        let outcome = wire::call(&self.metrics, stream, request, SLICE, keep_waiting);
+        match &outcome {
+            Err(CallError::Transport(_)) => {
+                *lacks_reply = true;
+                // If one idle connection was closed, the others to that master probably were too.
+                if reused {
+                    lock(&self.idle).retain(|idle| idle.address != connection.address);
+                }
+            }
+            _ => self.put_idle(connection),
+        }
+        (outcome, reused)
+    }
+
+    /// Whether a caller may keep waiting; `begun` holds its start time and the reply count at that time. Also probes
+    /// the other masters.
+    fn may_wait(&self, term: u64, begun: (Duration, u64), longest: Duration) -> bool {
+        let now = self.clock.monotonic();
+        let waited = now.saturating_sub(begun.0);
+        if waited >= longest || self.watch.term() != term {
+            return false;
+        }
+        self.watch.probe_others(self.session().id, term, now);
+        waited < TRY_ALONE_MAX || self.watch.masters().len() == 1 || self.watch.probe_replies() != begun.1
+    }
+
+    fn dial(&self, view: &LeaderView, begun: (Duration, u64)) -> std::result::Result<Connection, CallError> {
+        let caller = self.identity.caller_of_masters(0, self.watch.epoch());
+        let keep_waiting = || self.may_wait(view.term, begun, CONNECT_TIMEOUT);
+        let (stream, reply) =
+            self.metrics.pass::<pb::Hello, _>(|| dial::dial(&view.leader, &caller, SLICE, keep_waiting))?;
+        if !self.watch.is_current(reply.epoch) {
+            return Err(CallError::NotLeader { leader: None });
+        }
+        let named = Some(reply.leader_address).filter(|address| !address.is_empty());
+        if named.is_some() {
+            // The master names another leader and would redirect the request there.
+            return Err(CallError::NotLeader { leader: named });
+        }
+        Ok(self.watch.adopt(&view.leader, stream))
+    }
+
+    fn take_idle(&self, leader: &str) -> Option<Connection> {
+        let mut idle = lock(&self.idle);
+        let at = idle.iter().rposition(|connection| *connection.address == *leader)?;
+        Some(idle.remove(at))
+    }
+
+    /// Returns a connection to the pool, which is LIFO. The oldest is dropped if the pool is full or the leader has
+    /// changed.
+    fn put_idle(&self, connection: Connection) {
+        let mut idle = lock(&self.idle);
+        if idle.first().is_some_and(|first| idle.len() >= IDLE_MAX || first.address != connection.address) {
+            drop(idle.remove(0));
+        }
+        idle.push(connection);
+    }
+}

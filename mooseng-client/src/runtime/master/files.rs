@@ -1,0 +1,153 @@
+//! Open files and their chunks: one typed function for each request.
+
+use std::time::Duration;
+
+use mooseng_protocol::convert::{self, BadMessage};
+use mooseng_protocol::pb;
+use mooseng_protocol::pb::batch_change::Change;
+use mooseng_types::{Attr, ChunkIndex, FsError, InodeId, SetAttr, TimeNs};
+
+use super::MasterClient;
+use crate::Result;
+use crate::chunk::{Commit, Granted, Located, Opened};
+use crate::file::{GrantParams, InlineJob, LocateJob};
+use crate::rpc::Kind;
+use crate::runtime::dirty_files::SmallFile;
+use crate::runtime::messages;
+
+/// How long one request for a first lease is retried.
+const GRANT_TRY: Duration = Duration::from_secs(1);
+
+/// Returns the combined result of an inline write and its attribute change.
+fn combined_result(inode: InodeId, written: pb::BatchAnswer, set: Option<pb::BatchAnswer>) -> Result<Attr> {
+    if written.refusal > 0 {
+        return Err(FsError::from_code(written.refusal).into());
+    }
+    if let Some(refused) = set.as_ref().filter(|set| set.refusal > 0) {
+        tracing::warn!(%inode, refusal = %FsError::from_code(refused.refusal), "the masters refused the attributes of a new file; dropping them");
+    }
+    let last = set.filter(|set| set.refusal == 0).unwrap_or(written);
+    Ok(convert::attr(last.attr)?)
+}
+
+impl MasterClient {
+    pub(crate) fn open(&self, inode: InodeId, number: u64) -> Result<Opened> {
+        let reply = self.query("open", |session| pb::OpenRequest { session, inode: inode.raw(), number })?;
+        Ok(messages::opened(reply)?)
+    }
+
+    pub(crate) fn release(&self, inodes: &[InodeId], number: u64) -> Result<()> {
+        let inodes: Vec<u64> = inodes.iter().map(|inode| inode.raw()).collect();
+        self.query("release", |session| pb::ReleaseRequest { session, inodes: inodes.clone(), number })?;
+        Ok(())
+    }
+
+    pub(crate) fn locate(&self, inode: InodeId, job: &LocateJob) -> Result<(Opened, Vec<Located>)> {
+        let reply = self.query("locate", |session| messages::locate(session, inode, job))?;
+        Ok(messages::located(reply)?)
+    }
+
+    pub(crate) fn grant_write(
+        &self,
+        inode: InodeId,
+        index: ChunkIndex,
+        params: &GrantParams,
+    ) -> Result<Granted> {
+        self.flush_ops()?;
+        // If no written data is at risk, the file's core does the waiting, which frees the thread between attempts.
+        let limit = if params.nothing_written { self.retry.min(GRANT_TRY) } else { self.retry };
+        let request = |meta| messages::grant(meta, inode, index, params);
+        let reply = self.numbered_within(limit, Kind::Bound, "grant a write lease", request)?;
+        Ok(messages::granted(reply)?)
+    }
+
+    pub(crate) fn commit_write(&self, inode: InodeId, commit: &Commit) -> Result<Attr> {
+        let reply = self.mutate_bound("commit a write", |meta| messages::commit(meta, inode, commit))?;
+        Ok(convert::attr(reply.attr)?)
+    }
+
+    /// Writes to an inline file and optionally changes its attributes. `expected` is the content version that the write
+    /// requires.
+    pub(crate) fn write_inline(
+        &self,
+        inode: InodeId,
+        job: &InlineJob,
+        change: Option<SetAttr>,
+        expected: impl Fn() -> Option<u64>,
+    ) -> Result<Attr> {
+        let what = "write a small file";
+        let request = |meta| messages::guarded_write_inline(meta, inode, job, expected(), self.clock.wall());
+        let Some(change) = change else {
+            let reply = self.mutate_bound(what, request)?;
+            return Ok(convert::attr(reply.attr)?);
+        };
+        let changes = |meta| {
+            let write = Change::WriteInline(request(meta));
+            let set = Change::SetAttr(pb::SetAttrRequest::new(meta, inode, change));
+            [write, set].map(|change| pb::BatchChange { change: Some(change), ..Default::default() }).into()
+        };
+        let reply =
+            self.mutate_bound(what, |meta| pb::BatchRequest { meta: Some(meta), changes: changes(meta) })?;
+        let mut results = reply.answers.into_iter();
+        let written = results.next().ok_or(BadMessage { field: "answers" })?;
+        combined_result(inode, written, results.next())
+    }
+
+    /// Stores small new files inline. The masters stop at the first refusal, so the results end with that file; there
+    /// is at least one.
+    pub(crate) fn save_small<'a>(
+        &self,
+        files: impl Iterator<Item = &'a SmallFile> + Clone,
+    ) -> Result<Vec<Result<Attr>>> {
+        // A retry under another session is safe: it is refused if another client has written meanwhile.
+        let reply = self.mutate("save small files", |meta| pb::BatchRequest {
+            meta: Some(meta),
+            changes: files.clone().flat_map(|file| file.changes(meta)).collect(),
+        })?;
+        let mut results = reply.answers.into_iter();
+        let mut saved = Vec::new();
+        for file in files {
+            let Some(written) = results.next() else { break };
+            let set = file.attributes().and_then(|_| results.next());
+            saved.push(combined_result(file.inode, written, set));
+        }
+        if saved.is_empty() { Err(BadMessage { field: "answers" }.into()) } else { Ok(saved) }
+    }
+
+    /// Sends the first commit of a new file with its unsent attributes, dated `timestamp`.
+    pub(crate) fn commit_new(
+        &self,
+        inode: InodeId,
+        commit: &Commit,
+        timestamp: TimeNs,
+        change: Option<SetAttr>,
+    ) -> Result<Attr> {
+        let late = |change| pb::BatchChange {
+            change: Some(change),
+            made_ns: Some(timestamp.raw()),
+            content_version: None,
+            ..Default::default()
+        };
+        let reply = self.mutate_bound("commit a new file", |meta| {
+            let commit = Change::CommitWrite(messages::commit(meta, inode, commit));
+            let set = change.map(|change| Change::SetAttr(pb::SetAttrRequest::new(meta, inode, change)));
+            pb::BatchRequest {
+                meta: Some(meta),
+                changes: [commit].into_iter().chain(set).map(late).collect(),
+            }
+        })?;
+        let mut results = reply.answers.into_iter();
+        let committed = results.next().ok_or(BadMessage { field: "answers" })?;
+        combined_result(inode, committed, results.next())
+    }
+
+    pub(crate) fn release_leases(&self, inode: InodeId, indexes: &[ChunkIndex]) -> Result<()> {
+        self.mutate_bound("release a lease", |meta| messages::release_leases(meta, inode, indexes))?;
+        Ok(())
+    }
+
+    pub(crate) fn close_session(&self) -> Result<()> {
+        self.mutate_bound("close the session", |meta| pb::CloseSessionRequest { meta: Some(meta) })?;
+        Ok(())
+    }
+}

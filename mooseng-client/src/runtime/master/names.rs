@@ -1,0 +1,225 @@
+//! The namespace: one typed function for each request.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use mooseng_protocol::convert::{self, BadMessage};
+use mooseng_protocol::pb;
+use mooseng_types::{Attr, FileKind, FileName, InodeId, SetAttr};
+
+use super::MasterClient;
+use crate::cache::{AttrReply, PostOpAttrs};
+use crate::runtime::messages;
+use crate::runtime::messages::names::{create, rename, rmdir, unlink};
+use crate::types::{DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMode};
+use crate::{Result, lock};
+
+fn bytes(name: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(name)
+}
+
+impl MasterClient {
+    /// Looks up a name. Also returns whether the directory is leased, so that the masters will report changes to its
+    /// entries.
+    pub(crate) fn lookup(&self, parent: InodeId, name: &FileName) -> Result<(AttrReply, bool)> {
+        let (parent, name) = (parent.raw(), bytes(name.as_bytes()));
+        let content = lock(&self.contents).wanted() > 0;
+        let mut reply = self.query("lookup", |session| pb::LookupRequest {
+            parent,
+            name: name.clone(),
+            session,
+            content,
+        })?;
+        self.keep_contents(reply.content.take())?;
+        Ok((attr_reply(&reply)?, reply.parent_leased))
+    }
+
+    fn keep_contents(&self, contents: impl IntoIterator<Item = pb::LocateReply>) -> Result<()> {
+        for content in contents {
+            lock(&self.contents).keep(messages::located(content)?, self.clock.monotonic());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn get_attr(&self, inode: InodeId) -> Result<AttrReply> {
+        let reply = self.query("getattr", |session| pb::GetAttrRequest {
+            inode: inode.raw(),
+            session,
+            delegate: false,
+        })?;
+        Ok(attr_reply(&reply)?)
+    }
+
+    /// Gets the attributes of a file or directory and requests a delegation for it. Does not flush delegated operations
+    /// first.
+    pub(crate) fn get_attr_delegated(&self, object: InodeId) -> Result<AttrReply> {
+        let request = |session| pb::GetAttrRequest { inode: object.raw(), session, delegate: true };
+        Ok(attr_reply(&self.query_now("getattr", request)?)?)
+    }
+
+    pub(crate) fn set_attr(&self, inode: InodeId, change: SetAttr) -> Result<AttrReply> {
+        let reply = self.mutate("setattr", |meta| pb::SetAttrRequest::new(meta, inode, change))?;
+        Ok(attr_reply(&reply)?)
+    }
+
+    pub(crate) fn create(
+        &self,
+        parent: InodeId,
+        name: &FileName,
+        node: &NewNode,
+        open: Option<u64>,
+    ) -> Result<(AttrReply, Option<PostOpAttrs>)> {
+        let request = create(parent, name, node, open, self.op_queue.is_on());
+        let reply =
+            self.mutate("create", |meta| pb::CreateRequest { meta: Some(meta), ..request.clone() })?;
+        if reply.delegated {
+            self.supports_deferred.store(true, Ordering::Relaxed);
+        }
+        if reply.names_delegated || (reply.delegated && node.kind == FileKind::Directory) {
+            self.op_queue.permitted();
+        }
+        let post_op = post_op(reply.directories.clone())?;
+        Ok((
+            attr_reply(&reply)?,
+            post_op.map(|post_op| PostOpAttrs { delegated: reply.names_delegated, ..post_op }),
+        ))
+    }
+
+    pub(crate) fn link(
+        &self,
+        inode: InodeId,
+        parent: InodeId,
+        name: &FileName,
+    ) -> Result<(AttrReply, Option<PostOpAttrs>)> {
+        let reply = self.mutate("link", |meta| pb::LinkRequest {
+            meta: Some(meta),
+            inode: inode.raw(),
+            new_parent: parent.raw(),
+            new_name: bytes(name.as_bytes()),
+        })?;
+        Ok((attr_reply(&reply)?, post_op(reply.directories)?))
+    }
+
+    pub(crate) fn unlink(&self, parent: InodeId, name: &FileName) -> Result<Option<PostOpAttrs>> {
+        let (place, delegate_names) = ((parent, name.clone()), self.op_queue.is_on());
+        self.post_op_attrs(self.mutate("unlink", |meta| unlink(Some(meta), &place, delegate_names))?)
+    }
+
+    pub(crate) fn rmdir(&self, parent: InodeId, name: &FileName) -> Result<Option<PostOpAttrs>> {
+        let (place, delegate_names) = ((parent, name.clone()), self.op_queue.is_on());
+        self.post_op_attrs(self.mutate("rmdir", |meta| rmdir(Some(meta), &place, delegate_names))?)
+    }
+
+    pub(crate) fn rename(
+        &self,
+        from: (InodeId, &FileName),
+        to: (InodeId, &FileName),
+        mode: RenameMode,
+    ) -> Result<Option<PostOpAttrs>> {
+        let [from, to] = [from, to].map(|(directory, name)| (directory, name.clone()));
+        let delegate_names = self.op_queue.is_on();
+        self.post_op_attrs(
+            self.mutate("rename", |meta| rename(Some(meta), &from, &to, mode, delegate_names))?,
+        )
+    }
+
+    fn post_op_attrs(&self, reply: pb::NamesReply) -> Result<Option<PostOpAttrs>> {
+        if reply.names_delegated {
+            self.op_queue.permitted();
+        }
+        let post_op = post_op(reply.directories)?;
+        Ok(post_op.map(|post_op| PostOpAttrs { delegated: reply.names_delegated, ..post_op }))
+    }
+
+    pub(crate) fn readdir(
+        &self,
+        inode: InodeId,
+        cookie: u64,
+        entries_max: u32,
+        plus: bool,
+    ) -> Result<DirPage> {
+        let inode = inode.raw();
+        let contents_max = lock(&self.contents).wanted();
+        let reply = self.query("readdir", |session| pb::ReaddirRequest {
+            inode,
+            cookie,
+            entries_max,
+            plus,
+            session,
+            contents_max,
+        })?;
+        self.keep_contents(reply.contents)?;
+        let entries = reply.entries.into_iter().map(dir_entry).collect::<std::result::Result<_, _>>()?;
+        let parent = InodeId::from_raw(reply.parent);
+        Ok(DirPage { entries, end: reply.end, parent, leased: reply.leased })
+    }
+
+    pub(crate) fn readlink(&self, inode: InodeId) -> Result<Bytes> {
+        Ok(self.query("readlink", |_| pb::ReadlinkRequest { inode: inode.raw() })?.target)
+    }
+
+    pub(crate) fn set_xattr(&self, inode: InodeId, name: &[u8], value: &[u8], mode: XattrMode) -> Result<()> {
+        let (name, value) = (bytes(name), bytes(value));
+        self.mutate("setxattr", |meta| pb::SetXattrRequest {
+            meta: Some(meta),
+            inode: inode.raw(),
+            name: name.clone(),
+            value: value.clone(),
+            create: mode == XattrMode::Create,
+            replace: mode == XattrMode::Replace,
+        })?;
+        Ok(())
+    }
+
+    pub(crate) fn remove_xattr(&self, inode: InodeId, name: &[u8]) -> Result<()> {
+        let name = bytes(name);
+        self.mutate("removexattr", |meta| pb::RemoveXattrRequest {
+            meta: Some(meta),
+            inode: inode.raw(),
+            name: name.clone(),
+        })?;
+        Ok(())
+    }
+
+    pub(crate) fn get_xattr(&self, inode: InodeId, name: &[u8]) -> Result<Bytes> {
+        let request = pb::GetXattrRequest { inode: inode.raw(), name: bytes(name) };
+        Ok(self.query("getxattr", |_| request.clone())?.value)
+    }
+
+    pub(crate) fn list_xattr(&self, inode: InodeId) -> Result<Vec<Bytes>> {
+        Ok(self.query("listxattr", |_| pb::ListXattrRequest { inode: inode.raw() })?.names)
+    }
+
+    pub(crate) fn stat_fs(&self) -> Result<FsStats> {
+        let reply = self.query("statfs", |_| pb::StatFsRequest {})?;
+        Ok(FsStats {
+            total_bytes: reply.total_bytes,
+            free_bytes: reply.free_bytes,
+            used_bytes: reply.used_bytes,
+            inodes: reply.inodes,
+        })
+    }
+}
+
+fn attr_reply(reply: &pb::AttrReply) -> std::result::Result<AttrReply, BadMessage> {
+    Ok(AttrReply { attr: convert::attr(reply.attr)?, leased: reply.leased, delegated: reply.delegated })
+}
+
+/// Returns the post-operation attributes of the directories. Masters of an earlier release do not send them.
+fn post_op(directories: Option<pb::Directories>) -> std::result::Result<Option<PostOpAttrs>, BadMessage> {
+    let Some(pb::Directories { attrs, others, .. }) = directories else { return Ok(None) };
+    let attrs = attrs.into_iter().map(Attr::try_from).collect::<std::result::Result<_, _>>()?;
+    let others = others.into_iter().map(InodeId::from_raw).collect();
+    Ok(Some(PostOpAttrs { attrs, others, delegated: false }))
+}
+
+fn dir_entry(entry: pb::DirEntry) -> std::result::Result<DirEntry, BadMessage> {
+    Ok(DirEntry {
+        inode: InodeId::from_raw(entry.inode),
+        kind: convert::kind(entry.kind)?,
+        cookie: entry.cookie,
+        attr: entry.attr.map(Attr::try_from).transpose()?,
+        leased: entry.leased,
+        name: entry.name,
+    })
+}

@@ -1,0 +1,257 @@
+//! Tests of the master client against mock masters, with real sockets and scripted replies.
+
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::thread::JoinHandle;
+use std::time::Instant;
+
+use mooseng_env::{SystemClock, SystemEntropy, nonce};
+use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY, Header};
+use mooseng_protocol::principal::{Keyring, Role};
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::transport::{FrameStream, Mux, Socket};
+
+use super::*;
+use crate::runtime::meta_cache::SharedCache;
+
+const CLUSTER_KEY: [u8; 32] = [7; 32];
+/// Far above the time that any step takes, and far below the timeouts that a caller must not wait for.
+const SOON: Duration = Duration::from_millis(1500);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rule {
+    Target,
+    /// Replies without a leader hint.
+    Follows,
+    /// Accepts requests and never replies.
+    Frozen,
+}
+
+/// A mock master that replies by a rule and stops when dropped.
+struct MockMaster {
+    address: String,
+    shared: Arc<Shared>,
+    thread: Option<JoinHandle<()>>,
+}
+
+struct Shared {
+    rule: Mutex<Rule>,
+    open: Mutex<Vec<Arc<Socket>>>,
+    stopped: std::sync::atomic::AtomicBool,
+    requested_at: SyncSender<u16>,
+}
+
+impl MockMaster {
+    /// Also returns a channel that receives the kind of each request.
+    fn start(rule: Rule) -> (Self, Receiver<u16>) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let (requested_at, responded) = sync_channel(1000);
+        let shared = Arc::new(Shared {
+            rule: Mutex::new(rule),
+            open: Mutex::default(),
+            stopped: false.into(),
+            requested_at,
+        });
+        let attr_reply = Arc::clone(&shared);
+        let thread = std::thread::spawn(move || accept(&listener, &attr_reply));
+        (Self { address, shared, thread: Some(thread) }, responded)
+    }
+
+    fn set(&self, rule: Rule) {
+        *lock(&self.shared.rule) = rule;
+    }
+}
+
+impl Drop for MockMaster {
+    fn drop(&mut self) {
+        self.shared.stopped.store(true, Ordering::SeqCst);
+        drop(TcpStream::connect(&self.address));
+        lock(&self.shared.open).drain(..).for_each(|socket| drop(socket.shutdown(Shutdown::Both)));
+        self.thread.take().unwrap().join().unwrap();
+    }
+}
+
+fn accept(listener: &TcpListener, shared: &Arc<Shared>) {
+    let mut threads = Vec::new();
+    for socket in listener.incoming() {
+        if shared.stopped.load(Ordering::SeqCst) {
+            break;
+        }
+        let socket = Arc::new(Socket::accepted(socket.unwrap()));
+        lock(&shared.open).push(Arc::clone(&socket));
+        let shared = Arc::clone(shared);
+        threads.push(std::thread::spawn(move || serve(socket, &shared)));
+    }
+    lock(&shared.open).drain(..).for_each(|socket| drop(socket.shutdown(Shutdown::Both)));
+    threads.into_iter().for_each(|thread| thread.join().unwrap());
+}
+
+fn serve(socket: Arc<Socket>, shared: &Shared) {
+    let mut stream = FrameStream::new(socket).unwrap();
+    shared.requested_at.try_send(pb::Hello::KIND).ok();
+    if *lock(&shared.rule) == Rule::Frozen {
+        // Block until the peer disconnects.
+        drop(stream.reader().receive().and_then(|_| stream.reader().receive()));
+        return;
+    }
+    let keys = Keyring::derive(&CLUSTER_KEY);
+    if stream.welcome(&keys, nonce(), |_| Ok(pb::HelloReply::default())).is_err() {
+        return;
+    }
+    let (mut reader, mut writer) = stream.split();
+    while let Ok(frame) = reader.receive() {
+        shared.requested_at.try_send(frame.header.kind).ok();
+        let rule = *lock(&shared.rule);
+        let header = Header { flags: FLAG_REPLY, ..frame.header };
+        let sent = match (rule, frame.header.kind) {
+            (Rule::Frozen, _) => continue,
+            (Rule::Target, pb::OpenSessionRequest::KIND) => {
+                let reply = pb::OpenSessionReply {
+                    write_back_bytes: None,
+                    session: 7,
+                    timeout_ms: 10_000,
+                    copies: 2,
+                    read_lease_ms: None,
+                };
+                writer.send(header, &reply, &[])
+            }
+            (Rule::Target, _) => {
+                writer.send(header, &pb::ResumeSessionReply { timeout_ms: 5, ..Default::default() }, &[])
+            }
+            (Rule::Follows, _) => {
+                let reply = CallError::NotLeader { leader: None }.to_reply();
+                writer.send(Header { flags: FLAG_REPLY | FLAG_ERROR, ..header }, &reply, &[])
+            }
+        };
+        if sent.is_err() {
+            return;
+        }
+    }
+}
+
+fn client(masters: &[&MockMaster]) -> Arc<MasterClient> {
+    let config = ClientConfig {
+        masters: masters.iter().map(|master| master.address.clone()).collect(),
+        retry_ms: 30_000,
+        ..ClientConfig::default()
+    };
+    let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
+    let identity =
+        Identity::of(&config, Keyring::derive(&CLUSTER_KEY).of(Role::Client).clone(), &SystemEntropy);
+    let metrics = RpcMetrics::new(Arc::clone(&clock));
+    let meta_cache = Arc::new(SharedCache::new(config.cache_ttl(), Arc::clone(&clock)));
+    let op_queue = SharedOpQueue::new(config.name_delay(), meta_cache, Arc::clone(&clock));
+    Arc::new(
+        MasterClient::connect(&config, identity, SOON, metrics, op_queue, clock, Arc::new(SystemEntropy))
+            .unwrap(),
+    )
+}
+
+fn timed_query(client: &MasterClient) -> Duration {
+    let begun = Instant::now();
+    let make = |session| pb::ResumeSessionRequest { session, ..Default::default() };
+    assert_eq!(client.query("query", make).unwrap().timeout_ms, 5);
+    begun.elapsed()
+}
+
+/// Sends a request from a new thread, and returns once `responded` has received it.
+fn request_unanswered(client: &Arc<MasterClient>, responded: &Receiver<u16>) -> JoinHandle<Duration> {
+    responded.try_iter().for_each(drop);
+    let querying = Arc::clone(client);
+    let caller = std::thread::spawn(move || timed_query(&querying));
+    while responded.recv().unwrap() != pb::ResumeSessionRequest::KIND {}
+    caller
+}
+
+#[test]
+fn client_finds_leader_at_any_position() {
+    let ((a, _a), (b, _b), (c, _c)) =
+        (MockMaster::start(Rule::Follows), MockMaster::start(Rule::Follows), MockMaster::start(Rule::Target));
+    let client = client(&[&a, &b, &c]);
+    assert!(timed_query(&client) < SOON);
+    assert_eq!(*client.leader().0, *c.address);
+}
+
+#[test]
+fn leader_crash_stalls_only_until_election() {
+    let ((a, _a), (b, responded)) = (MockMaster::start(Rule::Target), MockMaster::start(Rule::Follows));
+    let client = client(&[&a, &b]);
+    timed_query(&client);
+    drop(a);
+    let caller = request_unanswered(&client, &responded);
+    b.set(Rule::Target);
+    assert!(caller.join().unwrap() < SOON);
+}
+
+#[test]
+fn restarted_leader_is_retried_at_once() {
+    let (a, _a) = MockMaster::start(Rule::Target);
+    let (b, _b) = MockMaster::start(Rule::Follows);
+    let client = client(&[&a, &b]);
+    timed_query(&client);
+    // Reset the connections but keep listening, which is how a restart looks to an idle client.
+    lock(&a.shared.open).drain(..).for_each(|socket| socket.shutdown(Shutdown::Both).unwrap());
+    let term = client.leader().1;
+    assert!(timed_query(&client) < SOON);
+    assert_eq!(client.leader().1, term, "the client switched to another master");
+}
+
+#[test]
+fn leader_announcement_wakes_caller_of_frozen_leader() {
+    let ((a, responded), (b, _b)) = (MockMaster::start(Rule::Target), MockMaster::start(Rule::Target));
+    let client = client(&[&a, &b]);
+    timed_query(&client);
+    a.set(Rule::Frozen);
+    let caller = request_unanswered(&client, &responded);
+    client.watch().claimed(&b.address);
+    assert!(caller.join().unwrap() < SOON);
+}
+
+#[test]
+fn probe_finds_leader_after_missed_announcement() {
+    let ((a, responded), (b, _b)) = (MockMaster::start(Rule::Target), MockMaster::start(Rule::Follows));
+    let client = client(&[&a, &b]);
+    let (mux, _) = Mux::connect(&b.address, &client.control_caller(), SOON, |_, _| {}).unwrap();
+    client.watch().add_link(&b.address, &mux);
+    a.set(Rule::Frozen);
+    let caller = request_unanswered(&client, &responded);
+    b.set(Rule::Target);
+    assert!(caller.join().unwrap() < SOON);
+}
+
+#[test]
+fn leader_announcement_wakes_dialling_caller() {
+    let ((a, responded), (b, _b)) = (MockMaster::start(Rule::Target), MockMaster::start(Rule::Target));
+    let client = client(&[&a, &b]);
+    lock(&client.idle).clear();
+    a.set(Rule::Frozen);
+    responded.try_iter().for_each(drop);
+    let querying = Arc::clone(&client);
+    let caller = std::thread::spawn(move || timed_query(&querying));
+    assert_eq!(responded.recv().unwrap(), pb::Hello::KIND);
+    client.watch().claimed(&b.address);
+    assert!(caller.join().unwrap() < Duration::from_millis(900), "less than the time-out of a hello");
+}
+
+#[test]
+fn interrupt_cancels_only_unsent_mutation() {
+    let ((a, responded), (b, _b)) = (MockMaster::start(Rule::Target), MockMaster::start(Rule::Target));
+    let client = client(&[&a, &b]);
+    let change = |client: &MasterClient| {
+        let request = |_| pb::ResumeSessionRequest::default();
+        interrupt::within(Duration::ZERO, || client.numbered(Kind::Change, "change", request))
+    };
+    timed_query(&client);
+    a.set(Rule::Frozen);
+    responded.try_iter().for_each(drop);
+    std::thread::scope(|scope| {
+        let caller = scope.spawn(|| change(&client));
+        while responded.recv().unwrap() != pb::ResumeSessionRequest::KIND {}
+        client.watch().claimed(&b.address);
+        assert_eq!(caller.join().unwrap().unwrap().timeout_ms, 5);
+    });
+    a.set(Rule::Follows);
+    b.set(Rule::Follows);
+    assert!(matches!(change(&client), Err(ClientError::Interrupted)));
+}

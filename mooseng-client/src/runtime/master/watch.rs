@@ -1,0 +1,233 @@
+//! The leader hint shared by all threads of a client, and immediate notification of leader changes.
+//!
+//! A leader change wakes callers that wait for a reply or between attempts, by shutting down their socket or signalling
+//! the condition variable. A new leader announces itself on the session's connection to it. Because an announcement can
+//! be missed, a waiting caller also probes the other masters on those connections.
+
+use std::collections::BTreeMap;
+use std::net::Shutdown;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::transport::{FrameStream, Mux, Socket};
+use mooseng_types::SessionId;
+
+use crate::lock;
+use crate::rpc::{LeaderHint, LeaderView, Next, Retry};
+use crate::runtime::metrics::RpcMetrics;
+
+/// Minimum interval between probe rounds, however many callers wait.
+const PROBE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The leader hint, its waiters, and the connections for probes.
+#[derive(Debug)]
+pub(crate) struct Watch {
+    hint: Mutex<LeaderHint>,
+    updates: Condvar,
+    /// Connections that are in use or idle, by number.
+    sockets: Mutex<BTreeMap<u64, Watched>>,
+    next_socket: AtomicU64,
+    links: Mutex<Vec<ProbeLink>>,
+    probed_at: Mutex<Duration>,
+    metrics: Arc<RpcMetrics>,
+    probe_replies: AtomicU64,
+}
+
+/// The address of a connection's master, and the socket to shut down.
+type Watched = (Arc<str>, Arc<Socket>);
+
+/// A shared connection for probing a master.
+#[derive(Debug)]
+struct ProbeLink {
+    address: Arc<str>,
+    mux: Weak<Mux>,
+    /// A probe is in flight. An unresponsive master gets no further probes.
+    is_probing: Arc<AtomicBool>,
+}
+
+/// A connection to a master for one caller at a time. It is shut down when another master becomes leader.
+#[derive(Debug)]
+pub(super) struct Connection {
+    pub(super) stream: FrameStream,
+    pub(super) address: Arc<str>,
+    number: u64,
+    watch: Arc<Watch>,
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        lock(&self.watch.sockets).remove(&self.number);
+    }
+}
+
+impl Watch {
+    pub(super) fn new(masters: &[String], metrics: Arc<RpcMetrics>) -> Arc<Self> {
+        Arc::new(Self {
+            hint: Mutex::new(LeaderHint::new(masters)),
+            updates: Condvar::new(),
+            sockets: Mutex::default(),
+            next_socket: AtomicU64::new(0),
+            links: Mutex::default(),
+            probed_at: Mutex::default(),
+            metrics,
+            probe_replies: AtomicU64::new(0),
+        })
+    }
+
+    /// Records the master addresses reported by the leader.
+    pub(crate) fn set_masters(&self, addresses: &[String]) {
+        lock(&self.hint).set_masters(addresses);
+    }
+
+    /// Returns all known masters.
+    pub(crate) fn masters(&self) -> Vec<Arc<str>> {
+        lock(&self.hint).masters().to_vec()
+    }
+
+    /// Returns the highest known epoch of the master group.
+    pub(crate) fn epoch(&self) -> u64 {
+        lock(&self.hint).epoch()
+    }
+
+    /// Whether a master that reports this epoch belongs to the current group.
+    pub(crate) fn is_current(&self, epoch: u64) -> bool {
+        lock(&self.hint).is_current(epoch)
+    }
+
+    pub(super) fn view(&self) -> LeaderView {
+        lock(&self.hint).now()
+    }
+
+    pub(crate) fn term(&self) -> u64 {
+        lock(&self.hint).term()
+    }
+
+    /// Records that `address` claims to be the leader.
+    pub(crate) fn claimed(&self, address: &str) {
+        let new = lock(&self.hint).claimed(address);
+        self.notify_waiters(new, address);
+    }
+
+    /// Records that `address` replied as leader to a request sent under `term`. A late reply does not override newer
+    /// information.
+    pub(crate) fn claimed_under(&self, term: u64, address: &str) {
+        let new = {
+            let mut hint = lock(&self.hint);
+            hint.term() == term && hint.claimed(address)
+        };
+        self.notify_waiters(new, address);
+    }
+
+    /// Records that the presumed leader of `term` named another leader.
+    pub(crate) fn hinted(&self, term: u64, address: &str, now: Duration) {
+        let new = lock(&self.hint).hinted(term, address, now);
+        self.notify_waiters(new, address);
+    }
+
+    /// Returns the next step after a failed attempt under `view`. Notifies other waiters if the reply named a
+    /// leader.
+    pub(super) fn failed(
+        &self,
+        retry: &mut Retry,
+        view: &LeaderView,
+        error: &CallError,
+        reused: bool,
+        at: (Duration, u64),
+    ) -> Next {
+        let (next, new_leader) = retry.failed(&mut lock(&self.hint), view, error, reused, at.0, at.1);
+        if let Some(leader) = new_leader {
+            self.notify_waiters(true, &leader);
+        }
+        next
+    }
+
+    /// Waits for `time`, or until the event count differs from `known`.
+    pub(super) fn wait(&self, known: u64, time: Duration) {
+        let hint = lock(&self.hint);
+        let waited = self.updates.wait_timeout_while(hint, time, |hint| hint.updates() == known);
+        drop(waited.unwrap_or_else(PoisonError::into_inner));
+    }
+
+    /// Wakes all callers that wait for a master other than `leader`.
+    fn notify_waiters(&self, new: bool, leader: &str) {
+        if !new {
+            return;
+        }
+        tracing::info!(address = leader, "the masters have a new leader");
+        self.updates.notify_all();
+        for (address, socket) in lock(&self.sockets).values() {
+            if **address != *leader {
+                // An error means that the socket is already closed.
+                drop(socket.shutdown(Shutdown::Both));
+            }
+        }
+    }
+
+    /// Registers a connection to be shut down when another master becomes leader.
+    pub(super) fn adopt(self: &Arc<Self>, address: &Arc<str>, mut stream: FrameStream) -> Connection {
+        let socket = Arc::clone(stream.writer().socket());
+        let number = self.next_socket.fetch_add(1, Ordering::Relaxed);
+        lock(&self.sockets).insert(number, (Arc::clone(address), socket));
+        Connection { stream, address: Arc::clone(address), number, watch: Arc::clone(self) }
+    }
+
+    /// Registers a connection for probing a master.
+    pub(crate) fn add_link(&self, address: &str, mux: &Arc<Mux>) {
+        let mut links = lock(&self.links);
+        links.retain(|link| *link.address != *address && link.mux.strong_count() > 0);
+        links.push(ProbeLink {
+            address: address.into(),
+            mux: Arc::downgrade(mux),
+            is_probing: Arc::default(),
+        });
+    }
+
+    /// Returns how many probes other masters have replied to.
+    pub(super) fn probe_replies(&self) -> u64 {
+        self.probe_replies.load(Ordering::Relaxed)
+    }
+
+    /// Asks every master except the leader of `term` whether it leads. Does not wait; a positive reply is handled as a
+    /// leadership claim.
+    pub(super) fn probe_others(self: &Arc<Self>, session: SessionId, term: u64, now: Duration) {
+        {
+            let mut probed_at = lock(&self.probed_at);
+            if now.saturating_sub(*probed_at) < PROBE_INTERVAL {
+                return;
+            }
+            *probed_at = now;
+        }
+        let leader = self.view().leader;
+        let links: Vec<_> = lock(&self.links)
+            .iter()
+            .filter(|link| link.address != leader)
+            .filter_map(|link| {
+                Some((Arc::clone(&link.address), link.mux.upgrade()?, Arc::clone(&link.is_probing)))
+            })
+            .collect();
+        for (address, mux, is_probing) in links {
+            if mux.is_closed() || is_probing.swap(true, Ordering::AcqRel) {
+                continue;
+            }
+            let request = pb::ResumeSessionRequest { session: session.raw(), ..Default::default() };
+            let watch = Arc::downgrade(self);
+            self.metrics.start(&mux, &request, move |reply| {
+                is_probing.store(false, Ordering::Release);
+                let Some(watch) = watch.upgrade() else { return };
+                watch.on_reply(term, &address, &reply);
+            });
+        }
+    }
+
+    fn on_reply(&self, term: u64, address: &str, reply: &Result<pb::ResumeSessionReply, CallError>) {
+        match reply {
+            Ok(_) | Err(CallError::Refused(_)) => self.claimed_under(term, address),
+            Err(CallError::Transport(_)) => return,
+            Err(_) => {}
+        }
+        self.probe_replies.fetch_add(1, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,301 @@
+//! The metadata cache of names and attributes, shared by all threads.
+
+use std::ops::{Deref, DerefMut};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use mooseng_env::{Clock, Signal};
+use mooseng_types::{Attr, InodeId};
+
+use super::kernel_leases::KernelLeases;
+use crate::cache::{AttrReply, Dentry, EndedLease, KernelLease, MetaCache, PostOpAttrs, RequestStamp};
+use crate::lock;
+
+/// Maximum wait before rechecking read lease expiry: a wait is extended while the machine is suspended, but leases are
+/// not.
+const EXPIRY_CHECK: Duration = Duration::from_secs(1);
+
+/// The locked cache, and the counter that orders requests and changes.
+#[derive(Debug)]
+pub(crate) struct SharedCache {
+    cache: Mutex<MetaCache>,
+    stamps: AtomicU64,
+    clock: Arc<dyn Clock>,
+    /// Signalled when kernel leases need invalidating.
+    has_ended: Signal,
+    /// Counts of invalidation passes begun and ended, both changed under the cache's lock. A pass invalidates the
+    /// kernel leases that had ended when it began.
+    passes_begun: AtomicU64,
+    passes_ended: AtomicU64,
+    pass_ended: Signal,
+    /// Set while the file system is mounted.
+    kernel_leases: OnceLock<Arc<KernelLeases>>,
+    closed: AtomicBool,
+}
+
+/// A lock guard for the cache.
+pub(crate) struct CacheGuard<'a> {
+    cache: MutexGuard<'a, MetaCache>,
+    has_ended: &'a Signal,
+}
+
+impl Deref for CacheGuard<'_> {
+    type Target = MetaCache;
+
+    fn deref(&self) -> &MetaCache {
+        &self.cache
+    }
+}
+
+impl DerefMut for CacheGuard<'_> {
+    fn deref_mut(&mut self) -> &mut MetaCache {
+        &mut self.cache
+    }
+}
+
+impl Drop for CacheGuard<'_> {
+    fn drop(&mut self) {
+        if self.cache.has_ended() {
+            self.has_ended.notify_all();
+        }
+    }
+}
+
+impl SharedCache {
+    /// Creates an empty cache. Replies without a read lease are cached for `cache_ttl`.
+    pub(crate) fn new(cache_ttl: Duration, clock: Arc<dyn Clock>) -> Self {
+        Self {
+            cache: Mutex::new(MetaCache::new(cache_ttl)),
+            stamps: AtomicU64::new(1),
+            clock,
+            has_ended: Signal::default(),
+            passes_begun: AtomicU64::new(0),
+            passes_ended: AtomicU64::new(0),
+            pass_ended: Signal::default(),
+            kernel_leases: OnceLock::new(),
+            closed: AtomicBool::new(false),
+        }
+    }
+
+    /// Enables kernel leases based on this client's read leases.
+    pub(crate) fn attach_kernel(&self, kernel: KernelLeases) {
+        // A client is mounted at most once.
+        drop(self.kernel_leases.set(Arc::new(kernel)));
+    }
+
+    /// Returns the kernel leases, if enabled and not closed.
+    pub(crate) fn kernel_leases(&self) -> Option<Arc<KernelLeases>> {
+        self.kernel_leases.get().filter(|_| !self.closed.load(Ordering::Acquire)).cloned()
+    }
+
+    /// Invalidates ended kernel leases until [`SharedCache::close`].
+    pub(crate) fn run_kernel_invalidator(&self) {
+        if let Some(kernel_leases) = self.kernel_leases.get() {
+            kernel_leases.run_invalidator(self);
+        }
+    }
+
+    /// Records that the kernel is receiving these attributes and, optionally, their name.
+    pub(crate) fn kernel_lease(&self, attr: &Attr, name: Option<(InodeId, &[u8])>) -> KernelLease {
+        let now = self.now();
+        self.enter().kernel_lease(attr, name, now)
+    }
+
+    /// Records a local change to a directory's names. Returns whether the kernel may be about to cache older
+    /// attributes.
+    pub(crate) fn may_miss_change(&self, directory: InodeId) -> bool {
+        let now = self.now();
+        self.enter().may_miss_change(directory, now)
+    }
+
+    /// Records that the kernel is caching a directory listing requested at `requested_at`.
+    pub(crate) fn kernel_lease_listing(&self, directory: InodeId, requested_at: RequestStamp) {
+        let now = self.now();
+        self.enter().kernel_lease_listing(directory, requested_at, now);
+    }
+
+    /// Records that the kernel is receiving a negative entry.
+    pub(crate) fn kernel_lease_negative(&self, directory: InodeId, name: &[u8]) -> bool {
+        let (now, wall) = (self.now(), self.clock.wall());
+        self.enter().kernel_lease_negative(directory, name, now, wall)
+    }
+
+    /// Records that the kernel has renamed entries to these names, keeping their timeouts.
+    pub(crate) fn kernel_lease_renamed(&self, names: &[(InodeId, &[u8])]) {
+        let now = self.now();
+        let mut cache = self.enter();
+        names.iter().for_each(|(directory, name)| cache.kernel_lease_renamed(*directory, name, now));
+    }
+
+    /// Waits, at most until `due`, for kernel leases to invalidate. Returns `None` after close.
+    pub(crate) fn next_ended(&self, due: Option<Duration>) -> Option<Vec<EndedLease>> {
+        let mut cache = lock(&self.cache);
+        loop {
+            if self.closed.load(Ordering::Acquire) {
+                return None;
+            }
+            let now = self.now();
+            cache.lapse(now);
+            if cache.has_ended() || due.is_some_and(|due| due <= now) {
+                self.passes_begun.fetch_add(1, Ordering::AcqRel);
+                return Some(cache.take_ended());
+            }
+            let until = [due, cache.kernel_leases_until()].into_iter().flatten().min();
+            let wait = until.map_or(EXPIRY_CHECK, |until| until.saturating_sub(now).min(EXPIRY_CHECK));
+            cache = self.has_ended.wait_timeout(cache, wait).unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
+
+    /// Records that the kernel has invalidated the last result of [`SharedCache::next_ended`].
+    pub(crate) fn end_pass(&self) {
+        let cache = lock(&self.cache);
+        self.passes_ended.fetch_add(1, Ordering::AcqRel);
+        drop(cache);
+        self.pass_ended.notify_all();
+    }
+
+    /// Returns the pass after which all currently ended kernel leases are invalidated.
+    pub(crate) fn pass_needed(&self) -> u64 {
+        let cache = lock(&self.cache);
+        self.passes_begun.load(Ordering::Acquire) + u64::from(cache.has_ended())
+    }
+
+    /// Waits at most `time` for that pass to end, and returns whether it has.
+    pub(crate) fn await_pass(&self, pass: u64, time: Duration) -> bool {
+        let has_ended =
+            || self.passes_ended.load(Ordering::Acquire) >= pass || self.closed.load(Ordering::Acquire);
+        drop(self.pass_ended.wait_timeout_while(lock(&self.cache), time, |_| !has_ended()));
+        has_ended()
+    }
+
+    /// Ends all kernel lease handling.
+    pub(crate) fn close(&self) {
+        // Set under the lock, so that a waiter either sees the flag or is woken.
+        let cache = lock(&self.cache);
+        self.closed.store(true, Ordering::Release);
+        drop(cache);
+        self.has_ended.notify_all();
+        if let Some(kernel_leases) = self.kernel_leases.get() {
+            kernel_leases.close();
+        }
+    }
+
+    /// Records the first session. Its read leases last `read_lease` from the time it was requested.
+    pub(crate) fn begin(&self, read_lease: Option<Duration>, requested_at: Duration) {
+        let stamp = self.next_stamp();
+        self.enter().renewed(MetaCache::FIRST_EPOCH, requested_at, read_lease, stamp);
+    }
+
+    /// Whether the masters grant read leases, which requires format level 7.
+    pub(crate) fn are_leased(&self) -> bool {
+        let now = self.now();
+        self.enter().are_leased(now)
+    }
+
+    /// Whether the masters will send an invalidation when another client changes this object.
+    pub(crate) fn is_leased(&self, inode: InodeId) -> bool {
+        let now = self.now();
+        self.enter().attr(inode, now).is_some_and(|known| known.is_leased())
+    }
+
+    /// Whether the session should be renewed now.
+    pub(crate) fn wants_renewal(&self) -> bool {
+        let now = self.now();
+        self.enter().wants_renewal(now)
+    }
+
+    /// Returns an increasing stamp.
+    pub(crate) fn next_stamp(&self) -> u64 {
+        self.stamps.fetch_add(1, Ordering::AcqRel)
+    }
+
+    /// Returns the time used for lease expiry. It includes suspension, because the masters do not wait for a suspended
+    /// machine.
+    pub(crate) fn now(&self) -> Duration {
+        self.clock.unsuspended()
+    }
+
+    /// Stamps the start of a request or change.
+    pub(crate) fn stamp(&self) -> RequestStamp {
+        RequestStamp { stamp: self.next_stamp(), at: self.now() }
+    }
+
+    /// Locks the cache. This lock is taken last.
+    pub(crate) fn enter(&self) -> CacheGuard<'_> {
+        CacheGuard { cache: lock(&self.cache), has_ended: &self.has_ended }
+    }
+
+    /// Caches attributes received from the masters.
+    pub(crate) fn insert_attr(&self, reply: &AttrReply, requested_at: RequestStamp) {
+        let now = self.stamp();
+        self.enter().insert_attr(reply, requested_at, now.stamp, now.at);
+    }
+
+    /// Records whether the masters have delegated a file or directory to this client.
+    pub(crate) fn apply_delegation(&self, reply: &AttrReply, requested_at: RequestStamp) {
+        let now = self.stamp();
+        self.enter().apply_delegation(reply, requested_at, now.stamp, now.at);
+    }
+
+    /// Records a local change to an object, with its new attributes if the reply has them.
+    pub(crate) fn changed(&self, inode: InodeId, reply: Option<&AttrReply>, begun: RequestStamp) {
+        let now = self.stamp();
+        self.enter().changed(inode, reply, begun, now.stamp, now.at);
+    }
+
+    /// Records a file's attributes after the masters have committed this client's writes.
+    pub(crate) fn saved(&self, attr: Attr, begun: RequestStamp) {
+        let now = self.stamp();
+        self.enter().saved(attr, begun, now.stamp, now.at);
+    }
+
+    /// Records a local change of names, which may have created an object.
+    pub(crate) fn names_changed(
+        &self,
+        names: Vec<Dentry>,
+        post_op: &PostOpAttrs,
+        created: Option<&AttrReply>,
+        begun: RequestStamp,
+    ) {
+        let now = self.stamp();
+        self.enter().names_changed(names, post_op, created, begun, now.stamp, now.at);
+    }
+
+    /// Records the local removal of a directory, with its last attributes.
+    pub(crate) fn removed(&self, directory: Attr) {
+        let stamp = self.next_stamp();
+        self.enter().removed(directory, stamp);
+    }
+
+    /// Invalidates these objects.
+    pub(crate) fn invalidate(&self, inodes: impl IntoIterator<Item = InodeId>) {
+        let mut cache = self.enter();
+        let now = self.stamp();
+        inodes.into_iter().for_each(|inode| cache.invalidate(inode, now.stamp, now.at));
+    }
+
+    /// Records a file's last attributes when its local state is dropped.
+    pub(crate) fn evict(&self, inode: InodeId, attr: Option<Attr>) {
+        let now = self.stamp();
+        self.enter().evict(inode, attr, now.stamp, now.at);
+    }
+
+    /// Whether this client has changed any of these since `requested_at`.
+    pub(crate) fn is_any_changed_since(&self, inodes: &[InodeId], requested_at: RequestStamp) -> bool {
+        let (cache, now) = (self.enter(), self.now());
+        inodes.iter().any(|inode| cache.is_changed_since(*inode, requested_at, now))
+    }
+
+    /// Returns an object's cached attributes as adjusted by `adjust`, and their remaining lifetime.
+    pub(crate) fn attr(
+        &self,
+        inode: InodeId,
+        adjust: impl FnOnce(Attr, u64) -> Attr,
+    ) -> Option<(Attr, Duration)> {
+        let known = self.enter().attr(inode, self.now())?;
+        let visible = adjust(known.attr, known.asked);
+        // The file's newer local state may have been dropped meanwhile.
+        self.enter().is_current(&known).then_some((visible, known.left))
+    }
+}

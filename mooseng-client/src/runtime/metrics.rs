@@ -1,0 +1,69 @@
+//! RPC metrics for all of the client's requests to masters and chunkservers. Each attempt is counted separately, so one
+//! operation may count several times.
+
+use std::sync::Arc;
+
+use mooseng_env::Clock;
+use mooseng_protocol::door::{Door, Entered, Moved, Outcome, Snapshot};
+use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::transport::Mux;
+
+/// RPC metrics with a clock.
+#[derive(Debug)]
+pub(crate) struct RpcMetrics {
+    metrics: Door,
+    clock: Arc<dyn Clock>,
+}
+
+impl RpcMetrics {
+    /// Creates empty metrics.
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
+        Arc::new(Self { metrics: Door::default(), clock })
+    }
+
+    /// Measures a request of this kind; `exchange` sends it and waits for the reply.
+    pub(crate) fn pass<R: Rpc, T>(
+        &self,
+        exchange: impl FnOnce() -> Result<T, CallError>,
+    ) -> Result<T, CallError> {
+        let entered = self.enter::<R>();
+        let result = exchange();
+        self.leave(entered, Outcome::of(&result));
+        result
+    }
+
+    /// Records the start of a request. Pass its outcome to [`RpcMetrics::leave`].
+    pub(crate) fn enter<R: Rpc>(&self) -> Entered {
+        self.metrics.enter(R::KIND, self.clock.monotonic())
+    }
+
+    /// Records that a request was answered or abandoned.
+    pub(crate) fn leave(&self, entered: Entered, outcome: Outcome) {
+        self.metrics.leave(entered, outcome, self.clock.monotonic());
+    }
+
+    /// Sends a request on a shared connection; `done` is called once, with the answer or when the connection ends.
+    pub(crate) fn start<R: Rpc>(
+        self: &Arc<Self>,
+        mux: &Mux,
+        request: &R,
+        done: impl FnOnce(Result<R::Reply, CallError>) + Send + 'static,
+    ) {
+        let (this, entered) = (Arc::clone(self), self.enter::<R>());
+        mux.start(request, &[], move |result| {
+            this.leave(entered, Outcome::of(&result));
+            done(result);
+        });
+    }
+
+    /// Returns the counters of chunk data transferred.
+    pub(crate) fn moved(&self) -> &Moved {
+        self.metrics.moved()
+    }
+
+    /// Returns the current metrics.
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        self.metrics.snapshot()
+    }
+}

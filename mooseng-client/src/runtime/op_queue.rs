@@ -1,0 +1,292 @@
+//! The write-back queue for delegated operations ([`OpQueue`] behind a lock), and the threads that wait for it.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use mooseng_env::{Clock, Signal};
+use mooseng_types::{Attr, FileName, InodeId, NewObject, SetAttr};
+
+use super::Ack;
+use super::incidents::Incidents;
+use super::meta_cache::SharedCache;
+use crate::cache::{AppliedOp, MetaCache, OpTime, RequestStamp};
+use crate::types::NewNode;
+use crate::writeback::{DelegatedOp, OpKind, OpQueue, OpResult, RejectedOp};
+use crate::{Loss, Result, interrupt, lock};
+
+/// A symbolic link with a longer target is sent at once, because a whole batch must fit into one entry of the masters'
+/// log.
+const TARGET_MAX: usize = 1024;
+/// Retry delay after a failed send.
+const PAUSE: Duration = Duration::from_secs(1);
+
+struct State {
+    changes: OpQueue<Ack>,
+    /// Background flushing is suspended until this time.
+    paused_until: Duration,
+    closed: bool,
+}
+
+/// The queue of delegated operations, shared by all threads.
+pub(crate) struct SharedOpQueue {
+    state: Mutex<State>,
+    /// Wakes the thread that waits for operations to become due.
+    due: Signal,
+    /// Wakes callers that wait for a batch in flight.
+    batch_done: Signal,
+    meta_cache: Arc<SharedCache>,
+    clock: Arc<dyn Clock>,
+    /// Dropped operations, and lost data of closed files.
+    pub(crate) incidents: Incidents,
+}
+
+/// A task for the flushing thread.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Task {
+    /// Reserve inode numbers.
+    Reserve,
+    /// Send the pending operations.
+    Flush,
+}
+
+impl std::fmt::Debug for SharedOpQueue {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SharedOpQueue").finish_non_exhaustive()
+    }
+}
+
+impl SharedOpQueue {
+    /// Creates the queue. An operation waits at most `delay` to be batched with others.
+    pub(crate) fn new(delay: Duration, meta_cache: Arc<SharedCache>, clock: Arc<dyn Clock>) -> Arc<Self> {
+        let changes = OpQueue::new(delay);
+        let state = Mutex::new(State { changes, paused_until: Duration::ZERO, closed: false });
+        Arc::new(Self {
+            state,
+            due: Signal::default(),
+            batch_done: Signal::default(),
+            meta_cache,
+            clock,
+            incidents: Incidents::default(),
+        })
+    }
+
+    /// Whether this client requests directory delegations.
+    pub(crate) fn is_on(&self) -> bool {
+        lock(&self.state).changes.is_on()
+    }
+
+    /// Records that the masters have delegated a directory to this client.
+    pub(crate) fn permitted(&self) {
+        if lock(&self.state).changes.permitted() {
+            self.due.notify_all();
+        }
+    }
+
+    /// Creates an object locally if the directory is delegated to this client. `open` is the number under which it is
+    /// open from then on.
+    pub(crate) fn make(
+        &self,
+        parent: InodeId,
+        name: &FileName,
+        node: &NewNode,
+        open: Option<u64>,
+    ) -> Option<Attr> {
+        if node.target.len() > TARGET_MAX {
+            return None;
+        }
+        let new = NewObject {
+            kind: node.kind,
+            mode: node.mode,
+            uid: node.caller.uid,
+            gid: node.caller.gid,
+            rdev: node.rdev,
+            target_bytes: node.target.len() as u64,
+        };
+        self.change(|cache, changes, when| {
+            let inode = changes.next_inode(when.asked.at)?;
+            let attr = cache.make((parent, name), &new, inode, when)?;
+            let kind = OpKind::Make { place: (parent, name.clone()), node: node.clone(), open };
+            Some((DelegatedOp { inode, made: attr.ctime, what: kind }, attr))
+        })
+    }
+
+    /// Removes a name locally in a delegated directory: an empty directory or any other object.
+    pub(crate) fn remove(&self, parent: InodeId, name: &FileName, is_directory: bool) -> Option<()> {
+        self.change(|cache, _, when| {
+            let AppliedOp { inode, made: timestamp, .. } =
+                cache.remove_name((parent, name), is_directory, when)?;
+            let kind = OpKind::Remove { place: (parent, name.clone()), is_directory };
+            Some((DelegatedOp { inode, made: timestamp, what: kind }, ()))
+        })
+    }
+
+    /// Renames locally within delegated directories.
+    pub(crate) fn rename(
+        &self,
+        from: (InodeId, &FileName),
+        to: (InodeId, &FileName),
+        may_replace: bool,
+    ) -> Option<()> {
+        self.change(|cache, _, when| {
+            let AppliedOp { inode, replaced, made: timestamp } =
+                cache.move_name(from, to, may_replace, when)?;
+            let kind = OpKind::Move { from: (from.0, from.1.clone()), to: (to.0, to.1.clone()), replaced };
+            Some((DelegatedOp { inode, made: timestamp, what: kind }, ()))
+        })
+    }
+
+    /// Sets attributes of a delegated directory or file locally. Returns the new attributes and the client's stamp of
+    /// the change.
+    pub(crate) fn set(&self, inode: InodeId, change: SetAttr) -> Option<(Attr, u64)> {
+        self.change(|cache, _, when| {
+            let (attr, takes_rights_away) = cache.set_attributes(inode, &change, when)?;
+            let op = DelegatedOp { inode, made: attr.ctime, what: OpKind::Set { change, takes_rights_away } };
+            Some((op, (attr, when.asked.stamp)))
+        })
+    }
+
+    fn change<T>(
+        &self,
+        change: impl FnOnce(&mut MetaCache, &OpQueue<Ack>, OpTime) -> Option<(DelegatedOp, T)>,
+    ) -> Option<T> {
+        // Hold both locks, so that a recall of the directory finds every change made in it.
+        let mut cache = self.meta_cache.enter();
+        let when = OpTime { asked: self.meta_cache.stamp(), wall: self.clock.wall() };
+        let mut state = lock(&self.state);
+        if state.closed || !state.changes.may_change(when.asked.at) {
+            return None;
+        }
+        let (change, result) = change(&mut cache, &state.changes, when)?;
+        let is_sooner = state.changes.changed(change, when.asked.at);
+        drop((state, cache));
+        if is_sooner {
+            self.due.notify_all();
+        }
+        Some(result)
+    }
+
+    /// Whether to request a delegation for this file or directory.
+    pub(crate) fn wants_delegation(&self, object: InodeId, now: Duration) -> bool {
+        let mut cache = self.meta_cache.enter();
+        lock(&self.state).changes.wants_delegation(&mut cache, object, now)
+    }
+
+    /// Returns the total number of operations so far, if some have not reached the masters.
+    pub(crate) fn unsent(&self) -> Option<u64> {
+        let state = lock(&self.state);
+        let count = state.changes.count();
+        (!state.changes.is_sent(count)).then_some(count)
+    }
+
+    /// Returns the next batch to send, or `None` once the masters have the first `count` operations. Waits while
+    /// another thread is sending.
+    pub(crate) fn begin(&self, count: u64) -> Result<Option<(Vec<DelegatedOp>, RequestStamp)>> {
+        let mut state = lock(&self.state);
+        while !state.changes.is_sent(count) {
+            if let Some(changes) = state.changes.begin() {
+                return Ok(Some((changes, self.meta_cache.stamp())));
+            }
+            interrupt::check()?;
+            state = self
+                .batch_done
+                .wait_timeout(state, interrupt::POLL_INTERVAL)
+                .unwrap_or_else(PoisonError::into_inner)
+                .0;
+        }
+        Ok(None)
+    }
+
+    /// Fails once if the masters have rejected a delegated operation that concerned the inode, or with `None` any inode.
+    pub(crate) fn check_rejections(&self, inode: Option<InodeId>) -> Result<()> {
+        let changes = &mut lock(&self.state).changes;
+        let is_rejected = match inode {
+            Some(inode) => changes.take_rejection(inode),
+            None => changes.take_any_rejection(),
+        };
+        if is_rejected { Err(Loss::Conflict.into()) } else { Ok(()) }
+    }
+
+    /// Records reserved inode numbers.
+    pub(crate) fn reserved(&self, first: InodeId, count: u32) {
+        lock(&self.state).changes.reserved_at(first, count, self.meta_cache.now());
+    }
+
+    /// Records the masters' replies, which end at the first refused operation.
+    pub(crate) fn on_reply(&self, results: &[OpResult], begun: RequestStamp) {
+        let refused = {
+            let mut cache = self.meta_cache.enter();
+            let now = self.meta_cache.stamp();
+            lock(&self.state).changes.on_reply(&mut cache, results, begun, now)
+        };
+        if let Some(RejectedOp { change, error, is_lost }) = refused {
+            if is_lost {
+                self.incidents.add(self.clock.monotonic());
+                tracing::error!(?change, %error, "the masters rejected a delegated operation; it is dropped and the next fsync fails");
+            } else {
+                tracing::error!(?change, %error, "the masters rejected a delegated operation; the file gets another name, in /lost+found if possible");
+            }
+        }
+        self.notify_progress();
+    }
+
+    /// Records that the masters did not reply.
+    pub(crate) fn failed(&self) {
+        lock(&self.state).changes.failed(self.meta_cache.now());
+        self.notify_progress();
+    }
+
+    /// Wakes waiters and sends the acknowledgements that are now due.
+    fn notify_progress(&self) {
+        self.batch_done.notify_all();
+        let confirmed = lock(&self.state).changes.take_ready_acks();
+        confirmed.into_iter().for_each(|ack| ack());
+    }
+
+    /// Runs `ack` once the masters have all operations made so far.
+    pub(crate) fn queue_ack(&self, ack: Ack) {
+        lock(&self.state).changes.queue_ack(ack);
+        self.due.notify_all();
+        self.notify_progress();
+    }
+
+    /// Returns the directories with operations not yet sent to the masters.
+    pub(crate) fn directories(&self) -> Vec<InodeId> {
+        lock(&self.state).changes.directories().into_iter().collect()
+    }
+
+    /// Waits for a task. Returns `None` once the queue is closed or the client is gone.
+    pub(crate) fn next_task(&self, is_alive: impl Fn() -> bool) -> Option<Task> {
+        let mut state = lock(&self.state);
+        loop {
+            if state.closed || !is_alive() {
+                return None;
+            }
+            let now = self.meta_cache.now();
+            state.changes.expire_numbers(now);
+            let due = match state.changes.due() {
+                _ if state.changes.wants_numbers() => Some((Duration::ZERO, Task::Reserve)),
+                due => due.map(|due| (due, Task::Flush)),
+            };
+            let due = due.map(|(due, task)| (due.max(state.paused_until), task));
+            let wait = match due {
+                Some((due, task)) if due <= now => return Some(task),
+                // The wait is bounded in case the clock does not advance.
+                Some((due, _)) => due.saturating_sub(now).min(PAUSE),
+                None => PAUSE,
+            };
+            state = self.due.wait_timeout(state, wait).unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
+
+    /// Suspends background flushing after the masters could not be reached.
+    pub(crate) fn pause(&self) {
+        let until = self.meta_cache.now() + PAUSE;
+        lock(&self.state).paused_until = until;
+    }
+
+    /// Stops accepting operations and ends the thread.
+    pub(crate) fn close(&self) {
+        lock(&self.state).closed = true;
+        self.due.notify_all();
+    }
+}

@@ -1,0 +1,145 @@
+//! Synchronous request and reply on a connection held by one caller.
+
+use std::io::IoSlice;
+use std::os::fd::AsFd as _;
+use std::time::Duration;
+
+use mooseng_env::{Entropy, nonce, waits};
+use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY};
+use mooseng_protocol::handshake::Caller;
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::PrincipalKey;
+use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::status::{CallError, TransportError};
+use mooseng_protocol::transport::FrameStream;
+use mooseng_types::{ClusterId, Levels};
+use prost::Message as _;
+
+use super::metrics::RpcMetrics;
+use crate::config::ClientConfig;
+
+/// The identity that this client presents to its peers.
+#[derive(Debug, Clone)]
+pub(crate) struct Identity {
+    pub(crate) name: String,
+    /// All zeros to accept the masters' cluster id.
+    pub(crate) cluster: ClusterId,
+    pub(crate) format_versions: Levels,
+    /// The client key.
+    pub(crate) key: PrincipalKey,
+    /// Identifies this client's sessions. Sent only to masters.
+    pub(crate) client_id: [u8; 16],
+}
+
+impl Identity {
+    /// Builds the identity from the configuration.
+    pub(crate) fn of(config: &ClientConfig, key: PrincipalKey, entropy: &dyn Entropy) -> Self {
+        let mut client_id = [0; 16];
+        entropy.fill(&mut client_id);
+        Self {
+            name: config.name.clone(),
+            cluster: config.cluster(),
+            format_versions: config.format_versions(),
+            key,
+            client_id,
+        }
+    }
+
+    /// Returns the handshake identity for a chunkserver.
+    pub(crate) fn caller(&self) -> Caller {
+        let hello = pb::Hello::new(pb::Role::Client, &self.name, Some(self.cluster), self.format_versions);
+        Caller::new(hello, self.key.clone(), nonce)
+    }
+
+    /// Returns the handshake identity for a master. `session` is 0 on connections that want no pushes; `epoch` is the
+    /// highest known epoch of the master group, or 0 where it is not needed.
+    pub(crate) fn caller_of_masters(&self, session: u64, epoch: u64) -> Caller {
+        let caller = self.caller();
+        let client_id = self.client_id.to_vec().into();
+        caller.saying(pb::Hello { epoch, node_id: session, client_id, ..caller.hello.clone() })
+    }
+}
+
+/// Like [`exchange`], and records the request in the RPC metrics.
+pub(crate) fn call<R: Rpc>(
+    metrics: &RpcMetrics,
+    stream: &mut FrameStream,
+    request: &R,
+    slice: Duration,
+    keep_waiting: impl FnMut() -> bool,
+) -> Result<R::Reply, CallError> {
+    metrics.pass::<R, _>(|| exchange(stream, request, slice, keep_waiting))
+}
+
+/// Like `call`, for a server that may also be slow to receive the request. `keep_waiting` is called after each `slice`
+/// without progress in either direction.
+pub(crate) fn call_while<R: Rpc>(
+    metrics: &RpcMetrics,
+    stream: &mut FrameStream,
+    request: &R,
+    payload: &[IoSlice<'_>],
+    slice: Duration,
+    mut keep_waiting: impl FnMut() -> bool,
+) -> Result<R::Reply, CallError> {
+    waits::begin();
+    metrics.pass::<R, _>(|| {
+        let id = stream.send_while(request, payload, &mut keep_waiting)?;
+        metrics.moved().sent(payload.iter().map(|part| part.len()).sum());
+        stream.reader().set_timeout(Some(slice))?;
+        wait_for_reply::<R>(stream, id, keep_waiting)
+    })
+}
+
+/// Sends `request` and waits for the reply. After every `slice` without data, `keep_waiting` decides whether to
+/// continue; partial input is kept. Pushes are skipped, because the control connection receives them too. The caller
+/// records the request in the RPC metrics.
+pub(crate) fn exchange<R: Rpc>(
+    stream: &mut FrameStream,
+    request: &R,
+    slice: Duration,
+    keep_waiting: impl FnMut() -> bool,
+) -> Result<R::Reply, CallError> {
+    let id = stream.send(request, &[], Duration::ZERO)?;
+    stream.reader().set_timeout(Some(slice))?;
+    wait_for_reply::<R>(stream, id, keep_waiting)
+}
+
+/// Waits for the reply to a request that was sent, as [`exchange`] does.
+pub(crate) fn wait_for_reply<R: Rpc>(
+    stream: &mut FrameStream,
+    id: u64,
+    mut keep_waiting: impl FnMut() -> bool,
+) -> Result<R::Reply, CallError> {
+    waits::begin_reading(stream.socket().as_fd());
+    loop {
+        match receive_reply::<R>(stream, id) {
+            Err(CallError::Transport(TransportError::TimedOut { .. })) if keep_waiting() => {}
+            result => return result,
+        }
+    }
+}
+
+/// Returns the reply to request `id` if it arrives within the stream's timeout; otherwise the call can be repeated.
+/// Skips pushes and late replies to abandoned requests.
+pub(crate) fn receive_reply<R: Rpc>(stream: &mut FrameStream, id: u64) -> Result<R::Reply, CallError> {
+    let frame = loop {
+        let frame = stream.reader().receive()?;
+        match frame.header.request {
+            _ if frame.header.flags & FLAG_REPLY == 0 => {}
+            request if request < id => {}
+            request if request == id => break frame,
+            _ => return Err(unexpected(stream, format!("reply to a request other than {}", R::NAME))),
+        }
+    };
+    let bad = |stream: &mut FrameStream| unexpected(stream, format!("body in a reply to {}", R::NAME));
+    if frame.header.flags & FLAG_ERROR != 0 {
+        let reply = pb::ErrorReply::decode(frame.body).map_err(|_| bad(stream))?;
+        return Err(CallError::from_reply(reply));
+    }
+    R::Reply::decode(frame.body).map_err(|_| bad(stream))
+}
+
+/// Returns the error for a protocol violation by the peer.
+pub(crate) fn unexpected(stream: &mut FrameStream, what: String) -> CallError {
+    TransportError::Unexpected { peer: stream.reader().peer().to_owned(), what }.into()
+}

@@ -1,0 +1,107 @@
+//! A small thread pool with a bounded job queue.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use mooseng_env::{Signal, Threads};
+
+use crate::lock;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// The threads; they end when [`Workers::close`] is called and the queue is empty.
+pub(crate) struct Workers {
+    shared: Arc<Shared>,
+    queued_max: usize,
+    threads: Threads,
+}
+
+#[derive(Default)]
+struct Shared {
+    queue: Mutex<Queue>,
+    /// Signalled when a job is queued or the queue is closed.
+    work: Signal,
+}
+
+#[derive(Default)]
+struct Queue {
+    jobs: VecDeque<Job>,
+    is_closed: bool,
+}
+
+impl std::fmt::Debug for Workers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Workers").finish_non_exhaustive()
+    }
+}
+
+impl Workers {
+    /// Starts `count` threads that share a queue of at most `queued_max` jobs.
+    pub(crate) fn start(name: &str, count: usize, queued_max: usize) -> io::Result<Self> {
+        let workers = Self { shared: Arc::default(), queued_max, threads: Threads::default() };
+        for number in 0..count {
+            let shared = Arc::clone(&workers.shared);
+            workers.threads.spawn(&format!("{name}-{number}"), move || shared.work())?;
+        }
+        Ok(workers)
+    }
+
+    /// Queues a job. If the queue is full or closed, drops the job and returns `false`.
+    pub(crate) fn try_submit(&self, job: impl FnOnce() + Send + 'static) -> bool {
+        let mut queue = lock(&self.shared.queue);
+        if queue.is_closed || queue.jobs.len() >= self.queued_max {
+            return false;
+        }
+        queue.jobs.push_back(Box::new(job));
+        drop(queue);
+        self.shared.work.notify_one();
+        true
+    }
+
+    /// Stops accepting jobs and waits for the queued ones.
+    pub(crate) fn close(&self) {
+        self.shared.close();
+        self.threads.join();
+    }
+}
+
+impl Drop for Workers {
+    fn drop(&mut self) {
+        self.shared.close();
+    }
+}
+
+impl Shared {
+    fn close(&self) {
+        lock(&self.queue).is_closed = true;
+        self.work.notify_all();
+    }
+
+    fn work(&self) {
+        loop {
+            let waited =
+                self.work.wait_while(lock(&self.queue), |queue| queue.jobs.is_empty() && !queue.is_closed);
+            let Some(job) = waited.unwrap_or_else(PoisonError::into_inner).jobs.pop_front() else { return };
+            job();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn close_drains_queue_and_rejects_later_jobs() {
+        let workers = Workers::start("test", 2, 100).unwrap();
+        let done = Arc::new(Mutex::new(0));
+        for _ in 0..50 {
+            let done = Arc::clone(&done);
+            assert!(workers.try_submit(move || *lock(&done) += 1));
+        }
+        workers.close();
+        assert_eq!(*lock(&done), 50);
+        assert!(!workers.try_submit(|| {}));
+    }
+}

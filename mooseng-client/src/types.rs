@@ -1,0 +1,95 @@
+//! Argument and result types of the file system operations.
+
+use bytes::Bytes;
+use mooseng_types::{Attr, FileKind, InodeId};
+
+/// The credentials for creating an object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Caller {
+    /// The owner of the new object.
+    pub uid: u32,
+    /// Its group.
+    pub gid: u32,
+}
+
+/// An object to be created.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewNode {
+    /// The file type.
+    pub kind: FileKind,
+    /// Permission bits, `mode & 0o7777`.
+    pub mode: u16,
+    /// Device number of a device.
+    pub rdev: u32,
+    /// Target of a symbolic link.
+    pub target: Vec<u8>,
+    /// Its owner.
+    pub caller: Caller,
+}
+
+/// How a rename treats an existing target name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum RenameMode {
+    /// Replaces it, as `rename(2)`.
+    #[default]
+    Replace,
+    /// Refuses (`RENAME_NOREPLACE`).
+    NoReplace,
+    /// Swaps the two (`RENAME_EXCHANGE`).
+    Exchange,
+}
+
+/// Whether an extended attribute may or must exist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum XattrMode {
+    /// It may exist or not.
+    #[default]
+    Any,
+    /// It must not (`XATTR_CREATE`).
+    Create,
+    /// It must (`XATTR_REPLACE`).
+    Replace,
+}
+
+/// An entry of a directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DirEntry {
+    /// The inode that the entry refers to.
+    pub inode: InodeId,
+    /// Its name.
+    pub name: Bytes,
+    /// The file type.
+    pub kind: FileKind,
+    /// The cookie for continuing after this entry; greater than 2.
+    pub cookie: u64,
+    /// Its attributes, if they were asked for.
+    pub attr: Option<Attr>,
+    /// Whether the attributes are under a read lease.
+    pub leased: bool,
+}
+
+/// Some entries of a directory, in order.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DirPage {
+    /// The entries, without `.` and `..`.
+    pub entries: Vec<DirEntry>,
+    /// Whether this is the last page.
+    pub end: bool,
+    /// The inode of `..`.
+    pub parent: InodeId,
+    /// Whether the directory's entries are under a read lease.
+    pub leased: bool,
+}
+
+/// Totals of the file system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct FsStats {
+    /// Capacity for file data in bytes, taking copies into account.
+    pub total_bytes: u64,
+    /// Free capacity in bytes.
+    pub free_bytes: u64,
+    /// Sum of the sizes of all files in bytes.
+    pub used_bytes: u64,
+    /// The number of inodes.
+    pub inodes: u64,
+}

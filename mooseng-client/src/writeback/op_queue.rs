@@ -1,0 +1,400 @@
+//! The queue of delegated operations awaiting write-back. Pure.
+//!
+//! The masters delegate a directory to a client while no other client accesses it (docs/design/leases.md). Its
+//! operations are sent in order, in batches, and before any other request of this client.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
+use std::time::Duration;
+
+use mooseng_protocol::limits::{BATCH_MAX, HELD_BACK_MAX};
+use mooseng_types::{FsError, InodeId};
+
+use super::dirty_files::DIRTY_FILES_MAX;
+use super::op::{DelegatedOp, OpKind, OpResult, RejectedOp};
+use super::rejections::Rejections;
+use crate::cache::{MetaCache, RequestStamp};
+use crate::lease::AckQueue;
+
+/// Maximum queue length; further operations go to the masters directly. Each may involve two directories, and all are
+/// listed for a new leader.
+const WAITING_MAX: usize = (HELD_BACK_MAX - DIRTY_FILES_MAX) / 2;
+/// More numbers are reserved when fewer than these are left.
+const NUMBERS_MIN: u64 = 2048;
+/// No further operations are made locally while the masters have not replied for this long. They may soon give a
+/// directory to another client, and two programs could both create the same lock file.
+const WAIT_LIMIT: Duration = Duration::from_millis(200);
+/// How long reserved inode numbers are used. The masters keep a reservation for at least twice as long.
+const NUMBERS_FOR: Duration = Duration::from_hours(12);
+/// After a loss, all operations go to the masters directly for this long.
+const SYNCHRONOUS_FOR: Duration = Duration::from_secs(30);
+
+/// The queued operations, and the acknowledgements that wait for them.
+#[derive(Debug)]
+pub struct OpQueue<T> {
+    delay: Duration,
+    /// Reserved inode numbers in ascending ranges, each with its expiry.
+    numbers: VecDeque<(Range<u64>, Duration)>,
+    rejections: Rejections,
+    /// Whether the masters have delegated any directory to this client.
+    is_permitted: bool,
+    waiting: VecDeque<DelegatedOp>,
+    /// The number of leading operations in flight.
+    in_flight: usize,
+    /// When the first operation is due.
+    due: Duration,
+    /// When the first operation was made, or the masters last replied.
+    since: Duration,
+    /// The total number of operations that have reached the masters.
+    sent: u64,
+    /// Each acknowledgement waits until this many operations have reached the masters.
+    acks: AckQueue<u64, T>,
+    synchronous_until: Duration,
+}
+
+impl<T> OpQueue<T> {
+    /// Creates an empty queue. An operation waits at most `delay` to be batched; zero disables delegated operations.
+    #[must_use]
+    pub fn new(delay: Duration) -> Self {
+        Self {
+            delay,
+            numbers: VecDeque::new(),
+            rejections: Rejections::default(),
+            is_permitted: false,
+            waiting: VecDeque::new(),
+            in_flight: 0,
+            due: Duration::ZERO,
+            since: Duration::ZERO,
+            sent: 0,
+            acks: AckQueue::new(),
+            synchronous_until: Duration::ZERO,
+        }
+    }
+
+    /// Whether delegated operations are enabled.
+    #[must_use]
+    pub fn is_on(&self) -> bool {
+        !self.delay.is_zero()
+    }
+
+    /// Records that a directory was delegated. Returns whether inode numbers should be reserved now.
+    pub fn permitted(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_permitted, true)
+    }
+
+    /// Whether more numbers should be reserved.
+    #[must_use]
+    pub fn wants_numbers(&self) -> bool {
+        let left: u64 = self.numbers.iter().map(|(range, _)| range.end - range.start).sum();
+        self.is_on() && self.is_permitted && left < NUMBERS_MIN
+    }
+
+    /// Records reserved inode numbers.
+    pub fn reserved(&mut self, first: InodeId, count: u32) {
+        self.reserved_at(first, count, Duration::MAX);
+    }
+
+    /// Records reserved inode numbers with the time of the request. They expire, because the masters drop old
+    /// reservations.
+    pub fn reserved_at(&mut self, first: InodeId, count: u32, now: Duration) {
+        self.numbers
+            .push_back((first.raw()..first.raw() + u64::from(count), now.saturating_add(NUMBERS_FOR)));
+    }
+
+    /// Drops the numbers that have expired.
+    pub fn expire_numbers(&mut self, now: Duration) {
+        self.numbers.retain(|(_, until)| now < *until);
+    }
+
+    /// Whether an `fsync` of the inode has to fail because the masters rejected an operation that concerned it. It does so once.
+    pub fn take_rejection(&mut self, inode: InodeId) -> bool {
+        self.rejections.take(inode)
+    }
+
+    /// Whether the masters have rejected any operation since the last call.
+    pub fn take_any_rejection(&mut self) -> bool {
+        self.rejections.take_any()
+    }
+
+    /// Whether an operation may be made locally.
+    #[must_use]
+    pub fn may_change(&self, now: Duration) -> bool {
+        let is_responsive = self.waiting.is_empty() || now < self.since + self.delay + WAIT_LIMIT;
+        self.is_on() && is_responsive && self.waiting.len() < WAITING_MAX && now >= self.synchronous_until
+    }
+
+    /// Returns the next inode number, if an object may be created locally.
+    #[must_use]
+    pub fn next_inode(&self, now: Duration) -> Option<InodeId> {
+        let numbers = self.numbers.front().filter(|(_, until)| now < *until && self.may_change(now));
+        numbers.map(|(range, _)| InodeId::from_raw(range.start))
+    }
+
+    /// Queues an operation; a create consumes the next inode number. Returns whether the queue is due sooner than
+    /// before.
+    pub fn changed(&mut self, change: DelegatedOp, now: Duration) -> bool {
+        if matches!(change.what, OpKind::Make { .. })
+            && let Some((range, _)) = self.numbers.front_mut()
+        {
+            range.start += 1;
+            if range.is_empty() {
+                self.numbers.pop_front();
+            }
+        }
+        let is_urgent = change.is_urgent();
+        self.waiting.push_back(change);
+        let (is_first, are_enough) = (self.waiting.len() == 1, self.waiting.len() == BATCH_MAX);
+        if is_first {
+            (self.due, self.since) = (now + self.delay, now);
+        }
+        if are_enough || is_urgent {
+            self.due = Duration::ZERO;
+        }
+        is_first || are_enough || is_urgent
+    }
+
+    /// Returns when the next batch is due; `None` if the queue is empty.
+    #[must_use]
+    pub fn due(&self) -> Option<Duration> {
+        let is_awaited = !self.acks.is_empty();
+        (!self.waiting.is_empty()).then_some(if is_awaited { Duration::ZERO } else { self.due })
+    }
+
+    /// Returns the total number of operations made. The masters have them all once they are [sent](OpQueue::is_sent)
+    /// up to this count.
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        self.sent + self.waiting.len() as u64
+    }
+
+    /// Whether the masters have the first `count` operations.
+    #[must_use]
+    pub fn is_sent(&self, count: u64) -> bool {
+        self.sent >= count
+    }
+
+    /// Starts the next batch; returns `None` while one is in flight.
+    pub fn begin(&mut self) -> Option<Vec<DelegatedOp>> {
+        if self.in_flight > 0 || self.waiting.is_empty() {
+            return None;
+        }
+        self.in_flight = self.waiting.len().min(BATCH_MAX);
+        Some(self.waiting.iter().take(self.in_flight).cloned().collect())
+    }
+
+    /// Whether a batch is in flight.
+    #[must_use]
+    pub fn is_in_flight(&self) -> bool {
+        self.in_flight > 0
+    }
+
+    /// Requeues the batch in flight after the masters did not reply.
+    pub fn failed(&mut self, now: Duration) {
+        self.end(0, now);
+    }
+
+    /// Removes the first `done` operations of the batch. The rest is resent with later operations.
+    fn end(&mut self, done: usize, now: Duration) {
+        self.in_flight = 0;
+        self.sent += self.waiting.drain(..done.min(self.waiting.len())).count() as u64;
+        if done > 0 {
+            self.since = now;
+            self.rejections.head_done();
+        }
+        let is_urgent = self.waiting.len() >= BATCH_MAX || self.waiting.iter().any(DelegatedOp::is_urgent);
+        self.due = if is_urgent { Duration::ZERO } else { now + self.delay };
+    }
+
+    /// Applies the replies to the batch that was [begun](OpQueue::begin), up to the first refusal, which is
+    /// returned. Updates `cache` before other clients can see the objects.
+    pub fn on_reply(
+        &mut self,
+        cache: &mut MetaCache,
+        results: &[OpResult],
+        begun: RequestStamp,
+        now: RequestStamp,
+    ) -> Option<RejectedOp> {
+        let refused = results.last().and_then(|last| last.refused);
+        let done = results.len() - usize::from(refused.is_some());
+        for (change, result) in self.waiting.iter().zip(results).take(done) {
+            if !result.delegated && change.may_buffer_content() {
+                cache.invalidate(change.inode, now.stamp, now.at);
+            }
+            if !matches!(change.what, OpKind::Set { .. }) {
+                for directory in change.directories() {
+                    cache.update_delegation(directory, result.names_delegated, begun.at);
+                }
+            }
+        }
+        if self
+            .waiting
+            .iter()
+            .take(done)
+            .any(|change| change.directories().contains(&InodeId::LOST_AND_FOUND))
+        {
+            // The root and lost+found have changed, and the masters invalidate nothing of a client's own change.
+            cache.new_epoch();
+        }
+        self.end(done, now.at);
+        let (error, head) = refused.zip(self.waiting.front())?;
+        let [one, other] = head.directories();
+        for inode in [head.inode, one, other] {
+            cache.invalidate(inode, now.stamp, now.at);
+        }
+        self.refused(error, now.at)
+    }
+
+    /// Replaces the first waiting change by its fallback, or drops it.
+    fn refused(&mut self, error: FsError, now: Duration) -> Option<RejectedOp> {
+        self.synchronous_until = now + SYNCHRONOUS_FOR;
+        let change = self.waiting.pop_front()?;
+        let refused = self.rejections.rejected(change, error, &mut self.waiting);
+        self.sent += u64::from(refused.as_ref().is_some_and(|refused| refused.is_lost));
+        refused
+    }
+
+    /// Whether to request a delegation for an object that this client is about to change. Not while an operation on it
+    /// is queued, because the reply would lack that change.
+    pub fn wants_delegation(&self, cache: &mut MetaCache, object: InodeId, now: Duration) -> bool {
+        let lack = || self.waiting.iter().any(|change| change.concerns(object));
+        self.is_on() && cache.wants_delegation(object, now) && !lack()
+    }
+
+    /// Returns the directories with queued operations, and the files with queued attribute changes.
+    #[must_use]
+    pub fn directories(&self) -> BTreeSet<InodeId> {
+        self.waiting.iter().flat_map(DelegatedOp::directories).collect()
+    }
+
+    /// Queues the acknowledgement `ack` until the masters have all operations made so far.
+    pub fn queue_ack(&mut self, ack: T) {
+        self.acks.push(self.count(), ack);
+    }
+
+    /// Takes the acknowledgements that can be sent now, in order.
+    pub fn take_ready_acks(&mut self) -> Vec<T> {
+        self.acks.take_ready(|count| *count <= self.sent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_types::{FileKind, FileName, TimeNs};
+
+    use super::*;
+    use crate::types::{Caller, NewNode};
+
+    const MS: Duration = Duration::from_millis(1);
+
+    fn changes() -> OpQueue<&'static str> {
+        let mut changes = OpQueue::new(20 * MS);
+        assert!(!changes.wants_numbers() && changes.permitted());
+        assert!(changes.wants_numbers() && !changes.permitted());
+        changes.reserved(InodeId::from_raw(4096), 4096);
+        changes
+    }
+
+    fn make(changes: &mut OpQueue<&'static str>, name: &str, now: Duration) -> Option<bool> {
+        let (caller, kind) = (Caller::default(), FileKind::File);
+        let change = DelegatedOp {
+            inode: changes.next_inode(now)?,
+            made: TimeNs::from_raw(1),
+            what: OpKind::Make {
+                place: (InodeId::from_raw(7), FileName::parse(name.as_bytes()).unwrap()),
+                node: NewNode { kind, mode: 0o644, rdev: 0, target: vec![], caller },
+                open: None,
+            },
+        };
+        Some(changes.changed(change, now))
+    }
+
+    #[test]
+    fn ops_are_batched_and_sent_in_order() {
+        let mut changes = changes();
+        assert_eq!([0, 5].map(|ms| make(&mut changes, "n", ms * MS)), [Some(true), Some(false)]);
+        assert_eq!((changes.due(), changes.count()), (Some(20 * MS), 2));
+        let in_flight = changes.begin().unwrap();
+        assert_eq!(in_flight.iter().map(|change| change.inode.raw()).collect::<Vec<_>>(), [4096, 4097]);
+        make(&mut changes, "n", 6 * MS);
+        assert_eq!(changes.begin(), None, "one after the other");
+        changes.end(1, 7 * MS);
+        assert!(changes.is_sent(1) && !changes.is_sent(2) && changes.due() == Some(27 * MS));
+        assert_eq!(changes.begin().unwrap().len(), 2, "unapplied operations are resent");
+        changes.failed(8 * MS);
+        assert_eq!(changes.begin().unwrap().len(), 2);
+        changes.end(2, MS);
+        assert_eq!((changes.due(), changes.is_sent(3)), (None, true));
+    }
+
+    #[test]
+    fn full_batch_is_due_at_once_and_overflow_is_refused() {
+        let mut changes = changes();
+        let earliest = (0..WAITING_MAX).filter(|_| make(&mut changes, "n", MS).unwrap()).count();
+        assert_eq!((earliest, changes.due()), (2, Some(Duration::ZERO)));
+        assert!(make(&mut changes, "n", MS).is_none() && !changes.may_change(MS));
+        assert!(!OpQueue::<()>::new(Duration::ZERO).may_change(MS), "the feature is disabled");
+    }
+
+    #[test]
+    fn unresponsive_masters_stop_local_ops() {
+        let mut changes = changes();
+        make(&mut changes, "n", MS);
+        assert!(make(&mut changes, "n", 220 * MS).is_some() && make(&mut changes, "n", 221 * MS).is_none());
+        changes.begin();
+        changes.failed(300 * MS);
+        assert!(!changes.may_change(300 * MS));
+        changes.begin();
+        changes.end(1, 400 * MS);
+        assert!(changes.may_change(400 * MS) && !changes.may_change(620 * MS));
+    }
+
+    #[test]
+    fn inode_numbers_are_sequential_and_refilled_early() {
+        let mut changes = changes();
+        let mut last = 0;
+        for _ in 0..4096 + 10 {
+            let next = changes.next_inode(MS).unwrap().raw();
+            assert!(next > last, "{next} after {last}");
+            last = next;
+            make(&mut changes, "n", MS);
+            changes.end(1, MS);
+            if changes.wants_numbers() {
+                changes.reserved(InodeId::from_raw(20_480), 4096);
+            }
+        }
+        assert_eq!(last, 20_480 + 9);
+    }
+
+    #[test]
+    fn ack_waits_for_earlier_ops() {
+        let mut changes = changes();
+        changes.queue_ack("at once");
+        assert_eq!(changes.take_ready_acks(), ["at once"]);
+        make(&mut changes, "n", MS);
+        changes.queue_ack("later");
+        make(&mut changes, "m", MS);
+        assert_eq!((changes.due(), changes.take_ready_acks()), (Some(Duration::ZERO), vec![]));
+        changes.end(1, MS);
+        assert_eq!(changes.take_ready_acks(), ["later"]);
+    }
+
+    #[test]
+    fn rejection_stops_local_ops_and_dropped_ops_count_as_sent() {
+        let mut changes = changes();
+        make(&mut changes, "m", MS);
+        assert!(!changes.refused(FsError::NotFound, MS).unwrap().is_lost && !changes.is_sent(1));
+        assert_eq!(changes.next_inode(2 * MS), None);
+        assert!(changes.refused(FsError::NotFound, MS).unwrap().is_lost);
+        assert!(changes.is_sent(1) && changes.directories().is_empty());
+    }
+
+    #[test]
+    fn reserved_inode_numbers_expire() {
+        let mut changes = OpQueue::<()>::new(20 * MS);
+        changes.permitted();
+        changes.reserved_at(InodeId::from_raw(4096), 4096, MS);
+        assert!(changes.next_inode(NUMBERS_FOR).is_some() && changes.next_inode(NUMBERS_FOR + MS).is_none());
+        changes.expire_numbers(NUMBERS_FOR + MS);
+        assert!(changes.wants_numbers());
+    }
+}
