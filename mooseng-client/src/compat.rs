@@ -1,7 +1,7 @@
 //! Deprecated items that earlier releases exported. They keep programs written for those releases compiling.
 //!
-//! `Client::connect` and `Client::connect_with` cannot have their old signatures back: the cluster refuses a client without a
-//! key. Pass the result of [`ClientConfig::read_key`](crate::ClientConfig::read_key).
+//! `Client::connect` and `Client::connect_with` cannot have their old signatures back: the cluster refuses a client
+//! without a key. Pass the result of [`ClientConfig::read_key`](crate::ClientConfig::read_key).
 
 pub(crate) mod aliases;
 mod methods;
@@ -11,7 +11,8 @@ pub mod session;
 use crate::OpenFile;
 use crate::file::Pages;
 
-/// The error of [`ClientConfig::parse`](crate::ClientConfig::parse) and [`ClientConfig::check`](crate::ClientConfig::check).
+/// The error of [`ClientConfig::parse`](crate::ClientConfig::parse) and
+/// [`ClientConfig::check`](crate::ClientConfig::check).
 #[deprecated(note = "use mooseng_env::config::ConfigError")]
 pub type ConfigError = mooseng_env::config::ConfigError;
 

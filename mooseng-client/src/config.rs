@@ -70,7 +70,8 @@ pub struct ClientConfig {
     /// Declares that no other mount changes the files that this one uses. The kernel then buffers writes in its cache
     /// and trusts its own sizes and times.
     pub exclusive: bool,
-    /// How long a thread polls for the kernel's next request before it sleeps, in microseconds; with 0 it sleeps at once.
+    /// How long a thread polls for the kernel's next request before it sleeps, in microseconds; with 0 it sleeps at
+    /// once.
     pub poll_us: u16,
     /// How long a new small file's content may wait after close to be batched with others, in milliseconds; with 0 the
     /// close waits for the write.
@@ -85,8 +86,8 @@ pub struct ClientConfig {
     pub attr_timeout_ms: u64,
     /// How long names may be cached without a read lease, in milliseconds.
     pub entry_timeout_ms: u64,
-    /// How long a call is retried before it fails with `EIO` and its dirty data is dropped, in milliseconds (a soft mount). The default,
-    /// [`ClientConfig::RETRY_FOREVER`], waits out any outage (a hard mount).
+    /// How long a call is retried before it fails with `EIO` and its dirty data is dropped, in milliseconds (a soft
+    /// mount). The default, [`ClientConfig::RETRY_FOREVER`], waits out any outage (a hard mount).
     pub retry_ms: u64,
     /// Allows access by users other than the one who mounted; always on for root.
     pub allow_other: bool,

@@ -43,8 +43,8 @@ use crate::fs::inode::OpenFile;
 
 /// The largest write and read of one request.
 const REQUEST_MAX: u32 = 1 << 20;
-/// Background requests (read-ahead, write-back, direct I/O) that may be in progress. Hundreds of stalled readers must leave
-/// room for those of healthy files.
+/// Background requests (read-ahead, write-back, direct I/O) that may be in progress. Hundreds of stalled readers must
+/// leave room for those of healthy files.
 pub(crate) const BACKGROUND_MAX: u16 = 512;
 /// With this many of them in progress the kernel skips optional read-ahead and write-back.
 const CONGESTION_THRESHOLD: u16 = 48;

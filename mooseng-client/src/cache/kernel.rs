@@ -150,8 +150,8 @@ impl MetaCache {
         !leased_at.is_zero() && now < leased_at + IN_FLIGHT
     }
 
-    /// Grants a kernel lease on a listing requested at `requested_at`. It ends at once if there is no read lease or the names
-    /// are stale.
+    /// Grants a kernel lease on a listing requested at `requested_at`. It ends at once if there is no read lease or the
+    /// names are stale.
     pub fn kernel_lease_listing(&mut self, directory: InodeId, requested_at: RequestStamp, now: Duration) {
         let is_leased = self.are_leased(now) && !self.changes.is_since(directory, requested_at, now);
         if !self.grant_kernel_lease(directory, now, |object| is_leased && object.lease.may_cache()) {

@@ -1,7 +1,7 @@
 //! The complete settings of a client.
 //!
-//! Programs may build a [`ClientConfig`] with a struct literal, so it cannot get new fields. New settings go into [`ClientOptions`].
-//! Both share one flat configuration file.
+//! Programs may build a [`ClientConfig`] with a struct literal, so it cannot get new fields. New settings go into
+//! [`ClientOptions`]. Both share one flat configuration file.
 
 use std::fmt;
 use std::ops::RangeInclusive;

@@ -125,7 +125,8 @@ pub struct LocateJob {
     pub(crate) request_stamp: u64,
 }
 
-/// The result of an action, with the masters' reply and the time of the request (see [`File::apply_attr`](super::File::learn)).
+/// The result of an action, with the masters' reply and the time of the request (see
+/// [`File::apply_attr`](super::File::apply_attr)).
 #[derive(Debug)]
 pub enum Event {
     /// The result of [`Action::Grant`].

@@ -160,8 +160,8 @@ impl Content {
         }
     }
 
-    /// Caches attributes requested at `request_stamp`; `is_local` marks the reply to a local change. Returns whether they were
-    /// accepted.
+    /// Caches attributes requested at `request_stamp`; `is_local` marks the reply to a local change. Returns whether
+    /// they were accepted.
     pub(crate) fn apply_attr(
         &mut self,
         attr: Attr,

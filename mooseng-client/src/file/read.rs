@@ -3,6 +3,7 @@
 pub(crate) mod ahead;
 pub(crate) mod hedge;
 pub(crate) mod range;
+pub(crate) mod request;
 
 use std::time::Duration;
 
@@ -54,8 +55,9 @@ impl Source {
         }
     }
 
-    /// Whether a replica of this version has the bytes to read. A newer copy of a chunk does. A shard of another version belongs to
-    /// another layout: the same index then holds different blocks, under checksums that are valid all the same.
+    /// Whether a replica of this version has the bytes to read. A newer copy of a chunk does. A shard of another
+    /// version belongs to another layout: the same index then holds different blocks, under checksums that are valid
+    /// all the same.
     #[must_use]
     pub fn accepts(&self, version: u32) -> bool {
         match self.code {

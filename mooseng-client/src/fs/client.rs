@@ -427,8 +427,8 @@ impl Client {
         lock(&self.remembered).get(&inode).copied()
     }
 
-    /// Returns attributes requested at stamp `requested_at` as local programs should see them: including uncommitted local
-    /// writes, and never older than what the client has learned since.
+    /// Returns attributes requested at stamp `requested_at` as local programs should see them: including uncommitted
+    /// local writes, and never older than what the client has learned since.
     pub(crate) fn visible(&self, attr: Attr, requested_at: u64) -> Attr {
         let Some(inode) = self.loaded_inode(attr.inode) else { return attr };
         let mut core = inode.enter(self);

@@ -29,7 +29,8 @@ const HELPERS_MAX: usize = 7;
 pub(crate) enum WaitLimit {
     /// As long as the mount allows, or until the call is interrupted.
     Call,
-    /// For a short time, after which a stalled operation fails and keeps its dirty data. Other files need the thread too.
+    /// For a short time, after which a stalled operation fails and keeps its dirty data. Other files need the thread
+    /// too.
     Slice,
 }
 

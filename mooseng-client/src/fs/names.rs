@@ -96,8 +96,8 @@ impl Client {
     }
 
     fn cached_lookup(&self, parent: InodeId, name: &FileName) -> Option<Result<(Attr, Duration)>> {
-        let looked = self.meta_cache.enter().lookup(parent, name.as_bytes(), self.meta_cache.now());
-        match looked {
+        let lookup = self.meta_cache.enter().lookup(parent, name.as_bytes(), self.meta_cache.now());
+        match lookup {
             LookupResult::Found(cached) => {
                 // Files that are open here may have been written to.
                 let (attr, remaining) = self

@@ -28,7 +28,8 @@ const READ_AHEAD_TIMEOUT: Duration = Duration::from_secs(2);
 enum Mode {
     /// A program waits: the read retries for as long as the mount allows.
     Demand,
-    /// Read-ahead shares its workers and memory with other files. It never retries, and skips chunks whose servers are down.
+    /// Read-ahead shares its workers and memory with other files. It never retries, and skips chunks whose servers are
+    /// down.
     Ahead,
 }
 

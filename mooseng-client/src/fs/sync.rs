@@ -10,7 +10,8 @@ use crate::types::RenameMode;
 use crate::{Result, lock};
 
 impl Client {
-    /// Flushes and syncs all files and names. Every file is tried. Fails once if accepted data was lost without a program being notified.
+    /// Flushes and syncs all files and names. Every file is tried. Fails once if accepted data was lost without a
+    /// program being notified.
     pub fn sync_all(self: &Arc<Self>) -> Result<()> {
         let mut outcome = self.masters.flush_ops();
         for inode in self.loaded_inodes() {
@@ -40,7 +41,8 @@ impl Client {
         self.masters.op_queue().check_rejections(Some(directory))
     }
 
-    /// Before a rename destroys the file at `to`, waits until the file at `from` is durable, and fails if it has lost data.
+    /// Before a rename destroys the file at `to`, waits until the file at `from` is durable, and fails if it has lost
+    /// data.
     pub(super) fn secure_replacement(
         self: &Arc<Self>,
         from: (InodeId, &FileName),

@@ -94,7 +94,8 @@ impl Calls {
         })
     }
 
-    /// Records a request with `bytes` of arguments, and waits until it may run. `None` if a stopping mount has refused it.
+    /// Records a request with `bytes` of arguments, and waits until it may run. `None` if a stopping mount has refused
+    /// it.
     pub(super) fn admit(&self, request: Request, reply: AnyReply, bytes: usize) -> Option<Ticket> {
         let mut now = self.clock.monotonic();
         let mut state = lock(&self.state);

@@ -1,7 +1,7 @@
 //! Virtual extended attributes through which `mooseng sync` and `mooseng umount` talk to the daemon of a mount.
 //!
-//! The kernel does not pass `sync(2)` and `syncfs(2)` to FUSE. It passes `getxattr(2)` in the `system` namespace from any
-//! user, without a lock and without a permission check.
+//! The kernel does not pass `sync(2)` and `syncfs(2)` to FUSE. It passes `getxattr(2)` in the `system` namespace from
+//! any user, without a lock and without a permission check.
 
 use super::FuseFs;
 use super::unreported::Scope;

@@ -269,7 +269,8 @@ impl OpenFiles {
         OpenList { as_of, inodes: self.open.keys().copied().collect() }
     }
 
-    /// Whether a file is open under a read lease alone. The masters keep it for a lapsed session only if they know of it.
+    /// Whether a file is open under a read lease alone. The masters keep it for a lapsed session only if they know of
+    /// it.
     #[must_use]
     pub fn has_unlisted(&self) -> bool {
         self.open.values().any(|entry| entry.is_open() && !entry.may_be_reported)

@@ -70,7 +70,8 @@ pub fn sync_mount(path: &Path) -> Result<PathBuf> {
 
 /// Syncs and unmounts the file system at `path`, and returns its mount point.
 ///
-/// It stays mounted if it is busy or the first sync fails. A mount without a daemon is detached, and reported as an error.
+/// It stays mounted if it is busy or the first sync fails. A mount without a daemon is detached, and reported as an
+/// error.
 pub fn unmount(path: &Path) -> Result<PathBuf> {
     let (resolved, point) = locate(path)?;
     if resolved != point {
@@ -119,8 +120,8 @@ fn sync(directory: &OwnedFd) -> Result<()> {
     let mut before = status(directory)?;
     // This queues a write for each dirty page of the kernel, but does not wait for the replies.
     let queued = rustix::fs::syncfs(directory);
-    // The kernel passes on requests in order, but keeps writes back while its background queue is full. The queue was not
-    // full when a request was sent if few others were outstanding then.
+    // The kernel passes on requests in order, but keeps writes back while its background queue is full. The queue was
+    // not full when a request was sent if few others were outstanding then.
     loop {
         let after = status(directory)?;
         let outstanding = after.received.saturating_sub(before.received) + before.in_progress;

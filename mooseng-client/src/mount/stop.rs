@@ -21,7 +21,8 @@ use crate::lock;
 pub(super) const EVENTS_MAX: usize = 16;
 /// How long programs may keep reading and closing files after the mount point is detached.
 const LINGER: Duration = Duration::from_secs(1);
-/// Passes over the kernel's dirty pages. If the last one still finds some, a program is writing faster than they are saved.
+/// Passes over the kernel's dirty pages. If the last one still finds some, a program is writing faster than they are
+/// saved.
 const WRITE_BACK_PASSES: usize = 4;
 /// Signals this close together count as one: a supervisor often forwards a signal that the process group got too.
 const SAME_SIGNAL: Duration = Duration::from_secs(1);

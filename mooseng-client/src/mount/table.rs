@@ -1,5 +1,5 @@
-//! The kernel's mount table (`proc(5)`). Unlike `stat(2)`, reading it sends no request to a daemon, which may be stuck, dead
-//! or this very process.
+//! The kernel's mount table (`proc(5)`). Unlike `stat(2)`, reading it sends no request to a daemon, which may be stuck,
+//! dead or this very process.
 
 use std::ffi::OsString;
 use std::os::fd::{AsRawFd as _, BorrowedFd};

@@ -73,8 +73,8 @@ impl DataCache {
         Some(Loading { cache: Arc::clone(self), key })
     }
 
-    /// The piece, after waiting for it if it is being read. A fetch that is stuck in the queue, behind those of other files, is
-    /// cancelled: the caller reads for itself.
+    /// The piece, after waiting for it if it is being read. A fetch that is stuck in the queue, behind those of other
+    /// files, is cancelled: the caller reads for itself.
     pub(crate) fn get(&self, key: PieceKey) -> Result<Option<Bytes>> {
         let waits = |inner: &mut Inner| {
             let is_loading = matches!(inner.pieces.get(&key), Some(None)) && !inner.abandoned.contains(&key);

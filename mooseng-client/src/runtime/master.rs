@@ -180,8 +180,8 @@ impl MasterClient {
         &self.watch
     }
 
-    /// Reclaims a session that has timed out, or opens a new one if it has ended; once, however many callers notice. `renewals` is the count
-    /// from before the request that was refused.
+    /// Reclaims a session that has timed out, or opens a new one if it has ended; once, however many callers notice.
+    /// `renewals` is the count from before the request that was refused.
     pub(crate) fn renew(&self, expired: SessionId, renewals: u64) -> Result<()> {
         let _renewing = lock(&self.renewing);
         if self.session().id != expired || self.renewals() != renewals {
@@ -274,7 +274,8 @@ impl MasterClient {
             let number = SequenceNumber::begin(session);
             let attempts = || self.attempts_in(session, limit, what, || make(number.meta()));
             match attempts() {
-                // A master may still apply it, and only the reply updates this client's cache. The FUSE layer has released the caller.
+                // A master may still apply it, and only the reply updates this client's cache. The FUSE layer has
+                // released the caller.
                 (Err(ClientError::Interrupted), true) => (interrupt::masked(attempts).0, true),
                 other => other,
             }

@@ -118,7 +118,8 @@ pub fn write_inline(meta: pb::RequestMeta, inode: InodeId, job: &InlineJob) -> p
     }
 }
 
-/// An inline write that the masters refuse unless the file has the `expected` content version. An append overwrites nothing and is not guarded.
+/// An inline write that the masters refuse unless the file has the `expected` content version. An append overwrites
+/// nothing and is not guarded.
 #[must_use]
 pub fn guarded_write_inline(
     meta: pb::RequestMeta,

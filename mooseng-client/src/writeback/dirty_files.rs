@@ -67,12 +67,14 @@ impl<T> DirtyFiles<T> {
         }
     }
 
-    /// Records the session's reservation from a keep-alive reply. `None`: the master is of a release without reservations.
+    /// Records the session's reservation from a keep-alive reply. `None`: the master is of a release without
+    /// reservations.
     pub fn set_reserved(&mut self, bytes: Option<u64>) {
         self.reserved_bytes = bytes.unwrap_or(u64::MAX);
     }
 
-    /// As [`DirtyFiles::hold`], for a file that needs `bytes` on chunkservers. They must fit into the reservation, and no write-back may be stalled.
+    /// As [`DirtyFiles::hold`], for a file that needs `bytes` on chunkservers. They must fit into the reservation, and
+    /// no write-back may be stalled.
     pub fn hold_sized(&mut self, inode: InodeId, bytes: u64, now: Duration) -> bool {
         if bytes == 0 {
             return self.hold(inode, now);

@@ -106,7 +106,8 @@ impl<T> OpQueue<T> {
         self.numbers.retain(|(_, until)| now < *until);
     }
 
-    /// Whether an `fsync` of the inode has to fail because the masters rejected an operation that concerned it. It does so once.
+    /// Whether an `fsync` of the inode has to fail because the masters rejected an operation that concerned it. It does
+    /// so once.
     pub fn take_rejection(&mut self, inode: InodeId) -> bool {
         self.rejections.take(inode)
     }

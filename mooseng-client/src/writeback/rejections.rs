@@ -1,7 +1,8 @@
-//! Handles delegated operations that the masters reject because another client changed the directory while this one was cut off. Pure.
+//! Handles delegated operations that the masters reject because another client changed the directory while this one was
+//! cut off. Pure.
 //!
-//! An operation is first replayed in a form that may not conflict, then diverted to `lost+found`, and dropped only if that fails too. The next
-//! `fsync` of each inode that it concerned fails.
+//! An operation is first replayed in a form that may not conflict, then diverted to `lost+found`, and dropped only if
+//! that fails too. The next `fsync` of each inode that it concerned fails.
 
 use std::collections::{BTreeSet, VecDeque};
 

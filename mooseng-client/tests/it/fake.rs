@@ -1,6 +1,9 @@
 //! Fake in-process masters and chunkservers: just enough of their contract to test a client, with fault injection. All
 //! of them share one [`World`].
 
+mod chunkserver;
+mod data;
+
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -23,7 +26,7 @@ pub(crate) fn key() -> PrincipalKey {
     Keyring::derive(&CLUSTER_KEY).of(Role::Client).clone()
 }
 
-type Answer = Result<Bytes, CallError>;
+type CallResult = Result<Bytes, CallError>;
 
 /// A fault to inject into the next request of a kind.
 #[derive(Debug, Clone)]
@@ -158,7 +161,7 @@ impl World {
             state.log.push(name);
             let fault = state.faults.iter().position(|(of, _)| *of == name);
             let fault = fault.and_then(|at| state.faults.remove(at)).map(|(_, fault)| fault);
-            let answer = match &fault {
+            let result = match &fault {
                 Some(Fault::NotLeader(leader)) => Err(CallError::NotLeader { leader: Some(leader.clone()) }),
                 Some(Fault::Unavailable) => Err(CallError::Unavailable { message: "busy".into() }),
                 Some(Fault::Refuse(refusal)) => Err(CallError::Refused(*refusal)),
@@ -171,7 +174,7 @@ impl World {
                 return;
             }
             if frame.header.flags & FLAG_ONE_WAY == 0 {
-                reply_with(&mut writer.lock().unwrap(), &frame, answer, &[]);
+                reply_with(&mut writer.lock().unwrap(), &frame, result, &[]);
             }
         }
     }
@@ -192,9 +195,9 @@ impl World {
             let mut state = self.state();
             state.log.push(rpc::name(frame.header.kind));
             let mut back = Vec::new();
-            let answer = state.chunk_request(id, &frame, &payload, &mut back);
+            let result = state.chunk_request(id, &frame, &payload, &mut back);
             drop(state);
-            reply_with(stream.writer(), &frame, answer, &back);
+            reply_with(stream.writer(), &frame, result, &back);
         }
     }
 }
@@ -223,8 +226,8 @@ fn listen(
     address
 }
 
-fn reply_with(writer: &mut FrameWriter, to: &Frame, answer: Answer, payload: &[u8]) {
-    let (flags, body) = match answer {
+fn reply_with(writer: &mut FrameWriter, to: &Frame, result: CallResult, payload: &[u8]) {
+    let (flags, body) = match result {
         Ok(body) => (FLAG_REPLY, body),
         Err(error) => (FLAG_REPLY | FLAG_ERROR, error.to_reply().encode_to_vec().into()),
     };
@@ -235,31 +238,31 @@ fn reply_with(writer: &mut FrameWriter, to: &Frame, answer: Answer, payload: &[u
     drop(std::io::Write::write_all(&mut socket, payload));
 }
 
-fn reply(message: &impl Message) -> Answer {
+fn reply(message: &impl Message) -> CallResult {
     Ok(message.encode_to_vec().into())
 }
 
-fn ask<R: Rpc>(frame: &Frame) -> R {
+fn decode_request<R: Rpc>(frame: &Frame) -> R {
     R::decode(frame.body.clone()).unwrap()
 }
 
 impl State {
-    fn once(&mut self, name: &'static str, frame: &Frame) -> Answer {
+    fn once(&mut self, name: &'static str, frame: &Frame) -> CallResult {
         let meta = meta_of(frame);
         if let Some(meta) = &meta {
             self.metas.push((name, *meta));
             if self.expired.contains(&meta.session) {
                 return Err(FsError::SessionExpired.into());
             }
-            if let Some(answer) = self.answers.get(&(meta.session, meta.seq)) {
-                return Ok(answer.clone());
+            if let Some(result) = self.answers.get(&(meta.session, meta.seq)) {
+                return Ok(result.clone());
             }
         }
-        let answer = self.names_request(frame);
-        if let (Some(meta), Ok(answer)) = (meta, &answer) {
-            self.answers.insert((meta.session, meta.seq), answer.clone());
+        let result = self.names_request(frame);
+        if let (Some(meta), Ok(result)) = (meta, &result) {
+            self.answers.insert((meta.session, meta.seq), result.clone());
         }
-        answer
+        result
     }
 
     fn now(&mut self) -> i64 {
@@ -276,12 +279,12 @@ impl State {
         Ok(self.nodes.get_mut(&inode).ok_or(FsError::NotFound)?)
     }
 
-    fn attr(&mut self, inode: u64) -> Answer {
+    fn attr(&mut self, inode: u64) -> CallResult {
         let attr = self.node(inode)?.attr;
         reply(&pb::AttrReply { attr: Some(attr), leased: self.gives_read_leases, ..Default::default() })
     }
 
-    fn changed(&mut self, inode: u64) -> Answer {
+    fn changed(&mut self, inode: u64) -> CallResult {
         let now = self.now();
         let attr = &mut self.node(inode)?.attr;
         (attr.mtime_ns, attr.ctime_ns) = (now, now);
@@ -289,7 +292,7 @@ impl State {
         self.attr(inode)
     }
 
-    fn names_request(&mut self, frame: &Frame) -> Answer {
+    fn names_request(&mut self, frame: &Frame) -> CallResult {
         match frame.header.kind {
             pb::OpenSessionRequest::KIND => {
                 let session = self.id();
@@ -298,7 +301,7 @@ impl State {
                 reply(&pb::OpenSessionReply { timeout_ms: 60_000, copies: 2, ..opened })
             }
             pb::ResumeSessionRequest::KIND => {
-                let request: pb::ResumeSessionRequest = ask(frame);
+                let request: pb::ResumeSessionRequest = decode_request(frame);
                 if self.expired.contains(&request.session) {
                     return Err(FsError::SessionExpired.into());
                 }
@@ -306,21 +309,21 @@ impl State {
                 reply(&pb::ResumeSessionReply { timeout_ms: 60_000, read_lease_ms, ..Default::default() })
             }
             pb::LookupRequest::KIND => {
-                let request: pb::LookupRequest = ask(frame);
+                let request: pb::LookupRequest = decode_request(frame);
                 let child = self.node(request.parent)?.children.get(&request.name[..]).copied();
                 self.attr(child.ok_or(FsError::NotFound)?)
             }
-            pb::GetAttrRequest::KIND => self.attr(ask::<pb::GetAttrRequest>(frame).inode),
-            pb::SetAttrRequest::KIND => self.set_attr(&ask(frame)),
-            pb::CreateRequest::KIND => self.create(ask(frame)),
+            pb::GetAttrRequest::KIND => self.attr(decode_request::<pb::GetAttrRequest>(frame).inode),
+            pb::SetAttrRequest::KIND => self.set_attr(&decode_request(frame)),
+            pb::CreateRequest::KIND => self.create(decode_request(frame)),
             pb::UnlinkRequest::KIND => {
-                let request: pb::UnlinkRequest = ask(frame);
+                let request: pb::UnlinkRequest = decode_request(frame);
                 self.node(request.parent)?.children.remove(&request.name[..]).ok_or(FsError::NotFound)?;
                 reply(&pb::Empty {})
             }
-            pb::ReaddirRequest::KIND => self.readdir(&ask(frame)),
+            pb::ReaddirRequest::KIND => self.readdir(&decode_request(frame)),
             pb::ReadlinkRequest::KIND => {
-                let target = self.node(ask::<pb::ReadlinkRequest>(frame).inode)?.target.clone();
+                let target = self.node(decode_request::<pb::ReadlinkRequest>(frame).inode)?.target.clone();
                 reply(&pb::ReadlinkReply { target })
             }
             pb::GetXattrRequest::KIND => Err(FsError::NoAttribute.into()),
@@ -331,17 +334,17 @@ impl State {
                 used_bytes: 0,
             }),
             pb::OpenRequest::KIND => {
-                let node = self.node(ask::<pb::OpenRequest>(frame).inode)?;
+                let node = self.node(decode_request::<pb::OpenRequest>(frame).inode)?;
                 let inline = node.inline.clone().map(Into::into);
                 reply(&pb::OpenReply { attr: Some(node.attr), inline })
             }
-            pb::LocateRequest::KIND => self.locate(&ask(frame)),
-            pb::GrantWriteRequest::KIND => self.grant(&ask(frame)),
-            pb::CommitWriteRequest::KIND => self.commit(&ask(frame)),
-            pb::WriteInlineRequest::KIND => self.write_inline(&ask(frame)),
-            pb::BatchRequest::KIND => self.batch(ask(frame)),
+            pb::LocateRequest::KIND => self.locate(&decode_request(frame)),
+            pb::GrantWriteRequest::KIND => self.grant(&decode_request(frame)),
+            pb::CommitWriteRequest::KIND => self.commit(&decode_request(frame)),
+            pb::WriteInlineRequest::KIND => self.write_inline(&decode_request(frame)),
+            pb::BatchRequest::KIND => self.batch(decode_request(frame)),
             pb::ReleaseLeaseRequest::KIND => {
-                let request: pb::ReleaseLeaseRequest = ask(frame);
+                let request: pb::ReleaseLeaseRequest = decode_request(frame);
                 let session = request.meta.map(|meta| meta.session);
                 for index in &request.indexes {
                     let chunk = self.node(request.inode)?.chunks.get_mut(index);
@@ -359,10 +362,10 @@ impl State {
         }
     }
 
-    fn batch(&mut self, request: pb::BatchRequest) -> Answer {
+    fn batch(&mut self, request: pb::BatchRequest) -> CallResult {
         let mut answers = Vec::new();
         for change in request.changes {
-            let answer = match change.change {
+            let result = match change.change {
                 Some(Change::WriteInline(it)) => self.write_inline(&it)?,
                 Some(Change::SetAttr(it)) => self.set_attr(&it)?,
                 Some(Change::CommitWrite(it)) => {
@@ -370,7 +373,7 @@ impl State {
                 }
                 other => panic!("{other:?}"),
             };
-            let mut attr = pb::AttrReply::decode(answer).unwrap().attr.unwrap();
+            let mut attr = pb::AttrReply::decode(result).unwrap().attr.unwrap();
             if let Some(created) = change.made_ns {
                 attr.ctime_ns = created;
                 self.node(attr.inode)?.attr = attr;
@@ -380,21 +383,7 @@ impl State {
         reply(&pb::BatchReply { answers })
     }
 
-    fn write_inline(&mut self, request: &pb::WriteInlineRequest) -> Answer {
-        let node = self.node(request.inode)?;
-        let offset = if request.append { node.attr.size as usize } else { request.offset as usize };
-        let end = offset + request.data.len();
-        if !node.chunks.is_empty() || end as u64 > INLINE_MAX {
-            return Err(FsError::Invalid.into());
-        }
-        let content = node.inline.get_or_insert_default();
-        content.resize(content.len().max(end), 0);
-        content[offset..end].copy_from_slice(&request.data);
-        node.attr.size = content.len() as u64;
-        self.changed(request.inode)
-    }
-
-    fn create(&mut self, request: pb::CreateRequest) -> Answer {
+    fn create(&mut self, request: pb::CreateRequest) -> CallResult {
         if self.node(request.parent)?.children.contains_key(&request.name[..]) {
             return Err(FsError::Exists.into());
         }
@@ -424,7 +413,7 @@ impl State {
         })
     }
 
-    fn set_attr(&mut self, request: &pb::SetAttrRequest) -> Answer {
+    fn set_attr(&mut self, request: &pb::SetAttrRequest) -> CallResult {
         let node = self.node(request.inode)?;
         if let Some(mode) = request.mode {
             node.attr.mode = mode;
@@ -449,7 +438,7 @@ impl State {
         self.changed(request.inode)
     }
 
-    fn readdir(&mut self, request: &pb::ReaddirRequest) -> Answer {
+    fn readdir(&mut self, request: &pb::ReaddirRequest) -> CallResult {
         let children: Vec<_> =
             self.node(request.inode)?.children.iter().map(|(name, inode)| (name.clone(), *inode)).collect();
         let mut entries = Vec::new();
@@ -470,208 +459,23 @@ impl State {
         let end = entries.len() < request.entries_max as usize;
         reply(&pb::ReaddirReply { entries, end, parent: 1, ..Default::default() })
     }
-
-    fn addresses(&self, servers: &[u32]) -> Vec<pb::ServerAddress> {
-        let address = |server: &u32| self.servers[server].address.clone();
-        servers.iter().map(|server| pb::ServerAddress { server: *server, address: address(server) }).collect()
-    }
-
-    fn locate(&mut self, request: &pb::LocateRequest) -> Answer {
-        let node = self.node(request.inode)?;
-        let (attr, inline) = (node.attr, node.inline.clone().map(Into::into));
-        let wanted = request.first_index..request.first_index + request.count;
-        let chunks: Vec<_> =
-            node.chunks.range(wanted).map(|(index, chunk)| (*index, chunk.clone())).collect();
-        let chunks = chunks
-            .into_iter()
-            .filter(|(_, chunk)| chunk.committed)
-            .map(|(index, chunk)| pb::ChunkLocation {
-                below: None,
-                index,
-                chunk: chunk.id,
-                version: chunk.version,
-                valid_length: chunk.valid_length,
-                servers: self.addresses(&chunk.servers),
-                token: Bytes::new(),
-                nearest: 0,
-                differs: false,
-                data_parts: 0,
-            })
-            .collect();
-        reply(&pb::LocateReply { attr: Some(attr), inline, chunks })
-    }
-
-    fn grant(&mut self, request: &pb::GrantWriteRequest) -> Answer {
-        let session = request.meta.as_ref().unwrap().session;
-        self.granted.push(request.failed_servers.clone());
-        let all: Vec<u32> = self.servers.keys().copied().collect();
-        let id = self.id();
-        let node = self.node(request.inode)?;
-        let inline = node.inline.clone().map(Into::into);
-        let fresh = !node.chunks.contains_key(&request.index);
-        let chunk =
-            node.chunks.entry(request.index).or_insert(Chunk { id, servers: all, ..Chunk::default() });
-        if chunk.lease.is_some_and(|holder| holder != session) {
-            return Err(FsError::LeaseHeld.into());
-        }
-        // The last server is never excluded.
-        if chunk.servers.iter().any(|server| !request.failed_servers.contains(server)) {
-            chunk.servers.retain(|server| !request.failed_servers.contains(server));
-        }
-        chunk.version += 1;
-        chunk.lease = Some(session);
-        let chunk = chunk.clone();
-        reply(&pb::GrantWriteReply {
-            chunk: chunk.id,
-            version: chunk.version,
-            servers: self.addresses(&chunk.servers),
-            valid_length: chunk.valid_length,
-            inline,
-            token: Bytes::new(),
-            fresh,
-            attr: None,
-            ..Default::default()
-        })
-    }
-
-    fn commit(&mut self, request: &pb::CommitWriteRequest) -> Answer {
-        let session = request.meta.as_ref().unwrap().session;
-        let node = self.node(request.inode)?;
-        for committed in &request.chunks {
-            let chunk = node.chunks.get_mut(&committed.index).ok_or(FsError::LeaseLost)?;
-            if chunk.lease != Some(session) || chunk.version != committed.version {
-                return Err(FsError::LeaseLost.into());
-            }
-            chunk.committed = true;
-            let inside = request.size_at_least.saturating_sub(u64::from(committed.index) * CHUNK_SIZE);
-            chunk.valid_length = chunk.valid_length.max(inside.min(CHUNK_SIZE) as u32);
-            if committed.release {
-                chunk.lease = None;
-            }
-            node.inline = None;
-        }
-        node.attr.size = node.attr.size.max(request.size_at_least);
-        self.changed(request.inode)
-    }
-
-    fn chunk_request(&mut self, id: u32, frame: &Frame, payload: &[u8], back: &mut Vec<u8>) -> Answer {
-        match frame.header.kind {
-            pb::WriteChunkRequest::KIND => {
-                let request: pb::WriteChunkRequest = ask(frame);
-                let chunk = Part::whole(ChunkId::from_raw(request.chunk));
-                let offset = request.offset.into();
-                assert!(checksum::matches(chunk, offset, payload, &request.checksums));
-                self.along(id, &request.chain, |server| {
-                    let copy = server.adopt(request.chunk, request.version)?;
-                    let end = request.offset as usize + payload.len();
-                    copy.resize(copy.len().max(end), 0);
-                    copy[request.offset as usize..end].copy_from_slice(payload);
-                    if request.sync {
-                        server.synced.insert(request.chunk);
-                    } else {
-                        server.synced.remove(&request.chunk);
-                    }
-                    Ok(())
-                })?;
-                reply(&pb::WriteChunkReply {})
-            }
-            pb::SyncChunkRequest::KIND => {
-                let request: pb::SyncChunkRequest = ask(frame);
-                self.along(id, &request.chain, |server| {
-                    server.adopt(request.chunk, request.version)?;
-                    server.synced.insert(request.chunk);
-                    Ok(())
-                })?;
-                reply(&pb::SyncChunkReply {})
-            }
-            pb::TruncateChunkRequest::KIND => {
-                let request: pb::TruncateChunkRequest = ask(frame);
-                self.along(id, &request.chain, |server| {
-                    server.adopt(request.chunk, request.version)?.resize(request.length as usize, 0);
-                    Ok(())
-                })?;
-                reply(&pb::TruncateChunkReply {})
-            }
-            _ => self.read(id, &ask(frame), back),
-        }
-    }
-
-    fn along(
-        &mut self,
-        first: u32,
-        behind: &[pb::ServerAddress],
-        mut act: impl FnMut(&mut Server) -> Result<(), ChunkCause>,
-    ) -> Result<(), CallError> {
-        for id in std::iter::once(first).chain(behind.iter().map(|server| server.server)) {
-            let server = self.servers.get_mut(&id).unwrap();
-            let outcome = match (server.broken, server.full) {
-                (true, _) => Err(ChunkCause::DiskFailed),
-                (_, true) => Err(ChunkCause::Full),
-                _ => act(server),
-            };
-            outcome.map_err(|cause| CallError::Chunk {
-                server: (id != first).then_some(ServerId::from_raw(id)),
-                cause,
-                message: String::new(),
-            })?;
-        }
-        Ok(())
-    }
-
-    fn read(&mut self, id: u32, request: &pb::ReadChunkRequest, back: &mut Vec<u8>) -> Answer {
-        let server = &self.servers[&id];
-        if server.broken {
-            return Err(fault(ChunkCause::DiskFailed));
-        }
-        let (version, copy) = server.copies.get(&request.chunk).ok_or_else(|| fault(ChunkCause::NoCopy))?;
-        if *version < request.version {
-            return Err(fault(ChunkCause::Stale));
-        }
-        let block = BLOCK_SIZE as usize;
-        let from = (request.offset as usize / block * block).min(copy.len());
-        let to = ((request.offset + request.length) as usize).next_multiple_of(block).min(copy.len());
-        back.extend_from_slice(&copy[from..to]);
-        let checksums = checksum::of_range(Part::whole(ChunkId::from_raw(request.chunk)), from as u64, back);
-        if server.damaged
-            && let Some(byte) = back.first_mut()
-        {
-            *byte ^= 1;
-        }
-        reply(&pb::ReadChunkReply {
-            version: *version,
-            copy_length: copy.len() as u32,
-            offset: from as u32,
-            checksums,
-        })
-    }
 }
 
 fn fault(cause: ChunkCause) -> CallError {
     CallError::Chunk { server: None, cause, message: String::new() }
 }
 
-impl Server {
-    fn adopt(&mut self, chunk: u64, version: u32) -> Result<&mut Vec<u8>, ChunkCause> {
-        let (mine, copy) = self.copies.entry(chunk).or_default();
-        if *mine > version {
-            return Err(ChunkCause::Fenced);
-        }
-        *mine = version;
-        Ok(copy)
-    }
-}
-
 /// The request's number: field 1 of every mutation is its meta.
 fn meta_of(frame: &Frame) -> Option<pb::RequestMeta> {
     match frame.header.kind {
-        pb::SetAttrRequest::KIND => ask::<pb::SetAttrRequest>(frame).meta,
-        pb::CreateRequest::KIND => ask::<pb::CreateRequest>(frame).meta,
-        pb::UnlinkRequest::KIND => ask::<pb::UnlinkRequest>(frame).meta,
-        pb::GrantWriteRequest::KIND => ask::<pb::GrantWriteRequest>(frame).meta,
-        pb::CommitWriteRequest::KIND => ask::<pb::CommitWriteRequest>(frame).meta,
-        pb::WriteInlineRequest::KIND => ask::<pb::WriteInlineRequest>(frame).meta,
-        pb::ReleaseLeaseRequest::KIND => ask::<pb::ReleaseLeaseRequest>(frame).meta,
-        pb::BatchRequest::KIND => ask::<pb::BatchRequest>(frame).meta,
+        pb::SetAttrRequest::KIND => decode_request::<pb::SetAttrRequest>(frame).meta,
+        pb::CreateRequest::KIND => decode_request::<pb::CreateRequest>(frame).meta,
+        pb::UnlinkRequest::KIND => decode_request::<pb::UnlinkRequest>(frame).meta,
+        pb::GrantWriteRequest::KIND => decode_request::<pb::GrantWriteRequest>(frame).meta,
+        pb::CommitWriteRequest::KIND => decode_request::<pb::CommitWriteRequest>(frame).meta,
+        pb::WriteInlineRequest::KIND => decode_request::<pb::WriteInlineRequest>(frame).meta,
+        pb::ReleaseLeaseRequest::KIND => decode_request::<pb::ReleaseLeaseRequest>(frame).meta,
+        pb::BatchRequest::KIND => decode_request::<pb::BatchRequest>(frame).meta,
         _ => None,
     }
 }

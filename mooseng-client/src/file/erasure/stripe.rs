@@ -13,7 +13,8 @@ use mooseng_types::{BLOCK_SIZE, ChunkCause, Code, ServerId};
 
 use crate::file::read::Source;
 use crate::file::read::hedge::HedgePolicy;
-use crate::file::read::range::{ReadReply, ReadRequest, is_transient, padded};
+use crate::file::read::range::{is_transient, padded};
+use crate::file::read::request::{ReadReply, ReadRequest};
 
 /// The reader's next step.
 #[derive(Debug)]

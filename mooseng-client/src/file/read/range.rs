@@ -4,11 +4,12 @@
 //! next copy. A server refuses a whole range for one damaged block, so a read that hits damage continues one block at a
 //! time. Copies or shards that are damaged in different blocks still yield the complete data.
 //!
-//! A read fails only on evidence that a block is lost: every server has replied that it cannot supply the block, and has done so
-//! again after the masters have confirmed the layout. While any server is unavailable, the read retries until its timeout.
+//! A read fails only on evidence that a block is lost: every server has replied that it cannot supply the block, and
+//! has done so again after the masters have confirmed the layout. While any server is unavailable, the read retries
+//! until its timeout.
 //!
-//! If a server takes longer than usual ([`HedgePolicy`]), the read is hedged to the next copy and the first good reply wins.
-//! Copies that may differ are not hedged, because their order determines which is authoritative.
+//! If a server takes longer than usual ([`HedgePolicy`]), the read is hedged to the next copy and the first good reply
+//! wins. Copies that may differ are not hedged, because their order determines which is authoritative.
 //!
 //! A copy in doubt may lack data written before its server crashed, and is read only as a last resort. Of several, the
 //! one that the masters list first is used, so that all readers see the same data.
@@ -21,11 +22,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_env::BufferPool;
-use mooseng_protocol::checksum;
-use mooseng_types::{BLOCK_SIZE, ChunkCause, Part, ServerId};
+use mooseng_types::{BLOCK_SIZE, ChunkCause, ServerId};
 
 use super::Source;
 use super::hedge::HedgePolicy;
+use super::request::{ReadReply, ReadRequest};
 use crate::file::erasure::stripe::{StripeRead, StripeStep};
 use crate::{ClientError, Unreadable};
 
@@ -42,23 +43,6 @@ pub enum RangeStep {
     Done(Bytes),
 }
 
-/// A read request for one server.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ReadRequest {
-    /// The index among the source's servers.
-    pub place: usize,
-    /// The shard index; 0 for a full copy.
-    pub index: u8,
-    /// The offset in the copy or shard.
-    pub offset: u64,
-    /// The length in bytes.
-    pub length: u64,
-    /// Refuse the read if the copy is in doubt.
-    pub whole: bool,
-    /// Another copy is available, so do not wait long for a connection to this server.
-    pub others: bool,
-}
-
 /// A server that can be asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Holder {
@@ -72,52 +56,6 @@ struct Outstanding {
     holder: Holder,
     since: Duration,
     overdue: bool,
-}
-
-/// A server's reply.
-#[derive(Debug)]
-pub enum ReadReply {
-    /// Data from `offset` of the chunk, with the copy's length and the verification result of each block.
-    Bytes {
-        /// The offset of the data.
-        offset: u64,
-        /// The bytes; beyond `copy_length` the chunk reads as zero.
-        bytes: Bytes,
-        /// Blocks (by number in the chunk) that do not match their checksums.
-        damaged: Vec<u64>,
-        /// The length of the copy.
-        copy_length: u64,
-    },
-    /// The server cannot serve the read.
-    Fault(ChunkCause),
-}
-
-impl ReadReply {
-    /// Verifies a payload against its checksums. The payload starts at `payload.0` of the copy or shard and may extend
-    /// beyond the requested `range` on both sides.
-    #[must_use]
-    pub fn verified(
-        copy: Part,
-        payload: (u64, Bytes),
-        checksums: &[u32],
-        copy_length: u64,
-        range: (u64, u64),
-    ) -> Self {
-        let (begins, bytes) = payload;
-        let mut expected = checksums.iter();
-        let wrong = |(block, section): (u32, &[u8])| {
-            let right = expected.next() == Some(&checksum::of_section(copy, block, section));
-            (!right).then_some(u64::from(block))
-        };
-        let damaged = checksum::sections(begins, &bytes).filter_map(wrong).collect();
-        let end = (range.0 + range.1).min(begins + bytes.len() as u64);
-        // Trim the payload to the requested range.
-        let (offset, bytes) = match (begins <= range.0, range.0 <= end) {
-            (true, true) => (range.0, bytes.slice((range.0 - begins) as usize..(end - begins) as usize)),
-            _ => (begins, bytes),
-        };
-        Self::Bytes { offset, bytes, damaged, copy_length }
-    }
 }
 
 /// The backoff between rounds.

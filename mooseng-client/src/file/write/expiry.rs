@@ -1,7 +1,8 @@
-//! Bounds the age of dirty data: commits and syncs the chunks that have held it for too long, however busy the file is. Pure.
+//! Bounds the age of dirty data: commits and syncs the chunks that have held it for too long, however busy the file is.
+//! Pure.
 //!
-//! Age is kept per chunk. A fast sequential writer then has only its older chunks synced, and the erasure-coded chunk that it is filling is
-//! not cut short.
+//! Age is kept per chunk. A fast sequential writer then has only its older chunks synced, and the erasure-coded chunk
+//! that it is filling is not cut short.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ impl File {
     }
 }
 
-/// Commits and syncs the expired chunks of a file, and those before them: the end of a file must not appear without its beginning.
+/// Commits and syncs the expired chunks of a file, and those before them: the end of a file must not appear without its
+/// beginning.
 #[derive(Debug)]
 pub struct WriteBack {
     flush: Flush,

@@ -1,7 +1,8 @@
 //! Fencing of a file's dirty data after the client was cut off from the masters. Pure.
 //!
-//! Dirty data is written back, however old it is, unless another client has changed the file in the meantime. Then it would overwrite newer
-//! data, so it is *fenced*: the file reports [`Loss::Conflict`] and hands the data out for `lost+found`.
+//! Dirty data is written back, however old it is, unless another client has changed the file in the meantime. Then it
+//! would overwrite newer data, so it is *fenced*: the file reports [`Loss::Conflict`] and hands the data out for
+//! `lost+found`.
 
 use mooseng_types::ChunkIndex;
 

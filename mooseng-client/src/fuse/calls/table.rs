@@ -13,15 +13,15 @@ const STALLED: Duration = Duration::from_millis(10);
 /// An interrupted request may run until it is this old. The kernel sends an interrupt for every handled signal, and most
 /// programs do not expect `EINTR` from a file system that is working.
 pub(super) const GRACE: Duration = Duration::from_millis(600);
-/// The grace period of a close that follows a cancelled request of the same thread. A killed process closes its files one
-/// by one.
+/// The grace period of a close that follows a cancelled request of the same thread. A killed process closes its files
+/// one by one.
 const EXIT_GRACE: Duration = Duration::from_millis(20);
 /// How long after a cancelled request [`EXIT_GRACE`] applies.
 const EXIT_WINDOW: Duration = Duration::from_secs(1);
 /// How long a cancelled change has to report its real outcome before it is abandoned.
 pub(super) const UNWIND: Duration = Duration::from_millis(200);
-/// Kernel read-ahead fails after this long. The kernel then reads each page that a program needs with a request of its own,
-/// which can be interrupted and takes no place in the background queue.
+/// Kernel read-ahead fails after this long. The kernel then reads each page that a program needs with a request of its
+/// own, which can be interrupted and takes no place in the background queue.
 pub(super) const READ_AHEAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often `/proc` is read for one request.
 const INSPECT_INTERVAL: Duration = Duration::from_millis(200);
@@ -268,8 +268,8 @@ impl<R> Table<R> {
         entry.reply.as_mut()
     }
 
-    /// Whether an abandoned request on one of the same objects can still have an effect. The kernel has released its locks,
-    /// so only waiting keeps a late truncate or unlink from undoing what a program does next.
+    /// Whether an abandoned request on one of the same objects can still have an effect. The kernel has released its
+    /// locks, so only waiting keeps a late truncate or unlink from undoing what a program does next.
     pub(super) fn is_blocked(&self, key: Key) -> bool {
         if self.abandoned == 0 {
             return false;
@@ -324,7 +324,8 @@ impl<R> Table<R> {
         due
     }
 
-    /// Raises a request's token. Returns the reply once the request is abandoned: at once, or after [`UNWIND`] for a change.
+    /// Raises a request's token. Returns the reply once the request is abandoned: at once, or after [`UNWIND`] for a
+    /// change.
     pub(super) fn cancel(&mut self, key: Key, now: Duration) -> Option<R> {
         let entry = self.entry(key).filter(|entry| entry.is_cancellable())?;
         entry.token.raise();

@@ -1,7 +1,7 @@
 //! Invalidates the kernel's pages of files that other clients have changed.
 //!
-//! An invalidation waits in the kernel for every page that is being read. A file whose read is stalled gets a thread of its
-//! own, so that other files do not keep stale pages for as long as the outage lasts.
+//! An invalidation waits in the kernel for every page that is being read. A file whose read is stalled gets a thread of
+//! its own, so that other files do not keep stale pages for as long as the outage lasts.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! Reads copies from chunkservers. Requests are sent without waiting, and the reading thread receives the replies. A
 //! single request blocks like any other; the thread polls only after a second one is sent, as
-//! [`RangeRead`](crate::file::PartRead) decides.
+//! [`RangeRead`](crate::file::RangeRead) decides.
 //!
 //! A read that has its data waits for no other server. A connection with a late reply is kept: its next user skips that
 //! reply, and until then the reply's arrival shows that the server is responsive again.

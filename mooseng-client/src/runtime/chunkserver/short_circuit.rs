@@ -119,8 +119,8 @@ impl LocalCopies {
         }
     }
 
-    /// Reads from a copy's file; returns `None` if the read must go to its server. `request_descriptor` requests that the
-    /// descriptor be sent to a mailbox.
+    /// Reads from a copy's file; returns `None` if the read must go to its server. `request_descriptor` requests that
+    /// the descriptor be sent to a mailbox.
     pub(crate) fn read(
         &self,
         source: &Source,

@@ -1,6 +1,7 @@
 //! Tests of range reads from copies that are intact, damaged, in doubt, silent or slow.
 
-use mooseng_types::{ChunkId, ChunkVersion};
+use mooseng_protocol::checksum;
+use mooseng_types::{ChunkId, ChunkVersion, Part};
 
 use super::*;
 use crate::chunk::{ChunkRef, Placement};
@@ -332,8 +333,8 @@ fn diverged_copies_are_not_hedged() {
     assert_eq!(outstanding(&mut range_read, &mut hedging, ms(5000)), 1);
 }
 
-/// Drives a read of blocks 0 to 3 on a virtual clock. `serve` gives each reply from the request and the time. Returns the outcome
-/// and when it came.
+/// Drives a read of blocks 0 to 3 on a virtual clock. `serve` gives each reply from the request and the time. Returns
+/// the outcome and when it came.
 fn drive(
     source: &Source,
     time_limit: Duration,
