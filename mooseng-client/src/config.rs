@@ -70,7 +70,8 @@ pub struct ClientConfig {
     /// Declares that no other mount changes the files that this one uses. The kernel then buffers writes in its cache
     /// and trusts its own sizes and times.
     pub exclusive: bool,
-    /// How long a thread polls for the kernel's next request before it sleeps, in microseconds; with 0 it sleeps at once.
+    /// How long a thread polls for the kernel's next request before it sleeps, in microseconds; with 0 it sleeps at
+    /// once.
     pub poll_us: u16,
     /// How long a new small file's content may wait after close to be batched with others, in milliseconds; with 0 the
     /// close waits for the write.
@@ -85,8 +86,8 @@ pub struct ClientConfig {
     pub attr_timeout_ms: u64,
     /// How long names may be cached without a read lease, in milliseconds.
     pub entry_timeout_ms: u64,
-    /// How long a call is retried before it fails with `EIO` and its dirty data is dropped, in milliseconds (a soft mount). The default,
-    /// [`ClientConfig::RETRY_FOREVER`], waits out any outage (a hard mount).
+    /// How long a call is retried before it fails with `EIO` and its dirty data is dropped, in milliseconds (a soft
+    /// mount). The default, [`ClientConfig::RETRY_FOREVER`], waits out any outage (a hard mount).
     pub retry_ms: u64,
     /// Allows access by users other than the one who mounted; always on for root.
     pub allow_other: bool,
@@ -166,7 +167,7 @@ impl ClientConfig {
 
     /// Returns how long a name and its attributes may be cached together.
     #[must_use]
-    pub fn believed(&self) -> Duration {
+    pub fn cache_ttl(&self) -> Duration {
         Duration::from_millis(self.attr_timeout_ms.min(self.entry_timeout_ms))
     }
 
@@ -179,7 +180,7 @@ impl ClientConfig {
     pub fn check(&self) -> Result<(), ConfigError> {
         let bad = |key, problem: String| Err(ConfigError::value(key, problem));
         if self.masters.is_empty() {
-            return bad("masters", "name at least one, as \"host:port\"".into());
+            return bad("masters", "specify at least one, as \"host:port\"".into());
         }
         if let Some(wrong) = self.masters.iter().find(|address| !has_port(address)) {
             return bad("masters", format!("{wrong:?} is not \"host:port\""));
@@ -211,7 +212,7 @@ impl ClientConfig {
 
     /// Returns the supported format levels. For a configuration that was not [checked](ClientConfig::check), these may
     /// exceed `level_max`.
-    pub(crate) fn levels(&self) -> Levels {
+    pub(crate) fn format_versions(&self) -> Levels {
         config::levels(self.level_max).unwrap_or(SUPPORTED)
     }
 
@@ -230,13 +231,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shipped_example_says_what_the_defaults_are() {
+    fn example_config_matches_defaults() {
         let example = include_str!("../../examples/mooseng-mount.toml");
         assert_eq!(ClientConfig::parse(example).unwrap(), ClientConfig::default());
     }
 
     #[test]
-    fn a_mount_is_read_only_by_either_word() {
+    fn read_only_is_set_by_key_or_flag() {
         for text in ["options = [\"ro\"]", "read_only = true"] {
             assert!(ClientConfig::parse(text).unwrap().read_only, "{text}");
         }
@@ -244,8 +245,8 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_named() {
-        for (text, says) in [
+    fn invalid_settings_are_named_in_the_error() {
+        for (text, expected) in [
             ("mastres = []", "mastres"),
             ("masters = []", "masters"),
             ("masters = [\"host\"]", "host:port"),
@@ -258,7 +259,7 @@ mod tests {
             ("options = [\"exec\"]", "exec"),
         ] {
             let error = ClientConfig::parse(text).unwrap_err().to_string();
-            assert!(error.contains(says), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

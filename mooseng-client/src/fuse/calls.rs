@@ -94,7 +94,8 @@ impl Calls {
         })
     }
 
-    /// Records a request with `bytes` of arguments, and waits until it may run. `None` if a stopping mount has refused it.
+    /// Records a request with `bytes` of arguments, and waits until it may run. `None` if a stopping mount has refused
+    /// it.
     pub(super) fn admit(&self, request: Request, reply: AnyReply, bytes: usize) -> Option<Ticket> {
         let mut now = self.clock.monotonic();
         let mut state = lock(&self.state);
@@ -240,8 +241,8 @@ impl Calls {
         let mut state = lock(&self.state);
         let received = state.table.received();
         while let Some(stalls_at) = state.table.read_stalls_at(inode, received) {
-            let Some(left) = stalls_at.checked_sub(self.clock.monotonic()) else { return false };
-            state = wait(&self.ended, state, left);
+            let Some(remaining) = stalls_at.checked_sub(self.clock.monotonic()) else { return false };
+            state = wait(&self.ended, state, remaining);
         }
         true
     }
