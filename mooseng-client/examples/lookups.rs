@@ -16,7 +16,7 @@ use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::PrincipalKey;
 use mooseng_protocol::transport::FrameStream;
-use mooseng_types::level::SUPPORTED;
+use mooseng_types::format_version::SUPPORTED;
 
 const USAGE: &str = "usage: lookups KEY MASTERS CALLERS FIRST COUNT SECONDS";
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -17,7 +17,7 @@ use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::PrincipalKey;
 use mooseng_protocol::transport::FrameStream;
-use mooseng_types::level::SUPPORTED;
+use mooseng_types::format_version::SUPPORTED;
 
 const USAGE: &str = "usage: probe KEY MASTERS DIRECTORY NAME SECONDS";
 /// The pause between attempts; the measured times are at least ten times longer.

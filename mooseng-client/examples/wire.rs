@@ -21,7 +21,7 @@ use mooseng_protocol::principal::PrincipalKey;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::FrameStream;
 use mooseng_protocol::{convert, handshake, pb};
-use mooseng_types::level::SUPPORTED;
+use mooseng_types::format_version::SUPPORTED;
 use mooseng_types::{CellId, FileKind, InodeId};
 
 #[global_allocator]

@@ -8,8 +8,8 @@ use std::time::Duration;
 use mooseng_env::config::{self, ConfigError};
 use mooseng_env::secret::Secret;
 use mooseng_protocol::principal::PrincipalKey;
-use mooseng_types::level::SUPPORTED;
-use mooseng_types::{ClusterId, Levels};
+use mooseng_types::format_version::SUPPORTED;
+use mooseng_types::{ClusterId, FormatVersions};
 use serde::Deserialize;
 
 pub use self::options::ClientOptions;
@@ -200,7 +200,7 @@ impl ClientConfig {
         if self.name_delay_ms > DELAY_MAX_MS {
             return bad("name_delay_ms", format!("at most {DELAY_MAX_MS}"));
         }
-        config::levels(self.level_max).map(|_| ())
+        config::format_versions(self.level_max).map(|_| ())
     }
 
     /// Reads the key that authenticates this client.
@@ -212,8 +212,8 @@ impl ClientConfig {
 
     /// Returns the supported format levels. For a configuration that was not [checked](ClientConfig::check), these may
     /// exceed `level_max`.
-    pub(crate) fn format_versions(&self) -> Levels {
-        config::levels(self.level_max).unwrap_or(SUPPORTED)
+    pub(crate) fn format_versions(&self) -> FormatVersions {
+        config::format_versions(self.level_max).unwrap_or(SUPPORTED)
     }
 
     /// Returns the required cluster id; zero for any.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mooseng_env::{BufferPool, Clock, Entropy, SystemClock, SystemEntropy, Threads};
-use mooseng_protocol::door::{MovedBytes, Snapshot};
+use mooseng_protocol::rpc_metrics::{ByteCounts, Snapshot};
 use mooseng_protocol::principal::PrincipalKey;
 use mooseng_types::{Attr, InodeId};
 
@@ -211,7 +211,7 @@ impl Client {
 
     fn log_requests(&self) {
         let Snapshot { requests, moved, .. } = self.requests();
-        let MovedBytes { received, sent, shortcut } = moved;
+        let ByteCounts { received, sent, shortcut } = moved;
         tracing::debug!(received, sent, shortcut, "bytes");
         for row in requests {
             tracing::debug!(

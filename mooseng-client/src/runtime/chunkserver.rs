@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use mooseng_env::{Buffer, BufferPool, Clock, waits};
-use mooseng_protocol::door::{Entered, Outcome};
+use mooseng_protocol::rpc_metrics::{InFlight, Outcome};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::{CallError, TransportError};
@@ -48,7 +48,7 @@ const SERVERS_MAX: usize = 4096;
 struct Sent {
     stream: FrameStream,
     request: u64,
-    entered: Entered,
+    entered: InFlight,
 }
 
 /// The client of all chunkservers, shared by all threads.

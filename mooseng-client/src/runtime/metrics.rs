@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use mooseng_env::Clock;
-use mooseng_protocol::door::{Door, Entered, Moved, Outcome, Snapshot};
+use mooseng_protocol::rpc_metrics::{RpcMetrics, InFlight, ByteCounters, Outcome, Snapshot};
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::Mux;
@@ -12,14 +12,14 @@ use mooseng_protocol::transport::Mux;
 /// RPC metrics with a clock.
 #[derive(Debug)]
 pub(crate) struct RpcMetrics {
-    metrics: Door,
+    metrics: RpcMetrics,
     clock: Arc<dyn Clock>,
 }
 
 impl RpcMetrics {
     /// Creates empty metrics.
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
-        Arc::new(Self { metrics: Door::default(), clock })
+        Arc::new(Self { metrics: RpcMetrics::default(), clock })
     }
 
     /// Measures a request of this kind; `exchange` sends it and waits for the reply.
@@ -34,12 +34,12 @@ impl RpcMetrics {
     }
 
     /// Records the start of a request. Pass its outcome to [`RpcMetrics::leave`].
-    pub(crate) fn enter<R: Rpc>(&self) -> Entered {
+    pub(crate) fn enter<R: Rpc>(&self) -> InFlight {
         self.metrics.enter(R::KIND, self.clock.monotonic())
     }
 
     /// Records that a request was answered or abandoned.
-    pub(crate) fn leave(&self, entered: Entered, outcome: Outcome) {
+    pub(crate) fn leave(&self, entered: InFlight, outcome: Outcome) {
         self.metrics.leave(entered, outcome, self.clock.monotonic());
     }
 
@@ -58,7 +58,7 @@ impl RpcMetrics {
     }
 
     /// Returns the counters of chunk data transferred.
-    pub(crate) fn moved(&self) -> &Moved {
+    pub(crate) fn moved(&self) -> &ByteCounters {
         self.metrics.moved()
     }
 

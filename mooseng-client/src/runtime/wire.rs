@@ -12,7 +12,7 @@ use mooseng_protocol::principal::PrincipalKey;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::FrameStream;
-use mooseng_types::{ClusterId, Levels};
+use mooseng_types::{ClusterId, FormatVersions};
 use prost::Message as _;
 
 use super::metrics::RpcMetrics;
@@ -24,7 +24,7 @@ pub(crate) struct Identity {
     pub(crate) name: String,
     /// All zeros to accept the masters' cluster id.
     pub(crate) cluster: ClusterId,
-    pub(crate) format_versions: Levels,
+    pub(crate) format_versions: FormatVersions,
     /// The client key.
     pub(crate) key: PrincipalKey,
     /// Identifies this client's sessions. Sent only to masters.

@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-use mooseng_protocol::limits::{BATCH_MAX, HELD_BACK_MAX};
+use mooseng_protocol::limits::{BATCH_MAX, WRITE_BACK_MAX};
 use mooseng_types::{FsError, InodeId};
 
 use super::dirty_files::DIRTY_FILES_MAX;
@@ -18,7 +18,7 @@ use crate::lease::AckQueue;
 
 /// Maximum queue length; further operations go to the masters directly. Each may involve two directories, and all are
 /// listed for a new leader.
-const WAITING_MAX: usize = (HELD_BACK_MAX - DIRTY_FILES_MAX) / 2;
+const WAITING_MAX: usize = (WRITE_BACK_MAX - DIRTY_FILES_MAX) / 2;
 /// More numbers are reserved when fewer than these are left.
 const NUMBERS_MIN: u64 = 2048;
 /// No further operations are made locally while the masters have not replied for this long. They may soon give a

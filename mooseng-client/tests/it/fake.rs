@@ -16,7 +16,7 @@ use mooseng_protocol::rpc::{self, Rpc};
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::{FrameStream, FrameWriter, Socket};
 use mooseng_protocol::{checksum, pb};
-use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkCause, ChunkId, FsError, INLINE_MAX, Part, ServerId};
+use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkCause, ChunkId, FsError, INLINE_MAX, ReplicaId, ServerId};
 use prost::Message;
 
 const CLUSTER_KEY: [u8; 32] = [7; 32];

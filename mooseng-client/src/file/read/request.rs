@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mooseng_protocol::checksum;
-use mooseng_types::{ChunkCause, Part};
+use mooseng_types::{ChunkCause, ReplicaId};
 
 /// A read request for one server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +44,7 @@ impl ReadReply {
     /// beyond the requested `range` on both sides.
     #[must_use]
     pub fn verified(
-        copy: Part,
+        copy: ReplicaId,
         payload: (u64, Bytes),
         checksums: &[u32],
         copy_length: u64,

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_env::{Buffer, BufferPool, waits};
-use mooseng_protocol::door::{Entered, Outcome};
+use mooseng_protocol::rpc_metrics::{InFlight, Outcome};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::{FrameStream, Socket};
-use mooseng_types::{ChunkCause, Part};
+use mooseng_types::{ChunkCause, ReplicaId};
 
 use super::ChunkClient;
 use super::pool::ServerConnections;
@@ -54,7 +54,7 @@ struct Pending {
     /// The connection was idle before: the server may have closed it meanwhile.
     was_idle: bool,
     request: u64,
-    entered: Entered,
+    entered: InFlight,
     reply: Option<pb::ReadChunkReply>,
     payload: Option<Buffer>,
     /// Payload bytes received.
@@ -165,7 +165,7 @@ impl<'a> PendingReads<'a> {
                 self.client.metrics.moved().received(payload.len());
                 let (begins, length) = (u64::from(reply.offset), u64::from(reply.copy_length));
                 let (chunk, range) = (source.chunk.chunk, (wanted.offset, wanted.length));
-                let replica = Part::new(chunk, wanted.index).unwrap_or(Part::whole(chunk));
+                let replica = ReplicaId::new(chunk, wanted.index).unwrap_or(ReplicaId::whole(chunk));
                 let result = ReadReply::verified(replica, (begins, payload), &reply.checksums, length, range);
                 match &result {
                     ReadReply::Bytes { damaged, .. } if !damaged.is_empty() && !pending.verify => {

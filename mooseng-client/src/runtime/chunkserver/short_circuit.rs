@@ -12,11 +12,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_env::disk::{FsDisk, PastCache};
-use mooseng_env::handover::Mailbox;
+use mooseng_env::disk::{FsDisk, CacheBypass};
+use mooseng_env::fd_passing::Mailbox;
 use mooseng_env::{BufferPool, Clock, DiskFile, Signal, waits};
 use mooseng_protocol::pb;
-use mooseng_types::{BLOCK_SIZE, Part, ServerId};
+use mooseng_types::{BLOCK_SIZE, ReplicaId, ServerId};
 
 use crate::file::{ReadReply, ReadRequest, Source};
 use crate::lock;
@@ -38,7 +38,7 @@ const AT_ONCE_MAX: usize = 6;
 const LATE: Duration = Duration::from_millis(100);
 
 /// Identifies a copy or shard on a server.
-type Key = (ServerId, Part);
+type Key = (ServerId, ReplicaId);
 
 /// Cached state of a copy.
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ struct Copy {
     descriptor: Option<Arc<Descriptor>>,
     /// No descriptor is requested before this time.
     not_before: Duration,
-    past_cache: PastCache,
+    past_cache: CacheBypass,
 }
 
 /// A short-circuit descriptor and the data needed to verify reads from it.
@@ -129,7 +129,7 @@ impl LocalCopies {
         request_descriptor: impl FnOnce(&pb::LendCopyRequest) -> Option<pb::LendCopyReply>,
     ) -> Option<ReadReply> {
         let server = source.servers.get(wanted.place)?.server;
-        let replica = Part::new(source.chunk.chunk, wanted.index)?;
+        let replica = ReplicaId::new(source.chunk.chunk, wanted.index)?;
         let key = (server, replica);
         let descriptor = match self.read_path(key, source, wanted) {
             ReadPath::Local(descriptor) => descriptor,
@@ -244,7 +244,7 @@ impl LocalCopies {
         let end = (wanted.offset + wanted.length).next_multiple_of(BLOCK_SIZE).min(copy_length);
         let length = end - start;
         let mut buffer = buffers.lend(usize::try_from(length).ok()?);
-        let is_long = PastCache::is_for(length, key.1.is_whole()) || end == copy_length;
+        let is_long = CacheBypass::is_for(length, key.1.is_whole()) || end == copy_length;
         let past_cache = is_long && !descriptor.file.is_cached(start, length) && {
             let now = self.clock.monotonic();
             lock(&self.copies).get_mut(&key).is_some_and(|copy| copy.past_cache.admit(now, start, length))
