@@ -7,6 +7,7 @@ pub(crate) mod chunkserver;
 pub(crate) mod data_cache;
 pub(crate) mod dirty_files;
 pub(crate) mod flusher;
+pub(crate) mod heap;
 pub(crate) mod incidents;
 pub(crate) mod kernel_leases;
 pub(crate) mod master;

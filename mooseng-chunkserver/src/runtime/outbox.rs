@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use mooseng_env::{Clock, Signal};
-use mooseng_protocol::rpc_metrics::{RpcMetrics, InFlight, Outcome};
+use mooseng_protocol::rpc_metrics::{self, RpcMetrics, Outcome};
 use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY, Header};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
@@ -63,7 +63,7 @@ pub(crate) struct Outbox {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InFlight {
     header: Header,
-    entered: InFlight,
+    entered: rpc_metrics::InFlight,
 }
 
 #[derive(Debug, Default)]

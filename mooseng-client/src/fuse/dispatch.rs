@@ -20,6 +20,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use self::polling::Polling;
 use crate::lock;
+use crate::runtime::heap::IdleTrim;
 
 /// The queue is checked after this many requests. The number is odd because sequential requests come in pairs: the
 /// kernel does not wait for the second half of a close.
@@ -226,17 +227,21 @@ impl Dispatcher {
     /// Parks until another thread passes on a turn. The thread parked longest is the watchdog for the active ones.
     fn wait_for_turn(&self) {
         let me = std::thread::current().id();
-        loop {
-            match self.place(me) {
-                None => return,
-                Some(0) => {
+        let (mut trim, mut since) = (IdleTrim::default(), None::<Instant>);
+        while let Some(place) = self.place(me) {
+            if let Some(since) = since.replace(Instant::now()) {
+                trim.waited(since.elapsed());
+            }
+            match (place, trim.timeout()) {
+                (0, _) => {
                     let begun = self.begun.load(Ordering::Relaxed);
                     std::thread::park_timeout(self.stuck);
                     if begun == self.begun.load(Ordering::Relaxed) && self.has_queued() {
                         self.take_turn(me);
                     }
                 }
-                Some(_) => std::thread::park(),
+                (_, Some(timeout)) => std::thread::park_timeout(timeout),
+                (_, None) => std::thread::park(),
             }
         }
     }

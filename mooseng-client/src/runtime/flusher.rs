@@ -11,6 +11,7 @@ use std::time::Duration;
 use mooseng_env::{Clock, Signal, Threads};
 use mooseng_types::{Attr, InodeId};
 
+use super::heap::IdleTrim;
 use crate::file::Piece;
 use crate::lock;
 
@@ -189,6 +190,7 @@ impl Schedule {
 
     /// Waits for a job; returns `None` once closed.
     pub(crate) fn next(&self) -> Option<Job> {
+        let mut trim = IdleTrim::default();
         let mut state = lock(&self.state);
         while !state.closed {
             if let Some(rescue) = state.rescues.pop_front() {
@@ -207,7 +209,9 @@ impl Schedule {
                 return Some(Job::File(inode, lane));
             }
             let sleep = first.map_or(SLEEP_MAX, |(due, ..)| due.saturating_sub(now).min(SLEEP_MAX));
-            state = self.changed.wait_timeout(state, sleep).unwrap_or_else(PoisonError::into_inner).0;
+            drop(self.changed.wait_timeout(state, sleep).unwrap_or_else(PoisonError::into_inner));
+            trim.waited(self.clock.monotonic().saturating_sub(now));
+            state = lock(&self.state);
         }
         None
     }

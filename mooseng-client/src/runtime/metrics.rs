@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use mooseng_env::Clock;
-use mooseng_protocol::rpc_metrics::{RpcMetrics, InFlight, ByteCounters, Outcome, Snapshot};
+use mooseng_protocol::rpc_metrics::{self, InFlight, ByteCounters, Outcome, Snapshot};
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::Mux;
@@ -12,14 +12,14 @@ use mooseng_protocol::transport::Mux;
 /// RPC metrics with a clock.
 #[derive(Debug)]
 pub(crate) struct RpcMetrics {
-    metrics: RpcMetrics,
+    metrics: rpc_metrics::RpcMetrics,
     clock: Arc<dyn Clock>,
 }
 
 impl RpcMetrics {
     /// Creates empty metrics.
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
-        Arc::new(Self { metrics: RpcMetrics::default(), clock })
+        Arc::new(Self { metrics: rpc_metrics::RpcMetrics::default(), clock })
     }
 
     /// Measures a request of this kind; `exchange` sends it and waits for the reply.

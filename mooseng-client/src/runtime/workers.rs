@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use mooseng_env::{Signal, Threads};
 
+use super::heap::IdleTrim;
 use crate::lock;
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -79,12 +80,26 @@ impl Shared {
     }
 
     fn work(&self) {
-        loop {
-            let waited =
-                self.work.wait_while(lock(&self.queue), |queue| queue.jobs.is_empty() && !queue.is_closed);
-            let Some(job) = waited.unwrap_or_else(PoisonError::into_inner).jobs.pop_front() else { return };
+        while let Some(job) = self.next() {
             job();
         }
+    }
+
+    /// Waits for a job; returns `None` once the queue is closed and empty.
+    fn next(&self) -> Option<Job> {
+        let is_idle = |queue: &mut Queue| queue.jobs.is_empty() && !queue.is_closed;
+        let mut trim = IdleTrim::default();
+        while let Some(timeout) = trim.timeout() {
+            let waited = self.work.wait_timeout_while(lock(&self.queue), timeout, is_idle);
+            let (mut queue, result) = waited.unwrap_or_else(PoisonError::into_inner);
+            if !result.timed_out() {
+                return queue.jobs.pop_front();
+            }
+            drop(queue);
+            trim.waited(timeout);
+        }
+        let waited = self.work.wait_while(lock(&self.queue), is_idle);
+        waited.unwrap_or_else(PoisonError::into_inner).jobs.pop_front()
     }
 }
 
