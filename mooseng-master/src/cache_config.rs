@@ -29,7 +29,7 @@ pub struct CacheConfig {
 
 /// The error for a cache size below the minimum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{0} bytes are too few for the cache of metadata: give at least {CACHE_BYTES_MIN}")]
+#[error("{0} bytes is too small for the metadata cache: give at least {CACHE_BYTES_MIN}")]
 pub struct TooSmall(pub u64);
 
 impl Table {
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shares_are_the_whole_cache_however_large_it_is() {
+    fn table_shares_sum_to_capacity() {
         assert_eq!(Table::ALL.map(Table::share_percent).iter().sum::<u64>(), 100);
         for capacity in [0, 99, 32 << 20, u64::MAX] {
             let sum = Table::ALL.map(|table| u128::from(table.share(capacity))).iter().sum::<u128>();
@@ -120,9 +120,9 @@ mod tests {
     }
 
     #[test]
-    fn a_cache_that_is_too_small_is_refused_with_what_would_do() {
+    fn too_small_cache_is_refused_with_minimum() {
         let refused = CacheConfig::checked(5000).unwrap_err().to_string();
-        assert_eq!(refused, "5000 bytes are too few for the cache of metadata: give at least 1048576");
+        assert_eq!(refused, "5000 bytes is too small for the metadata cache: give at least 1048576");
         assert_eq!(CacheConfig::checked(CACHE_BYTES_MIN), Ok(CacheConfig::new(CACHE_BYTES_MIN)));
     }
 

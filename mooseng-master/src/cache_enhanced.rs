@@ -8,7 +8,7 @@
 //!
 //! All stores of a process share one [`RowCache`], so a busy cell can use space that an idle one does not.
 
-mod hot;
+mod warm_up;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, TryLockError};
@@ -21,11 +21,11 @@ use quick_cache::{DefaultHashBuilder, Equivalent, Lifecycle, Weighter};
 
 use crate::cache_config::{CacheConfig, Table};
 
-pub use hot::HotRows;
+pub use warm_up::HotRows;
 
 /// The number of consecutive directory entries assumed to be cached if the first one is. Checking each would cost as
 /// much as reading it.
-const LIKE_THE_FIRST: usize = 32;
+const PROBE_EVERY: usize = 32;
 /// The maximum number of rows cached from a listing. Clients typically look up the names individually afterwards.
 const PREFETCHED_MAX: usize = 4096;
 /// The length of the key prefix of a directory's entries: the table tag and an inode number.
@@ -137,7 +137,7 @@ impl RowCache {
 
     /// Wraps `store` with this cache.
     #[must_use]
-    pub fn before<S: MetaStore>(&self, store: S) -> CachedStore<S> {
+    pub fn wrap<S: MetaStore>(&self, store: S) -> CachedStore<S> {
         let number = self.0.stores.fetch_add(1, Ordering::Relaxed);
         CachedStore { store, number, cache: self.clone() }
     }
@@ -166,7 +166,7 @@ impl StoreCache for RowCache {
         if self.0.capacity_bytes.swap(wanted, Ordering::Relaxed) == wanted {
             return;
         }
-        tracing::info!(bytes = wanted, "the cache of metadata has another size");
+        tracing::info!(bytes = wanted, "resized the metadata cache");
         for (table, cache) in Table::ALL.into_iter().zip(&self.0.tables) {
             cache.rows.set_capacity(table.share(wanted));
         }
@@ -239,7 +239,7 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
         let mut listed: Vec<(Box<[u8]>, Option<Row>)> = Vec::new();
         let (mut scanned, mut is_new) = (0_usize, false);
         self.store.scan(prefix, from, &mut |key, value| {
-            if scanned.is_multiple_of(LIKE_THE_FIRST) {
+            if scanned.is_multiple_of(PROBE_EVERY) {
                 is_new = !cached.contains_key(&self.wanted(key));
             }
             scanned += 1;

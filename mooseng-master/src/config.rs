@@ -1,6 +1,6 @@
 //! Parses and validates `mooseng-master.toml`.
 
-mod moved;
+mod obsolete;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use mooseng_types::{ClusterId, Levels, MasterId};
 use serde::Deserialize;
 
 use crate::cache_config::CacheConfig;
-use crate::core::{CoreConfig, DeskConfig, GroupConfig, Limits};
+use crate::core::{CoreConfig, GroupConfig, Limits, ServiceConfig};
 pub use crate::group::Peer;
 
 /// The raw configuration file. Every key is optional; `examples/mooseng-master.toml` shows the defaults.
@@ -142,7 +142,7 @@ impl Config {
                 levels: self.levels,
                 lost_group,
             },
-            desk: DeskConfig {
+            desk: ServiceConfig {
                 cluster: self.cluster,
                 copies: self.copies,
                 session_timeout: self.session_timeout,
@@ -155,7 +155,7 @@ impl Config {
 impl ConfigFile {
     /// Parses the text of a file without validating the values. The error names the line.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        moved::refuse(text)?;
+        obsolete::refuse(text)?;
         config::parse(text)
     }
 
@@ -177,8 +177,7 @@ impl ConfigFile {
             })?;
         }
         ensure(grpc.is_none_or(|address| is_loopback(address)), "grpc_listen", || {
-            "give an address of this machine alone, such as \"127.0.0.1:9431\": callers of gRPC prove nothing"
-                .into()
+            "give a loopback address, such as \"127.0.0.1:9431\": gRPC callers are not authenticated".into()
         })?;
         let names = self.peers.iter().map(|peer| &peer.name).chain([&self.name]);
         ensure(names.map(String::len).max() <= Some(TEXT_MAX), "name", || {
@@ -193,7 +192,7 @@ impl ConfigFile {
         let cluster = ClusterId::parse(&self.cluster_id).ok_or_else(|| {
             ConfigError::value(
                 "cluster_id",
-                "give 32 hexadecimal digits, the same for every part of the cluster",
+                "give 32 hexadecimal digits, the same for every node of the cluster",
             )
         })?;
         Ok(Config {
@@ -223,7 +222,7 @@ impl ConfigFile {
             format!("list this master, id {}", self.id)
         })?;
         ensure(self.peers.windows(2).all(|two| two[0].id != two[1].id), "peers", || {
-            "two have the same id: give each its own".into()
+            "two peers have the same id: give each a unique one".into()
         })?;
         ensure(self.peers.len() <= 16, "peers", || "list 16 masters at most".into())
     }
@@ -242,14 +241,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_example_shows_the_defaults() {
+    fn example_matches_defaults() {
         let example: ConfigFile =
             ConfigFile::parse(include_str!("../../examples/mooseng-master.toml")).unwrap();
         assert_eq!(example, ConfigFile::default());
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn errors_name_the_invalid_key() {
         let unknown = ConfigFile::parse("nmae = \"x\"").unwrap_err().to_string();
         assert!(unknown.contains("nmae"), "{unknown}");
         let moved = ConfigFile::parse("balance_percent = 5").unwrap_err().to_string();
@@ -261,7 +260,7 @@ mod tests {
         let named = ConfigFile { listen: "moose.example:9421".into(), ..ConfigFile::default() };
         assert!(check(named).contains("listen: \"moose.example:9421\" must be an IP address"));
         let open = ConfigFile { grpc_listen: "0.0.0.0:9431".into(), ..ConfigFile::default() };
-        assert!(check(open).contains("grpc_listen: give an address of this machine alone"));
+        assert!(check(open).contains("grpc_listen: give a loopback address"));
         let other = vec![Peer { id: 2, ..Peer::default() }];
         assert!(check(ConfigFile { peers: other, ..ConfigFile::default() }).contains("this master"));
     }

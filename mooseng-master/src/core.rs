@@ -3,7 +3,7 @@
 //! The core has one owner and handles one event at a time. The runtime ([`crate::server`]) and the simulator feed it
 //! the same events: requests, peer messages, the time and durability notifications. After each round,
 //! [`MasterCore::end_turn`] combines the accumulated work into one log batch and one message per peer. The core only
-//! routes events: to a cell's [`Group`] for consensus, or to the service ([`crate::desk`]), which replies.
+//! routes events: to a cell's [`Group`] for consensus, or to the service ([`crate::service`]), which replies.
 
 #[cfg(test)]
 pub(crate) mod testing;
@@ -24,13 +24,18 @@ use mooseng_protocol::token::TokenKey;
 use mooseng_types::{CellId, MasterId};
 
 pub use crate::conn::ConnId;
-pub use crate::desk::{Desk, DeskConfig, Healing, Limits};
-pub use crate::group::{Greeting, Group, GroupConfig, Groups, Now};
+pub use crate::group::{Group, GroupConfig, Groups, Now, PeerHello};
+pub use crate::service::{Limits, RepairProgress, Service, ServiceConfig};
 
-use crate::desk::{HeldRequest, Scanned};
+#[doc(hidden)]
+#[expect(deprecated, reason = "released names")]
+pub use crate::compat::{Desk, DeskConfig, Greeting, Healing};
+
 use crate::group::PeerMessages;
+use crate::lease::WaitingRequest;
 use crate::raft::{Message, Node, Recovered};
-use crate::{desk, group};
+use crate::service::ScanResult;
+use crate::{group, service};
 
 /// The configuration of the core.
 #[derive(Clone, Debug)]
@@ -38,7 +43,7 @@ pub struct CoreConfig {
     /// The configuration of the groups.
     pub group: GroupConfig,
     /// The configuration of the service.
-    pub desk: DeskConfig,
+    pub desk: ServiceConfig,
 }
 
 /// An action for the runtime. Effects must be performed in order.
@@ -47,7 +52,7 @@ pub enum Effect {
     /// An effect of a cell's group.
     Group(CellId, group::Effect),
     /// An effect of the service.
-    Desk(desk::Effect),
+    Desk(service::Effect),
     /// Send all groups' messages to another master. They may be lost.
     Send(MasterId, Vec<PeerMessages>),
     /// Keep connections to exactly these masters, at these addresses.
@@ -58,12 +63,12 @@ pub enum Effect {
 #[derive(Debug)]
 pub struct MasterCore {
     pub(crate) groups: Groups,
-    pub(crate) desk: Desk,
+    pub(crate) service: Service,
     /// Cells whose groups had an event in this turn.
     touched: BTreeSet<CellId>,
     effects: Vec<Effect>,
     /// The groups' outgoing messages to other masters.
-    said: BTreeMap<MasterId, Vec<PeerMessages>>,
+    outgoing: BTreeMap<MasterId, Vec<PeerMessages>>,
     /// The masters that the runtime was last asked to connect to.
     linked: BTreeMap<MasterId, String>,
 }
@@ -79,12 +84,19 @@ impl MasterCore {
         now: Duration,
         entropy: &Arc<dyn Entropy>,
     ) -> Self {
-        let desk = Desk::new(config.desk.clone(), key, &root.0, now, Arc::clone(entropy));
+        let service = Service::new(config.desk.clone(), key, &root.0, now, Arc::clone(entropy));
         let group =
             |(state, recovered)| Group::new(config.group.clone(), state, recovered, now, Arc::clone(entropy));
         let groups = Groups::new(group(root), others.into_iter().map(group));
         let touched = groups.iter().map(Group::cell).collect();
-        Self { groups, desk, touched, effects: Vec::new(), said: BTreeMap::new(), linked: BTreeMap::new() }
+        Self {
+            groups,
+            service,
+            touched,
+            effects: Vec::new(),
+            outgoing: BTreeMap::new(),
+            linked: BTreeMap::new(),
+        }
     }
 
     /// Advances timers. Must be called at least every 10 ms.
@@ -92,7 +104,7 @@ impl MasterCore {
         for group in self.groups.iter_mut() {
             group.tick(now);
             if !group.is_removed() {
-                self.desk.tick(group, now);
+                self.service.tick(group, now);
             }
             self.touched.insert(group.cell());
         }
@@ -100,17 +112,17 @@ impl MasterCore {
 
     /// Processes the results of this turn's events. All proposals of the turn become one batch.
     pub fn end_turn(&mut self, now: Now) {
-        for HeldRequest { from, conn, header, body, .. } in self.desk.take_ready(now.mono) {
+        for WaitingRequest { conn, header, payload: (from, body), .. } in self.service.take_ready(now.mono) {
             self.request(now, &from, conn, header, body);
         }
-        let due = |group: &&Group| group.node().held_until().is_some_and(|until| until <= now.mono);
+        let due = |group: &&Group| group.node().deferred_until().is_some_and(|until| until <= now.mono);
         self.touched.extend(self.groups.iter().filter(due).map(Group::cell));
         while let Some(cell) = self.touched.pop_first() {
             let Some(group) = self.groups.get_mut(cell) else { continue };
             loop {
                 let more = group.advance(now);
-                for news in group.take_news() {
-                    self.desk.hear(group, now, news);
+                for events in group.take_events() {
+                    self.service.handle_event(group, now, events);
                 }
                 if !more {
                     break;
@@ -127,8 +139,10 @@ impl MasterCore {
             self.drain(cell);
         }
         let mut effects = std::mem::take(&mut self.effects);
-        effects.extend(self.desk.take_effects().into_iter().map(Effect::Desk));
-        effects.extend(std::mem::take(&mut self.said).into_iter().map(|(to, said)| Effect::Send(to, said)));
+        effects.extend(self.service.take_effects().into_iter().map(Effect::Desk));
+        effects.extend(
+            std::mem::take(&mut self.outgoing).into_iter().map(|(to, batch)| Effect::Send(to, batch)),
+        );
         effects
     }
 
@@ -139,7 +153,7 @@ impl MasterCore {
         for effect in group.take_effects() {
             match effect {
                 group::Effect::Relink => relink = true,
-                group::Effect::Send(to, said) => self.said.entry(to).or_default().push(said),
+                group::Effect::Send(to, batch) => self.outgoing.entry(to).or_default().push(batch),
                 effect => self.effects.push(Effect::Group(cell, effect)),
             }
         }
@@ -181,9 +195,9 @@ impl MasterCore {
     }
 
     /// Handles messages from another master.
-    pub fn peer_messages(&mut self, now: Now, said: PeerMessages) {
-        if let Some(group) = self.touch(said.cell) {
-            group.hear(now.mono, said);
+    pub fn peer_messages(&mut self, now: Now, batch: PeerMessages) {
+        if let Some(group) = self.touch(batch.cell) {
+            group.receive(now.mono, batch);
         }
     }
 
@@ -196,9 +210,9 @@ impl MasterCore {
     }
 
     /// Handles the reply of another master to this master's Hello.
-    pub fn greeted(&mut self, said: &Greeting) {
+    pub fn hello_received(&mut self, hello: &PeerHello) {
         for group in self.groups.iter_mut() {
-            group.greeted(said);
+            group.hello_received(hello);
             self.touched.insert(group.cell());
         }
     }
@@ -212,9 +226,9 @@ impl MasterCore {
 
     /// Makes a cell release the log up to this entry, because the log is too large and the cell pins its oldest
     /// entries.
-    pub fn let_go(&mut self, now: Now, cell: CellId, index: u64) {
+    pub fn release_log(&mut self, now: Now, cell: CellId, index: u64) {
         if let Some(group) = self.touch(cell) {
-            group.let_go(now.mono, index);
+            group.release_log(now.mono, index);
         }
     }
 
@@ -235,31 +249,31 @@ impl MasterCore {
     /// Handles the Hello of an authenticated node. Returns this master's description, or the reason why the two are
     /// incompatible, in which case the connection is unusable.
     pub fn welcome(&mut self, conn: ConnId, hello: &pb::Hello) -> Result<pb::HelloReply, CallError> {
-        self.desk.welcome(&mut self.groups, conn, hello)
+        self.service.welcome(&mut self.groups, conn, hello)
     }
 
     /// Records the source address of an accepted node.
     pub fn located(&mut self, conn: ConnId, address: IpAddr) {
-        self.desk.located(conn, address);
+        self.service.located(conn, address);
     }
 
     /// Handles a closed connection.
     pub fn closed(&mut self, now: Now, conn: ConnId) {
-        self.desk.closed(now.mono, conn);
+        self.service.closed(now.mono, conn);
     }
 
     /// Handles a request from an authenticated sender. The reply is an effect, produced immediately or after commit.
     pub fn request(&mut self, now: Now, from: &Principal, conn: ConnId, header: Header, body: Bytes) {
-        if let Some(cell) = self.desk.request(&mut self.groups, now, from, conn, header, body) {
+        if let Some(cell) = self.service.request(&mut self.groups, now, from, conn, header, body) {
             self.touched.insert(cell);
         }
     }
 
     /// Handles the result of a scan, or its failure.
-    pub fn scanned(&mut self, now: Now, found: Result<Scanned, CallError>) {
+    pub fn scanned(&mut self, now: Now, found: Result<ScanResult, CallError>) {
         let root = self.groups.root_mut();
         self.touched.insert(root.cell());
-        self.desk.scanned(root, now, found);
+        self.service.scanned(root, now, found);
     }
 
     /// Transfers leadership to the most up-to-date voters before this master stops. Returns the successor, or `None` if
@@ -323,8 +337,8 @@ impl MasterCore {
 
     /// Returns the repair progress of a cell, if this master leads it.
     #[must_use]
-    pub fn healing(&self, cell: CellId) -> Option<Healing> {
-        self.desk.healing(cell)
+    pub fn repair_progress(&self, cell: CellId) -> Option<RepairProgress> {
+        self.service.repair_progress(cell)
     }
 
     /// Returns the groups.
@@ -347,8 +361,8 @@ impl MasterCore {
 
     /// Returns when the next turn must end even without events, or `None` if the next tick is early enough.
     #[must_use]
-    pub fn held_until(&self) -> Option<Duration> {
-        self.groups.iter().filter_map(|group| group.node().held_until()).min()
+    pub fn deferred_until(&self) -> Option<Duration> {
+        self.groups.iter().filter_map(|group| group.node().deferred_until()).min()
     }
 
     /// Returns the time until the next timer is due, which is at most one tick.

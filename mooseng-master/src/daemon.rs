@@ -49,7 +49,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-#[expect(clippy::print_stderr, reason = "the last word of a process that ends")]
+#[expect(clippy::print_stderr, reason = "the final error of an exiting process")]
 fn fail(error: &anyhow::Error, code: u8) -> ExitCode {
     eprintln!("mooseng-master: {error:#}");
     ExitCode::from(code)
@@ -60,7 +60,7 @@ fn serve(config: &Config) -> anyhow::Result<()> {
     raise_open_files();
     keep_pages_small();
     while serve_once(config)? == Ended::LostLog {
-        tracing::warn!("starting again as a new master");
+        tracing::warn!("restarting as a new incarnation of this master");
     }
     Ok(())
 }
@@ -94,7 +94,7 @@ fn serve_once(config: &Config) -> anyhow::Result<Ended> {
 
 /// Locks the data directory for this process.
 pub(crate) fn claim(dir: &Path) -> anyhow::Result<DirLock> {
-    std::fs::create_dir_all(dir).with_context(|| format!("make the data directory {}", dir.display()))?;
+    std::fs::create_dir_all(dir).with_context(|| format!("create the data directory {}", dir.display()))?;
     match DirLock::take(dir) {
         Ok(lock) => Ok(lock),
         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {

@@ -1,21 +1,19 @@
 //! A Raft group of masters that replicates one state. It consumes inputs and produces effects and events.
 //!
 //! A group knows nothing of connections or requests. Its inputs are commands, each with a [`Ticket`], peer messages and
-//! the time. It reports the outcome of commands as [`News`], which the service reads in order, and requests disk and
+//! the time. It reports the outcome of commands as [`Event`], which the service reads in order, and requests disk and
 //! network I/O from the runtime as an [`Effect`].
 
-mod alike;
 mod apply;
-mod change;
-mod digests;
-mod door;
+mod divergence;
 mod effect;
+mod event;
 mod flush;
 mod groups;
 mod install;
 mod leaderless;
+mod membership;
 mod message;
-mod news;
 mod peer;
 mod propose;
 #[cfg(test)]
@@ -30,20 +28,24 @@ use mooseng_env::Entropy;
 use mooseng_meta::{Membership, MetaState};
 use mooseng_types::{CellId, Levels, MasterId, TimeNs};
 
-pub use self::apply::level_needed;
-pub use self::door::{Acknowledged, Greeting};
+pub use self::apply::required_version;
 pub use self::effect::Effect;
 pub use self::groups::Groups;
-pub use self::message::{Differing, Join, PeerMessages, View};
+pub use self::membership::{Acknowledged, PeerHello};
+pub use self::message::{DivergenceNotice, Join, PeerMessages, View};
 pub use self::peer::Peer;
 pub use self::unready::Unready;
 
-pub(crate) use self::change::known_group;
-pub(crate) use self::door::{Door, Knock};
-pub(crate) use self::news::News;
+#[doc(hidden)]
+#[expect(deprecated, reason = "released names")]
+pub use crate::compat::{Differing, Greeting, level_needed};
+
+pub(crate) use self::event::Event;
+pub(crate) use self::membership::change::known_group;
+pub(crate) use self::membership::{JoinRequest, MembershipState};
 pub(crate) use self::propose::{ENTRY_MAX, Proposal, Ticket};
 
-use self::digests::Digests;
+use self::divergence::digests::Digests;
 use self::flush::Flushing;
 use self::install::Received;
 use self::leaderless::Leaderless;
@@ -87,16 +89,16 @@ pub struct Group {
     config: GroupConfig,
     /// Its members, as of the last entry applied.
     members: Membership,
-    door: Door,
+    membership: MembershipState,
     node: Node,
     state: MetaState,
     entropy: Arc<dyn Entropy>,
     /// Commands that wait for the log to be idle, so that all that arrive during a sync share the next one.
-    gathered: Vec<Proposal>,
+    queued: Vec<Proposal>,
     /// Pending proposals by log index. The term shows whether the entry applied at that index is the proposed one.
     waiting: BTreeMap<u64, (u64, Option<Ticket>)>,
     effects: Vec<Effect>,
-    news: Vec<News>,
+    events: Vec<Event>,
     led_term: Option<u64>,
     leaderless: Leaderless,
     flushing: Flushing,
@@ -118,20 +120,20 @@ impl Group {
     ) -> Self {
         let applied = state.applied_index();
         let purged = recovered.purged.0;
-        let members = change::group_of(&config, &state, &recovered);
-        let mut node = change::node(&config, &members, applied, recovered, now, &entropy);
+        let members = membership::change::group_of(&config, &state, &recovered);
+        let mut node = membership::change::node(&config, &members, applied, recovered, now, &entropy);
         node.set_snapshot_point(Some(applied).filter(|applied| *applied > 0));
         let mut group = Self {
             config,
             members,
-            door: Door::default(),
+            membership: MembershipState::default(),
             node,
             state,
             entropy,
-            gathered: Vec::new(),
+            queued: Vec::new(),
             waiting: BTreeMap::new(),
             effects: Vec::new(),
-            news: Vec::new(),
+            events: Vec::new(),
             led_term: None,
             leaderless: Leaderless::default(),
             flushing: Flushing::new(now, applied, purged),
@@ -145,30 +147,30 @@ impl Group {
 
     /// Advances timers. Must be called at least every 10 ms.
     pub fn tick(&mut self, now: Now) {
-        if self.door.removed {
+        if self.membership.removed {
             return;
         }
         self.node.tick(now.mono);
-        self.look_for_leader(now.mono);
-        self.keep_group(now.mono);
+        self.check_leader(now.mono);
+        self.poll_membership(now.mono);
         self.flush_if_due(now.mono);
     }
 
     /// Handles messages from another master.
-    pub fn hear(&mut self, now: Duration, mut said: PeerMessages) {
-        self.hear_of_group(now, &mut said);
-        if self.door.removed || !self.is_of_this_epoch(&said) {
+    pub fn receive(&mut self, now: Duration, mut batch: PeerMessages) {
+        self.receive_membership(now, &mut batch);
+        if self.membership.removed || !self.is_of_this_epoch(&batch) {
             return;
         }
-        self.hear_digest(&said);
-        self.node.told_all_have(said.all_have);
-        for message in said.messages {
+        self.receive_digest(&batch);
+        self.node.set_all_have(batch.all_have);
+        for message in batch.messages {
             if message.entries.iter().all(|entry| apply::is_readable(entry, self.config.levels)) {
                 self.node.step(now, message);
             } else {
                 tracing::warn!(
                     from = message.from,
-                    "dropped entries that cannot be read; run the same release on all masters"
+                    "dropped log entries that cannot be decoded; run the same release on all masters"
                 );
             }
         }
@@ -188,12 +190,12 @@ impl Group {
     /// Proposes the queued commands and processes the next output of the consensus core. Returns whether there was any
     /// work; the service then reads the events and calls again.
     pub(crate) fn advance(&mut self, now: Now) -> bool {
-        let held = self.node.take_held(now.mono);
+        let held = self.node.take_deferred(now.mono);
         self.send(held);
-        self.propose_gathered(now);
+        self.propose_queued(now);
         let Some(Output { persist, messages, snapshots, install, committed }) = self.node.output() else {
             self.follow_role();
-            return !self.news.is_empty();
+            return !self.events.is_empty();
         };
         self.send(messages);
         for message in snapshots {
@@ -212,8 +214,8 @@ impl Group {
     }
 
     /// Returns the events since the last call, in order.
-    pub(crate) fn take_news(&mut self) -> Vec<News> {
-        std::mem::take(&mut self.news)
+    pub(crate) fn take_events(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.events)
     }
 
     /// Returns the effects since the last call, in order.
@@ -231,11 +233,11 @@ impl Group {
         tracing::info!(role = self.node.role().name(), term = self.node.term(), "role changed");
         if led {
             let tickets = std::mem::take(&mut self.waiting).into_values().filter_map(|(_, ticket)| ticket);
-            self.news.extend(tickets.map(|ticket| News::Refused(ticket, Unready::LeaderChanged)));
-            self.news.push(News::LeadsNoMore);
+            self.events.extend(tickets.map(|ticket| Event::Refused(ticket, Unready::LeaderChanged)));
+            self.events.push(Event::LostLeadership);
         }
         if leads.is_some() {
-            self.news.push(News::Leads);
+            self.events.push(Event::BecameLeader);
         }
     }
 
@@ -247,12 +249,12 @@ impl Group {
         let all_have = if self.node.role() == Role::Leader { self.node.all_have() } else { 0 };
         for (to, messages) in by_peer {
             let (digest, epoch) = (self.digests.latest(), self.members.epoch);
-            let said = PeerMessages { messages, all_have, digest, epoch, ..self.nothing_said() };
-            self.effects.push(Effect::Send(MasterId::from_raw(to), said));
+            let batch = PeerMessages { messages, all_have, digest, epoch, ..self.empty_batch() };
+            self.effects.push(Effect::Send(MasterId::from_raw(to), batch));
         }
     }
 
-    fn nothing_said(&self) -> PeerMessages {
+    fn empty_batch(&self) -> PeerMessages {
         PeerMessages::of(self.cell())
     }
 
@@ -265,7 +267,7 @@ impl Group {
     /// Whether this master has been excluded from the group.
     #[must_use]
     pub fn is_removed(&self) -> bool {
-        self.door.removed
+        self.membership.removed
     }
 
     /// Returns this master's configuration.
@@ -299,14 +301,14 @@ impl Group {
     }
 
     /// Returns the local, unreplicated membership state.
-    pub(crate) fn door(&self) -> &Door {
-        &self.door
+    pub(crate) fn membership(&self) -> &MembershipState {
+        &self.membership
     }
 
     /// Whether this master leads. A leader that the others have continued without does not.
     #[must_use]
     pub fn leads(&self) -> bool {
-        self.node.role() == Role::Leader && !self.door.removed
+        self.node.role() == Role::Leader && !self.membership.removed
     }
 
     /// Returns the leader's address, if another master leads.

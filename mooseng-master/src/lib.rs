@@ -4,40 +4,45 @@
 //! - [`raft`]: the replicated log.
 //! - [`store`] and [`cache_enhanced`]: the namespace's rows on disk and in memory.
 //! - [`snapshot`]: transfers all rows from one master to another.
-//! - [`group`]: one Raft group: consensus, state, membership, digests and pending proposals. It knows nothing of
-//!   connections or requests.
-//! - [`registry`] and [`sessions`]: the leader's current view of chunkservers and clients; `callers`: the format levels
-//!   of connected nodes.
-//! - `repair`: assesses chunks and plans their repair.
-//! - `worker`: the leader's background tasks.
-//! - [`multiregion`]: the placement of copies.
-//! - [`desk`]: the request service: decode, one call, encode.
-//! - [`core`]: the groups and the service, without sockets, files or threads.
+//! - [`group`]: one Raft group: consensus, state, membership, the divergence check and pending proposals. It knows
+//!   nothing of connections or requests.
 //! - [`wire`]: converts peer messages to and from the schema.
-//! - [`recover`]: force-recovers the group from one master after the permanent loss of a majority.
+//! - [`multiregion`]: the placement of copies.
+//! - [`registry`]: the leader's current view of chunkservers, client sessions and their format versions.
+//! - `lease`: the rights of sessions to cache inodes and to buffer their changes.
+//! - `repair`: assesses chunks and plans their repair.
+//! - `write_lease`: requests that wait for a chunk write lease, and its recall.
+//! - `worker`: the leader's background tasks.
+//! - [`service`]: the request service: decode, one call, encode.
+//! - [`core`]: the groups and the service, without sockets, files or threads.
+//! - [`config`] and `data_dir`: the configuration file and the data directory.
 //! - [`server`]: the runtime: one thread that owns the core and all sockets.
 //! - [`daemon`]: the process.
+//! - [`recover`]: force-recovers the group from one master after the permanent loss of a majority.
 
 pub mod cache_config;
 pub mod cache_enhanced;
-mod callers;
+mod compat;
 pub mod config;
 mod conn;
 pub mod core;
 pub mod daemon;
-pub mod desk;
+mod data_dir;
 pub mod group;
+mod lease;
 pub mod multiregion;
-mod open;
 pub mod raft;
 pub mod recover;
 pub mod registry;
 mod repair;
 pub mod server;
-pub mod sessions;
+pub mod service;
 pub mod snapshot;
 pub mod store;
 pub mod wire;
 mod worker;
+mod write_lease;
 
+#[doc(hidden)]
+pub use compat::{desk, sessions};
 pub use daemon::run;

@@ -4,19 +4,23 @@
 //!   entries out. Its output enforces persist-before-send.
 //! - [`log`]: the on-disk log and its writer thread, which syncs all queued batches at once.
 //! - [`memory_log`]: the part of the log that the core reads, in memory from the last purge on.
-//! - `message`: peer messages; `convert`: field-by-field conversion to and from the library's messages; `admit`:
+//! - `message`: peer messages; `convert`: field-by-field conversion to and from the library's messages; `validate`:
 //!   validation before they reach the core.
 
-mod admit;
 mod convert;
 pub mod log;
 mod memory_log;
 mod message;
 pub mod node;
+mod validate;
 
-pub use message::{Message, SnapshotOf};
+pub use message::{Message, SnapshotMeta};
 pub(crate) use node::MESSAGE_MAX;
 pub use node::{ChangeError, MembershipChange, Node, NodeConfig, Output, Persist, ProposeError, Role};
+
+#[doc(hidden)]
+#[expect(deprecated, reason = "released names")]
+pub use crate::compat::SnapshotOf;
 
 use bytes::Bytes;
 

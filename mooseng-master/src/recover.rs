@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! before   store: applied a, epoch e         log: .. entries up to n, term t
-//! 1        store: applied n + 1, epoch e + 1, this master alone, base (n + 1, e << 32)      one batch: whole or not at all
-//! 2        log: begins anew behind (n + 1, e << 32)
+//! 1        store: applied n + 1, epoch e + 1, this master alone, base (n + 1, e << 32)      one atomic batch
+//! 2        log: restarts after (n + 1, e << 32)
 //! ```
 //!
 //! Every log entry is applied, even those that may never have reached a majority, so every acknowledged change that
@@ -22,8 +22,8 @@ use mooseng_types::{ClusterId, MasterId, TimeNs};
 
 use crate::config::Config;
 use crate::daemon::claim;
+use crate::data_dir::{Opened, open_undamaged};
 use crate::group::known_group;
-use crate::open::{Opened, open_undamaged};
 use crate::raft::{LogEntry, MembershipChange, Recovered};
 
 /// How many terms one epoch has, as a power of two.
@@ -85,16 +85,16 @@ pub fn plan(config: &Config) -> anyhow::Result<Plan> {
 pub fn recover(config: &Config, plan: &Plan) -> anyhow::Result<()> {
     with_directory(config, |config, opened| {
         let found = read_plan(config, &opened)?;
-        ensure!(found == *plan, "{} has changed meanwhile: look at the plan again", config.data.display());
-        ensure!(!plan.is_alone(), "this master is alone in its group: there is nothing to make anew");
+        ensure!(found == *plan, "{} has changed meanwhile: review the plan again", config.data.display());
+        ensure!(!plan.is_alone(), "this master is alone in its group: there is nothing to recover");
         ensure!(
             opened.others.is_empty(),
-            "{} holds groups of several cells: only that of one can be made anew",
+            "{} holds groups of several cells: only a single cell can be force-recovered",
             config.data.display()
         );
         let Opened { root: (mut state, mut recovered), mut segments, .. } = opened;
-        begin_anew(config, plan, &mut state, &recovered)?;
-        segments.begin_behind(state.cell(), state.base(), &mut recovered).context("begin the log anew")
+        write_new_group(config, plan, &mut state, &recovered)?;
+        segments.align_with_store(state.cell(), state.base(), &mut recovered).context("restart the log")
     })
 }
 
@@ -105,7 +105,7 @@ fn with_directory<T>(
     let data = config.data.display();
     ensure!(
         config.data.join("cluster.id").exists(),
-        "{data} is no data directory of a master: correct `data`"
+        "{data} is not a master's data directory: correct `data`"
     );
     let _lock = claim(&config.data)?;
     let opened = open_undamaged(config, &SystemEntropy).with_context(|| format!("open {data}"))?;
@@ -116,11 +116,7 @@ fn read_plan(config: &Config, opened: &Opened) -> anyhow::Result<Plan> {
     let Opened { id, root: (state, recovered), .. } = opened;
     let Recovered { hard_state, purged, entries } = recovered;
     let last = entries.last().map_or(*purged, |entry| (entry.index, entry.term));
-    ensure!(
-        last.0 > 0,
-        "{} holds no group of masters: this master was never let in, and knows nothing",
-        config.data.display()
-    );
+    ensure!(last.0 > 0, "{} holds no group of masters: this master never joined one", config.data.display());
     let mut group = known_group(state, &config.peers);
     for entry in entries.iter().filter(|entry| entry.index > state.applied_index()) {
         if entry.kind != COMMAND {
@@ -150,24 +146,24 @@ fn stamp_of(entry: &LogEntry) -> Option<TimeNs> {
 fn change_group(group: &mut Membership, entry: &LogEntry) -> anyhow::Result<()> {
     let decoded = MembershipChange::of_entry(entry)
         .and_then(|(change, context)| Some((change, MemberNote::decode(context)?)));
-    let Some((change, told)) = decoded else {
+    let Some((change, details)) = decoded else {
         bail!("entry {} changes the group in a way that this release cannot read", entry.index);
     };
     match change {
         MembershipChange::Remove(id) => group.remove(id),
         MembershipChange::Voter(id) | MembershipChange::Learner(id) => group.put(Member {
             id,
-            name: told.name,
-            address: told.address,
+            name: details.name,
+            address: details.address,
             voter: matches!(change, MembershipChange::Voter(_)),
-            wants_vote: told.wants_vote,
+            wants_vote: details.wants_vote,
         }),
     }
     Ok(())
 }
 
 /// Writes all log entries and the new membership to the store in one batch.
-fn begin_anew(
+fn write_new_group(
     config: &Config,
     plan: &Plan,
     state: &mut MetaState,
@@ -194,7 +190,7 @@ fn begin_anew(
     };
     let (index, term) = plan.base();
     state.begin_anew(index, term, Membership { epoch: plan.next_epoch(), members: vec![member] });
-    let Some(batch) = state.freeze() else { bail!("the new state was not taken") };
+    let Some(batch) = state.freeze() else { bail!("failed to flush the recovered state") };
     state.store().write(&batch);
     state.flushed();
     Ok(())

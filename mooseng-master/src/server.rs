@@ -3,26 +3,27 @@
 //! *Wait for events → feed the core → end the turn → perform the effects.* Everything that arrives in one turn becomes
 //! one log batch and one message per peer. The thread waits neither for the store nor for a slow log: the log writer
 //! and the flusher are separate threads, which signal durability with a flag and a wake-up. Only under light load and
-//! with a fast disk does it write the log itself, with a standby thread ready to take over the loop ([`in_place`]).
+//! with a fast disk does it write the log itself, with a standby thread ready to take over the loop (`direct_write`).
 //!
-//! This file is long because a turn is one sequence over everything that the thread owns. Independent code is in
-//! separate modules.
+//! This file has the loop; `input` feeds the core, and `effects` performs its effects.
 
 mod connection;
 mod connections;
+mod direct_write;
+mod effects;
 mod facade;
 mod flusher;
 pub(crate) mod grpc;
-mod in_place;
+mod in_flight;
 mod inbox;
+mod input;
 mod listener;
 mod outgoing;
 mod peers;
 mod scan;
 mod snapshots;
 mod stream;
-mod visitors;
-mod warmth;
+mod warm_up;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -34,40 +35,30 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use mio::{Events, Poll, Token};
-use mooseng_env::{Clock, Entropy, SystemEntropy, Threads, nonce};
+use mooseng_env::{Clock, Entropy, SystemEntropy, Threads};
 use mooseng_meta::StoreCache as _;
-use mooseng_protocol::door::{Door, Outcome};
-use mooseng_protocol::frame::{FLAG_ONE_WAY, Frame};
-use mooseng_protocol::handshake::{Heard, OPENING_MAX, Opening};
-use mooseng_protocol::pb;
+use mooseng_protocol::door::Door;
 use mooseng_protocol::principal::Keyring;
-use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::token::TokenKey;
 use mooseng_types::{CellId, Tuning};
-use prost::Message;
 
-pub use self::inbox::{FacadeReply, Inbox};
-
-use self::connection::Connection;
 use self::connections::Connections;
+use self::direct_write::LoadTracker;
 use self::facade::Facade;
 use self::flusher::Flush;
-use self::in_place::Quiet;
 use self::listener::Listener;
-use self::peers::{Own, Peers};
-use self::snapshots::{Incoming, Snapshots, put_in_place};
-use self::stream::{READ_MAX, Rest};
-use self::warmth::Hot;
+use self::peers::{LocalState, Peers};
+use self::snapshots::{Incoming, Snapshots};
+use self::warm_up::Hot;
 use crate::cache_enhanced::RowCache;
 use crate::config::Config;
-use crate::core::{ConnId, Effect, MasterCore, Now};
-use crate::desk::{self, reply_frame};
-use crate::group;
-use crate::open::{Opened, SEGMENT_BYTES, note_lost_log, open, take_out_of_service};
+use crate::core::{ConnId, MasterCore, Now};
+use crate::data_dir::{Opened, SEGMENT_BYTES, open};
 use crate::raft::Persist;
-use crate::raft::log::{LogWriter, Work, Written};
+use crate::raft::log::LogWriter;
 use crate::store::StorePlace;
-use crate::wire;
+
+pub use self::inbox::{FacadeReply, Inbox};
 
 const LISTENER: Token = Token(0);
 const WAKER: Token = Token(1);
@@ -80,7 +71,7 @@ const SCRATCH: usize = 64 << 10;
 /// The full log segments kept in addition to those for lagging masters.
 const FULL_SPARE: usize = 4;
 /// The interval for checking the cache size setting.
-const CACHE_LOOK: Duration = Duration::from_secs(1);
+const CACHE_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// How long a stopping master waits for a new leader and for its stores.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 
@@ -88,7 +79,7 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 pub struct Server {
     core: MasterCore,
     /// The RPC metrics, recorded without involving the request handlers.
-    door: Arc<Door>,
+    metrics: Arc<Door>,
     clock: Arc<dyn Clock>,
     poll: Poll,
     listener: Listener,
@@ -100,7 +91,7 @@ pub struct Server {
     log: LogWriter,
     /// A batch that this thread writes itself at the end of the turn.
     unwritten: Option<(CellId, Persist)>,
-    quiet: Quiet,
+    load: LoadTracker,
     /// The error from a turn run by the standby thread.
     failed: Option<io::Error>,
     flusher: SyncSender<Flush>,
@@ -108,10 +99,10 @@ pub struct Server {
     place: StorePlace,
     cache: RowCache,
     /// When the cache size setting was last checked.
-    cache_looked: Duration,
+    cache_checked: Duration,
     hot: Hot,
     /// Dropping this stops the cache warm-up thread.
-    _warmth: SyncSender<()>,
+    _warm_up: SyncSender<()>,
     data: PathBuf,
     /// The stores of received snapshots that are not yet installed.
     incoming: BTreeMap<CellId, PathBuf>,
@@ -170,13 +161,13 @@ impl Server {
         let incoming = Incoming { place: place.clone(), cache: cache.clone(), levels: config.levels };
         let snapshots = Snapshots::start(threads, &inbox, &clock, to_peer.clone(), incoming)?;
         let hot = Arc::new(hot);
-        let warmth = warmth::start(threads, &hot)?;
+        let warm_up = warm_up::start(threads, &hot)?;
         let key = TokenKey::new(config.secret.bytes());
         let now = clock.monotonic();
         let entropy: Arc<dyn Entropy> = Arc::new(SystemEntropy);
         let core = MasterCore::new(&config.core(id, lost_group), key, root, others, now, &entropy);
         Ok(Self {
-            door: core.desk.door(),
+            metrics: core.service.metrics(),
             core,
             clock,
             poll,
@@ -187,15 +178,15 @@ impl Server {
             peers: Peers::new(to_peer),
             log,
             unwritten: None,
-            quiet: Quiet::default(),
+            load: LoadTracker::default(),
             failed: None,
             flusher,
             snapshots,
             place,
             cache,
-            cache_looked: now,
+            cache_checked: now,
             hot,
-            _warmth: warmth,
+            _warm_up: warm_up,
             data: config.data.clone(),
             incoming: BTreeMap::new(),
             inbox,
@@ -221,19 +212,19 @@ impl Server {
     /// Serves until stopped, then transfers leadership and flushes the dirty rows to the store.
     pub fn run(self) -> io::Result<Ended> {
         let mut events = Events::with_capacity(EVENTS_MAX);
-        let stand_in = in_place::stand_in(&self.threads)?;
+        let standby = direct_write::standby(&self.threads)?;
         let mut this = Box::new(self);
         while !this.inbox.stopping() {
-            this = this.turn_and_write(&mut events, &stand_in)?;
+            this = this.turn_and_write(&mut events, &standby)?;
         }
         this.end(&mut events)
     }
 
     fn end(mut self, events: &mut Events) -> io::Result<Ended> {
-        self.quiet.end();
+        self.load.end();
         let begun = self.now();
         if let Some(to) = self.core.hand_over(begun) {
-            tracing::info!(%to, "another master is to lead");
+            tracing::info!(%to, "transferring leadership");
             // Keep running until the new leaders are known, since they may need this master's vote.
             while self.core.awaits_leaders()
                 && self.clock.monotonic().saturating_sub(begun.mono) < HAND_OVER_MAX
@@ -250,7 +241,7 @@ impl Server {
             let now = self.now();
             self.core.flush(now.mono);
             self.perform()?;
-            warmth::save(&self.hot);
+            warm_up::save(&self.hot);
         }
         Ok(self.ended)
         // Dropping the handles of the writer and the flusher stops these threads once their work is done.
@@ -262,21 +253,21 @@ impl Server {
 
     fn turn(&mut self, events: &mut Events) -> io::Result<()> {
         let next_tick = self.last_tick + MasterCore::next_tick();
-        let due = self.core.held_until().map_or(next_tick, |held| held.min(next_tick));
+        let due = self.core.deferred_until().map_or(next_tick, |held| held.min(next_tick));
         let due = due.saturating_sub(self.clock.monotonic());
         let due = if self.readable.is_empty() { due } else { Duration::ZERO };
         match self.poll.poll(events, Some(due)) {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
             _ => {}
         }
-        self.quiet.begin_turn();
+        self.load.begin_turn();
         let now = self.now();
         for event in events.iter() {
             match event.token() {
                 LISTENER => self.accept(),
                 WAKER => {}
                 token if self.peers.owns(token) => {
-                    let own = || Own { epoch: self.core.epoch(), last: self.core.last_indexes() };
+                    let own = || LocalState { epoch: self.core.epoch(), last: self.core.last_indexes() };
                     self.peers.event(event, self.poll.registry(), own);
                 }
                 token => {
@@ -295,8 +286,8 @@ impl Server {
             self.serve(now, token);
         }
         self.take_inbox(now);
-        for greeting in self.peers.take_greetings() {
-            self.core.greeted(&greeting);
+        for peer_hello in self.peers.take_hellos() {
+            self.core.hello_received(&peer_hello);
         }
         for peer in self.peers.turn(now.mono, self.poll.registry()) {
             self.core.peer_lost(now, peer);
@@ -317,244 +308,12 @@ impl Server {
 
     /// Resizes the cache to the cluster setting, if there is one.
     fn size_cache(&mut self, now: Duration) {
-        if now.saturating_sub(self.cache_looked) < CACHE_LOOK {
+        if now.saturating_sub(self.cache_checked) < CACHE_CHECK_EVERY {
             return;
         }
-        self.cache_looked = now;
+        self.cache_checked = now;
         let wanted = self.core.groups().root().state().tuning(Tuning::DEFAULT).cache_bytes;
         self.cache.resize((wanted > 0).then_some(wanted));
-    }
-
-    fn accept(&mut self) {
-        while let Some((socket, peer)) = self.listener.next() {
-            if self.connections.are_full() {
-                self.door.refused().stranger(&peer, &"too many connections are open");
-                continue;
-            }
-            let opening = Opening::new(self.clock.monotonic(), nonce());
-            match self.connections.add((socket, peer), self.poll.registry(), opening) {
-                Ok(displaced) => displaced.into_iter().for_each(|token| self.close(token)),
-                Err(error) => tracing::warn!(%error, %peer, "a connection was not accepted"),
-            }
-        }
-    }
-
-    fn serve(&mut self, now: Now, token: Token) {
-        let Some(connection) = self.connections.get(token) else { return };
-        let limit = if connection.principal().is_some() { READ_MAX } else { OPENING_MAX };
-        let rest = connection.fill(&mut self.scratch, limit);
-        while let Some(frame) = self.connections.get(token).and_then(Connection::next_frame) {
-            self.enter(now, token, frame);
-        }
-        match rest {
-            Rest::Nothing => {}
-            Rest::More => drop(self.readable.insert(token)),
-            Rest::End => self.close(token),
-        }
-    }
-
-    /// Handles a frame and records it in the RPC metrics. A one-way frame counts as finished once it is handled.
-    fn enter(&mut self, now: Now, token: Token, frame: Frame) {
-        let header = frame.header;
-        if header.flags & FLAG_ONE_WAY == 0 {
-            if let Some(connection) = self.connections.get(token) {
-                connection.visitors().enter(&self.door, header, now.mono);
-            }
-            return self.frame(now, token, frame);
-        }
-        let begun = self.clock.monotonic();
-        let entered = self.door.enter(header.kind, begun);
-        self.frame(now, token, frame);
-        let kept = self.connections.get(token).is_some_and(|connection| !connection.has_failed());
-        let outcome = if kept { Outcome::Done } else { Outcome::Refused };
-        self.door.leave(entered, outcome, self.clock.monotonic());
-    }
-
-    fn frame(&mut self, now: Now, token: Token, frame: Frame) {
-        let Some(connection) = self.connections.get(token) else { return };
-        let Some(principal) = connection.principal().map(Arc::clone) else {
-            return self.greet(token, &frame);
-        };
-        let header = frame.header;
-        let is_peer = connection.is_masters();
-        if is_peer && Snapshots::takes(header.kind) {
-            if let Err(error) = self.snapshots.take(token, header, frame.body) {
-                self.inbox.answer(token, header, Err(error));
-            }
-            return;
-        }
-        if !is_peer || header.kind != pb::RaftFrame::KIND {
-            self.quiet.asked(now.mono);
-            return self.core.request(now, &principal, conn_of(token), header, frame.body);
-        }
-        let said = pb::RaftFrame::decode(frame.body).map_err(|error| error.to_string());
-        match said.and_then(|frame| wire::read(frame).map_err(|error| error.to_string())) {
-            Ok(said) => said.into_iter().for_each(|said| self.core.peer_messages(now, said)),
-            Err(error) => connection.fail(&error),
-        }
-    }
-
-    /// Handles a frame from an unauthenticated peer.
-    fn greet(&mut self, token: Token, frame: &Frame) {
-        let Some(connection) = self.connections.get(token) else { return };
-        let peer = connection.peer();
-        let answer = match connection.hear(&self.keys, frame) {
-            Ok(Heard::Challenge(challenge)) => Ok(challenge.encode_to_vec()),
-            Ok(Heard::Proven(proven)) => {
-                connection.welcome(proven.principal().clone());
-                let reply = self.core.welcome(conn_of(token), proven.hello());
-                self.core.located(conn_of(token), peer.ip());
-                reply.map(|reply| proven.welcome(&reply).encode_to_vec()).inspect_err(|error| {
-                    tracing::warn!(%error, %peer, "a connection was rejected");
-                })
-            }
-            Err(error) => Err(error),
-        };
-        self.send(token, &reply_frame(frame.header, answer.as_deref()));
-        if answer.is_err()
-            && let Some(connection) = self.connections.get(token)
-        {
-            connection.close_when_sent();
-        }
-    }
-
-    fn take_inbox(&mut self, now: Now) {
-        let written = self.inbox.take_written();
-        self.written(now, written);
-        let flushed = self.inbox.take_flushed();
-        let news = self.inbox.take_snapshot_news();
-        for (token, header, done) in news.answers {
-            self.send(token, &reply_frame(header, done.as_ref().map(|()| &[][..])));
-        }
-        for (cell, peer, arrived) in news.sent {
-            self.core.snapshot_sent(cell, peer, arrived);
-            self.snapshots.gone(&mut self.core, peer);
-        }
-        for arrived in news.arrived.into_values() {
-            self.incoming.insert(arrived.cell, arrived.dir);
-            self.core.snapshot_received(now, arrived.cell, arrived.message, arrived.store);
-        }
-        // This comes after the arrivals, so that a snapshot waiting for the flush is superseded by a later one.
-        for cell in flushed {
-            self.core.flushed(now, cell);
-        }
-        if let Some(found) = self.inbox.take_scanned() {
-            self.core.scanned(now, found);
-        }
-        while let Some((kind, body, reply)) = self.inbox.take_request() {
-            let header = self.facade.enter(&self.door, kind, reply, now.mono);
-            self.core.request(now, &self.facade.principal, ConnId::Facade(header.request), header, body);
-        }
-    }
-
-    fn written(&mut self, now: Now, written: Written) {
-        for (cell, number) in written.batches {
-            self.core.persisted(cell, number);
-        }
-        for (cell, index) in written.holders {
-            self.core.let_go(now, cell, index);
-        }
-    }
-
-    fn perform(&mut self) -> io::Result<()> {
-        for effect in self.core.take_effects() {
-            match effect {
-                Effect::Group(cell, effect) => self.perform_for_group(cell, effect)?,
-                Effect::Desk(effect) => self.perform_for_desk(effect),
-                Effect::Send(to, said) => {
-                    wire::frames(said).iter().for_each(|frame| self.peers.send(to, frame));
-                }
-                Effect::Link(masters) => self.peers.relink(&masters, self.poll.registry()),
-            }
-        }
-        self.peers.flush(self.poll.registry());
-        let broken = self.connections.flush(self.poll.registry());
-        broken.into_iter().for_each(|token| self.close(token));
-        Ok(())
-    }
-
-    fn perform_for_group(&mut self, cell: CellId, effect: group::Effect) -> io::Result<()> {
-        match effect {
-            group::Effect::Persist(batch) => self.persist(cell, batch),
-            group::Effect::SendSnapshot(to, message) => {
-                self.snapshots.want(&mut self.core, to, cell, message)
-            }
-            // The core has merged these effects across all groups.
-            group::Effect::Relink | group::Effect::Send(..) => {}
-            group::Effect::LeftBehind(why) => take_out_of_service(&self.data, &why)?,
-            group::Effect::LostLog(why) => {
-                note_lost_log(&self.data, &why)?;
-                self.ended = Ended::LostLog;
-                self.inbox.stop();
-            }
-            group::Effect::OutOfService(why) => {
-                take_out_of_service(&self.data, &why)?;
-                return Err(io::Error::other(why));
-            }
-            group::Effect::Purge { index, term } => self.log.submit(cell, Work::Purge { index, term }),
-            // The flusher's queue holds one batch per group, and a group submits one at a time.
-            group::Effect::Flush(store, batch) => drop(self.flusher.send((cell, store, batch))),
-        }
-        Ok(())
-    }
-
-    fn perform_for_desk(&mut self, effect: desk::Effect) {
-        match effect {
-            desk::Effect::Frame(ConnId::Facade(number), bytes) => {
-                self.facade.answer(&self.door, number, &bytes, self.clock.monotonic());
-            }
-            desk::Effect::Frame(ConnId::Framed(token), bytes) => self.send(Token(token), &bytes),
-            desk::Effect::Cut(ConnId::Framed(token)) => {
-                if let Some(connection) = self.connections.get(Token(token)) {
-                    connection.close_when_sent();
-                }
-            }
-            // Facade requests have no format levels.
-            desk::Effect::Cut(ConnId::Facade(_)) => {}
-            desk::Effect::Announce(bytes) => self.connections.announce(&bytes),
-            desk::Effect::Scan(store, scan) => {
-                scan::start(&self.threads, &self.inbox, store, scan, self.core.state().cell());
-            }
-        }
-    }
-
-    fn persist(&mut self, cell: CellId, batch: Persist) {
-        if let Some((cell, before)) = self.unwritten.take() {
-            self.log.submit(cell, Work::Append(before));
-        } else if batch.snapshot.is_none() && self.may_write_in_place() {
-            self.unwritten = Some((cell, batch));
-            return;
-        }
-        let incoming = batch.snapshot.and_then(|_| self.incoming.remove(&cell));
-        let work = match incoming {
-            Some(dir) => {
-                let place = self.place.of(cell);
-                Work::Install(Box::new(move || put_in_place(&place, &dir)), batch)
-            }
-            None => Work::Append(batch),
-        };
-        self.log.submit(cell, work);
-    }
-
-    fn send(&mut self, token: Token, bytes: &[u8]) {
-        if let Some(connection) = self.connections.get(token) {
-            connection.visitors().answered(&self.door, bytes, self.clock.monotonic());
-            connection.send(bytes);
-        }
-    }
-
-    fn close(&mut self, token: Token) {
-        if let Some(mut connection) = self.connections.remove(token, self.poll.registry()) {
-            if connection.is_masters() {
-                self.snapshots.closed(token);
-            }
-            if connection.principal().is_none() {
-                self.door.refused().stranger(&connection.peer(), &"it has not proved that it belongs here");
-            }
-            let now = self.now();
-            connection.visitors().lost(&self.door, now.mono);
-            self.core.closed(now, conn_of(token));
-        }
     }
 }
 

@@ -13,8 +13,12 @@ use mooseng_meta::{CodecError, MemoryStore};
 use mooseng_protocol::status::CallError;
 use mooseng_types::{Level, Levels};
 
-pub use receiver::{Received, Receiving};
+pub use receiver::{Received, SnapshotReceiver};
 pub use sender::{Ending, Sent, SnapshotFrame, frames};
+
+#[doc(hidden)]
+#[expect(deprecated, reason = "released names")]
+pub use crate::compat::Receiving;
 
 use crate::store::{FjallStore, IncomingError, IncomingStore};
 
@@ -50,7 +54,7 @@ pub enum SnapshotError {
         flaw: Flaw,
     },
     /// Receiver: writing the rows to disk failed. The received rows are removed.
-    #[error("receive a snapshot; see whether this master's disk is full or broken")]
+    #[error("receive a snapshot; check whether this master's disk is full or broken")]
     Sink(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
@@ -59,7 +63,7 @@ pub enum SnapshotError {
 #[non_exhaustive]
 pub enum Flaw {
     /// The begin frame has no snapshot message.
-    #[error("it does not say what it is a snapshot of")]
+    #[error("it has no snapshot metadata")]
     NoSnapshot,
     /// A row frame is empty.
     #[error("a frame has no rows")]
@@ -79,7 +83,7 @@ pub enum Flaw {
     #[error("it has the sender's base row")]
     HasBase,
     /// A row that describes the store cannot be decoded.
-    #[error("a row that says what the store is: {0}")]
+    #[error("a store metadata row is invalid: {0}")]
     Landmark(#[from] CodecError),
     /// This master does not support the snapshot's format level.
     #[error(
@@ -103,7 +107,7 @@ pub enum Flaw {
         said: u64,
     },
     /// The received row count differs from the sent count.
-    #[error("{sent} rows were sent, {come} have come")]
+    #[error("{sent} rows were sent, {come} arrived")]
     Count {
         /// The sender's count.
         sent: u64,
@@ -111,7 +115,7 @@ pub enum Flaw {
         come: u64,
     },
     /// The hash of the received rows differs from the sender's.
-    #[error("the rows' hash is not the one that was sent")]
+    #[error("the hash of the rows does not match")]
     Hash,
 }
 

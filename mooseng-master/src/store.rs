@@ -138,7 +138,7 @@ fn stop_on<T>(result: Result<T, fjall::Error>) -> T {
     match result {
         Ok(value) => value,
         Err(error) => {
-            tracing::error!(%error, "the metadata store cannot be used; stopping. Check the disk; docs/operations.md says how to go on without this master");
+            tracing::error!(%error, "the metadata store cannot be used; stopping. Check the disk; see docs/masters.md to replace this master");
             std::process::abort();
         }
     }

@@ -10,8 +10,8 @@ use mooseng_protocol::pb;
 use mooseng_types::{CellId, MasterId};
 use prost::Message as _;
 
-use crate::group::{Differing, ENTRY_MAX, Join, PeerMessages, View};
-use crate::raft::{LogEntry, MESSAGE_MAX, Message, SnapshotOf};
+use crate::group::{DivergenceNotice, ENTRY_MAX, Join, PeerMessages, View};
+use crate::raft::{LogEntry, MESSAGE_MAX, Message, SnapshotMeta};
 
 /// Message bytes per frame. A returning peer is sent many megabytes at once, more than a frame holds. Half the frame
 /// limit leaves space for one more message, whose size is bounded.
@@ -23,25 +23,25 @@ const GROUPS_MAX: usize = 4096;
 const _: () =
     assert!(FRAME_BYTES + MESSAGE_MAX as usize + 2 * ENTRY_MAX <= BODY_MAX, "a message fits into a frame");
 
-/// Packs `said` into frames, in order.
+/// Packs `batch` into frames, in order.
 #[must_use]
-pub fn frames(said: Vec<PeerMessages>) -> Vec<pb::RaftFrame> {
+pub fn frames(batch: Vec<PeerMessages>) -> Vec<pb::RaftFrame> {
     let mut frames = Frames::default();
-    for mut said in said {
-        let messages = std::mem::take(&mut said.messages);
-        let rest = rest_to_wire(said);
-        frames.open(&rest);
+    for mut batch in batch {
+        let messages = std::mem::take(&mut batch.messages);
+        let envelope = envelope_to_wire(batch);
+        frames.open(&envelope);
         for message in messages {
-            frames.add(&rest, message_to_wire(message));
+            frames.add(&envelope, message_to_wire(message));
         }
     }
-    frames.whole
+    frames.frames
 }
 
 /// Frames under construction.
 #[derive(Default)]
 struct Frames {
-    whole: Vec<pb::RaftFrame>,
+    frames: Vec<pb::RaftFrame>,
     /// Bytes in the last frame.
     bytes: usize,
 }
@@ -49,7 +49,7 @@ struct Frames {
 impl Frames {
     /// Starts a group, in the last frame if it fits.
     fn open(&mut self, group: &pb::RaftMessages) {
-        match self.whole.last_mut() {
+        match self.frames.last_mut() {
             Some(frame)
                 if self.bytes + group.encoded_len() <= FRAME_BYTES && frame.groups.len() < GROUPS_MAX =>
             {
@@ -63,7 +63,7 @@ impl Frames {
     /// Starts a new frame with a group.
     fn begin(&mut self, group: &pb::RaftMessages) {
         self.bytes = group.encoded_len();
-        self.whole.push(pb::RaftFrame { groups: vec![group.clone()] });
+        self.frames.push(pb::RaftFrame { groups: vec![group.clone()] });
     }
 
     /// Adds a message to `group`, the last one opened. A frame accepts one message of any length.
@@ -79,12 +79,12 @@ impl Frames {
     }
 
     fn last(&mut self) -> Option<&mut pb::RaftMessages> {
-        self.whole.last_mut()?.groups.last_mut()
+        self.frames.last_mut()?.groups.last_mut()
     }
 }
 
-fn rest_to_wire(said: PeerMessages) -> pb::RaftMessages {
-    let PeerMessages { cell, messages: _, all_have, digest, differs, join, view, epoch } = said;
+fn envelope_to_wire(batch: PeerMessages) -> pb::RaftMessages {
+    let PeerMessages { cell, messages: _, all_have, digest, differs, join, view, epoch } = batch;
     let (digest_index, digest) = digest.unwrap_or_default();
     pb::RaftMessages {
         messages: Vec::new(),
@@ -121,15 +121,15 @@ pub fn read(frame: pb::RaftFrame) -> Result<Vec<PeerMessages>, BadMessage> {
     frame.groups.into_iter().map(read_group).collect()
 }
 
-fn read_group(said: pb::RaftMessages) -> Result<PeerMessages, BadMessage> {
+fn read_group(batch: pb::RaftMessages) -> Result<PeerMessages, BadMessage> {
     let pb::RaftMessages { messages, all_have, digest_index, digest, differs, join, group, epoch, cell } =
-        said;
+        batch;
     Ok(PeerMessages {
         cell: read_cell(cell)?,
         messages: messages.into_iter().map(read_message).collect::<Result<_, _>>()?,
         all_have,
         digest: (digest_index != 0).then_some((digest_index, digest)),
-        differs: differs.map(|it| Differing {
+        differs: differs.map(|it| DivergenceNotice {
             index: it.index,
             theirs: it.yours,
             majority: it.ours,
@@ -209,7 +209,7 @@ pub fn read_message(message: pb::RaftMessage) -> Result<Message, BadMessage> {
         context: message.context,
         priority: message.priority,
         request_snapshot: message.request_snapshot,
-        snapshot: message.snapshot.map(|it| SnapshotOf {
+        snapshot: message.snapshot.map(|it| SnapshotMeta {
             index: it.index,
             term: it.term,
             voters: it.voters,
@@ -244,10 +244,10 @@ mod tests {
     }
 
     #[test]
-    fn everything_said_reads_back() {
+    fn peer_messages_round_trip() {
         let id = MasterId::new(2, 7);
         let member = Member { id, name: "m".into(), address: "a".into(), voter: true, wants_vote: true };
-        let snapshot = SnapshotOf { index: 11, term: 12, voters: vec![1, 2], learners: vec![3] };
+        let snapshot = SnapshotMeta { index: 11, term: 12, voters: vec![1, 2], learners: vec![3] };
         let raft = Message {
             kind: 7,
             to: 1,
@@ -265,17 +265,17 @@ mod tests {
             request_snapshot: 10,
             snapshot: Some(snapshot),
         };
-        let said = PeerMessages {
+        let batch = PeerMessages {
             cell: CellId::from_raw(5),
             messages: vec![raft],
             all_have: 4,
             digest: Some((64, 9)),
-            differs: Some(Differing { index: 64, theirs: 1, majority: 2, member: id }),
+            differs: Some(DivergenceNotice { index: 64, theirs: 1, majority: 2, member: id }),
             join: Some(Join { id, name: "m".into(), address: "a".into(), lost_group: true }),
             view: Some(View { epoch: 2, index: 9, members: vec![member] }),
             epoch: 3,
         };
-        let all = vec![said, of(vec![message(1, 9)])];
+        let all = vec![batch, of(vec![message(1, 9)])];
         let frames = frames(all.clone());
         let [frame] = &frames[..] else { panic!("{} frames", frames.len()) };
         assert_eq!(read(frame.clone()), Ok(all));
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_peer_missed_goes_in_several_frames_and_in_order() {
+    fn backlog_splits_into_ordered_frames() {
         let missed = |from: u64| of((from..from + 20).map(|index| message(index, 1 << 20)).collect());
         let frames = frames(vec![missed(0), missed(20)]);
         assert!(frames.len() > 1);
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_of_many_groups_shares_a_frame_as_far_as_it_holds_them() {
+    fn groups_share_frames_up_to_limit() {
         assert_eq!(frames(vec![of((0..100).map(|index| message(index, 100)).collect())]).len(), 1);
         let many = |count| vec![of(vec![message(1, 9)]); count];
         assert_eq!(frames(many(GROUPS_MAX)).len(), 1);

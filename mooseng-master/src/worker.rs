@@ -5,11 +5,11 @@
 //! work.
 
 mod balance;
+mod bootstrap;
 mod delete_dead_chunks;
 mod empty_trash;
 mod end_maintenance;
 mod expire_sessions;
-mod found_state;
 mod heal;
 mod index_chunks;
 mod reap_orphans;
@@ -25,14 +25,14 @@ use mooseng_types::{ByteRanges, ChunkId, ChunkVersion, Code, InodeId, Part, Serv
 
 pub(crate) use self::supervisor::{Supervisor, WorkerId, WorkerStatus};
 
-use crate::callers::Callers;
 use crate::group::Group;
 use crate::registry::Registry;
-use crate::repair::{Ledger, Limits};
-use crate::sessions::Sessions;
+use crate::registry::sessions::Sessions;
+use crate::registry::versions::NodeVersions;
+use crate::repair::{Inspector, Ledger, Limits};
 
 /// A chunkserver command that has had no effect after this time is resent, because the server may have been too busy.
-const REPEAT_ORDERS: Duration = Duration::from_secs(10);
+const RESEND_EVERY: Duration = Duration::from_secs(10);
 
 /// Background work of one kind.
 pub(crate) trait Worker: std::fmt::Debug {
@@ -58,8 +58,8 @@ pub(crate) trait Worker: std::fmt::Debug {
 
 /// The state that workers read and update, other than the group.
 #[derive(Debug)]
-pub(crate) struct Surroundings<'a> {
-    pub(crate) callers: &'a Callers,
+pub(crate) struct WorkerContext<'a> {
+    pub(crate) versions: &'a NodeVersions,
     pub(crate) registry: &'a mut Registry,
     pub(crate) sessions: &'a mut Sessions,
     /// Inodes that sessions may have open but have not reported yet.
@@ -73,7 +73,7 @@ pub(crate) struct Round<'a> {
     pub(crate) now: Duration,
     pub(crate) wall: TimeNs,
     pub(crate) group: &'a Group,
-    pub(crate) callers: &'a Callers,
+    pub(crate) versions: &'a NodeVersions,
     pub(crate) registry: &'a mut Registry,
     pub(crate) sessions: &'a mut Sessions,
     pub(crate) awaited: &'a BTreeSet<InodeId>,
@@ -88,31 +88,31 @@ pub(crate) struct Round<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Jobs {
     commands: Vec<Command>,
-    orders: Vec<Order>,
+    server_commands: Vec<ServerCommand>,
 }
 
 /// A command to a chunkserver.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Order {
+pub(crate) enum ServerCommand {
     /// Delete these copies and shards.
     Delete(ServerId, Vec<Part>),
     /// Fetch a copy from a server that has an intact one.
     Fetch(ServerId, Fetch),
     /// Make this server's copy authoritative among copies that may differ, and give it this version.
-    Settle(ServerId, Part, ChunkVersion),
+    Reconcile(ServerId, Part, ChunkVersion),
     /// Read and verify every block of these copies.
     Verify(ServerId, Vec<Part>),
     /// Quarantine these copies, at these versions, for this many seconds before deleting them.
     Quarantine(ServerId, Vec<(Part, ChunkVersion)>, u64),
 }
 
-impl Order {
+impl ServerCommand {
     /// Returns the destination server.
     pub(crate) fn server(&self) -> ServerId {
         match self {
             Self::Delete(server, _)
             | Self::Fetch(server, _)
-            | Self::Settle(server, ..)
+            | Self::Reconcile(server, ..)
             | Self::Verify(server, _)
             | Self::Quarantine(server, ..) => *server,
         }
@@ -123,7 +123,7 @@ impl Order {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Fetch {
     /// The copy or shard to create on the server.
-    pub(crate) part: Part,
+    pub(crate) replica: Part,
     pub(crate) version: ChunkVersion,
     /// The source of the data.
     pub(crate) source: Source,
@@ -142,8 +142,8 @@ pub(crate) enum Source {
     Copy { address: String, version: ChunkVersion, code: Code, length_bytes: u64 },
     /// These servers have shards at this version, each with its index, optionally overlaid by a patch. The `others`
     /// receive their shards from the same pass.
-    Parts {
-        parts: Vec<(String, u8)>,
+    Shards {
+        shards: Vec<(String, u8)>,
         version: ChunkVersion,
         code: Code,
         patch: Option<Patch>,
@@ -169,12 +169,16 @@ impl Round<'_> {
         self.group.state()
     }
 
+    fn inspector(&self) -> Inspector<'_> {
+        Inspector { state: self.state(), registry: self.registry, ledger: self.ledger, now: self.wall }
+    }
+
     fn propose(&mut self, command: impl Into<Command>) {
         self.jobs.commands.push(command.into());
     }
 
-    fn order(&mut self, order: Order) {
-        self.jobs.orders.push(order);
+    fn send_command(&mut self, command: ServerCommand) {
+        self.jobs.server_commands.push(command);
     }
 }
 

@@ -7,7 +7,7 @@ use mooseng_meta::MemoryStore;
 use proptest::prelude::*;
 
 use super::*;
-use crate::desk::tests::leases::held;
+use crate::service::tests::leases::held;
 
 fn config(capacity_bytes: u64) -> CacheConfig {
     CacheConfig { capacity_bytes, row_overhead_bytes: 10 }
@@ -44,12 +44,12 @@ fn directory_of(number: u8) -> [u8; DIRECTORY_PREFIX] {
 
 proptest! {
     #[test]
-    fn stores_that_share_a_cache_answer_like_stores_without_one(
+    fn cached_stores_match_uncached_stores(
         steps in prop::collection::vec((0usize..2, 0u8..6, 0u8..40, 0usize..200), 1..300),
     ) {
         let cache = RowCache::new(config(4000));
         let plain = [MemoryStore::new(), MemoryStore::new()];
-        let cached = [MemoryStore::new(), MemoryStore::new()].map(|store| cache.before(store));
+        let cached = [MemoryStore::new(), MemoryStore::new()].map(|store| cache.wrap(store));
         let mut capacity = 4000;
         for (store, kind, number, size) in steps {
             let (plain, cached) = (&plain[store], &cached[store]);
@@ -77,9 +77,9 @@ proptest! {
 }
 
 #[test]
-fn a_row_is_fetched_once_and_an_absent_one_too() {
+fn rows_and_negative_entries_are_fetched_once() {
     let cache = RowCache::new(CacheConfig::new(1 << 20));
-    let cached = cache.before(MemoryStore::new());
+    let cached = cache.wrap(MemoryStore::new());
     assert_eq!((cached.get(b"k"), cached.get(b"k")), (None, None));
     assert_eq!((sums(&cache).0, sums(&cache).1), (1, 1));
 }
@@ -96,9 +96,9 @@ fn full(objects: u32) -> MemoryStore {
 }
 
 #[test]
-fn the_names_of_a_listed_directory_are_there_when_they_are_asked_for_one_by_one() {
+fn listing_prefetches_directory_entries() {
     let cache = RowCache::new(CacheConfig::new(1 << 20));
-    let cached = cache.before(full(100));
+    let cached = cache.wrap(full(100));
     let names = scanned(&cached, &directory_of(1), 80);
     names.iter().for_each(|(key, value)| assert_eq!(cached.get(key).unwrap(), *value));
     assert_eq!((sums(&cache).0, sums(&cache).1), (80, 0));
@@ -108,12 +108,12 @@ fn the_names_of_a_listed_directory_are_there_when_they_are_asked_for_one_by_one(
 }
 
 #[test]
-fn what_was_listed_before_a_batch_is_not_kept_after_it() {
+fn write_discards_concurrent_prefetch() {
     let cache = RowCache::new(CacheConfig::new(1 << 20));
-    let cached = cache.before(full(10));
+    let cached = cache.wrap(full(10));
     let changed = scanned(&cached, &directory_of(1), 1).remove(0).0;
     let cache = RowCache::new(CacheConfig::new(1 << 20));
-    let cached = cache.before(cached.store);
+    let cached = cache.wrap(cached.store);
     let mut is_written = false;
     cached.scan(&directory_of(1), b"", &mut |_, _| {
         if !std::mem::replace(&mut is_written, true) {
@@ -128,9 +128,9 @@ fn what_was_listed_before_a_batch_is_not_kept_after_it() {
 }
 
 #[test]
-fn one_walk_over_everything_does_not_push_out_what_is_used_all_day_nor_rows_of_another_table() {
+fn scan_does_not_evict_hot_rows() {
     let cache = RowCache::new(CacheConfig::new(1 << 20));
-    let cached = cache.before(full(100_000));
+    let cached = cache.wrap(full(100_000));
     let object = |number: u32| cached.get(&[b"i", &number.to_be_bytes()[..]].concat());
     let name = |number: u32| cached.get(&[&directory_of(1)[..], &number.to_be_bytes()].concat());
     for _ in 0..5 {
@@ -147,9 +147,9 @@ fn one_walk_over_everything_does_not_push_out_what_is_used_all_day_nor_rows_of_a
 }
 
 #[test]
-fn a_cache_is_made_smaller_and_as_it_was_configured_again_while_it_is_used() {
+fn cache_resizes_while_in_use() {
     let cache = RowCache::new(CacheConfig::new(1 << 20));
-    let cached = cache.before(full(2000));
+    let cached = cache.wrap(full(2000));
     let read_all = || scanned(&cached, b"i", usize::MAX).iter().for_each(|(key, _)| drop(cached.get(key)));
     read_all();
     let before = cache.counts()[0];
@@ -163,14 +163,14 @@ fn a_cache_is_made_smaller_and_as_it_was_configured_again_while_it_is_used() {
 }
 
 #[test]
-fn inodes_dentries_and_chunks_are_kept_decoded_and_their_bytes_are_still_to_be_had() {
+fn decoded_rows_still_return_their_bytes() {
     let (mut leader, ..) = held();
     leader.core.flush(Duration::ZERO);
     leader.pass(Duration::from_millis(100));
     let plain = leader.core.state().store();
     let rows = [b"i", b"d", b"c"].map(|table| scanned(&**plain, table, 1).remove(0));
     let cache = RowCache::new(CacheConfig::new(1 << 20));
-    let cached = cache.before(MemoryStore::new());
+    let cached = cache.wrap(MemoryStore::new());
     for (key, value) in rows {
         assert_eq!(cached.row(&key), None);
         cached.write(&Batch { applied_index: 1, rows: [(key.clone(), Some(value.clone().into()))].into() });

@@ -15,15 +15,15 @@ use mooseng_protocol::token::TokenKey;
 use mooseng_types::{CellId, ClusterId, Levels, TimeNs};
 use prost::Message as _;
 
-use super::{ConnId, CoreConfig, DeskConfig, Effect, GroupConfig, Limits, MasterCore, Now};
+use super::{ConnId, CoreConfig, Effect, GroupConfig, Limits, MasterCore, Now, ServiceConfig};
 use crate::group::testing::{NOW, config};
 use crate::raft::Recovered;
-use crate::{desk, group};
+use crate::{group, service};
 
 /// Returns the service configuration for tests.
-pub(crate) fn desk_config() -> DeskConfig {
+pub(crate) fn service_config() -> ServiceConfig {
     let cluster = ClusterId::from_bytes([1; 16]);
-    DeskConfig { cluster, copies: 2, session_timeout: Duration::from_secs(5), repair: Limits::default() }
+    ServiceConfig { cluster, copies: 2, session_timeout: Duration::from_secs(5), repair: Limits::default() }
 }
 
 /// Returns a core with an empty store.
@@ -31,7 +31,7 @@ pub(crate) fn core(group: GroupConfig, recovered: Recovered) -> MasterCore {
     let state = MetaState::open(Arc::new(MemoryStore::new()), CellId::ROOT).unwrap();
     let key = TokenKey::new(&[0; 32]);
     let entropy: Arc<dyn Entropy> = Arc::new(SystemEntropy);
-    let config = CoreConfig { group, desk: desk_config() };
+    let config = CoreConfig { group, desk: service_config() };
     MasterCore::new(&config, key, (state, recovered), Vec::new(), NOW.mono, &entropy)
 }
 
@@ -69,7 +69,7 @@ impl Leader {
     }
 
     /// Creates a leader whose cluster was bootstrapped by a master with these levels.
-    pub(crate) fn founded_by(levels: Levels) -> Self {
+    pub(crate) fn bootstrapped_by(levels: Levels) -> Self {
         Self::with(core(GroupConfig { levels, ..config(1) }, Recovered::default()))
     }
 
@@ -88,24 +88,24 @@ impl Leader {
     /// Advances time tick by tick. Returns the replies sent meanwhile.
     pub(crate) fn pass(&mut self, time: Duration) -> Vec<(ConnId, frame::Frame)> {
         let until = self.now.mono + time;
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         while self.now.mono < until {
             self.now.mono += MasterCore::next_tick();
             let passed = i64::try_from((self.now.mono - NOW.mono).as_nanos()).unwrap();
             self.now.wall = TimeNs::from_raw(NOW.wall.raw() + passed);
             self.core.tick(self.now);
-            answers.extend(self.perform());
+            replies.extend(self.perform());
         }
-        answers
+        replies
     }
 
     fn perform(&mut self) -> Vec<(ConnId, frame::Frame)> {
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         loop {
             self.core.end_turn(self.now);
             let effects = self.core.take_effects();
             if effects.is_empty() {
-                return answers;
+                return replies;
             }
             for effect in effects {
                 match effect {
@@ -116,12 +116,12 @@ impl Leader {
                         store.write(&batch);
                         self.core.flushed(self.now, CellId::ROOT);
                     }
-                    Effect::Desk(desk::Effect::Frame(conn, bytes)) => {
+                    Effect::Desk(service::Effect::Frame(conn, bytes)) => {
                         let frame = frame::decode(&mut BytesMut::from(&bytes[..])).unwrap().unwrap();
                         let pushed = frame.header.flags & frame::FLAG_PUSH != 0;
-                        if pushed { self.pushed.push((conn, frame)) } else { answers.push((conn, frame)) }
+                        if pushed { self.pushed.push((conn, frame)) } else { replies.push((conn, frame)) }
                     }
-                    Effect::Desk(desk::Effect::Cut(conn)) => self.cut.push(conn),
+                    Effect::Desk(service::Effect::Cut(conn)) => self.cut.push(conn),
                     _ => {}
                 }
             }
@@ -129,14 +129,14 @@ impl Leader {
     }
 
     /// Sends a request over connection `conn` and waits for the reply.
-    pub(crate) fn ask<R: Rpc>(&mut self, conn: u64, request: &R) -> Result<R::Reply, CallError> {
-        let mut answers = self.send(conn, 1, request);
+    pub(crate) fn call<R: Rpc>(&mut self, conn: u64, request: &R) -> Result<R::Reply, CallError> {
+        let mut replies = self.send(conn, 1, request);
         for _ in 0..200 {
-            if answers.is_empty() {
-                answers = self.pass(MasterCore::next_tick());
+            if replies.is_empty() {
+                replies = self.pass(MasterCore::next_tick());
             }
         }
-        let [(_, frame)] = &answers[..] else { panic!("{} answers to {}", answers.len(), R::NAME) };
+        let [(_, frame)] = &replies[..] else { panic!("{} replies to {}", replies.len(), R::NAME) };
         Self::read::<R>(frame)
     }
 
@@ -184,7 +184,7 @@ impl Leader {
     /// Opens a session over the connection numbered `client`.
     pub(crate) fn open(&mut self, client: u8) -> u64 {
         let request = pb::OpenSessionRequest { client_id: vec![client; 16].into(), ..Default::default() };
-        self.ask(client.into(), &request).unwrap().session
+        self.call(client.into(), &request).unwrap().session
     }
 
     /// Registers a chunkserver over connection `100 + number`.
@@ -196,6 +196,6 @@ impl Leader {
             disks: vec![disk],
             ..Default::default()
         };
-        self.ask(100 + u64::from(number), &request).unwrap().server
+        self.call(100 + u64::from(number), &request).unwrap().server
     }
 }

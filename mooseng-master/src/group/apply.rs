@@ -4,8 +4,8 @@ use mooseng_meta::codec::legacy::LoggedEntry;
 use mooseng_meta::{ClusterCommand, Command, Entry, MetaState};
 use mooseng_types::{Level, Levels};
 
-use super::change::read_change;
-use super::{Group, News, Ticket, Unready};
+use super::membership::change::read_change;
+use super::{Event, Group, Ticket, Unready};
 use crate::raft::LogEntry;
 
 /// The kind of an entry that carries a command; the others change the group.
@@ -41,7 +41,7 @@ fn raised_by(entry: &Entry) -> Option<Level> {
 /// Returns the format level needed to continue with this store and log, which may hold an unapplied entry that raises
 /// the level.
 #[must_use]
-pub fn level_needed(state: &MetaState, log: &[LogEntry]) -> Level {
+pub fn required_version(state: &MetaState, log: &[LogEntry]) -> Level {
     let waiting = log.iter().filter(|entry| entry.index > state.applied_index());
     waiting.filter_map(raises_to).fold(state.level(), Level::max)
 }
@@ -53,18 +53,18 @@ impl Group {
         if let Some((term, Some(ticket))) = proposed
             && term != logged.term
         {
-            self.news.push(News::Refused(ticket, Unready::Replaced));
+            self.events.push(Event::Refused(ticket, Unready::Replaced));
         }
         match logged.kind {
             COMMAND if logged.data.is_empty() => self.state.skip(logged.index),
             COMMAND => self.apply_command(logged, mine),
             _ => {
                 self.apply_change(logged);
-                self.news.extend(mine.map(News::Changed));
+                self.events.extend(mine.map(Event::Changed));
             }
         }
         self.node.applied(logged.index);
-        self.digests.note(logged.index, self.state.digest());
+        self.digests.record(logged.index, self.state.digest());
     }
 
     fn apply_command(&mut self, logged: &LogEntry, ticket: Option<Ticket>) {
@@ -74,7 +74,13 @@ impl Group {
                 let entry = decoded.entry;
                 let touched = self.state.take_touched();
                 let session = entry.request.map(|request| request.id.session);
-                self.news.push(News::Applied { command: entry.command, response, session, ticket, touched });
+                self.events.push(Event::Applied {
+                    command: entry.command,
+                    response,
+                    session,
+                    ticket,
+                    touched,
+                });
             }
             Err(error) => {
                 // A majority committed an entry that this release cannot decode. Skipping it would make this replica
@@ -96,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_master_needs_the_level_that_an_entry_of_its_log_will_raise_it_to() {
+    fn required_version_includes_unapplied_entries() {
         let mut state = MetaState::open(Arc::new(MemoryStore::new()), CellId::ROOT).unwrap();
         state.skip(7);
         let entry = |index, command: Command| {
@@ -105,9 +111,9 @@ mod tests {
         };
         let raise = || ClusterCommand::RaiseLevel { level: Level::IDENTITY }.into();
         let other = || ClusterCommand::CloseSession { session: SessionId::from_raw(9) }.into();
-        assert_eq!(level_needed(&state, &[]), Level::FIRST);
-        assert_eq!(level_needed(&state, &[entry(8, other())]), Level::FIRST);
-        assert_eq!(level_needed(&state, &[entry(8, other()), entry(9, raise())]), Level::IDENTITY);
-        assert_eq!(level_needed(&state, &[entry(7, raise())]), Level::FIRST, "the state has it");
+        assert_eq!(required_version(&state, &[]), Level::FIRST);
+        assert_eq!(required_version(&state, &[entry(8, other())]), Level::FIRST);
+        assert_eq!(required_version(&state, &[entry(8, other()), entry(9, raise())]), Level::IDENTITY);
+        assert_eq!(required_version(&state, &[entry(7, raise())]), Level::FIRST, "the state has it");
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Effect, Group, News, Now};
+use super::{Effect, Event, Group, Now};
 
 /// The bytes of dirty rows that trigger a flush.
 const FLUSH_BYTES: usize = 8 << 20;
@@ -17,7 +17,7 @@ pub(super) const UNFLUSHED_MAX: usize = 128 << 20;
 pub(super) struct Flushing {
     last: Duration,
     /// The applied index of the flush in progress.
-    under_way: Option<u64>,
+    in_progress: Option<u64>,
     /// The applied index of the store.
     pub(super) durable: u64,
     /// The last entry purged from the log.
@@ -26,17 +26,17 @@ pub(super) struct Flushing {
     /// would need a member of the previous group.
     pub(super) group_changed: u64,
     /// The log must be purged up to this index, even if members lag behind.
-    let_go: u64,
+    release_log: u64,
 }
 
 impl Flushing {
     pub(super) fn new(now: Duration, durable: u64, purged: u64) -> Self {
-        Self { last: now, under_way: None, durable, purged, group_changed: 0, let_go: 0 }
+        Self { last: now, in_progress: None, durable, purged, group_changed: 0, release_log: 0 }
     }
 
     /// Whether a flush is in progress.
-    pub(super) fn is_under_way(&self) -> bool {
-        self.under_way.is_some()
+    pub(super) fn is_in_progress(&self) -> bool {
+        self.in_progress.is_some()
     }
 }
 
@@ -49,11 +49,11 @@ impl Group {
     /// Whether a flush is in progress.
     #[must_use]
     pub fn is_flushing(&self) -> bool {
-        self.flushing.is_under_way()
+        self.flushing.is_in_progress()
     }
 
     pub(super) fn flush_if_due(&mut self, now: Duration) {
-        let wanted = self.flushing.group_changed.max(self.flushing.let_go);
+        let wanted = self.flushing.group_changed.max(self.flushing.release_log);
         let needed = self.node.wants_snapshot() || wanted > self.flushing.durable;
         let due = now.saturating_sub(self.flushing.last) >= FLUSH_INTERVAL;
         let unflushed = self.state.unflushed_bytes();
@@ -64,10 +64,10 @@ impl Group {
 
     /// Passes all dirty rows to the store, unless it is still writing the previous ones.
     pub fn flush(&mut self, now: Duration) {
-        if self.flushing.under_way.is_none()
+        if self.flushing.in_progress.is_none()
             && let Some(batch) = self.state.freeze()
         {
-            self.flushing.under_way = Some(batch.applied_index);
+            self.flushing.in_progress = Some(batch.applied_index);
             self.flushing.last = now;
             self.node.set_snapshot_point(None);
             self.effects.push(Effect::Flush(Arc::clone(self.state.store()), batch));
@@ -77,17 +77,17 @@ impl Group {
     /// Reports that the last flushed rows are durable.
     pub fn flushed(&mut self, now: Now) {
         self.state.flushed();
-        self.flushing.durable = self.flushing.under_way.take().unwrap_or(self.flushing.durable);
-        self.founded(now.mono);
+        self.flushing.durable = self.flushing.in_progress.take().unwrap_or(self.flushing.durable);
+        self.finish_bootstrap(now.mono);
         self.node.set_snapshot_point(Some(self.flushing.durable));
         self.purge();
         self.retry_received(now.mono);
-        self.news.push(News::Flushed);
+        self.events.push(Event::Flushed);
     }
 
     /// Purges the entries up to `index` because the log is too large. A master that still needs them gets a snapshot.
-    pub(crate) fn let_go(&mut self, now: Duration, index: u64) {
-        self.flushing.let_go = index.max(self.flushing.let_go);
+    pub(crate) fn release_log(&mut self, now: Duration, index: u64) {
+        self.flushing.release_log = index.max(self.flushing.release_log);
         if self.flushing.durable < index {
             self.flush(now);
         } else {
@@ -96,7 +96,7 @@ impl Group {
     }
 
     fn purge(&mut self) {
-        let (index, term) = self.node.purge(self.flushing.durable, self.flushing.let_go);
+        let (index, term) = self.node.purge(self.flushing.durable, self.flushing.release_log);
         if index > self.flushing.purged {
             self.flushing.purged = index;
             self.effects.push(Effect::Purge { index, term });

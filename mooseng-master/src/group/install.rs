@@ -6,8 +6,8 @@ use std::time::Duration;
 use mooseng_meta::{MetaState, MetaStore};
 use mooseng_types::MasterId;
 
-use super::digests::Digests;
-use super::{Group, News};
+use super::divergence::digests::Digests;
+use super::{Event, Group};
 use crate::raft::Message;
 
 /// A snapshot that another master has sent.
@@ -25,10 +25,10 @@ impl Group {
     pub fn snapshot_received(&mut self, now: Duration, message: Message, store: Arc<dyn MetaStore>) {
         if self.node.has_accepted_snapshot() {
             // These rows must not be mistaken for those of the snapshot about to be installed.
-            tracing::warn!("dropped a snapshot that came together with another");
+            tracing::warn!("dropped a snapshot that arrived while another is being installed");
             return;
         }
-        if self.flushing.is_under_way() {
+        if self.flushing.is_in_progress() {
             // The old store is still being written; the new one takes its place after that.
             self.received = Some(Received::Waiting(message, store));
             return;
@@ -43,8 +43,8 @@ impl Group {
                     self.received = None;
                 }
             }
-            Ok(_) => tracing::warn!(index, "a snapshot is not of the entry that it was sent for"),
-            Err(error) => tracing::warn!(%error, "a snapshot that was received cannot be opened"),
+            Ok(_) => tracing::warn!(index, "dropped a snapshot whose rows do not match its log index"),
+            Err(error) => tracing::warn!(%error, "failed to open a received snapshot; dropping it"),
         }
     }
 
@@ -64,17 +64,17 @@ impl Group {
     /// Installs the snapshot at `index`, which the consensus core has accepted.
     pub(super) fn install(&mut self, index: u64) {
         let Some(Received::Ready(state)) = self.received.take() else {
-            tracing::error!(index, "a snapshot was accepted whose rows are not there");
+            tracing::error!(index, "the rows of an accepted snapshot are missing; aborting");
             std::process::abort();
         };
         tracing::info!(index, "a snapshot has brought this master up to date");
         self.state = state;
         self.members = self.state.membership().clone();
-        self.door.heard_of.clear();
+        self.membership.reported_members.clear();
         self.digests = Digests::new();
         self.flushing.durable = index;
         self.flushing.purged = index;
-        self.news.push(News::Installed);
+        self.events.push(Event::Installed);
         self.node.set_snapshot_point(Some(index));
         self.relink();
     }
@@ -86,7 +86,7 @@ mod tests {
     use crate::raft::Recovered;
 
     #[test]
-    fn a_snapshot_that_is_accepted_is_installed_with_its_own_rows() {
+    fn accepted_snapshot_installs_its_own_rows() {
         let mut group = group(config(1), Recovered::default());
         // A former leader's snapshot arrives in the same turn and must be ignored.
         for (index, term) in [(41, 3), (57, 2)] {

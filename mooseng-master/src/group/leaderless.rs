@@ -5,45 +5,45 @@ use std::time::Duration;
 use super::Group;
 
 /// The delay before the warning. It exceeds the duration of an election, even with one or two split votes.
-const PATIENCE: Duration = Duration::from_secs(2);
+const WARN_AFTER: Duration = Duration::from_secs(2);
 
 /// Since when no leader is known, and whether that was logged.
 #[derive(Debug, Default)]
 pub(super) struct Leaderless {
     since: Option<Duration>,
-    said: bool,
+    logged: bool,
 }
 
 impl Leaderless {
     /// Records whether there is a leader. Returns the event to log, if any.
-    fn look(&mut self, now: Duration, has_leader: bool) -> Option<News> {
+    fn update(&mut self, now: Duration, has_leader: bool) -> Option<Event> {
         if has_leader {
             let ended = std::mem::take(self);
-            return ended.since.filter(|_| ended.said).map(|since| News::Ended { after: now - since });
+            return ended.since.filter(|_| ended.logged).map(|since| Event::Ended { after: now - since });
         }
         let since = *self.since.get_or_insert(now);
-        let lasts = now.saturating_sub(since) >= PATIENCE;
-        (lasts && !std::mem::replace(&mut self.said, lasts)).then_some(News::Begun)
+        let lasts = now.saturating_sub(since) >= WARN_AFTER;
+        (lasts && !std::mem::replace(&mut self.logged, lasts)).then_some(Event::Begun)
     }
 }
 
 #[derive(PartialEq, Eq, Debug)]
-enum News {
+enum Event {
     Begun,
     Ended { after: Duration },
 }
 
 impl Group {
-    pub(super) fn look_for_leader(&mut self, now: Duration) {
+    pub(super) fn check_leader(&mut self, now: Duration) {
         let has_leader = self.is_outside() || self.node.leader().is_some();
-        match self.leaderless.look(now, has_leader) {
+        match self.leaderless.update(now, has_leader) {
             None => {}
-            Some(News::Begun) => tracing::warn!(
+            Some(Event::Begun) => tracing::warn!(
                 role = self.node.role().name(),
                 term = self.node.term(),
                 "the masters have no leader: more than half of them must run and reach each other"
             ),
-            Some(News::Ended { after }) => {
+            Some(Event::Ended { after }) => {
                 tracing::info!(after_ms = after.as_millis(), "the masters have a leader again");
             }
         }
@@ -55,15 +55,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_lasting_lack_of_a_leader_is_said_once_and_so_is_its_end() {
+    fn lasting_leaderlessness_is_logged_once() {
         let seconds = Duration::from_secs;
         let mut group = Leaderless::default();
-        assert_eq!(group.look(seconds(1), false), None);
-        assert_eq!(group.look(seconds(2), true), None, "an election");
-        assert_eq!(group.look(seconds(5), false), None);
-        assert_eq!(group.look(seconds(7), false), Some(News::Begun));
-        assert_eq!(group.look(seconds(8), false), None);
-        assert_eq!(group.look(seconds(9), true), Some(News::Ended { after: seconds(4) }));
-        assert_eq!(group.look(seconds(10), true), None);
+        assert_eq!(group.update(seconds(1), false), None);
+        assert_eq!(group.update(seconds(2), true), None, "an election");
+        assert_eq!(group.update(seconds(5), false), None);
+        assert_eq!(group.update(seconds(7), false), Some(Event::Begun));
+        assert_eq!(group.update(seconds(8), false), None);
+        assert_eq!(group.update(seconds(9), true), Some(Event::Ended { after: seconds(4) }));
+        assert_eq!(group.update(seconds(10), true), None);
     }
 }

@@ -17,7 +17,7 @@ pub struct PeerMessages {
     /// The index and value of the sender's last recorded state hash.
     pub digest: Option<(u64, u64)>,
     /// A notice from the leader to a diverged replica.
-    pub differs: Option<Differing>,
+    pub differs: Option<DivergenceNotice>,
     /// A join request from a master that is in no group.
     pub join: Option<Join>,
     /// The membership, for a master that is joining or was removed.
@@ -69,7 +69,7 @@ pub struct View {
 
 /// A notice that a replica's state has diverged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Differing {
+pub struct DivergenceNotice {
     /// The index at which the hashes differ.
     pub index: u64,
     /// The replica's hash there.

@@ -3,7 +3,7 @@
 use mooseng_meta::{Command, Entry, Member, Request};
 
 use super::flush::UNFLUSHED_MAX;
-use super::{Group, News, Now, Unready};
+use super::{Event, Group, Now, Unready};
 use crate::raft::{MembershipChange, ProposeError, Role};
 
 /// The maximum size of a command in the log. Request fields have far lower limits; this ensures that every proposal can
@@ -24,8 +24,8 @@ pub(crate) struct Proposal {
 
 impl Group {
     /// Queues a command. Its outcome is reported under its ticket.
-    pub(crate) fn gather(&mut self, proposal: Proposal) {
-        self.gathered.push(proposal);
+    pub(crate) fn enqueue(&mut self, proposal: Proposal) {
+        self.queued.push(proposal);
     }
 
     /// Proposes a membership change. Unless it is refused immediately, its outcome is reported under `ticket`.
@@ -35,22 +35,22 @@ impl Group {
         member: &Member,
         ticket: Option<Ticket>,
     ) -> Result<(), Unready> {
-        let index = self.node.propose_change(change, &super::change::note(member).encode())?;
+        let index = self.node.propose_change(change, &super::membership::change::note(member).encode())?;
         self.waiting.insert(index, (self.node.term(), ticket));
         Ok(())
     }
 
     /// Proposes the queued commands once the log is idle.
-    pub(super) fn propose_gathered(&mut self, now: Now) {
+    pub(super) fn propose_queued(&mut self, now: Now) {
         let busy = self.node.role() == Role::Leader && self.node.is_persisting();
-        if self.gathered.is_empty() || busy || self.awaits_successor(now.mono) {
+        if self.queued.is_empty() || busy || self.awaits_successor(now.mono) {
             return;
         }
-        for Proposal { request, command, ticket } in std::mem::take(&mut self.gathered) {
+        for Proposal { request, command, ticket } in std::mem::take(&mut self.queued) {
             let entry = Entry { stamp: now.wall, request, command }.encode();
             match self.propose(entry) {
                 Ok(index) => drop(self.waiting.insert(index, (self.node.term(), Some(ticket)))),
-                Err(error) => self.news.push(News::Refused(ticket, error)),
+                Err(error) => self.events.push(Event::Refused(ticket, error)),
             }
         }
     }

@@ -8,8 +8,8 @@ use mooseng_meta::{Member, Membership, MemoryStore, MetaState, MetaStore};
 use mooseng_types::level::SUPPORTED;
 use mooseng_types::{CellId, MasterId, TimeNs};
 
-use super::{Group, GroupConfig, News, Now, Peer};
-use crate::raft::{Message, Recovered, SnapshotOf};
+use super::{Event, Group, GroupConfig, Now, Peer};
+use crate::raft::{Message, Recovered, SnapshotMeta};
 
 pub(crate) const NOW: Now = Now { mono: Duration::ZERO, wall: TimeNs::from_raw(0) };
 
@@ -47,12 +47,12 @@ pub(crate) fn group(config: GroupConfig, recovered: Recovered) -> Group {
 }
 
 /// Runs all work that needs no disk and returns the events.
-pub(crate) fn advance(group: &mut Group, now: Now) -> Vec<News> {
-    let mut news = Vec::new();
+pub(crate) fn advance(group: &mut Group, now: Now) -> Vec<Event> {
+    let mut events = Vec::new();
     while group.advance(now) {
-        news.extend(group.take_news());
+        events.extend(group.take_events());
     }
-    news
+    events
 }
 
 fn members() -> Membership {
@@ -65,7 +65,7 @@ pub(crate) fn snapshot(index: u64, term: u64) -> (Message, Arc<dyn MetaStore>) {
     let mut state = MetaState::open(Arc::clone(&store), CellId::ROOT).unwrap();
     state.found(index, 1, members());
     store.write(&state.freeze().unwrap());
-    let snapshot = SnapshotOf { index, term: 1, voters: vec![1, 2], learners: vec![] };
+    let snapshot = SnapshotMeta { index, term: 1, voters: vec![1, 2], learners: vec![] };
     let message = Message { kind: 7, to: 1, from: 2, term, snapshot: Some(snapshot), ..Default::default() };
     (message, store)
 }

@@ -14,16 +14,16 @@ pub enum Unready {
         leader: Option<String>,
     },
     /// There is no state yet.
-    #[error("the cluster is being founded")]
+    #[error("the cluster is being bootstrapped")]
     Founding,
     /// The leader cannot yet rule out that another master leads.
-    #[error("the leader has yet to hear from a majority")]
+    #[error("a majority has not confirmed the leader yet")]
     NoMajority,
     /// The proposal may or may not have been committed.
     #[error("the leader has changed; send the request again")]
     LeaderChanged,
     /// The proposal is not in the log.
-    #[error("another leader's entry took this one's place; send the request again")]
+    #[error("another leader's entry replaced this one; send the request again")]
     Replaced,
     /// Too much data is waiting for the disks.
     #[error(transparent)]
@@ -32,7 +32,7 @@ pub enum Unready {
     #[error(transparent)]
     MembershipChange(#[from] ChangeError),
     /// The group of a cell is hosted elsewhere.
-    #[error("this master has no part in {0}")]
+    #[error("this master does not host {0}")]
     OtherCell(CellId),
     /// The command is too long; a retry cannot succeed.
     #[error("a command of {bytes} bytes is too long for the log")]

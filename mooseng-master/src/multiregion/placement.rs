@@ -11,12 +11,12 @@
 
 mod capacity;
 mod choice;
-mod dice;
 mod domains;
 mod fit;
 mod flow;
 mod labels;
 mod network;
+mod rng;
 #[cfg(test)]
 mod tests;
 
@@ -29,10 +29,14 @@ pub use domains::{Crowded, Level};
 pub use fit::Fit;
 pub use network::Distance;
 
+#[doc(hidden)]
+#[expect(deprecated, reason = "released names")]
+pub use crate::compat::Ask;
+
 use capacity::Ticket;
-use dice::Dice;
 use domains::Topology;
 use labels::{Pairs, Problem, Use};
+use rng::Rng;
 
 /// A server as placement sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,7 +84,7 @@ impl<'a> Candidate<'a> {
 
 /// A placement request.
 #[derive(Clone, Copy, Debug)]
-pub struct Ask<'a> {
+pub struct PlacementRequest<'a> {
     /// The goal to meet.
     pub goal: &'a Goal,
     /// The strictness to use if the goal specifies none.
@@ -98,51 +102,51 @@ pub struct Ask<'a> {
 /// Chooses servers for the missing copies. Returns fewer if too few servers are available, since a chunk with one copy
 /// is better than an error.
 #[must_use]
-pub fn choose(ask: &Ask<'_>) -> Choice {
+pub fn choose(request: &PlacementRequest<'_>) -> Choice {
     let is_taken =
-        |candidate: &&Candidate<'_>| ask.taken.iter().any(|taken| taken.server == candidate.server);
-    let others = ask.candidates.iter().filter(|candidate| !is_taken(candidate));
-    let servers: Vec<Candidate<'_>> = ask.taken.iter().chain(others).copied().collect();
+        |candidate: &&Candidate<'_>| request.taken.iter().any(|taken| taken.server == candidate.server);
+    let others = request.candidates.iter().filter(|candidate| !is_taken(candidate));
+    let servers: Vec<Candidate<'_>> = request.taken.iter().chain(others).copied().collect();
     let topology = Topology::of(servers.iter());
-    let mut dice = Dice::new(ask.seed);
-    let strictness = ask.goal.strictness().unwrap_or(ask.strictness);
+    let mut rng = Rng::new(request.seed);
+    let strictness = request.goal.strictness().unwrap_or(request.strictness);
 
-    let right = problem(ask, &servers, &topology, ask.goal.copies().iter().collect(), false);
-    let mut pairs = draw(&right, &near_writer(ask, &right), &mut dice);
-    let missing = without(ask.goal.copies().len(), &pairs);
+    let right = problem(request, &servers, &topology, request.goal.copies().iter().collect(), false);
+    let mut pairs = draw(&right, &near_writer(request, &right), &mut rng);
+    let missing = without(request.goal.copies().len(), &pairs);
     let must_wait = !missing.is_empty() && strictness != Strictness::Loose && {
-        let later = problem(ask, &servers, &topology, ask.goal.copies().iter().collect(), true);
+        let later = problem(request, &servers, &topology, request.goal.copies().iter().collect(), true);
         let all: Vec<usize> = (0..servers.len()).collect();
         later.solve(&[], &all).pairs.len() > pairs.len()
     };
-    let rightly = pairs.len();
+    let matched = pairs.len();
     if strictness != Strictness::Strict && !must_wait {
         // Any server is better than none. One that violates the goal's separation rule is the last resort.
-        for distinguish in [ask.goal.distinguish(), None] {
-            substitute(ask, (&servers, &topology), distinguish, &mut pairs, &mut dice);
+        for distinguish in [request.goal.distinguish(), None] {
+            substitute(request, (&servers, &topology), distinguish, &mut pairs, &mut rng);
         }
     }
-    choice::explain(ask, &right, choice::Outcome { pairs, rightly, must_wait }, &mut dice)
+    choice::explain(request, &right, choice::Outcome { pairs, matched, must_wait }, &mut rng)
 }
 
 /// Assigns any available server to the copies that have none.
 fn substitute(
-    ask: &Ask<'_>,
+    request: &PlacementRequest<'_>,
     (servers, topology): (&[Candidate<'_>], &Topology),
     distinguish: Option<&Distinguish>,
     pairs: &mut Pairs,
-    dice: &mut Dice,
+    rng: &mut Rng,
 ) {
-    let missing = without(ask.goal.copies().len(), pairs);
+    let missing = without(request.goal.copies().len(), pairs);
     if missing.is_empty() {
         return;
     }
-    let strictness = ask.goal.strictness().unwrap_or(ask.strictness);
+    let strictness = request.goal.strictness().unwrap_or(request.strictness);
     let copies = vec![&LabelExpression::ANY; missing.len()];
-    let mut rest = problem(ask, servers, topology, copies, strictness == Strictness::Loose);
+    let mut rest = problem(request, servers, topology, copies, strictness == Strictness::Loose);
     rest.distinguish = distinguish;
     pairs.iter().for_each(|(_, server)| rest.uses[*server] = Use::Counted);
-    pairs.extend(draw(&rest, &[], dice).into_iter().map(|(copy, server)| (missing[copy], server)));
+    pairs.extend(draw(&rest, &[], rng).into_iter().map(|(copy, server)| (missing[copy], server)));
 }
 
 /// Returns the copies without a server.
@@ -151,39 +155,39 @@ fn without(copies: usize, pairs: &[(usize, usize)]) -> Vec<usize> {
 }
 
 fn problem<'a>(
-    ask: &Ask<'a>,
+    request: &PlacementRequest<'a>,
     servers: &'a [Candidate<'a>],
     topology: &'a Topology,
     copies: Vec<&'a LabelExpression>,
     accepts_overloaded: bool,
 ) -> Problem<'a> {
     let in_use = |(at, server): (usize, &Candidate<'_>)| match () {
-        () if at < ask.taken.len() => Use::Taken,
+        () if at < request.taken.len() => Use::Taken,
         () if server.free_bytes == 0 => Use::Not,
         () if server.is_overloaded && !accepts_overloaded => Use::Not,
-        () if server.is_overloaded || !capacity::has_room_for_a_chunk(server) => Use::Reluctant,
+        () if server.is_overloaded || !capacity::has_space_for_chunk(server) => Use::Reluctant,
         () => Use::Ready,
     };
     let uses = servers.iter().enumerate().map(in_use).collect();
-    Problem { servers, topology, uses, copies, distinguish: ask.goal.distinguish() }
+    Problem { servers, topology, uses, copies, distinguish: request.goal.distinguish() }
 }
 
 /// Returns the servers near the writer, one of which should get a copy of a new chunk.
-fn near_writer(ask: &Ask<'_>, problem: &Problem<'_>) -> Vec<usize> {
-    let Some(writer) = ask.writer.filter(|_| ask.taken.is_empty()) else { return Vec::new() };
+fn near_writer(request: &PlacementRequest<'_>, problem: &Problem<'_>) -> Vec<usize> {
+    let Some(writer) = request.writer.filter(|_| request.taken.is_empty()) else { return Vec::new() };
     let is_ready = |(at, _): &(usize, Candidate<'_>)| problem.uses[*at] == Use::Ready;
     let ready: Vec<_> = problem.servers.iter().copied().enumerate().filter(is_ready).collect();
     network::near(&writer, &ready)
 }
 
 /// Picks a random optimal plan, preferring one with a copy on a server in `near`.
-fn draw(problem: &Problem<'_>, near: &[usize], dice: &mut Dice) -> Pairs {
+fn draw(problem: &Problem<'_>, near: &[usize], rng: &mut Rng) -> Pairs {
     // A random server order lets each of several equally good plans be found.
-    let order = capacity::order(&tickets(problem, |_| true), dice);
+    let order = capacity::order(&tickets(problem, |_| true), rng);
     let best = problem.solve(&[], &order);
     let is_taken = |pair: &(usize, usize)| problem.uses[pair.1] == Use::Taken;
     let (mut fixed, mut open): (Pairs, Pairs) = best.pairs.iter().partition(|pair| is_taken(pair));
-    let nearest = capacity::order(&tickets(problem, |server| near.contains(&server)), dice);
+    let nearest = capacity::order(&tickets(problem, |server| near.contains(&server)), rng);
     let mut nearest = nearest.iter().flat_map(|server| open.iter().map(|(copy, _)| (*copy, *server)));
     let suits = |pair: &(usize, usize)| {
         problem.is_right(pair.0, pair.1)
@@ -193,14 +197,14 @@ fn draw(problem: &Problem<'_>, near: &[usize], dice: &mut Dice) -> Pairs {
         fixed.push(pair);
         open.retain(|(copy, _)| *copy != pair.0);
     }
-    let mut wished = wishes(problem, &fixed, &open, dice);
-    let all = [fixed.as_slice(), &wished].concat();
-    if wished.len() == open.len() && problem.solve(&all, &[]).is_as_good_as(&best) {
+    let mut drawn = draw_by_expression(problem, &fixed, &open, rng);
+    let all = [fixed.as_slice(), &drawn].concat();
+    if drawn.len() == open.len() && problem.solve(&all, &[]).is_as_good_as(&best) {
         return all;
     }
     // Some drawn servers conflict. Keep the compatible ones and fill the rest from the order.
-    dice.shuffle(&mut wished);
-    for pair in wished {
+    rng.shuffle(&mut drawn);
+    for pair in drawn {
         fixed.push(pair);
         if !problem.solve(&fixed, &order).is_as_good_as(&best) {
             fixed.pop();
@@ -210,13 +214,13 @@ fn draw(problem: &Problem<'_>, near: &[usize], dice: &mut Dice) -> Pairs {
 }
 
 /// Draws servers for each lot of copies with the same label expression in turn, excluding those in `fixed`.
-fn wishes(
+fn draw_by_expression(
     problem: &Problem<'_>,
     fixed: &[(usize, usize)],
     open: &[(usize, usize)],
-    dice: &mut Dice,
+    rng: &mut Rng,
 ) -> Pairs {
-    let mut wished = Pairs::new();
+    let mut drawn = Pairs::new();
     let mut lots: Vec<Vec<usize>> = Vec::new();
     for (copy, _) in open {
         match lots.iter_mut().find(|lot| problem.copies[lot[0]] == problem.copies[*copy]) {
@@ -232,7 +236,7 @@ fn wishes(
     let is_reluctant = open.iter().any(|(_, server)| problem.uses[*server] == Use::Reluctant);
     for lot in lots {
         let fits = |server: usize| {
-            let is_used = wished.iter().chain(fixed).any(|(_, used)| *used == server);
+            let is_used = drawn.iter().chain(fixed).any(|(_, used)| *used == server);
             let usable = match problem.uses[server] {
                 Use::Ready => true,
                 Use::Reluctant => is_reluctant,
@@ -240,10 +244,10 @@ fn wishes(
             };
             usable && !is_used && problem.is_right(lot[0], server)
         };
-        let chosen = capacity::draw(&tickets(problem, fits), lot.len(), dice);
-        wished.extend(lot.into_iter().zip(chosen));
+        let chosen = capacity::draw(&tickets(problem, fits), lot.len(), rng);
+        drawn.extend(lot.into_iter().zip(chosen));
     }
-    wished
+    drawn
 }
 
 fn tickets(problem: &Problem<'_>, fits: impl Fn(usize) -> bool) -> Vec<Ticket> {

@@ -10,7 +10,7 @@ use mooseng_protocol::convert::BadMessage;
 use protobuf::ProtobufEnum;
 use raft::eraftpb::{self, ConfState, Entry, EntryType, MessageType, Snapshot, SnapshotMetadata};
 
-use super::{LogEntry, Message, SnapshotOf};
+use super::{LogEntry, Message, SnapshotMeta};
 
 pub(super) fn from_library(message: eraftpb::Message) -> Message {
     Message {
@@ -57,13 +57,18 @@ pub(super) fn to_library(message: Message) -> Result<eraftpb::Message, BadMessag
     Ok(out)
 }
 
-fn snapshot_from_library(mut snapshot: Snapshot) -> SnapshotOf {
+fn snapshot_from_library(mut snapshot: Snapshot) -> SnapshotMeta {
     let mut metadata = snapshot.take_metadata();
     let state = metadata.take_conf_state();
-    SnapshotOf { index: metadata.index, term: metadata.term, voters: state.voters, learners: state.learners }
+    SnapshotMeta {
+        index: metadata.index,
+        term: metadata.term,
+        voters: state.voters,
+        learners: state.learners,
+    }
 }
 
-fn snapshot_to_library(snapshot: SnapshotOf) -> Snapshot {
+fn snapshot_to_library(snapshot: SnapshotMeta) -> Snapshot {
     let mut metadata = SnapshotMetadata::default();
     metadata.index = snapshot.index;
     metadata.term = snapshot.term;
@@ -104,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_reads_back_with_every_field() {
+    fn message_round_trips() {
         let entry = LogEntry { kind: 1, term: 2, index: 3, data: "d".into() };
         let message = Message {
             kind: 7,
@@ -121,7 +126,7 @@ mod tests {
             context: "x".into(),
             priority: -9,
             request_snapshot: 10,
-            snapshot: Some(SnapshotOf { index: 11, term: 12, voters: vec![1, 2], learners: vec![3] }),
+            snapshot: Some(SnapshotMeta { index: 11, term: 12, voters: vec![1, 2], learners: vec![3] }),
         };
         assert_eq!(from_library(to_library(message.clone()).unwrap()), message);
         let bad = Message { kind: 99, ..message };

@@ -18,7 +18,11 @@ mod writer;
 pub use record::{LogFormatError, MARK_SIZE};
 pub use recover::LogOpenError;
 pub use segments::{Holder, LogOptions, Segments};
-pub use writer::{InPlace, Log, LogWriter, Work, Written};
+pub use writer::{DirectWriter, Log, LogWriter, Work, Written};
+
+#[doc(hidden)]
+#[expect(deprecated, reason = "released names")]
+pub use crate::compat::InPlace;
 
 #[cfg(test)]
 mod tests;

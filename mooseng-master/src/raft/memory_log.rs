@@ -73,14 +73,14 @@ impl MemoryLog {
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// Purges entries up to `durable`: those that all members have, and others while the log is too large. `on_its_way`
+    /// Purges entries up to `durable`: those that all members have, and others while the log is too large. `in_flight`
     /// is the last entry of a snapshot that is being sent.
-    pub(super) fn purge(&mut self, durable: u64, all_have: u64, on_its_way: Option<u64>) {
+    pub(super) fn purge(&mut self, durable: u64, all_have: u64, in_flight: Option<u64>) {
         loop {
             let many = self.bytes > self.keep_bytes;
             let far_too_many = self.bytes > self.keep_bytes.saturating_mul(KEEP_BEHIND_SNAPSHOT);
             let goes = |entry: &mut Entry| {
-                let needed = on_its_way.is_some_and(|last| entry.index > last) && !far_too_many;
+                let needed = in_flight.is_some_and(|last| entry.index > last) && !far_too_many;
                 entry.index <= durable && (entry.index <= all_have || (many && !needed))
             };
             let Some(entry) = self.entries.pop_front_if(goes) else { return };
@@ -90,7 +90,7 @@ impl MemoryLog {
     }
 
     /// Discards the entire log and restarts it after the snapshot at `purged`.
-    pub(super) fn restart_behind(&mut self, purged: (u64, u64), conf_state: ConfState) {
+    pub(super) fn restart_after(&mut self, purged: (u64, u64), conf_state: ConfState) {
         self.entries.clear();
         self.bytes = 0;
         self.purged = purged;

@@ -36,12 +36,12 @@ pub struct Message {
     /// A snapshot request. Masters never set it.
     pub request_snapshot: u64,
     /// The metadata of the accompanying snapshot.
-    pub snapshot: Option<SnapshotOf>,
+    pub snapshot: Option<SnapshotMeta>,
 }
 
 /// The metadata of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct SnapshotOf {
+pub struct SnapshotMeta {
     /// The last entry in it.
     pub index: u64,
     /// The term of that entry.

@@ -5,17 +5,19 @@
 //! ```
 //!
 //! The larger topics are in `node/`: [`lease`] (when a leader may serve reads, and when a voter may help replace it),
-//! [`group`] (membership and leadership transfer) and [`thrift`] (quorum-first replication).
+//! [`group`] (membership and leadership transfer) and [`quorum_first`] (quorum-first replication).
 
 mod group;
 mod lease;
+mod output;
 mod purge;
+mod quorum_first;
 mod snapshot;
 #[cfg(test)]
 mod testing;
-mod thrift;
 
 pub use group::{ChangeError, MembershipChange};
+pub use output::{Output, Persist};
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -27,12 +29,11 @@ use mooseng_types::MasterId;
 use raft::eraftpb::{self, MessageType};
 use raft::{Config, RawNode, StateRole};
 
-use super::admit;
-use super::convert::{conf_state, from_library, from_log, to_library, to_log};
+use self::lease::Lease;
+use self::quorum_first::QuorumFirst;
+use super::convert::{conf_state, from_log, to_library};
 use super::memory_log::MemoryLog;
-use super::{HardState, LogEntry, Message, Recovered};
-use lease::Lease;
-use thrift::Thrift;
+use super::{HardState, Message, Recovered, validate};
 
 /// The duration of one tick of the core's clock.
 const TICK: Duration = Duration::from_millis(10);
@@ -83,35 +84,6 @@ impl Role {
     }
 }
 
-/// Data that must be durable before [`Node::persisted`] is called with its number.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Persist {
-    /// Rises with every output that needs persisting.
-    pub number: u64,
-    /// If set, a snapshot has replaced the entire log, which restarts after this index and term.
-    pub snapshot: Option<(u64, u64)>,
-    /// The entries to append, replacing existing ones from the first one's index on.
-    pub entries: Vec<LogEntry>,
-    /// The new hard state.
-    pub hard_state: HardState,
-}
-
-/// The work that the core requests. Order matters only within `persist` and `committed`.
-#[derive(Debug, Default)]
-pub struct Output {
-    /// Data to write to the log before calling [`Node::persisted`].
-    pub persist: Option<Persist>,
-    /// Messages to send to peers immediately.
-    pub messages: Vec<Message>,
-    /// Snapshots for peers too far behind for the log. Send each with the state machine's rows as of its index, then
-    /// call [`Node::snapshot_sent`].
-    pub snapshots: Vec<Message>,
-    /// The index of a snapshot to install before applying any committed entry.
-    pub install: Option<u64>,
-    /// Entries to apply in order before calling [`Node::applied`].
-    pub committed: Vec<LogEntry>,
-}
-
 /// The refusal of a proposal, which is certainly not in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ProposeError {
@@ -132,9 +104,9 @@ pub struct Node {
     last_tick: Duration,
     silent_until: Duration,
     lease: Lease,
-    thrift: Thrift,
+    quorum_first: QuorumFirst,
     /// When a message from each other member last arrived.
-    heard: BTreeMap<u64, Duration>,
+    last_contact: BTreeMap<u64, Duration>,
     /// The term in which this leader has asked another master to take over.
     handed_over: Option<u64>,
     election_timeout_ticks: usize,
@@ -148,7 +120,7 @@ pub struct Node {
     term_submitted: (u64, u64),
     /// The output that carried a snapshot, and that snapshot's index: applied as soon as it is durable.
     installing: Option<(u64, u64)>,
-    told_all_have: u64,
+    reported_all_have: u64,
     /// The sender and term of the last rejected message, so that it is logged once.
     refused: (u64, u64),
     /// Messages that wait for the output with this number to be durable.
@@ -214,8 +186,8 @@ impl Node {
             last_tick: now,
             silent_until: now + silence,
             lease: Lease::new(config.election),
-            thrift: Thrift::default(),
-            heard: BTreeMap::new(),
+            quorum_first: QuorumFirst::default(),
+            last_contact: BTreeMap::new(),
             handed_over: None,
             election_timeout_ticks: 0,
             submitted: 0,
@@ -224,7 +196,7 @@ impl Node {
             stalled: None,
             term_submitted: (term, 0),
             installing: None,
-            told_all_have: 0,
+            reported_all_have: 0,
             refused: (0, 0),
             after_persist: VecDeque::new(),
         }
@@ -241,14 +213,14 @@ impl Node {
         }
         self.last_tick = now;
         for _ in 0..ticks {
-            if self.role() != Role::Leader && !self.may_stand(now) {
+            if self.role() != Role::Leader && !self.may_campaign(now) {
                 break;
             }
             self.randomise();
             self.raw.tick();
         }
         self.replace_lost_leader(now);
-        self.give_up_stalled_disk(now);
+        self.transfer_if_disk_stalled(now);
         self.end_failed_handover();
         self.beat(now);
     }
@@ -264,8 +236,8 @@ impl Node {
             // The message is for an earlier incarnation of this master that is still a member.
             return;
         }
-        let checked = admit::check(&message, self.raw.raft.id)
-            .and_then(|()| admit::check_against(&message, self.term(), self.last_index()));
+        let checked = validate::check(&message, self.raw.raft.id)
+            .and_then(|()| validate::check_against(&message, self.term(), self.last_index()));
         if let Err(error) = checked {
             self.refuse(&message, error);
             return;
@@ -280,7 +252,7 @@ impl Node {
             MessageType::MsgTimeoutNow
                 if message.from != self.raw.raft.leader_id
                     || message.term != self.term()
-                    || !self.can_stand() =>
+                    || !self.can_campaign() =>
             {
                 return;
             }
@@ -294,18 +266,18 @@ impl Node {
     fn refuse(&mut self, message: &eraftpb::Message, error: BadMessage) {
         let whose = (message.from, message.term);
         if std::mem::replace(&mut self.refused, whose) != whose {
-            tracing::warn!(%error, from = message.from, term = message.term, "dropped a message that no peer sends");
+            tracing::warn!(%error, from = message.from, term = message.term, "dropped an invalid peer message");
         }
     }
 
     /// Whether this master may stand for election now.
-    fn may_stand(&self, now: Duration) -> bool {
-        now >= self.silent_until && self.can_stand()
+    fn may_campaign(&self, now: Duration) -> bool {
+        now >= self.silent_until && self.can_campaign()
     }
 
     /// Whether this master could be elected. It cannot be with a snapshot that is not yet durable. The only voter,
     /// which wins as soon as it stands, also needs all its entries to be durable.
-    fn can_stand(&self) -> bool {
+    fn can_campaign(&self) -> bool {
         let alone = self.raw.store().conf_state.voters == [self.raw.raft.id];
         let snapshot = self.has_accepted_snapshot() || self.installing.is_some();
         !snapshot && (!alone || self.is_log_durable())
@@ -322,15 +294,15 @@ impl Node {
             MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot
         );
         let (from, term) = (message.from, message.term);
-        self.note_heard(now, from);
+        self.record_contact(now, from);
         if message.msg_type == MessageType::MsgAppendResponse && !message.reject {
-            self.note_confirmed(from, message.index);
+            self.record_ack(from, message.index);
         }
         if let Err(error) = self.raw.step(message) {
             tracing::debug!(%error, "dropped a message of a peer");
         }
         if leads && from == self.raw.raft.leader_id && term == self.term() {
-            self.lease.heard_from_leader(now);
+            self.lease.record_leader_contact(now);
         }
         self.beat(now);
     }
@@ -345,93 +317,6 @@ impl Node {
             Err(raft::Error::ProposalDropped) if !self.is_handing_over() => Err(ProposeError::Overloaded),
             Err(_) => Err(ProposeError::NotLeader),
         }
-    }
-
-    /// Returns the pending work, or `None` if there is none.
-    pub fn output(&mut self) -> Option<Output> {
-        if !self.raw.has_ready() {
-            return None;
-        }
-        let mut ready = self.raw.ready();
-        let number = ready.number();
-        self.last_number = number;
-        let mut output = Output::default();
-        self.take_lease(&ready.take_read_states());
-        let (snapshots, messages): (Vec<_>, Vec<_>) =
-            ready.take_messages().into_iter().partition(|m| m.msg_type == MessageType::MsgSnapshot);
-        output.snapshots.extend(snapshots.into_iter().map(from_library));
-        output.committed = ready.committed_entries().iter().map(to_log).collect();
-        let mut after = ready.take_persisted_messages();
-        let snapshot = self.take_snapshot(&ready);
-        if let Some((index, _)) = snapshot {
-            output.install = Some(index);
-            self.installing = Some((number, index));
-        }
-        let entries = ready.take_entries();
-        if let Some(hard_state) = ready.hs() {
-            self.raw.mut_store().hard_state = hard_state.clone();
-        }
-        self.raw.mut_store().append(&entries);
-        if ready.must_sync() {
-            self.submitted = number;
-            let state = &self.raw.store().hard_state;
-            let hard_state = HardState { term: state.term, vote: state.vote, commit: state.commit };
-            if state.term != self.term_submitted.0 {
-                self.term_submitted = (state.term, number);
-            }
-            let entries = entries.iter().map(to_log).collect();
-            output.persist = Some(Persist { number, snapshot, entries, hard_state });
-        }
-        // The only voter leads at once. Learners must not learn of that before its term is durable: after a crash it
-        // would lead the same term again, with different entries.
-        if self.role() == Role::Leader && self.term_submitted.1 > self.persisted {
-            after.extend(messages);
-        } else {
-            let messages = self.first_to_those_needed(messages);
-            output.messages.extend(messages.into_iter().map(from_library));
-        }
-        // A follower may answer a heartbeat while its disk is busy, provided the leader's term is durable. Heartbeats
-        // must not wait for a slow disk.
-        if self.term_submitted.1 <= self.persisted {
-            let beats = after.extract_if(.., |m| m.msg_type == MessageType::MsgHeartbeatResponse);
-            output.messages.extend(beats.map(from_library));
-        }
-        self.raw.advance_append_async(ready);
-        if !after.is_empty() {
-            self.after_persist.push_back((number, after));
-        }
-        if !self.is_persisting() {
-            output.messages.extend(self.release(number));
-        }
-        Some(output)
-    }
-
-    /// Reports that all outputs up to `number` are durable. Returns the messages that waited for that.
-    pub fn persisted(&mut self, number: u64) -> Vec<Message> {
-        self.persisted = self.persisted.max(number);
-        // Outputs after the last persisted one had nothing to persist.
-        let durable = if self.is_persisting() { number } else { self.last_number };
-        self.release(durable)
-    }
-
-    /// Releases the work that waited for this output to be durable.
-    fn release(&mut self, number: u64) -> Vec<Message> {
-        self.raw.on_persist_ready(number);
-        if let Some((_, index)) = self.installing.take_if(|(waits_for, _)| *waits_for <= number) {
-            self.raw.advance_apply_to(index);
-        }
-        let mut out = Vec::new();
-        while let Some((_, messages)) = self.after_persist.pop_front_if(|(waits_for, _)| *waits_for <= number)
-        {
-            out.extend(messages.into_iter().map(from_library));
-        }
-        out
-    }
-
-    /// Whether an output is still being persisted.
-    #[must_use]
-    pub fn is_persisting(&self) -> bool {
-        self.persisted < self.submitted
     }
 
     /// Reports that the state machine has applied everything up to `index`.

@@ -89,7 +89,7 @@ fn check_recovered(config: &Config, id: MasterId) {
 }
 
 #[test]
-fn a_plan_tells_what_there_is_and_changes_nothing() {
+fn plan_is_read_only() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path());
     let id = make(&config);
@@ -102,7 +102,7 @@ fn a_plan_tells_what_there_is_and_changes_nothing() {
 }
 
 #[test]
-fn everything_in_the_log_is_in_the_group_made_anew_and_its_terms_are_above_all_others() {
+fn recovery_applies_whole_log_and_raises_term() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path());
     let id = make(&config);
@@ -111,17 +111,17 @@ fn everything_in_the_log_is_in_the_group_made_anew_and_its_terms_are_above_all_o
     let again = plan(&config).unwrap();
     assert!(again.is_alone());
     let refused = recover(&config, &again).unwrap_err().to_string();
-    assert!(refused.contains("nothing to make anew"), "{refused}");
+    assert!(refused.contains("nothing to recover"), "{refused}");
 }
 
 #[test]
-fn a_crash_between_store_and_log_is_completed_at_the_next_start() {
+fn interrupted_recovery_completes_at_next_start() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path());
     let id = make(&config);
     let plan = plan(&config).unwrap();
     let Opened { root: (mut state, recovered), .. } = open_undamaged(&config, &SystemEntropy).unwrap();
-    begin_anew(&config, &plan, &mut state, &recovered).unwrap();
+    write_new_group(&config, &plan, &mut state, &recovered).unwrap();
     drop(state);
     check_recovered(&config, id);
     check_recovered(&config, id);
@@ -129,7 +129,7 @@ fn a_crash_between_store_and_log_is_completed_at_the_next_start() {
 }
 
 #[test]
-fn a_change_of_the_group_that_is_only_in_the_log_counts_for_the_plan() {
+fn plan_includes_logged_membership_change() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path());
     make(&config);
@@ -149,13 +149,13 @@ fn a_change_of_the_group_that_is_only_in_the_log_counts_for_the_plan() {
 }
 
 #[test]
-fn what_is_no_stopped_master_with_a_group_is_refused() {
+fn recovery_needs_stopped_member() {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path());
     let refused = |config: &Config| format!("{:#}", plan(config).unwrap_err());
-    assert!(refused(&config).contains("no data directory of a master"), "{}", refused(&config));
+    assert!(refused(&config).contains("not a master's data directory"), "{}", refused(&config));
     drop(open_undamaged(&config, &SystemEntropy).unwrap());
-    assert!(refused(&config).contains("was never let in"), "{}", refused(&config));
+    assert!(refused(&config).contains("never joined one"), "{}", refused(&config));
     make(&config);
     let lock = claim(dir.path()).unwrap();
     assert!(refused(&config).contains("in use by another process"), "{}", refused(&config));

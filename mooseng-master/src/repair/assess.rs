@@ -1,6 +1,6 @@
 //! Determines a chunk's condition and the next step toward its goal, from its row and the reports of its copies.
 //!
-//! **The rule of deletion**: a copy is removed from the row or quarantined only while the wanted number of copies
+//! **The deletion rule**: a copy is removed from the row or quarantined only while the wanted number of copies
 //! exist, each *verified* under this leader. A lost or stale copy is removed from the row as long as a good one exists,
 //! but its data on the server is still subject to the rule.
 
@@ -8,7 +8,7 @@ use mooseng_types::{ChunkVersion, ServerId};
 
 use mooseng_meta::Layout;
 
-use super::{ChunkView, CopyState, Job, Making, Settling, Standing};
+use super::{Availability, Build, ChunkView, CopyState, Job, ReservedVersion};
 
 /// The user-visible condition of a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -72,7 +72,7 @@ pub(crate) enum Step {
         copies: Vec<(ServerId, u8)>,
     },
     /// Have servers create shards of a chunk, or decode its shards into full copies.
-    Make(Making),
+    Build(Build),
     /// Replace the row's layout with this one.
     Reshape {
         /// The version of all replicas in the new layout.
@@ -81,7 +81,7 @@ pub(crate) enum Step {
         layout: Layout,
     },
     /// Point the row at another server's shard.
-    MovePart {
+    MoveShard {
         /// The shard index.
         index: u8,
         /// Its server.
@@ -90,29 +90,29 @@ pub(crate) enum Step {
         version: ChunkVersion,
     },
     /// Reserve a version that no writer gets, because the copies may differ.
-    BeginSettle {
+    BeginReconcile {
         /// The last granted version.
         granted: ChunkVersion,
     },
     /// Make this server's copy authoritative by having it adopt the reserved version.
-    Settle {
+    Reconcile {
         /// The server.
         server: ServerId,
         /// The version.
         version: ChunkVersion,
     },
     /// Finish reconciliation: all present copies match the chosen one.
-    EndSettle {
+    EndReconcile {
         /// Their version.
         version: ChunkVersion,
     },
     /// Remove this server from the row.
-    Strike {
+    Remove {
         /// The server.
         server: ServerId,
     },
     /// Quarantine these copies.
-    Condemn {
+    Quarantine {
         /// Their servers, indexes and versions.
         copies: Vec<(ServerId, u8, ChunkVersion)>,
     },
@@ -141,16 +141,16 @@ impl Urgency {
 
 impl Tally {
     fn new(view: &ChunkView, live: usize) -> Self {
-        let doubtful = view.counted.iter().filter(|(_, state)| matches!(state, CopyState::InDoubt { .. }));
+        let doubtful = view.listed.iter().filter(|(_, state)| matches!(state, CopyState::InDoubt { .. }));
         let doubtful = doubtful.count();
-        let present = live + view.beside.len();
+        let present = live + view.unlisted.len();
         let mut conditions = 0;
         let mut is = |condition: Condition, so: bool| conditions |= u8::from(so) << condition as u8;
         let readable = live + doubtful;
         is(Condition::Missing, readable == 0);
         is(Condition::Endangered, readable == 1 && view.wanted > 1);
         is(Condition::UnderGoal, readable > 1 && live < view.wanted);
-        is(Condition::OverGoal, present > view.wanted || !view.beside.is_empty());
+        is(Condition::OverGoal, present > view.wanted || !view.unlisted.is_empty());
         is(Condition::InDoubt, doubtful > 0 || view.differs);
         is(Condition::Misplaced, !view.moves.leaving.is_empty() || !view.moves.inside.is_empty());
         Self { wanted: narrow(view.wanted), live: narrow(live), conditions }
@@ -178,25 +178,26 @@ pub(crate) fn assess(view: &ChunkView) -> Option<(Tally, Option<(Urgency, Step)>
     if view.committed.raw() == 0 {
         return None;
     }
-    let sources = good(&view.counted);
+    let sources = good(&view.listed);
     let tally = Tally::new(view, sources.len());
     if view.leased {
         return Some((tally, None));
     }
     let step = match () {
         () if sources.is_empty() => adopt(view).or_else(|| rescue(view)).or_else(|| salvage(view)),
-        () if !view.is_quiet() => settle(view, sources),
+        () if !view.is_quiet() => reconcile(view, sources),
         () => improve(view, sources),
     };
     let urgency = |step: &Step| match step {
-        Step::Strike { .. } | Step::Condemn { .. } => Urgency::TooMany,
+        Step::Remove { .. } | Step::Quarantine { .. } => Urgency::TooMany,
         Step::Verify { .. } if tally.live >= tally.wanted => Urgency::TooMany,
         Step::Fetch { .. } | Step::Add { .. } if tally.live >= tally.wanted => Urgency::Misplaced,
         Step::Refetch { server, .. } if view.moves.inside.contains(server) => Urgency::Misplaced,
         _ if tally.live <= 1 => Urgency::LastCopy,
-        Step::Refetch { .. } | Step::BeginSettle { .. } | Step::Settle { .. } | Step::EndSettle { .. } => {
-            Urgency::Doubt
-        }
+        Step::Refetch { .. }
+        | Step::BeginReconcile { .. }
+        | Step::Reconcile { .. }
+        | Step::EndReconcile { .. } => Urgency::Doubt,
         _ => Urgency::TooFew,
     };
     Some((tally, step.map(|step| (urgency(&step), step))))
@@ -205,59 +206,59 @@ pub(crate) fn assess(view: &ChunkView) -> Option<(Tally, Option<(Urgency, Step)>
 /// Reconciles copies that may differ in uncommitted data, or in data that a dead writer left. Readers use the first
 /// good copy in the row, so that one is chosen and the others are rebuilt from it; no reader sees a difference
 /// meanwhile.
-fn settle(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<Step> {
+fn reconcile(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<Step> {
     let &(first, _) = sources.first().filter(|_| view.granted.raw() < u32::MAX)?;
     // A briefly absent copy may be the one that readers have seen.
-    if view.counted.iter().any(|(_, state)| state.may_come()) {
+    if view.listed.iter().any(|(_, state)| state.may_return()) {
         return None;
     }
-    let version = view.settling.map(|settling| settling.version);
-    let settled: Vec<_> = sources.into_iter().filter(|(_, has)| Some(*has) == version).collect();
-    if settled.is_empty() || version != Some(view.granted) {
-        let is_verified = view.counted.iter().any(|(server, state)| *server == first && state.is_verified());
-        return Some(settle_on(view, first, is_verified));
+    let version = view.reserved.map(|reserved| reserved.version);
+    let reconciled: Vec<_> = sources.into_iter().filter(|(_, has)| Some(*has) == version).collect();
+    if reconciled.is_empty() || version != Some(view.granted) {
+        let is_verified = view.listed.iter().any(|(server, state)| *server == first && state.is_verified());
+        return Some(reconcile_on(view, first, is_verified));
     }
-    let behind = view.counted.iter().find(|(server, _)| settled.iter().all(|(other, _)| other != server));
+    let behind = view.listed.iter().find(|(server, _)| reconciled.iter().all(|(other, _)| other != server));
     Some(match behind {
-        None => Step::EndSettle { version: view.granted },
+        None => Step::EndReconcile { version: view.granted },
         // That copy will be stale when it returns, and a writer must not be left with only it.
-        Some((server, CopyState::Lost | CopyState::Away(_))) => Step::Strike { server: *server },
-        Some((server, _)) => Step::Refetch { server: *server, sources: settled },
+        Some((server, CopyState::Lost | CopyState::Away(_))) => Step::Remove { server: *server },
+        Some((server, _)) => Step::Refetch { server: *server, sources: reconciled },
     })
 }
 
 /// Makes this copy authoritative. It must be verified, because any data it lacks is lost. Only one copy adopts a
 /// version; otherwise two differing copies could both pass for the chosen one.
-fn settle_on(view: &ChunkView, server: ServerId, is_verified: bool) -> Step {
+fn reconcile_on(view: &ChunkView, server: ServerId, is_verified: bool) -> Step {
     let is_free =
-        |it: &Settling| it.version == view.granted && it.chosen.is_none_or(|chosen| chosen == server);
-    match view.settling.filter(is_free) {
+        |it: &ReservedVersion| it.version == view.granted && it.chosen.is_none_or(|chosen| chosen == server);
+    match view.reserved.filter(is_free) {
         _ if !is_verified => Step::Verify { copies: vec![(server, 0)] },
-        None => Step::BeginSettle { granted: view.granted },
-        Some(Settling { version, .. }) => Step::Settle { server, version },
+        None => Step::BeginReconcile { granted: view.granted },
+        Some(ReservedVersion { version, .. }) => Step::Reconcile { server, version },
     }
 }
 
 /// Adopts an unlisted copy when the row has no good readable one, unless a listed copy may hold uncommitted data.
 fn adopt(view: &ChunkView) -> Option<Step> {
     let has_more = |state: &CopyState| matches!(state, CopyState::InDoubt { .. }) && !view.is_quiet();
-    let is_hope = view.counted.iter().any(|(_, state)| state.may_come() || has_more(state));
-    if is_hope { None } else { take_in(view, |_| true) }
+    let is_hope = view.listed.iter().any(|(_, state)| state.may_return() || has_more(state));
+    if is_hope { None } else { add_unlisted(view, |_| true) }
 }
 
 /// Makes the first copy in doubt authoritative when none is good. Each has all synced data, and with no lease holder no
 /// client waits for the rest. An administrator may have chosen an older copy instead. The copy adopts a version under
-/// which no client may write. It is then good, and [`settle`] rebuilds the others.
+/// which no client may write. It is then good, and [`reconcile`] rebuilds the others.
 fn rescue(view: &ChunkView) -> Option<Step> {
     if view.granted.raw() == u32::MAX {
         return None;
     }
     let left =
-        |server| view.counted.iter().find(|(other, state)| *other == server && state.version().is_some());
+        |server| view.listed.iter().find(|(other, state)| *other == server && state.version().is_some());
     let &(server, state) = view.accepted.and_then(left).or_else(|| first_in_doubt(view))?;
     // An older copy that an administrator has chosen is taken as it is.
     let is_verified = !matches!(state, CopyState::InDoubt { verified: false, .. });
-    Some(settle_on(view, server, is_verified))
+    Some(reconcile_on(view, server, is_verified))
 }
 
 /// Rebuilds a copy when none is good but the damaged ones may hold every block between them. The new copy goes to a
@@ -265,7 +266,7 @@ fn rescue(view: &ChunkView) -> Option<Step> {
 fn salvage(view: &ChunkView) -> Option<Step> {
     let &(_, version) = view.salvage.sources.first()?;
     let sources = view.salvage.sources.clone();
-    let has_one = view.beside.iter().any(|(_, state)| matches!(state, CopyState::Good { .. }));
+    let has_one = view.unlisted.iter().any(|(_, state)| matches!(state, CopyState::Good { .. }));
     match view.salvage.target {
         Some(server) => Some(Step::Refetch { server, sources }),
         None => (version == view.committed && !has_one).then_some(Step::Fetch { sources }),
@@ -275,15 +276,15 @@ fn salvage(view: &ChunkView) -> Option<Step> {
 /// Returns the copy in doubt that readers get. Returns none while a server is only away, since it may have shut down
 /// cleanly and have more data.
 fn first_in_doubt(view: &ChunkView) -> Option<&(ServerId, CopyState)> {
-    if view.counted.iter().any(|(_, state)| state.may_come()) {
+    if view.listed.iter().any(|(_, state)| state.may_return()) {
         return None;
     }
-    view.counted.iter().find(|(_, state)| matches!(state, CopyState::InDoubt { .. }))
+    view.listed.iter().find(|(_, state)| matches!(state, CopyState::InDoubt { .. }))
 }
 
 /// Adds a good unlisted copy of the committed version to the row, verifying it first.
-fn take_in(view: &ChunkView, is_welcome: impl Fn(ServerId) -> bool) -> Option<Step> {
-    let welcome = view.beside.iter().filter(|(server, _)| is_welcome(*server));
+fn add_unlisted(view: &ChunkView, is_accepted: impl Fn(ServerId) -> bool) -> Option<Step> {
+    let welcome = view.unlisted.iter().filter(|(server, _)| is_accepted(*server));
     let good = welcome.filter_map(|&(server, state)| match state {
         CopyState::Good { version, verified } if version == view.committed => {
             Some((server, version, verified))
@@ -298,21 +299,21 @@ fn take_in(view: &ChunkView, is_welcome: impl Fn(ServerId) -> bool) -> Option<St
 fn improve(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<Step> {
     let (wanted, live) = (view.wanted, sources.len());
     let find = |test: fn(&CopyState) -> bool| {
-        view.counted.iter().find(|(_, state)| test(state)).map(|(server, _)| *server)
+        view.listed.iter().find(|(_, state)| test(state)).map(|(server, _)| *server)
     };
 
     // A lost or stale copy is useless, and removing it lets its server receive the copy again.
     if let Some(server) = find(|state| matches!(state, CopyState::Lost | CopyState::Stale { .. })) {
-        return Some(Step::Strike { server });
+        return Some(Step::Remove { server });
     }
     if let Some(server) = find(|state| matches!(state, CopyState::InDoubt { .. })) {
         return Some(Step::Refetch { server, sources });
     }
-    let patience = if live <= 1 { Standing::Missed } else { Standing::Gone };
+    let patience = if live <= 1 { Availability::Missed } else { Availability::Gone };
     let hoped =
-        view.counted.iter().filter(|(_, state)| matches!(state, CopyState::Away(away) if *away < patience));
+        view.listed.iter().filter(|(_, state)| matches!(state, CopyState::Away(away) if *away < patience));
     if live + hoped.count() < wanted {
-        return take_in(view, |_| true).or_else(|| fetch(view, sources));
+        return add_unlisted(view, |_| true).or_else(|| fetch(view, sources));
     }
     if live < wanted {
         return None;
@@ -323,20 +324,21 @@ fn improve(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<S
     }
 
     // There are enough copies, so the remaining steps remove surplus ones.
-    if let Some(server) = find(|state| matches!(state, CopyState::Away(Standing::Gone))) {
-        return (view.counted.len() > wanted).then_some(Step::Strike { server });
+    if let Some(server) = find(|state| matches!(state, CopyState::Away(Availability::Gone))) {
+        return (view.listed.len() > wanted).then_some(Step::Remove { server });
     }
     let good: Vec<ServerId> = sources.iter().map(|(server, _)| *server).collect();
     let staying = good.iter().filter(|server| !view.moves.leaving.contains(server)).count();
     if staying < wanted && staying < live {
         // A leaving copy is removed only after its replacement exists.
-        return take_in(view, |server| view.moves.welcome.contains(&server)).or_else(|| fetch(view, sources));
+        return add_unlisted(view, |server| view.moves.welcome.contains(&server))
+            .or_else(|| fetch(view, sources));
     }
-    let surplus = if live > wanted { view.moves.first_to_go(&good) } else { None };
-    if surplus.is_none() && view.beside.is_empty() {
+    let surplus = if live > wanted { view.moves.first_to_remove(&good) } else { None };
+    if surplus.is_none() && view.unlisted.is_empty() {
         return None;
     }
-    let staying = view.counted.iter().filter(|(server, _)| Some(*server) != surplus);
+    let staying = view.listed.iter().filter(|(server, _)| Some(*server) != surplus);
     let unverified: Vec<_> = staying
         .filter(|(_, state)| matches!(state, CopyState::Good { verified: false, .. }))
         .map(|(server, _)| (*server, 0))
@@ -345,11 +347,11 @@ fn improve(view: &ChunkView, sources: Vec<(ServerId, ChunkVersion)>) -> Option<S
         return Some(Step::Verify { copies: unverified });
     }
     if let Some(server) = surplus {
-        return Some(Step::Strike { server });
+        return Some(Step::Remove { server });
     }
     let copies =
-        view.beside.iter().filter_map(|(server, state)| Some((*server, 0, state.version()?))).collect();
-    Some(Step::Condemn { copies })
+        view.unlisted.iter().filter_map(|(server, state)| Some((*server, 0, state.version()?))).collect();
+    Some(Step::Quarantine { copies })
 }
 
 /// Returns the step that fetches another copy of the committed version.
@@ -372,11 +374,11 @@ impl Step {
         matches!(
             self,
             Self::Add { .. }
-                | Self::Strike { .. }
-                | Self::BeginSettle { .. }
-                | Self::EndSettle { .. }
+                | Self::Remove { .. }
+                | Self::BeginReconcile { .. }
+                | Self::EndReconcile { .. }
                 | Self::Reshape { .. }
-                | Self::MovePart { .. }
+                | Self::MoveShard { .. }
         )
     }
 
@@ -388,8 +390,9 @@ impl Step {
             Self::Verify { copies } => {
                 copies.retain(|&(server, index)| jobs.contains(&Job::Verify { server, index }))
             }
-            Self::Condemn { copies } => copies
-                .retain(|&(server, index, version)| jobs.contains(&Job::Condemn { server, index, version })),
+            Self::Quarantine { copies } => copies.retain(|&(server, index, version)| {
+                jobs.contains(&Job::Quarantine { server, index, version })
+            }),
             _ => {}
         }
         self
@@ -401,11 +404,11 @@ impl Step {
             (Self::Verify { copies }, Self::Verify { copies: left }) => {
                 left.iter().all(|copy| copies.contains(copy))
             }
-            (Self::Make(making), Self::Make(left)) => {
-                making.version == left.version
-                    && left.indexes.iter().all(|index| making.indexes.contains(index))
+            (Self::Build(build), Self::Build(left)) => {
+                build.version == left.version
+                    && left.indexes.iter().all(|index| build.indexes.contains(index))
             }
-            (Self::Condemn { copies }, Self::Condemn { copies: left }) => {
+            (Self::Quarantine { copies }, Self::Quarantine { copies: left }) => {
                 left.iter().all(|copy| copies.contains(copy))
             }
             (Self::Fetch { .. }, Self::Fetch { .. }) => true,

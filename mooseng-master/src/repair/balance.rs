@@ -11,7 +11,7 @@ use std::time::Duration;
 use mooseng_meta::ServerMode;
 use mooseng_types::{CHUNK_SIZE, ServerId};
 
-use super::{Standing, Standings};
+use super::{Availabilities, Availability};
 use crate::registry::Registry;
 
 /// The maximum number of steps in a forecast.
@@ -44,10 +44,10 @@ pub(crate) struct Transfer {
 }
 
 impl Transfer {
-    /// Whether the transfer is no longer needed, for a chunk with copies on `counted` and a goal of `wanted`. Either
+    /// Whether the transfer is no longer needed, for a chunk with copies on `listed` and a goal of `wanted`. Either
     /// the copy has moved, or the target has received one to replace a lost copy.
-    pub(crate) fn is_over(&self, counted: &[ServerId], wanted: usize) -> bool {
-        !counted.contains(&self.from) || (counted.contains(&self.to) && counted.len() <= wanted)
+    pub(crate) fn is_over(&self, listed: &[ServerId], wanted: usize) -> bool {
+        !listed.contains(&self.from) || (listed.contains(&self.to) && listed.len() <= wanted)
     }
 }
 
@@ -66,11 +66,11 @@ impl Fills {
     }
 
     /// Collects the servers that are up and accept new copies.
-    pub(crate) fn of(registry: &Registry, standings: &Standings) -> Self {
-        let takes_part = registry.iter().filter(|(server, known)| {
-            known.mode == ServerMode::Normal && standings.of(*server) == Standing::Serving
+    pub(crate) fn of(registry: &Registry, availabilities: &Availabilities) -> Self {
+        let eligible = registry.iter().filter(|(server, known)| {
+            known.mode == ServerMode::Normal && availabilities.of(*server) == Availability::Serving
         });
-        Self::new(takes_part.map(|(server, known)| {
+        Self::new(eligible.map(|(server, known)| {
             let (used_bytes, total_bytes) = known.fill();
             (server, Fill { used_bytes, total_bytes })
         }))
@@ -153,7 +153,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn balancing_ends_because_every_move_makes_it_more_even(
+        fn balancing_terminates(
             totals in prop::collection::vec(200..20_000u64, 2..6),
             copies in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), 1..64u64), 0..300),
             percent in 1..10u64,
@@ -197,10 +197,10 @@ mod tests {
     }
 
     #[test]
-    fn a_transfer_is_over_when_its_copy_has_gone_or_its_target_has_one_for_another_reason() {
+    fn transfer_ends_when_moved_or_superseded() {
         let transfer = Transfer { from: server(1), to: server(2), bytes: 1, until: Duration::ZERO };
         let is_over =
-            |counted: &[usize]| transfer.is_over(&counted.iter().copied().map(server).collect::<Vec<_>>(), 2);
+            |listed: &[usize]| transfer.is_over(&listed.iter().copied().map(server).collect::<Vec<_>>(), 2);
         assert!(
             !is_over(&[1, 3]) && !is_over(&[1, 3, 2]),
             "it is on its way, and about to leave the old place"
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forecast_says_what_will_go_and_where_to() {
+    fn forecast_predicts_final_usage() {
         let gib = |used: u64| Fill { used_bytes: used << 30, total_bytes: 1000 << 30 };
         let fills = Fills::new(
             [gib(600), gib(300), gib(300)].into_iter().enumerate().map(|(at, it)| (server(at), it)),
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_of_different_sizes_come_within_the_threshold_in_percent() {
+    fn unequal_servers_converge_by_percentage() {
         let fill = |used_bytes, total_bytes| Fill { used_bytes, total_bytes };
         let all = [fill(900, 1000), fill(100, 4000), fill(0, 0)];
         let mut fills = Fills::new(all.into_iter().enumerate().map(|(at, fill)| (server(at), fill)));

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use mooseng_types::{ChunkId, ChunkVersion, Code, Part, ServerId};
 
-use super::{Condition, Rests, Standings, Tally, Transfer, Urgency};
+use super::{Availabilities, Condition, Quiescer, Tally, Transfer, Urgency};
 
 /// The longest delay before a constantly changing chunk is assessed, regardless of later marks.
-const PUT_OFF_MAX: Duration = Duration::from_secs(5);
+const POSTPONE_MAX: Duration = Duration::from_secs(5);
 
 /// How long a chunk is not erasure-coded after a write request.
-const WHOLE_FOR: Duration = Duration::from_secs(30);
+const STAY_DECODED_FOR: Duration = Duration::from_secs(30);
 
 /// A range of chunks to assess, in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,14 +31,14 @@ pub(crate) enum Sweep {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Mark {
     /// The time from which server reports are as current as the row.
-    pub(crate) ripe: Duration,
+    pub(crate) ready_at: Duration,
     /// The time at which the chunk is assessed regardless.
     latest: Duration,
 }
 
 impl Mark {
     fn due(self) -> Duration {
-        self.ripe.min(self.latest)
+        self.ready_at.min(self.latest)
     }
 }
 
@@ -46,15 +46,15 @@ impl Mark {
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     /// The standing of each server at the last check.
-    pub(crate) standings: Standings,
+    pub(crate) availabilities: Availabilities,
     /// The actively written chunks that must be quiesced.
-    pub(crate) rests: Rests,
+    pub(crate) quiescer: Quiescer,
     /// Copies that go to emptier servers.
     pub(crate) transfers: BTreeMap<ChunkId, Transfer>,
     tallies: BTreeMap<ChunkId, Tally>,
     /// Chunks by copies wanted and live.
     matrix: BTreeMap<(u8, u8), u64>,
-    listed: BTreeMap<Condition, BTreeSet<ChunkId>>,
+    by_condition: BTreeMap<Condition, BTreeSet<ChunkId>>,
     /// Chunks on some server that have no row and are not about to be deleted.
     unknown: BTreeSet<ChunkId>,
     todo: BTreeMap<Urgency, BTreeSet<ChunkId>>,
@@ -66,9 +66,9 @@ pub(crate) struct Ledger {
     /// Whether all rows have been assessed under this leader.
     complete: bool,
     /// The versions that this leader has reserved for repair.
-    settling: BTreeMap<ChunkId, Settling>,
+    reserved: BTreeMap<ChunkId, ReservedVersion>,
     /// Erasure-coded chunks that a client wants to write, with the expiry of that request.
-    wanted_whole: BTreeMap<ChunkId, Duration>,
+    decode_requests: BTreeMap<ChunkId, Duration>,
     /// The copies that an administrator has chosen for chunks without a good one.
     accepted: BTreeMap<ChunkId, ServerId>,
 }
@@ -76,7 +76,7 @@ pub(crate) struct Ledger {
 /// A version reserved for repair, to reconcile differing copies or to change a chunk's layout. All replicas created
 /// under it must be consistent even if the file or its class changes, so the parameters are fixed at reservation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Settling {
+pub(crate) struct ReservedVersion {
     pub(crate) version: ChunkVersion,
     /// The length of the chunk at that time.
     pub(crate) length_bytes: u64,
@@ -94,16 +94,16 @@ impl Ledger {
     }
 
     /// Whether some chunk needs, or may need, repair before copies move for any other reason.
-    pub(crate) fn is_in_danger(&self) -> bool {
+    pub(crate) fn needs_repair(&self) -> bool {
         let urgent = [Condition::Missing, Condition::Endangered, Condition::UnderGoal, Condition::InDoubt];
         !self.is_complete() || urgent.into_iter().any(|condition| self.count(condition) > 0)
     }
 
     /// Schedules an assessment of a chunk, not before `at`. The later of two marks applies, but the delay is bounded.
     pub(crate) fn mark(&mut self, chunk: ChunkId, at: Duration) {
-        let mark = self.due.entry(chunk).or_insert(Mark { ripe: at, latest: at + PUT_OFF_MAX });
+        let mark = self.due.entry(chunk).or_insert(Mark { ready_at: at, latest: at + POSTPONE_MAX });
         self.by_time.remove(&(mark.due(), chunk));
-        mark.ripe = mark.ripe.max(at);
+        mark.ready_at = mark.ready_at.max(at);
         self.by_time.insert((mark.due(), chunk));
     }
 
@@ -133,7 +133,7 @@ impl Ledger {
 
     /// Whether a chunk's row changed so recently that servers have yet to report its copies.
     pub(crate) fn awaits_report(&self, chunk: ChunkId, now: Duration) -> bool {
-        self.due.get(&chunk).is_some_and(|mark| mark.ripe > now)
+        self.due.get(&chunk).is_some_and(|mark| mark.ready_at > now)
     }
 
     /// Removes and returns the current sweep. The caller puts back the remainder.
@@ -163,48 +163,52 @@ impl Ledger {
     }
 
     /// Records a version reserved for the repair of a chunk.
-    pub(crate) fn settle(&mut self, chunk: ChunkId, settling: Settling) {
-        self.settling.insert(chunk, settling);
+    pub(crate) fn reserve_version(&mut self, chunk: ChunkId, reserved: ReservedVersion) {
+        self.reserved.insert(chunk, reserved);
     }
 
     /// Records the server that was commanded to adopt the chunk's reserved version.
     pub(crate) fn choose(&mut self, chunk: ChunkId, server: ServerId) {
-        if let Some(settling) = self.settling.get_mut(&chunk) {
-            settling.chosen = Some(server);
+        if let Some(reserved) = self.reserved.get_mut(&chunk) {
+            reserved.chosen = Some(server);
         }
     }
 
     /// Returns the version reserved for reconciling a chunk or changing its layout.
-    pub(crate) fn settling(&self, chunk: ChunkId) -> Option<Settling> {
-        self.settling.get(&chunk).copied()
+    pub(crate) fn reserved(&self, chunk: ChunkId) -> Option<ReservedVersion> {
+        self.reserved.get(&chunk).copied()
     }
 
     /// Records that a client waits to write an erasure-coded chunk, which must be decoded into full copies and stay so
     /// for a while.
-    pub(crate) fn want_whole(&mut self, chunk: ChunkId, now: Duration) {
-        if self.wanted_whole.insert(chunk, now + WHOLE_FOR).is_none() {
+    pub(crate) fn request_decode(&mut self, chunk: ChunkId, now: Duration) {
+        if self.decode_requests.insert(chunk, now + STAY_DECODED_FOR).is_none() {
             self.mark(chunk, now);
         }
     }
 
     /// Whether a client recently needed the chunk as full copies.
-    pub(crate) fn is_wanted_whole(&self, chunk: ChunkId) -> bool {
-        self.wanted_whole.contains_key(&chunk)
+    pub(crate) fn is_decode_wanted(&self, chunk: ChunkId) -> bool {
+        self.decode_requests.contains_key(&chunk)
     }
 
     /// Drops expired write requests.
-    pub(crate) fn forget_writers(&mut self, now: Duration) {
-        let over: Vec<ChunkId> =
-            self.wanted_whole.iter().filter(|(_, until)| **until <= now).map(|(chunk, _)| *chunk).collect();
+    pub(crate) fn expire_write_requests(&mut self, now: Duration) {
+        let over: Vec<ChunkId> = self
+            .decode_requests
+            .iter()
+            .filter(|(_, until)| **until <= now)
+            .map(|(chunk, _)| *chunk)
+            .collect();
         for chunk in over {
-            self.wanted_whole.remove(&chunk);
+            self.decode_requests.remove(&chunk);
             self.mark(chunk, now);
         }
     }
 
     /// Ends the reconciliation of a chunk.
-    pub(crate) fn settled(&mut self, chunk: ChunkId) {
-        self.settling.remove(&chunk);
+    pub(crate) fn release_version(&mut self, chunk: ChunkId) {
+        self.reserved.remove(&chunk);
     }
 
     /// Makes this server's copy authoritative for a chunk without a good copy.
@@ -228,11 +232,11 @@ impl Ledger {
             None => self.tallies.remove(&chunk),
         };
         if before != tally {
-            self.strike_out(chunk, before);
+            self.uncount(chunk, before);
             if let Some(tally) = tally {
                 *self.matrix.entry((tally.wanted, tally.live)).or_default() += 1;
                 for condition in tally.conditions() {
-                    self.listed.entry(condition).or_default().insert(chunk);
+                    self.by_condition.entry(condition).or_default().insert(chunk);
                 }
             }
         }
@@ -257,7 +261,7 @@ impl Ledger {
         self.unknown.insert(chunk);
     }
 
-    fn strike_out(&mut self, chunk: ChunkId, tally: Option<Tally>) {
+    fn uncount(&mut self, chunk: ChunkId, tally: Option<Tally>) {
         let Some(tally) = tally else { return };
         let cell = (tally.wanted, tally.live);
         if let Some(count) = self.matrix.get_mut(&cell) {
@@ -267,7 +271,7 @@ impl Ledger {
             }
         }
         for condition in tally.conditions() {
-            if let Some(list) = self.listed.get_mut(&condition) {
+            if let Some(list) = self.by_condition.get_mut(&condition) {
                 list.remove(&chunk);
             }
         }
@@ -291,19 +295,22 @@ impl Ledger {
     }
 
     /// Returns the chunks after `after` that are in a condition.
-    pub(crate) fn listed(
+    pub(crate) fn by_condition(
         &self,
         condition: Condition,
         after: Option<ChunkId>,
     ) -> impl Iterator<Item = ChunkId> {
         use std::ops::Bound::{Excluded, Unbounded};
         let from = after.map_or(Unbounded, Excluded);
-        self.listed.get(&condition).into_iter().flat_map(move |list| list.range((from, Unbounded)).copied())
+        self.by_condition
+            .get(&condition)
+            .into_iter()
+            .flat_map(move |list| list.range((from, Unbounded)).copied())
     }
 
     /// How many chunks are in a condition.
     pub(crate) fn count(&self, condition: Condition) -> u64 {
-        self.listed.get(&condition).map_or(0, BTreeSet::len) as u64
+        self.by_condition.get(&condition).map_or(0, BTreeSet::len) as u64
     }
 
     /// Returns the number of chunks that servers have but that have no row.
@@ -324,7 +331,7 @@ impl Ledger {
     /// Whether an assessment is due.
     pub(crate) fn is_due(&self, now: Duration) -> bool {
         let is_marked = self.by_time.first().is_some_and(|(at, _)| *at <= now);
-        is_marked || !self.sweeps.is_empty() || self.rests.is_holding()
+        is_marked || !self.sweeps.is_empty() || self.quiescer.is_holding()
     }
 }
 
@@ -337,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_marked_chunk_is_due_once_at_its_latest_mark() {
+    fn chunk_is_due_at_latest_mark() {
         let mut ledger = Ledger::default();
         let at = Duration::from_secs;
         let take = |ledger: &mut Ledger, now: u64, limit: usize| -> Vec<ChunkId> {
@@ -355,20 +362,20 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_that_is_marked_all_the_time_is_looked_at_all_the_same() {
+    fn constant_marking_cannot_starve_chunk() {
         let mut ledger = Ledger::default();
         let at = Duration::from_secs;
         let looks: Vec<(u64, Duration)> = (0..20)
             .flat_map(|second| {
                 ledger.mark(chunk(1), at(second + 3));
-                ledger.take_due(at(second), 9).into_iter().map(move |(_, mark)| (second, mark.ripe))
+                ledger.take_due(at(second), 9).into_iter().map(move |(_, mark)| (second, mark.ready_at))
             })
             .collect();
         assert_eq!(looks, [(8, at(11)), (17, at(20))]);
     }
 
     #[test]
-    fn the_ledger_is_complete_when_all_sweeps_have_ended() {
+    fn ledger_completes_after_all_sweeps() {
         let mut ledger = Ledger::default();
         ledger.begin();
         let server = ServerId::from_raw(1);
@@ -377,7 +384,7 @@ mod tests {
         assert_eq!(rows, Sweep::Rows(chunk(0)));
         ledger.swept(rows, Some(Sweep::Rows(chunk(7))));
         ledger.sweep_server(server);
-        assert_eq!(ledger.take_sweep(), Some(Sweep::Rows(chunk(7))), "a server's is done anew, behind it");
+        assert_eq!(ledger.take_sweep(), Some(Sweep::Rows(chunk(7))), "a server sweep restarts at the back");
         ledger.swept(rows, None);
         assert!(!ledger.is_complete());
         let of_server = ledger.take_sweep().unwrap();

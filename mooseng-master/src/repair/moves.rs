@@ -6,7 +6,7 @@ use mooseng_meta::ServerMode;
 use mooseng_types::{Code, Goal, LabelExpression, ServerId, Strictness};
 
 use super::Transfer;
-use crate::multiregion::placement::{Ask, Candidate, choose};
+use crate::multiregion::placement::{Candidate, PlacementRequest, choose};
 use crate::registry::{KnownServer, Registry};
 
 /// Copies that are not where they should be.
@@ -21,19 +21,19 @@ pub(crate) struct Moves {
     /// Servers of the good copies that contribute least to the goal. Surplus is removed from these first.
     pub(crate) spare: Vec<ServerId>,
     /// Whether copies leave only because the goal wants other servers. They then move only to matching ones.
-    pub(crate) only_right: bool,
+    pub(crate) only_matching: bool,
     /// The only server to which the leaving copy may move.
     pub(crate) to: Option<ServerId>,
 }
 
 impl Moves {
-    /// Returns the moves of a chunk with good listed copies on `counted` and unlisted ones on `beside`; those on
+    /// Returns the moves of a chunk with good listed copies on `listed` and unlisted ones on `unlisted`; those on
     /// `drained` are on draining disks. Liveness is ignored, because it changes constantly and a move waits for its
     /// target.
     pub(crate) fn of(
         goal: &Goal,
-        counted: &[ServerId],
-        beside: &[ServerId],
+        listed: &[ServerId],
+        unlisted: &[ServerId],
         drained: &[ServerId],
         registry: &Registry,
     ) -> Self {
@@ -43,37 +43,37 @@ impl Moves {
         // The cheapest move is to another disk of the same server.
         let stays = |server: &ServerId| {
             mode(server) != Some(ServerMode::Draining)
-                && registry.get(*server).is_some_and(KnownServer::has_room_for_a_chunk)
+                && registry.get(*server).is_some_and(KnownServer::has_space_for_chunk)
         };
         let inside =
-            drained.iter().copied().filter(|server| counted.contains(server) && stays(server)).collect();
+            drained.iter().copied().filter(|server| listed.contains(server) && stays(server)).collect();
         let mut moves = Self { inside, ..Self::default() };
         let leaves = |server: &ServerId| is_drained(server) && !moves.inside.contains(server);
         let (mut leaving, staying): (Vec<ServerId>, Vec<ServerId>) =
-            counted.iter().partition(|server| leaves(server));
-        let only_right = leaving.is_empty();
+            listed.iter().partition(|server| leaves(server));
+        let only_matching = leaving.is_empty();
         let can_be_wrong =
             goal.distinguish().is_some() || goal.copies().iter().any(|copy| *copy != LabelExpression::ANY);
         let mut right = staying.clone();
-        if can_be_wrong || counted.len() > goal.copies().len() {
+        if can_be_wrong || listed.len() > goal.copies().len() {
             right = kept(goal, &staying, registry);
             moves.spare = staying.iter().copied().filter(|server| !right.contains(server)).collect();
         }
         if can_be_wrong && !moves.spare.is_empty() {
             let others = registry.iter().map(|(server, _)| server);
             let others =
-                others.filter(|server| !counted.contains(server) && mode(server) == Some(ServerMode::Normal));
+                others.filter(|server| !listed.contains(server) && mode(server) == Some(ServerMode::Normal));
             let better = placed(goal, &right, &others.collect::<Vec<_>>(), registry);
             leaving.extend(moves.spare.iter().take(better));
         }
         if !leaving.is_empty() {
-            let is_welcome = |server: &&ServerId| {
+            let is_accepted = |server: &&ServerId| {
                 let suits = || placed(goal, &right, &[**server], registry) > 0;
-                mode(server) == Some(ServerMode::Normal) && !is_drained(server) && (!only_right || suits())
+                mode(server) == Some(ServerMode::Normal) && !is_drained(server) && (!only_matching || suits())
             };
-            moves.welcome = beside.iter().filter(is_welcome).copied().collect();
+            moves.welcome = unlisted.iter().filter(is_accepted).copied().collect();
         }
-        Self { leaving, only_right, ..moves }
+        Self { leaving, only_matching, ..moves }
     }
 
     /// Adds a balancing transfer if nothing else must move.
@@ -81,37 +81,37 @@ impl Moves {
         self,
         transfer: Option<&Transfer>,
         wanted: usize,
-        counted: &[ServerId],
-        beside: &[ServerId],
+        listed: &[ServerId],
+        unlisted: &[ServerId],
     ) -> Self {
-        let Some(transfer) = transfer.filter(|transfer| !transfer.is_over(counted, wanted)) else {
+        let Some(transfer) = transfer.filter(|transfer| !transfer.is_over(listed, wanted)) else {
             return self;
         };
         if !self.leaving.is_empty() || !self.inside.is_empty() {
             return self;
         }
-        let welcome = beside.iter().filter(|server| **server == transfer.to).copied().collect();
-        Self { leaving: vec![transfer.from], welcome, to: Some(transfer.to), only_right: false, ..self }
+        let welcome = unlisted.iter().filter(|server| **server == transfer.to).copied().collect();
+        Self { leaving: vec![transfer.from], welcome, to: Some(transfer.to), only_matching: false, ..self }
     }
 
     /// Returns which of the `good` copies to remove when there is one too many.
-    pub(crate) fn first_to_go(&self, good: &[ServerId]) -> Option<ServerId> {
+    pub(crate) fn first_to_remove(&self, good: &[ServerId]) -> Option<ServerId> {
         let listed = self.leaving.iter().chain(&self.spare).find(|server| good.contains(server));
         listed.or(good.last()).copied()
     }
 }
 
 /// Whether moving a copy `from` one server `to` another keeps the goal and the failure domain spread of a chunk on
-/// `counted` at least as good.
+/// `listed` at least as good.
 pub(crate) fn is_no_worse(
     goal: &Goal,
-    counted: &[ServerId],
+    listed: &[ServerId],
     from: ServerId,
     to: ServerId,
     registry: &Registry,
 ) -> bool {
     let after: Vec<ServerId> =
-        counted.iter().map(|server| if *server == from { to } else { *server }).collect();
+        listed.iter().map(|server| if *server == from { to } else { *server }).collect();
     let spread = |servers: &[ServerId]| {
         let of = candidates(servers, registry);
         let regions: BTreeSet<_> = of.iter().map(|it| it.region).collect();
@@ -119,22 +119,22 @@ pub(crate) fn is_no_worse(
         let hosts: BTreeSet<_> = of.iter().map(|it| it.host).collect();
         [regions.len(), racks.len(), hosts.len()]
     };
-    let is_spread = spread(&after).into_iter().zip(spread(counted)).all(|(after, before)| after >= before);
-    is_spread && kept(goal, &after, registry).len() >= kept(goal, counted, registry).len()
+    let is_spread = spread(&after).into_iter().zip(spread(listed)).all(|(after, before)| after >= before);
+    is_spread && kept(goal, &after, registry).len() >= kept(goal, listed, registry).len()
 }
 
 /// Whether moving the shard with this index keeps the placement at least as good: losing a region, rack or host loses
 /// no more shards than before, or no more than the code tolerates.
-pub(crate) fn is_part_no_worse(
+pub(crate) fn is_shard_no_worse(
     goal: &Goal,
     code: Code,
-    counted: &[ServerId],
+    listed: &[ServerId],
     (index, to): (u8, ServerId),
     registry: &Registry,
 ) -> bool {
     let is_moved = |at: &u8| *at == index;
     let after: Vec<ServerId> =
-        (1..=u8::MAX).zip(counted).map(|(at, server)| if is_moved(&at) { to } else { *server }).collect();
+        (1..=u8::MAX).zip(listed).map(|(at, server)| if is_moved(&at) { to } else { *server }).collect();
     let together = |servers: &[ServerId]| {
         let of = candidates(servers, registry);
         let most = |is_same: fn(&Candidate<'_>, &Candidate<'_>) -> bool| {
@@ -149,14 +149,14 @@ pub(crate) fn is_part_no_worse(
     let may_be_lost = usize::from(code.parity());
     let is_spread = together(&after)
         .into_iter()
-        .zip(together(counted))
+        .zip(together(listed))
         .all(|(after, before)| after <= before.max(may_be_lost));
     let (goal, alike) = goal.alike(index);
     let right = |servers: &[ServerId]| {
         let asked = (1..=u8::MAX).zip(servers).filter(|(at, _)| alike.contains(at));
         kept(&goal, &asked.map(|(_, server)| *server).collect::<Vec<_>>(), registry).len()
     };
-    is_spread && right(&after) >= right(counted)
+    is_spread && right(&after) >= right(listed)
 }
 
 /// Returns the servers as placement candidates that are up, empty and idle.
@@ -171,15 +171,21 @@ fn candidates<'a>(servers: &[ServerId], registry: &'a Registry) -> Vec<Candidate
 /// Returns the servers that count toward the goal.
 fn kept(goal: &Goal, servers: &[ServerId], registry: &Registry) -> Vec<ServerId> {
     let taken = candidates(servers, registry);
-    let ask =
-        Ask { goal, strictness: Strictness::Strict, candidates: &[], taken: &taken, writer: None, seed: 0 };
+    let ask = PlacementRequest {
+        goal,
+        strictness: Strictness::Strict,
+        candidates: &[],
+        taken: &taken,
+        writer: None,
+        seed: 0,
+    };
     choose(&ask).kept.iter().map(|kept| kept.server).collect()
 }
 
 /// Returns how many more copies find a matching server among `others`.
 fn placed(goal: &Goal, taken: &[ServerId], others: &[ServerId], registry: &Registry) -> usize {
     let (taken, others) = (candidates(taken, registry), candidates(others, registry));
-    let ask = Ask {
+    let ask = PlacementRequest {
         goal,
         strictness: Strictness::Strict,
         candidates: &others,
@@ -221,11 +227,11 @@ mod tests {
     const NORMAL: ServerMode = ServerMode::Normal;
 
     #[test]
-    fn copies_leave_a_server_that_is_drained_for_any_and_one_with_a_wrong_label_for_a_right_one() {
+    fn drained_and_mislabelled_copies_move() {
         let all = registry(&[("A", ServerMode::Draining), ("A", NORMAL), ("B", NORMAL), ("A", NORMAL)]);
-        let moves = |goal: &str, counted: &[u32], beside: &[u32]| {
-            let moves = Moves::of(&goal.parse().unwrap(), &servers(counted), &servers(beside), &[], &all);
-            (moves.leaving, moves.welcome, moves.only_right)
+        let moves = |goal: &str, listed: &[u32], unlisted: &[u32]| {
+            let moves = Moves::of(&goal.parse().unwrap(), &servers(listed), &servers(unlisted), &[], &all);
+            (moves.leaving, moves.welcome, moves.only_matching)
         };
         let none = Vec::new;
         assert_eq!(moves("2", &[2, 3], &[4]), (none(), none(), true));
@@ -233,21 +239,21 @@ mod tests {
         assert_eq!(moves("2A", &[2, 4], &[3]), (none(), none(), true));
         assert_eq!(moves("2A", &[2, 3], &[4]), (servers(&[3]), servers(&[4]), true));
         assert_eq!(moves("2A", &[3, 2], &[1]), (servers(&[3]), none(), true), "it is drained");
-        assert_eq!(moves("2C", &[2, 3], &[4]), (none(), none(), true), "nobody else is right");
+        assert_eq!(moves("2C", &[2, 3], &[4]), (none(), none(), true), "no other server matches");
         assert_eq!(moves("3A", &[2, 4, 3], &[]), (none(), none(), true));
     }
 
     #[test]
-    fn a_copy_on_a_disk_that_is_drained_leaves_its_server_though_that_stays() {
+    fn copy_leaves_drained_disk() {
         let all = registry(&[("A", NORMAL), ("A", NORMAL), ("B", NORMAL), ("B", NORMAL)]);
         let moves =
             Moves::of(&"A,B".parse().unwrap(), &servers(&[1, 3]), &servers(&[2, 4]), &servers(&[1, 4]), &all);
         assert_eq!((moves.leaving, moves.welcome), (servers(&[1]), servers(&[2])));
-        assert!(!moves.only_right, "it goes to another one if there is no right one");
+        assert!(!moves.only_matching, "it moves even if no server matches");
     }
 
     #[test]
-    fn no_copy_goes_for_the_sake_of_room_where_its_label_is_missing_or_another_one_is_on_the_same_host() {
+    fn balancing_respects_labels_and_hosts() {
         let all = registry(&[("A", NORMAL), ("B", NORMAL), ("A", NORMAL), ("B", NORMAL)]);
         let suits = |goal: &str, to: u32| {
             is_no_worse(&goal.parse().unwrap(), &servers(&[1, 2]), server(1), server(to), &all)
@@ -271,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn no_part_goes_where_more_would_be_lost_at_once_than_can_be_or_where_its_label_is_missing() {
+    fn shard_move_respects_domains_and_labels() {
         let row = |(at, (host, label)): (u32, (&str, &str))| ServerRow {
             server: server(at),
             uuid: [0; 16],
@@ -284,18 +290,18 @@ mod tests {
         let all = Registry::of(&(1..).zip(hosts).map(row).collect::<Vec<_>>());
         let suits = |goal: &str, to: u32| {
             let goal: Goal = goal.parse().unwrap();
-            is_part_no_worse(&goal, goal.code().unwrap(), &servers(&[1, 2, 3]), (1, server(to)), &all)
+            is_shard_no_worse(&goal, goal.code().unwrap(), &servers(&[1, 2, 3]), (1, server(to)), &all)
         };
         assert_eq!([suits("@2+1", 4), suits("@2+1", 5)], [false, true]);
         assert_eq!([suits("@2+1,A", 4), suits("@2+1,A", 5)], [false, false]);
     }
 
     #[test]
-    fn of_too_many_copies_those_go_first_that_leave_and_then_those_that_do_not_count() {
+    fn leaving_then_unmatched_copies_are_removed_first() {
         let all = registry(&[("B", NORMAL), ("A", NORMAL), ("A", NORMAL), ("A", ServerMode::Draining)]);
         let first = |goal: &str, good: &[u32]| {
             let good = servers(good);
-            Moves::of(&goal.parse().unwrap(), &good, &[], &[], &all).first_to_go(&good)
+            Moves::of(&goal.parse().unwrap(), &good, &[], &[], &all).first_to_remove(&good)
         };
         assert_eq!(first("2A", &[1, 2, 3]), Some(server(1)));
         assert_eq!(first("2A", &[4, 1, 2, 3]), Some(server(4)));

@@ -7,14 +7,14 @@ use mooseng_types::{ChunkId, ChunkVersion, ServerId};
 
 use mooseng_meta::Layout;
 
-use super::{Ledger, Limits, Making, Origin, Step, Urgency};
+use super::{Build, Ledger, Limits, Origin, Step, Urgency};
 
 /// The maximum number of chunks of one urgency examined per round.
-const LOOKED_AT_MAX: usize = 256;
+const EXAMINED_MAX: usize = 256;
 /// The maximum number of row changes requested per round.
 const CHANGES_MAX: usize = 256;
 /// The retry delay after a chunk's job has failed.
-const REST: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// An action to perform on a chunk now.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,29 +22,29 @@ pub(crate) enum Job {
     /// Add this server's copy to the row.
     Add { server: ServerId, version: ChunkVersion },
     /// Reserve a version for reconciling copies that may differ.
-    BeginSettle { granted: ChunkVersion },
+    BeginReconcile { granted: ChunkVersion },
     /// Have the chosen server's copy adopt this version.
-    Settle { server: ServerId, version: ChunkVersion },
+    Reconcile { server: ServerId, version: ChunkVersion },
     /// Finish reconciliation: all copies match the chosen one.
-    EndSettle { version: ChunkVersion },
+    EndReconcile { version: ChunkVersion },
     /// Remove this server's copy from the row.
-    Strike { server: ServerId },
+    Remove { server: ServerId },
     /// Have a server fetch a copy of this version. With `replace`, it replaces a copy in doubt of the same version.
     Fetch { server: ServerId, source: ServerId, version: ChunkVersion, replace: bool },
     /// Have a server build a shard, or a full copy from shards, and in the same pass the shards of `others`.
-    Make { server: ServerId, index: u8, making: Making, others: Vec<(u8, ServerId)> },
+    Build { server: ServerId, index: u8, build: Build, others: Vec<(u8, ServerId)> },
     /// Replace the row's layout with this one.
     Reshape { version: ChunkVersion, layout: Layout },
     /// Point the row at this server's shard.
-    MovePart { index: u8, server: ServerId, version: ChunkVersion },
+    MoveShard { index: u8, server: ServerId, version: ChunkVersion },
     /// Have a server verify its copy or shard.
     Verify { server: ServerId, index: u8 },
     /// Have a server quarantine its copy or shard.
-    Condemn { server: ServerId, index: u8, version: ChunkVersion },
+    Quarantine { server: ServerId, index: u8, version: ChunkVersion },
 }
 
 /// The planner's queries about the cluster.
-pub(crate) trait Room {
+pub(crate) trait ClusterView {
     /// Returns the current next step of a chunk and the approximate size of a copy, or `None` if no step is left.
     fn step(&mut self, chunk: ChunkId) -> Option<(Step, u64)>;
 
@@ -74,20 +74,20 @@ struct Load {
 }
 
 /// The jobs for a step, and the load they put on servers.
-type Assigned = (Vec<Job>, Vec<(ServerId, Part)>);
+type Assigned = (Vec<Job>, Vec<(ServerId, Task)>);
 
 /// A server's role in a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Part {
+enum Task {
     Fetch(u64),
     Verification,
     Removal,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct UnderWay {
+struct RunningJob {
     step: Step,
-    parts: Vec<(ServerId, Part)>,
+    tasks: Vec<(ServerId, Task)>,
     until: Duration,
 }
 
@@ -104,37 +104,37 @@ pub(crate) struct Plan {
 /// The running jobs, and the planner's position among the waiting chunks.
 #[derive(Debug, Default)]
 pub(crate) struct Jobs {
-    under_way: BTreeMap<ChunkId, UnderWay>,
+    running: BTreeMap<ChunkId, RunningJob>,
     by_time: BTreeSet<(Duration, ChunkId)>,
     loads: BTreeMap<ServerId, Load>,
     /// The last chunk examined for each urgency in this turn.
-    looked_to: BTreeMap<Urgency, ChunkId>,
+    cursors: BTreeMap<Urgency, ChunkId>,
     /// Chunks whose shard job timed out. Each server then builds its own shard, so that one cannot delay the others.
     apart: BTreeSet<ChunkId>,
 }
 
 impl Load {
-    fn change(&mut self, part: Part, more: bool) {
+    fn change(&mut self, task: Task, more: bool) {
         let count = |count: &mut usize| *count = if more { *count + 1 } else { count.saturating_sub(1) };
-        match part {
-            Part::Fetch(bytes) => {
+        match task {
+            Task::Fetch(bytes) => {
                 count(&mut self.fetches);
                 let sum = &mut self.fetch_bytes;
                 *sum = if more { sum.saturating_add(bytes) } else { sum.saturating_sub(bytes) };
             }
-            Part::Verification => count(&mut self.verifications),
-            Part::Removal => count(&mut self.removals),
+            Task::Verification => count(&mut self.verifications),
+            Task::Removal => count(&mut self.removals),
         }
     }
 
-    fn has_room(&self, part: Part, limits: &Limits) -> bool {
-        match part {
-            Part::Fetch(bytes) => {
+    fn has_space(&self, task: Task, limits: &Limits) -> bool {
+        match task {
+            Task::Fetch(bytes) => {
                 let fits = self.fetch_bytes.saturating_add(bytes) <= limits.fetch_bytes;
                 self.fetches == 0 || (self.fetches < limits.fetches && fits)
             }
-            Part::Verification => self.verifications < limits.verifications,
-            Part::Removal => self.removals < limits.removals,
+            Task::Verification => self.verifications < limits.verifications,
+            Task::Removal => self.removals < limits.removals,
         }
     }
 }
@@ -145,24 +145,24 @@ impl Jobs {
         if step.is_none() {
             self.apart.remove(&chunk);
         }
-        let serves = |job: &UnderWay| step.is_some_and(|step| job.step.covers(step));
-        if self.under_way.get(&chunk).is_some_and(|job| !serves(job)) {
+        let serves = |job: &RunningJob| step.is_some_and(|step| job.step.covers(step));
+        if self.running.get(&chunk).is_some_and(|job| !serves(job)) {
             self.end(chunk);
         }
     }
 
     /// Handles a failed fetch: delays the chunk's retry and releases its load on the servers.
     pub(crate) fn failed(&mut self, chunk: ChunkId, now: Duration) {
-        if let Some(UnderWay { step, .. }) = self.end(chunk) {
-            self.begin(chunk, step, Vec::new(), now + REST);
+        if let Some(RunningJob { step, .. }) = self.end(chunk) {
+            self.begin(chunk, step, Vec::new(), now + RETRY_DELAY);
         }
     }
 
     /// Ends the jobs of a server that has restarted or changed its standing.
     pub(crate) fn forget_server(&mut self, server: ServerId) {
-        let concerns = |job: &UnderWay| job.parts.iter().any(|(other, _)| *other == server);
+        let concerns = |job: &RunningJob| job.tasks.iter().any(|(other, _)| *other == server);
         let over: Vec<ChunkId> =
-            self.under_way.iter().filter(|(_, job)| concerns(job)).map(|(chunk, _)| *chunk).collect();
+            self.running.iter().filter(|(_, job)| concerns(job)).map(|(chunk, _)| *chunk).collect();
         over.into_iter().for_each(|chunk| drop(self.end(chunk)));
     }
 
@@ -171,33 +171,33 @@ impl Jobs {
         while let Some(&(until, chunk)) = self.by_time.first()
             && until <= now
         {
-            if self.end(chunk).is_some_and(|job| matches!(job.step, Step::Make(_))) {
+            if self.end(chunk).is_some_and(|job| matches!(job.step, Step::Build(_))) {
                 self.apart.insert(chunk);
             }
         }
     }
 
-    fn begin(&mut self, chunk: ChunkId, step: Step, parts: Vec<(ServerId, Part)>, until: Duration) {
-        for &(server, part) in &parts {
-            self.loads.entry(server).or_default().change(part, true);
+    fn begin(&mut self, chunk: ChunkId, step: Step, tasks: Vec<(ServerId, Task)>, until: Duration) {
+        for &(server, task) in &tasks {
+            self.loads.entry(server).or_default().change(task, true);
         }
         self.by_time.insert((until, chunk));
-        self.under_way.insert(chunk, UnderWay { step, parts, until });
+        self.running.insert(chunk, RunningJob { step, tasks, until });
     }
 
-    fn end(&mut self, chunk: ChunkId) -> Option<UnderWay> {
-        let job = self.under_way.remove(&chunk)?;
+    fn end(&mut self, chunk: ChunkId) -> Option<RunningJob> {
+        let job = self.running.remove(&chunk)?;
         self.by_time.remove(&(job.until, chunk));
-        for &(server, part) in &job.parts {
+        for &(server, task) in &job.tasks {
             if let Some(load) = self.loads.get_mut(&server) {
-                load.change(part, false);
+                load.change(task, false);
             }
         }
         Some(job)
     }
 
-    fn has_room(&self, server: ServerId, part: Part, limits: &Limits) -> bool {
-        self.loads.get(&server).copied().unwrap_or_default().has_room(part, limits)
+    fn has_space(&self, server: ServerId, task: Task, limits: &Limits) -> bool {
+        self.loads.get(&server).copied().unwrap_or_default().has_space(task, limits)
     }
 
     /// Returns the jobs that can start now, and the chunks that the ledger wrongly lists as needing work. Quiesced
@@ -207,31 +207,31 @@ impl Jobs {
         now: Duration,
         limits: &Limits,
         ledger: &Ledger,
-        room: &mut dyn Room,
+        cluster: &mut dyn ClusterView,
     ) -> Plan {
         self.expire(now);
         let (mut plan, mut changes) = (Plan::default(), 0);
         let most = usize::MAX;
-        let pressing =
+        let unlimited =
             Limits { fetches: most, fetch_bytes: u64::MAX, verifications: most, removals: most, ..*limits };
         for chunk in
-            ledger.rests.held().filter(|chunk| !self.under_way.contains_key(chunk)).collect::<Vec<_>>()
+            ledger.quiescer.held().filter(|chunk| !self.running.contains_key(chunk)).collect::<Vec<_>>()
         {
-            if let Some((step, bytes)) = room.step(chunk) {
-                self.take(now, &pressing, chunk, (step, bytes), room, &mut plan);
+            if let Some((step, bytes)) = cluster.step(chunk) {
+                self.take(now, &unlimited, chunk, (step, bytes), cluster, &mut plan);
             }
         }
         for urgency in Urgency::ALL {
-            let after = self.looked_to.remove(&urgency);
-            let list: Vec<ChunkId> = ledger.todo(urgency, after).take(LOOKED_AT_MAX).collect();
-            if list.len() == LOOKED_AT_MAX {
-                self.looked_to.extend(list.last().map(|last| (urgency, *last)));
+            let after = self.cursors.remove(&urgency);
+            let list: Vec<ChunkId> = ledger.todo(urgency, after).take(EXAMINED_MAX).collect();
+            if list.len() == EXAMINED_MAX {
+                self.cursors.extend(list.last().map(|last| (urgency, *last)));
             }
             for chunk in list {
-                if self.under_way.contains_key(&chunk) {
+                if self.running.contains_key(&chunk) {
                     continue;
                 }
-                let Some((step, bytes)) = room.step(chunk) else {
+                let Some((step, bytes)) = cluster.step(chunk) else {
                     plan.stale.push(chunk);
                     continue;
                 };
@@ -239,7 +239,7 @@ impl Jobs {
                 if is_change && changes == CHANGES_MAX {
                     continue;
                 }
-                let taken = self.take(now, limits, chunk, (step, bytes), room, &mut plan);
+                let taken = self.take(now, limits, chunk, (step, bytes), cluster, &mut plan);
                 changes += usize::from(taken && is_change);
             }
         }
@@ -253,44 +253,44 @@ impl Jobs {
         limits: &Limits,
         chunk: ChunkId,
         (step, bytes): (Step, u64),
-        room: &mut dyn Room,
+        cluster: &mut dyn ClusterView,
         plan: &mut Plan,
     ) -> bool {
-        let Some((jobs, parts)) = self.assign(chunk, &step, bytes, limits, room) else { return false };
-        self.begin(chunk, step.given(&jobs), parts, now + limits.job_timeout);
+        let Some((jobs, tasks)) = self.assign(chunk, &step, bytes, limits, cluster) else { return false };
+        self.begin(chunk, step.given(&jobs), tasks, now + limits.job_timeout);
         plan.jobs.extend(jobs.into_iter().map(|job| (chunk, job)));
         true
     }
 
     /// Assigns the replicas to build to servers. One server rebuilds all lost shards, so that the others are read once
     /// (see `docs/design/repair.md`).
-    fn assign_making(
+    fn assign_build(
         &self,
         chunk: ChunkId,
-        making: &Making,
+        build: &Build,
         bytes: u64,
         limits: &Limits,
-        room: &mut dyn Room,
+        cluster: &mut dyn ClusterView,
     ) -> Option<Assigned> {
-        let (part, is_repair) = match making.origin {
+        let (task, is_repair) = match build.origin {
             // Each server fetches only its share of the chunk.
-            Origin::Copies(_) => (Part::Fetch(bytes / u64::from(making.code.data())), false),
-            Origin::Parts(_) => (Part::Fetch(bytes), !making.indexes.contains(&0)),
+            Origin::Copies(_) => (Task::Fetch(bytes / u64::from(build.code.data())), false),
+            Origin::Shards(_) => (Task::Fetch(bytes), !build.indexes.contains(&0)),
         };
-        let has_room = |server| self.has_room(server, part, limits);
-        let mut places = match making.to {
-            Some(server) => making.indexes.iter().map(|index| (*index, server)).collect(),
-            None => room.places(chunk, &making.indexes, &has_room),
+        let has_space = |server| self.has_space(server, task, limits);
+        let mut places = match build.to {
+            Some(server) => build.indexes.iter().map(|index| (*index, server)).collect(),
+            None => cluster.places(chunk, &build.indexes, &has_space),
         };
-        places.retain(|(_, server)| has_room(*server));
-        let make = |&(index, server), others| Job::Make { server, index, making: making.clone(), others };
+        places.retain(|(_, server)| has_space(*server));
+        let make = |&(index, server), others| Job::Build { server, index, build: build.clone(), others };
         let (first, others) = places.split_first()?;
         let jobs = if is_repair && !self.apart.contains(&chunk) {
             vec![make(first, others.to_vec())]
         } else {
             places.iter().map(|place| make(place, Vec::new())).collect()
         };
-        Some((jobs, places.iter().map(|(_, server)| (*server, part)).collect()))
+        Some((jobs, places.iter().map(|(_, server)| (*server, task)).collect()))
     }
 
     /// Assigns a step to servers. Returns `None` if all eligible servers are busy.
@@ -300,54 +300,54 @@ impl Jobs {
         step: &Step,
         bytes: u64,
         limits: &Limits,
-        room: &mut dyn Room,
+        cluster: &mut dyn ClusterView,
     ) -> Option<Assigned> {
-        let has_room = |server: ServerId, part: Part| self.has_room(server, part, limits);
-        let all = |servers: Vec<(ServerId, Job)>, part: Part| {
+        let has_space = |server: ServerId, task: Task| self.has_space(server, task, limits);
+        let all = |servers: Vec<(ServerId, Job)>, task: Task| {
             let (servers, jobs): (Vec<ServerId>, Vec<Job>) =
-                servers.into_iter().filter(|(server, _)| has_room(*server, part)).unzip();
-            let parts = servers.into_iter().map(|server| (server, part)).collect();
-            (!jobs.is_empty()).then_some((jobs, parts))
+                servers.into_iter().filter(|(server, _)| has_space(*server, task)).unzip();
+            let tasks = servers.into_iter().map(|server| (server, task)).collect();
+            (!jobs.is_empty()).then_some((jobs, tasks))
         };
         match step {
             &Step::Add { server, version } => Some((vec![Job::Add { server, version }], Vec::new())),
-            &Step::Strike { server } => Some((vec![Job::Strike { server }], Vec::new())),
-            &Step::BeginSettle { granted } => Some((vec![Job::BeginSettle { granted }], Vec::new())),
-            &Step::EndSettle { version } => Some((vec![Job::EndSettle { version }], Vec::new())),
-            &Step::Settle { server, version } => {
-                all(vec![(server, Job::Settle { server, version })], Part::Removal)
+            &Step::Remove { server } => Some((vec![Job::Remove { server }], Vec::new())),
+            &Step::BeginReconcile { granted } => Some((vec![Job::BeginReconcile { granted }], Vec::new())),
+            &Step::EndReconcile { version } => Some((vec![Job::EndReconcile { version }], Vec::new())),
+            &Step::Reconcile { server, version } => {
+                all(vec![(server, Job::Reconcile { server, version })], Task::Removal)
             }
             Step::Reshape { version, layout } => {
                 Some((vec![Job::Reshape { version: *version, layout: layout.clone() }], Vec::new()))
             }
-            &Step::MovePart { index, server, version } => {
-                Some((vec![Job::MovePart { index, server, version }], Vec::new()))
+            &Step::MoveShard { index, server, version } => {
+                Some((vec![Job::MoveShard { index, server, version }], Vec::new()))
             }
-            Step::Make(making) => self.assign_making(chunk, making, bytes, limits, room),
+            Step::Build(build) => self.assign_build(chunk, build, bytes, limits, cluster),
             Step::Verify { copies } => {
                 let verify = |&(server, index): &(ServerId, u8)| (server, Job::Verify { server, index });
-                all(copies.iter().map(verify).collect(), Part::Verification)
+                all(copies.iter().map(verify).collect(), Task::Verification)
             }
-            Step::Condemn { copies } => {
+            Step::Quarantine { copies } => {
                 let condemn = |&(server, index, version): &(ServerId, u8, ChunkVersion)| {
-                    (server, Job::Condemn { server, index, version })
+                    (server, Job::Quarantine { server, index, version })
                 };
-                all(copies.iter().map(condemn).collect(), Part::Removal)
+                all(copies.iter().map(condemn).collect(), Task::Removal)
             }
             Step::Fetch { sources } | Step::Refetch { sources, .. } => {
-                let part = Part::Fetch(bytes);
+                let task = Task::Fetch(bytes);
                 let busy = |server: ServerId| self.loads.get(&server).map_or(0, |load| load.fetch_bytes);
-                let with_time = sources.iter().filter(|(server, _)| has_room(*server, part));
+                let with_time = sources.iter().filter(|(server, _)| has_space(*server, task));
                 let &(source, version) = with_time.min_by_key(|(server, _)| busy(*server))?;
                 let (server, replace) = match step {
-                    Step::Refetch { server, .. } => (has_room(*server, part).then_some(*server)?, true),
+                    Step::Refetch { server, .. } => (has_space(*server, task).then_some(*server)?, true),
                     _ => {
-                        let server = room.target(chunk, &|server| has_room(server, part))?;
-                        (server, room.has_in_doubt(server, chunk))
+                        let server = cluster.target(chunk, &|server| has_space(server, task))?;
+                        (server, cluster.has_in_doubt(server, chunk))
                     }
                 };
-                let parts = vec![(server, part), (source, part)];
-                Some((vec![Job::Fetch { server, source, version, replace }], parts))
+                let tasks = vec![(server, task), (source, task)];
+                Some((vec![Job::Fetch { server, source, version, replace }], tasks))
             }
         }
     }

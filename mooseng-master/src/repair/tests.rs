@@ -1,6 +1,8 @@
 //! Model tests: a master executes the repair plan for one chunk on several servers, and invariants are checked
 //! throughout.
 
+mod plan;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -39,8 +41,8 @@ struct Cluster {
     granted: u32,
     leased: bool,
     differs: bool,
-    settling: Option<Settling>,
-    servers: BTreeMap<ServerId, (Standing, Option<OnDisk>)>,
+    reserved: Option<ReservedVersion>,
+    servers: BTreeMap<ServerId, (Availability, Option<OnDisk>)>,
     draining: BTreeSet<ServerId>,
 }
 
@@ -57,15 +59,15 @@ impl Cluster {
             valid_length: 0,
             differs: self.differs,
         };
-        let told = self.servers.iter().filter_map(|(id, (_, has))| Some((*id, has.as_ref()?.copy)));
-        let told: Vec<_> = told.collect();
+        let reported = self.servers.iter().filter_map(|(id, (_, has))| Some((*id, has.as_ref()?.copy)));
+        let reported: Vec<_> = reported.collect();
         let mut view =
-            ChunkView::new(&row, &self.row, self.wanted, self.settling, &told, |id| self.servers[&id].0);
-        view.look_for_moves(|counted, beside| {
+            ChunkView::new(&row, &self.row, self.wanted, self.reserved, &reported, |id| self.servers[&id].0);
+        view.find_moves(|listed, unlisted| {
             let drained = |id: &&ServerId| self.draining.contains(id);
             Moves {
-                leaving: counted.iter().filter(drained).copied().collect(),
-                welcome: beside.iter().filter(|id| !drained(id)).copied().collect(),
+                leaving: listed.iter().filter(drained).copied().collect(),
+                welcome: unlisted.iter().filter(|id| !drained(id)).copied().collect(),
                 ..Moves::default()
             }
         });
@@ -74,9 +76,9 @@ impl Cluster {
 
     /// Counts the servers that are up and accept copies, or have good ones.
     fn takers(&self) -> usize {
-        let takes = |(id, (standing, _)): &(&ServerId, &(Standing, Option<OnDisk>))| {
+        let takes = |(id, (availability, _)): &(&ServerId, &(Availability, Option<OnDisk>))| {
             let has_one = self.row.contains(id) && self.good(**id);
-            *standing == Standing::Serving && (has_one || !self.draining.contains(id))
+            *availability == Availability::Serving && (has_one || !self.draining.contains(id))
         };
         self.servers.iter().filter(takes).count()
     }
@@ -96,8 +98,8 @@ impl Cluster {
     /// Counts the listed copies that are readable and verified.
     fn verified(&self) -> usize {
         let verified = |id: &&ServerId| {
-            let (standing, has) = self.servers[*id];
-            standing == Standing::Serving && has.is_some_and(|has| has.copy.verified)
+            let (availability, has) = self.servers[*id];
+            availability == Availability::Serving && has.is_some_and(|has| has.copy.verified)
         };
         self.row.iter().filter(verified).count()
     }
@@ -108,27 +110,27 @@ impl Cluster {
                 assert!(!self.row.contains(&server) && !self.leased && self.committed == version.raw());
                 self.row.push(server);
             }
-            Job::BeginSettle { granted } => {
+            Job::BeginReconcile { granted } => {
                 assert!(!self.leased && self.granted == granted.raw());
                 self.granted += 1;
                 let version = version(self.granted);
-                self.settling = Some(Settling { version, length_bytes: 0, code: None, chosen: None });
+                self.reserved = Some(ReservedVersion { version, length_bytes: 0, code: None, chosen: None });
             }
-            Job::Settle { server, version } => {
-                let settling = self.settling.as_mut().expect("a version was given out");
+            Job::Reconcile { server, version } => {
+                let reserved = self.reserved.as_mut().expect("a version was given out");
                 assert!(
-                    settling.chosen.is_none_or(|chosen| chosen == server),
+                    reserved.chosen.is_none_or(|chosen| chosen == server),
                     "two copies take on {version}"
                 );
-                settling.chosen = Some(server);
+                reserved.chosen = Some(server);
                 let has = self.servers.get_mut(&server).unwrap().1.as_mut().expect("the chosen one is there");
                 has.copy = Copy { version, in_doubt: false, verified: false, leaving: false, sketch: None };
             }
-            Job::EndSettle { version } => {
+            Job::EndReconcile { version } => {
                 assert_eq!(self.granted, version.raw());
                 (self.committed, self.differs) = (self.granted, false);
             }
-            Job::Strike { server } => {
+            Job::Remove { server } => {
                 assert!(self.row.contains(&server));
                 if self.row.len() > 1 {
                     self.row.retain(|other| *other != server);
@@ -154,7 +156,7 @@ impl Cluster {
                     None => {}
                 }
             }
-            Job::Condemn { server, .. } => {
+            Job::Quarantine { server, .. } => {
                 assert!(
                     self.verified() >= self.wanted,
                     "a copy goes while {} of {} verified ones stand",
@@ -163,28 +165,30 @@ impl Cluster {
                 );
                 self.servers.get_mut(&server).unwrap().1 = None;
             }
-            Job::Make { .. } | Job::Reshape { .. } | Job::MovePart { .. } => panic!("nobody wants parts"),
+            Job::Build { .. } | Job::Reshape { .. } | Job::MoveShard { .. } => {
+                panic!("the goal is not erasure-coded")
+            }
         }
     }
 }
 
 /// Implements the planner's queries on the model.
-struct Answers<'a>(&'a Cluster);
+struct ModelView<'a>(&'a Cluster);
 
-impl Room for Answers<'_> {
+impl ClusterView for ModelView<'_> {
     fn step(&mut self, _: ChunkId) -> Option<(Step, u64)> {
         Some((assess(&self.0.view())?.1?.1, 1))
     }
 
     fn target(&mut self, _: ChunkId, usable: &dyn Fn(ServerId) -> bool) -> Option<ServerId> {
-        let free = |(id, (standing, _)): (&ServerId, &(Standing, Option<OnDisk>))| {
+        let free = |(id, (availability, _)): (&ServerId, &(Availability, Option<OnDisk>))| {
             let is_free = !self.0.row.contains(id) && !self.0.draining.contains(id) && usable(*id);
-            (*standing == Standing::Serving && is_free).then_some(*id)
+            (*availability == Availability::Serving && is_free).then_some(*id)
         };
         let view = self.0.view();
         let has_one = |id: &ServerId| {
             let good = |state: &CopyState| matches!(state, CopyState::Good { .. });
-            view.beside.iter().any(|(server, state)| server == id && good(state))
+            view.unlisted.iter().any(|(server, state)| server == id && good(state))
         };
         self.0.servers.iter().filter_map(free).find(|id| !has_one(id))
     }
@@ -214,29 +218,29 @@ fn on_disk() -> impl Strategy<Value = Option<OnDisk>> {
     prop::option::weighted(0.7, copy)
 }
 
-fn standing() -> impl Strategy<Value = Standing> {
+fn availability() -> impl Strategy<Value = Availability> {
     prop_oneof![
-        6 => Just(Standing::Serving),
-        1 => Just(Standing::Away),
-        1 => Just(Standing::Missed),
-        1 => Just(Standing::Gone),
+        6 => Just(Availability::Serving),
+        1 => Just(Availability::Away),
+        1 => Just(Availability::Missed),
+        1 => Just(Availability::Gone),
     ]
 }
 
 fn cluster() -> impl Strategy<Value = Cluster> {
-    let servers = prop::collection::vec((standing(), on_disk()), 2..7);
+    let servers = prop::collection::vec((availability(), on_disk()), 2..7);
     let numbers = (1..4usize, 1..4u32, 0..2u32, prop::bool::weighted(0.1), prop::bool::weighted(0.2));
     let draining = prop::collection::btree_set(0..7u32, 0..3);
     (servers, prop::collection::btree_set(0..7u32, 1..4), draining, numbers).prop_map(
         |(list, row, draining, (wanted, committed, more, leased, differs))| {
             let count = list.len() as u32;
             let granted = committed + more * (committed % 2);
-            let list = list.into_iter().map(|(standing, has): (_, Option<OnDisk>)| {
+            let list = list.into_iter().map(|(availability, has): (_, Option<OnDisk>)| {
                 let given_out = |mut has: OnDisk| {
                     has.copy.version = has.copy.version.min(version(granted));
                     has
                 };
-                (standing, has.map(given_out))
+                (availability, has.map(given_out))
             });
             let row: BTreeSet<u32> = row.into_iter().map(|number| 1 + number % count).collect();
             Cluster {
@@ -247,7 +251,7 @@ fn cluster() -> impl Strategy<Value = Cluster> {
                 granted,
                 leased,
                 differs,
-                settling: None,
+                reserved: None,
                 servers: (1..).map(server).zip(list).collect(),
                 draining: draining.into_iter().map(|number| server(1 + number % count)).collect(),
             }
@@ -266,7 +270,7 @@ fn heal(cluster: &mut Cluster) -> usize {
         let next = next.flatten();
         ledger.note(CHUNK, tally, next.as_ref().map(|(urgency, _)| *urgency));
         jobs.follow(CHUNK, next.as_ref().map(|(_, step)| step));
-        let plan = jobs.plan(now, &limits, &ledger, &mut Answers(cluster));
+        let plan = jobs.plan(now, &limits, &ledger, &mut ModelView(cluster));
         if plan.jobs.is_empty() {
             return round as usize;
         }
@@ -279,14 +283,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(4000))]
 
     #[test]
-    fn healing_ends_and_never_takes_the_last_good_bytes(mut cluster in cluster()) {
+    fn repair_terminates_and_keeps_last_good_copy(mut cluster in cluster()) {
         let had = cluster.has_bytes();
         heal(&mut cluster);
         prop_assert!(cluster.has_bytes() || !had, "{:?}", cluster);
     }
 
     #[test]
-    fn a_quiet_chunk_with_a_good_copy_comes_to_its_goal_or_to_as_many_servers_as_there_are(mut cluster in cluster()) {
+    fn idle_chunk_reaches_goal_or_server_count(mut cluster in cluster()) {
         cluster.granted = cluster.committed;
         cluster.leased = false;
         let committed = version(cluster.committed);
@@ -294,16 +298,16 @@ proptest! {
             has.copy.version = has.copy.version.min(committed);
         }
         // Repair waits for servers that may return, so mark them as gone.
-        cluster.servers.values_mut().filter(|(standing, _)| *standing != Standing::Serving).for_each(|(standing, _)| *standing = Standing::Gone);
-        let counted_good = cluster.row.iter().any(|id| cluster.good(*id) && cluster.servers[id].0 == Standing::Serving);
+        cluster.servers.values_mut().filter(|(availability, _)| *availability != Availability::Serving).for_each(|(availability, _)| *availability = Availability::Gone);
+        let counted_good = cluster.row.iter().any(|id| cluster.good(*id) && cluster.servers[id].0 == Availability::Serving);
         heal(&mut cluster);
         if counted_good {
-            let live = cluster.row.iter().filter(|id| cluster.good(**id) && cluster.servers[*id].0 == Standing::Serving).count();
+            let live = cluster.row.iter().filter(|id| cluster.good(**id) && cluster.servers[*id].0 == Availability::Serving).count();
             let rotten = cluster.servers.values().filter(|(_, has)| has.is_some_and(|has| has.rotten)).count();
             prop_assert!(live + rotten >= cluster.wanted.min(cluster.takers()), "{:?}", cluster);
             // No copy stays on a draining server if all can be placed elsewhere.
-            let free = cluster.servers.iter().filter(|(id, (standing, has))| {
-                *standing == Standing::Serving && !cluster.draining.contains(id) && has.is_none_or(|has| !has.rotten)
+            let free = cluster.servers.iter().filter(|(id, (availability, has))| {
+                *availability == Availability::Serving && !cluster.draining.contains(id) && has.is_none_or(|has| !has.rotten)
             });
             if free.count() >= cluster.wanted {
                 prop_assert!(cluster.row.iter().all(|id| !cluster.draining.contains(id)), "{:?}", cluster);
@@ -312,17 +316,17 @@ proptest! {
     }
 
     #[test]
-    fn a_chunk_that_may_be_written_is_left_alone(mut cluster in cluster()) {
+    fn leased_chunk_is_not_repaired(mut cluster in cluster()) {
         cluster.leased = true;
         prop_assert_eq!(heal(&mut cluster), 0);
     }
 }
 
 #[test]
-fn a_copy_with_all_that_is_committed_is_taken_in_where_the_row_counts_none_that_is_left() {
+fn unlisted_committed_copy_is_adopted() {
     let has =
         |raw| Copy { version: version(raw), in_doubt: false, verified: false, leaving: false, sketch: None };
-    let on_disk = |raw| (Standing::Serving, Some(OnDisk { copy: has(raw), rotten: false }));
+    let on_disk = |raw| (Availability::Serving, Some(OnDisk { copy: has(raw), rotten: false }));
     // The writer could not reach the second server and went on with the first, which then lost its disk.
     let mut cluster = Cluster {
         wanted: 2,
@@ -331,11 +335,11 @@ fn a_copy_with_all_that_is_committed_is_taken_in_where_the_row_counts_none_that_
         granted: 2,
         leased: false,
         differs: true,
-        settling: None,
+        reserved: None,
         servers: BTreeMap::from([
-            (server(1), (Standing::Serving, None)),
+            (server(1), (Availability::Serving, None)),
             (server(2), on_disk(1)),
-            (server(3), (Standing::Serving, None)),
+            (server(3), (Availability::Serving, None)),
         ]),
         draining: BTreeSet::new(),
     };
@@ -344,16 +348,16 @@ fn a_copy_with_all_that_is_committed_is_taken_in_where_the_row_counts_none_that_
     let good = cluster.row.iter().filter(|id| cluster.good(**id)).count();
     assert_eq!((cluster.committed, good), (3, 2), "{cluster:?}");
     let mut away = lost;
-    away.servers.insert(server(1), (Standing::Missed, None));
+    away.servers.insert(server(1), (Availability::Missed, None));
     assert_eq!(heal(&mut away), 0);
 }
 
 #[test]
-fn where_all_copies_are_in_doubt_the_first_is_settled_on_when_no_better_one_can_come() {
+fn first_copy_in_doubt_becomes_authoritative() {
     let doubtful = |raw| {
         let copy =
             Copy { version: version(raw), in_doubt: true, verified: false, leaving: false, sketch: None };
-        (Standing::Serving, Some(OnDisk { copy, rotten: false }))
+        (Availability::Serving, Some(OnDisk { copy, rotten: false }))
     };
     // All servers lost power during an uncommitted write.
     let cluster = Cluster {
@@ -363,7 +367,7 @@ fn where_all_copies_are_in_doubt_the_first_is_settled_on_when_no_better_one_can_
         granted: 2,
         leased: false,
         differs: true,
-        settling: None,
+        reserved: None,
         servers: BTreeMap::from([(server(1), doubtful(2)), (server(2), doubtful(2))]),
         draining: BTreeSet::new(),
     };
@@ -378,17 +382,19 @@ fn where_all_copies_are_in_doubt_the_first_is_settled_on_when_no_better_one_can_
     let good = settled.row.iter().filter(|id| settled.good(**id)).count();
     assert_eq!((settled.committed, settled.differs, good), (3, false, 2), "{settled:?}");
     // A server that shut down cleanly may have more data, so repair waits until it is declared gone.
-    for (standing, may_come) in [(Standing::Away, true), (Standing::Missed, true), (Standing::Gone, false)] {
+    for (availability, may_return) in
+        [(Availability::Away, true), (Availability::Missed, true), (Availability::Gone, false)]
+    {
         let mut waiting = cluster.clone();
-        waiting.servers.insert(server(1), (standing, None));
-        assert_eq!(chosen(&waiting).is_none(), may_come, "{standing:?}");
+        waiting.servers.insert(server(1), (availability, None));
+        assert_eq!(chosen(&waiting).is_none(), may_return, "{availability:?}");
     }
     let leased = Cluster { leased: true, ..cluster };
-    assert_eq!(chosen(&leased), None, "its writer will say what became of it");
+    assert_eq!(chosen(&leased), None, "its writer reports the outcome");
 }
 
 #[test]
-fn a_row_counts_no_copy_that_was_away_while_the_others_were_settled() {
+fn reconcile_drops_absent_copies() {
     let copy = Copy { version: version(1), in_doubt: true, verified: true, leaving: false, sketch: None };
     let mut cluster = Cluster {
         wanted: 2,
@@ -397,10 +403,10 @@ fn a_row_counts_no_copy_that_was_away_while_the_others_were_settled() {
         granted: 1,
         leased: false,
         differs: true,
-        settling: None,
+        reserved: None,
         servers: BTreeMap::from([
-            (server(1), (Standing::Serving, Some(OnDisk { copy, rotten: false }))),
-            (server(2), (Standing::Gone, Some(OnDisk { copy, rotten: false }))),
+            (server(1), (Availability::Serving, Some(OnDisk { copy, rotten: false }))),
+            (server(2), (Availability::Gone, Some(OnDisk { copy, rotten: false }))),
         ]),
         draining: BTreeSet::new(),
     };
@@ -409,13 +415,14 @@ fn a_row_counts_no_copy_that_was_away_while_the_others_were_settled() {
 }
 
 #[test]
-fn a_copy_that_may_have_taken_on_a_version_is_the_only_one_that_gets_it() {
+fn reserved_version_goes_to_one_copy() {
     let on_disk = |in_doubt| {
         let copy = Copy { version: version(1), in_doubt, verified: true, leaving: false, sketch: None };
-        (Standing::Serving, Some(OnDisk { copy, rotten: false }))
+        (Availability::Serving, Some(OnDisk { copy, rotten: false }))
     };
     for in_doubt in [true, false] {
-        let told = Settling { version: version(2), length_bytes: 0, code: None, chosen: Some(server(1)) };
+        let reported =
+            ReservedVersion { version: version(2), length_bytes: 0, code: None, chosen: Some(server(1)) };
         let mut cluster = Cluster {
             wanted: 2,
             row: vec![server(1), server(2)],
@@ -423,85 +430,23 @@ fn a_copy_that_may_have_taken_on_a_version_is_the_only_one_that_gets_it() {
             granted: 2,
             leased: false,
             differs: true,
-            settling: Some(told),
+            reserved: Some(reported),
             servers: BTreeMap::from([(server(1), on_disk(in_doubt)), (server(2), on_disk(in_doubt))]),
             draining: BTreeSet::new(),
         };
         let chosen = |cluster: &Cluster| assess(&cluster.view()).unwrap().1.map(|(_, step)| step);
-        assert_eq!(chosen(&cluster), Some(Step::Settle { server: server(1), version: version(2) }));
+        assert_eq!(chosen(&cluster), Some(Step::Reconcile { server: server(1), version: version(2) }));
         // The server has been silent since and is declared gone. It may still return with the adopted version.
-        cluster.servers.insert(server(1), (Standing::Gone, None));
-        assert_eq!(chosen(&cluster), Some(Step::BeginSettle { granted: version(2) }));
-    }
-}
-
-/// The next step of each chunk, and the bytes of a copy.
-struct Steps(BTreeMap<u64, (Step, u64)>);
-
-impl Room for Steps {
-    fn step(&mut self, chunk: ChunkId) -> Option<(Step, u64)> {
-        self.0.get(&chunk.raw()).cloned()
-    }
-
-    fn target(&mut self, _: ChunkId, usable: &dyn Fn(ServerId) -> bool) -> Option<ServerId> {
-        Some(server(2)).filter(|server| usable(*server))
-    }
-
-    fn places(&mut self, _: ChunkId, _: &[u8], _: &dyn Fn(ServerId) -> bool) -> Vec<(u8, ServerId)> {
-        Vec::new()
-    }
-
-    fn has_in_doubt(&self, _: ServerId, _: ChunkId) -> bool {
-        false
+        cluster.servers.insert(server(1), (Availability::Gone, None));
+        assert_eq!(chosen(&cluster), Some(Step::BeginReconcile { granted: version(2) }));
     }
 }
 
 #[test]
-fn a_chunk_for_which_writers_wait_is_copied_though_its_servers_have_enough_to_do() {
-    let (mut jobs, mut ledger) = (Jobs::default(), Ledger::default());
-    let chunk = ChunkId::from_raw;
-    (1..4).for_each(|raw| ledger.note(chunk(raw), None, Some(Urgency::TooFew)));
-    let large = (Step::Fetch { sources: vec![(server(1), version(1))] }, 200 << 20);
-    let mut room = Steps((1..4).map(|raw| (raw, large.clone())).collect());
-    let mut plan = |jobs: &mut Jobs, ledger: &Ledger, second| {
-        let plan = jobs.plan(Duration::from_secs(second), &Limits::default(), ledger, &mut room);
-        plan.jobs.into_iter().map(|(chunk, _)| chunk.raw()).collect::<Vec<_>>()
-    };
-    assert_eq!(plan(&mut jobs, &ledger, 0), [1], "the others do not fit");
-    ledger.rests.need(chunk(3), Urgency::TooFew, Duration::ZERO);
-    ledger.rests.turn(Duration::from_secs(6));
-    assert!(ledger.rests.is_held(chunk(3)));
-    assert_eq!(plan(&mut jobs, &ledger, 7), [3]);
-    assert!(plan(&mut jobs, &ledger, 8).is_empty());
-}
-
-#[test]
-fn what_a_server_had_no_time_for_is_ordered_when_it_has() {
-    let (mut jobs, mut ledger) = (Jobs::default(), Ledger::default());
-    let limits = Limits { verifications: 1, ..Limits::default() };
-    (1..3).for_each(|raw| ledger.note(ChunkId::from_raw(raw), None, Some(Urgency::TooMany)));
-    let (busy, free) = ((server(1), 0), (server(2), 0));
-    let step = |copies: &[_]| (Step::Verify { copies: copies.to_vec() }, 1);
-    let mut room = Steps([(1, step(&[busy])), (2, step(&[busy, free]))].into());
-    let plan = |jobs: &mut Jobs, room: &mut Steps| {
-        let plan = jobs.plan(Duration::ZERO, &limits, &ledger, room);
-        plan.jobs.into_iter().map(|(chunk, job)| (chunk.raw(), job)).collect::<Vec<_>>()
-    };
-    let verify = |(server, index)| Job::Verify { server, index };
-    assert_eq!(plan(&mut jobs, &mut room), [(1, verify(busy)), (2, verify(free))]);
-
-    room.0 = [(2, step(&[busy]))].into();
-    for chunk in [1, 2].map(ChunkId::from_raw) {
-        jobs.follow(chunk, room.step(chunk).as_ref().map(|(step, _)| step));
-    }
-    assert_eq!(plan(&mut jobs, &mut room), [(2, verify(busy))]);
-}
-
-#[test]
-fn conditions_are_what_people_call_them() {
+fn conditions_match_copy_counts() {
     let good = CopyState::Good { version: version(3), verified: false };
     let doubt = CopyState::InDoubt { version: version(3), verified: false };
-    let conditions = |counted: &[CopyState], beside: &[CopyState]| {
+    let conditions = |listed: &[CopyState], unlisted: &[CopyState]| {
         let copies = |list: &[CopyState], from: u32| (from..).map(server).zip(list.iter().copied()).collect();
         let view = ChunkView {
             wanted: 2,
@@ -509,10 +454,10 @@ fn conditions_are_what_people_call_them() {
             granted: version(3),
             leased: false,
             differs: false,
-            settling: None,
+            reserved: None,
             accepted: None,
-            counted: copies(counted, 1),
-            beside: copies(beside, 10),
+            listed: copies(listed, 1),
+            unlisted: copies(unlisted, 10),
             moves: Moves::default(),
             salvage: Default::default(),
         };
@@ -521,7 +466,7 @@ fn conditions_are_what_people_call_them() {
     use Condition::*;
     assert_eq!(conditions(&[good, good], &[]), []);
     assert_eq!(conditions(&[good, CopyState::Lost], &[]), [Endangered]);
-    assert_eq!(conditions(&[good, CopyState::Away(Standing::Away)], &[]), [Endangered]);
+    assert_eq!(conditions(&[good, CopyState::Away(Availability::Away)], &[]), [Endangered]);
     assert_eq!(conditions(&[good, doubt], &[]), [UnderGoal, InDoubt]);
     assert_eq!(conditions(&[doubt, CopyState::Lost], &[]), [Endangered, InDoubt]);
     assert_eq!(conditions(&[CopyState::Lost, CopyState::Stale { version: version(2) }], &[]), [Missing]);

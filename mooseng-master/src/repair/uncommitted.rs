@@ -1,49 +1,44 @@
 //! Assesses a chunk that is being written and has no commit yet. Repair cannot copy it, but it counts for health and for drains.
 
-use mooseng_meta::{ChunkRow, MetaState, ServerMode};
-use mooseng_types::{ChunkId, ServerId, TimeNs};
+use mooseng_meta::{ChunkRow, ServerMode};
+use mooseng_types::{ChunkId, ServerId};
 
-use super::{Condition, CopyState, Ledger, Standing, Tally};
-use crate::registry::Registry;
+use super::{Condition, CopyState, Inspector, Tally};
 
 /// A chunk under its first write lease.
 #[derive(Debug)]
 pub(crate) struct Uncommitted {
     pub(crate) row: ChunkRow,
     /// Its copies or shards, each with its index. One on a server that is up counts as good: the writer drops those that fail.
-    pub(crate) pieces: Vec<(ServerId, u8, CopyState)>,
+    pub(crate) replicas: Vec<(ServerId, u8, CopyState)>,
     pub(crate) tally: Tally,
     /// A server or disk that has a piece is being drained.
     pub(crate) blocks_drain: bool,
 }
 
-impl Uncommitted {
-    /// `None` if the chunk has a commit or no writer.
-    pub(crate) fn of(
-        state: &MetaState,
-        registry: &Registry,
-        ledger: &Ledger,
-        now: TimeNs,
-        chunk: ChunkId,
-    ) -> Option<Self> {
+impl Inspector<'_> {
+    /// Returns the state of a chunk under its first write lease, or `None` if the chunk has a commit or no writer.
+    pub(crate) fn uncommitted(self, chunk: ChunkId) -> Option<Uncommitted> {
+        let Self { state, registry, ledger, now } = self;
         let row = state.chunk(chunk).filter(|row| row.is_uncommitted() && row.lease.is_some())?;
-        let state_on = |server| match ledger.standings.of(server) {
-            Standing::Serving => CopyState::Good { version: row.granted, verified: false },
-            away => CopyState::Away(away),
-        };
-        let pieces: Vec<_> =
-            row.layout.parts(chunk).map(|(server, part)| (server, part.index(), state_on(server))).collect();
-        let blocks_drain = row.layout.parts(chunk).any(|(server, part)| {
+        let good = CopyState::Good { version: row.granted, verified: false };
+        let state_on = |server| good.or_away(ledger.availabilities.of(server));
+        let replicas: Vec<_> = row
+            .layout
+            .parts(chunk)
+            .map(|(server, replica)| (server, replica.index(), state_on(server)))
+            .collect();
+        let blocks_drain = row.layout.parts(chunk).any(|(server, replica)| {
             registry.get(server).is_some_and(|server| {
                 server.mode == ServerMode::Draining
-                    || server.copies.get(&part).is_some_and(|copy| copy.leaving)
+                    || server.copies.get(&replica).is_some_and(|copy| copy.leaving)
             })
         });
         let (needed, wanted) = match row.layout.code() {
             Some(code) => (code.data().into(), code.parts().into()),
             None => (1, state.goal_for(&row, now).map_or(1, |(goal, _)| goal.while_written().copies().len())),
         };
-        let live = pieces.iter().filter(|(.., state)| matches!(state, CopyState::Good { .. })).count();
+        let live = replicas.iter().filter(|(.., state)| matches!(state, CopyState::Good { .. })).count();
         let condition = match () {
             // The writer may be dead, and then the chunk never becomes part of a file.
             () if row.lease.is_some_and(|holder| !state.session_is_active(holder)) => None,
@@ -52,6 +47,6 @@ impl Uncommitted {
             () => (live < wanted).then_some(Condition::UnderGoal),
         };
         let tally = Tally::with(wanted, live, condition.into_iter());
-        Some(Self { row, pieces, tally, blocks_drain })
+        Some(Uncommitted { row, replicas, tally, blocks_drain })
     }
 }

@@ -7,7 +7,7 @@ use mooseng_types::{ChunkVersion, ServerId};
 
 pub(super) use self::salvage::Salvage;
 use super::moves::Moves;
-use super::{Settling, Standing};
+use super::{Availability, ReservedVersion};
 use crate::registry::Copy;
 
 /// A copy, as far as this leader knows.
@@ -35,7 +35,7 @@ pub(crate) enum CopyState {
     /// The server is up and has no copy.
     Lost,
     /// The server is absent, with this standing.
-    Away(Standing),
+    Away(Availability),
 }
 
 /// All inputs of a decision about a chunk.
@@ -52,13 +52,13 @@ pub(crate) struct ChunkView {
     /// Whether a writer has died, so that its data may be on some copies only.
     pub(crate) differs: bool,
     /// The version that this leader has reserved for reconciling the copies.
-    pub(crate) settling: Option<Settling>,
+    pub(crate) reserved: Option<ReservedVersion>,
     /// The server whose copy an administrator has accepted because none is good.
     pub(crate) accepted: Option<ServerId>,
     /// The copies listed in the row, in its order.
-    pub(crate) counted: Vec<(ServerId, CopyState)>,
+    pub(crate) listed: Vec<(ServerId, CopyState)>,
     /// The unlisted copies that servers have.
-    pub(crate) beside: Vec<(ServerId, CopyState)>,
+    pub(crate) unlisted: Vec<(ServerId, CopyState)>,
     /// The copies that are in the wrong place.
     pub(crate) moves: Moves,
     /// The salvage options from its damaged copies.
@@ -82,13 +82,18 @@ impl CopyState {
     }
 
     /// Whether its server is only temporarily absent and may return with the copy.
-    pub(crate) fn may_come(self) -> bool {
-        matches!(self, Self::Away(away) if away < Standing::Gone)
+    pub(crate) fn may_return(self) -> bool {
+        matches!(self, Self::Away(away) if away < Availability::Gone)
+    }
+
+    /// Returns this state if the server is serving, and otherwise [`CopyState::Away`].
+    pub(super) fn or_away(self, availability: Availability) -> Self {
+        if availability == Availability::Serving { self } else { Self::Away(availability) }
     }
 
     /// Returns the state of a copy from the report of a server that is up.
-    pub(super) fn told(told: Option<Copy>, committed: ChunkVersion) -> Self {
-        match told {
+    pub(super) fn from_report(reported: Option<Copy>, committed: ChunkVersion) -> Self {
+        match reported {
             None => Self::Lost,
             Some(Copy { version, .. }) if version < committed => Self::Stale { version },
             Some(Copy { version, in_doubt: true, verified, .. }) => Self::InDoubt { version, verified },
@@ -98,37 +103,35 @@ impl CopyState {
 }
 
 impl ChunkView {
-    /// Combines a chunk's row and its `servers` with the reported copies in `told` and each server's standing.
+    /// Combines a chunk's row and its `servers` with the reported copies in `reported` and each server's standing.
     pub(crate) fn new(
         row: &ChunkRow,
         servers: &[ServerId],
         wanted: usize,
-        settling: Option<Settling>,
-        told: &[(ServerId, Copy)],
-        standing: impl Fn(ServerId) -> Standing,
+        reserved: Option<ReservedVersion>,
+        reported: &[(ServerId, Copy)],
+        availability: impl Fn(ServerId) -> Availability,
     ) -> Self {
-        let of = |server: ServerId| told.iter().find(|(other, _)| *other == server).map(|(_, told)| *told);
-        let counted = |&server: &ServerId| {
-            let state = match standing(server) {
-                Standing::Serving => CopyState::told(of(server), row.committed),
-                away => CopyState::Away(away),
-            };
-            (server, state)
+        let of = |server: ServerId| {
+            reported.iter().find(|(other, _)| *other == server).map(|(_, reported)| *reported)
         };
-        let beside = told
+        let listed = |&server: &ServerId| {
+            (server, CopyState::from_report(of(server), row.committed).or_away(availability(server)))
+        };
+        let unlisted = reported
             .iter()
-            .filter(|(server, _)| !servers.contains(server) && standing(*server) == Standing::Serving)
-            .map(|(server, told)| (*server, CopyState::told(Some(*told), row.committed)));
+            .filter(|(server, _)| !servers.contains(server) && availability(*server) == Availability::Serving)
+            .map(|(server, reported)| (*server, CopyState::from_report(Some(*reported), row.committed)));
         Self {
             wanted,
             committed: row.committed,
             granted: row.granted,
             leased: row.lease.is_some(),
             differs: row.differs,
-            settling,
+            reserved,
             accepted: None,
-            counted: servers.iter().map(counted).collect(),
-            beside: beside.collect(),
+            listed: servers.iter().map(listed).collect(),
+            unlisted: unlisted.collect(),
             moves: Moves::default(),
             salvage: Salvage::default(),
         }
@@ -136,32 +139,32 @@ impl ChunkView {
 
     /// Finds misplaced copies, unless the chunk has too few. Those of a chunk being written are found, but stay until
     /// it is quiescent.
-    pub(crate) fn look_for_moves(&mut self, of: impl FnOnce(&[ServerId], &[ServerId]) -> Moves) {
+    pub(crate) fn find_moves(&mut self, of: impl FnOnce(&[ServerId], &[ServerId]) -> Moves) {
         let good = |copies: &[(ServerId, CopyState)]| -> Vec<ServerId> {
             let good = copies.iter().filter(|(_, state)| matches!(state, CopyState::Good { .. }));
             good.map(|(server, _)| *server).collect()
         };
-        let counted = good(&self.counted);
-        if counted.len() >= self.wanted {
-            self.moves = of(&counted, &good(&self.beside));
+        let listed = good(&self.listed);
+        if listed.len() >= self.wanted {
+            self.moves = of(&listed, &good(&self.unlisted));
         }
     }
 
     /// Returns the view as if the writer had committed and released the lease.
-    pub(crate) fn at_rest(&self) -> Self {
+    pub(crate) fn as_if_idle(&self) -> Self {
         Self { leased: false, differs: false, granted: self.committed, ..self.clone() }
     }
 
     /// Returns the view as if the servers had reported the latest commit. They do so with their next heartbeat; until
     /// then a copy appears lost or stale.
-    pub(crate) fn once_told(&self) -> Self {
-        let told = |&(server, state): &(ServerId, CopyState)| match state {
+    pub(crate) fn as_if_reported(&self) -> Self {
+        let reported = |&(server, state): &(ServerId, CopyState)| match state {
             CopyState::Lost | CopyState::Stale { .. } => {
                 (server, CopyState::Good { version: self.committed, verified: false })
             }
             state => (server, state),
         };
-        Self { counted: self.counted.iter().map(told).collect(), ..self.clone() }
+        Self { listed: self.listed.iter().map(reported).collect(), ..self.clone() }
     }
 
     /// Whether all good copies are identical and stay so: nothing was written since the commit, and no client can

@@ -13,8 +13,8 @@ use mooseng_protocol::principal::{Keyring, Principal, Role};
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::Socket;
 
-use super::stream::{Rest, Stream};
-use super::visitors::Visitors;
+use super::in_flight::InFlight;
+use super::stream::{ReadState, Stream};
 
 /// The maximum output queued for a peer that does not read, after which it is disconnected.
 const OUTPUT_MAX: usize = 64 << 20;
@@ -26,7 +26,7 @@ pub(super) struct Connection {
     opening: Opening,
     /// The peer's identity, once authenticated.
     principal: Option<Arc<Principal>>,
-    visitors: Visitors,
+    in_flight: InFlight,
     ending: bool,
     broken: bool,
 }
@@ -47,7 +47,7 @@ impl Connection {
             peer,
             opening,
             principal: None,
-            visitors: Visitors::default(),
+            in_flight: InFlight::default(),
             ending: false,
             broken: false,
         })
@@ -67,8 +67,8 @@ impl Connection {
     }
 
     /// Returns its requests in flight.
-    pub(super) fn visitors(&mut self) -> &mut Visitors {
-        &mut self.visitors
+    pub(super) fn in_flight(&mut self) -> &mut InFlight {
+        &mut self.in_flight
     }
 
     /// Whether the connection was cut because the peer misbehaved.
@@ -76,7 +76,7 @@ impl Connection {
         self.broken
     }
 
-    pub(super) fn is_masters(&self) -> bool {
+    pub(super) fn is_master(&self) -> bool {
         self.principal.as_ref().is_some_and(|principal| principal.role == Role::Master)
     }
 
@@ -102,7 +102,7 @@ impl Connection {
     }
 
     /// Reads as [`Stream::fill`] does.
-    pub(super) fn fill(&mut self, scratch: &mut [u8], limit: usize) -> Rest {
+    pub(super) fn fill(&mut self, scratch: &mut [u8], limit: usize) -> ReadState {
         self.stream.fill(scratch, limit)
     }
 
@@ -131,7 +131,7 @@ impl Connection {
     pub(super) fn fail(&mut self, why: &str) {
         // Unauthenticated peers are only counted, not logged individually.
         if let Some(principal) = &self.principal {
-            tracing::warn!(peer = %self.peer, name = principal.name, why, "a connection is cut");
+            tracing::warn!(peer = %self.peer, name = principal.name, why, "closing a connection after a protocol error");
         }
         self.broken = true;
     }
@@ -139,7 +139,7 @@ impl Connection {
     pub(super) fn send(&mut self, bytes: &[u8]) {
         self.stream.send(bytes);
         if self.stream.unsent() > OUTPUT_MAX {
-            self.fail("it does not read what it asked for");
+            self.fail("it does not read its replies");
         }
     }
 

@@ -15,13 +15,13 @@ use super::connection::Connection;
 const CONNECTIONS_MAX: usize = 4096;
 /// The number of most recent connections that may still be unauthenticated. All clients of a cluster connect at once
 /// after a leader change.
-const STRANGERS_MAX: usize = 1024;
+const UNAUTHENTICATED_MAX: usize = 1024;
 
 /// All connections of one master, by poll token.
 pub(super) struct Connections {
     open: HashMap<Token, Connection>,
     /// The most recent connections, oldest first, starting at the first that may be unauthenticated.
-    strangers: VecDeque<Token>,
+    unauthenticated: VecDeque<Token>,
     next: usize,
     /// The connections accessed since the last flush. No other has output to flush.
     touched: Vec<Token>,
@@ -30,7 +30,7 @@ pub(super) struct Connections {
 impl Connections {
     /// Creates an empty table whose first token is `first`.
     pub(super) fn new(first: usize) -> Self {
-        Self { open: HashMap::new(), strangers: VecDeque::new(), next: first, touched: Vec::new() }
+        Self { open: HashMap::new(), unauthenticated: VecDeque::new(), next: first, touched: Vec::new() }
     }
 
     /// Whether the connection limit is reached.
@@ -48,9 +48,13 @@ impl Connections {
         let token = Token(self.next);
         self.next += 1;
         self.open.insert(token, Connection::new(socket, peer, registry, token, opening)?);
-        self.strangers.push_back(token);
-        let oldest = if self.strangers.len() > STRANGERS_MAX { self.strangers.pop_front() } else { None };
-        Ok(oldest.filter(|token| self.is_stranger(*token)))
+        self.unauthenticated.push_back(token);
+        let oldest = if self.unauthenticated.len() > UNAUTHENTICATED_MAX {
+            self.unauthenticated.pop_front()
+        } else {
+            None
+        };
+        Ok(oldest.filter(|token| self.is_unauthenticated(*token)))
     }
 
     /// Returns the connections whose handshake has timed out.
@@ -59,11 +63,11 @@ impl Connections {
         let is_done = |token: &mut Token| {
             open.get(token).is_none_or(|it| it.principal().is_some() || it.is_overdue(now))
         };
-        let done: Vec<Token> = std::iter::from_fn(|| self.strangers.pop_front_if(is_done)).collect();
-        done.into_iter().filter(|token| self.is_stranger(*token)).collect()
+        let done: Vec<Token> = std::iter::from_fn(|| self.unauthenticated.pop_front_if(is_done)).collect();
+        done.into_iter().filter(|token| self.is_unauthenticated(*token)).collect()
     }
 
-    fn is_stranger(&self, token: Token) -> bool {
+    fn is_unauthenticated(&self, token: Token) -> bool {
         self.open.get(&token).is_some_and(|it| it.principal().is_none())
     }
 
@@ -121,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_stranger_gives_way_and_one_that_has_proved_its_role_does_not() {
+    fn oldest_unauthenticated_connection_is_evicted() {
         let poll = Poll::new().unwrap();
         let mut all = Connections::new(2);
         let opening = |at| Opening::new(at, [0; 32]);
@@ -129,13 +133,13 @@ mod tests {
         assert_eq!(add(&mut all, Duration::ZERO), None);
         let principal = Principal { role: Role::Client, name: "x".into(), node: 0, client: None };
         all.get(Token(2)).unwrap().welcome(principal);
-        (1..STRANGERS_MAX).for_each(|_| assert_eq!(add(&mut all, Duration::ZERO), None));
+        (1..UNAUTHENTICATED_MAX).for_each(|_| assert_eq!(add(&mut all, Duration::ZERO), None));
         assert_eq!(add(&mut all, HANDSHAKE_MAX), None, "the oldest is known");
         assert_eq!(add(&mut all, HANDSHAKE_MAX), Some(Token(3)));
         // The server closes it.
         assert!(all.remove(Token(3), poll.registry()).is_some());
         let overdue = all.take_overdue(HANDSHAKE_MAX);
-        assert_eq!((overdue.len(), overdue.first()), (STRANGERS_MAX - 2, Some(&Token(4))));
+        assert_eq!((overdue.len(), overdue.first()), (UNAUTHENTICATED_MAX - 2, Some(&Token(4))));
         assert!(all.take_overdue(HANDSHAKE_MAX).is_empty(), "the others have time left");
     }
 }

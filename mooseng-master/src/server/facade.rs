@@ -7,8 +7,8 @@ use mooseng_protocol::door::{Door, Entered};
 use mooseng_protocol::frame::{self, Header};
 use mooseng_protocol::principal::{Principal, Role};
 
-use super::inbox::{FacadeReply, answer_facade};
-use super::visitors::outcome;
+use super::in_flight::outcome;
+use super::inbox::{FacadeReply, reply_to_facade};
 
 /// The event loop's state for the facade.
 pub(super) struct Facade {
@@ -26,19 +26,19 @@ impl Facade {
     }
 
     /// Registers a request and records it in the RPC metrics. Returns a header with its request number.
-    pub(super) fn enter(&mut self, door: &Door, kind: u16, reply: FacadeReply, now: Duration) -> Header {
+    pub(super) fn enter(&mut self, metrics: &Door, kind: u16, reply: FacadeReply, now: Duration) -> Header {
         let request = self.next;
         self.next += 1;
-        self.waiting.insert(request, (door.enter(kind, now), reply));
+        self.waiting.insert(request, (metrics.enter(kind, now), reply));
         Header { kind, request, ..Header::default() }
     }
 
     /// Replies to the request with this number, using this frame.
-    pub(super) fn answer(&mut self, door: &Door, number: u64, frame: &[u8], now: Duration) {
+    pub(super) fn answer(&mut self, metrics: &Door, number: u64, frame: &[u8], now: Duration) {
         if let Some((entered, reply)) = self.waiting.remove(&number) {
             let header = frame::header_of(frame).unwrap_or_default();
-            door.leave(entered, outcome(header, frame), now);
-            answer_facade(reply, frame);
+            metrics.leave(entered, outcome(header, frame), now);
+            reply_to_facade(reply, frame);
         }
     }
 }

@@ -15,8 +15,8 @@ use mooseng_types::{CellId, MasterId};
 use prost::Message;
 
 use super::snapshots::Arrived;
-use crate::desk::Scanned;
 use crate::raft::log::Written;
+use crate::service::ScanResult;
 
 /// Facade requests that may wait for the loop.
 const REQUESTS_MAX: usize = 1024;
@@ -35,16 +35,16 @@ pub struct Inbox {
     stop: AtomicBool,
     requests: SyncSender<FacadeRequest>,
     taken: Mutex<Receiver<FacadeRequest>>,
-    snapshots: Mutex<SnapshotNews>,
+    snapshots: Mutex<SnapshotEvents>,
     scanned: Mutex<Option<ScanOutcome>>,
 }
 
 /// The result of a scan, or its failure.
-type ScanOutcome = Result<Scanned, CallError>;
+type ScanOutcome = Result<ScanResult, CallError>;
 
 /// Events from the snapshot threads. Bounded by the work in flight: one frame per connection and one sender per peer.
 #[derive(Debug, Default)]
-pub(super) struct SnapshotNews {
+pub(super) struct SnapshotEvents {
     /// The results of received frames.
     pub(super) answers: Vec<(Token, Header, Result<(), CallError>)>,
     /// The recipient of each sent snapshot, and whether it arrived.
@@ -70,7 +70,7 @@ impl Inbox {
 
     pub(super) fn wake(&self) {
         if let Err(error) = self.waker.wake() {
-            tracing::error!(%error, "the loop cannot be woken");
+            tracing::error!(%error, "failed to wake the event loop");
         }
     }
 
@@ -96,32 +96,32 @@ impl Inbox {
 
     /// Queues a request for the loop. Fails as unavailable if too many are waiting.
     pub fn request(&self, kind: u16, body: Bytes, reply: FacadeReply) -> Result<(), CallError> {
-        let busy = |_| CallError::Unavailable { message: "too many gRPC requests wait".into() };
+        let busy = |_| CallError::Unavailable { message: "too many gRPC requests are waiting".into() };
         self.requests.try_send((kind, body, reply)).map_err(busy)?;
         self.wake();
         Ok(())
     }
 
-    fn snapshot_news(&self, tell: impl FnOnce(&mut SnapshotNews)) {
-        tell(&mut self.snapshots.lock().unwrap_or_else(PoisonError::into_inner));
+    fn update_snapshot_events(&self, update: impl FnOnce(&mut SnapshotEvents)) {
+        update(&mut self.snapshots.lock().unwrap_or_else(PoisonError::into_inner));
         self.wake();
     }
 
     pub(super) fn answer(&self, token: Token, header: Header, done: Result<(), CallError>) {
-        self.snapshot_news(|news| news.answers.push((token, header, done)));
+        self.update_snapshot_events(|events| events.answers.push((token, header, done)));
     }
 
     pub(super) fn snapshot_sent(&self, cell: CellId, to: MasterId, arrived: bool) {
-        self.snapshot_news(|news| news.sent.push((cell, to, arrived)));
+        self.update_snapshot_events(|events| events.sent.push((cell, to, arrived)));
     }
 
     pub(super) fn snapshot_arrived(&self, arrived: Arrived) {
-        self.snapshot_news(|news| {
-            news.arrived.insert(arrived.cell, arrived);
+        self.update_snapshot_events(|events| {
+            events.arrived.insert(arrived.cell, arrived);
         });
     }
 
-    pub(super) fn take_snapshot_news(&self) -> SnapshotNews {
+    pub(super) fn take_snapshot_events(&self) -> SnapshotEvents {
         std::mem::take(&mut self.snapshots.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -154,9 +154,9 @@ impl Inbox {
 }
 
 /// Converts a reply frame into the facade's reply.
-pub(super) fn answer_facade(reply: FacadeReply, bytes: &[u8]) {
+pub(super) fn reply_to_facade(reply: FacadeReply, bytes: &[u8]) {
     let broken = || CallError::Rejected { message: "the reply cannot be read".into() };
-    let answer = match frame::decode(&mut BytesMut::from(bytes)) {
+    let result = match frame::decode(&mut BytesMut::from(bytes)) {
         Ok(Some(frame)) if frame.header.flags & FLAG_ERROR == 0 => Ok(frame.body),
         Ok(Some(frame)) => {
             Err(pb::ErrorReply::decode(frame.body).map_or_else(|_| broken(), CallError::from_reply))
@@ -164,5 +164,5 @@ pub(super) fn answer_facade(reply: FacadeReply, bytes: &[u8]) {
         _ => Err(broken()),
     };
     // The caller may have gone away.
-    drop(reply.send(answer));
+    drop(reply.send(result));
 }

@@ -42,7 +42,7 @@ impl Listener {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     if !std::mem::replace(&mut self.failed, true) {
-                        tracing::warn!(%error, "connections are not accepted; trying on");
+                        tracing::warn!(%error, "failed to accept a connection; retrying");
                     }
                     return None;
                 }

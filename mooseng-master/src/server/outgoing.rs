@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn one_snapshot_at_a_time_goes_to_a_master_and_the_others_follow_in_turn() {
+    fn snapshots_are_sent_one_at_a_time_per_master() {
         let mut outgoing = Outgoing::default();
         assert_eq!(want(&mut outgoing, TO, wanted(0, 1)), Some(wanted(0, 1)));
         assert_eq!(want(&mut outgoing, TO, wanted(1, 1)), None);
@@ -64,21 +64,17 @@ mod tests {
         assert_eq!(
             want(&mut outgoing, OTHER, wanted(1, 1)),
             Some(wanted(1, 1)),
-            "another master waits for nobody"
+            "another master has its own queue"
         );
         assert_eq!(outgoing.next(TO), Some(wanted(1, 1)));
         assert_eq!(outgoing.next(TO), Some(wanted(2, 1)));
         assert_eq!(outgoing.next(TO), None);
         assert_eq!(outgoing.next(OTHER), None);
-        assert_eq!(
-            want(&mut outgoing, TO, wanted(1, 1)),
-            Some(wanted(1, 1)),
-            "nothing is on its way any more"
-        );
+        assert_eq!(want(&mut outgoing, TO, wanted(1, 1)), Some(wanted(1, 1)), "nothing is in flight");
     }
 
     #[test]
-    fn what_a_group_wants_takes_the_place_of_what_it_wanted_before() {
+    fn new_snapshot_request_supersedes_old() {
         let mut outgoing = Outgoing::default();
         want(&mut outgoing, TO, wanted(0, 1));
         want(&mut outgoing, TO, wanted(1, 1));

@@ -21,9 +21,9 @@ use mooseng_protocol::transport::Socket;
 use mooseng_types::{CellId, MasterId};
 use prost::Message;
 
-use super::stream::{READ_MAX, Rest, Stream};
+use super::stream::{READ_MAX, ReadState, Stream};
 use crate::config::Config;
-use crate::group::{Acknowledged, Greeting};
+use crate::group::{Acknowledged, PeerHello};
 use crate::wire;
 
 /// Tokens of peers begin here, far above those of accepted connections.
@@ -67,11 +67,11 @@ struct Link {
     /// When to dial, or to dial again, unless it is connected.
     try_again: Duration,
     lost: bool,
-    complained: bool,
+    logged_unreachable: bool,
     /// The last entry of this master's log when it sent its proof.
     had: BTreeMap<CellId, u64>,
     /// The peer's reply to the proof.
-    greeting: Option<Greeting>,
+    peer_hello: Option<PeerHello>,
 }
 
 #[derive(Debug)]
@@ -84,7 +84,7 @@ pub(super) struct Peers {
 
 /// This master's state at the time of a handshake.
 #[derive(Clone, Debug)]
-pub(super) struct Own {
+pub(super) struct LocalState {
     /// The epoch of the root group.
     pub(super) epoch: u64,
     /// The last entry of each group's log.
@@ -120,7 +120,7 @@ impl Peers {
         token.0 >= FIRST_TOKEN
     }
 
-    pub(super) fn event(&mut self, event: &Event, registry: &Registry, own: impl Fn() -> Own) {
+    pub(super) fn event(&mut self, event: &Event, registry: &Registry, own: impl Fn() -> LocalState) {
         let Some(link) = self.links.values_mut().find(|link| link.token == event.token()) else { return };
         if let Some(stream) = &mut link.stream {
             stream.event(event);
@@ -139,8 +139,8 @@ impl Peers {
     pub(super) fn turn(&mut self, now: Duration, registry: &Registry) -> Vec<MasterId> {
         let mut lost = Vec::new();
         for link in self.links.values_mut() {
-            if link.stream.is_some() && !link.is_welcome() && now >= link.try_again {
-                link.complain("it does not answer");
+            if link.stream.is_some() && !link.is_accepted() && now >= link.try_again {
+                link.log_unreachable("the handshake timed out");
                 link.lost = true;
                 link.drop_if_lost(registry);
             }
@@ -157,22 +157,24 @@ impl Peers {
     }
 
     /// Returns the peers' handshake replies since the last call.
-    pub(super) fn take_greetings(&mut self) -> Vec<Greeting> {
-        self.links.values_mut().filter_map(|link| link.greeting.take()).collect()
+    pub(super) fn take_hellos(&mut self) -> Vec<PeerHello> {
+        self.links.values_mut().filter_map(|link| link.peer_hello.take()).collect()
     }
 
     /// Queues messages for a peer.
-    pub(super) fn send(&mut self, to: MasterId, said: &pb::RaftFrame) {
-        let link = self.links.get_mut(&to.number()).filter(|link| link.is_welcome());
+    pub(super) fn send(&mut self, to: MasterId, message: &pb::RaftFrame) {
+        let link = self.links.get_mut(&to.number()).filter(|link| link.is_accepted());
         let Some(stream) = link.and_then(|link| link.stream.as_mut()) else { return };
         if stream.unsent() > OUTPUT_MAX {
             return;
         }
         let header = Header { kind: pb::RaftFrame::KIND, flags: FLAG_ONE_WAY, ..Header::default() };
         // Proposals are bounded so that they fit. A message that does not is dropped like any lost one.
-        match frame::encode(header, &said.encode_to_vec(), 0) {
+        match frame::encode(header, &message.encode_to_vec(), 0) {
             Ok(bytes) => stream.send(&bytes),
-            Err(error) => tracing::error!(%error, peer = %to, "a message for another master does not fit"),
+            Err(error) => {
+                tracing::error!(%error, peer = %to, "dropped a message for another master that exceeds the frame size")
+            }
         }
     }
 
@@ -195,9 +197,9 @@ impl Link {
             stage: Stage::Dialled,
             try_again: Duration::ZERO,
             lost: false,
-            complained: false,
+            logged_unreachable: false,
             had: BTreeMap::new(),
-            greeting: None,
+            peer_hello: None,
         }
     }
 
@@ -210,15 +212,15 @@ impl Link {
         };
         match dialled() {
             Ok(stream) => self.stream = Some(stream),
-            Err(error) => self.complain(&error.to_string()),
+            Err(error) => self.log_unreachable(&error.to_string()),
         }
         self.stage = Stage::Dialled;
     }
 
-    fn complain(&mut self, why: &str) {
-        if !std::mem::replace(&mut self.complained, true) {
+    fn log_unreachable(&mut self, why: &str) {
+        if !std::mem::replace(&mut self.logged_unreachable, true) {
             let address = &self.address;
-            tracing::warn!(peer = %self.id, address, why, "a master cannot be reached; trying on");
+            tracing::warn!(peer = %self.id, address, why, "a master cannot be reached; retrying");
         }
     }
 
@@ -226,12 +228,12 @@ impl Link {
         !matches!(self.stage, Stage::Dialled)
     }
 
-    fn is_welcome(&self) -> bool {
+    fn is_accepted(&self) -> bool {
         matches!(self.stage, Stage::Welcome)
     }
 
     /// Starts the handshake if the socket is connected.
-    fn begin(&mut self, caller: &Caller, own: &dyn Fn() -> Own) {
+    fn begin(&mut self, caller: &Caller, own: &dyn Fn() -> LocalState) {
         let Some(socket) = self.stream.as_ref().map(Stream::socket) else { return };
         match socket.is_connected() {
             Ok(true) => {
@@ -239,23 +241,23 @@ impl Link {
                 drop(socket.set_nodelay());
                 let hello = pb::Hello { epoch: own().epoch, ..caller.hello.clone() };
                 let asking = caller.saying(hello).begin();
-                self.say(asking.hello());
+                self.send_step(asking.hello());
                 self.stage = Stage::Asking(asking);
             }
             Ok(false) => {}
             Err(error) => {
-                self.complain(&error.to_string());
+                self.log_unreachable(&error.to_string());
                 self.lost = true;
             }
         }
     }
 
     /// Queues a step of the handshake.
-    fn say<R: Rpc>(&mut self, said: &R) {
+    fn send_step<R: Rpc>(&mut self, message: &R) {
         let Some(stream) = &mut self.stream else { return };
         let header = Header { kind: R::KIND, request: 1, ..Header::default() };
         // It is a few hundred bytes.
-        if let Ok(bytes) = frame::encode(header, &said.encode_to_vec(), 0) {
+        if let Ok(bytes) = frame::encode(header, &message.encode_to_vec(), 0) {
             stream.send(&bytes);
         }
     }
@@ -270,36 +272,36 @@ impl Link {
     }
 
     /// Reads from the peer, which sends only handshake replies on this connection.
-    fn readable(&mut self, own: &dyn Fn() -> Own) {
+    fn readable(&mut self, own: &dyn Fn() -> LocalState) {
         let Some(stream) = &mut self.stream else { return };
         // A peer that sends more than one turn's read limit is not following the handshake.
-        if stream.fill(&mut [0; 4096], READ_MAX) != Rest::Nothing {
+        if stream.fill(&mut [0; 4096], READ_MAX) != ReadState::Nothing {
             self.lost = true;
         }
-        let heard = match stream.next_frame(BODY_MAX) {
+        let received = match stream.next_frame(BODY_MAX) {
             Ok(None) => return,
-            Ok(Some(frame)) => self.hear(&frame, own).map_err(|error| error.to_string()),
+            Ok(Some(frame)) => self.receive(&frame, own).map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
-        if let Err(why) = heard {
-            self.complain(&why);
+        if let Err(why) = received {
+            self.log_unreachable(&why);
             self.lost = true;
         }
     }
 
-    fn hear(&mut self, frame: &Frame, own: &dyn Fn() -> Own) -> Result<(), CallError> {
+    fn receive(&mut self, frame: &Frame, own: &dyn Fn() -> LocalState) -> Result<(), CallError> {
         match std::mem::replace(&mut self.stage, Stage::Dialled) {
             Stage::Asking(asking) => {
                 let proving = asking.challenged(&read_reply::<pb::Hello>(frame)?)?;
-                self.say(&proving.proof());
+                self.send_step(&proving.proof());
                 self.stage = Stage::Proving(proving);
                 self.had = own().last;
             }
             Stage::Proving(proving) => {
                 let reply = proving.welcomed(&read_reply::<pb::Proof>(frame)?)?;
                 self.stage = Stage::Welcome;
-                self.complained = false;
-                self.greeting = Some(Greeting {
+                self.logged_unreachable = false;
+                self.peer_hello = Some(PeerHello {
                     number: self.id.number(),
                     address: self.address.clone(),
                     epoch: reply.epoch,
@@ -309,7 +311,7 @@ impl Link {
                 tracing::info!(peer = %self.id, "connected to a master");
             }
             Stage::Dialled | Stage::Welcome => {
-                return Err(CallError::Rejected { message: "it speaks without being asked".into() });
+                return Err(CallError::Rejected { message: "it sent an unsolicited frame".into() });
             }
         }
         Ok(())
@@ -327,7 +329,7 @@ impl Link {
 
 /// Decodes the reply to a handshake step.
 fn read_reply<R: Rpc>(frame: &Frame) -> Result<R::Reply, CallError> {
-    let bad = |_| CallError::Rejected { message: format!("malformed answer to {}", R::NAME) };
+    let bad = |_| CallError::Rejected { message: format!("malformed reply to {}", R::NAME) };
     if frame.header.flags & FLAG_ERROR != 0 {
         return Err(CallError::from_reply(pb::ErrorReply::decode(frame.body.clone()).map_err(bad)?));
     }
@@ -336,12 +338,12 @@ fn read_reply<R: Rpc>(frame: &Frame) -> Result<R::Reply, CallError> {
 
 /// Returns what this master has acknowledged, according to the leader of each cell's group.
 fn acknowledged(reply: &pb::HelloReply) -> BTreeMap<CellId, Acknowledged> {
-    let said = reply.acknowledged.iter().chain(&reply.acknowledged_cells);
+    let message = reply.acknowledged.iter().chain(&reply.acknowledged_cells);
     let of = |it: &pb::Acknowledged| {
         let pb::Acknowledged { index, term, cell } = *it;
         Some((wire::read_cell(cell).ok()?, Acknowledged { index, term }))
     };
-    said.filter_map(of).collect()
+    message.filter_map(of).collect()
 }
 
 #[cfg(test)]
@@ -369,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_does_not_answer_a_call_is_called_again() {
+    fn unresponsive_peer_is_redialed() {
         let (listener, waiting) = busy_listener();
         let mut poll = Poll::new().unwrap();
         let id = MasterId::from_raw(2);
@@ -381,13 +383,13 @@ mod tests {
         assert_eq!(peers.turn(DIAL_MAX, poll.registry()), [id]);
         waiting.iter().for_each(|_| drop(listener.accept().unwrap()));
         assert_eq!(peers.turn(DIAL_MAX + RETRY, poll.registry()), []);
-        let (mut heard, _) = listener.accept().unwrap();
-        heard.set_read_timeout(Some(LIMIT)).unwrap();
+        let (mut received, _) = listener.accept().unwrap();
+        received.set_read_timeout(Some(LIMIT)).unwrap();
         let mut events = Events::with_capacity(8);
         poll.poll(&mut events, Some(LIMIT)).unwrap();
-        let own = || Own { epoch: 0, last: BTreeMap::new() };
+        let own = || LocalState { epoch: 0, last: BTreeMap::new() };
         events.iter().for_each(|event| peers.event(event, poll.registry(), own));
         let mut head = [0; 8];
-        heard.read_exact(&mut head).unwrap();
+        received.read_exact(&mut head).unwrap();
     }
 }

@@ -9,7 +9,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::CellId;
 
 use super::Inbox;
-use crate::desk::Scan;
+use crate::service::Scan;
 
 /// Scans the current rows of this cell's `store` and sends the result to the inbox.
 pub(super) fn start(
@@ -24,14 +24,12 @@ pub(super) fn start(
         let view = UntilStopped { view: store.view(), inbox: Arc::clone(&to) };
         let found = scan.read(Arc::new(view), cell);
         to.scanned(match found {
-            _ if to.stopping() => {
-                Err(CallError::Unavailable { message: "this master is told to stop".into() })
-            }
+            _ if to.stopping() => Err(CallError::Unavailable { message: "this master is stopping".into() }),
             found => found.map_err(|error| CallError::Rejected { message: error.to_string() }),
         });
     });
     if let Err(error) = started {
-        tracing::error!(%error, "no thread for a scan");
+        tracing::error!(%error, "failed to start a scan thread; refusing the request");
         inbox.scanned(Err(CallError::Unavailable { message: error.to_string() }));
     }
 }

@@ -23,7 +23,7 @@ use super::outgoing::{Outgoing, Wanted};
 use crate::cache_enhanced::RowCache;
 use crate::core::MasterCore;
 use crate::raft::Message;
-use crate::snapshot::{Receiving, SnapshotError, SnapshotFrame};
+use crate::snapshot::{SnapshotError, SnapshotFrame, SnapshotReceiver};
 use crate::store::{IncomingStore, StorePlace};
 use crate::wire;
 
@@ -51,7 +51,7 @@ impl std::fmt::Debug for Arrived {
 }
 
 /// A frame of a snapshot, or the end of the connection that it came over.
-enum News {
+enum Event {
     Frame(Token, Header, Bytes),
     Closed(Token),
 }
@@ -62,7 +62,7 @@ pub(super) struct Snapshots {
     inbox: Arc<Inbox>,
     clock: Arc<dyn Clock>,
     caller: Caller,
-    pieces: SyncSender<News>,
+    pieces: SyncSender<Event>,
     outgoing: Outgoing,
 }
 
@@ -90,13 +90,13 @@ impl Snapshots {
     /// Passes a frame to the receiving thread, which replies through the inbox.
     pub(super) fn take(&self, token: Token, header: Header, body: Bytes) -> Result<(), CallError> {
         let busy = |_| CallError::Unavailable { message: "too many snapshots at once".into() };
-        self.pieces.try_send(News::Frame(token, header, body)).map_err(busy)
+        self.pieces.try_send(Event::Frame(token, header, body)).map_err(busy)
     }
 
     /// Abandons the incomplete snapshot of a closed connection.
     pub(super) fn closed(&self, token: Token) {
         // If the queue is full, the incomplete snapshot is evicted later by newer ones.
-        drop(self.pieces.try_send(News::Closed(token)));
+        drop(self.pieces.try_send(Event::Closed(token)));
     }
 
     /// Queues a group's snapshot for another master.
@@ -155,7 +155,7 @@ impl Snapshots {
                 .map_err(|source| SnapshotError::Call { rows: 0, source })
                 .and_then(|(mut stream, _)| {
                     wire::snapshot::send(&mut stream, cell, &*view, message, &|bytes| {
-                        pace(&*clock, bytes);
+                        throttle(&*clock, bytes);
                         !inbox.stopping()
                     })
                 });
@@ -164,15 +164,15 @@ impl Snapshots {
                     let ms = clock.monotonic().saturating_sub(begun).as_millis() as u64;
                     tracing::info!(%to, %cell, index, rows = sent.rows, bytes = sent.bytes, ms, "a snapshot has arrived");
                 }
-                Err(error) => tracing::warn!(%to, %cell, index, %error, "a snapshot was not sent; it is tried again"),
+                Err(error) => tracing::warn!(%to, %cell, index, %error, "failed to send a snapshot; it will be retried"),
             }
             inbox.snapshot_sent(cell, to, sent.is_ok());
         });
-        started.inspect_err(|error| tracing::error!(%error, "no thread for a snapshot")).is_ok()
+        started.inspect_err(|error| tracing::error!(%error, "failed to start a snapshot thread; the snapshot will be retried")).is_ok()
     }
 }
 
-fn pace(clock: &dyn Clock, bytes: usize) {
+fn throttle(clock: &dyn Clock, bytes: usize) {
     clock.sleep(Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND));
 }
 
@@ -184,62 +184,63 @@ pub(super) struct Incoming {
 }
 
 /// A snapshot being received over one connection.
-struct UnderWay {
+struct Transfer {
     token: Token,
     cell: CellId,
-    receiving: Receiving<IncomingStore>,
+    receiving: SnapshotReceiver<IncomingStore>,
     dir: PathBuf,
 }
 
 impl Incoming {
-    fn receive(&self, news: &Receiver<News>, inbox: &Inbox) {
-        let mut under_way = Vec::new();
-        while let Ok(news) = news.recv() {
-            match news {
-                News::Closed(token) => drop(take(&mut under_way, token)),
-                News::Frame(token, header, body) => {
-                    let done = self.frame(&mut under_way, token, header.kind, body, inbox);
+    fn receive(&self, events: &Receiver<Event>, inbox: &Inbox) {
+        let mut transfers = Vec::new();
+        while let Ok(events) = events.recv() {
+            match events {
+                Event::Closed(token) => drop(take(&mut transfers, token)),
+                Event::Frame(token, header, body) => {
+                    let done = self.frame(&mut transfers, token, header.kind, body, inbox);
                     inbox.answer(token, header, done);
                 }
             }
         }
     }
 
-    /// Handles a frame. `under_way` is ordered by last activity, most recent last.
+    /// Handles a frame. `transfers` is ordered by last activity, most recent last.
     fn frame(
         &self,
-        under_way: &mut Vec<UnderWay>,
+        transfers: &mut Vec<Transfer>,
         token: Token,
         kind: u16,
         body: Bytes,
         inbox: &Inbox,
     ) -> Result<(), CallError> {
         let failed = |error: &dyn std::fmt::Display| {
-            tracing::warn!(%error, "a snapshot is not received");
+            tracing::warn!(%error, "failed to receive a snapshot; the sender will retry");
             CallError::Unavailable { message: error.to_string() }
         };
-        let before = take(under_way, token);
-        let none = || CallError::Rejected { message: "no snapshot was begun on this connection".into() };
+        let before = take(transfers, token);
+        let none = || CallError::Rejected { message: "no snapshot is in progress on this connection".into() };
         match wire::snapshot::read(kind, body)? {
             SnapshotFrame::Begin(cell, begin) => {
                 drop(before);
-                if under_way.len() == RECEIVING_MAX {
-                    under_way.remove(0);
+                if transfers.len() == RECEIVING_MAX {
+                    transfers.remove(0);
                 }
                 let dir = self.place.of(cell).fresh().map_err(|error| failed(&error))?;
                 let sink = IncomingStore::begin(&dir).map_err(|error| failed(&error))?;
-                let receiving = Receiving::begin(begin, sink, self.levels).map_err(|error| failed(&error))?;
-                under_way.push(UnderWay { token, cell, receiving, dir });
+                let receiving =
+                    SnapshotReceiver::begin(begin, sink, self.levels).map_err(|error| failed(&error))?;
+                transfers.push(Transfer { token, cell, receiving, dir });
             }
             SnapshotFrame::Rows(rows) => {
                 let mut it = before.ok_or_else(none)?;
                 it.receiving.rows(rows).map_err(|error| failed(&error))?;
-                under_way.push(it);
+                transfers.push(it);
             }
             SnapshotFrame::End(end) => {
                 let it = before.ok_or_else(none)?;
                 let received = it.receiving.end(end).map_err(|error| failed(&error))?;
-                let store = Arc::new(self.cache.before(received.store));
+                let store = Arc::new(self.cache.wrap(received.store));
                 let (cell, message) = (it.cell, received.message);
                 inbox.snapshot_arrived(Arrived { cell, message, store, dir: it.dir });
             }
@@ -249,19 +250,19 @@ impl Incoming {
 }
 
 /// Removes and returns the snapshot being received over this connection.
-fn take(under_way: &mut Vec<UnderWay>, token: Token) -> Option<UnderWay> {
-    let at = under_way.iter().position(|it| it.token == token)?;
-    Some(under_way.remove(at))
+fn take(transfers: &mut Vec<Transfer>, token: Token) -> Option<Transfer> {
+    let at = transfers.iter().position(|it| it.token == token)?;
+    Some(transfers.remove(at))
 }
 
 /// Replaces the current store, which is closed and removed, with the one in `dir`.
-pub(super) fn put_in_place(place: &StorePlace, dir: &Path) -> io::Result<()> {
+pub(super) fn switch_store(place: &StorePlace, dir: &Path) -> io::Result<()> {
     let replaced = place.switch(dir)?;
     // If the removal fails, the next start repeats it.
     if replaced != dir
         && let Err(error) = std::fs::remove_dir_all(&replaced)
     {
-        tracing::warn!(%error, dir = %replaced.display(), "the store that a snapshot has replaced is still there");
+        tracing::warn!(%error, dir = %replaced.display(), "failed to remove the store that a snapshot replaced; the next start removes it");
     }
     Ok(())
 }

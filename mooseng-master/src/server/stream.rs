@@ -16,11 +16,11 @@ pub(super) const READ_MAX: usize = 1 << 20;
 
 /// The output buffer size that a connection keeps when it is drained. Most replies are short, and a large listing must
 /// not pin its buffer forever.
-const ROOM_KEPT: usize = 16 << 10;
+const BUFFER_KEPT: usize = 16 << 10;
 
 /// The state of a connection's input after its read limit for the turn.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Rest {
+pub(super) enum ReadState {
     /// No data is left; the poll reports new data.
     Nothing,
     /// Data may be left. The poll has reported it once and does not do so again.
@@ -78,26 +78,26 @@ impl Stream {
     }
 
     /// Reads the available data through `scratch`, up to `limit` bytes or slightly more.
-    pub(super) fn fill(&mut self, scratch: &mut [u8], limit: usize) -> Rest {
+    pub(super) fn fill(&mut self, scratch: &mut [u8], limit: usize) -> ReadState {
         let mut taken = 0;
         while taken < limit {
             match (&self.socket).read(scratch) {
-                Ok(0) => return Rest::End,
+                Ok(0) => return ReadState::End,
                 Ok(count) => {
                     self.input.extend_from_slice(&scratch[..count]);
                     taken += count;
                     // A short read has drained the socket, so another read would only cost a system call. But the poll
                     // does not repeat a close that it has already reported.
                     if count < scratch.len() && !self.read_closed {
-                        return Rest::Nothing;
+                        return ReadState::Nothing;
                     }
                 }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Rest::Nothing,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return ReadState::Nothing,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(_) => return Rest::End,
+                Err(_) => return ReadState::End,
             }
         }
-        Rest::More
+        ReadState::More
     }
 
     /// Returns the next complete frame from the input.
@@ -123,7 +123,7 @@ impl Stream {
     /// Writes what the socket accepts, and waits for write readiness if output is left. After an error the connection
     /// is unusable.
     pub(super) fn flush(&mut self, registry: &Registry) -> io::Result<()> {
-        let was_short = self.output.len() <= ROOM_KEPT;
+        let was_short = self.output.len() <= BUFFER_KEPT;
         while self.wants_flush() {
             match (&self.socket).write(&self.output) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
@@ -175,7 +175,7 @@ mod tests {
     }
 
     /// Passes the next poll events to the stream. Returns whether it is readable.
-    fn hear(poll: &mut Poll, stream: &mut Stream) -> bool {
+    fn poll_events(poll: &mut Poll, stream: &mut Stream) -> bool {
         let mut events = Events::with_capacity(8);
         poll.poll(&mut events, Some(LIMIT)).unwrap();
         events.iter().for_each(|event| stream.event(event));
@@ -183,59 +183,59 @@ mod tests {
     }
 
     #[test]
-    fn what_exceeds_the_share_of_a_turn_is_said_to_be_left_until_it_is_read() {
+    fn read_limit_reports_remaining_data() {
         let mut poll = Poll::new().unwrap();
         let (mut stream, mut peer) = pair(&poll);
         let sent: Vec<u8> = (0..100).collect();
         peer.write_all(&sent).unwrap();
-        assert!(hear(&mut poll, &mut stream));
+        assert!(poll_events(&mut poll, &mut stream));
         let mut fill = || stream.fill(&mut [0; 16], 48);
-        assert_eq!([fill(), fill(), fill()], [Rest::More, Rest::More, Rest::Nothing]);
+        assert_eq!([fill(), fill(), fill()], [ReadState::More, ReadState::More, ReadState::Nothing]);
         drop(peer);
-        while fill() != Rest::End {}
+        while fill() != ReadState::End {}
         assert_eq!(stream.input, sent);
     }
 
     #[test]
-    fn an_end_of_which_the_poll_speaks_once_with_the_last_bytes_is_found_with_them() {
+    fn close_is_detected_with_last_bytes() {
         let mut poll = Poll::new().unwrap();
         let (mut stream, mut peer) = pair(&poll);
         peer.write_all(&[1; 10]).unwrap();
         peer.shutdown(Shutdown::Write).unwrap();
         while !stream.read_closed {
-            assert!(hear(&mut poll, &mut stream));
+            assert!(poll_events(&mut poll, &mut stream));
         }
-        assert_eq!(stream.fill(&mut [0; 16], 48), Rest::End);
+        assert_eq!(stream.fill(&mut [0; 16], 48), ReadState::End);
         assert_eq!(stream.input, [1; 10].as_slice());
     }
 
     #[test]
-    fn what_a_peer_does_not_read_waits_until_it_does() {
+    fn output_waits_for_slow_reader() {
         let mut poll = Poll::new().unwrap();
         let (mut stream, mut peer) = pair(&poll);
         let sent: Vec<u8> = (0..16_000_000u32).map(|i| (i % 251) as u8).collect();
         stream.send(&sent);
         stream.flush(poll.registry()).unwrap();
         assert!(stream.unsent() > 0 && stream.unsent() < sent.len(), "{}", stream.unsent());
-        assert!(!stream.wants_flush(), "there is no room");
+        assert!(!stream.wants_flush(), "the socket buffer is full");
         let reader = std::thread::spawn(move || {
             let mut got = vec![0; 16_000_000];
             peer.read_exact(&mut got).map(|()| (got, peer)).unwrap()
         });
         while stream.unsent() > 0 {
-            assert!(!hear(&mut poll, &mut stream));
+            assert!(!poll_events(&mut poll, &mut stream));
             stream.flush(poll.registry()).unwrap();
         }
         let (got, mut peer) = reader.join().unwrap();
         assert!(got == sent);
-        assert!(!stream.waits_to_write, "the poll is not to wake the loop for room that nobody needs");
+        assert!(!stream.waits_to_write, "write readiness is deregistered");
         stream.send(b"more");
         stream.flush(poll.registry()).unwrap();
         peer.read_exact(&mut [0; 4]).unwrap();
     }
 
     #[test]
-    fn a_dialled_stream_writes_once_the_poll_says_so() {
+    fn dialed_stream_writes_when_ready() {
         let mut poll = Poll::new().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = Socket::dial(listener.local_addr().unwrap()).unwrap();
@@ -244,7 +244,7 @@ mod tests {
         stream.flush(poll.registry()).unwrap();
         assert_eq!(stream.unsent(), 5);
         while stream.unsent() > 0 {
-            hear(&mut poll, &mut stream);
+            poll_events(&mut poll, &mut stream);
             stream.flush(poll.registry()).unwrap();
         }
         assert!(!stream.waits_to_write);

@@ -9,7 +9,7 @@ use super::{Ending, Flaw, KEY_MAX, SnapshotError, SnapshotSink, VALUE_MAX};
 use crate::raft::Message;
 
 /// A snapshot being received. It is unusable after an error; dropping it discards the sink's contents.
-pub struct Receiving<S> {
+pub struct SnapshotReceiver<S> {
     message: Message,
     index: u64,
     term: u64,
@@ -39,7 +39,7 @@ pub struct Received<T> {
     pub bytes: u64,
 }
 
-impl<S> std::fmt::Debug for Receiving<S> {
+impl<S> std::fmt::Debug for SnapshotReceiver<S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { index, rows, bytes, .. } = self;
         f.debug_struct("Receiving")
@@ -50,7 +50,7 @@ impl<S> std::fmt::Debug for Receiving<S> {
     }
 }
 
-impl<S: SnapshotSink> Receiving<S> {
+impl<S: SnapshotSink> SnapshotReceiver<S> {
     /// Starts receiving into the empty `sink`, for a master that supports `levels`.
     pub fn begin(message: Message, sink: S, levels: Levels) -> Result<Self, SnapshotError> {
         let refused = SnapshotError::Refused { row: 0, flaw: Flaw::NoSnapshot };
@@ -97,7 +97,7 @@ impl<S: SnapshotSink> Receiving<S> {
 
     /// Runs the checks that need all rows and completes the store. The snapshot is valid only once this succeeds.
     pub fn end(mut self, end: Ending) -> Result<Received<S::Store>, SnapshotError> {
-        let membership = self.whole(end).map_err(|flaw| self.refused(flaw))?;
+        let membership = self.verify(end).map_err(|flaw| self.refused(flaw))?;
         let Self { message, index, term, sink, rows, bytes, .. } = self;
         let store = sink.finish((index, term)).map_err(|error| SnapshotError::Sink(Box::new(error)))?;
         Ok(Received { message, store, membership, rows, bytes })
@@ -128,7 +128,7 @@ impl<S: SnapshotSink> Receiving<S> {
         Ok(())
     }
 
-    fn whole(&mut self, end: Ending) -> Result<Membership, Flaw> {
+    fn verify(&mut self, end: Ending) -> Result<Membership, Flaw> {
         if end.rows != self.rows {
             return Err(Flaw::Count { sent: end.rows, come: self.rows });
         }

@@ -33,7 +33,7 @@ mod tests {
     }
 
     #[test]
-    fn borders_between_rows_and_their_parts_count() {
+    fn hash_covers_field_boundaries() {
         let all = [
             hash(&[]),
             hash(&[(b"", b"")]),
@@ -49,7 +49,7 @@ mod tests {
 
     /// The hash must be stable because masters of different releases exchange snapshots.
     #[test]
-    fn the_hash_is_that_of_its_first_day() {
+    fn hash_is_stable() {
         assert_eq!(hash(&[(b"ab", b"cd"), (b"b", b"")]), 8_962_815_519_887_355_666);
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mooseng_meta::{Batch, Member, Membership, MemoryStore, MetaState, MetaStore, StoreView};
 use mooseng_types::{CellId, MasterId};
 
-use crate::raft::{Message, SnapshotOf};
+use crate::raft::{Message, SnapshotMeta};
 
 pub(crate) type Rows = BTreeMap<Vec<u8>, Bytes>;
 
@@ -30,7 +30,7 @@ pub(crate) fn store(rows: &Rows) -> Arc<MemoryStore> {
 }
 
 pub(crate) fn message(index: u64) -> Message {
-    let snapshot = SnapshotOf { index, term: 3, ..Default::default() };
+    let snapshot = SnapshotMeta { index, term: 3, ..Default::default() };
     Message { kind: 7, from: 1, to: 2, term: 3, snapshot: Some(snapshot), ..Default::default() }
 }
 

@@ -28,11 +28,11 @@ fn receive<S: SnapshotSink>(
     sink: S,
 ) -> Result<Option<Received<S::Store>>, SnapshotError> {
     let mut sink = Some(sink);
-    let mut receiving: Option<Receiving<S>> = None;
+    let mut receiving: Option<SnapshotReceiver<S>> = None;
     for frame in frames {
         match frame {
             SnapshotFrame::Begin(_, begin) => {
-                receiving = Some(Receiving::begin(begin, sink.take().unwrap(), SUPPORTED)?)
+                receiving = Some(SnapshotReceiver::begin(begin, sink.take().unwrap(), SUPPORTED)?)
             }
             SnapshotFrame::Rows(rows) => receiving.as_mut().unwrap().rows(rows)?,
             SnapshotFrame::End(end) => return receiving.take().unwrap().end(end).map(Some),
@@ -77,7 +77,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(128) })]
 
     #[test]
-    fn a_snapshot_comes_across_as_it_is_but_for_the_base(rows in some_rows(), size in 1usize..20) {
+    fn snapshot_round_trips_except_base(rows in some_rows(), size in 1usize..20) {
         let from = store(&rows);
         let frames = changed(&sent(&*from.view()), size, |_| {});
         let received = receive(frames, MemorySink::default()).unwrap().unwrap();
@@ -94,7 +94,7 @@ proptest! {
     }
 
     #[test]
-    fn a_row_dropped_doubled_moved_or_altered_is_found(
+    fn tampered_rows_are_detected(
         rows in some_rows(),
         size in 1usize..20,
         kind in 0u8..6,
@@ -125,7 +125,7 @@ proptest! {
     }
 
     #[test]
-    fn a_snapshot_that_stops_early_or_ends_early_is_not_taken(rows in some_rows(), stop in any::<Index>()) {
+    fn truncated_snapshot_is_rejected(rows in some_rows(), stop in any::<Index>()) {
         let frames = changed(&sent(&*store(&rows).view()), 1, |_| {});
         let stop = stop.index(frames.len() - 1);
         let mut early = frames[..=stop].to_vec();
@@ -139,7 +139,7 @@ proptest! {
 }
 
 #[test]
-fn frames_are_of_some_size_and_the_base_is_left_out() {
+fn frames_are_bounded_and_omit_base() {
     let rows = (0..40u8).map(|number| (vec![b'x', number], Bytes::from(vec![number; 50_000]))).collect();
     let frames = sent(&*store(&rows).view());
     assert!(frames.len() > 8, "{}", frames.len());
@@ -153,7 +153,7 @@ fn frames_are_of_some_size_and_the_base_is_left_out() {
 }
 
 #[test]
-fn what_no_sender_sends_is_refused_and_named() {
+fn malformed_frames_are_rejected() {
     let frames = sent(&*store(&Rows::new()).view());
     let row = |key: &[u8], value: Vec<u8>| (Bytes::copy_from_slice(key), Bytes::from(value));
     let with = |new: (Bytes, Bytes)| {
@@ -184,7 +184,7 @@ fn what_no_sender_sends_is_refused_and_named() {
 
 /// Rows with a correct count and hash may still not form a valid store.
 #[test]
-fn rows_that_are_not_a_store_are_refused() {
+fn incomplete_store_is_rejected() {
     let frames = sent(&*store(&Rows::new()).view());
     for (key, missing) in [(b"mf", "format"), (b"ma", "applied index"), (b"mm", "group of masters")] {
         let mut hash = rows_hash::RowsHash::default();
@@ -200,7 +200,7 @@ fn rows_that_are_not_a_store_are_refused() {
 }
 
 #[test]
-fn a_store_that_is_not_what_the_message_says_is_not_sent() {
+fn mismatched_store_is_not_sent() {
     let refused =
         |view: &dyn StoreView, index| match frames(CellId::ROOT, view, message(index), &mut |frame| {
             panic!("sent {frame:?}")

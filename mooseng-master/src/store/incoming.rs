@@ -21,16 +21,16 @@ const ROW_OVERHEAD: usize = 64;
 #[non_exhaustive]
 pub enum IncomingError {
     /// The directory already exists; a received store needs a new one.
-    #[error("{} is there already", .0.display())]
+    #[error("{} already exists", .0.display())]
     Exists(PathBuf),
     /// A key is not greater than the previous key.
-    #[error("row {0} does not come after the one before it")]
+    #[error("row {0} is out of order")]
     Order(String),
     /// The store was removed after an earlier failure.
-    #[error("the store being received was given up")]
+    #[error("the incoming store was abandoned")]
     Abandoned,
     /// The disk of the receiving master is full or broken.
-    #[error("write the received store; see whether the disk is full")]
+    #[error("write the received store; check whether the disk is full")]
     Store(#[from] fjall::Error),
 }
 
@@ -135,7 +135,7 @@ impl IncomingStore {
     fn remove(&self) {
         match fs::remove_dir_all(&self.dir) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                tracing::warn!(dir = %self.dir.display(), %error, "a store that was not received to its end is left; the next start removes it");
+                tracing::warn!(dir = %self.dir.display(), %error, "failed to remove a partly received store; the next start removes it");
             }
             _ => {}
         }
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_received_is_there_after_a_restart_with_its_own_base() {
+    fn received_store_is_durable_with_own_base() {
         let data = tempfile::tempdir().unwrap();
         let dir = data.path().join("store-1");
         let mut incoming = IncomingStore::begin(&dir).unwrap();
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_out_of_order_are_refused_and_nothing_is_left() {
+    fn unordered_rows_abandon_store() {
         let data = tempfile::tempdir().unwrap();
         let dir = data.path().join("store-1");
         for (first, second) in [(2, 1), (2, 2)] {
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_up_or_dropped_is_gone_and_what_was_there_is_not_taken() {
+    fn abandoned_store_is_removed_and_existing_kept() {
         let data = tempfile::tempdir().unwrap();
         let dir = data.path().join("store-1");
         let mut incoming = IncomingStore::begin(&dir).unwrap();
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_does_not_take_the_rows_is_an_error_and_not_the_end() {
+    fn write_failure_is_recoverable() {
         let data = tempfile::tempdir().unwrap();
         let dir = data.path().join("store-1");
         let mut incoming = IncomingStore::begin(&dir).unwrap();

@@ -1,9 +1,9 @@
 //! Store directories in a master's data directory: the current store, and one that is receiving a snapshot.
 //!
 //! ```text
-//! DATA/store           the first one
-//! DATA/store-N         one that came as a snapshot
-//! DATA/store.current   the name of the one in use, in one line; not there: "store"
+//! DATA/store           the initial store
+//! DATA/store-N         a store received as a snapshot
+//! DATA/store.current   the name of the current store, on one line; "store" if absent
 //! ```
 //!
 //! Replacing a single file makes a received store current, so a crash leaves either the old or the new store in use,
@@ -72,19 +72,19 @@ impl StorePlace {
         let pointer = self.data.join(CURRENT);
         let text = match FsDisk.read_whole(&pointer) {
             Ok(bytes) => String::from_utf8(bytes)
-                .map_err(|_| invalid(format!("{} is no text; restore it", pointer.display())))?,
+                .map_err(|_| invalid(format!("{} is not text; restore it", pointer.display())))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(self.data.join(FIRST)),
             Err(error) => return Err(error),
         };
         let name = text.strip_suffix('\n').unwrap_or(&text);
         if number(name).is_none() {
-            let what = format!("{} names {name:?}, which is no store's name", pointer.display());
+            let what = format!("{} names {name:?}, which is not a store name", pointer.display());
             return Err(invalid(what));
         }
         let dir = self.data.join(name);
         if !dir.is_dir() {
             let what = format!(
-                "{} names {}, which is not there; restore the whole data directory, or empty it and let this master join again",
+                "{} names {}, which is missing; restore the whole data directory, or empty it and let this master join again",
                 pointer.display(),
                 dir.display()
             );
@@ -104,7 +104,7 @@ impl StorePlace {
     pub fn switch(&self, dir: &Path) -> io::Result<PathBuf> {
         let name = dir.file_name().and_then(|name| name.to_str()).filter(|name| number(name).is_some());
         let Some(name) = name.filter(|_| dir.parent() == Some(&self.data) && dir.is_dir()) else {
-            let what = format!("{} is no store in {}", dir.display(), self.data.display());
+            let what = format!("{} is not a store in {}", dir.display(), self.data.display());
             return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
         };
         let replaced = self.current()?;
@@ -122,7 +122,7 @@ impl StorePlace {
         for (_, dir) in self.stores()? {
             // Symbolic links were created by an administrator and are kept.
             if dir != current && !dir.is_symlink() {
-                tracing::info!(dir = %dir.display(), "a store that is not in use is removed");
+                tracing::info!(dir = %dir.display(), "removing an unused store");
                 fs::remove_dir_all(&dir)?;
                 removed = true;
             }
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_from_before_snapshots_keeps_its_store() {
+    fn legacy_store_directory_is_kept() {
         let (data, place) = place();
         assert_eq!(place.current().unwrap(), data.path().join("store"));
         make(&data.path().join("store"));
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_counts_from_the_switch_on_and_the_old_one_goes() {
+    fn switch_replaces_current_store() {
         let (data, place) = place();
         make(&data.path().join("store"));
         let first = place.fresh().unwrap();
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_half_received_is_removed_at_the_next_start_and_its_name_not_used_before() {
+    fn partial_store_is_removed_at_start() {
         let (data, place) = place();
         for name in ["store", "store-7"] {
             make(&data.path().join(name));
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pointer_that_leads_nowhere_is_an_error_and_not_an_empty_store() {
+    fn dangling_pointer_is_an_error() {
         let (data, place) = place();
         make(&data.path().join("store"));
         for (text, kind) in [
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_store_of_this_directory_can_be_switched_to() {
+    fn switch_refuses_foreign_directory() {
         let (data, place) = place();
         for dir in ["store-1", "log", "../store-1"] {
             let error = place.switch(&data.path().join(dir)).unwrap_err();

@@ -21,7 +21,7 @@ fn rows(store: &FjallStore, prefix: &[u8]) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn rows_on_disk_are_a_store() {
+fn store_meets_contract() {
     for check in CONTRACT {
         let dir = tempfile::tempdir().unwrap();
         check(&FjallStore::open(dir.path()).unwrap());
@@ -29,7 +29,7 @@ fn rows_on_disk_are_a_store() {
 }
 
 #[test]
-fn rows_are_there_after_a_restart() {
+fn rows_survive_restart() {
     let dir = tempfile::tempdir().unwrap();
     check_reopened(&|| Box::new(FjallStore::open(dir.path()).unwrap()));
 }
@@ -38,7 +38,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(16) })]
 
     #[test]
-    fn rows_on_disk_are_those_of_a_map(
+    fn store_matches_map_model(
         history in vec(btree_map(vec(0u8..3, 1..4), option::of(vec(any::<u8>(), 0..6).prop_map(Bytes::from)), 0..12), 0..12),
     ) {
         let dir = tempfile::tempdir().unwrap();
@@ -70,7 +70,7 @@ fn all(view: &dyn StoreView, mut between: impl FnMut(usize)) -> Vec<(Vec<u8>, By
 }
 
 #[test]
-fn a_view_shows_the_batches_before_it_and_none_after_however_many_come() {
+fn view_ignores_later_batches() {
     let dir = tempfile::tempdir().unwrap();
     let store = FjallStore::open(dir.path()).unwrap();
     assert_eq!(all(&*store.view(), |_| {}), []);
@@ -93,7 +93,7 @@ fn a_view_shows_the_batches_before_it_and_none_after_however_many_come() {
 }
 
 #[test]
-fn a_view_stands_still_while_its_rows_are_read_and_others_are_written() {
+fn view_is_stable_under_concurrent_writes() {
     let dir = tempfile::tempdir().unwrap();
     let store = FjallStore::open(dir.path()).unwrap();
     (1..6).for_each(|number| store.write(&round(number)));
@@ -114,7 +114,7 @@ fn a_view_stands_still_while_its_rows_are_read_and_others_are_written() {
 }
 
 #[test]
-fn the_newest_batch_counts_however_often_the_store_is_opened() {
+fn newest_batch_wins_across_reopens() {
     let dir = tempfile::tempdir().unwrap();
     let mut model = BTreeMap::new();
     for round in 0u32..30 {

@@ -17,17 +17,17 @@ use crate::snapshot::{Ending, Sent, SnapshotError, SnapshotFrame, frames};
 
 /// Reply timeout per frame; the receiver may have to sync a table of a few MiB to a slow disk. It also bounds the wait
 /// of a master that is stopping.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends all rows of `view`; the receiver processes `message` once it has them. Blocks until the receiver has made them
-/// durable, so it needs its own thread. `pace` receives the size of each acknowledged row frame, may sleep to throttle
+/// durable, so it needs its own thread. `throttle` receives the size of each acknowledged row frame, may sleep to throttle
 /// the transfer, and returns whether to continue.
 pub(crate) fn send(
     stream: &mut FrameStream,
     cell: CellId,
     view: &dyn StoreView,
     message: Message,
-    pace: &dyn Fn(usize) -> bool,
+    throttle: &dyn Fn(usize) -> bool,
 ) -> Result<Sent, SnapshotError> {
     let mut rows = 0;
     frames(cell, view, message, &mut |frame| {
@@ -36,21 +36,21 @@ pub(crate) fn send(
             SnapshotFrame::Begin(cell, message) => {
                 let (message, cell) = (Some(message_to_wire(message)), cell.raw().into());
                 let begin = pb::SnapshotBegin { message, cell };
-                stream.call(&begin, &[], ANSWER_MAX).map_err(failed)?;
+                stream.call(&begin, &[], REPLY_TIMEOUT).map_err(failed)?;
             }
             SnapshotFrame::Rows(part) => {
                 let (count, bytes) =
                     (part.len(), part.iter().map(|(key, value)| key.len() + value.len()).sum());
                 let row = |(key, value)| pb::SnapshotRow { key, value };
                 let part = pb::SnapshotRows { rows: part.into_iter().map(row).collect() };
-                stream.call(&part, &[], ANSWER_MAX).map_err(failed)?;
+                stream.call(&part, &[], REPLY_TIMEOUT).map_err(failed)?;
                 rows += count as u64;
-                if !pace(bytes) {
+                if !throttle(bytes) {
                     return Err(SnapshotError::Stopped);
                 }
             }
             SnapshotFrame::End(Ending { rows, hash }) => {
-                stream.call(&pb::SnapshotEnd { rows, hash }, &[], ANSWER_MAX).map_err(failed)?;
+                stream.call(&pb::SnapshotEnd { rows, hash }, &[], REPLY_TIMEOUT).map_err(failed)?;
             }
         }
         Ok(())
@@ -77,7 +77,7 @@ pub fn read(kind: u16, body: Bytes) -> Result<SnapshotFrame, CallError> {
                 pb::SnapshotEnd::decode(body).map_err(|error| bad(&error))?;
             Ok(SnapshotFrame::End(Ending { rows, hash }))
         }
-        kind => Err(bad(&format!("{} is no frame of a snapshot", rpc::name(kind)))),
+        kind => Err(bad(&format!("{} is not a snapshot frame", rpc::name(kind)))),
     }
 }
 
@@ -93,7 +93,7 @@ mod tests {
 
     use super::*;
     use crate::snapshot::testing::{Rows, all_rows, message, store};
-    use crate::snapshot::{Received, Receiving};
+    use crate::snapshot::{Received, SnapshotReceiver};
     use crate::store::{FjallStore, IncomingStore};
 
     const SOON: Duration = Duration::from_secs(5);
@@ -107,8 +107,10 @@ mod tests {
             let Frame { header, body, .. } = reader.receive().unwrap();
             let mut done = None;
             let outcome = match read(header.kind, body).unwrap() {
-                SnapshotFrame::Begin(_, begin) => Receiving::begin(begin, sink.take().unwrap(), SUPPORTED)
-                    .map(|begun| receiving = Some(begun)),
+                SnapshotFrame::Begin(_, begin) => {
+                    SnapshotReceiver::begin(begin, sink.take().unwrap(), SUPPORTED)
+                        .map(|begun| receiving = Some(begun))
+                }
                 SnapshotFrame::Rows(rows) => receiving.as_mut().unwrap().rows(rows),
                 SnapshotFrame::End(end) => receiving.take().unwrap().end(end).map(|whole| done = Some(whole)),
             };
@@ -122,28 +124,28 @@ mod tests {
     }
 
     #[test]
-    fn a_store_crosses_a_socket_onto_another_disk() {
+    fn snapshot_transfers_over_socket() {
         let rows: Rows = (0..200u8).map(|number| (vec![b'x', number], vec![number; 20_000].into())).collect();
         let from = store(&rows);
         let data = tempfile::tempdir().unwrap();
         let sink = IncomingStore::begin(&data.path().join("store-1")).unwrap();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let address = listener.local_addr().unwrap();
-        let paced = RefCell::new(0);
+        let throttled = RefCell::new(0);
         let (sent, received) = std::thread::scope(|scope| {
             let receiver = scope.spawn(|| {
                 serve(FrameStream::new(Socket::accepted(listener.accept().unwrap().0)).unwrap(), sink)
             });
             let mut stream = FrameStream::new(Socket::connect(address, SOON).unwrap()).unwrap();
-            let pace = |bytes| {
-                *paced.borrow_mut() += bytes as u64;
+            let throttle = |bytes| {
+                *throttled.borrow_mut() += bytes as u64;
                 true
             };
-            let sent = send(&mut stream, CellId::ROOT, &*from.view(), message(70), &pace);
+            let sent = send(&mut stream, CellId::ROOT, &*from.view(), message(70), &throttle);
             (sent.unwrap(), receiver.join().unwrap().unwrap())
         });
         assert_eq!((sent.rows, sent.bytes), (received.rows, received.bytes));
-        assert_eq!(paced.into_inner(), sent.bytes);
+        assert_eq!(throttled.into_inner(), sent.bytes);
         let mut wanted = all_rows(&*from.view());
         let (key, value) = mooseng_meta::base_row(70, 3);
         wanted.insert(key.to_vec(), value);
@@ -151,7 +153,7 @@ mod tests {
     }
 
     /// Sends to a receiver that disconnects after two frames.
-    fn send_in_vain(pace: &dyn Fn(usize) -> bool) -> Result<Sent, SnapshotError> {
+    fn send_in_vain(throttle: &dyn Fn(usize) -> bool) -> Result<Sent, SnapshotError> {
         let rows: Rows = (0..100u8).map(|number| (vec![b'x', number], vec![number; 20_000].into())).collect();
         let from = store(&rows);
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -167,18 +169,18 @@ mod tests {
                 }
             });
             let mut stream = FrameStream::new(Socket::connect(address, SOON).unwrap()).unwrap();
-            send(&mut stream, CellId::ROOT, &*from.view(), message(70), pace)
+            send(&mut stream, CellId::ROOT, &*from.view(), message(70), throttle)
         })
     }
 
     #[test]
-    fn a_receiver_that_goes_away_is_an_error_that_says_how_far_it_was() {
+    fn disconnect_error_reports_progress() {
         let result = send_in_vain(&|_| true);
         assert!(matches!(result, Err(SnapshotError::Call { rows: 1.., .. })), "{result:?}");
     }
 
     #[test]
-    fn a_master_that_is_stopping_sends_no_further_frame() {
+    fn stopping_master_aborts_transfer() {
         let result = send_in_vain(&|_| false);
         assert!(matches!(result, Err(SnapshotError::Stopped)), "{result:?}");
     }

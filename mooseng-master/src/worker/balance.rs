@@ -6,18 +6,18 @@ use std::time::Duration;
 use mooseng_types::{ChunkId, Part, ServerId, Tuning};
 
 use super::{Round, Worker};
-use crate::repair::{Fills, Subject, Transfer, assess, assess_parts, is_no_worse, is_part_no_worse};
+use crate::repair::{ChunkState, Fills, Transfer, assess, assess_shards, is_no_worse, is_shard_no_worse};
 
 /// Interval between rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after an idle round; disk usage changes slowly.
-const REST: Duration = Duration::from_secs(30);
+const IDLE_PAUSE: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent transfers.
 const TRANSFERS_MAX: usize = 16;
 /// Copies examined per round.
-const LOOKED_AT_MAX: usize = 256;
+const EXAMINED_MAX: usize = 256;
 /// A transfer that takes longer is abandoned and the copy stays in place.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The rebalancing worker. The ledger tracks transfers in progress.
 #[derive(Debug, Default)]
@@ -39,20 +39,20 @@ impl Balance {
         });
         let (place, after) = from_here.unwrap_or_default();
         let Some(&from) = overfull.get(place) else { return false };
-        let parts = round.registry.parts_of(from, after, LOOKED_AT_MAX);
-        for part in &parts {
+        let replicas = round.registry.replicas_of(from, after, EXAMINED_MAX);
+        for replica in &replicas {
             if round.ledger.transfers.len() >= TRANSFERS_MAX {
                 return true;
             }
-            self.at = Some((from, Some(*part)));
-            if let Some((to, bytes)) = target(round, fills, from, part.chunk(), percent) {
+            self.at = Some((from, Some(*replica)));
+            if let Some((to, bytes)) = target(round, fills, from, replica.chunk(), percent) {
                 fills.transfer(from, to, bytes);
-                let transfer = Transfer { from, to, bytes, until: round.now + PATIENCE };
-                round.ledger.transfers.insert(part.chunk(), transfer);
-                round.ledger.mark(part.chunk(), round.now);
+                let transfer = Transfer { from, to, bytes, until: round.now + TRANSFER_TIMEOUT };
+                round.ledger.transfers.insert(replica.chunk(), transfer);
+                round.ledger.mark(replica.chunk(), round.now);
             }
         }
-        if parts.len() == LOOKED_AT_MAX {
+        if replicas.len() == EXAMINED_MAX {
             return true;
         }
         self.at = overfull.get(place + 1).map(|next| (*next, None));
@@ -78,15 +78,15 @@ impl Worker for Balance {
         self.next = round.now + INTERVAL;
         // Transfers in progress complete even if balancing is disabled.
         end_transfers(round);
-        if !tuning.balance || round.ledger.is_in_danger() {
+        if !tuning.balance || round.ledger.needs_repair() {
             return;
         }
-        let mut fills = Fills::of(round.registry, &round.ledger.standings);
+        let mut fills = Fills::of(round.registry, &round.ledger.availabilities);
         for transfer in round.ledger.transfers.values() {
             fills.transfer(transfer.from, transfer.to, transfer.bytes);
         }
         if !self.choose(round, &mut fills) && round.ledger.transfers.is_empty() {
-            self.next = round.now + REST;
+            self.next = round.now + IDLE_PAUSE;
         }
     }
 }
@@ -126,38 +126,38 @@ fn target(
         return None;
     }
     let registry = &*round.registry;
-    let has_room = |to: ServerId| registry.get(to).is_some_and(|known| known.has_room_for_a_chunk());
-    match Subject::of(round.state(), registry, round.ledger, round.wall, chunk) {
-        Subject::Known { row, view, .. } => {
+    let has_space = |to: ServerId| registry.get(to).is_some_and(|known| known.has_space_for_chunk());
+    match round.inspector().chunk_state(chunk) {
+        ChunkState::Known { row, view, .. } => {
             let (tally, step) = assess(&view)?;
-            let counted: Vec<ServerId> = view.counted.iter().map(|(server, _)| *server).collect();
+            let listed: Vec<ServerId> = view.listed.iter().map(|(server, _)| *server).collect();
             let is_at_rest = view.is_quiet() && step.is_none() && tally.conditions().next().is_none();
-            if !is_at_rest || !counted.contains(&from) {
+            if !is_at_rest || !listed.contains(&from) {
                 return None;
             }
             let goal = round.state().goal_for(&row, round.wall)?.0.while_written();
             let bytes = round.state().copy_length(&row);
             let suits = |to| {
-                !counted.contains(&to) && has_room(to) && is_no_worse(&goal, &counted, from, to, registry)
+                !listed.contains(&to) && has_space(to) && is_no_worse(&goal, &listed, from, to, registry)
             };
             fills.target(from, bytes, percent, suits).map(|to| (to, bytes))
         }
-        Subject::InParts { row, view, code } => {
-            let (tally, step) = assess_parts(&view, code);
+        ChunkState::Encoded { row, view, code } => {
+            let (tally, step) = assess_shards(&view, code);
             if step.is_some() || tally.conditions().next().is_some() {
                 return None;
             }
-            let counted: Vec<ServerId> = view.counted.iter().map(|(server, _)| *server).collect();
-            let index = u8::try_from(counted.iter().position(|server| *server == from)? + 1).ok()?;
+            let listed: Vec<ServerId> = view.listed.iter().map(|(server, _)| *server).collect();
+            let index = u8::try_from(listed.iter().position(|server| *server == from)? + 1).ok()?;
             let goal = round.state().goal_for(&row, round.wall)?.0;
             let bytes = code.part_length(index, round.state().copy_length(&row));
             let suits = |to| {
-                !counted.contains(&to)
-                    && has_room(to)
-                    && is_part_no_worse(&goal, code, &counted, (index, to), registry)
+                !listed.contains(&to)
+                    && has_space(to)
+                    && is_shard_no_worse(&goal, code, &listed, (index, to), registry)
             };
             fills.target(from, bytes, percent, suits).map(|to| (to, bytes))
         }
-        Subject::Unknown(_) | Subject::Nothing => None,
+        ChunkState::Unknown(_) | ChunkState::Nothing => None,
     }
 }

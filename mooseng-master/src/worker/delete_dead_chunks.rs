@@ -5,7 +5,7 @@ use std::time::Duration;
 use mooseng_meta::RepairCommand;
 use mooseng_types::{ChunkId, Part, ServerId};
 
-use super::{Order, REPEAT_ORDERS, Round, Worker};
+use super::{RESEND_EVERY, Round, ServerCommand, Worker};
 
 /// Chunks examined per round.
 const DEAD_MAX: usize = 1024;
@@ -28,38 +28,40 @@ impl Worker for DeleteDeadChunks {
     }
 
     fn work(&mut self, round: &mut Round<'_>) {
-        if round.now.saturating_sub(self.repeated) >= REPEAT_ORDERS {
+        if round.now.saturating_sub(self.repeated) >= RESEND_EVERY {
             self.repeated = round.now;
-            round.registry.forget_deletions();
+            round.registry.clear_deletions();
         }
         let dead = round.state().dead_chunks(ChunkId::from_raw(self.from), DEAD_MAX);
         self.from = if dead.len() < DEAD_MAX { 0 } else { dead.last().map_or(0, |dead| dead.0.raw() + 1) };
-        let (mut gone, mut gone_parts) = (Vec::new(), Vec::new());
-        let mut orders: Vec<(ServerId, Vec<Part>)> = Vec::new();
-        for (chunk, parts) in dead {
+        let (mut deleted, mut deleted_replicas) = (Vec::new(), Vec::new());
+        let mut server_commands: Vec<(ServerId, Vec<Part>)> = Vec::new();
+        for (chunk, replicas) in dead {
             let mut left = 0;
-            for &(id, part) in &parts {
+            for &(id, replica) in &replicas {
                 let Some(server) = round.registry.get_mut(id) else { continue };
-                if server.confirmed.contains(&part) {
+                if server.confirmed.contains(&replica) {
                     continue;
                 }
                 left += 1;
-                if server.is_up(round.now) && server.deleting.insert(part) {
-                    match orders.iter_mut().find(|(to, _)| *to == id) {
-                        Some((_, parts)) => parts.push(part),
-                        None => orders.push((id, vec![part])),
+                if server.is_up(round.now) && server.deleting.insert(replica) {
+                    match server_commands.iter_mut().find(|(to, _)| *to == id) {
+                        Some((_, replicas)) => replicas.push(replica),
+                        None => server_commands.push((id, vec![replica])),
                     }
                 }
             }
             if left == 0 {
-                gone.push(chunk);
-                gone_parts.extend(parts.into_iter().map(|(_, part)| part));
+                deleted.push(chunk);
+                deleted_replicas.extend(replicas.into_iter().map(|(_, replica)| replica));
             }
         }
-        orders.into_iter().for_each(|(server, parts)| round.order(Order::Delete(server, parts)));
-        if !gone.is_empty() {
-            round.registry.forget_confirmed(&gone_parts);
-            round.propose(RepairCommand::ForgetDead { chunks: gone });
+        server_commands
+            .into_iter()
+            .for_each(|(server, replicas)| round.send_command(ServerCommand::Delete(server, replicas)));
+        if !deleted.is_empty() {
+            round.registry.clear_confirmed(&deleted_replicas);
+            round.propose(RepairCommand::ForgetDead { chunks: deleted });
         }
     }
 }

@@ -40,7 +40,7 @@ fn cluster_fill(round: &Round<'_>) -> Option<(u64, u64)> {
 
 impl EmptyTrash {
     /// Returns the objects to purge to free space, in expiry order.
-    fn make_room(&mut self, round: &Round<'_>) -> Vec<InodeId> {
+    fn purge_for_space(&mut self, round: &Round<'_>) -> Vec<InodeId> {
         let Some((used, total)) = cluster_fill(round) else { return Vec::new() };
         if round.now < self.next_step || u128::from(used) * 100 < u128::from(total) * FULL_PERCENT {
             return Vec::new();
@@ -57,7 +57,7 @@ impl EmptyTrash {
             self.next_step = round.now + STEP_PAUSE;
             tracing::warn!(
                 objects = going.len(),
-                "the chunkservers are nearly full: what has been in the trash for longest goes before its time"
+                "the chunkservers are nearly full: purging the oldest objects in the trash early"
             );
         }
         going
@@ -71,7 +71,7 @@ impl Worker for EmptyTrash {
 
     fn work(&mut self, round: &mut Round<'_>) {
         let due = round.state().trash_ending_by(round.wall, PURGE_MAX);
-        let inodes = if due.is_empty() { self.make_room(round) } else { due };
+        let inodes = if due.is_empty() { self.purge_for_space(round) } else { due };
         if !inodes.is_empty() {
             round.propose(TrashCommand::Purge { inodes });
         }

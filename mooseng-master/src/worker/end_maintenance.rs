@@ -27,7 +27,7 @@ impl Worker for EndMaintenance {
             .map(|(server, _)| server)
             .collect();
         for server in over {
-            tracing::info!(%server, "the time of a server's maintenance is up");
+            tracing::info!(%server, "a server's maintenance period has expired");
             round.propose(ClusterCommand::SetServerMode { server, mode: ServerMode::Normal });
         }
     }

@@ -22,7 +22,7 @@ impl Worker for ExpireSessions {
         let can_lapse = round.state().level() >= Level::RECLAIM;
         let reclaim = if can_lapse { round.limits.tuning.session_reclaim } else { Duration::ZERO };
         for session in round.sessions.expired(round.now, self.timeout, reclaim) {
-            tracing::info!(%session, "a silent session ends");
+            tracing::info!(%session, "closing an expired session");
             round.sessions.closed(session);
             round.propose(ClusterCommand::CloseSession { session });
         }

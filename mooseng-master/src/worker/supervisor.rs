@@ -6,15 +6,15 @@ use mooseng_meta::{Command, Response};
 use mooseng_types::{ChunkId, ClusterId};
 
 use super::balance::Balance;
+use super::bootstrap::Bootstrap;
 use super::delete_dead_chunks::DeleteDeadChunks;
 use super::empty_trash::EmptyTrash;
 use super::end_maintenance::EndMaintenance;
 use super::expire_sessions::ExpireSessions;
-use super::found_state::FoundState;
 use super::heal::Heal;
 use super::index_chunks::IndexChunks;
 use super::reap_orphans::ReapOrphans;
-use super::{Jobs, Order, Round, Surroundings, Worker, refusal};
+use super::{Jobs, Round, ServerCommand, Worker, WorkerContext, refusal};
 use crate::group::{Group, Now, Unready};
 use crate::repair::Limits;
 
@@ -22,26 +22,26 @@ use crate::repair::Limits;
 const INTERVAL: Duration = Duration::from_millis(50);
 /// Interval when the last round was idle and no entry has been applied since. The workers' other inputs, chunkserver
 /// reports and time, tolerate this delay.
-const INTERVAL_AT_REST: Duration = Duration::from_millis(500);
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A worker's status, for display.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct WorkerStatus {
     pub(crate) name: &'static str,
     /// Proposals not yet applied.
-    pub(crate) under_way: u64,
+    pub(crate) pending: u64,
     /// Proposals applied since this process started.
     pub(crate) applied: u64,
     /// Commands sent to chunkservers.
-    pub(crate) ordered: u64,
+    pub(crate) commands_sent: u64,
     /// Proposals that were refused or lost in a leader change.
     pub(crate) refused: u64,
     /// The reason for the last refusal.
-    pub(crate) trouble: String,
+    pub(crate) last_error: String,
 }
 
 #[derive(Debug)]
-struct Hired {
+struct WorkerSlot {
     worker: Box<dyn Worker + Send>,
     status: WorkerStatus,
 }
@@ -53,11 +53,11 @@ pub(crate) struct WorkerId(usize);
 /// All workers of the leader.
 #[derive(Debug)]
 pub(crate) struct Supervisor {
-    workers: Vec<Hired>,
+    workers: Vec<WorkerSlot>,
     limits: Limits,
     last: Duration,
     /// The applied index at the last idle round.
-    at_rest: Option<u64>,
+    idle_at: Option<u64>,
     #[cfg(test)]
     pub(crate) turns: usize,
 }
@@ -66,14 +66,14 @@ pub(crate) struct Supervisor {
 #[derive(Debug, Default)]
 pub(crate) struct Work {
     pub(crate) commands: Vec<(WorkerId, Command)>,
-    pub(crate) orders: Vec<Order>,
+    pub(crate) server_commands: Vec<ServerCommand>,
 }
 
 impl Supervisor {
     /// Creates a supervisor with idle workers.
     pub(crate) fn new(cluster: ClusterId, copies: u8, session_timeout: Duration, limits: Limits) -> Self {
         let workers: Vec<Box<dyn Worker + Send>> = vec![
-            Box::new(FoundState { cluster, copies }),
+            Box::new(Bootstrap { cluster, copies }),
             Box::new(ExpireSessions { timeout: session_timeout }),
             Box::new(ReapOrphans::default()),
             Box::new(EmptyTrash::default()),
@@ -83,15 +83,15 @@ impl Supervisor {
             Box::new(EndMaintenance),
             Box::new(Balance::default()),
         ];
-        let hired = |worker: Box<dyn Worker + Send>| {
+        let slot = |worker: Box<dyn Worker + Send>| {
             let status = WorkerStatus { name: worker.name(), ..WorkerStatus::default() };
-            Hired { worker, status }
+            WorkerSlot { worker, status }
         };
         Self {
-            workers: workers.into_iter().map(hired).collect(),
+            workers: workers.into_iter().map(slot).collect(),
             limits,
             last: Duration::ZERO,
-            at_rest: None,
+            idle_at: None,
             #[cfg(test)]
             turns: 0,
         }
@@ -99,8 +99,8 @@ impl Supervisor {
 
     /// Resets the workers when this master becomes leader.
     pub(crate) fn begin(&mut self) {
-        (self.last, self.at_rest) = (Duration::ZERO, None);
-        self.workers.iter_mut().for_each(|hired| hired.worker.begin());
+        (self.last, self.idle_at) = (Duration::ZERO, None);
+        self.workers.iter_mut().for_each(|slot| slot.worker.begin());
     }
 
     /// Runs the workers that have no pending proposals. This leader must be allowed to read the state.
@@ -108,87 +108,83 @@ impl Supervisor {
         &mut self,
         Now { mono: now, wall }: Now,
         group: &mut Group,
-        Surroundings { callers, registry, sessions, awaited, ledger }: Surroundings<'_>,
+        WorkerContext { versions, registry, sessions, awaited, ledger }: WorkerContext<'_>,
     ) -> Work {
         let mut work = Work::default();
         let applied = group.state().applied_index();
-        let at_rest = self.at_rest == Some(applied) && !ledger.is_due(now);
-        let interval = if at_rest { INTERVAL_AT_REST } else { INTERVAL };
+        let idle_at = self.idle_at == Some(applied) && !ledger.is_due(now);
+        let interval = if idle_at { IDLE_INTERVAL } else { INTERVAL };
         if now.saturating_sub(self.last) < interval {
             return work;
         }
-        (self.last, self.at_rest) = (now, None);
+        (self.last, self.idle_at) = (now, None);
         #[cfg(test)]
         {
             self.turns += 1;
         }
         // Restoring a missing master takes priority over all other work.
-        if !group.node().may_serve_reads(now) || !group.mend(now) {
+        if !group.node().may_serve_reads(now) || !group.reconcile_membership(now) {
             return work;
         }
-        let founded = group.state().settings().is_some();
+        let bootstrapped = group.state().settings().is_some();
         let limits = Limits { tuning: group.state().tuning(self.limits.tuning), ..self.limits };
-        for (index, hired) in self.workers.iter_mut().enumerate() {
-            if hired.status.under_way > 0 || (hired.worker.needs_state() && !founded) {
+        for (index, slot) in self.workers.iter_mut().enumerate() {
+            if slot.status.pending > 0 || (slot.worker.needs_state() && !bootstrapped) {
                 continue;
             }
             let jobs = Jobs::default();
             let mut round =
-                Round { now, wall, group, callers, registry, sessions, awaited, ledger, limits, jobs };
-            hired.worker.work(&mut round);
-            let Jobs { commands, orders } = round.jobs;
-            hired.status.under_way = commands.len() as u64;
-            hired.status.ordered += orders.len() as u64;
+                Round { now, wall, group, versions, registry, sessions, awaited, ledger, limits, jobs };
+            slot.worker.work(&mut round);
+            let Jobs { commands, server_commands } = round.jobs;
+            slot.status.pending = commands.len() as u64;
+            slot.status.commands_sent += server_commands.len() as u64;
             work.commands.extend(commands.into_iter().map(|command| (WorkerId(index), command)));
-            work.orders.extend(orders);
+            work.server_commands.extend(server_commands);
         }
-        let under_way = self.workers.iter().any(|hired| hired.status.under_way > 0);
-        let idle = founded && !under_way && work.orders.is_empty();
-        self.at_rest = idle.then_some(applied);
+        let pending = self.workers.iter().any(|slot| slot.status.pending > 0);
+        let idle = bootstrapped && !pending && work.server_commands.is_empty();
+        self.idle_at = idle.then_some(applied);
         work
     }
 
     /// Records that a worker's proposal was applied.
     pub(crate) fn applied(&mut self, id: WorkerId, response: &Response) {
-        let Some(hired) = self.workers.get_mut(id.0) else { return };
+        let Some(slot) = self.workers.get_mut(id.0) else { return };
         match refusal(response) {
             None => {
-                hired.status.under_way = hired.status.under_way.saturating_sub(1);
-                hired.status.applied += 1;
+                slot.status.pending = slot.status.pending.saturating_sub(1);
+                slot.status.applied += 1;
             }
-            Some(why) => hired.refused(why),
+            Some(why) => slot.refused(why),
         }
     }
 
     /// Records that a worker's command was not proposed or was lost. The worker finds the work again.
     pub(crate) fn refused(&mut self, id: WorkerId, why: &Unready) {
-        if let Some(hired) = self.workers.get_mut(id.0) {
-            hired.refused(why.to_string());
+        if let Some(slot) = self.workers.get_mut(id.0) {
+            slot.refused(why.to_string());
         }
     }
 
     /// Reports that a chunkserver failed to execute a command for this chunk.
     pub(crate) fn failed(&mut self, now: Duration, chunk: ChunkId) {
-        self.workers.iter_mut().for_each(|hired| hired.worker.failed(now, chunk));
+        self.workers.iter_mut().for_each(|slot| slot.worker.failed(now, chunk));
     }
 
     /// Returns the status of each worker.
     pub(crate) fn status(&self) -> impl Iterator<Item = &WorkerStatus> {
-        self.workers.iter().map(|hired| &hired.status)
+        self.workers.iter().map(|slot| &slot.status)
     }
 }
 
-impl Hired {
+impl WorkerSlot {
     fn refused(&mut self, why: String) {
-        self.status.under_way = self.status.under_way.saturating_sub(1);
+        self.status.pending = self.status.pending.saturating_sub(1);
         self.status.refused += 1;
-        if self.status.trouble != why {
-            tracing::warn!(
-                worker = self.status.name,
-                why,
-                "a command of a worker was refused; it tries again"
-            );
+        if self.status.last_error != why {
+            tracing::warn!(worker = self.status.name, why, "a worker's proposal was refused; it will retry");
         }
-        self.status.trouble = why;
+        self.status.last_error = why;
     }
 }

@@ -20,7 +20,9 @@ use crate::group::{Proposal, Ticket};
 mod archive;
 mod balance;
 mod disks;
-mod rest;
+mod drain;
+mod quiesce;
+mod reconcile;
 mod trash;
 
 const SERVERS: [u8; 2] = [1, 2];
@@ -37,8 +39,9 @@ fn with_a_chunk_of(mut leader: Leader) -> (Leader, u64, pb::GrantWriteReply) {
     let meta = |seq| Some(pb::RequestMeta { session, seq, acked_below: seq });
     let create =
         pb::CreateRequest { meta: meta(1), parent: 1, name: "f".into(), kind: 8, ..Default::default() };
-    let inode = leader.ask(1, &create).unwrap().attr.unwrap().inode;
-    let grant = leader.ask(1, &pb::GrantWriteRequest { meta: meta(2), inode, ..Default::default() }).unwrap();
+    let inode = leader.call(1, &create).unwrap().attr.unwrap().inode;
+    let grant =
+        leader.call(1, &pb::GrantWriteRequest { meta: meta(2), inode, ..Default::default() }).unwrap();
     assert!(grant.fresh && grant.servers.len() == 2 && grant.attr.is_some_and(|attr| attr.inode == inode));
     let chunk = pb::CommittedChunk {
         index: 0,
@@ -54,7 +57,7 @@ fn with_a_chunk_of(mut leader: Leader) -> (Leader, u64, pb::GrantWriteReply) {
         chunks: vec![chunk],
         mtime_ns: None,
     };
-    assert_eq!(leader.ask(1, &commit).unwrap().attr.unwrap().content_version, 1);
+    assert_eq!(leader.call(1, &commit).unwrap().attr.unwrap().content_version, 1);
     (leader, inode, grant)
 }
 
@@ -62,7 +65,7 @@ fn report(leader: &mut Leader, server: u8, chunk: u64, in_doubt: bool) {
     let chunks = vec![pb::CopyStatus { chunk, version: 1, in_doubt, ..Default::default() }];
     let server = server.into();
     let report = pb::ChunkReportRequest { server, full: true, last: true, chunks, ..Default::default() };
-    leader.ask(100 + u64::from(server), &report).unwrap();
+    leader.call(100 + u64::from(server), &report).unwrap();
 }
 
 fn orders(leader: &mut Leader) -> Vec<(u64, pb::CopyChunk)> {
@@ -83,22 +86,22 @@ fn pass_with(leader: &mut Leader, servers: &[u8], time: Duration) {
         for server in servers.iter().copied().map(u32::from) {
             let disk = pb::DiskStatus { total_bytes: 1 << 40, free_bytes: 1 << 40, ..Default::default() };
             let beat = pb::HeartbeatRequest { server, disks: vec![disk], ..Default::default() };
-            leader.ask(100 + u64::from(server), &beat).unwrap();
+            leader.call(100 + u64::from(server), &beat).unwrap();
         }
         leader.pass(Duration::from_millis(500));
     }
 }
 
 #[test]
-fn a_copy_in_doubt_is_named_last_and_fetched_anew_from_a_whole_one_until_it_is_reported() {
+fn copy_in_doubt_is_listed_last_and_refetched() {
     let (mut leader, inode, grant) = with_a_chunk();
     let locate = pb::LocateRequest { session: 1, inode, first_index: 0, count: 1 };
-    let first = |leader: &mut Leader| leader.ask(1, &locate).unwrap().chunks[0].servers[0].server;
+    let first = |leader: &mut Leader| leader.call(1, &locate).unwrap().chunks[0].servers[0].server;
     let doubtful = u8::try_from(first(&mut leader)).unwrap();
     let whole = 3 - doubtful;
     report(&mut leader, doubtful, grant.chunk, true);
     pass(&mut leader, Duration::from_secs(1));
-    assert_eq!(orders(&mut leader), [], "of no copy is it known that it is whole");
+    assert_eq!(orders(&mut leader), [], "no copy is known to be intact");
     report(&mut leader, whole, grant.chunk, false);
     assert_eq!(first(&mut leader), u32::from(whole));
     pass(&mut leader, Duration::from_secs(1));
@@ -115,67 +118,7 @@ fn a_copy_in_doubt_is_named_last_and_fetched_anew_from_a_whole_one_until_it_is_r
 }
 
 #[test]
-fn where_all_copies_are_in_doubt_one_is_verified_and_settled_on_and_the_others_follow() {
-    let (mut leader, _, grant) = with_a_chunk();
-    [1, 2].into_iter().for_each(|server| report(&mut leader, server, grant.chunk, true));
-    pass(&mut leader, Duration::from_secs(4));
-    let verified = pushed::<pb::VerifyChunks>(&mut leader);
-    let [(server, order)] = &verified[..] else { panic!("{verified:?}") };
-    assert_eq!(order.parts, [pb::PartRef { chunk: grant.chunk, index: 0 }]);
-    let server = u8::try_from(*server).unwrap();
-    let tell = |leader: &mut Leader, version, in_doubt, verified| {
-        let copy = pb::CopyStatus { chunk: grant.chunk, version, in_doubt, verified, ..Default::default() };
-        let told = pb::ChunkReportRequest { server: server.into(), chunks: vec![copy], ..Default::default() };
-        leader.ask(100 + u64::from(server), &told).unwrap();
-        pass(leader, Duration::from_secs(4));
-    };
-    tell(&mut leader, 1, true, true);
-    let settled = pushed::<pb::SettleChunk>(&mut leader);
-    assert_eq!(settled, [(u64::from(server), pb::SettleChunk { chunk: grant.chunk, index: 0, version: 2 })]);
-    tell(&mut leader, 2, false, false);
-    let fetched = pushed::<pb::CopyChunk>(&mut leader);
-    let [(other, order)] = &fetched[..] else { panic!("{fetched:?}") };
-    assert_eq!((*other, order.version, order.replace), (u64::from(3 - server), 2, true));
-}
-
-#[test]
-fn an_administrator_has_an_older_copy_count_where_no_other_is_left() {
-    let (mut leader, _, grant) = with_a_chunk();
-    let old = pb::CopyStatus { chunk: grant.chunk, version: 0, ..Default::default() };
-    for (server, chunks) in [(1u8, vec![old]), (2, Vec::new())] {
-        let told = pb::ChunkReportRequest {
-            server: server.into(),
-            full: true,
-            last: true,
-            chunks,
-            ..Default::default()
-        };
-        leader.ask(100 + u64::from(server), &told).unwrap();
-    }
-    pass(&mut leader, Duration::from_secs(4));
-    assert_eq!(
-        pushed::<pb::SettleChunk>(&mut leader),
-        [],
-        "it lacks what is committed: nobody vouches for it"
-    );
-    let mut ask = |dry_run| {
-        leader.ask(9, &pb::RescueChunkRequest { chunk: grant.chunk, force: false, dry_run }).unwrap()
-    };
-    let (chosen, again) = (ask(true), ask(false));
-    assert_eq!((chosen.server, chosen.in_doubt), (1, false));
-    assert_eq!(chosen, again);
-    pass(&mut leader, Duration::from_secs(4));
-    let settled = pushed::<pb::SettleChunk>(&mut leader);
-    assert_eq!(settled, [(1, pb::SettleChunk { chunk: grant.chunk, index: 0, version: 2 })]);
-    let copy = pb::CopyStatus { chunk: grant.chunk, version: 2, ..Default::default() };
-    leader.ask(101, &pb::ChunkReportRequest { server: 1, chunks: vec![copy], ..Default::default() }).unwrap();
-    pass(&mut leader, Duration::from_secs(4));
-    let refused = leader.ask(9, &pb::RescueChunkRequest { chunk: grant.chunk, ..Default::default() });
-    assert!(refused.unwrap_err().to_string().contains("has a good copy"));
-}
-
-#[test]
-fn copies_and_parts_of_a_dead_chunk_are_ordered_gone_and_it_is_forgotten_once_both_are() {
+fn dead_chunk_is_dropped_after_all_deletions() {
     let (mut leader, ..) = with_a_chunk();
     let chunk = ChunkId::from_raw(99);
     // Server 1 has shard 3 and server 2 a full copy, encoded as in docs/formats/metadata-rows.md.
@@ -193,19 +136,19 @@ fn copies_and_parts_of_a_dead_chunk_are_ordered_gone_and_it_is_forgotten_once_bo
     assert_eq!(given, [(101, of_part), (102, of_copy)]);
     let gone = |leader: &mut Leader, server, lost, lost_parts| {
         let report = pb::ChunkReportRequest { server, lost, lost_parts, ..Default::default() };
-        leader.ask(100 + u64::from(server), &report).unwrap();
+        leader.call(100 + u64::from(server), &report).unwrap();
         pass(leader, Duration::from_secs(1));
         leader.core.state().dead_chunks(chunk, 9).len()
     };
-    assert_eq!(gone(&mut leader, 1, vec![99], Vec::new()), 1, "that was not the part");
+    assert_eq!(gone(&mut leader, 1, vec![99], Vec::new()), 1, "the shard is still there");
     assert_eq!(gone(&mut leader, 2, vec![99], Vec::new()), 1);
     assert_eq!(gone(&mut leader, 1, Vec::new(), vec![part]), 0);
 }
 
 #[test]
-fn after_an_upgrade_the_leader_completes_the_table_from_servers_to_chunks_by_itself() {
+fn upgrade_builds_server_to_chunk_index() {
     let old = Levels::new(Level::FIRST, Level::FIRST).unwrap();
-    let (mut leader, _, grant) = with_a_chunk_of(Leader::founded_by(old));
+    let (mut leader, _, grant) = with_a_chunk_of(Leader::bootstrapped_by(old));
     leader.core.groups.root_mut().upgrade(SUPPORTED);
     // The store already holds one more chunk than a round indexes.
     let row = |chunk: u64| {
@@ -218,7 +161,7 @@ fn after_an_upgrade_the_leader_completes_the_table_from_servers_to_chunks_by_its
     assert_eq!(leader.core.state().next_to_index(), None, "not at this level");
     let command = ClusterCommand::RaiseLevel { level: Level::IDENTITY }.into();
     let proposal = Proposal { request: None, command, ticket: Ticket(u64::MAX) };
-    leader.core.groups.root_mut().gather(proposal);
+    leader.core.groups.root_mut().enqueue(proposal);
     pass(&mut leader, Duration::from_secs(1));
     let state = leader.core.state();
     assert!(state.is_indexed());
@@ -231,7 +174,7 @@ fn after_an_upgrade_the_leader_completes_the_table_from_servers_to_chunks_by_its
 }
 
 #[test]
-fn a_chunk_in_parts_is_found_with_its_parts_and_who_wants_to_write_it_gets_a_patch() {
+fn write_to_encoded_chunk_gets_patch() {
     let (mut leader, inode, _) = with_a_chunk();
     // Chunk 99 is the file's second, with two data shards and one parity shard, encoded as in
     // docs/formats/metadata-rows.md.
@@ -242,16 +185,16 @@ fn a_chunk_in_parts_is_found_with_its_parts_and_who_wants_to_write_it_gets_a_pat
     let rows = rows.map(|(key, value)| (key, Some(value))).into();
     leader.core.state().store().write(&Batch { applied_index: 0, rows });
     let locate = |count| pb::LocateRequest { session: 1, inode, first_index: 0, count };
-    assert_eq!(leader.ask(1, &locate(1)).unwrap().chunks.len(), 1);
-    let found = leader.ask(1, &locate(2)).unwrap().chunks.pop().unwrap();
+    assert_eq!(leader.call(1, &locate(1)).unwrap().chunks.len(), 1);
+    let found = leader.call(1, &locate(2)).unwrap().chunks.pop().unwrap();
     let servers: Vec<u32> = found.servers.iter().map(|at| at.server).collect();
     assert_eq!((found.data_parts, servers), (2, vec![1, 2, 1]));
     let meta = Some(pb::RequestMeta { session: 1, seq: 4, acked_below: 4 });
     let grant = pb::GrantWriteRequest { meta, inode, index: 1, ..Default::default() };
-    let patch = leader.ask(1, &grant).unwrap();
+    let patch = leader.call(1, &grant).unwrap();
     let below = patch.below.unwrap();
     assert_eq!((patch.data_parts, below.patched, below.chunk.as_deref()), (0, vec![], Some(&found)));
-    assert_eq!(leader.ask(1, &locate(2)).unwrap().chunks[1], found, "nothing of it is committed");
+    assert_eq!(leader.call(1, &locate(2)).unwrap().chunks[1], found, "nothing of it is committed");
 
     let written = vec![pb::ByteRange { from: 3, to: 5 }];
     let chunk = pb::CommittedChunk {
@@ -264,15 +207,15 @@ fn a_chunk_in_parts_is_found_with_its_parts_and_who_wants_to_write_it_gets_a_pat
     let meta = Some(pb::RequestMeta { session: 1, seq: 5, acked_below: 5 });
     let size_at_least = (64 << 20) + 10;
     let commit = pb::CommitWriteRequest { meta, inode, size_at_least, chunks: vec![chunk], mtime_ns: None };
-    leader.ask(1, &commit).unwrap();
-    let both = leader.ask(1, &locate(2)).unwrap().chunks.pop().unwrap();
+    leader.call(1, &commit).unwrap();
+    let both = leader.call(1, &locate(2)).unwrap().chunks.pop().unwrap();
     assert_eq!((both.chunk, both.data_parts), (patch.chunk, 0));
     let below = both.below.unwrap();
     assert_eq!((below.patched, below.chunk.map(|parts| parts.chunk)), (written, Some(99)));
 }
 
 #[test]
-fn a_grant_drops_no_server_while_only_those_that_are_down_would_stay() {
+fn grant_keeps_servers_if_only_down_ones_remain() {
     let (mut leader, inode, first) = with_a_chunk();
     for server in SERVERS {
         report(&mut leader, server, first.chunk, false);
@@ -282,14 +225,14 @@ fn a_grant_drops_no_server_while_only_those_that_are_down_would_stay() {
         seq += 1;
         let meta = Some(pb::RequestMeta { session, seq, acked_below: seq });
         let failed_servers = vec![failed];
-        leader.ask(1, &pb::GrantWriteRequest { meta, inode, failed_servers, ..Default::default() }).unwrap()
+        leader.call(1, &pb::GrantWriteRequest { meta, inode, failed_servers, ..Default::default() }).unwrap()
     };
     let lease = pb::RequestMeta { session, seq: 10, acked_below: 10 };
-    leader.ask(1, &pb::GrantWriteRequest { meta: Some(lease), inode, ..Default::default() }).unwrap();
+    leader.call(1, &pb::GrantWriteRequest { meta: Some(lease), inode, ..Default::default() }).unwrap();
     leader.core.closed(leader.now, framed(102));
     let kept = grant(&mut leader, 1);
     assert_eq!((kept.chunk, kept.version, kept.servers.len()), (first.chunk, 3, 2));
-    assert_eq!(kept.servers[0].server, 1, "who is up is named first");
+    assert_eq!(kept.servers[0].server, 1, "servers that are up come first");
     let dropped = grant(&mut leader, 2);
     assert_eq!((dropped.version, dropped.servers.len(), dropped.fresh), (4, 1, false));
     let last = grant(&mut leader, 1);
@@ -297,12 +240,12 @@ fn a_grant_drops_no_server_while_only_those_that_are_down_would_stay() {
 }
 
 #[test]
-fn workers_that_have_found_nothing_to_do_look_around_rarely_until_something_changes() {
+fn idle_workers_poll_slowly() {
     let (mut leader, ..) = with_a_chunk();
     let turns = |leader: &mut Leader, time: Duration| {
-        let before = leader.core.desk.turns_of_workers();
+        let before = leader.core.service.turns_of_workers();
         leader.pass(time);
-        leader.core.desk.turns_of_workers() - before
+        leader.core.service.turns_of_workers() - before
     };
     leader.pass(Duration::from_secs(9));
     assert_eq!(turns(&mut leader, Duration::from_secs(2)), 4);
@@ -322,17 +265,17 @@ fn pushed<R: Rpc>(leader: &mut Leader) -> Vec<(u64, R)> {
 fn verified(leader: &mut Leader, server: u8, chunk: u64) {
     let chunks = vec![pb::CopyStatus { chunk, version: 1, verified: true, ..Default::default() }];
     let report = pb::ChunkReportRequest { server: server.into(), chunks, ..Default::default() };
-    leader.ask(100 + u64::from(server), &report).unwrap();
+    leader.call(100 + u64::from(server), &report).unwrap();
 }
 
 fn health(leader: &mut Leader) -> (Vec<(u32, u32, u64)>, Vec<u64>) {
-    let reply = leader.ask(1, &pb::ChunkHealthRequest {}).unwrap();
+    let reply = leader.call(1, &pb::ChunkHealthRequest {}).unwrap();
     let matrix = reply.matrix.iter().map(|count| (count.wanted, count.live, count.chunks)).collect();
     (matrix, reply.conditions.iter().map(|count| count.chunks).collect())
 }
 
 #[test]
-fn a_lost_copy_is_made_again_on_another_server_and_the_one_that_comes_back_goes_by_the_rule() {
+fn lost_copy_is_re_replicated_and_surplus_removed() {
     let (mut leader, _, grant) = with_a_chunk();
     let chunk = grant.chunk;
     assert_eq!(leader.serve_chunks(3), 3);
@@ -340,7 +283,7 @@ fn a_lost_copy_is_made_again_on_another_server_and_the_one_that_comes_back_goes_
         report(&mut leader, server, chunk, false);
     }
     let nothing = pb::ChunkReportRequest { server: 3, full: true, last: true, ..Default::default() };
-    leader.ask(103, &nothing).unwrap();
+    leader.call(103, &nothing).unwrap();
     pass_with(&mut leader, &[1, 2, 3], Duration::from_secs(4));
     assert_eq!(health(&mut leader), (vec![(2, 2, 1)], vec![0; 6]));
     let servers = |leader: &Leader| -> Vec<u32> {
@@ -382,14 +325,14 @@ fn a_lost_copy_is_made_again_on_another_server_and_the_one_that_comes_back_goes_
     let order = pb::QuarantineChunks { copies, keep_s: 24 * 3600 };
     assert_eq!(pushed::<pb::QuarantineChunks>(&mut leader), [(2, order)]);
     let lost = pb::ChunkReportRequest { server: 2, lost: vec![chunk], ..Default::default() };
-    leader.ask(102, &lost).unwrap();
+    leader.call(102, &lost).unwrap();
     pass_with(&mut leader, &[1, 2, 3], Duration::from_secs(61));
     assert_eq!(health(&mut leader), (vec![(2, 2, 1)], vec![0; 6]));
     assert_eq!(pushed::<pb::QuarantineChunks>(&mut leader), []);
 }
 
 #[test]
-fn chunks_that_no_file_has_wait_in_quarantine_for_a_week_and_those_of_a_later_state_are_left_alone() {
+fn unknown_chunks_are_quarantined_unless_newer() {
     let (mut leader, _, grant) = with_a_chunk();
     let (known, later) = (grant.chunk, grant.chunk + 1000);
     let unknown = grant.chunk - 1;
@@ -404,75 +347,36 @@ fn chunks_that_no_file_has_wait_in_quarantine_for_a_week_and_those_of_a_later_st
             chunks,
             ..Default::default()
         };
-        leader.ask(100 + u64::from(server), &report).unwrap();
+        leader.call(100 + u64::from(server), &report).unwrap();
     }
     pass(&mut leader, Duration::from_secs(5));
     let orders = pushed::<pb::QuarantineChunks>(&mut leader);
     let condemned = |(_, order): &(u64, pb::QuarantineChunks)| (order.copies[0].chunk, order.keep_s);
     assert_eq!(orders.iter().map(condemned).collect::<Vec<_>>(), [(unknown, 7 * 24 * 3600); 2]);
     let listed = pb::ListChunksRequest { only: known, ..Default::default() };
-    let shown = leader.ask(1, &listed).unwrap().chunks;
+    let shown = leader.call(1, &listed).unwrap().chunks;
     assert_eq!((shown[0].inode, shown[0].live, shown[0].copies.len()), (grant.attr.unwrap().inode, 2, 2));
 }
 
 #[test]
-fn the_chunks_of_a_file_are_listed_from_a_place_in_it_on() {
+fn file_chunks_are_listed_from_index() {
     let (mut leader, inode, grant) = with_a_chunk();
     let mut listed = |inode, from_index| {
         let request = pb::ListChunksRequest { inode, from_index, limit: 1, ..Default::default() };
-        let reply = leader.ask(1, &request).unwrap();
+        let reply = leader.call(1, &request).unwrap();
         (reply.chunks.iter().map(|it| it.chunk).collect::<Vec<_>>(), reply.end)
     };
     assert_eq!(listed(inode, 0), (vec![grant.chunk], false));
     assert_eq!(listed(inode, 1), (vec![], true));
-    let nobody = pb::ListChunksRequest { inode: inode + 99, ..Default::default() };
-    assert!(leader.ask(1, &nobody).is_err());
-}
-
-#[test]
-fn copies_that_were_written_a_moment_ago_are_not_called_lost_before_their_servers_had_time_to_tell() {
-    let (mut leader, _, grant) = with_a_chunk();
-    let shown = |leader: &mut Leader| {
-        let asked = pb::ListChunksRequest { only: grant.chunk, ..Default::default() };
-        let chunk = leader.ask(1, &asked).unwrap().chunks.remove(0);
-        let states: Vec<_> = chunk.copies.iter().map(|copy| copy.state.clone()).collect();
-        (states.join(" "), chunk.live, chunk.conditions)
-    };
-    for server in SERVERS.map(u32::from) {
-        let nothing = pb::ChunkReportRequest { server, full: true, last: true, ..Default::default() };
-        leader.ask(100 + u64::from(server), &nothing).unwrap();
-    }
-    pass(&mut leader, Duration::from_secs(1));
-    assert_eq!(shown(&mut leader), ("unreported unreported".into(), 2, vec![]));
-    assert_eq!(health(&mut leader), (vec![(2, 2, 1)], vec![0; 6]));
-    tell(&mut leader, 1, grant.chunk, 1, false);
-    pass(&mut leader, Duration::from_secs(4));
-    let missed = pb::ChunkCondition::Endangered.into();
-    assert_eq!(shown(&mut leader), ("good".into(), 1, vec![missed]), "by now the other would have told");
-}
-
-#[test]
-fn a_copy_of_which_its_server_had_no_time_to_tell_is_not_struck_off_because_another_has() {
-    let (mut leader, _, grant) = with_a_chunk();
-    let counted = |leader: &Leader| {
-        let row = leader.core.state().chunk(ChunkId::from_raw(grant.chunk)).unwrap();
-        row.layout.copies().unwrap().len()
-    };
-    report(&mut leader, 1, grant.chunk, false);
-    // This report was built before the chunk was written.
-    let nothing = pb::ChunkReportRequest { server: 2, full: true, last: true, ..Default::default() };
-    leader.ask(102, &nothing).unwrap();
-    pass(&mut leader, Duration::from_secs(2));
-    assert_eq!(counted(&leader), 2);
-    pass(&mut leader, Duration::from_secs(3));
-    assert_eq!(counted(&leader), 1, "by now it would have told");
+    let unknown = pb::ListChunksRequest { inode: inode + 99, ..Default::default() };
+    assert!(leader.call(1, &unknown).is_err());
 }
 
 /// Reports that the copy on `server` has this version.
-fn tell(leader: &mut Leader, server: u8, chunk: u64, version: u32, verified: bool) {
+fn report_copy(leader: &mut Leader, server: u8, chunk: u64, version: u32, verified: bool) {
     let chunks = vec![pb::CopyStatus { chunk, version, verified, ..Default::default() }];
     let report = pb::ChunkReportRequest { server: server.into(), chunks, ..Default::default() };
-    leader.ask(100 + u64::from(server), &report).unwrap();
+    leader.call(100 + u64::from(server), &report).unwrap();
 }
 
 /// Returns a chunk whose writer has died, and the server that readers try first.
@@ -482,7 +386,7 @@ fn with_a_dead_writer() -> (Leader, u64, pb::GrantWriteReply, u8) {
         report(&mut leader, server, grant.chunk, false);
     }
     let lease = pb::RequestMeta { session: 1, seq: 4, acked_below: 4 };
-    leader.ask(1, &pb::GrantWriteRequest { meta: Some(lease), inode, ..Default::default() }).unwrap();
+    leader.call(1, &pb::GrantWriteRequest { meta: Some(lease), inode, ..Default::default() }).unwrap();
     close(&mut leader, 1, 5);
     let row = leader.core.state().chunk(ChunkId::from_raw(grant.chunk)).unwrap();
     assert!(row.differs && row.granted.raw() == 2 && row.committed.raw() == 1);
@@ -492,89 +396,7 @@ fn with_a_dead_writer() -> (Leader, u64, pb::GrantWriteReply, u8) {
 
 fn close(leader: &mut Leader, session: u64, seq: u64) {
     let meta = Some(pb::RequestMeta { session, seq, acked_below: seq });
-    leader.ask(1, &pb::CloseSessionRequest { meta }).unwrap();
-}
-
-#[test]
-fn copies_that_a_dead_writer_left_are_made_like_the_first_good_one_once_that_is_verified() {
-    let (mut leader, _, grant, first) = with_a_dead_writer();
-    let (chunk, other) = (grant.chunk, 3 - first);
-    pass(&mut leader, Duration::from_secs(4));
-    let whole = pb::PartRef { chunk, index: 0 };
-    let asked = pushed::<pb::VerifyChunks>(&mut leader);
-    assert_eq!(asked, [(first.into(), pb::VerifyChunks { parts: vec![whole] })]);
-    tell(&mut leader, first, chunk, 1, true);
-    pass(&mut leader, Duration::from_secs(4));
-    let settled = pushed::<pb::SettleChunk>(&mut leader);
-    assert_eq!(settled, [(first.into(), pb::SettleChunk { chunk, index: 0, version: 3 })]);
-    tell(&mut leader, first, chunk, 3, false);
-    pass(&mut leader, Duration::from_secs(1));
-    let fetched = pushed::<pb::CopyChunk>(&mut leader);
-    let [(to, order)] = &fetched[..] else { panic!("{fetched:?}") };
-    assert_eq!((*to, order.version, &order.source), (other.into(), 3, &format!("s{first}:1")));
-    tell(&mut leader, other, chunk, 3, true);
-    pass(&mut leader, Duration::from_secs(4));
-    let row = leader.core.state().chunk(ChunkId::from_raw(chunk)).unwrap();
-    assert!(!row.differs && row.committed.raw() == 3 && row.granted.raw() == 3);
-    assert_eq!(health(&mut leader), (vec![(2, 2, 1)], vec![0; 6]));
-}
-
-/// The version would belong to the writer, whose copies may also differ.
-#[test]
-fn a_version_that_a_writer_has_taken_meanwhile_settles_nothing() {
-    let (mut leader, inode, grant, first) = with_a_dead_writer();
-    let chunk = grant.chunk;
-    pass(&mut leader, Duration::from_secs(4));
-    let session = leader.open(2);
-    tell(&mut leader, first, chunk, 1, true);
-
-    // The leader plans to issue version 3 while a grant of the same version is being proposed.
-    let meta = Some(pb::RequestMeta { session, seq: 1, acked_below: 1 });
-    let request = pb::GrantWriteRequest { meta, inode, ..Default::default() };
-    let header = Header { kind: pb::GrantWriteRequest::KIND, request: 1, ..Header::default() };
-    leader.core.request(
-        leader.now,
-        &principal(Role::Client),
-        framed(2),
-        header,
-        request.encode_to_vec().into(),
-    );
-    for _ in 0..60 {
-        leader.now.mono += MasterCore::next_tick();
-        leader.core.tick(leader.now);
-    }
-    assert_eq!(leader.pass(Duration::from_millis(100)).len(), 1, "the grant is answered");
-    let row = |leader: &Leader| leader.core.state().chunk(ChunkId::from_raw(chunk)).unwrap();
-    assert!(row(&leader).lease.is_some() && row(&leader).granted.raw() == 3, "{:?}", row(&leader));
-    let refused = leader.ask(1, &pb::ClusterStatusRequest {}).unwrap().workers;
-    assert!(refused.iter().any(|worker| worker.name == "heal" && worker.refused == 1), "{refused:?}");
-
-    // The writer writes to one copy and dies.
-    for server in SERVERS {
-        tell(&mut leader, server, chunk, 3, false);
-    }
-    close(&mut leader, session, 2);
-    pass(&mut leader, Duration::from_secs(4));
-    assert!(row(&leader).differs && row(&leader).committed.raw() == 1, "{:?}", row(&leader));
-    tell(&mut leader, first, chunk, 3, true);
-    pass(&mut leader, Duration::from_secs(4));
-    assert_eq!(pushed::<pb::SettleChunk>(&mut leader).last().map(|(_, order)| order.version), Some(4));
-}
-
-#[test]
-fn a_copy_that_a_server_has_no_more_when_it_tells_of_all_is_not_waited_for() {
-    let (mut leader, ..) = with_a_chunk();
-    // The chunk id belongs to no file, as after a lost log entry.
-    let unknown = pb::CopyStatus { chunk: 0, version: 1, ..Default::default() };
-    let full =
-        |chunks| pb::ChunkReportRequest { server: 1, full: true, last: true, chunks, ..Default::default() };
-    leader.ask(101, &full(vec![unknown])).unwrap();
-    pass(&mut leader, Duration::from_secs(1));
-    let ask = |leader: &mut Leader| leader.ask(1, &pb::ChunkHealthRequest {}).unwrap();
-    assert_eq!((ask(&mut leader).unknown, pushed::<pb::QuarantineChunks>(&mut leader).len()), (1, 1));
-    leader.ask(101, &full(Vec::new())).unwrap();
-    pass(&mut leader, Duration::from_secs(62));
-    assert_eq!((ask(&mut leader).unknown, pushed::<pb::QuarantineChunks>(&mut leader).len()), (0, 0));
+    leader.call(1, &pb::CloseSessionRequest { meta }).unwrap();
 }
 
 /// Returns three servers and a chunk stored on the first two.
@@ -585,7 +407,7 @@ fn with_three_servers() -> (Leader, u64) {
         report(&mut leader, server, grant.chunk, false);
     }
     let nothing = pb::ChunkReportRequest { server: 3, full: true, last: true, ..Default::default() };
-    leader.ask(103, &nothing).unwrap();
+    leader.call(103, &nothing).unwrap();
     pass_with(&mut leader, &[1, 2, 3], Duration::from_secs(4));
     (leader, grant.chunk)
 }
@@ -593,91 +415,12 @@ fn with_three_servers() -> (Leader, u64) {
 fn set_mode(leader: &mut Leader, server: u32, mode: pb::ServerMode, maintenance_s: u64) {
     let mode = mode.into();
     let request = pb::SetServerModeRequest { server, mode, maintenance_s, ..Default::default() };
-    leader.ask(1, &request).unwrap();
+    leader.call(1, &request).unwrap();
 }
 
 /// Returns the mode of server 2, and whether no chunk lists a copy on it.
 fn second(leader: &mut Leader) -> (pb::ServerMode, Option<bool>) {
-    let status = leader.ask(1, &pb::ClusterStatusRequest {}).unwrap();
+    let status = leader.call(1, &pb::ClusterStatusRequest {}).unwrap();
     let second = status.servers.iter().find(|it| it.id == 2).unwrap();
     (second.mode(), second.empty)
-}
-
-#[test]
-fn a_server_that_is_drained_keeps_its_copy_until_another_has_it_verified_and_gets_no_new_one() {
-    let (mut leader, chunk) = with_three_servers();
-    assert_eq!(second(&mut leader), (pb::ServerMode::Normal, Some(false)));
-    set_mode(&mut leader, 2, pb::ServerMode::Draining, 0);
-    pass_with(&mut leader, &[1, 2, 3], Duration::from_secs(1));
-    assert_eq!(second(&mut leader), (pb::ServerMode::Draining, Some(false)));
-    assert_eq!(health(&mut leader), (vec![(2, 2, 1)], vec![0, 0, 0, 0, 0, 1]));
-    let given = pushed::<pb::CopyChunk>(&mut leader);
-    assert_eq!(given.iter().map(|(server, order)| (*server, order.chunk)).collect::<Vec<_>>(), [(3, chunk)]);
-    pass_with(&mut leader, &[1, 2, 3], Duration::from_secs(2));
-    assert_eq!(second(&mut leader).1, Some(false), "the other copy is not there yet");
-
-    // The remaining copies are verified before one is removed.
-    verified(&mut leader, 3, chunk);
-    pass_with(&mut leader, &[1, 2, 3], Duration::from_secs(5));
-    assert_eq!(second(&mut leader).1, Some(false));
-    let asked: Vec<u64> = pushed::<pb::VerifyChunks>(&mut leader).iter().map(|(server, _)| *server).collect();
-    assert_eq!(asked, [1]);
-    verified(&mut leader, 1, chunk);
-    pass_with(&mut leader, &[1, 2, 3], Duration::from_secs(5));
-    assert_eq!(second(&mut leader), (pb::ServerMode::Draining, Some(true)));
-    let gone = pushed::<pb::QuarantineChunks>(&mut leader);
-    assert_eq!(gone.iter().map(|(server, _)| *server).collect::<Vec<_>>(), [2]);
-
-    // The server can be removed from the cluster once it is down.
-    let forget = pb::ForgetServerRequest { server: 2 };
-    let refused = leader.ask(1, &forget).unwrap_err().to_string();
-    assert!(refused.contains("is up: stop it first"), "{refused}");
-    pass_with(&mut leader, &[1, 3], Duration::from_secs(5));
-    leader.ask(1, &forget).unwrap();
-    let status = leader.ask(1, &pb::ClusterStatusRequest {}).unwrap();
-    assert_eq!(status.servers.iter().map(|it| it.id).collect::<Vec<_>>(), [1, 3]);
-}
-
-#[test]
-fn a_server_is_not_drained_without_force_where_its_copies_have_nowhere_to_go() {
-    let (mut leader, _, grant) = with_a_chunk();
-    let mut request =
-        pb::SetServerModeRequest { server: 2, mode: pb::ServerMode::Draining.into(), ..Default::default() };
-    let early = leader.ask(1, &request);
-    assert!(matches!(early, Err(CallError::Unavailable { .. })), "nobody knows what it has: {early:?}");
-    report(&mut leader, 2, grant.chunk, false);
-    let refused = leader.ask(1, &request).unwrap_err().to_string();
-    assert!(refused.contains("class default (2) needs it"), "{refused}");
-    request.dry_run = true;
-    assert_eq!(leader.ask(1, &request).unwrap().warnings.len(), 1, "nothing is of class 2CP");
-    (request.dry_run, request.force) = (false, true);
-    leader.ask(1, &request).unwrap();
-    assert_eq!(second(&mut leader).0, pb::ServerMode::Draining);
-    let no_such = pb::SetServerModeRequest { server: 9, ..request };
-    assert!(leader.ask(1, &no_such).unwrap_err().to_string().contains("there is no chunkserver 9"));
-    let forget = leader.ask(1, &pb::ForgetServerRequest { server: 9 });
-    assert!(forget.unwrap_err().to_string().contains("there is no chunkserver 9"));
-}
-
-#[test]
-fn copies_on_a_server_in_maintenance_are_not_made_again_until_its_time_is_up() {
-    let (mut leader, chunk) = with_three_servers();
-    let mut request = pb::SetServerModeRequest {
-        server: 2,
-        mode: pb::ServerMode::Maintenance.into(),
-        maintenance_s: 0,
-        ..Default::default()
-    };
-    assert!(leader.ask(1, &request).is_err(), "without an end");
-    request.maintenance_s = 120;
-    leader.ask(1, &request).unwrap();
-    pass_with(&mut leader, &[1, 3], Duration::from_secs(110));
-    assert_eq!(second(&mut leader), (pb::ServerMode::Maintenance, Some(false)));
-    assert_eq!(pushed::<pb::CopyChunk>(&mut leader), []);
-    let forget = leader.ask(1, &pb::ForgetServerRequest { server: 2 }).unwrap_err().to_string();
-    assert!(forget.contains("chunks count copies"), "{forget}");
-    pass_with(&mut leader, &[1, 3], Duration::from_secs(15));
-    assert_eq!(second(&mut leader).0, pb::ServerMode::Normal);
-    let given = pushed::<pb::CopyChunk>(&mut leader);
-    assert_eq!(given.iter().map(|(server, order)| (*server, order.chunk)).collect::<Vec<_>>(), [(3, chunk)]);
 }

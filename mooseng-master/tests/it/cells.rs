@@ -5,7 +5,7 @@ use std::fs;
 use mooseng_protocol::pb;
 use mooseng_types::{CellId, InodeId, SessionId};
 
-use crate::world::{Client, World};
+use crate::cluster::{Client, TestCluster};
 
 const CELLS: u16 = 3;
 
@@ -18,8 +18,8 @@ struct User {
 }
 
 impl User {
-    fn new(world: &World, cell: u16) -> Self {
-        let mut client = world.client();
+    fn new(cluster: &TestCluster, cell: u16) -> Self {
+        let mut client = cluster.client();
         let cell = CellId::from_raw(cell);
         client.become_client(cell.raw() as u8);
         let open = pb::OpenSessionRequest {
@@ -51,14 +51,14 @@ impl User {
     }
 }
 
-fn users(world: &World) -> Vec<User> {
-    (0..CELLS).map(|cell| User::new(world, cell)).collect()
+fn users(cluster: &TestCluster) -> Vec<User> {
+    (0..CELLS).map(|cell| User::new(cluster, cell)).collect()
 }
 
 #[test]
-fn each_cell_has_its_files_and_ids_and_all_are_there_after_the_masters_have_started_again() {
-    let mut world = World::with_cells(3, CELLS);
-    let mut users = users(&world);
+fn cells_are_independent_and_survive_restart() {
+    let mut cluster = TestCluster::with_cells(3, CELLS);
+    let mut users = users(&cluster);
     let made: Vec<u64> = users.iter_mut().map(|user| user.create("d")).collect();
     let cells: Vec<CellId> = made.iter().map(|inode| InodeId::from_raw(*inode).cell()).collect();
     assert_eq!(cells, (0..CELLS).map(CellId::from_raw).collect::<Vec<_>>());
@@ -66,48 +66,48 @@ fn each_cell_has_its_files_and_ids_and_all_are_there_after_the_masters_have_star
     assert_eq!(users[0].lookup("only here"), None);
     let status = users[0].client.call(&pb::ClusterStatusRequest {}).unwrap();
     assert_eq!(status.cells.iter().map(|cell| cell.cell).collect::<Vec<_>>(), [0, 1, 2]);
-    (1..=3).for_each(|id| world.stop(id));
-    (1..=3).for_each(|id| world.start(id));
+    (1..=3).for_each(|id| cluster.stop(id));
+    (1..=3).for_each(|id| cluster.start(id));
     for (user, inode) in users.iter_mut().zip(made) {
-        user.client = world.client();
+        user.client = cluster.client();
         assert_eq!(user.lookup("d"), Some(inode));
     }
     assert!(users[1].lookup("only here").is_some());
 }
 
 #[test]
-fn a_master_that_was_away_gets_a_snapshot_of_each_cell_that_it_lacks_too_much_of() {
-    let mut world = World::with_cells(3, CELLS);
-    let mut users = users(&world);
+fn lagging_master_gets_snapshot_per_cell() {
+    let mut cluster = TestCluster::with_cells(3, CELLS);
+    let mut users = users(&cluster);
     for user in &mut users {
         user.create("before");
     }
-    world.stop(3);
+    cluster.stop(3);
     // The log retains only a few KiB per group.
     for number in 0..400 {
         users[1].create(&format!("while it was away {number}"));
     }
     users[2].create("while it was away");
-    world.start(3);
-    let store = world.data(3).join("cell-0001/store.current");
-    world.until("the snapshot has taken its place", || fs::read_to_string(&store).is_ok());
-    world.until("it has all", || {
-        let mut third = world.client_of(3);
+    cluster.start(3);
+    let store = cluster.data(3).join("cell-0001/store.current");
+    cluster.until("the snapshot has taken its place", || fs::read_to_string(&store).is_ok());
+    cluster.until("it has all", || {
+        let mut third = cluster.client_of(3);
         let of = |status: &pb::ClusterStatusReply| -> Vec<u64> {
             status.cells.iter().map(|cell| cell.applied_index).collect()
         };
         let ask = pb::ClusterStatusRequest {};
-        let first = world.client_of(1).call(&ask).unwrap();
+        let first = cluster.client_of(1).call(&ask).unwrap();
         of(&first).iter().zip(of(&third.call(&ask).unwrap())).all(|(first, third)| third + 1 >= *first)
     });
 }
 
 #[test]
-fn a_master_whose_configuration_leaves_out_a_cell_that_is_in_its_log_does_not_start() {
-    let mut world = World::with_cells(1, 2);
-    drop(User::new(&world, 1));
-    world.stop(1);
-    world.cells = 1;
-    let refused = format!("{:#}", world.try_start(1).unwrap_err());
+fn missing_cell_in_config_prevents_start() {
+    let mut cluster = TestCluster::with_cells(1, 2);
+    drop(User::new(&cluster, 1));
+    cluster.stop(1);
+    cluster.cells = 1;
+    let refused = format!("{:#}", cluster.try_start(1).unwrap_err());
     assert!(refused.contains("cell") && refused.contains("`cells`"), "{refused}");
 }

@@ -115,8 +115,8 @@ async fn works(master: &Master) {
     let status = AdminClient::new(channel.clone()).cluster_status(pb::ClusterStatusRequest {}).await.unwrap();
     let status = status.into_inner();
     assert_eq!(status.masters[0].role, "leader");
-    let door = Snapshot::from(status.door.unwrap());
-    let passed = |kind| door.of(kind).map(|row| (row.requests, row.refused, row.under_way()));
+    let metrics = Snapshot::from(status.door.unwrap());
+    let passed = |kind| metrics.of(kind).map(|row| (row.requests, row.refused, row.under_way()));
     assert_eq!(passed(pb::CreateRequest::KIND), Some((3, 1, 0)));
     assert_eq!(passed(pb::LookupRequest::KIND), Some((2, 1, 0)));
     // The facade is unauthenticated, so callers have only the client role.
@@ -126,7 +126,7 @@ async fn works(master: &Master) {
 }
 
 #[test]
-fn grpc_gives_the_same_answers_as_frames() {
+fn grpc_matches_framed_replies() {
     let master = Master::start();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(works(&master));

@@ -10,7 +10,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::{FrameStream, Mux};
 use mooseng_types::{FileKind, FsError};
 
-use crate::world::{Client, World, caller, hello, saying};
+use crate::cluster::{Client, TestCluster, caller, hello, saying};
 
 pub(crate) fn open_session(client: &mut Client, id: u8) -> u64 {
     client.become_client(id);
@@ -50,39 +50,39 @@ pub(crate) fn names(client: &mut Client) -> Vec<String> {
 }
 
 #[test]
-fn a_lone_master_keeps_everything_over_a_restart() {
-    let mut world = World::new(1);
-    let mut client = world.client();
+fn single_master_survives_restart() {
+    let mut cluster = TestCluster::new(1);
+    let mut client = cluster.client();
     let session = open_session(&mut client, 1);
     client.call(&mkdir(session, 1, "a")).unwrap();
-    world.stop(1);
-    world.start(1);
-    let mut client = world.client();
+    cluster.stop(1);
+    cluster.start(1);
+    let mut client = cluster.client();
     assert_eq!(names(&mut client), ["a"]);
     let refused = client.call(&mkdir(session, 2, "a")).unwrap_err();
     assert!(matches!(refused, CallError::Refused(FsError::Exists)), "{refused}");
 }
 
 #[test]
-fn a_request_sent_again_to_the_next_leader_is_done_once() {
-    let mut world = World::new(3);
-    let mut client = world.client();
+fn retry_after_failover_runs_once() {
+    let mut cluster = TestCluster::new(3);
+    let mut client = cluster.client();
     let session = open_session(&mut client, 1);
     for seq in 1..=50 {
         client.call(&mkdir(session, seq, &format!("d{seq}"))).unwrap();
     }
     let first = client.call(&mkdir(session, 51, "again")).unwrap();
     let leader = client.leader();
-    world.stop(leader);
+    cluster.stop(leader);
     let second = client.call(&mkdir(session, 51, "again")).unwrap();
     let stored = first.attr.map(|attr| pb::Attr { bare: false, ..attr });
-    assert_eq!(second.attr, stored, "the answer is the stored one, not EEXIST");
+    assert_eq!(second.attr, stored, "the reply is the stored one, not EEXIST");
     assert_ne!(client.leader(), leader);
     assert_eq!(names(&mut client).len(), 51);
     // The old leader returns and catches up. Another master then stops, so the majority depends on the old leader.
-    world.start(leader);
+    cluster.start(leader);
     let next = client.leader();
-    world.stop(next);
+    cluster.stop(next);
     client.call(&mkdir(session, 52, "later")).unwrap();
     assert_eq!(names(&mut client).len(), 52);
     let check = client.call(&pb::CheckRequest {}).unwrap();
@@ -90,62 +90,62 @@ fn a_request_sent_again_to_the_next_leader_is_done_once() {
 }
 
 #[test]
-fn without_a_majority_nothing_is_acknowledged() {
-    let mut world = World::new(3);
-    let mut client = world.client();
+fn nothing_is_acknowledged_without_majority() {
+    let mut cluster = TestCluster::new(3);
+    let mut client = cluster.client();
     let session = open_session(&mut client, 1);
     let leader = client.leader();
     for id in (1..=3).filter(|id| *id != leader) {
-        world.stop(id);
+        cluster.stop(id);
     }
     let second = Duration::from_secs(1);
     let (mut stream, _) =
-        FrameStream::connect(&world.address(leader), &caller(Role::Client), second).unwrap();
+        FrameStream::connect(&cluster.address(leader), &caller(Role::Client), second).unwrap();
     let error = stream.call(&mkdir(session, 1, "lost?"), &[], second).unwrap_err();
     assert!(error.is_retryable(), "{error}");
     for id in (1..=3).filter(|id| *id != leader) {
-        world.start(id);
+        cluster.start(id);
     }
     client.call(&mkdir(session, 1, "lost?")).unwrap();
     assert_eq!(names(&mut client), ["lost?"]);
 }
 
 #[test]
-fn another_clusters_client_is_turned_away() {
-    let world = World::new(1);
+fn foreign_cluster_client_is_refused() {
+    let cluster = TestCluster::new(1);
     let foreign = saying(pb::Hello { cluster_id: vec![9; 16].into(), ..hello(Role::Client) });
-    let error = FrameStream::connect(&world.address(1), &foreign, Duration::from_secs(5)).unwrap_err();
+    let error = FrameStream::connect(&cluster.address(1), &foreign, Duration::from_secs(5)).unwrap_err();
     assert!(error.to_string().contains("another cluster"), "{error}");
 }
 
 #[test]
-fn a_listening_session_hears_of_the_new_leader() {
-    let mut world = World::new(3);
-    let mut client = world.client();
+fn session_is_notified_of_new_leader() {
+    let mut cluster = TestCluster::new(3);
+    let mut client = cluster.client();
     let session = open_session(&mut client, 1);
     let leader = client.leader();
-    let (heard, news) = sync_channel(16);
+    let (heard, events) = sync_channel(16);
     let second = Duration::from_secs(1);
     let listen = |id: u64| {
         let heard = heard.clone();
         let listener = saying(pb::Hello { node_id: session, ..hello(Role::Client) });
         let on_push = move |kind, body| drop(heard.try_send((id, kind, body)));
-        Mux::connect(&world.address(id), &listener, second, on_push).unwrap().0
+        Mux::connect(&cluster.address(id), &listener, second, on_push).unwrap().0
     };
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     let connections: Vec<_> = others.iter().map(|id| listen(*id)).collect();
-    world.stop(leader);
-    let (from, kind, body) = news.recv_timeout(Duration::from_secs(10)).unwrap();
+    cluster.stop(leader);
+    let (from, kind, body) = events.recv_timeout(Duration::from_secs(10)).unwrap();
     assert_eq!(kind, pb::LeaderChanged::KIND);
-    let told = <pb::LeaderChanged as prost::Message>::decode(body).unwrap();
-    assert_eq!(told.leader_address, world.address(from));
+    let pushed = <pb::LeaderChanged as prost::Message>::decode(body).unwrap();
+    assert_eq!(pushed.leader_address, cluster.address(from));
     drop(connections);
 }
 
 #[test]
-fn a_mount_that_is_back_ends_the_session_it_left_behind() {
-    let world = World::new(1);
-    let mut client = world.client();
+fn remount_ends_previous_session() {
+    let cluster = TestCluster::new(1);
+    let mut client = cluster.client();
     let open = |id: u8, replaces| pb::OpenSessionRequest {
         client_id: vec![id; 16].into(),
         name: "host:/mnt".into(),
@@ -156,26 +156,26 @@ fn a_mount_that_is_back_ends_the_session_it_left_behind() {
     let first = client.call(&open(1, true)).unwrap().session;
     client.call(&mkdir(first, 1, "a")).unwrap();
     // The first session's connection closes, as if its process had died.
-    client = world.client();
+    client = cluster.client();
     client.become_client(2);
-    let stranger = client.call(&open(2, false)).unwrap().session;
+    let outsider = client.call(&open(2, false)).unwrap().session;
     client.become_client(1);
     client.call(&mkdir(first, 2, "b")).unwrap();
-    client = world.client();
+    client = cluster.client();
     client.become_client(3);
     client.call(&open(3, true)).unwrap();
     // A live mount with the same name would have time to respond.
     client.wait_for("they end", |status| status.sessions == 1);
-    for (session, seq) in [(first, 3), (stranger, 1)] {
+    for (session, seq) in [(first, 3), (outsider, 1)] {
         let error = client.call(&mkdir(session, seq, "c")).unwrap_err();
         assert!(matches!(error, CallError::Refused(FsError::SessionExpired)), "{error}");
     }
 }
 
 #[test]
-fn open_unlinked_files_and_write_leases_outlive_the_leader() {
-    let mut world = World::new(3);
-    let (mut client, mut other_client) = (world.client(), world.client());
+fn open_files_and_write_leases_survive_failover() {
+    let mut cluster = TestCluster::new(3);
+    let (mut client, mut other_client) = (cluster.client(), cluster.client());
     let server = pb::RegisterServerRequest {
         uuid: vec![1; 16].into(),
         name: "s".into(),
@@ -201,7 +201,7 @@ fn open_unlinked_files_and_write_leases_outlive_the_leader() {
     };
     client.call(&lease(writer, 4)).unwrap();
     let leader = client.leader();
-    world.stop(leader);
+    cluster.stop(leader);
     let resume = |session, open_inodes| pb::ResumeSessionRequest {
         session,
         open_inodes,
@@ -217,7 +217,7 @@ fn open_unlinked_files_and_write_leases_outlive_the_leader() {
     // Once every session has reported, unopened orphans are reaped. One reaping round passes before this request is
     // answered.
     client.call(&mkdir(writer, 5, "later")).unwrap();
-    client.wait_for("the leader looks after what is unlinked", |status| status.orphans == 1);
+    client.wait_for("the leader reaps unlinked files", |status| status.orphans == 1);
     client.call(&pb::GetAttrRequest { inode: unlinked, ..Default::default() }).unwrap();
     let held = other_client.call(&lease(other, 1)).unwrap_err();
     assert!(matches!(held, CallError::Refused(FsError::LeaseHeld)), "{held}");
@@ -228,12 +228,12 @@ fn open_unlinked_files_and_write_leases_outlive_the_leader() {
 }
 
 #[test]
-fn a_request_above_a_turns_share_is_read_to_its_end_though_nothing_follows_it() {
-    let world = World::new(1);
-    let mut client = world.client();
+fn request_above_read_limit_completes() {
+    let cluster = TestCluster::new(1);
+    let mut client = cluster.client();
     let session = open_session(&mut client, 1);
     let mut stream =
-        FrameStream::connect(&world.address(1), &caller(Role::Client), Duration::from_secs(5)).unwrap().0;
+        FrameStream::connect(&cluster.address(1), &caller(Role::Client), Duration::from_secs(5)).unwrap().0;
     let endless = "x".repeat(6 << 20);
     for seq in 1..=20 {
         // The kernel decides how much data is available at once. Over several attempts, one exceeds what the master

@@ -7,9 +7,9 @@ use mooseng_master::store::FjallStore;
 use mooseng_meta::{Batch, MetaStore};
 use mooseng_protocol::pb;
 
+use crate::cluster::{Client, TestCluster};
 use crate::failover::{mkdir, names, open_session};
 use crate::recover::{own_role, status as own_status};
-use crate::world::{Client, World};
 
 fn role(status: &pb::ClusterStatusReply, id: u64) -> Option<&str> {
     status.masters.iter().find(|master| master.id == id).map(|master| master.role.as_str())
@@ -28,15 +28,15 @@ fn all_up_to_date(status: &pb::ClusterStatusReply, roles: &[(u64, &str)]) -> boo
 const VOTERS: [(u64, &str); 3] = [(1, "follower"), (2, "follower"), (3, "follower")];
 
 #[test]
-fn a_single_master_grows_to_three_and_back_and_serves_all_the_while() {
-    let mut world = World::new(1);
-    let mut client = world.client();
+fn group_grows_and_shrinks_online() {
+    let mut cluster = TestCluster::new(1);
+    let mut client = cluster.client();
     let session = open_session(&mut client, 1);
     client.call(&mkdir(session, 1, "before")).unwrap();
     for _ in 0..2 {
-        let id = world.start_another();
-        client = world.client();
-        client.wait_for("it asks to be let in", |status| status.joining.iter().any(|it| it.id == id));
+        let id = cluster.start_another();
+        client = cluster.client();
+        client.wait_for("it asks to join", |status| status.joining.iter().any(|it| it.id == id));
         let request = pb::AddMasterRequest { master: format!("master-{id}"), ..Default::default() };
         let done = client.call(&request).unwrap().done;
         assert!(done.contains("voter"), "{done}");
@@ -45,116 +45,116 @@ fn a_single_master_grows_to_three_and_back_and_serves_all_the_while() {
     }
     client.wait_for("all have everything", |status| all_up_to_date(status, &VOTERS));
     // The master that bootstrapped the group is no longer needed.
-    world.stop(1);
+    cluster.stop(1);
     client.call(&mkdir(session, 4, "without 1")).unwrap();
     client.wait_for("the one that was stopped is missed", |status| role(status, 1) == Some("unreachable"));
     let leader = client.leader();
     let other = if leader == 2 { 3 } else { 2 };
     let remove = |id: u64| pb::RemoveMasterRequest { master: id.to_string(), ..Default::default() };
     let refused = client.call(&remove(other)).unwrap_err().to_string();
-    assert!(refused.contains("mend one of them first"), "{refused}");
+    assert!(refused.contains("repair one of them first"), "{refused}");
     client.call(&remove(1)).unwrap();
     client.call(&remove(other)).unwrap();
     client.wait_for("one is left", |status| status.masters.len() == 1);
-    world.stop(other);
+    cluster.stop(other);
     client.call(&mkdir(session, 5, "alone")).unwrap();
     assert_eq!(names(&mut client), ["alone", "before", "with 2", "with 3", "without 1"]);
 }
 
 #[test]
-fn a_master_that_lost_its_disk_comes_back_by_itself() {
-    let mut world = World::new(3);
-    let mut client = world.client();
+fn master_rejoins_after_disk_loss() {
+    let mut cluster = TestCluster::new(3);
+    let mut client = cluster.client();
     let session = open_session(&mut client, 1);
     client.call(&mkdir(session, 1, "a")).unwrap();
     client.wait_for("all have everything", |status| all_up_to_date(status, &VOTERS));
     let lost = client.leader();
-    world.stop(lost);
-    world.wipe(lost);
+    cluster.stop(lost);
+    cluster.wipe(lost);
     client.call(&mkdir(session, 2, "b")).unwrap();
-    world.start(lost);
+    cluster.start(lost);
     // The test checks the master's own status, because the others mistake its previous incarnation for it until that is
     // replaced.
     client.wait_for("it is a voter again", |status| {
-        own_role(&world, lost) == "follower" && all_up_to_date(status, &VOTERS)
+        own_role(&cluster, lost) == "follower" && all_up_to_date(status, &VOTERS)
     });
-    let stores = std::fs::read_dir(world.data(lost)).unwrap().map(|entry| entry.unwrap());
+    let stores = std::fs::read_dir(cluster.data(lost)).unwrap().map(|entry| entry.unwrap());
     let stores =
         stores.filter(|it| it.path().is_dir() && it.file_name().to_string_lossy().starts_with("store"));
     assert_eq!(stores.count(), 1, "the store that the snapshot has replaced is gone");
     // It is now a voter, so another master may stop.
     let leader = client.leader();
-    world.stop(leader);
+    cluster.stop(leader);
     client.call(&mkdir(session, 3, "c")).unwrap();
     assert_eq!(names(&mut client), ["a", "b", "c"]);
 }
 
 /// Returns three masters that each have 20 names.
-fn world_with_names() -> (World, Client) {
-    let world = World::new(3);
-    let mut client = world.client();
+fn cluster_with_names() -> (TestCluster, Client) {
+    let cluster = TestCluster::new(3);
+    let mut client = cluster.client();
     let session = open_session(&mut client, 1);
     for seq in 1..=20 {
         client.call(&mkdir(session, seq, &format!("d{seq:02}"))).unwrap();
     }
     client.wait_for("all have everything", |status| all_up_to_date(status, &VOTERS));
-    (world, client)
+    (cluster, client)
 }
 
-fn damage_log(world: &World, id: u64) {
-    let segment = world.data(id).join("log").join("0000000000000001.log");
+fn damage_log(cluster: &TestCluster, id: u64) {
+    let segment = cluster.data(id).join("log").join("0000000000000001.log");
     let mut bytes = std::fs::read(&segment).unwrap();
     bytes[300] ^= 1;
     std::fs::write(&segment, bytes).unwrap();
 }
 
 #[test]
-fn an_empty_group_never_takes_the_place_of_one_whose_logs_are_all_damaged() {
-    let (mut world, _) = world_with_names();
+fn damaged_group_is_not_replaced_by_empty_one() {
+    let (mut cluster, _) = cluster_with_names();
     // On the second pass only the state that was already moved aside remains.
     for _ in 0..2 {
         for id in 1..=3 {
-            world.stop(id);
+            cluster.stop(id);
         }
         for id in 1..=3 {
-            if !world.data(id).join("damaged-1").exists() {
-                damage_log(&world, id);
+            if !cluster.data(id).join("damaged-1").exists() {
+                damage_log(&cluster, id);
             }
-            world.start(id);
+            cluster.start(id);
         }
-        assert!((0..10_000).any(|_| own_status(&world, 1).joining.len() == 3), "all ask to be let in");
+        assert!((0..10_000).any(|_| own_status(&cluster, 1).joining.len() == 3), "all ask to join");
         // Each request runs a turn in which the group could be bootstrapped.
         for _ in 0..20 {
-            let status = own_status(&world, 1);
+            let status = own_status(&cluster, 1);
             assert!(status.masters.is_empty(), "{status:?}");
         }
     }
 }
 
 #[test]
-fn a_log_damaged_in_its_middle_is_set_aside_and_fetched_from_the_others() {
-    let (mut world, mut client) = world_with_names();
+fn damaged_log_is_moved_aside_and_resynced() {
+    let (mut cluster, mut client) = cluster_with_names();
     let damaged = client.leader() % 3 + 1;
-    world.stop(damaged);
-    damage_log(&world, damaged);
-    world.start(damaged);
+    cluster.stop(damaged);
+    damage_log(&cluster, damaged);
+    cluster.start(damaged);
     client.wait_for("it is a voter again", |status| {
-        own_role(&world, damaged) == "follower" && all_up_to_date(status, &VOTERS)
+        own_role(&cluster, damaged) == "follower" && all_up_to_date(status, &VOTERS)
     });
-    assert!(world.data(damaged).join("damaged-1").join("log").exists(), "nothing is thrown away");
+    assert!(cluster.data(damaged).join("damaged-1").join("log").exists(), "nothing is thrown away");
     let leader = client.leader();
-    world.stop(leader);
+    cluster.stop(leader);
     assert_eq!(names(&mut client).len(), 20);
 }
 
 #[test]
-fn a_learner_has_everything_and_never_votes() {
-    let mut world = World::new(1);
-    let mut client = world.client();
+fn learner_replicates_without_voting() {
+    let mut cluster = TestCluster::new(1);
+    let mut client = cluster.client();
     let session = open_session(&mut client, 1);
     client.call(&mkdir(session, 1, "a")).unwrap();
-    let id = world.start_another();
-    client.wait_for("it asks to be let in", |status| !status.joining.is_empty());
+    let id = cluster.start_another();
+    client.wait_for("it asks to join", |status| !status.joining.is_empty());
     let dry = pb::AddMasterRequest { master: id.to_string(), learner: true, dry_run: true };
     client.call(&dry).unwrap();
     client.call(&pb::AddMasterRequest { dry_run: false, ..dry }).unwrap();
@@ -163,14 +163,14 @@ fn a_learner_has_everything_and_never_votes() {
     let refused = client.call(&transfer).unwrap_err().to_string();
     assert!(refused.contains("learner"), "{refused}");
     // The loss of the learner does not interrupt service.
-    world.stop(id);
+    cluster.stop(id);
     client.call(&mkdir(session, 2, "b")).unwrap();
 }
 
 #[test]
-fn leadership_goes_where_it_is_sent_and_a_stopping_leader_sends_it_on() {
-    let mut world = World::new(3);
-    let mut client = world.client();
+fn leadership_transfers_on_request_and_stop() {
+    let mut cluster = TestCluster::new(3);
+    let mut client = cluster.client();
     let session = open_session(&mut client, 1);
     client.wait_for("all have everything", |status| all_up_to_date(status, &VOTERS));
     let first = client.leader();
@@ -180,7 +180,7 @@ fn leadership_goes_where_it_is_sent_and_a_stopping_leader_sends_it_on() {
     client.wait_for("it leads", |status| role(status, to) == Some("leader"));
     client.call(&mkdir(session, 1, "a")).unwrap();
     let begun = std::time::Instant::now();
-    world.stop(to);
+    cluster.stop(to);
     client.call(&mkdir(session, 2, "b")).unwrap();
     // A leadership transfer needs no election timeout, so it is faster than an election.
     assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
@@ -188,42 +188,42 @@ fn leadership_goes_where_it_is_sent_and_a_stopping_leader_sends_it_on() {
 }
 
 #[test]
-fn a_replica_whose_state_differs_is_taken_out_of_service_and_stays_out() {
-    let mut world = World::new(3);
-    let mut client = world.client();
+fn diverged_replica_stays_out_of_service() {
+    let mut cluster = TestCluster::new(3);
+    let mut client = cluster.client();
     let session = open_session(&mut client, 1);
     client.wait_for("all have everything", |status| all_up_to_date(status, &VOTERS));
     let odd = client.leader() % 3 + 1;
-    world.stop(odd);
+    cluster.stop(odd);
     {
         // The test flips a bit in the owner field of the root directory's row.
         let root = [b"i".as_slice(), &1u64.to_be_bytes()].concat();
         let store =
-            FjallStore::open(&mooseng_master::store::StorePlace::new(world.data(odd)).current().unwrap());
+            FjallStore::open(&mooseng_master::store::StorePlace::new(cluster.data(odd)).current().unwrap());
         let store = store.unwrap();
         let mut row = store.get(&root).unwrap().to_vec();
         row[4] ^= 1;
         store.write(&Batch { applied_index: 0, rows: BTreeMap::from([(root, Some(row.into()))]) });
     }
-    world.start(odd);
+    cluster.start(odd);
     for seq in 1..=200 {
         client.call(&mkdir(session, seq, &format!("d{seq}"))).unwrap();
     }
-    let why = world.end_of(odd).to_string();
+    let why = cluster.end_of(odd).to_string();
     assert!(why.contains(&format!("master {odd} differs")), "{why}");
-    let again = world.try_start(odd).unwrap_err().to_string();
+    let again = cluster.try_start(odd).unwrap_err().to_string();
     assert!(again.contains("differs") && again.contains("move"), "{again}");
     // The other masters agree and keep serving.
     client.call(&mkdir(session, 201, "after")).unwrap();
     assert_eq!(names(&mut client).len(), 201);
     // The divergence verdict does not apply to the replacement.
-    world.wipe(odd);
-    world.start(odd);
+    cluster.wipe(odd);
+    cluster.start(odd);
     client.wait_for("it is a voter again", |status| {
-        own_role(&world, odd) == "follower" && all_up_to_date(status, &VOTERS)
+        own_role(&cluster, odd) == "follower" && all_up_to_date(status, &VOTERS)
     });
     for seq in 202..=300 {
         client.call(&mkdir(session, seq, &format!("d{seq}"))).unwrap();
     }
-    assert_eq!(own_role(&world, odd), "follower");
+    assert_eq!(own_role(&cluster, odd), "follower");
 }

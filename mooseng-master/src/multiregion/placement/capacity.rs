@@ -9,8 +9,8 @@
 
 use mooseng_types::CHUNK_SIZE;
 
-use super::dice::Dice;
 use super::domains::DomainIds;
+use super::rng::Rng;
 use super::{Candidate, network};
 
 /// The level of servers, below regions, racks and hosts.
@@ -28,22 +28,22 @@ pub(super) struct Ticket {
 /// it is slow; at least 1.
 pub(super) fn weight(candidate: &Candidate<'_>) -> f64 {
     let halvings = u32::try_from(candidate.recently_given / 4).unwrap_or(u32::MAX).min(20);
-    let room = ((candidate.free_bytes >> 20) >> halvings).clamp(1, 1 << 40);
-    (room as f64 * network::speed(candidate.latency)).max(1.0)
+    let free_mib = ((candidate.free_bytes >> 20) >> halvings).clamp(1, 1 << 40);
+    (free_mib as f64 * network::speed(candidate.latency)).max(1.0)
 }
 
 /// Whether the server has space for a full chunk, so that the disk does not fill while the chunk grows.
-pub(super) fn has_room_for_a_chunk(candidate: &Candidate<'_>) -> bool {
+pub(super) fn has_space_for_chunk(candidate: &Candidate<'_>) -> bool {
     candidate.free_bytes >= CHUNK_SIZE
 }
 
 /// Draws distinct servers for this many copies, or fewer if there are too few.
-pub(super) fn draw(tickets: &[Ticket], copies: usize, dice: &mut Dice) -> Vec<usize> {
+pub(super) fn draw(tickets: &[Ticket], copies: usize, rng: &mut Rng) -> Vec<usize> {
     let copies = copies.min(tickets.len());
     let mut shares = Vec::with_capacity(tickets.len());
-    share_out(tickets.to_vec(), copies as f64, 0, dice, &mut shares);
+    share_out(tickets.to_vec(), copies as f64, 0, rng, &mut shares);
     let mut chosen = Vec::with_capacity(copies);
-    let mut sum = dice.unit();
+    let mut sum = rng.unit();
     for (server, share) in shares {
         let before = sum.floor();
         sum += share;
@@ -55,10 +55,10 @@ pub(super) fn draw(tickets: &[Ticket], copies: usize, dice: &mut Dice) -> Vec<us
 }
 
 /// Returns all servers in weighted random order (Efraimidis, Spirakis 2006).
-pub(super) fn order(tickets: &[Ticket], dice: &mut Dice) -> Vec<usize> {
+pub(super) fn order(tickets: &[Ticket], rng: &mut Rng) -> Vec<usize> {
     let key = |ticket: &Ticket, unit: f64| -(1.0 - unit).ln() / ticket.weight;
     let mut keyed: Vec<(f64, usize)> =
-        tickets.iter().map(|ticket| (key(ticket, dice.unit()), ticket.server)).collect();
+        tickets.iter().map(|ticket| (key(ticket, rng.unit()), ticket.server)).collect();
     keyed.sort_by(|(one, _), (other, _)| one.total_cmp(other));
     keyed.into_iter().map(|(_, server)| server).collect()
 }
@@ -68,21 +68,21 @@ fn share_out(
     mut tickets: Vec<Ticket>,
     copies: f64,
     level: usize,
-    dice: &mut Dice,
+    rng: &mut Rng,
     shares: &mut Vec<(usize, f64)>,
 ) {
     let id = |ticket: &Ticket| if level == SERVERS { ticket.server } else { ticket.domains[level] };
     tickets.sort_by_key(id);
     let mut groups: Vec<Vec<Ticket>> =
         tickets.chunk_by(|one, other| id(one) == id(other)).map(<[_]>::to_vec).collect();
-    dice.shuffle(&mut groups);
+    rng.shuffle(&mut groups);
     let weights: Vec<f64> =
         groups.iter().map(|group| group.iter().map(|ticket| ticket.weight).sum()).collect();
     let sizes: Vec<f64> = groups.iter().map(|group| group.len() as f64).collect();
     for (group, share) in groups.into_iter().zip(fill(&weights, &sizes, copies)) {
         match group.as_slice() {
             [one] => shares.push((one.server, share.min(1.0))),
-            _ => share_out(group, share, level + 1, dice, shares),
+            _ => share_out(group, share, level + 1, rng, shares),
         }
     }
 }
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_are_in_proportion_and_no_more_than_one_may_have() {
+    fn shares_are_proportional_and_capped() {
         assert_eq!(fill(&[1.0, 3.0], &[1.0, 1.0], 1.0), [0.25, 0.75]);
         assert_eq!(fill(&[1.0, 1.0, 8.0], &[1.0, 1.0, 1.0], 2.0), [0.5, 0.5, 1.0]);
         assert_eq!(fill(&[1.0, 9.0], &[5.0, 5.0], 3.0), [1.0, 2.0]);

@@ -4,11 +4,11 @@ use std::fmt;
 
 use mooseng_types::{Distinguish, LabelExpression, ServerId};
 
-use super::dice::Dice;
 use super::domains::{self, Crowded, Topology};
 use super::labels::{Pairs, Problem, Use};
 use super::network::Distance;
-use super::{Ask, Candidate};
+use super::rng::Rng;
+use super::{Candidate, PlacementRequest};
 
 /// The chosen servers, and the reasons for any shortfall.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -62,20 +62,20 @@ impl fmt::Display for Missing {
         let Self { asked, matching, full, overloaded, .. } = self;
         let number = self.copy + 1;
         match (*matching, matching - full - overloaded) {
-            (0, _) => write!(f, "copy {number} ({asked}): no server that is up has such labels"),
+            (0, _) => write!(f, "copy {number} ({asked}): no running server has these labels"),
             (_, 0) => {
                 write!(
                     f,
-                    "copy {number} ({asked}): of {matching} such servers {full} are full and {overloaded} have too much to do"
+                    "copy {number} ({asked}): of {matching} matching servers {full} are full and {overloaded} are overloaded"
                 )
             }
             _ => {
                 write!(
                     f,
-                    "copy {number} ({asked}): the {matching} such servers are needed for other copies"
+                    "copy {number} ({asked}): the {matching} matching servers are needed for other copies"
                 )?;
                 let Some(distinguish) = &self.distinguish else { return Ok(()) };
-                write!(f, ", or share what {distinguish} keeps apart")
+                write!(f, ", or would violate {distinguish}")
             }
         }
     }
@@ -94,34 +94,39 @@ pub(super) struct Outcome {
     /// The pairs with matching servers, followed by the substitutes.
     pub(super) pairs: Pairs,
     /// The number of pairs with matching servers.
-    pub(super) rightly: usize,
+    pub(super) matched: usize,
     pub(super) must_wait: bool,
 }
 
-pub(super) fn explain(ask: &Ask<'_>, problem: &Problem<'_>, outcome: Outcome, dice: &mut Dice) -> Choice {
-    let Outcome { pairs, rightly, must_wait } = outcome;
+pub(super) fn explain(
+    request: &PlacementRequest<'_>,
+    problem: &Problem<'_>,
+    outcome: Outcome,
+    rng: &mut Rng,
+) -> Choice {
+    let Outcome { pairs, matched, must_wait } = outcome;
     let placed = pairs.iter().enumerate().map(|(at, (copy, server))| {
         let server = &problem.servers[*server];
         Placed {
             server: server.server,
             copy: *copy,
             asked: problem.copies[*copy].clone(),
-            is_right: at < rightly,
-            distance: ask.writer.map(|writer| Distance::between(&writer, &server.place())),
+            is_right: at < matched,
+            distance: request.writer.map(|writer| Distance::between(&writer, &server.place())),
         }
     });
-    let is_taken = |placed: &Placed| ask.taken.iter().any(|taken| taken.server == placed.server);
+    let is_taken = |placed: &Placed| request.taken.iter().any(|taken| taken.server == placed.server);
     let (mut kept, mut placed): (Vec<Placed>, Vec<Placed>) = placed.partition(is_taken);
     kept.sort_by_key(|kept| kept.copy);
-    dice.shuffle(&mut placed);
+    rng.shuffle(&mut placed);
     placed.sort_by_key(|placed| placed.distance);
 
-    let chosen = pairs.iter().map(|(_, server)| *server).filter(|server| *server >= ask.taken.len());
-    let all: Vec<usize> = (0..ask.taken.len()).chain(chosen).collect();
+    let chosen = pairs.iter().map(|(_, server)| *server).filter(|server| *server >= request.taken.len());
+    let all: Vec<usize> = (0..request.taken.len()).chain(chosen).collect();
     let is_usable = |server: usize| {
         all.contains(&server)
             || matches!(problem.uses[server], Use::Ready | Use::Reluctant)
-                && ask.goal.wants(problem.servers[server].labels)
+                && request.goal.wants(problem.servers[server].labels)
     };
     let topology: &Topology = problem.topology;
     Choice {

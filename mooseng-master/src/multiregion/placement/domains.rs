@@ -112,10 +112,10 @@ impl fmt::Display for Crowded {
         match (*known, *usable) {
             (1, _) => write!(f, "it is the only {level}"),
             (known, usable) if usable < known => {
-                write!(f, "of {known} {level}s only {usable} have a server that is right and has room")
+                write!(f, "of {known} {level}s only {usable} have a matching server with free space")
             }
             (known, _) => {
-                write!(f, "what is asked of the copies leaves no better choice among {known} {level}s")
+                write!(f, "the goal leaves no better choice among {known} {level}s")
             }
         }
     }

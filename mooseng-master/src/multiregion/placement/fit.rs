@@ -2,7 +2,7 @@
 
 use mooseng_types::{Goal, LabelExpression, Strictness};
 
-use super::{Ask, Candidate, choose};
+use super::{Candidate, PlacementRequest, choose};
 
 /// How well the servers meet a goal.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,11 +29,12 @@ impl Fit {
         let strictness = goal.strictness().unwrap_or(strictness);
         let mut candidates = candidates.to_vec();
         candidates.iter_mut().for_each(|candidate| candidate.is_overloaded = false);
-        let ask = Ask { goal, strictness, candidates: &candidates, taken: &[], writer: None, seed: 0 };
-        let choice = choose(&ask);
+        let request =
+            PlacementRequest { goal, strictness, candidates: &candidates, taken: &[], writer: None, seed: 0 };
+        let choice = choose(&request);
         let placed = choice.placed.iter().filter(|placed| placed.is_right).count();
         let another = |copy: usize, asked: &LabelExpression| {
-            format!("copy {} ({asked}): no right server can be had, so it goes to another one", copy + 1)
+            format!("copy {} ({asked}): no matching server is available, so another server is used", copy + 1)
         };
         let substitutes = choice.placed.iter().filter(|placed| !placed.is_right);
         let warnings = choice
@@ -74,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_goal_is_met_by_right_servers_and_a_loose_one_by_any() {
+    fn loose_goal_accepts_any_server() {
         let labels = [&["A"][..], &["A"], &["B"]].map(|labels| Labels::parse(labels).unwrap());
         let candidate = |(at, labels)| Candidate {
             server: ServerId::from_raw(at),

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_greatest_flow_comes_first_and_the_least_cost_second() {
+    fn flow_is_maximal_then_cheapest() {
         // There are two paths from 0 to 5, and the cheapest single path blocks using both.
         let mut flow = Flow::new(6);
         for (from, to, cost) in [(0, 1, 0), (0, 2, 0), (1, 3, 1), (1, 4, 9), (2, 3, 2), (3, 5, 0), (4, 5, 0)]
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_more_at_a_higher_price_is_given_as_several_arcs() {
+    fn parallel_arcs_model_rising_cost() {
         let mut flow = Flow::new(4);
         for (from, to, cost) in [(0, 1, 0), (0, 1, 0), (0, 1, 0), (1, 2, 0), (1, 2, 5), (1, 3, 3)] {
             flow.arc(from, to, cost);

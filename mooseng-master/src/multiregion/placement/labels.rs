@@ -145,8 +145,8 @@ impl Problem<'_> {
     /// Counts existing copies, but only one among those that share a distinguishing domain or label.
     fn through_gates(&self, flow: &mut Flow, Nodes { first_server, sink, .. }: Nodes) {
         // A counted copy has used up its domain or label, so its gate has no arc to the sink.
-        let counted = (0..self.servers.len()).filter(|server| self.uses[*server] == Use::Counted);
-        let mut apart: Vec<Shared<'_>> = counted.filter_map(|server| self.kept_apart(server).by()).collect();
+        let listed = (0..self.servers.len()).filter(|server| self.uses[*server] == Use::Counted);
+        let mut apart: Vec<Shared<'_>> = listed.filter_map(|server| self.kept_apart(server).by()).collect();
         for server in (0..self.servers.len()).filter(|server| self.uses[*server] == Use::Taken) {
             match self.kept_apart(server) {
                 Apart::Any => flow.arc(first_server + server, sink, -TAKEN),

@@ -65,10 +65,10 @@ pub(super) fn near(writer: &Place<'_>, ready: &[(usize, Candidate<'_>)]) -> Vec<
     let all: u128 = ready.iter().map(|(_, candidate)| size(candidate)).sum();
     let all_used: u128 = ready.iter().map(|(_, candidate)| used(candidate)).sum();
     // used / size <= all_used / all + FULLER_PERCENT / 100
-    let has_room = |candidate: &Candidate<'_>| {
+    let has_space = |candidate: &Candidate<'_>| {
         used(candidate) * all * 100 <= (all_used * 100 + all * FULLER_PERCENT) * size(candidate)
     };
-    let chosen = ready.iter().filter(|(_, candidate)| is_near(candidate) && has_room(candidate));
+    let chosen = ready.iter().filter(|(_, candidate)| is_near(candidate) && has_space(candidate));
     chosen.map(|(at, _)| *at).collect()
 }
 
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slow_server_counts_less() {
+    fn slow_server_has_lower_weight() {
         assert_eq!((speed(None), speed(Some(Duration::ZERO)), speed(Some(SLOW))), (1.0, 1.0, 0.5));
     }
 }

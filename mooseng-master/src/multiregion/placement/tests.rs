@@ -62,7 +62,7 @@ fn choose_near(writer: Option<Place<'_>>, servers: &[Server], goal: &str, seed: 
     let (taken, others) = (all(taken), all(others));
     let taken: Vec<_> = taken.into_iter().map(|at| candidate(at, &servers[at])).collect();
     let others: Vec<_> = others.into_iter().map(|at| candidate(at, &servers[at])).collect();
-    let ask = Ask {
+    let request = PlacementRequest {
         goal: &goal,
         strictness: Strictness::Standard,
         candidates: &others,
@@ -70,7 +70,7 @@ fn choose_near(writer: Option<Place<'_>>, servers: &[Server], goal: &str, seed: 
         writer,
         seed,
     };
-    choose(&ask)
+    choose(&request)
 }
 
 fn ids(choice: &Choice) -> Vec<u32> {
@@ -131,10 +131,10 @@ fn badness(servers: &[Server], goal: &Goal, assigned: &[Option<usize>]) -> Optio
             .collect()
     };
     // An existing copy with none of the labels conflicts with no other.
-    let standing: Vec<usize> = taken.iter().filter(|server| labels(server)).copied().collect();
+    let availability: Vec<usize> = taken.iter().filter(|server| labels(server)).copied().collect();
     if !used.iter().all(alone)
         || pairs(&used, &used).iter().any(|(one, other)| clash(*one, *other))
-        || pairs(&new, &standing).iter().any(|(one, other)| clash(*one, *other))
+        || pairs(&new, &availability).iter().any(|(one, other)| clash(*one, *other))
     {
         return None;
     }
@@ -204,7 +204,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(3000) })]
 
     #[test]
-    fn no_choice_is_better_than_the_one_that_is_made(servers in servers(), text in goals(), seed: u64) {
+    fn placement_matches_exhaustive_search(servers in servers(), text in goals(), seed: u64) {
         let choice = choose_of(&servers, &format!("{text}:strict"), seed);
         let goal: Goal = text.parse().unwrap();
         let mut assigned = vec![None; goal.copies().len()];
@@ -217,7 +217,7 @@ proptest! {
 
     /// Copies go to any server rather than none, and existing copies are not placed again.
     #[test]
-    fn what_is_missing_is_added_and_nothing_else(mut servers in servers(), text in goals(), seed: u64) {
+    fn placement_adds_only_missing_copies(mut servers in servers(), text in goals(), seed: u64) {
         servers.iter_mut().for_each(|server| server.is_overloaded = false);
         let copies = text.parse::<Goal>().unwrap().copies().len();
         let first = choose_of(&servers, text, seed);
@@ -257,7 +257,7 @@ fn check_balance_of(writers: &[Option<Place<'_>>], servers: &[Server], goal: &st
     let sum: f64 = wanted.iter().sum();
     for (server, wanted) in wanted.iter().enumerate() {
         let ratio = given[server] / (copies * wanted / sum);
-        assert!((0.95..1.05).contains(&ratio), "{goal}: server {server} got {ratio} of its part");
+        assert!((0.95..1.05).contains(&ratio), "{goal}: server {server} got {ratio} of its share");
     }
 }
 
@@ -267,7 +267,7 @@ fn flat(sizes: &[u64]) -> Vec<Server> {
 }
 
 #[test]
-fn copies_are_in_proportion_to_free_space() {
+fn copies_follow_free_space() {
     let sizes = [10, 10, 20, 30, 15, 25];
     let wanted = sizes.map(|size| size as f64);
     for goal in ["*", "2", "3"] {
@@ -276,7 +276,7 @@ fn copies_are_in_proportion_to_free_space() {
 }
 
 #[test]
-fn racks_of_different_size_get_one_copy_each_and_their_servers_their_part() {
+fn unequal_racks_get_one_copy_each() {
     let sizes = [("1", 10), ("1", 30), ("2", 20), ("3", 5), ("3", 5), ("3", 10)];
     let server =
         |(at, (rack, size)): (usize, &(&str, u64))| Server::new("", ["", rack, &at.to_string()], size * GIB);
@@ -286,7 +286,7 @@ fn racks_of_different_size_get_one_copy_each_and_their_servers_their_part() {
 }
 
 #[test]
-fn labels_leave_each_kind_of_server_its_part() {
+fn labelled_servers_get_fair_shares() {
     let kinds = [("A", 10), ("A", 30), ("B", 5), ("B", 10), ("B", 5)];
     let server = |(at, (label, size)): (usize, &(&str, u64))| {
         Server::new(label, ["", "", &at.to_string()], size * GIB)
@@ -296,7 +296,7 @@ fn labels_leave_each_kind_of_server_its_part() {
 }
 
 #[test]
-fn servers_of_different_size_are_full_together() {
+fn unequal_servers_fill_together() {
     let sizes = [200_u64, 300, 400, 600, 500];
     let mut servers = flat(&sizes);
     // 1,000 GiB of 2,000.
@@ -312,7 +312,7 @@ fn servers_of_different_size_are_full_together() {
 }
 
 #[test]
-fn a_server_that_was_just_given_much_or_is_slow_is_spared() {
+fn busy_or_slow_server_gets_fewer_copies() {
     let servers = flat(&[1, 1]);
     let plain: Vec<_> = servers.iter().enumerate().map(|(at, server)| candidate(at, server)).collect();
     let given = Candidate { recently_given: 40, ..plain[0] };
@@ -320,7 +320,7 @@ fn a_server_that_was_just_given_much_or_is_slow_is_spared() {
     for spared in [given, slow] {
         let candidates = [spared, plain[1]];
         let goal = Goal::any(1);
-        let ask = |seed| Ask {
+        let request = |seed| PlacementRequest {
             goal: &goal,
             strictness: Strictness::Standard,
             candidates: &candidates,
@@ -328,13 +328,13 @@ fn a_server_that_was_just_given_much_or_is_slow_is_spared() {
             writer: None,
             seed,
         };
-        let first = (0..1000).filter(|seed| choose(&ask(*seed)).servers() == [spared.server]).count();
+        let first = (0..1000).filter(|seed| choose(&request(*seed)).servers() == [spared.server]).count();
         assert!(first < 70, "{first}");
     }
 }
 
 #[test]
-fn labels_are_taken_as_strictly_as_is_said() {
+fn strictness_controls_substitution() {
     let place = |host| ["", "", host];
     let right = Server::new("A", place("1"), GIB);
     let other = Server::new("B", place("2"), GIB);
@@ -359,7 +359,7 @@ fn labels_are_taken_as_strictly_as_is_said() {
 }
 
 #[test]
-fn what_could_not_be_had_is_said() {
+fn shortfalls_are_explained() {
     let full = Server::new("A", ["eu", "r1", "h1"], 0);
     let servers =
         [full, Server::new("B", ["eu", "r2", "h2"], GIB), Server::new("B", ["eu", "r2", "h3"], GIB)];
@@ -368,8 +368,8 @@ fn what_could_not_be_had_is_said() {
     assert_eq!(
         said,
         [
-            "copy 1 (A): of 1 such servers 1 are full and 0 have too much to do",
-            "copy 2 (C): no server that is up has such labels",
+            "copy 1 (A): of 1 matching servers 1 are full and 0 are overloaded",
+            "copy 2 (C): no running server has these labels",
         ]
     );
     let said: Vec<String> = choice.crowded.iter().map(ToString::to_string).collect();
@@ -377,18 +377,18 @@ fn what_could_not_be_had_is_said() {
         said,
         [
             "region eu has all 2 of 2 copies: it is the only region",
-            "rack r2 has all 2 of 2 copies: of 2 racks only 1 have a server that is right and has room",
+            "rack r2 has all 2 of 2 copies: of 2 racks only 1 have a matching server with free space",
         ]
     );
     let apart = choose_of(&servers, "2B/[RACK]:strict", 3);
     assert_eq!(
         apart.missing[0].to_string(),
-        "copy 2 (B): the 2 such servers are needed for other copies, or share what [RACK] keeps apart"
+        "copy 2 (B): the 2 matching servers are needed for other copies, or would violate [RACK]"
     );
 }
 
 #[test]
-fn one_copy_goes_near_the_writer_unless_its_class_says_otherwise_or_there_is_no_room() {
+fn one_copy_goes_near_writer() {
     let places = [["us", "r1"], ["us", "r1"], ["us", "r2"], ["us", "r2"], ["eu", "r3"], ["eu", "r3"]];
     let mut servers: Vec<Server> = (0..)
         .zip(places)
@@ -402,7 +402,10 @@ fn one_copy_goes_near_the_writer_unless_its_class_says_otherwise_or_there_is_no_
         [0, 1, 2, 3, 4, 5].map(|server| first.iter().filter(|first| **first == server).count())
     };
     let [a, b, others @ ..] = near(&servers, "2", "us", "r1");
-    assert!(a > 60 && b > 60 && others == [0; 4], "each server of the rack has its part: {a} {b} {others:?}");
+    assert!(
+        a > 60 && b > 60 && others == [0; 4],
+        "each server of the rack has its share: {a} {b} {others:?}"
+    );
     assert_eq!(
         near(&servers, "2", "us", "r9")[4..],
         [0, 0],
@@ -410,7 +413,7 @@ fn one_copy_goes_near_the_writer_unless_its_class_says_otherwise_or_there_is_no_
     );
     assert_eq!(near(&servers, "B", "us", "r1")[5], 200, "labels come first");
     let [a, ..] = near(&servers, "2", "", "");
-    assert!(a < 80, "a writer that stands nowhere is near to nobody");
+    assert!(a < 80, "a writer without a location has no near server");
     servers[0].free_bytes = 4 * GIB;
     servers[1].free_bytes = 4 * GIB;
     let [a, b, ..] = near(&servers, "*", "us", "r1");
@@ -418,7 +421,7 @@ fn one_copy_goes_near_the_writer_unless_its_class_says_otherwise_or_there_is_no_
 }
 
 #[test]
-fn writers_in_all_racks_fill_servers_as_evenly_as_writers_nowhere() {
+fn writer_locality_keeps_servers_balanced() {
     let racks = ["r1", "r1", "r2", "r2", "r3", "r3"];
     let servers: Vec<Server> = (0..)
         .zip(racks)
@@ -431,7 +434,7 @@ fn writers_in_all_racks_fill_servers_as_evenly_as_writers_nowhere() {
 }
 
 #[test]
-fn the_chain_begins_near_the_writer() {
+fn write_chain_starts_near_writer() {
     let servers = [
         Server::new("", ["us", "r9", "h1"], GIB),
         Server::new("", ["eu", "r1", "h2"], GIB),
@@ -440,7 +443,7 @@ fn the_chain_begins_near_the_writer() {
     ];
     let candidates: Vec<_> = servers.iter().enumerate().map(|(at, server)| candidate(at, server)).collect();
     let (goal, writer) = (Goal::any(4), Place { region: "us", rack: "r9", host: "h4" });
-    let ask = |seed| Ask {
+    let request = |seed| PlacementRequest {
         goal: &goal,
         strictness: Strictness::Standard,
         candidates: &candidates,
@@ -449,6 +452,6 @@ fn the_chain_begins_near_the_writer() {
         seed,
     };
     for seed in 0..20 {
-        assert_eq!(choose(&ask(seed)).servers(), [3, 0, 2, 1].map(ServerId::from_raw));
+        assert_eq!(choose(&request(seed)).servers(), [3, 0, 2, 1].map(ServerId::from_raw));
     }
 }

@@ -11,7 +11,7 @@
 //!  60  u32  CRC-32C of bytes 0..60                       of bytes 0..20 and the content
 //!
 //! entry: u64 term, u64 index, u8 kind, data     state: u64 term, u64 vote, u64 commit     mark: u64 index, u64 term
-//! restart: as a mark, and nothing of what came before counts, on neither side of that index: a snapshot has its place
+//! restart: like a mark, but a snapshot replaces all earlier records, on both sides of that index
 //! ```
 //!
 //! All fields are little-endian. The chain invalidates a misplaced record, and the segment number in the CRC
@@ -247,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_of_a_record_never_change() {
+    fn record_encoding_is_stable() {
         let mut out = Vec::new();
         let mut chain = 0x0102_0304;
         let entry = LogEntry { term: 2, index: 3, kind: 0, data: Bytes::from_static(b"abc") };
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_is_of_one_cluster_and_one_master() {
+    fn header_identifies_cluster_and_master() {
         let owner = Owner { cluster: ClusterId::from_bytes([5; 16]), master: MasterId::from_raw(2) };
         let header = SegmentHeader { number: 3, chain: 4 };
         let bytes = header.encode(owner);

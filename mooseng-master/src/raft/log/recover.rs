@@ -36,7 +36,7 @@ pub enum LogOpenError {
     },
     /// Synced data is damaged.
     #[error(
-        "{} is damaged at byte {offset}, with synced records after it: do not start this master again with it; docs/operations.md says how to go on without it",
+        "{} is damaged at byte {offset}, with synced records after it: do not start this master again with it; see docs/masters.md to replace it",
         path.display()
     )]
     Damaged {
@@ -47,7 +47,7 @@ pub enum LogOpenError {
     },
     /// A segment in the middle of the log is missing.
     #[error(
-        "log segment {0} is missing: do not start this master again with it; docs/operations.md says how to go on without it"
+        "log segment {0} is missing: do not start this master again with it; see docs/masters.md to replace it"
     )]
     Missing(u64),
 }

@@ -143,18 +143,18 @@ impl Segments {
 
     /// Reconciles the log with a store that starts after the entry `base` (index and term). A crash may have occurred
     /// after the store was replaced and before the log was restarted.
-    pub fn begin_behind(
+    pub fn align_with_store(
         &mut self,
         cell: CellId,
         base: (u64, u64),
         recovered: &mut Recovered,
     ) -> io::Result<()> {
         let (index, term) = base;
-        let leads_on = recovered.purged.0 > index
+        let continues = recovered.purged.0 > index
             || recovered.purged == base
             || recovered.entries.iter().any(|entry| (entry.index, entry.term) == base);
-        if !leads_on {
-            self.restart_behind(cell, index, term)?;
+        if !continues {
+            self.restart_after(cell, index, term)?;
             let hard_state = self.groups.get(&cell).copied().unwrap_or_default().hard_state;
             *recovered = Recovered { hard_state, purged: base, entries: Vec::new() };
         }
@@ -162,7 +162,7 @@ impl Segments {
     }
 
     /// Restarts a group's log, empty, after `index`. The hard state is kept, with a term of at least `term`.
-    fn restart_behind(&mut self, cell: CellId, index: u64, term: u64) -> io::Result<()> {
+    fn restart_after(&mut self, cell: CellId, index: u64, term: u64) -> io::Result<()> {
         let before = self.groups.get(&cell).copied().unwrap_or_default().hard_state;
         let hard_state = HardState { term: before.term.max(term), commit: index, ..before };
         let hard_state =
@@ -237,7 +237,7 @@ impl Segments {
         let batch = self.tail.batch + 1;
         if batch > record::BATCH_MAX {
             return Err(io::Error::other(
-                "the log's batch numbers are used up: a record on the disk is not ours",
+                "the log's batch numbers are used up: the log contains an invalid record",
             ));
         }
         let mut chain = self.encode(&contents, batch);

@@ -54,7 +54,7 @@ fn batch(number: u64, entries: Vec<LogEntry>) -> (CellId, Persist) {
 }
 
 #[test]
-fn the_log_reads_back_over_segment_borders_and_purges() {
+fn log_replays_across_segments_and_purges() {
     let disk = disk();
     let (mut log, empty) = open(&disk).unwrap();
     assert_eq!(empty, Recovered::default());
@@ -78,7 +78,7 @@ fn the_log_reads_back_over_segment_borders_and_purges() {
 }
 
 #[test]
-fn a_segment_whose_name_a_killed_process_did_not_sync_is_there_after_a_power_cut() {
+fn unsynced_segment_name_survives_power_cut() {
     let disk = disk();
     let (mut log, _) = open(&disk).unwrap();
     (1..=30).for_each(|index| log.append(&[batch(index, vec![entry(index, 5, 200)])]).unwrap());
@@ -96,7 +96,7 @@ fn a_segment_whose_name_a_killed_process_did_not_sync_is_there_after_a_power_cut
 }
 
 #[test]
-fn an_entry_replaces_what_stood_from_its_index_on() {
+fn entry_overwrites_log_suffix() {
     let disk = disk();
     let (mut log, _) = open(&disk).unwrap();
     log.append(&[batch(1, (1..=5).map(|i| entry(i, 1, 10)).collect())]).unwrap();
@@ -106,7 +106,7 @@ fn an_entry_replaces_what_stood_from_its_index_on() {
 }
 
 #[test]
-fn a_snapshot_takes_the_place_of_all_that_the_log_held() {
+fn snapshot_replaces_log() {
     for (restart, written) in [(500, 100), (40, 100), (2, 3)] {
         let disk = disk();
         let (mut log, _) = open(&disk).unwrap();
@@ -130,27 +130,27 @@ fn a_snapshot_takes_the_place_of_all_that_the_log_held() {
 }
 
 #[test]
-fn a_log_that_its_store_has_overtaken_begins_behind_it_and_keeps_what_its_voter_promised() {
+fn log_restarts_after_newer_store_and_keeps_vote() {
     let disk = disk();
     let (mut log, mut recovered) = open(&disk).unwrap();
     log.append(&[batch(1, (1..=9).map(|index| entry(index, 5, 9)).collect())]).unwrap();
-    log.begin_behind(ROOT, (77, 5), &mut recovered).unwrap();
+    log.align_with_store(ROOT, (77, 5), &mut recovered).unwrap();
     let (mut log, mut recovered) = open(&disk).unwrap();
     assert_eq!(recovered.hard_state, HardState { term: 5, vote: 1, commit: 77 });
     assert_eq!((recovered.purged, recovered.entries.len()), ((77, 5), 0));
     log.append(&[batch(2, vec![entry(78, 5, 9)])]).unwrap();
     let before = open(&disk).unwrap().1;
     recovered = before.clone();
-    log.begin_behind(ROOT, (78, 5), &mut recovered).unwrap();
-    log.begin_behind(ROOT, (77, 5), &mut recovered).unwrap();
-    assert_eq!(open(&disk).unwrap().1, before, "the log leads on from there");
-    log.begin_behind(ROOT, (78, 9), &mut recovered).unwrap();
+    log.align_with_store(ROOT, (78, 5), &mut recovered).unwrap();
+    log.align_with_store(ROOT, (77, 5), &mut recovered).unwrap();
+    assert_eq!(open(&disk).unwrap().1, before, "the log continues from there");
+    log.align_with_store(ROOT, (78, 9), &mut recovered).unwrap();
     assert_eq!(open(&disk).unwrap().1, recovered);
     assert_eq!(recovered.hard_state, HardState { term: 9, vote: 0, commit: 78 });
 }
 
 #[test]
-fn damage_to_what_was_durable_is_refused() {
+fn damaged_durable_record_is_refused() {
     let disk = disk();
     let (mut log, _) = open(&disk).unwrap();
     for index in 1..=10 {
@@ -167,7 +167,7 @@ fn damage_to_what_was_durable_is_refused() {
 }
 
 #[test]
-fn a_file_cut_off_within_the_padding_of_its_last_record_reads_back() {
+fn truncated_padding_is_tolerated() {
     let disk = disk();
     let (mut log, _) = open(&disk).unwrap();
     log.append(&[batch(1, vec![entry(1, 1, 6)])]).unwrap();
@@ -187,7 +187,7 @@ fn a_file_cut_off_within_the_padding_of_its_last_record_reads_back() {
 }
 
 #[test]
-fn a_batch_number_that_leaves_no_next_one_is_not_believed() {
+fn overflowing_batch_number_is_rejected() {
     let encoded = |number| {
         let mut record = Vec::new();
         let place = Place { cell: ROOT, segment: 1, batch: number, last: true };
@@ -199,7 +199,7 @@ fn a_batch_number_that_leaves_no_next_one_is_not_believed() {
 }
 
 #[test]
-fn another_masters_log_is_refused() {
+fn foreign_log_is_refused() {
     let disk = disk();
     drop(open(&disk).unwrap());
     let other = LogOptions { master: MasterId::from_raw(2), ..options() };
@@ -208,7 +208,7 @@ fn another_masters_log_is_refused() {
 }
 
 #[test]
-fn the_next_segment_is_filled_in_small_steps_while_the_first_is_written() {
+fn spare_segment_is_filled_incrementally() {
     let disk = disk();
     let options = LogOptions { segment_bytes: 1 << 20, ..options() };
     let open = || open_with(&disk, options.clone()).unwrap();
@@ -235,12 +235,12 @@ fn the_next_segment_is_filled_in_small_steps_while_the_first_is_written() {
 }
 
 #[test]
-fn a_disk_without_room_for_the_next_segment_is_no_error_before_it_is_needed() {
+fn full_disk_defers_spare_creation() {
     let disk = MemoryDisk::new(6000);
     disk.create_dir_all(Path::new("/log")).unwrap();
     let (mut log, _) = open(&disk).unwrap();
     log.prepare().unwrap();
-    assert_eq!(disk.list(Path::new("/log")).unwrap().len(), 1, "what does not fit is taken away");
+    assert_eq!(disk.list(Path::new("/log")).unwrap().len(), 1, "a partial spare is removed");
     log.append(&[batch(1, vec![entry(1, 1, 100)])]).unwrap();
     assert_eq!(open(&disk).unwrap().1.entries.len(), 1);
 }
@@ -248,7 +248,7 @@ fn a_disk_without_room_for_the_next_segment_is_no_error_before_it_is_needed() {
 /// A recycled segment holds arbitrary earlier data. Here every word reads as the length of a one-megabyte record, whose
 /// checksum must not be computed at every offset.
 #[test]
-fn leftovers_that_look_like_many_long_records_are_no_work() {
+fn garbage_records_do_not_slow_replay() {
     let disk = MemoryDisk::new(1 << 26);
     disk.create_dir_all(Path::new("/log")).unwrap();
     let long = LogOptions { segment_bytes: 16 << 20, ..options() };
@@ -263,8 +263,7 @@ fn leftovers_that_look_like_many_long_records_are_no_work() {
 }
 
 #[test]
-fn a_group_that_needs_the_oldest_segment_is_named_when_too_much_is_kept_and_the_segment_goes_when_it_lets_go()
-{
+fn group_pinning_oldest_segment_is_reported() {
     let disk = disk();
     let (mut log, _) = open(&disk).unwrap();
     let idle = CellId::from_raw(7);
@@ -325,7 +324,7 @@ impl Model {
 proptest! {
     /// Groups that share the log stay independent.
     #[test]
-    fn each_group_reads_back_what_it_has_written_whatever_the_others_do(
+    fn groups_replay_independently(
         steps in prop::collection::vec((0u16..4, step()), 1..120),
     ) {
         let disk = disk();
@@ -383,7 +382,7 @@ proptest! {
 
     /// Batches of all sizes go into segments that were in use before, and are read back at any moment.
     #[test]
-    fn what_a_recycled_segment_held_before_is_not_taken_for_anything(
+    fn recycled_segment_content_is_ignored(
         steps in prop::collection::vec((1u64..4, 0usize..900, 0u64..40, prop::bool::weighted(0.1)), 1..120),
     ) {
         let disk = disk();
@@ -407,7 +406,7 @@ proptest! {
     /// The power fails while the last batch is only in the page cache. Whichever of its sectors survive, all synced
     /// data is recovered, and the torn batch is recovered entirely or not at all.
     #[test]
-    fn a_power_cut_takes_nothing_that_was_synced(
+    fn power_cut_keeps_synced_entries(
         sizes in prop::collection::vec((1usize..4, 0usize..900), 1..40),
         survivors in prop::collection::vec(any::<bool>(), 64),
     ) {

@@ -110,19 +110,19 @@ impl LogWriter {
 /// Aborts on an error. The disk's content is unknown after a failed sync, and a retry would only hide that.
 fn or_stop<T>(done: io::Result<T>) -> T {
     done.unwrap_or_else(|error| {
-        tracing::error!(%error, "the log cannot be written; stopping, so that no promise is broken");
+        tracing::error!(%error, "failed to write the log; aborting, so that no unwritten entry is acknowledged");
         std::process::abort()
     })
 }
 
 /// Exclusive access to the log for writing a single batch directly.
 #[derive(Debug)]
-pub struct InPlace<'a> {
+pub struct DirectWriter<'a> {
     log: &'a Log,
     segments: MutexGuard<'a, Segments>,
 }
 
-impl InPlace<'_> {
+impl DirectWriter<'_> {
     /// Makes a group's batch durable. A disk error aborts the process.
     #[must_use]
     pub fn append(mut self, cell: CellId, batch: Persist) -> Written {
@@ -136,12 +136,12 @@ impl Log {
     /// Returns direct access to the log if the thread is idle and the disk is fast. Only the thread that submits work
     /// may call this.
     #[must_use]
-    pub fn in_place(&self) -> Option<InPlace<'_>> {
+    pub fn direct_writer(&self) -> Option<DirectWriter<'_>> {
         let may =
             self.waiting.load(Ordering::Acquire) == 0 && self.quick.load(Ordering::Relaxed) >= QUICK_BATCHES;
         let segments = may.then(|| self.segments.try_lock().ok()).flatten()?;
         // Otherwise the writer thread must prepare a spare after each batch.
-        segments.is_prepared().then_some(InPlace { log: self, segments })
+        segments.is_prepared().then_some(DirectWriter { log: self, segments })
     }
 
     fn append(&self, segments: &mut Segments, batches: &[(CellId, Persist)]) -> io::Result<()> {
@@ -166,10 +166,10 @@ impl Log {
                         written.batches.insert(cell, batch.number);
                         batches.push((cell, batch));
                     }
-                    Work::Install(put_in_place, batch) => {
+                    Work::Install(switch_store, batch) => {
                         self.append(&mut segments, &batches)?;
                         batches.clear();
-                        put_in_place()?;
+                        switch_store()?;
                         written.batches.insert(cell, batch.number);
                         batches.push((cell, batch));
                     }

@@ -17,7 +17,7 @@ use crate::raft::LogEntry;
 /// A leader whose disk has been busy with one batch for this many election timeouts gives up leadership.
 const STALL_ELECTIONS: u32 = 2;
 /// Entries that a member may lack and still count as caught up.
-const NEARLY: u64 = 64;
+const CATCH_UP_LAG: u64 = 64;
 
 /// A single membership change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,7 +37,7 @@ pub enum ChangeError {
     #[error("not the leader")]
     NotLeader,
     /// Another change is in progress.
-    #[error("another change of the group is under way")]
+    #[error("another membership change is in progress")]
     Busy,
 }
 
@@ -106,12 +106,12 @@ impl Node {
                 let log = self.raw.mut_store();
                 log.conf_state = state;
                 log.conf_index = index;
-                self.stop_holding();
-                self.step_aside_if_removed();
+                self.stop_deferring();
+                self.step_down_if_removed();
                 true
             }
             Err(error) => {
-                tracing::error!(%error, ?change, "a change of the group has no effect");
+                tracing::error!(%error, ?change, "failed to apply a membership change; skipping it");
                 false
             }
         }
@@ -119,7 +119,7 @@ impl Node {
 
     /// Steps down if this master has been removed, which another leader may have proposed. A non-member must not lead
     /// or campaign, because the library would look up its missing progress.
-    fn step_aside_if_removed(&mut self) {
+    fn step_down_if_removed(&mut self) {
         if !self.is_member() && self.role() != Role::Follower {
             let term = self.term();
             self.raw.raft.become_follower(term, 0);
@@ -148,19 +148,21 @@ impl Node {
     /// library's own flag is reset for all peers once per timeout, until the next heartbeat reply.)
     #[must_use]
     pub fn is_active(&self, peer: MasterId) -> bool {
-        self.heard.get(&peer.raw()).is_some_and(|heard| self.last_tick < *heard + self.election)
+        self.last_contact
+            .get(&peer.raw())
+            .is_some_and(|last_contact| self.last_tick < *last_contact + self.election)
     }
 
     /// Records that a message from a peer arrived.
-    pub(super) fn note_heard(&mut self, now: Duration, peer: u64) {
-        if let Some(heard) = self.heard.get_mut(&peer) {
-            *heard = now;
+    pub(super) fn record_contact(&mut self, now: Duration, peer: u64) {
+        if let Some(last_contact) = self.last_contact.get_mut(&peer) {
+            *last_contact = now;
             return;
         }
         let members = self.raw.raft.prs();
         if members.get(peer).is_some() {
-            self.heard.retain(|peer, _| members.get(*peer).is_some());
-            self.heard.insert(peer, now);
+            self.last_contact.retain(|peer, _| members.get(*peer).is_some());
+            self.last_contact.insert(peer, now);
         }
     }
 
@@ -172,7 +174,7 @@ impl Node {
         self.role() == Role::Leader
             && self.is_active(peer)
             && has >= self.raw.store().purged().0.max(1)
-            && has + NEARLY >= self.raw.raft.raft_log.last_index()
+            && has + CATCH_UP_LAG >= self.raw.raft.raft_log.last_index()
     }
 
     /// Returns the best successor: an active voter with the most complete log.
@@ -201,14 +203,14 @@ impl Node {
     /// regardless of leases. So this term has no lease any more, and a new term voids the message.
     pub(super) fn end_failed_handover(&mut self) {
         if self.is_handing_over() && self.raw.raft.lead_transferee.is_none() {
-            tracing::warn!("nobody took over in time; a new election");
+            tracing::warn!("the leadership transfer timed out; stepping down for a new election");
             let term = self.term();
             self.raw.raft.become_follower(term, 0);
         }
     }
 
     /// Transfers leadership to a peer with all proposed entries if the leader's disk has stalled.
-    pub(super) fn give_up_stalled_disk(&mut self, now: Duration) {
+    pub(super) fn transfer_if_disk_stalled(&mut self, now: Duration) {
         if !self.is_persisting() {
             self.stalled = None;
             return;
@@ -226,7 +228,7 @@ impl Node {
         }
         let last = self.raw.raft.raft_log.last_index();
         if let Some(peer) = self.successor().filter(|peer| self.matched(*peer) >= last) {
-            tracing::warn!(to = %peer, "the log's disk does not answer; another master is to lead");
+            tracing::warn!(to = %peer, "the log disk has stalled; transferring leadership");
             self.stalled = None;
             self.hand_over(peer);
         }
@@ -237,7 +239,7 @@ impl Node {
 mod tests {
     use raft::eraftpb::MessageType;
 
-    use super::super::testing::{NOW, from, let_happen, node, stand};
+    use super::super::testing::{NOW, campaign, drain_output, from, node};
     use super::*;
     use crate::raft::Message;
 
@@ -247,50 +249,50 @@ mod tests {
         let data = ChangeEntry { kind: 1, node: 2, ..Default::default() }.encode().into();
         let entry = LogEntry { kind: 1, term: 1, index: 1, data };
         node.step(NOW, Message { entries: vec![entry], ..from(1, MessageType::MsgAppend, 1) });
-        assert_eq!(let_happen(&mut node), []);
+        assert_eq!(drain_output(&mut node), []);
         node
     }
 
     #[test]
-    fn a_forged_commit_index_ends_nothing() {
+    fn forged_commit_index_is_ignored() {
         let mut node = node(3);
         for commit in [1, 1 << 40, 1 << 62] {
             node.step(NOW, Message { commit, ..from(1, MessageType::MsgHeartbeat, 1) });
-            let_happen(&mut node);
+            drain_output(&mut node);
         }
         assert_eq!(node.commit_index(), 0);
         let entry = LogEntry { term: 1, index: 1, ..Default::default() };
         let append = Message { entries: vec![entry], commit: 1, ..from(1, MessageType::MsgAppend, 1) };
         node.step(NOW, append);
-        let_happen(&mut node);
+        drain_output(&mut node);
         assert_eq!((node.commit_index(), node.leader()), (1, Some(MasterId::from_raw(1))));
         node.step(NOW, from(1, MessageType::MsgHeartbeat, 1 << 62));
-        assert_eq!(node.term(), 1, "no stranger uses up the terms");
+        assert_eq!(node.term(), 1, "a forged message cannot exhaust the terms");
     }
 
     #[test]
-    fn a_leader_that_turns_out_to_be_removed_leads_no_more() {
+    fn removed_leader_steps_down() {
         let mut node = about_to_be_removed();
-        stand(&mut node);
+        campaign(&mut node);
         node.step(NOW, from(3, MessageType::MsgRequestVoteResponse, 2));
-        let_happen(&mut node);
+        drain_output(&mut node);
         assert_eq!((node.role(), node.term()), (Role::Leader, 2));
         node.step(NOW, Message { index: 2, ..from(3, MessageType::MsgAppendResponse, 2) });
-        assert_eq!(let_happen(&mut node), [MembershipChange::Remove(MasterId::from_raw(2))]);
+        assert_eq!(drain_output(&mut node), [MembershipChange::Remove(MasterId::from_raw(2))]);
         assert_eq!(node.role(), Role::Follower);
         node.tick(Duration::from_secs(2));
-        let_happen(&mut node);
+        drain_output(&mut node);
         assert_eq!((node.role(), node.is_member()), (Role::Follower, false));
     }
 
     #[test]
-    fn the_last_voter_is_elected_only_when_its_log_is_durable() {
+    fn sole_voter_campaigns_only_with_durable_log() {
         let mut node = node(2);
         let data = ChangeEntry { kind: 1, node: 1, ..Default::default() }.encode().into();
         let entry = LogEntry { kind: 1, term: 1, index: 1, data };
         let append = from(1, MessageType::MsgAppend, 1);
         node.step(NOW, Message { entries: vec![entry], commit: 1, ..append.clone() });
-        assert_eq!(let_happen(&mut node), [MembershipChange::Remove(MasterId::from_raw(1))]);
+        assert_eq!(drain_output(&mut node), [MembershipChange::Remove(MasterId::from_raw(1))]);
         let entry = LogEntry { term: 1, index: 2, ..Default::default() };
         node.step(NOW, Message { entries: vec![entry], index: 1, log_term: 1, ..append });
         let pass = |node: &mut Node, from: u64| {
@@ -298,21 +300,21 @@ mod tests {
         };
         pass(&mut node, 1);
         assert_eq!(node.role(), Role::Follower);
-        let_happen(&mut node);
+        drain_output(&mut node);
         pass(&mut node, 21);
         assert_eq!(node.role(), Role::Leader);
     }
 
     #[test]
-    fn a_candidate_that_turns_out_to_be_removed_is_not_elected() {
+    fn removed_candidate_is_not_elected() {
         let mut node = about_to_be_removed();
-        stand(&mut node);
+        campaign(&mut node);
         assert_eq!((node.role(), node.term()), (Role::Candidate, 2));
         // A vote message may carry the commit index.
         node.raw.raft.raft_log.commit_to(1);
-        assert_eq!(let_happen(&mut node), [MembershipChange::Remove(MasterId::from_raw(2))]);
+        assert_eq!(drain_output(&mut node), [MembershipChange::Remove(MasterId::from_raw(2))]);
         node.step(NOW, from(3, MessageType::MsgRequestVoteResponse, 2));
-        let_happen(&mut node);
+        drain_output(&mut node);
         assert_eq!(node.role(), Role::Follower);
     }
 }

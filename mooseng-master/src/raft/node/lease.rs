@@ -34,7 +34,7 @@ pub(super) struct Lease {
     /// The number of the last heartbeat interval, counted from the clock's origin.
     beat: u128,
     /// As voter: the time of the last contact with the leader.
-    heard: Option<Duration>,
+    last_contact: Option<Duration>,
     lost: Option<Lost>,
 }
 
@@ -45,7 +45,7 @@ struct Lost {
     term: u64,
     at: Duration,
     /// When to stand for election next, once its lease is over.
-    stand_at: Option<Duration>,
+    campaign_at: Option<Duration>,
 }
 
 impl Lease {
@@ -56,19 +56,19 @@ impl Lease {
             term: 0,
             asked_in: 0,
             beat: 0,
-            heard: None,
+            last_contact: None,
             lost: None,
         }
     }
 
-    pub(super) fn heard_from_leader(&mut self, now: Duration) {
-        self.heard = Some(now);
+    pub(super) fn record_leader_contact(&mut self, now: Duration) {
+        self.last_contact = Some(now);
         self.lost = None;
     }
 
     /// As voter: whether a leader may still rely on this master for its lease.
     fn is_promised(&self, now: Duration) -> bool {
-        self.heard.is_some_and(|heard| now < heard + self.length)
+        self.last_contact.is_some_and(|last_contact| now < last_contact + self.length)
     }
 }
 
@@ -95,10 +95,11 @@ impl Node {
     /// the others still hear.
     pub fn peer_lost(&mut self, now: Duration, peer: MasterId) {
         self.raw.report_unreachable(peer.raw());
-        self.stop_holding();
+        self.stop_deferring();
         let leads = self.raw.raft.leader_id == peer.raw() && self.role() == Role::Follower;
         if leads && self.lease.lost.is_none() {
-            self.lease.lost = Some(Lost { leader: peer.raw(), term: self.term(), at: now, stand_at: None });
+            self.lease.lost =
+                Some(Lost { leader: peer.raw(), term: self.term(), at: now, campaign_at: None });
         }
     }
 
@@ -111,16 +112,16 @@ impl Node {
             self.lease.lost = None;
             return;
         }
-        if !self.may_stand(now) || self.lease.is_promised(now) {
+        if !self.may_campaign(now) || self.lease.is_promised(now) {
             return;
         }
-        let stand_at = match lost.stand_at {
+        let campaign_at = match lost.campaign_at {
             None => {
                 // The lease has expired. Clearing the leader lets this voter respond to other candidates.
                 if self.term() == lost.term && self.role() == Role::Follower {
                     self.raw.raft.become_follower(lost.term, 0);
                 }
-                now + self.place_after(lost.leader)
+                now + self.campaign_delay(lost.leader)
             }
             Some(at) if now >= at => {
                 drop(self.raw.campaign());
@@ -128,12 +129,12 @@ impl Node {
             }
             Some(at) => at,
         };
-        lost.stand_at = Some(stand_at);
+        lost.campaign_at = Some(campaign_at);
         self.lease.lost = Some(lost);
     }
 
     /// Returns how long this voter waits for others to campaign first.
-    fn place_after(&self, lost: u64) -> Duration {
+    fn campaign_delay(&self, lost: u64) -> Duration {
         let own = self.raw.raft.id;
         let voters = &self.raw.store().conf_state.voters;
         let before = voters.iter().filter(|voter| **voter != lost && **voter < own).count();
@@ -181,7 +182,7 @@ mod tests {
 
     use raft::eraftpb::MessageType;
 
-    use super::super::testing::{NOW, from, let_happen, node, stand};
+    use super::super::testing::{NOW, campaign, drain_output, from, node};
     use super::*;
     use crate::raft::Message;
 
@@ -198,11 +199,11 @@ mod tests {
     }
 
     #[test]
-    fn one_heartbeat_goes_out_for_each_beat_of_the_clock_whenever_the_leader_was_elected() {
+    fn heartbeats_align_with_clock() {
         let mut node = node(3);
-        stand(&mut node);
+        campaign(&mut node);
         node.step(NOW, from(3, MessageType::MsgRequestVoteResponse, 1));
-        let_happen(&mut node);
+        drain_output(&mut node);
         assert_eq!(node.role(), Role::Leader);
         let heartbeat = node.heartbeat;
         let pass = |node: &mut Node, times: Range<u64>| -> Vec<u64> {
@@ -238,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_keeps_a_leaders_lease_though_it_has_heard_of_a_later_term() {
+    fn voter_honors_lease_despite_later_term() {
         let mut node = node(3);
         let now = Duration::from_secs(1);
         node.step(now, from(1, MessageType::MsgHeartbeat, 1));
@@ -254,12 +255,12 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_asks_for_its_lease_as_soon_as_it_has_committed_and_not_a_heartbeat_later() {
+    fn new_leader_requests_lease_on_first_commit() {
         let mut node = node(3);
-        stand(&mut node);
+        campaign(&mut node);
         node.step(NOW, from(3, MessageType::MsgRequestVoteResponse, 1));
         node.tick(Duration::from_millis(10));
-        let_happen(&mut node);
+        drain_output(&mut node);
         assert_eq!(node.role(), Role::Leader);
         let now = Duration::from_millis(12);
         node.step(now, Message { index: 1, ..from(3, MessageType::MsgAppendResponse, 1) });
@@ -270,7 +271,7 @@ mod tests {
         output.committed.iter().for_each(|entry| node.applied(entry.index));
         let context = asked.context.clone();
         node.step(now, Message { context, ..from(3, MessageType::MsgHeartbeatResponse, 1) });
-        let_happen(&mut node);
+        drain_output(&mut node);
         assert!(node.may_serve_reads(now));
     }
 }

@@ -4,14 +4,14 @@ use super::{Node, Role};
 
 impl Node {
     /// Purges entries up to `durable` that no member needs, or that exceed the limit for a lagging member, which then
-    /// gets a snapshot. Entries up to `let_go` count as exceeding the limit. Returns the index and term of the last
+    /// gets a snapshot. Entries up to `release_log` count as exceeding the limit. Returns the index and term of the last
     /// purged entry.
-    pub fn purge(&mut self, durable: u64, let_go: u64) -> (u64, u64) {
-        let all_have = self.all_have().max(let_go);
+    pub fn purge(&mut self, durable: u64, release_log: u64) -> (u64, u64) {
+        let all_have = self.all_have().max(release_log);
         // The entries after an in-flight snapshot are needed as soon as it arrives.
         let progress = self.raw.raft.prs().iter();
-        let on_its_way = progress.map(|(_, p)| p.pending_snapshot).filter(|index| *index > 0).min();
-        self.raw.mut_store().purge(durable, all_have, on_its_way);
+        let in_flight = progress.map(|(_, p)| p.pending_snapshot).filter(|index| *index > 0).min();
+        self.raw.mut_store().purge(durable, all_have, in_flight);
         self.raw.store().purged()
     }
 
@@ -21,14 +21,14 @@ impl Node {
     pub fn all_have(&self) -> u64 {
         let slowest = || self.raw.raft.prs().iter().map(|(_, progress)| progress.matched).min();
         if self.role() == Role::Leader {
-            slowest().unwrap_or(0).max(self.told_all_have)
+            slowest().unwrap_or(0).max(self.reported_all_have)
         } else {
-            self.told_all_have
+            self.reported_all_have
         }
     }
 
     /// Records the leader's report that every member has the log on disk up to `index`.
-    pub fn told_all_have(&mut self, index: u64) {
-        self.told_all_have = self.told_all_have.max(index);
+    pub fn set_all_have(&mut self, index: u64) {
+        self.reported_all_have = self.reported_all_have.max(index);
     }
 }

@@ -9,20 +9,20 @@ use raft::SnapshotStatus;
 use super::Node;
 use crate::raft::convert::to_library;
 use crate::raft::memory_log::SnapshotPoint;
-use crate::raft::{Message, admit};
+use crate::raft::{Message, validate};
 
 impl Node {
     /// Reports that all rows of the snapshot in `message` have arrived. [`Output::install`](super::Output::install)
     /// follows if the snapshot is accepted.
     pub fn snapshot_received(&mut self, now: Duration, message: Message) {
         let message = to_library(message).and_then(|message| {
-            admit::check_snapshot(&message, self.raw.raft.id)?;
-            admit::check_against(&message, self.term(), self.last_index())?;
+            validate::check_snapshot(&message, self.raw.raft.id)?;
+            validate::check_against(&message, self.term(), self.last_index())?;
             Ok(message)
         });
         match message {
             Ok(message) => self.step_checked(now, message),
-            Err(error) => tracing::warn!(%error, "dropped a snapshot that no peer sends"),
+            Err(error) => tracing::warn!(%error, "dropped an invalid snapshot"),
         }
     }
 
@@ -59,7 +59,7 @@ impl Node {
         let metadata = ready.snapshot().get_metadata();
         self.raw
             .mut_store()
-            .restart_behind((metadata.index, metadata.term), metadata.get_conf_state().clone());
+            .restart_after((metadata.index, metadata.term), metadata.get_conf_state().clone());
         Some((metadata.index, metadata.term))
     }
 }
@@ -69,14 +69,14 @@ mod tests {
     use raft::eraftpb::MessageType;
 
     use super::super::Role;
-    use super::super::testing::{NOW, from, let_happen, node};
+    use super::super::testing::{NOW, drain_output, from, node};
     use super::*;
-    use crate::raft::SnapshotOf;
+    use crate::raft::SnapshotMeta;
 
     #[test]
-    fn nobody_stands_for_election_between_a_snapshot_and_its_way_to_the_disk() {
+    fn pending_snapshot_blocks_campaign() {
         let mut node = node(3);
-        let snapshot = SnapshotOf { index: 117, term: 1, voters: vec![2], learners: vec![3] };
+        let snapshot = SnapshotMeta { index: 117, term: 1, voters: vec![2], learners: vec![3] };
         let message = Message { snapshot: Some(snapshot), ..from(3, MessageType::MsgSnapshot, 1) };
         node.snapshot_received(NOW, message);
         assert!(node.has_accepted_snapshot());
@@ -84,7 +84,7 @@ mod tests {
             node.tick(Duration::from_millis(10 * tick));
         }
         assert_eq!(node.role(), Role::Follower);
-        let_happen(&mut node);
+        drain_output(&mut node);
         for tick in 200..400 {
             node.tick(Duration::from_millis(10 * tick));
         }

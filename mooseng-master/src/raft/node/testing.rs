@@ -13,7 +13,7 @@ use crate::raft::{Message, Recovered};
 pub(super) const NOW: Duration = Duration::ZERO;
 
 /// Persists and applies all pending output. Returns the applied membership changes.
-pub(super) fn let_happen(node: &mut Node) -> Vec<MembershipChange> {
+pub(super) fn drain_output(node: &mut Node) -> Vec<MembershipChange> {
     let mut changes = Vec::new();
     while let Some(output) = node.output() {
         if let Some(persist) = output.persist {
@@ -48,9 +48,9 @@ pub(super) fn node(voters: u64) -> Node {
     Node::new(&config, Recovered::default(), NOW, Arc::new(SystemEntropy))
 }
 
-pub(super) fn stand(node: &mut Node) {
+pub(super) fn campaign(node: &mut Node) {
     node.raw.campaign().unwrap();
-    let_happen(node);
+    drain_output(node);
     node.step(NOW, from(3, MessageType::MsgRequestPreVoteResponse, 2));
-    let_happen(node);
+    drain_output(node);
 }

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_are_combined_until_one_block_is_bad_in_all_of_one_version() {
+    fn copies_are_salvaged_unless_a_block_is_lost() {
         let of = |copies: &[Damaged<'_>]| summary(&Salvage::of_copies(copies, COMMITTED));
         assert_eq!(of(&[damaged(1, 0, 3, &[1]), damaged(2, 0, 3, &[12])]), (vec![1, 2], None));
         assert_eq!(of(&[damaged(1, 0, 3, &[1, 7]), damaged(2, 0, 3, &[7])]), (vec![], Some(7)));
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn each_row_needs_as_many_intact_shards_of_the_committed_layout_as_there_are_data_shards() {
+    fn shard_salvage_needs_enough_intact_rows() {
         let of = |shards: &[Damaged<'_>]| summary(&Salvage::of_shards(shards, COMMITTED, &[4, 5, 6], 4));
         let (one, two) = (damaged(1, 1, 3, &[1, 5]), damaged(2, 2, 3, &[5]));
         assert_eq!(of(&[one, two, damaged(3, 3, 3, &[1])]), (vec![1, 2, 3], None));

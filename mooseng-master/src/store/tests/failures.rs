@@ -47,7 +47,7 @@ fn fail_a_compaction(store: &FjallStore) -> u32 {
 }
 
 #[test]
-fn writes_continue_after_a_failed_compaction_and_the_store_stays_readable() {
+fn writes_continue_after_failed_compaction() {
     let data = tempfile::tempdir().unwrap();
     let dir = data.path().join("store");
     let store = FjallStore::open(&dir).unwrap();
@@ -59,7 +59,7 @@ fn writes_continue_after_a_failed_compaction_and_the_store_stays_readable() {
 }
 
 #[test]
-fn the_engine_is_not_reopened_under_a_view() {
+fn view_prevents_engine_reopen() {
     let data = tempfile::tempdir().unwrap();
     let store = FjallStore::open(&data.path().join("store")).unwrap();
     fail_a_compaction(&store);
@@ -80,7 +80,7 @@ fn without_worker(dir: &Path) -> Engine {
 }
 
 #[test]
-fn level_0_stays_bounded_when_the_worker_falls_behind() {
+fn level_0_stays_bounded_under_slow_compaction() {
     let dir = tempfile::tempdir().unwrap();
     let engine = without_worker(dir.path());
     for batch in (0..BATCHES).map(batch) {
@@ -93,7 +93,7 @@ fn level_0_stays_bounded_when_the_worker_falls_behind() {
 
 /// Documents the defect that [`Engine::ingest`] guards against. If this fails, fjall has fixed it.
 #[test]
-fn unchecked_ingestion_of_256_runs_ruins_a_store() {
+fn unchecked_ingestion_corrupts_at_256_runs() {
     let dir = tempfile::tempdir().unwrap();
     let engine = without_worker(dir.path());
     for batch in (0..BATCHES).map(batch) {

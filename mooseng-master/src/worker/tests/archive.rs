@@ -9,12 +9,12 @@ use super::{health, pass_with, pushed, report, with_a_chunk};
 const DELAY_S: u32 = 120;
 
 #[test]
-fn a_file_that_was_left_alone_for_the_delay_is_archived_and_comes_back_when_it_changes() {
+fn idle_file_is_archived_until_modified() {
     let (mut leader, inode, grant) = with_a_chunk();
     assert_eq!(leader.serve_chunks(3), 3);
     [1, 2].into_iter().for_each(|server| report(&mut leader, server, grant.chunk, false));
     let nothing = pb::ChunkReportRequest { server: 3, full: true, last: true, ..Default::default() };
-    leader.ask(103, &nothing).unwrap();
+    leader.call(103, &nothing).unwrap();
     let class = pb::StorageClass {
         name: "cold".into(),
         keep: "2".into(),
@@ -22,9 +22,9 @@ fn a_file_that_was_left_alone_for_the_delay_is_archived_and_comes_back_when_it_c
         archive_delay_s: DELAY_S,
         ..Default::default()
     };
-    leader.ask(9, &pb::PutClassRequest { class: Some(class), ..Default::default() }).unwrap();
+    leader.call(9, &pb::PutClassRequest { class: Some(class), ..Default::default() }).unwrap();
     let set = pb::SetClassRequest { name: "cold".into(), inodes: vec![inode], dry_run: false };
-    assert_eq!(leader.ask(9, &set).unwrap().changed, 1);
+    assert_eq!(leader.call(9, &set).unwrap().changed, 1);
 
     let all = [1, 2, 3];
     let delay = Duration::from_secs(DELAY_S.into());
@@ -43,7 +43,7 @@ fn a_file_that_was_left_alone_for_the_delay_is_archived_and_comes_back_when_it_c
         mode: Some(0o600),
         ..Default::default()
     };
-    leader.ask(1, &change).unwrap();
+    leader.call(1, &change).unwrap();
     pass_with(&mut leader, &all, Duration::from_secs(20));
     assert_eq!(health(&mut leader).0, [(2, 2, 1)]);
 }

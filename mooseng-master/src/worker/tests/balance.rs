@@ -12,14 +12,14 @@ fn pass_with_used<const SERVERS: usize>(leader: &mut Leader, used: [u64; SERVERS
             let free_bytes = (100 - percent) << 30;
             let disks = vec![pb::DiskStatus { total_bytes: 100 << 30, free_bytes, ..Default::default() }];
             let beat = pb::HeartbeatRequest { server, disks, ..Default::default() };
-            leader.ask(100 + u64::from(server), &beat).unwrap();
+            leader.call(100 + u64::from(server), &beat).unwrap();
         }
         leader.pass(Duration::from_millis(500));
     }
 }
 
 #[test]
-fn a_copy_goes_from_a_fuller_server_to_an_emptier_one_by_the_rule_of_deletion_and_then_there_is_rest() {
+fn balancing_moves_copy_safely_and_stops() {
     let (mut leader, chunk) = with_three_servers();
     pass_with_used(&mut leader, [20, 24, 20], Duration::from_secs(60));
     assert_eq!(pushed::<pb::CopyChunk>(&mut leader), [], "that is near enough");
@@ -36,14 +36,14 @@ fn a_copy_goes_from_a_fuller_server_to_an_emptier_one_by_the_rule_of_deletion_an
     assert_eq!(second(&mut leader).1, Some(true));
     let gone = pushed::<pb::QuarantineChunks>(&mut leader);
     assert_eq!(gone.iter().map(|(server, _)| *server).collect::<Vec<_>>(), [2]);
-    leader.ask(102, &pb::ChunkReportRequest { server: 2, lost: vec![chunk], ..Default::default() }).unwrap();
+    leader.call(102, &pb::ChunkReportRequest { server: 2, lost: vec![chunk], ..Default::default() }).unwrap();
     pass_with_used(&mut leader, [20, 60, 20], Duration::from_secs(90));
     assert_eq!(pushed::<pb::CopyChunk>(&mut leader), [], "the fuller one has nothing left to give");
     assert_eq!(health(&mut leader), (vec![(2, 2, 1)], vec![0; 6]));
 }
 
 #[test]
-fn a_copy_that_comes_to_a_server_that_is_drained_by_then_does_not_go_to_and_fro() {
+fn drained_target_does_not_cause_oscillation() {
     let (mut leader, chunk) = with_three_servers();
     pass_with_used(&mut leader, [20, 60, 20], Duration::from_secs(100));
     assert_eq!(pushed::<pb::CopyChunk>(&mut leader).first().map(|(server, _)| *server), Some(3));
@@ -57,11 +57,11 @@ fn a_copy_that_comes_to_a_server_that_is_drained_by_then_does_not_go_to_and_fro(
 
 fn set(leader: &mut Leader, name: &str, value: &str) {
     let (name, value) = (name.to_owned(), Some(value.to_owned()));
-    leader.ask(9, &pb::ChangeSettingRequest { name, value }).unwrap();
+    leader.call(9, &pb::ChangeSettingRequest { name, value }).unwrap();
 }
 
 #[test]
-fn a_setting_is_obeyed_within_a_second() {
+fn setting_applies_within_a_second() {
     let (mut leader, chunk) = with_three_servers();
     set(&mut leader, "balance", "off");
     pass_with_used(&mut leader, [20, 60, 20], Duration::from_secs(60));
@@ -77,25 +77,25 @@ fn a_setting_is_obeyed_within_a_second() {
 }
 
 #[test]
-fn a_chunkserver_hears_with_its_next_heartbeat_what_is_set() {
+fn heartbeat_delivers_settings() {
     let (mut leader, _) = with_three_servers();
-    let mut told = || {
+    let mut reported = || {
         let beat = pb::HeartbeatRequest { server: 1, ..Default::default() };
-        let reply = leader.ask(101, &beat).unwrap();
+        let reply = leader.call(101, &beat).unwrap();
         let now = (reply.fetch_bytes_per_s, reply.fetch_gives_way, reply.balance_percent);
         set(&mut leader, "repair_rate", "64MiB");
         set(&mut leader, "repair_gives_way", "off");
         set(&mut leader, "balance", "off");
         now
     };
-    assert_eq!((told(), told()), ((0, true, 5), (64 << 20, false, 0)));
+    assert_eq!((reported(), reported()), ((0, true, 5), (64 << 20, false, 0)));
 }
 
 #[test]
-fn an_administrator_is_told_what_goes_and_what_would_go_with_another_threshold() {
+fn balance_status_forecasts_threshold() {
     let (mut leader, _) = with_three_servers();
     pass_with_used(&mut leader, [20, 60, 20], Duration::from_secs(40));
-    let mut ask = |percent| leader.ask(9, &pb::BalanceStatusRequest { percent }).unwrap();
+    let mut ask = |percent| leader.call(9, &pb::BalanceStatusRequest { percent }).unwrap();
     let status = ask(0);
     assert_eq!((status.on, status.percent, status.under_way, status.waits), (true, 5, 1, false));
     let gib = |status: &pb::BalanceStatusReply| -> Vec<(u64, u64)> {
@@ -106,10 +106,10 @@ fn an_administrator_is_told_what_goes_and_what_would_go_with_another_threshold()
 }
 
 /// The versions of a chunk's copies and shards, by server and index. These servers execute commands immediately.
-struct Pieces(BTreeMap<(u64, u32), u32>);
+struct Replicas(BTreeMap<(u64, u32), u32>);
 
-impl Pieces {
-    fn tell(&self, leader: &mut Leader, chunk: u64, (server, part): (u64, u32), verified: bool) {
+impl Replicas {
+    fn report_copy(&self, leader: &mut Leader, chunk: u64, (server, part): (u64, u32), verified: bool) {
         let chunks = vec![pb::CopyStatus {
             chunk,
             version: self.0[&(server, part)],
@@ -119,7 +119,7 @@ impl Pieces {
         }];
         let server_number = u32::try_from(server).unwrap();
         leader
-            .ask(
+            .call(
                 100 + server,
                 &pb::ChunkReportRequest { server: server_number, chunks, ..Default::default() },
             )
@@ -132,7 +132,7 @@ impl Pieces {
         let (lost, lost_parts) = if index == 0 { (vec![chunk], vec![]) } else { (vec![], vec![part]) };
         let number = u32::try_from(server).unwrap();
         let report = pb::ChunkReportRequest { server: number, lost, lost_parts, ..Default::default() };
-        leader.ask(100 + server, &report).unwrap();
+        leader.call(100 + server, &report).unwrap();
     }
 
     /// Advances time in steps and returns the servers that received data.
@@ -142,11 +142,14 @@ impl Pieces {
             pass_with_used(leader, used, Duration::from_secs(1));
             for (server, order) in pushed::<pb::CopyChunk>(leader) {
                 self.0.insert((server, order.part), order.version);
-                self.tell(leader, chunk, (server, order.part), true);
+                self.report_copy(leader, chunk, (server, order.part), true);
                 got.push(server);
             }
             for (server, order) in pushed::<pb::VerifyChunks>(leader) {
-                order.parts.iter().for_each(|part| self.tell(leader, chunk, (server, part.index), true));
+                order
+                    .parts
+                    .iter()
+                    .for_each(|part| self.report_copy(leader, chunk, (server, part.index), true));
             }
             for (server, order) in pushed::<pb::QuarantineChunks>(leader) {
                 order.copies.iter().for_each(|copy| self.lose(leader, chunk, (server, copy.index)));
@@ -161,17 +164,18 @@ impl Pieces {
 }
 
 /// Returns four servers and a chunk with three shards.
-fn with_parts() -> (Leader, u64, Pieces) {
+fn with_shards() -> (Leader, u64, Replicas) {
     let (mut leader, inode, grant) = with_a_chunk();
     let chunk = grant.chunk;
     assert_eq!([3, 4].map(|number| leader.serve_chunks(number)), [3, 4]);
     let class = pb::StorageClass { name: "coded".into(), keep: "@2+1".into(), ..Default::default() };
-    leader.ask(9, &pb::PutClassRequest { class: Some(class), ..Default::default() }).unwrap();
+    leader.call(9, &pb::PutClassRequest { class: Some(class), ..Default::default() }).unwrap();
     let class = pb::SetClassRequest { name: "coded".into(), inodes: vec![inode], dry_run: false };
-    assert_eq!(leader.ask(9, &class).unwrap().changed, 1);
+    assert_eq!(leader.call(9, &class).unwrap().changed, 1);
     // The chunk is long enough for erasure coding to save space.
     let meta = |seq| Some(pb::RequestMeta { session: 1, seq, acked_below: seq });
-    let grant = leader.ask(1, &pb::GrantWriteRequest { meta: meta(4), inode, ..Default::default() }).unwrap();
+    let grant =
+        leader.call(1, &pb::GrantWriteRequest { meta: meta(4), inode, ..Default::default() }).unwrap();
     let written =
         pb::CommittedChunk { index: 0, chunk, version: grant.version, release: true, ..Default::default() };
     let commit = pb::CommitWriteRequest {
@@ -181,41 +185,52 @@ fn with_parts() -> (Leader, u64, Pieces) {
         chunks: vec![written],
         mtime_ns: None,
     };
-    leader.ask(1, &commit).unwrap();
-    let mut pieces = Pieces([(1, 0), (2, 0)].map(|place| (place, grant.version)).into());
+    leader.call(1, &commit).unwrap();
+    let mut replicas = Replicas([(1, 0), (2, 0)].map(|place| (place, grant.version)).into());
     for server in 1..=4 {
         let report = pb::ChunkReportRequest { server, full: true, last: true, ..Default::default() };
-        leader.ask(100 + u64::from(server), &report).unwrap();
+        leader.call(100 + u64::from(server), &report).unwrap();
     }
-    [1, 2].into_iter().for_each(|server| pieces.tell(&mut leader, chunk, (server, 0), false));
-    pieces.obey(&mut leader, chunk, [20; 4], 120);
-    assert_eq!((pieces.0.len(), health(&mut leader)), (3, (vec![(3, 3, 1)], vec![0; 6])), "{:?}", pieces.0);
-    (leader, chunk, pieces)
+    [1, 2].into_iter().for_each(|server| replicas.report_copy(&mut leader, chunk, (server, 0), false));
+    replicas.obey(&mut leader, chunk, [20; 4], 120);
+    assert_eq!(
+        (replicas.0.len(), health(&mut leader)),
+        (3, (vec![(3, 3, 1)], vec![0; 6])),
+        "{:?}",
+        replicas.0
+    );
+    (leader, chunk, replicas)
 }
 
 #[test]
-fn a_part_that_is_there_twice_keeps_no_other_from_being_made_again() {
-    let (mut leader, chunk, mut pieces) = with_parts();
-    let places: Vec<((u64, u32), u32)> = pieces.0.iter().map(|(place, version)| (*place, *version)).collect();
-    let [(lost, _), ((_, twice), version), _] = places[..] else { panic!("three parts: {places:?}") };
-    let free = (1..=4).find(|server| !pieces.servers().contains(server)).unwrap();
-    pieces.0.insert((free, twice), version);
-    pieces.tell(&mut leader, chunk, (free, twice), false);
-    pieces.lose(&mut leader, chunk, lost);
-    let ordered = pieces.obey(&mut leader, chunk, [20; 4], 120);
-    assert!(ordered == [lost.0] || ordered == [free], "the others have parts in use: {ordered:?}");
-    assert_eq!((pieces.0.len(), health(&mut leader)), (3, (vec![(3, 3, 1)], vec![0; 6])), "{:?}", pieces.0);
+fn duplicate_shard_does_not_block_rebuild() {
+    let (mut leader, chunk, mut replicas) = with_shards();
+    let places: Vec<((u64, u32), u32)> =
+        replicas.0.iter().map(|(place, version)| (*place, *version)).collect();
+    let [(lost, _), ((_, twice), version), _] = places[..] else { panic!("three shards: {places:?}") };
+    let free = (1..=4).find(|server| !replicas.servers().contains(server)).unwrap();
+    replicas.0.insert((free, twice), version);
+    replicas.report_copy(&mut leader, chunk, (free, twice), false);
+    replicas.lose(&mut leader, chunk, lost);
+    let ordered = replicas.obey(&mut leader, chunk, [20; 4], 120);
+    assert!(ordered == [lost.0] || ordered == [free], "the others have shards in use: {ordered:?}");
+    assert_eq!(
+        (replicas.0.len(), health(&mut leader)),
+        (3, (vec![(3, 3, 1)], vec![0; 6])),
+        "{:?}",
+        replicas.0
+    );
 }
 
 #[test]
-fn a_part_goes_from_a_fuller_server_to_an_emptier_one_as_a_copy_does() {
-    let (mut leader, chunk, mut pieces) = with_parts();
-    let before = pieces.servers();
+fn balancing_moves_shards() {
+    let (mut leader, chunk, mut replicas) = with_shards();
+    let before = replicas.servers();
     let free = (1..=4).find(|server| !before.contains(server)).unwrap();
     let full = before[1];
     let used: [u64; 4] = std::array::from_fn(|at| if at as u64 + 1 == full { 60 } else { 20 });
-    assert_eq!(pieces.obey(&mut leader, chunk, used, 60), [free]);
-    let mut after = pieces.servers();
+    assert_eq!(replicas.obey(&mut leader, chunk, used, 60), [free]);
+    let mut after = replicas.servers();
     after.sort_unstable();
     assert_eq!(after, (1..=4).filter(|server| *server != full).collect::<Vec<_>>());
     assert_eq!(health(&mut leader), (vec![(3, 3, 1)], vec![0; 6]));

@@ -19,9 +19,9 @@ fn with_a_trash() -> (Leader, [InodeId; 2]) {
         trash_retention_s: u32::try_from(RETENTION.as_secs()).unwrap(),
         ..Default::default()
     };
-    leader.ask(9, &pb::PutClassRequest { class: Some(class), ..Default::default() }).unwrap();
+    leader.call(9, &pb::PutClassRequest { class: Some(class), ..Default::default() }).unwrap();
     let set = pb::SetClassRequest { name: "kept".into(), inodes: vec![1], dry_run: false };
-    assert_eq!(leader.ask(9, &set).unwrap().changed, 1);
+    assert_eq!(leader.call(9, &set).unwrap().changed, 1);
     let session = leader.open(1);
     let meta = |seq| Some(pb::RequestMeta { session, seq, acked_below: seq });
     let files = [("a", 1), ("b", 3)].map(|(name, seq)| {
@@ -33,9 +33,9 @@ fn with_a_trash() -> (Leader, [InodeId; 2]) {
             kind: 8,
             ..Default::default()
         };
-        let inode = leader.ask(1, &create).unwrap().attr.unwrap().inode;
+        let inode = leader.call(1, &create).unwrap().attr.unwrap().inode;
         leader
-            .ask(1, &pb::UnlinkRequest { meta: meta(seq + 1), parent: 1, name, ..Default::default() })
+            .call(1, &pb::UnlinkRequest { meta: meta(seq + 1), parent: 1, name, ..Default::default() })
             .unwrap();
         InodeId::from_raw(inode)
     });
@@ -56,7 +56,7 @@ fn pass_with_disks(leader: &mut Leader, disks: &[pb::DiskStatus], time: Duration
     let until = leader.now.mono + time;
     while leader.now.mono < until {
         let disks = disks.to_vec();
-        leader.ask(101, &pb::HeartbeatRequest { server: 1, disks, ..Default::default() }).unwrap();
+        leader.call(101, &pb::HeartbeatRequest { server: 1, disks, ..Default::default() }).unwrap();
         leader.pass(Duration::from_millis(500));
     }
 }
@@ -66,7 +66,7 @@ fn are_there(leader: &Leader, files: [InodeId; 2]) -> [bool; 2] {
 }
 
 #[test]
-fn a_deleted_file_is_there_until_its_time_is_up() {
+fn trash_keeps_file_until_expiry() {
     let (mut leader, files) = with_a_trash();
     pass_with_used(&mut leader, 50, RETENTION - Duration::from_secs(5));
     assert_eq!(are_there(&leader, files), [true; 2]);
@@ -75,7 +75,7 @@ fn a_deleted_file_is_there_until_its_time_is_up() {
 }
 
 #[test]
-fn what_was_deleted_goes_before_its_time_where_chunkservers_are_nearly_full() {
+fn full_cluster_purges_trash_early() {
     let (mut leader, files) = with_a_trash();
     pass_with_used(&mut leader, 94, Duration::from_secs(60));
     assert_eq!(are_there(&leader, files), [true; 2]);
@@ -84,14 +84,14 @@ fn what_was_deleted_goes_before_its_time_where_chunkservers_are_nearly_full() {
 }
 
 #[test]
-fn the_trash_is_kept_while_no_chunkserver_is_up() {
+fn trash_is_kept_while_all_servers_are_down() {
     let (mut leader, files) = with_a_trash();
     leader.pass(Duration::from_secs(60));
     assert_eq!(are_there(&leader, files), [true; 2]);
 }
 
 #[test]
-fn the_trash_is_kept_while_one_chunkserver_is_full_and_another_is_down() {
+fn trash_is_kept_while_one_server_is_down() {
     let (mut leader, files) = with_a_trash();
     leader.serve_chunks(2);
     pass_with_used(&mut leader, 99, Duration::from_secs(60));
@@ -100,7 +100,7 @@ fn the_trash_is_kept_while_one_chunkserver_is_full_and_another_is_down() {
 }
 
 #[test]
-fn the_trash_is_kept_while_the_free_space_of_a_disk_is_unknown() {
+fn trash_is_kept_while_free_space_is_unknown() {
     let in_state = |state: pb::DiskState, used| pb::DiskStatus { state: state.into(), ..disk(used) };
     let read_only = |used| in_state(pb::DiskState::ReadOnly, used);
     let removed = || pb::DiskStatus { state: pb::DiskState::Removed.into(), ..Default::default() };
@@ -121,18 +121,18 @@ fn the_trash_is_kept_while_the_free_space_of_a_disk_is_unknown() {
 }
 
 #[test]
-fn a_deleted_file_gets_a_name_again_and_a_directory_that_was_made_anew_takes_the_place_of_the_old_one() {
+fn restore_uses_recreated_directory() {
     let (mut leader, [file, other]) = with_a_trash();
     let restore = |inode: InodeId, name: &'static str| pb::RestoreTrashRequest {
         inode: inode.raw(),
         parent: 1,
         name: name.into(),
     };
-    assert_eq!(leader.ask(9, &restore(file, "a")).unwrap().inode, file.raw());
-    assert!(leader.ask(9, &restore(file, "a")).is_err(), "it is not in the trash any more");
-    assert!(leader.ask(9, &restore(other, "a")).is_err(), "the name is taken");
+    assert_eq!(leader.call(9, &restore(file, "a")).unwrap().inode, file.raw());
+    assert!(leader.call(9, &restore(file, "a")).is_err(), "it is not in the trash any more");
+    assert!(leader.call(9, &restore(other, "a")).is_err(), "the name is taken");
     let purge = pb::PurgeTrashRequest { inodes: vec![file.raw(), other.raw()] };
-    assert_eq!(leader.ask(9, &purge).unwrap().purged, 1);
+    assert_eq!(leader.call(9, &purge).unwrap().purged, 1);
 
     let session = leader.open(2);
     let meta = |seq| Some(pb::RequestMeta { session, seq, acked_below: seq });
@@ -144,12 +144,12 @@ fn a_deleted_file_gets_a_name_again_and_a_directory_that_was_made_anew_takes_the
         mode: 0o755,
         ..Default::default()
     };
-    let old = leader.ask(2, &make(1)).unwrap().attr.unwrap().inode;
+    let old = leader.call(2, &make(1)).unwrap().attr.unwrap().inode;
     leader
-        .ask(2, &pb::RmdirRequest { meta: meta(2), parent: 1, name: "dir".into(), ..Default::default() })
+        .call(2, &pb::RmdirRequest { meta: meta(2), parent: 1, name: "dir".into(), ..Default::default() })
         .unwrap();
-    let there = leader.ask(2, &make(3)).unwrap().attr.unwrap().inode;
+    let there = leader.call(2, &make(3)).unwrap().attr.unwrap().inode;
     let old = InodeId::from_raw(old);
-    assert_eq!(leader.ask(9, &restore(old, "dir")).unwrap().inode, there);
-    assert_eq!(leader.ask(9, &restore(old, "old")).unwrap().inode, old.raw());
+    assert_eq!(leader.call(9, &restore(old, "dir")).unwrap().inode, there);
+    assert_eq!(leader.call(9, &restore(old, "old")).unwrap().inode, old.raw());
 }

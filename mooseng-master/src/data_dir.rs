@@ -1,0 +1,355 @@
+//! Opens a master's data directory: its identity, store and log. Damaged data is moved aside.
+//!
+//! ```text
+//! DATA/cluster.id       the cluster and this master's id: its number, and the incarnation of this directory
+//! DATA/format           the format of the directory
+//! DATA/log/             the Raft log
+//! DATA/store*           the namespace's rows
+//! DATA/cell-XXXX/       the stores of a cell other than the root cell
+//! DATA/out-of-service   why this master must not be started again, if so
+//! DATA/lost-log         why the next start must create a new incarnation, if so
+//! DATA/damaged-N/       the files of an earlier incarnation, kept for inspection
+//! ```
+
+mod legacy;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context as _, bail, ensure};
+use mooseng_env::{Disk, Entropy, FsDisk};
+use mooseng_meta::MetaState;
+use mooseng_meta::codec::legacy::LoggedEntry;
+use mooseng_types::{CellId, ClusterId, Levels, MasterId};
+
+use crate::cache_enhanced::{HotRows, RowCache};
+use crate::config::Config;
+use crate::group::required_version;
+use crate::raft::log::{LogFormatError, LogOpenError, LogOptions, Segments};
+use crate::raft::{LogEntry, Recovered};
+use crate::store::{FjallStore, StorePlace};
+
+/// The size of a log segment: a few seconds of full load.
+pub(crate) const SEGMENT_BYTES: u64 = 16 << 20;
+const OUT_OF_SERVICE: &str = "out-of-service";
+const LOST_LOG: &str = "lost-log";
+const CLUSTER_ID: &str = "cluster.id";
+const HOT_ROWS: &str = "hot-rows";
+const FORMAT_FILE: &str = "format";
+const FORMAT: &str = "mooseng master, format 1\n";
+/// The advice for data that this release cannot decode.
+const UNREADABLE: &str =
+    "a later release wrote it, or it is damaged: run the release that wrote it, or see docs/operations.md";
+const ASIDE: &str = "damaged-";
+
+/// The opened contents of a data directory.
+pub(crate) struct Opened {
+    pub(crate) id: MasterId,
+    /// The root group's state and recovered log.
+    pub(crate) root: (MetaState, Recovered),
+    /// The states and recovered logs of the other cells.
+    pub(crate) others: Vec<(MetaState, Recovered)>,
+    pub(crate) segments: Segments,
+    pub(crate) place: StorePlace,
+    /// The row cache shared by all stores.
+    pub(crate) cache: RowCache,
+    /// The cache warm-up file of each store.
+    pub(crate) hot: Vec<HotRows<FjallStore>>,
+    /// Whether an earlier incarnation of this directory was moved aside.
+    pub(crate) lost_group: bool,
+}
+
+/// Opens the directory of `config`, which this process has locked. A log that lost durable data is moved aside if other
+/// masters may have that data; this master then rejoins as a new one.
+pub(crate) fn open(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> {
+    let data = &config.data;
+    refuse_if_out_of_service(data)?;
+    check_format_file(data)?;
+    if data
+        .join(LOST_LOG)
+        .try_exists()
+        .with_context(|| format!("look for {LOST_LOG} in {}", data.display()))?
+    {
+        reset_directory(data).context("move aside a log that lacks acknowledged entries")?;
+    }
+    match try_open(config, entropy) {
+        Err(error) if config.peers.len() > 1 && is_damage(&error) => {
+            let aside = move_aside(data).context("move a damaged log and its store aside")?;
+            tracing::error!(
+                error = format!("{error:#}"),
+                aside = %aside.display(),
+                "the log is damaged; moved local state aside; resyncing from the other masters"
+            );
+            try_open(config, entropy)
+        }
+        other => other,
+    }
+}
+
+/// Opens the directory of `config` like [`open`], but treats damage as an error and moves nothing aside.
+pub(crate) fn open_undamaged(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> {
+    refuse_if_out_of_service(&config.data)?;
+    try_open(config, entropy)
+}
+
+fn is_damage(error: &anyhow::Error) -> bool {
+    match error.downcast_ref() {
+        Some(LogOpenError::Format { source, .. }) => !matches!(source, LogFormatError::LaterFormat(_)),
+        other => matches!(other, Some(LogOpenError::Damaged { .. } | LogOpenError::Missing(_))),
+    }
+}
+
+/// Opens the directory, converts it if it is in the legacy format, and refuses it if it is in an unknown one.
+fn try_open(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> {
+    let data = &config.data;
+    let has_format_file = check_format_file(data)?;
+    let mut opened = open_files(config, entropy)?;
+    if legacy::is_legacy(&opened.root.0, &opened.root.1, has_format_file) {
+        convert(opened).with_context(|| {
+            format!("convert {} from release 113c388; the next start tries again", data.display())
+        })?;
+        opened = open_files(config, entropy)?;
+    }
+    for (state, log) in std::iter::once(&opened.root).chain(&opened.others) {
+        check_readable(state, log)
+            .with_context(|| format!("{} cannot be read; {UNREADABLE}", data.display()))?;
+    }
+    if !has_format_file {
+        let path = data.join(FORMAT_FILE);
+        FsDisk.write_whole(&path, FORMAT.as_bytes()).with_context(|| format!("write {}", path.display()))?;
+    }
+    Ok(opened)
+}
+
+/// Takes `opened` by value, so that the old store is closed on return.
+fn convert(opened: Opened) -> anyhow::Result<()> {
+    let Opened { root: (state, log), mut segments, place, .. } = opened;
+    legacy::convert(&place, &state, &mut segments, log)
+}
+
+/// Whether the directory has a format file; earlier releases write none. Fails if the file names another format.
+fn check_format_file(data: &Path) -> anyhow::Result<bool> {
+    let path = data.join(FORMAT_FILE);
+    match std::fs::read(&path) {
+        Ok(found) if found == FORMAT.as_bytes() => Ok(true),
+        Ok(found) => {
+            let found = String::from_utf8_lossy(&found);
+            bail!(
+                "{} says {:?}, this release knows {:?}; {UNREADABLE}",
+                path.display(),
+                found.trim(),
+                FORMAT.trim()
+            )
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
+    }
+}
+
+/// Other entries change the group, or mark the start of a term.
+fn holds_command(entry: &LogEntry) -> bool {
+    entry.kind == 0 && !entry.data.is_empty()
+}
+
+/// Fails if sampled rows, or entries that have yet to be applied, do not decode.
+fn check_readable(state: &MetaState, log: &Recovered) -> anyhow::Result<()> {
+    state.probe_formats()?;
+    let pending = log.entries.iter().filter(|entry| entry.index > state.applied_index());
+    for entry in pending.filter(|entry| holds_command(entry)) {
+        LoggedEntry::decode(&entry.data).with_context(|| format!("log entry {}", entry.index))?;
+    }
+    Ok(())
+}
+
+fn open_files(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> {
+    let data = &config.data;
+    let id = identity(data, config.cluster, config.number, entropy)?;
+    std::fs::create_dir_all(data.join("log"))
+        .with_context(|| format!("create {}", data.join("log").display()))?;
+    // A killed process may have left unsynced directory entries, on which the following steps depend.
+    FsDisk.sync_dir(data).with_context(|| format!("sync {}", data.display()))?;
+    let options = LogOptions {
+        dir: data.join("log"),
+        segment_bytes: SEGMENT_BYTES,
+        cluster: config.cluster,
+        master: id,
+    };
+    let place = StorePlace::new(data);
+    let cache = RowCache::new(config.cache);
+    let mut hot = Vec::new();
+    let state = open_store(&cache, &place, CellId::ROOT, &mut hot)?;
+    let (mut segments, mut recovered) = Segments::open(Arc::new(FsDisk), options)?;
+    let root = reconcile_log(data, config.levels, state, &mut segments, &mut recovered)?;
+    let mut others = Vec::new();
+    for cell in (1..config.cells).map(CellId::from_raw) {
+        let state = open_store(&cache, &place.of(cell), cell, &mut hot)?;
+        others.push(reconcile_log(data, config.levels, state, &mut segments, &mut recovered)?);
+    }
+    if let Some(cell) = recovered.into_keys().next() {
+        bail!(
+            "the log in {} has entries of {cell}, which `cells` does not cover: raise it again",
+            data.display()
+        );
+    }
+    // The log has confirmed that the current stores are the right ones. Until now, another one could have been the only copy.
+    for place in (0..config.cells.max(1)).map(|cell| place.of(CellId::from_raw(cell))) {
+        place.tidy().with_context(|| format!("remove unused stores in {}", place.dir().display()))?;
+    }
+    let lost_group = has_moved_aside(data).with_context(|| format!("list {}", data.display()))?;
+    Ok(Opened { id, root, others, segments, place, cache, hot, lost_group })
+}
+
+/// Opens the store of a cell, creating it if needed.
+fn open_store(
+    cache: &RowCache,
+    place: &StorePlace,
+    cell: CellId,
+    hot: &mut Vec<HotRows<FjallStore>>,
+) -> anyhow::Result<MetaState> {
+    let data = place.dir();
+    std::fs::create_dir_all(data).with_context(|| format!("create {}", data.display()))?;
+    let dir = place.current().with_context(|| format!("find the store in {}", data.display()))?;
+    let opening = || format!("open the store {}", dir.display());
+    let store = Arc::new(cache.wrap(FjallStore::open(&dir).with_context(opening)?));
+    hot.push(HotRows::new(Arc::downgrade(&store), data.join(HOT_ROWS)));
+    let state = MetaState::open(store, cell).with_context(opening)?;
+    Ok(state)
+}
+
+/// Reconciles the log with a store.
+fn reconcile_log(
+    data: &Path,
+    levels: Levels,
+    state: MetaState,
+    segments: &mut Segments,
+    recovered: &mut BTreeMap<CellId, Recovered>,
+) -> anyhow::Result<(MetaState, Recovered)> {
+    let mut recovered = recovered.remove(&state.cell()).unwrap_or_default();
+    let level = required_version(&state, &recovered.entries);
+    ensure!(
+        levels.has(level),
+        "{} has level {level}, this master knows {levels}: run a release that knows it, or raise level_max",
+        data.display()
+    );
+    segments
+        .align_with_store(state.cell(), state.base(), &mut recovered)
+        .context("reconcile the log with the store")?;
+    let last = recovered.entries.last().map_or(recovered.purged.0, |entry| entry.index);
+    ensure!(
+        recovered.purged.0 <= state.applied_index() && state.applied_index() <= last,
+        "the log in {} holds entries {}..={last}, but the store is at {}: one of the two is out of date; restore both from one backup, or see docs/operations.md",
+        data.display(),
+        recovered.purged.0 + 1,
+        state.applied_index()
+    );
+    Ok((state, recovered))
+}
+
+/// Returns the member id of this directory. A new directory is a new incarnation of its master, since the votes and
+/// acknowledgements of an earlier one are unknown.
+fn identity(data: &Path, cluster: ClusterId, number: u16, entropy: &dyn Entropy) -> anyhow::Result<MasterId> {
+    let path = data.join(CLUSTER_ID);
+    match std::fs::read_to_string(&path) {
+        Ok(found) => {
+            let words: Vec<&str> = found.split_whitespace().collect();
+            let id = words.last().and_then(|id| id.parse().ok()).map(MasterId::from_raw);
+            let ours = id.filter(|id| id.number() == u64::from(number) && words[0] == cluster.to_string());
+            ours.with_context(|| {
+                format!(
+                    "{} belongs to cluster {}, not to {cluster} master {number}: point `data` at this master's own directory, or at an empty one",
+                    data.display(),
+                    found.trim()
+                )
+            })
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let incarnation = u32::try_from(entropy.next_u64() >> 33).unwrap_or(1).max(1);
+            let id = MasterId::new(number, incarnation);
+            let text = format!("{cluster} master {}\n", id.raw());
+            FsDisk
+                .write_whole(&path, text.as_bytes())
+                .with_context(|| format!("write {}", path.display()))?;
+            Ok(id)
+        }
+        Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
+    }
+}
+
+fn refuse_if_out_of_service(data: &Path) -> anyhow::Result<()> {
+    let path = data.join(OUT_OF_SERVICE);
+    match std::fs::read_to_string(&path) {
+        Ok(why) => bail!(
+            "{}; to let it come back as a new master, move {} away (docs/operations.md)",
+            why.trim(),
+            data.display()
+        ),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
+    }
+}
+
+/// Records that this master must not be restarted as it is.
+pub(crate) fn take_out_of_service(data: &Path, why: &str) -> io::Result<()> {
+    FsDisk.write_whole(&data.join(OUT_OF_SERVICE), why.as_bytes())
+}
+
+/// Records that this master's log lacks acknowledged entries, so that the next start creates a new incarnation.
+pub(crate) fn record_lost_log(data: &Path, why: &str) -> io::Result<()> {
+    FsDisk.write_whole(&data.join(LOST_LOG), why.as_bytes())
+}
+
+/// Resets the directory for a new incarnation. The marker file is removed last, so that an interrupted reset is
+/// repeated.
+fn reset_directory(data: &Path) -> io::Result<()> {
+    if data.join(CLUSTER_ID).try_exists()? || data.join("log").try_exists()? {
+        let aside = move_aside(data)?;
+        tracing::warn!(aside = %aside.display(), "moved local state aside; resyncing from the other masters");
+    }
+    std::fs::remove_file(data.join(LOST_LOG))?;
+    FsDisk.sync_dir(data)
+}
+
+fn has_moved_aside(data: &Path) -> io::Result<bool> {
+    let mut names = FsDisk.list(data)?.into_iter();
+    Ok(names.any(|path| path.file_name().and_then(|it| it.to_str()).is_some_and(|it| it.starts_with(ASIDE))))
+}
+
+/// Moves all files of this incarnation aside. Nothing is deleted.
+fn move_aside(data: &Path) -> io::Result<PathBuf> {
+    let mut number = 1;
+    let aside = loop {
+        let aside = data.join(format!("{ASIDE}{number}"));
+        match std::fs::create_dir(&aside) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
+            done => break done.map(|()| aside)?,
+        }
+    };
+    // Move the identity first and the log last. After an interruption, the next start finds another member's log and
+    // moves the remaining files aside too.
+    rename_if_there(&data.join(CLUSTER_ID), &aside.join(CLUSTER_ID))?;
+    FsDisk.sync_dir(data)?;
+    for entry in std::fs::read_dir(data)? {
+        let path = entry?.path();
+        let Some(name) = path.file_name().and_then(|name| name.to_str()) else { continue };
+        if name.starts_with("store") || name.starts_with("cell-") {
+            std::fs::rename(&path, aside.join(name))?;
+        }
+    }
+    FsDisk.sync_dir(data)?;
+    rename_if_there(&data.join("log"), &aside.join("log"))?;
+    FsDisk.sync_dir(&aside)?;
+    FsDisk.sync_dir(data)?;
+    Ok(aside)
+}
+
+/// Renames a file unless it is missing, since an interrupted attempt may have moved it.
+fn rename_if_there(from: &Path, to: &Path) -> io::Result<()> {
+    match std::fs::rename(from, to) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}

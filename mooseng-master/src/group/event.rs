@@ -1,0 +1,39 @@
+//! The events that a group reports to the service.
+
+use mooseng_meta::{Command, Response, Touched};
+use mooseng_types::SessionId;
+
+#[cfg(doc)]
+use super::Group;
+use super::{Ticket, Unready};
+
+/// An event of the state or of a proposal. Events are reported in order.
+#[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all events are of the large kind, and none is kept")]
+pub(crate) enum Event {
+    /// A command was applied.
+    Applied {
+        /// The command.
+        command: Command,
+        /// The state's response.
+        response: Response,
+        /// The requesting session.
+        session: Option<SessionId>,
+        /// The ticket, if this master proposed the command.
+        ticket: Option<Ticket>,
+        /// The objects that the command changed.
+        touched: Touched,
+    },
+    /// A membership change proposed by this master was applied.
+    Changed(Ticket),
+    /// The proposal with this ticket was not applied, or its outcome is unknown.
+    Refused(Ticket, Unready),
+    /// A snapshot has replaced the state.
+    Installed,
+    /// A flush has completed.
+    Flushed,
+    /// This master has become the leader.
+    BecameLeader,
+    /// This master has lost leadership.
+    LostLeadership,
+}

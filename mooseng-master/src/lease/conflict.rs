@@ -1,0 +1,135 @@
+//! Checks accesses to inodes for conflicts with other sessions' buffer rights, and grants rights where there is none.
+
+use std::time::Duration;
+
+use mooseng_meta::MetaState;
+use mooseng_types::{Attr, CellId, FileKind, InodeId, Level, SessionId, TimeNs};
+
+use super::{LeaseTable, Rights, Waits};
+use crate::group::Now;
+
+/// The age after which an empty file is not new, and an unchanged directory is not delegated. A client uses either
+/// delegation for only a minute; the rest is a margin for clock skew.
+const NEW_FOR: Duration = Duration::from_mins(10);
+
+/// Whether an earlier leader may have delegated the object, judging by its stored attributes.
+pub(crate) fn may_be_delegated(attr: &Attr, level: Level, now: Now) -> bool {
+    let is_young = |since: TimeNs| {
+        let age = now.wall.raw().saturating_sub(since.raw());
+        i128::from(age) < NEW_FOR.as_nanos() as i128
+    };
+    match attr.kind {
+        FileKind::File if level >= Level::OWN_ATTRIBUTES => true,
+        FileKind::File => level >= Level::DELEGATIONS && attr.content_version == 0 && is_young(attr.btime),
+        FileKind::Directory if level >= Level::OWN_DIRECTORIES => true,
+        FileKind::Directory => level >= Level::OWN_CHANGES && is_young(attr.ctime),
+        _ => false,
+    }
+}
+
+/// One request's access to the inodes of a cell.
+pub(crate) struct Access<'a> {
+    leases: &'a mut LeaseTable,
+    state: &'a MetaState,
+    /// The accessing session, if it may hold leases.
+    by: Option<SessionId>,
+    now: Now,
+    waits: Waits,
+}
+
+impl<'a> Access<'a> {
+    pub(crate) fn new(
+        leases: &'a mut LeaseTable,
+        state: &'a MetaState,
+        by: Option<SessionId>,
+        now: Now,
+    ) -> Self {
+        Self { leases, state, by, now, waits: Waits::default() }
+    }
+
+    /// Accesses the entries of a directory. Returns whether the session now has a read lease on it.
+    pub(crate) fn entries(&mut self, directory: InodeId) -> bool {
+        let (state, now) = (self.state, self.now);
+        let is_new =
+            || state.getattr(directory).is_ok_and(|attr| may_be_delegated(&attr, state.level(), now));
+        let is_new = self.leases.awaits_inherited(now.mono) && is_new();
+        let leased = self.check((directory, is_new), FileKind::Directory);
+        if !leased && !self.must_wait() {
+            self.leases.record_directory_access(directory, now.mono);
+        }
+        leased
+    }
+
+    /// Accesses an object's attributes or content; otherwise like [`Access::entries`].
+    pub(crate) fn object(&mut self, attr: &Attr) -> bool {
+        let leased =
+            self.check((attr.inode, may_be_delegated(attr, self.state.level(), self.now)), attr.kind);
+        if !leased && !self.must_wait() && attr.kind == FileKind::File {
+            self.leases.record_file_access(attr.inode, self.now.mono);
+        }
+        leased
+    }
+
+    /// Accesses an object's attributes and returns the session's rights on it. With `delegate`, the session asks to
+    /// buffer a file's attributes or a directory's entries.
+    pub(crate) fn attributes(&mut self, attr: &Attr, delegate: bool) -> Rights {
+        let leased = self.object(attr);
+        let level = self.state.level();
+        let wanted = match attr.kind {
+            FileKind::File => Rights::BUFFER_ATTRIBUTES.when(level >= Level::OWN_ATTRIBUTES),
+            FileKind::Directory => Rights::BUFFER_ENTRIES.when(level >= Level::OWN_DIRECTORIES),
+            _ => Rights::NONE,
+        };
+        let by = self.by.filter(|_| delegate && leased && attr.nlink > 0);
+        let delegated =
+            by.map_or(Rights::NONE, |by| self.leases.delegate(by, attr.inode, wanted, self.now.mono));
+        Rights::CACHE.when(leased) | delegated
+    }
+
+    fn check(&mut self, object: (InodeId, bool), kind: FileKind) -> bool {
+        if self.state.level() >= Level::DELEGATIONS {
+            self.leases.check_conflict(object, self.by, self.now.mono, &mut self.waits);
+        }
+        let grant = if kind == FileKind::File { LeaseTable::grant_file } else { LeaseTable::grant };
+        !self.must_wait() && self.by.is_some_and(|by| grant(self.leases, by, object.0, self.now.mono))
+    }
+
+    /// Whether other sessions may have buffered changes, so that the stored state must not be returned.
+    pub(crate) fn must_wait(&self) -> bool {
+        !self.waits.is_empty()
+    }
+
+    /// Ends the access. Returns the cell, and the acknowledgements that the request must wait for.
+    pub(crate) fn finish(self) -> (CellId, Waits) {
+        (self.state.cell(), self.waits)
+    }
+}
+
+impl LeaseTable {
+    /// Checks a read or change of an inode; `by` is the session, if any. Recalls another session's buffer rights and adds
+    /// the acknowledgement to `waits`. `is_new` means that an earlier leader may have delegated the inode.
+    pub(crate) fn check_conflict(
+        &mut self,
+        (inode, is_new): (InodeId, bool),
+        by: Option<SessionId>,
+        now: Duration,
+        waits: &mut Waits,
+    ) {
+        match self.delegations.get(inode, now) {
+            Some((holder, _)) if Some(holder) == by => {}
+            Some(delegation) => self.recall_delegation(delegation, inode, now, waits),
+            None if is_new && waits.inherited.is_none() => self.wait_for_inherited(waits, by, now),
+            None => {}
+        }
+    }
+
+    /// Records that a directory is being returned to a client without a read lease.
+    pub(crate) fn record_directory_access(&mut self, directory: InodeId, now: Duration) {
+        self.directory_backoff.extend(directory, now);
+    }
+
+    /// Records that a file is being returned to a client without a read lease.
+    pub(crate) fn record_file_access(&mut self, file: InodeId, now: Duration) {
+        self.file_backoff.extend(file, now);
+    }
+}

@@ -1,0 +1,154 @@
+//! The lease table of a cell, and the lease epochs of its sessions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use mooseng_types::{InodeId, Level, SessionId};
+
+use super::backoff::Backoff;
+use super::delegations::Delegations;
+use super::holder::Holder;
+use super::pushes::Pushes;
+
+/// How long a client may use its read leases after sending a resume that succeeded.
+pub(crate) const TERM: Duration = Duration::from_secs(2);
+/// How long the leader honors read leases after that resume arrived. This allows clock rates to differ by a fifth.
+pub(super) const FENCE: Duration = Duration::from_millis(2500);
+/// The maximum number of read leases per session. A session that exceeds it must start a new epoch.
+pub(super) const LEASES_MAX: usize = 1 << 18;
+/// The initial time for which a directory is not leased after a read lease on it was recalled.
+const RECALL_BACKOFF_MS: u64 = 200;
+/// How long a directory is not delegated after another client accessed it, since that client may return soon.
+const ACCESS_BACKOFF_MS: u64 = 1500;
+
+/// Returns the lease epoch of a session that requests epoch `requested` at this cluster level; 0 means no read leases. A
+/// later leader of an earlier release would not wait for them to expire.
+pub(crate) fn epoch_at(level: Level, requested: u64) -> u64 {
+    if level >= Level::LEASES { requested } else { 0 }
+}
+
+/// The leases that a leader has granted on the inodes of a cell.
+#[derive(Debug, Default)]
+pub(crate) struct LeaseTable {
+    pub(super) clients: BTreeMap<SessionId, Holder>,
+    /// The holders of read leases on each object, with their epochs.
+    pub(super) holders: BTreeMap<InodeId, Vec<(SessionId, u64)>>,
+    /// An upper bound on the stale entries in `holders`.
+    stale: usize,
+    /// The unacknowledged invalidations by object and session, with the latest invalidation number.
+    pub(super) unacknowledged: BTreeMap<(InodeId, SessionId), u64>,
+    pub(super) pushes: Pushes,
+    /// The buffer rights.
+    pub(super) delegations: Delegations,
+    /// Objects on which a read lease was recalled.
+    pub(super) cache_backoff: Backoff<RECALL_BACKOFF_MS>,
+    /// Directories that other clients accessed. Their kernels may cache the results for a while.
+    pub(super) directory_backoff: Backoff<ACCESS_BACKOFF_MS>,
+    /// Files that other clients accessed. They are far more numerous, and must not displace directories.
+    pub(super) file_backoff: Backoff<ACCESS_BACKOFF_MS>,
+    /// Sessions that may hold read leases from an earlier leader, and when those expire.
+    inherited: BTreeSet<SessionId>,
+    inherited_until: Duration,
+    /// Sessions that did not respond to an invalidation in time.
+    pub(super) unresponsive: Vec<SessionId>,
+}
+
+impl LeaseTable {
+    /// Resets the table when this master starts leading a cell with these sessions.
+    pub(crate) fn begin(&mut self, sessions: impl IntoIterator<Item = SessionId>, now: Duration) {
+        *self = Self {
+            inherited: sessions.into_iter().collect(),
+            inherited_until: now + FENCE,
+            directory_backoff: Backoff::begin(now),
+            file_backoff: Backoff::begin(now),
+            ..Self::default()
+        };
+    }
+
+    /// Registers a session opened by this leader, which holds nothing from an earlier one.
+    pub(crate) fn opened(&mut self, session: SessionId, epoch: u64, now: Duration) {
+        if epoch > 0 {
+            self.clients.insert(session, Holder::new(epoch, false, now));
+        }
+    }
+
+    /// Handles the resume of a session whose read leases are all of this epoch; 0 means that it takes none. Returns
+    /// whether the leases are valid.
+    pub(crate) fn resumed(&mut self, session: SessionId, epoch: u64, now: Duration) -> bool {
+        let client = self.clients.get_mut(&session);
+        let Some(client) = client.filter(|client| client.epoch >= epoch && epoch > 0) else {
+            return self.begin_epoch(session, epoch, now);
+        };
+        if client.epoch > epoch {
+            // This is a delayed resume of an old epoch.
+            return false;
+        }
+        if client.leases > LEASES_MAX {
+            // The client may use its leases until it starts the next epoch and gives them up.
+            return false;
+        }
+        if !client.is_over {
+            client.until = now + FENCE;
+        }
+        !client.is_over
+    }
+
+    /// Whether a resume with this epoch would give up the session's leases.
+    pub(crate) fn is_new_epoch(&self, session: SessionId, epoch: u64) -> bool {
+        self.clients.get(&session).is_some_and(|client| client.epoch < epoch || epoch == 0)
+    }
+
+    /// Handles the first resume of an epoch. An unknown session may hold leases from an earlier leader, so it must
+    /// start another epoch.
+    fn begin_epoch(&mut self, session: SessionId, epoch: u64, now: Duration) -> bool {
+        let old = self.clients.remove(&session);
+        self.unacknowledged.retain(|(_, other), _| *other != session);
+        self.delegations.remove_session(session);
+        self.stale += old.as_ref().map_or(0, |old| old.leases);
+        self.sweep();
+        if old.is_some() || epoch == 0 {
+            self.inherited.remove(&session);
+        }
+        if epoch > 0 {
+            self.clients.insert(session, Holder::new(epoch, old.is_none(), now));
+        }
+        old.is_some()
+    }
+
+    /// Registers a session that an earlier leader opened.
+    pub(crate) fn inherit(&mut self, session: SessionId) {
+        self.inherited.insert(session);
+    }
+
+    /// Removes an ended session.
+    pub(crate) fn closed(&mut self, session: SessionId) {
+        self.stale += self.clients.remove(&session).map_or(0, |client| client.leases);
+        self.unacknowledged.retain(|(_, other), _| *other != session);
+        self.delegations.remove_session(session);
+        self.inherited.remove(&session);
+        self.sweep();
+    }
+
+    /// Whether some session may hold leases from an earlier leader.
+    pub(crate) fn awaits_inherited(&self, now: Duration) -> bool {
+        now < self.inherited_until && !self.inherited.is_empty()
+    }
+
+    pub(super) fn has_inherited(&self, but: SessionId, now: Duration) -> bool {
+        now < self.inherited_until && self.inherited.iter().any(|session| *session != but)
+    }
+
+    /// Drops stale entries once they make up half of the table.
+    fn sweep(&mut self) {
+        if self.stale < 1024 || self.stale < self.holders.len() / 2 {
+            return;
+        }
+        let clients = &self.clients;
+        self.holders.retain(|_, holders| {
+            holders
+                .retain(|(session, epoch)| clients.get(session).is_some_and(|client| client.epoch == *epoch));
+            !holders.is_empty()
+        });
+        self.stale = 0;
+    }
+}

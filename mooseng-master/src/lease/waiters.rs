@@ -1,0 +1,102 @@
+//! The requests and replies that wait until other sessions have acknowledged a recall.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_protocol::frame::Header;
+use mooseng_protocol::principal::Principal;
+use mooseng_protocol::status::CallError;
+use mooseng_types::SessionId;
+
+use super::LeaseTable;
+use crate::conn::ConnId;
+
+/// The acknowledgements that a request or a reply waits for.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Waits {
+    /// The sessions that must acknowledge, each with its epoch and invalidation number.
+    pub(super) acks: Vec<(SessionId, u64, u64)>,
+    /// If set, no session except this one may still hold leases from an earlier leader.
+    pub(super) inherited: Option<SessionId>,
+}
+
+impl Waits {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.acks.is_empty() && self.inherited.is_none()
+    }
+
+    pub(super) fn add_ack(&mut self, session: SessionId, epoch: u64, number: u64) {
+        match self.acks.iter_mut().find(|(other, ..)| *other == session) {
+            Some(ack) => *ack = (session, epoch, number.max(ack.2)),
+            None => self.acks.push((session, epoch, number)),
+        }
+    }
+}
+
+/// A request or a reply that waits for acknowledgements.
+#[derive(Debug)]
+pub(crate) struct Waiter<T> {
+    pub(crate) conn: ConnId,
+    /// The header of the request.
+    pub(crate) header: Header,
+    pub(crate) payload: T,
+    pub(crate) waits: Waits,
+}
+
+/// A request, with its sender and body, that is dispatched again once another session has written back its changes.
+pub(crate) type WaitingRequest = Waiter<(Principal, Bytes)>;
+/// The reply to a change, which is sent once no other session caches the replaced state.
+pub(crate) type WaitingReply = Waiter<Result<Vec<u8>, CallError>>;
+
+/// Waiters in arrival order.
+#[derive(Debug)]
+pub(crate) struct WaitQueue<W>(Vec<W>);
+
+impl<W> Default for WaitQueue<W> {
+    fn default() -> Self {
+        Self(Vec::new())
+    }
+}
+
+impl<T> WaitQueue<Waiter<T>> {
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn push(&mut self, waiter: Waiter<T>) {
+        self.0.push(waiter);
+    }
+
+    /// Removes and returns the waiters whose acknowledgements have arrived or are no longer needed.
+    pub(crate) fn take_ready(&mut self, leases: &LeaseTable, now: Duration) -> Vec<Waiter<T>> {
+        self.0.extract_if(.., |waiter| leases.is_satisfied(&waiter.waits, now)).collect()
+    }
+
+    fn disconnected(&mut self, conn: ConnId) {
+        self.0.retain(|waiter| waiter.conn != conn);
+    }
+
+    fn take_all(&mut self) -> impl Iterator<Item = (ConnId, Header)> {
+        std::mem::take(&mut self.0).into_iter().map(|waiter| (waiter.conn, waiter.header))
+    }
+}
+
+/// All waiters of a cell. Replies leave as soon as they are ready; requests are dispatched at the end of a turn.
+#[derive(Debug, Default)]
+pub(crate) struct Waiters {
+    pub(crate) replies: WaitQueue<WaitingReply>,
+    pub(crate) requests: WaitQueue<WaitingRequest>,
+}
+
+impl Waiters {
+    /// Drops the waiters of a closed connection.
+    pub(crate) fn disconnected(&mut self, conn: ConnId) {
+        self.replies.disconnected(conn);
+        self.requests.disconnected(conn);
+    }
+
+    /// Removes all waiters and returns where to send their refusals, when this master loses leadership.
+    pub(crate) fn take_all(&mut self) -> Vec<(ConnId, Header)> {
+        self.replies.take_all().chain(self.requests.take_all()).collect()
+    }
+}

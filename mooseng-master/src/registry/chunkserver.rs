@@ -1,0 +1,162 @@
+//! The registry's record of one chunkserver.
+
+mod damaged;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use mooseng_meta::{ServerMode, ServerPlace};
+use mooseng_protocol::door::{Requests, Snapshot};
+use mooseng_types::{CHUNK_SIZE, ChunkId, Part, ServerId};
+
+use super::{Copy, Disk, Scrubbed};
+use crate::conn::ConnId;
+use crate::multiregion::placement::{Candidate, Place};
+
+/// The number of requests in flight at which a server is overloaded: enough to fill a disk's queue.
+const IN_FLIGHT_MAX: u64 = 1024;
+
+/// A server that has been silent for this long is down.
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(3);
+
+/// A chunkserver's present state.
+#[derive(Debug, Default)]
+pub struct KnownServer {
+    /// Its name.
+    pub name: String,
+    /// The address at which it serves chunks.
+    pub address: String,
+    /// The machine's IP address, if the server's address is numeric.
+    pub(super) ip: Option<IpAddr>,
+    /// Its location, as reported by the server or given by the topology.
+    pub place: ServerPlace,
+    /// Its administrative mode.
+    pub mode: ServerMode,
+    /// Whether it has reported its location since the format level allows storing it.
+    pub has_placed: bool,
+    /// The connection it keeps to this master.
+    pub conn: Option<ConnId>,
+    /// The time of its last message.
+    pub heard: Option<Duration>,
+    /// Its disks.
+    pub disks: Vec<Disk>,
+    /// When its copies were last checked.
+    pub scrubbed: Scrubbed,
+    /// Its last reported RPC metrics.
+    pub door: Option<Snapshot>,
+    /// Its mean response time between its last two metrics reports.
+    pub(super) latency: Option<Duration>,
+    /// Whether its full report has arrived.
+    pub reported: bool,
+    /// Its copies and shards, once it has reported.
+    pub copies: BTreeMap<Part, Copy>,
+    /// The damaged replicas of which it can still read the intact blocks.
+    pub(super) damaged: damaged::DamagedReplicas,
+    /// Deletions that were sent and are not yet confirmed.
+    pub deleting: BTreeSet<Part>,
+    /// Deletions that were sent and confirmed.
+    pub confirmed: BTreeSet<Part>,
+    pub(super) recently_given: u64,
+    pub(super) partial_report: BTreeMap<Part, Copy>,
+}
+
+impl KnownServer {
+    /// Whether it can be used.
+    #[must_use]
+    pub fn is_up(&self, now: Duration) -> bool {
+        self.conn.is_some() && self.heard.is_some_and(|heard| now.saturating_sub(heard) < SILENCE_MAX)
+    }
+
+    /// Sums a value over the working disks. It saturates, because reported values may be arbitrary.
+    fn sum(&self, of: impl Fn(&Disk) -> u64) -> u64 {
+        self.disks.iter().filter(|disk| !disk.failed).map(of).fold(0, u64::saturating_add)
+    }
+
+    pub(super) fn has_in_doubt(&self, chunk: ChunkId) -> bool {
+        self.copies.get(&Part::whole(chunk)).is_some_and(|copy| copy.in_doubt)
+    }
+
+    /// Records that the server no longer has this replica.
+    pub(super) fn lost(&mut self, replica: Part) {
+        self.copies.remove(&replica);
+        self.partial_report.remove(&replica);
+        if self.deleting.remove(&replica) {
+            self.confirmed.insert(replica);
+        }
+    }
+
+    /// Returns the total size of its working disks.
+    #[must_use]
+    pub fn total_bytes(&self) -> u64 {
+        self.sum(|disk| disk.total_bytes)
+    }
+
+    /// Returns its free bytes.
+    #[must_use]
+    pub fn free_bytes(&self) -> u64 {
+        self.sum(|disk| disk.free_bytes)
+    }
+
+    /// Bytes that new copies can take. Where nothing is free, the server empties its quarantine for them.
+    pub(crate) fn space_for_copies(&self) -> u64 {
+        match self.free_bytes() {
+            0 => self.sum(|disk| if disk.closed { 0 } else { disk.quarantine_bytes }),
+            free => free,
+        }
+    }
+
+    /// Bytes used on its disks that take new copies, without what is in quarantine, and the size of these disks.
+    #[must_use]
+    pub fn fill(&self) -> (u64, u64) {
+        let open = self.disks.iter().filter(|disk| !disk.failed && !disk.closed);
+        open.fold((0u64, 0u64), |(used, total), disk| {
+            let free = disk.free_bytes.saturating_add(disk.quarantine_bytes);
+            let more = disk.total_bytes.saturating_sub(free);
+            (used.saturating_add(more), total.saturating_add(disk.total_bytes))
+        })
+    }
+
+    /// Whether one of its disks has space for a full chunk.
+    #[must_use]
+    pub fn has_space_for_chunk(&self) -> bool {
+        self.disks.iter().any(|disk| !disk.failed && disk.free_bytes >= CHUNK_SIZE)
+    }
+
+    /// Records reported RPC metrics. Requests of `kind` determine the latency.
+    pub fn record_metrics(&mut self, metrics: Snapshot, kind: u16) {
+        self.latency = metrics.mean_since(self.door.as_ref(), kind).or(self.latency);
+        self.door = Some(metrics);
+    }
+
+    /// Returns the host in the server's address.
+    #[must_use]
+    pub fn host(&self) -> &str {
+        self.address.rsplit_once(':').map_or(self.address.as_str(), |(host, _)| host)
+    }
+
+    /// Returns its location, for failure domains and reader proximity.
+    pub(super) fn location(&self) -> Place<'_> {
+        Place { region: &self.place.region, rack: &self.place.rack, host: self.host() }
+    }
+
+    /// Returns the server as a placement candidate.
+    #[must_use]
+    pub fn candidate(&self, server: ServerId) -> Candidate<'_> {
+        let under_way = |metrics: &Snapshot| {
+            metrics.requests.iter().map(Requests::under_way).fold(0, u64::saturating_add)
+        };
+        Candidate {
+            server,
+            labels: &self.place.labels,
+            region: &self.place.region,
+            rack: &self.place.rack,
+            host: self.host(),
+            free_bytes: self.space_for_copies(),
+            total_bytes: self.total_bytes(),
+            recently_given: self.recently_given,
+            latency: self.latency,
+            is_overloaded: self.door.as_ref().is_some_and(|metrics| under_way(metrics) >= IN_FLIGHT_MAX),
+        }
+    }
+}

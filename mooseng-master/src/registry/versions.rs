@@ -1,0 +1,189 @@
+//! Tracks the connected nodes and the format levels they support. Decides when the cluster's level may rise, and which
+//! nodes are disconnected when it does (see `docs/design/masters.md`).
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use mooseng_meta::ClusterCommand;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{Level, Levels, MasterId};
+
+use crate::conn::ConnId;
+use crate::group::Group;
+use crate::registry::Registry;
+use crate::registry::sessions::Sessions;
+
+/// The maximum number of nodes named as blocking an upgrade. The others are only counted.
+const NAMED_MAX: usize = 20;
+
+/// The node at the other end of a connection, as described by its Hello.
+#[derive(Debug)]
+struct Node {
+    name: String,
+    /// The id, if the node is another master.
+    master: Option<MasterId>,
+    levels: Levels,
+    /// The source address, or `None` if the node has no connection of its own.
+    address: Option<IpAddr>,
+}
+
+/// The connections that have sent Hello.
+#[derive(Debug, Default)]
+pub(crate) struct NodeVersions(BTreeMap<ConnId, Node>);
+
+/// How far the format level can be raised.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Survey {
+    /// The cluster's level.
+    pub(crate) level: Level,
+    /// The highest level that all connected nodes support.
+    pub(crate) highest: Level,
+    /// Nodes that are not connected. The level cannot rise without them.
+    pub(crate) missing: Vec<String>,
+    /// Connected nodes whose highest level is below this master's.
+    pub(crate) behind: Vec<String>,
+}
+
+impl Survey {
+    /// Returns the level to which the cluster can be raised now.
+    pub(crate) fn target(&self) -> Option<Level> {
+        (self.missing.is_empty() && self.highest > self.level).then_some(self.highest)
+    }
+
+    /// Returns the command that raises the level to the highest that all nodes support.
+    pub(crate) fn raise_level(&self) -> Result<ClusterCommand, CallError> {
+        let refuse = |message| Err(CallError::Rejected { message });
+        if let Some(level) = self.target() {
+            return Ok(ClusterCommand::RaiseLevel { level });
+        }
+        let level = self.level;
+        if !self.missing.is_empty() {
+            let missing = listed(&self.missing);
+            return refuse(format!(
+                "the level stays {level}: not connected to the leader: {missing}. Start them, remove them, or wait until their sessions end"
+            ));
+        }
+        if self.behind.is_empty() {
+            return refuse(format!("the level is {level} already, the highest that this release knows"));
+        }
+        refuse(format!("the level stays {level}: upgrade {}", listed(&self.behind)))
+    }
+}
+
+impl NodeVersions {
+    /// Records a node's Hello. `master` is the id if the node is another master.
+    pub(crate) fn connected(&mut self, conn: ConnId, name: &str, master: Option<MasterId>, levels: Levels) {
+        self.0.insert(conn, Node { name: name.to_owned(), master, levels, address: None });
+    }
+
+    /// Records the source address of a connection.
+    pub(crate) fn located(&mut self, conn: ConnId, address: IpAddr) {
+        if let Some(node) = self.0.get_mut(&conn) {
+            node.address = Some(address);
+        }
+    }
+
+    /// Returns the source address of a connection, if known.
+    pub(crate) fn address(&self, conn: ConnId) -> Option<IpAddr> {
+        self.0.get(&conn)?.address
+    }
+
+    fn levels(&self, conn: Option<ConnId>) -> Option<Levels> {
+        Some(self.0.get(&conn?)?.levels)
+    }
+
+    /// Returns the levels that a master reported over its newest connection.
+    fn versions_of_master(&self, id: MasterId) -> Option<Levels> {
+        self.0.values().rev().find(|node| node.master == Some(id)).map(|node| node.levels)
+    }
+
+    /// Removes a closed connection.
+    pub(crate) fn disconnected(&mut self, conn: ConnId) {
+        self.0.remove(&conn);
+    }
+
+    /// Surveys the levels supported by the masters of a group.
+    fn survey_masters(&self, group: &Group) -> Survey {
+        let (own, id) = (group.config().levels, group.config().id);
+        let mut survey = Survey {
+            level: group.state().level(),
+            highest: own.highest(),
+            missing: Vec::new(),
+            behind: Vec::new(),
+        };
+        for member in group.members().members.iter().filter(|member| member.id != id) {
+            let levels = self.versions_of_master(member.id).filter(|_| group.node().is_active(member.id));
+            survey.note(own, levels, || format!("{} (master at {})", member.name, member.address));
+        }
+        survey
+    }
+
+    /// Surveys the levels supported by a group's masters, all registered chunkservers and the group's sessions.
+    pub(crate) fn survey(
+        &self,
+        group: &Group,
+        registry: &Registry,
+        sessions: Option<&Sessions>,
+        now: Duration,
+    ) -> Survey {
+        let own = group.config().levels;
+        let mut survey = self.survey_masters(group);
+        for (id, server) in registry.iter() {
+            let levels = self.levels(server.conn).filter(|_| server.is_up(now));
+            survey.note(own, levels, || format!("{} (chunkserver {id} at {})", server.name, server.address));
+        }
+        // A dead mount must not delay an upgrade for the whole reclaim time.
+        for row in group.state().sessions().iter().filter(|row| group.state().session_is_active(row.session))
+        {
+            let levels = self.levels(sessions.and_then(|sessions| sessions.conn(row.session)));
+            survey.note(own, levels, || format!("{} (client, session {})", row.name, row.session));
+        }
+        survey
+    }
+
+    /// Returns the highest level at which a new cluster can start, or `None` until all bootstrapping masters have
+    /// connected, since only an explicit command raises the level later. Chunkservers may have registered before that.
+    /// One that has not reconnected, or supports less, keeps the cluster at its first level.
+    pub(crate) fn initial_version(&self, survey: &Survey, group: &Group) -> Option<Level> {
+        let initial_masters = self.survey_masters(group);
+        initial_masters.missing.is_empty().then(|| survey.target().unwrap_or(survey.level))
+    }
+
+    /// Removes and returns the connections of nodes that connected after the survey and do not support the new level.
+    /// When they reconnect, the refusal gives the reason.
+    pub(crate) fn take_below(&mut self, level: Level) -> Vec<ConnId> {
+        let behind = |(conn, node): (&ConnId, &Node)| {
+            (!node.levels.has(level)).then(|| (*conn, node.name.clone(), node.levels))
+        };
+        let behind: Vec<_> = self.0.iter().filter_map(behind).collect();
+        for (conn, name, levels) in &behind {
+            tracing::warn!(name, %levels, %level, "disconnecting a node that does not support the cluster's new format level");
+            self.0.remove(conn);
+        }
+        behind.into_iter().map(|(conn, ..)| conn).collect()
+    }
+}
+
+impl Survey {
+    /// Records a node's levels; `levels` is `None` if the node is not connected.
+    fn note(&mut self, own: Levels, levels: Option<Levels>, name: impl FnOnce() -> String) {
+        match levels {
+            None => self.missing.push(name()),
+            Some(levels) if levels.highest() < own.highest() => {
+                self.highest = self.highest.min(levels.highest());
+                self.behind.push(format!("{}, which knows {levels}", name()));
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+fn listed(names: &[String]) -> String {
+    let (named, more) = names.split_at(names.len().min(NAMED_MAX));
+    let more = if more.is_empty() { String::new() } else { format!("; and {} more", more.len()) };
+    named.join("; ") + &more
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,212 @@
+//! Combines a chunk's row with the servers' reports.
+
+use mooseng_meta::{ChunkRow, MetaState, ServerMode};
+use mooseng_types::{ChunkId, ChunkVersion, Code, Goal, Part, ServerId, TimeNs};
+
+use super::moves::Moves;
+use super::view::Salvage;
+use super::{Availability, ChunkView, CopyState, Ledger, ShardView, Transfer};
+use crate::registry::{Copy, KnownServer, Registry};
+
+/// The current state of a chunk.
+#[derive(Debug)]
+pub(crate) enum ChunkState {
+    /// The row lists full copies.
+    Known {
+        /// The row.
+        row: ChunkRow,
+        /// The row combined with the reports.
+        view: Box<ChunkView>,
+        /// The shard view, if shards are wanted or exist.
+        shards: Option<Box<ShardView>>,
+    },
+    /// The row lists shards.
+    Encoded {
+        /// The row.
+        row: ChunkRow,
+        /// The erasure code.
+        code: Code,
+        /// The row combined with the reports.
+        view: Box<ShardView>,
+    },
+    /// There is no row, but servers have these replicas, each given by server, index and version.
+    Unknown(Vec<(ServerId, u8, ChunkVersion)>),
+    /// The chunk needs no attention.
+    Nothing,
+}
+
+/// The sources from which the state of a chunk is read.
+#[derive(Clone, Copy)]
+pub(crate) struct Inspector<'a> {
+    pub(crate) state: &'a MetaState,
+    pub(crate) registry: &'a Registry,
+    pub(crate) ledger: &'a Ledger,
+    /// The wall-clock time, on which the goal of a chunk depends.
+    pub(crate) now: TimeNs,
+}
+
+impl Inspector<'_> {
+    /// Returns the current state of a chunk.
+    pub(crate) fn chunk_state(self, chunk: ChunkId) -> ChunkState {
+        let Self { state, registry, ledger, now } = self;
+        let availabilities = &ledger.availabilities;
+        let replicas = registry.replicas(chunk);
+        let Some(row) = state.chunk(chunk) else {
+            // Dead chunks are deleted elsewhere. A chunk id that this state never allocated is newer than the state:
+            // the masters may have been rolled back, and its file may still exist somewhere.
+            if state.is_dead(chunk) || !state.has_given_out(chunk) {
+                return ChunkState::Nothing;
+            }
+            let serving = replicas
+                .into_iter()
+                .filter(|(server, ..)| availabilities.of(*server) == Availability::Serving);
+            let copies: Vec<_> = serving.map(|(server, index, copy)| (server, index, copy.version)).collect();
+            return if copies.is_empty() { ChunkState::Nothing } else { ChunkState::Unknown(copies) };
+        };
+        let goal = state.goal_for(&row, now).map_or_else(|| Goal::any(1), |(goal, _)| goal);
+        let code = row.layout.code();
+        let has_shards =
+            code.is_some() || goal.code().is_some() || replicas.iter().any(|(_, index, _)| *index > 0);
+        let patch = state.patch_over(chunk, &row).map(|(_, patch)| patch);
+        let shards = || {
+            let mut view = shard_view(registry, ledger, (chunk, &row), &goal, &replicas);
+            if let Some(patch) = &patch {
+                view.is_patched_now = !patch.is_quiet();
+                // Once the file is no longer changing, the chunk and its patch are merged.
+                view.wanted.take_if(|_| state.is_at_rest(row.inode, now));
+            }
+            view
+        };
+        let is_serving = |server| availabilities.of(server) == Availability::Serving;
+        let damaged: Vec<_> = registry.damaged(chunk).filter(|(server, ..)| is_serving(*server)).collect();
+        let Ok(servers) = row.layout.copies() else {
+            // Only the writer knows the state of an uncommitted chunk.
+            let Some(code) = code.filter(|_| !row.is_uncommitted()) else { return ChunkState::Nothing };
+            let mut view = Box::new(shards());
+            let listed = (1..).zip(&view.listed);
+            let good = listed.filter(|(_, (_, state))| matches!(state, CopyState::Good { .. }));
+            let good: Vec<u8> = good.map(|(index, _)| index).collect();
+            view.salvage = Salvage::of_shards(&damaged, row.committed, &good, code.data());
+            return ChunkState::Encoded { row, code, view };
+        };
+        let reported: Vec<(ServerId, Copy)> = replicas
+            .iter()
+            .filter(|(_, index, _)| *index == 0)
+            .map(|(server, _, copy)| (*server, *copy))
+            .collect();
+        let full = goal.while_written();
+        let wanted = full.copies().len();
+        let reserved = ledger.reserved(chunk);
+        let mut view =
+            ChunkView::new(&row, servers, wanted, reserved, &reported, |server| availabilities.of(server));
+        view.accepted = ledger.accepted(chunk);
+        view.salvage = Salvage::of_copies(&damaged, row.committed);
+        view.salvage.target = salvage_target(registry, &view);
+        let leaving: Vec<_> =
+            reported.iter().filter(|(_, copy)| copy.leaving).map(|(server, _)| *server).collect();
+        view.find_moves(|listed, unlisted| {
+            let moves = Moves::of(&full, listed, unlisted, &leaving, registry);
+            moves.or_transfer(transfer(registry, ledger, chunk, &replicas), wanted, listed, unlisted)
+        });
+        let shards = has_shards.then(|| Box::new(shards()));
+        ChunkState::Known { row, view: Box::new(view), shards }
+    }
+}
+
+/// Returns the server in the row that rebuilds a copy from damaged ones. One that reports a damaged copy is preferred,
+/// because its release supports that.
+fn salvage_target(registry: &Registry, view: &ChunkView) -> Option<ServerId> {
+    let lost = view.listed.iter().filter(|(_, state)| *state == CopyState::Lost).map(|(server, _)| *server);
+    lost.filter(|server| registry.get(*server).is_some_and(KnownServer::has_space_for_chunk))
+        .min_by_key(|server| view.salvage.sources.iter().all(|(source, _)| source != server))
+}
+
+/// Returns the chunk's balancing transfer, unless the target server, or the disk that received the copy, is now being
+/// drained too.
+fn transfer<'a>(
+    registry: &Registry,
+    ledger: &'a Ledger,
+    chunk: ChunkId,
+    replicas: &[(ServerId, u8, Copy)],
+) -> Option<&'a Transfer> {
+    let transfer = ledger.transfers.get(&chunk)?;
+    let is_leaving = |(server, _, copy): &(ServerId, u8, Copy)| *server == transfer.to && copy.leaving;
+    let is_normal = registry.get(transfer.to).is_some_and(|server| server.mode == ServerMode::Normal);
+    (is_normal && !replicas.iter().any(is_leaving)).then_some(transfer)
+}
+
+/// Combines a chunk's row with all reported replicas.
+fn shard_view(
+    registry: &Registry,
+    ledger: &Ledger,
+    (chunk, row): (ChunkId, &ChunkRow),
+    goal: &Goal,
+    replicas: &[(ServerId, u8, Copy)],
+) -> ShardView {
+    let availability = |server| ledger.availabilities.of(server);
+    let mut unlisted = replicas.to_vec();
+    let mut listed = Vec::new();
+    for (server, replica) in row.layout.parts(chunk) {
+        let reported =
+            replicas.iter().find(|(other, index, _)| (*other, *index) == (server, replica.index()));
+        let state = CopyState::from_report(reported.map(|(.., copy)| *copy), row.committed)
+            .or_away(availability(server));
+        listed.push((server, state));
+        unlisted.retain(|(other, index, _)| (*other, *index) != (server, replica.index()));
+    }
+    unlisted.retain(|(server, ..)| availability(*server) == Availability::Serving);
+    let state = |(server, index, copy): (ServerId, u8, Copy)| {
+        (server, index, CopyState::from_report(Some(copy), row.committed))
+    };
+    let mode = |server: &ServerId| registry.get(*server).map(|known| known.mode);
+    let takes = |(server, _): &(ServerId, _)| {
+        mode(server) == Some(ServerMode::Normal) && availability(*server) == Availability::Serving
+    };
+    let places = registry.iter().filter(takes).count();
+    // A shard on a draining disk moves to another disk of its server, or else to another server.
+    let is_on_drained_disk = |(server, replica): &(ServerId, Part)| {
+        replicas
+            .iter()
+            .any(|(other, index, copy)| (*other, *index) == (*server, replica.index()) && copy.leaving)
+    };
+    let stays = |server: &ServerId| {
+        mode(server) != Some(ServerMode::Draining)
+            && registry.get(*server).is_some_and(KnownServer::has_space_for_chunk)
+    };
+    let (inside, outside): (Vec<_>, Vec<_>) =
+        row.layout.parts(chunk).filter(is_on_drained_disk).partition(|(server, _)| stays(server));
+    let drained = listed.iter().map(|(server, _)| *server);
+    let drained = drained.filter(|server| mode(server) == Some(ServerMode::Draining));
+    let servers: Vec<ServerId> = listed.iter().map(|(server, _)| *server).collect();
+    // A spare shard that would also have to move replaces no other.
+    let unwelcome = unlisted.iter().filter(|(server, _, copy)| {
+        let is_drained = copy.leaving || mode(server) == Some(ServerMode::Draining);
+        is_drained && !stays(server) && !servers.contains(server)
+    });
+    let drained = drained.chain(unwelcome.map(|(server, ..)| *server));
+    let transfer = transfer(registry, ledger, chunk, replicas)
+        .filter(|transfer| row.layout.code().is_some() && !transfer.is_over(&servers, servers.len()));
+    ShardView {
+        // A patch is merged into its underlying chunk instead of being encoded.
+        wanted: goal.code().filter(|_| row.below.is_none() && !ledger.is_decode_wanted(chunk)),
+        copies_wanted: goal.while_written().copies().len().min(places.max(1)),
+        code: row.layout.code(),
+        committed: row.committed,
+        granted: row.granted,
+        leased: row.lease.is_some(),
+        differs: row.differs,
+        is_patched_now: false,
+        reserved: ledger.reserved(chunk),
+        leaving: drained.chain(outside.into_iter().map(|(server, _)| server)).collect(),
+        inside: inside.into_iter().map(|(_, replica)| replica.index()).collect(),
+        transfer: transfer.map(|transfer| (transfer.from, transfer.to)),
+        listed,
+        unlisted: unlisted.into_iter().map(state).collect(),
+        sketches: replicas
+            .iter()
+            .filter_map(|(server, index, copy)| Some(((*server, *index, copy.version), copy.sketch?)))
+            .collect(),
+        places,
+        salvage: Salvage::default(),
+    }
+}

@@ -1,0 +1,65 @@
+//! Tests of the planner's per-server limits.
+
+use super::*;
+
+/// The next step of each chunk, and the bytes of a copy.
+struct Steps(BTreeMap<u64, (Step, u64)>);
+
+impl ClusterView for Steps {
+    fn step(&mut self, chunk: ChunkId) -> Option<(Step, u64)> {
+        self.0.get(&chunk.raw()).cloned()
+    }
+
+    fn target(&mut self, _: ChunkId, usable: &dyn Fn(ServerId) -> bool) -> Option<ServerId> {
+        Some(server(2)).filter(|server| usable(*server))
+    }
+
+    fn places(&mut self, _: ChunkId, _: &[u8], _: &dyn Fn(ServerId) -> bool) -> Vec<(u8, ServerId)> {
+        Vec::new()
+    }
+
+    fn has_in_doubt(&self, _: ServerId, _: ChunkId) -> bool {
+        false
+    }
+}
+
+#[test]
+fn quiesced_chunk_ignores_server_limits() {
+    let (mut jobs, mut ledger) = (Jobs::default(), Ledger::default());
+    let chunk = ChunkId::from_raw;
+    (1..4).for_each(|raw| ledger.note(chunk(raw), None, Some(Urgency::TooFew)));
+    let large = (Step::Fetch { sources: vec![(server(1), version(1))] }, 200 << 20);
+    let mut room = Steps((1..4).map(|raw| (raw, large.clone())).collect());
+    let mut plan = |jobs: &mut Jobs, ledger: &Ledger, second| {
+        let plan = jobs.plan(Duration::from_secs(second), &Limits::default(), ledger, &mut room);
+        plan.jobs.into_iter().map(|(chunk, _)| chunk.raw()).collect::<Vec<_>>()
+    };
+    assert_eq!(plan(&mut jobs, &ledger, 0), [1], "the others do not fit");
+    ledger.quiescer.need(chunk(3), Urgency::TooFew, Duration::ZERO);
+    ledger.quiescer.turn(Duration::from_secs(6));
+    assert!(ledger.quiescer.is_held(chunk(3)));
+    assert_eq!(plan(&mut jobs, &ledger, 7), [3]);
+    assert!(plan(&mut jobs, &ledger, 8).is_empty());
+}
+
+#[test]
+fn deferred_job_runs_when_server_is_free() {
+    let (mut jobs, mut ledger) = (Jobs::default(), Ledger::default());
+    let limits = Limits { verifications: 1, ..Limits::default() };
+    (1..3).for_each(|raw| ledger.note(ChunkId::from_raw(raw), None, Some(Urgency::TooMany)));
+    let (busy, free) = ((server(1), 0), (server(2), 0));
+    let step = |copies: &[_]| (Step::Verify { copies: copies.to_vec() }, 1);
+    let mut room = Steps([(1, step(&[busy])), (2, step(&[busy, free]))].into());
+    let plan = |jobs: &mut Jobs, room: &mut Steps| {
+        let plan = jobs.plan(Duration::ZERO, &limits, &ledger, room);
+        plan.jobs.into_iter().map(|(chunk, job)| (chunk.raw(), job)).collect::<Vec<_>>()
+    };
+    let verify = |(server, index)| Job::Verify { server, index };
+    assert_eq!(plan(&mut jobs, &mut room), [(1, verify(busy)), (2, verify(free))]);
+
+    room.0 = [(2, step(&[busy]))].into();
+    for chunk in [1, 2].map(ChunkId::from_raw) {
+        jobs.follow(chunk, room.step(chunk).as_ref().map(|(step, _)| step));
+    }
+    assert_eq!(plan(&mut jobs, &mut room), [(2, verify(busy))]);
+}

@@ -1,0 +1,105 @@
+//! Lets the event loop write the log directly while it is otherwise idle.
+//!
+//! The round trip to the log writer costs two context switches on each master that a change waits for, and a fast disk
+//! takes hardly longer. If a write is slow after all, a standby thread takes over the loop, so that heartbeats and
+//! replies continue as if the log writer had been used.
+
+use std::io;
+use std::time::Duration;
+
+use mio::Events;
+use mooseng_env::{StandIn, Threads};
+use mooseng_types::CellId;
+
+use super::{EVENTS_MAX, Server};
+use crate::core::MasterCore;
+use crate::raft::Persist;
+use crate::raft::log::Work;
+
+/// How long the loop may block before the standby thread takes over.
+const BLOCK_MAX: Duration = Duration::from_millis(5);
+/// How long the log writer is used after several requests arrived at once.
+const BUSY: Duration = Duration::from_millis(20);
+
+/// Tracks whether the load is so light that no request waits during a direct write.
+#[derive(Debug, Default)]
+pub(super) struct LoadTracker {
+    /// Requests in this turn.
+    requests: u32,
+    busy_until: Duration,
+}
+
+impl LoadTracker {
+    pub(super) fn begin_turn(&mut self) {
+        self.requests = 0;
+    }
+
+    /// Disables direct writes permanently.
+    pub(super) fn end(&mut self) {
+        self.busy_until = Duration::MAX;
+    }
+
+    /// Records a request from a node that is not a master.
+    pub(super) fn count_request(&mut self, now: Duration) {
+        self.requests += 1;
+        if self.requests > 1 {
+            self.busy_until = self.busy_until.max(now + BUSY);
+        }
+    }
+}
+
+/// Starts the standby thread that takes over a blocked loop.
+pub(super) fn standby(threads: &Threads) -> io::Result<StandIn<Box<Server>>> {
+    let mut events = Events::with_capacity(EVENTS_MAX);
+    StandIn::start(threads, "master-stand-in", BLOCK_MAX, move |server: &mut Box<Server>| {
+        if server.failed.is_some() {
+            server.clock.sleep(MasterCore::next_tick());
+        } else {
+            server.failed = server.turn(&mut events).err();
+        }
+    })
+}
+
+impl Server {
+    pub(super) fn may_write_directly(&self) -> bool {
+        self.clock.monotonic() >= self.load.busy_until
+            && self.readable.is_empty()
+            && self.log.log().direct_writer().is_some()
+    }
+
+    /// Runs one turn, then writes the batches it left.
+    pub(super) fn turn_and_write(
+        mut self: Box<Self>,
+        events: &mut Events,
+        standby: &StandIn<Box<Self>>,
+    ) -> io::Result<Box<Self>> {
+        self.turn(events)?;
+        while let Some((cell, batch)) = self.unwritten.take() {
+            self = self.write(cell, batch, standby)?;
+        }
+        Ok(self)
+    }
+
+    fn write(
+        self: Box<Self>,
+        cell: CellId,
+        batch: Persist,
+        standby: &StandIn<Box<Self>>,
+    ) -> io::Result<Box<Self>> {
+        let (log, inbox) = (self.log.log(), self.inbox());
+        let Some(direct_writer) = log.direct_writer() else {
+            self.log.submit(cell, Work::Append(batch));
+            return Ok(self);
+        };
+        let (mut server, written) =
+            standby.during(self, || direct_writer.append(cell, batch), || inbox.wake());
+        if let Some(error) = server.failed.take() {
+            return Err(error);
+        }
+        let now = server.now();
+        server.written(now, written);
+        server.core.end_turn(now);
+        server.perform()?;
+        Ok(server)
+    }
+}

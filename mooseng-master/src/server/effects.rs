@@ -1,0 +1,117 @@
+//! Performs the core's effects: log writes, flushes, snapshots and outgoing frames.
+
+use std::io;
+
+use mio::Token;
+use mooseng_types::CellId;
+
+use super::snapshots::switch_store;
+use super::{Ended, Server, conn_of, scan};
+use crate::core::{ConnId, Effect};
+use crate::data_dir::{record_lost_log, take_out_of_service};
+use crate::raft::Persist;
+use crate::raft::log::Work;
+use crate::{group, service, wire};
+
+impl Server {
+    pub(super) fn perform(&mut self) -> io::Result<()> {
+        for effect in self.core.take_effects() {
+            match effect {
+                Effect::Group(cell, effect) => self.perform_for_group(cell, effect)?,
+                Effect::Desk(effect) => self.perform_for_service(effect),
+                Effect::Send(to, batch) => {
+                    wire::frames(batch).iter().for_each(|frame| self.peers.send(to, frame));
+                }
+                Effect::Link(masters) => self.peers.relink(&masters, self.poll.registry()),
+            }
+        }
+        self.peers.flush(self.poll.registry());
+        let broken = self.connections.flush(self.poll.registry());
+        broken.into_iter().for_each(|token| self.close(token));
+        Ok(())
+    }
+
+    fn perform_for_group(&mut self, cell: CellId, effect: group::Effect) -> io::Result<()> {
+        match effect {
+            group::Effect::Persist(batch) => self.persist(cell, batch),
+            group::Effect::SendSnapshot(to, message) => {
+                self.snapshots.want(&mut self.core, to, cell, message)
+            }
+            // The core has merged these effects across all groups.
+            group::Effect::Relink | group::Effect::Send(..) => {}
+            group::Effect::LeftBehind(why) => take_out_of_service(&self.data, &why)?,
+            group::Effect::LostLog(why) => {
+                record_lost_log(&self.data, &why)?;
+                self.ended = Ended::LostLog;
+                self.inbox.stop();
+            }
+            group::Effect::OutOfService(why) => {
+                take_out_of_service(&self.data, &why)?;
+                return Err(io::Error::other(why));
+            }
+            group::Effect::Purge { index, term } => self.log.submit(cell, Work::Purge { index, term }),
+            // The flusher's queue holds one batch per group, and a group submits one at a time.
+            group::Effect::Flush(store, batch) => drop(self.flusher.send((cell, store, batch))),
+        }
+        Ok(())
+    }
+
+    fn perform_for_service(&mut self, effect: service::Effect) {
+        match effect {
+            service::Effect::Frame(ConnId::Facade(number), bytes) => {
+                self.facade.answer(&self.metrics, number, &bytes, self.clock.monotonic());
+            }
+            service::Effect::Frame(ConnId::Framed(token), bytes) => self.send(Token(token), &bytes),
+            service::Effect::Cut(ConnId::Framed(token)) => {
+                if let Some(connection) = self.connections.get(Token(token)) {
+                    connection.close_when_sent();
+                }
+            }
+            // Facade requests have no format levels.
+            service::Effect::Cut(ConnId::Facade(_)) => {}
+            service::Effect::Announce(bytes) => self.connections.announce(&bytes),
+            service::Effect::Scan(store, scan) => {
+                scan::start(&self.threads, &self.inbox, store, scan, self.core.state().cell());
+            }
+        }
+    }
+
+    fn persist(&mut self, cell: CellId, batch: Persist) {
+        if let Some((cell, before)) = self.unwritten.take() {
+            self.log.submit(cell, Work::Append(before));
+        } else if batch.snapshot.is_none() && self.may_write_directly() {
+            self.unwritten = Some((cell, batch));
+            return;
+        }
+        let incoming = batch.snapshot.and_then(|_| self.incoming.remove(&cell));
+        let work = match incoming {
+            Some(dir) => {
+                let place = self.place.of(cell);
+                Work::Install(Box::new(move || switch_store(&place, &dir)), batch)
+            }
+            None => Work::Append(batch),
+        };
+        self.log.submit(cell, work);
+    }
+
+    pub(super) fn send(&mut self, token: Token, bytes: &[u8]) {
+        if let Some(connection) = self.connections.get(token) {
+            connection.in_flight().answered(&self.metrics, bytes, self.clock.monotonic());
+            connection.send(bytes);
+        }
+    }
+
+    pub(super) fn close(&mut self, token: Token) {
+        if let Some(mut connection) = self.connections.remove(token, self.poll.registry()) {
+            if connection.is_master() {
+                self.snapshots.closed(token);
+            }
+            if connection.principal().is_none() {
+                self.metrics.refused().stranger(&connection.peer(), &"it did not authenticate");
+            }
+            let now = self.now();
+            connection.in_flight().lost(&self.metrics, now.mono);
+            self.core.closed(now, conn_of(token));
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Feeds the core: accepts connections, reads their frames, and drains the inbox of the other threads.
+
+use std::sync::Arc;
+
+use mio::Token;
+use mooseng_env::nonce;
+use mooseng_protocol::door::Outcome;
+use mooseng_protocol::frame::{FLAG_ONE_WAY, Frame};
+use mooseng_protocol::handshake::{Heard, OPENING_MAX, Opening};
+use mooseng_protocol::pb;
+use mooseng_protocol::rpc::Rpc as _;
+use prost::Message as _;
+
+use super::connection::Connection;
+use super::snapshots::Snapshots;
+use super::stream::{READ_MAX, ReadState};
+use super::{Server, conn_of};
+use crate::core::{ConnId, Now};
+use crate::raft::log::Written;
+use crate::service::reply_frame;
+use crate::wire;
+
+impl Server {
+    pub(super) fn accept(&mut self) {
+        while let Some((socket, peer)) = self.listener.next() {
+            if self.connections.are_full() {
+                self.metrics.refused().stranger(&peer, &"too many connections are open");
+                continue;
+            }
+            let opening = Opening::new(self.clock.monotonic(), nonce());
+            match self.connections.add((socket, peer), self.poll.registry(), opening) {
+                Ok(displaced) => displaced.into_iter().for_each(|token| self.close(token)),
+                Err(error) => tracing::warn!(%error, %peer, "failed to register a connection; closing it"),
+            }
+        }
+    }
+
+    pub(super) fn serve(&mut self, now: Now, token: Token) {
+        let Some(connection) = self.connections.get(token) else { return };
+        let limit = if connection.principal().is_some() { READ_MAX } else { OPENING_MAX };
+        let rest = connection.fill(&mut self.scratch, limit);
+        while let Some(frame) = self.connections.get(token).and_then(Connection::next_frame) {
+            self.enter(now, token, frame);
+        }
+        match rest {
+            ReadState::Nothing => {}
+            ReadState::More => drop(self.readable.insert(token)),
+            ReadState::End => self.close(token),
+        }
+    }
+
+    /// Handles a frame and records it in the RPC metrics. A one-way frame counts as finished once it is handled.
+    fn enter(&mut self, now: Now, token: Token, frame: Frame) {
+        let header = frame.header;
+        if header.flags & FLAG_ONE_WAY == 0 {
+            if let Some(connection) = self.connections.get(token) {
+                connection.in_flight().enter(&self.metrics, header, now.mono);
+            }
+            return self.frame(now, token, frame);
+        }
+        let begun = self.clock.monotonic();
+        let entered = self.metrics.enter(header.kind, begun);
+        self.frame(now, token, frame);
+        let kept = self.connections.get(token).is_some_and(|connection| !connection.has_failed());
+        let outcome = if kept { Outcome::Done } else { Outcome::Refused };
+        self.metrics.leave(entered, outcome, self.clock.monotonic());
+    }
+
+    fn frame(&mut self, now: Now, token: Token, frame: Frame) {
+        let Some(connection) = self.connections.get(token) else { return };
+        let Some(principal) = connection.principal().map(Arc::clone) else {
+            return self.greet(token, &frame);
+        };
+        let header = frame.header;
+        let is_peer = connection.is_master();
+        if is_peer && Snapshots::takes(header.kind) {
+            if let Err(error) = self.snapshots.take(token, header, frame.body) {
+                self.inbox.answer(token, header, Err(error));
+            }
+            return;
+        }
+        if !is_peer || header.kind != pb::RaftFrame::KIND {
+            self.load.count_request(now.mono);
+            return self.core.request(now, &principal, conn_of(token), header, frame.body);
+        }
+        let batch = pb::RaftFrame::decode(frame.body).map_err(|error| error.to_string());
+        match batch.and_then(|frame| wire::read(frame).map_err(|error| error.to_string())) {
+            Ok(batch) => batch.into_iter().for_each(|batch| self.core.peer_messages(now, batch)),
+            Err(error) => connection.fail(&error),
+        }
+    }
+
+    /// Handles a frame from an unauthenticated peer.
+    fn greet(&mut self, token: Token, frame: &Frame) {
+        let Some(connection) = self.connections.get(token) else { return };
+        let peer = connection.peer();
+        let result = match connection.hear(&self.keys, frame) {
+            Ok(Heard::Challenge(challenge)) => Ok(challenge.encode_to_vec()),
+            Ok(Heard::Proven(proven)) => {
+                connection.welcome(proven.principal().clone());
+                let reply = self.core.welcome(conn_of(token), proven.hello());
+                self.core.located(conn_of(token), peer.ip());
+                reply.map(|reply| proven.welcome(&reply).encode_to_vec()).inspect_err(|error| {
+                    tracing::warn!(%error, %peer, "a connection was rejected");
+                })
+            }
+            Err(error) => Err(error),
+        };
+        self.send(token, &reply_frame(frame.header, result.as_deref()));
+        if result.is_err()
+            && let Some(connection) = self.connections.get(token)
+        {
+            connection.close_when_sent();
+        }
+    }
+
+    pub(super) fn take_inbox(&mut self, now: Now) {
+        let written = self.inbox.take_written();
+        self.written(now, written);
+        let flushed = self.inbox.take_flushed();
+        let events = self.inbox.take_snapshot_events();
+        for (token, header, done) in events.answers {
+            self.send(token, &reply_frame(header, done.as_ref().map(|()| &[][..])));
+        }
+        for (cell, peer, arrived) in events.sent {
+            self.core.snapshot_sent(cell, peer, arrived);
+            self.snapshots.gone(&mut self.core, peer);
+        }
+        for arrived in events.arrived.into_values() {
+            self.incoming.insert(arrived.cell, arrived.dir);
+            self.core.snapshot_received(now, arrived.cell, arrived.message, arrived.store);
+        }
+        // This comes after the arrivals, so that a snapshot waiting for the flush is superseded by a later one.
+        for cell in flushed {
+            self.core.flushed(now, cell);
+        }
+        if let Some(found) = self.inbox.take_scanned() {
+            self.core.scanned(now, found);
+        }
+        while let Some((kind, body, reply)) = self.inbox.take_request() {
+            let header = self.facade.enter(&self.metrics, kind, reply, now.mono);
+            self.core.request(now, &self.facade.principal, ConnId::Facade(header.request), header, body);
+        }
+    }
+
+    pub(super) fn written(&mut self, now: Now, written: Written) {
+        for (cell, number) in written.batches {
+            self.core.persisted(cell, number);
+        }
+        for (cell, index) in written.holders {
+            self.core.release_log(now, cell, index);
+        }
+    }
+}

@@ -1,0 +1,415 @@
+//! The request service: the per-master layer above the groups. It decodes each request, makes one call into a group or
+//! reads its state, and replies.
+//!
+//! - `dispatch`: routes requests; `pending`: the proposals in flight; `events`: their outcome; `reply`: builds the replies.
+//! - `metadata`, `chunkserver` and `admin`: the handlers for clients, chunkservers and administrators; `scans`: full scans.
+//! - `leases` and `write_leases`: connect requests to inode leases and to chunk write leases.
+//! - `space`: free-space checks; `tokens`: chunk access tokens; `outbox`: outgoing frames.
+
+mod admin;
+mod chunkserver;
+mod dispatch;
+mod effect;
+mod events;
+mod leases;
+mod metadata;
+mod outbox;
+mod pending;
+mod reply;
+mod scans;
+mod space;
+#[cfg(test)]
+pub(crate) mod tests;
+mod tokens;
+mod write_leases;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_env::Entropy;
+use mooseng_meta::{Command, MetaState, Request};
+use mooseng_protocol::door::Door;
+use mooseng_protocol::frame::Header;
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::Principal;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::token::TokenKey;
+use mooseng_protocol::transport::greet;
+use mooseng_types::{CellId, ChunkId, ClusterId, FsError, Levels, MasterId, ServerId, SessionId};
+
+use self::chunkserver::ReportScope;
+use self::dispatch::{Action, Context};
+use self::outbox::Outbox;
+use self::pending::{PendingProposals, Proposer};
+use self::scans::Scans;
+use self::tokens::Tokens;
+use crate::conn::ConnId;
+use crate::group::{Acknowledged, Group, Groups, Now, Proposal};
+use crate::lease::{LeaseTable, Reservations, Waiters};
+use crate::multiregion::placement::Place;
+use crate::registry::Registry;
+use crate::registry::sessions::Sessions;
+use crate::registry::versions::{NodeVersions, Survey};
+use crate::repair::{Ledger, Urgency};
+use crate::worker::{Supervisor, WorkerContext};
+use crate::write_lease::{Parked, Recalls, blocking_lease};
+
+pub use self::effect::Effect;
+
+pub(crate) use self::outbox::reply_frame;
+pub use self::scans::{Scan, ScanResult};
+
+pub use crate::repair::Limits;
+
+/// The time within which chunkservers find a newly started master.
+const STARTUP_GRACE: Duration = Duration::from_secs(4);
+
+/// The configuration of the service.
+#[derive(Clone, Debug)]
+pub struct ServiceConfig {
+    /// The cluster id.
+    pub cluster: ClusterId,
+    /// The number of copies of a chunk in a new cluster.
+    pub copies: u8,
+    /// Idle time after which a session expires.
+    pub session_timeout: Duration,
+    /// The delays and limits of repair.
+    pub repair: Limits,
+}
+
+/// The repair progress of a cell.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RepairProgress {
+    /// Whether some chunks remain to be examined.
+    pub busy: bool,
+    /// The number of chunks that need work.
+    pub todo: usize,
+    /// One of the chunks that need work.
+    pub first: Option<ChunkId>,
+    /// The number of chunkservers that are down or have not reported all their copies.
+    pub away: usize,
+}
+
+/// The request service, of which each master has one.
+#[derive(Debug)]
+pub struct Service {
+    config: ServiceConfig,
+    tokens: Tokens,
+    entropy: Arc<dyn Entropy>,
+    registry: Registry,
+    versions: NodeVersions,
+    pending: PendingProposals,
+    scans: Scans,
+    cells: BTreeMap<CellId, CellState>,
+    out: Outbox,
+    /// RPC metrics, which the runtime updates.
+    metrics: Arc<Door>,
+    started: Duration,
+}
+
+/// The per-cell state of the service.
+#[derive(Debug)]
+pub(crate) struct CellState {
+    sessions: Sessions,
+    parked: Parked,
+    recalls: Recalls,
+    leases: LeaseTable,
+    reservations: Reservations,
+    waiters: Waiters,
+    workers: Supervisor,
+    /// The state of the cell's chunks, while this master leads.
+    ledger: Ledger,
+    /// Whether this master leads the cell's group, according to the events processed so far.
+    leads: bool,
+}
+
+impl CellState {
+    fn new(config: &ServiceConfig) -> Self {
+        let workers = Supervisor::new(config.cluster, config.copies, config.session_timeout, config.repair);
+        Self {
+            sessions: Sessions::default(),
+            parked: Parked::default(),
+            recalls: Recalls::default(),
+            leases: LeaseTable::default(),
+            reservations: Reservations::default(),
+            waiters: Waiters::default(),
+            workers,
+            ledger: Ledger::default(),
+            leads: false,
+        }
+    }
+}
+
+impl Service {
+    /// Creates an idle service.
+    #[must_use]
+    pub fn new(
+        config: ServiceConfig,
+        key: TokenKey,
+        state: &MetaState,
+        now: Duration,
+        entropy: Arc<dyn Entropy>,
+    ) -> Self {
+        Self {
+            config,
+            tokens: Tokens::new(key),
+            entropy,
+            registry: Registry::of_state(state),
+            versions: NodeVersions::default(),
+            pending: PendingProposals::default(),
+            scans: Scans::default(),
+            cells: BTreeMap::new(),
+            out: Outbox::default(),
+            metrics: Arc::default(),
+            started: now,
+        }
+    }
+
+    /// Returns the RPC metrics.
+    pub(crate) fn metrics(&self) -> Arc<Door> {
+        Arc::clone(&self.metrics)
+    }
+
+    /// Returns the state of a cell, creating it if needed.
+    fn cell(&mut self, cell: CellId) -> &mut CellState {
+        self.cells.entry(cell).or_insert_with(|| CellState::new(&self.config))
+    }
+
+    /// Advances the timers for a group.
+    pub(crate) fn tick(&mut self, group: &mut Group, now: Now) {
+        let cell = self.cells.entry(group.cell()).or_insert_with(|| CellState::new(&self.config));
+        if cell.leads {
+            let context = WorkerContext {
+                versions: &self.versions,
+                registry: &mut self.registry,
+                sessions: &mut cell.sessions,
+                awaited: &cell.leases.awaited(),
+                ledger: &mut cell.ledger,
+            };
+            let work = cell.workers.turn(now, group, context);
+            for (worker, command) in work.commands {
+                let ticket = self.pending.enter(Proposer::Worker(group.cell(), worker));
+                group.enqueue(Proposal { request: None, command, ticket });
+            }
+            for command in work.server_commands {
+                self.send_command(now, command);
+            }
+        }
+        self.recall_for_quiesce(group.state(), now.mono);
+        self.poll_parked(group, now.mono);
+        self.poll_recalls(group.cell(), now.mono);
+        self.poll_invalidations(group.cell(), now.mono);
+    }
+
+    /// Handles the Hello of an authenticated node. Returns this master's description, or the reason why the two are
+    /// incompatible, in which case the connection is unusable.
+    pub(crate) fn welcome(
+        &mut self,
+        groups: &mut Groups,
+        conn: ConnId,
+        hello: &pb::Hello,
+    ) -> Result<pb::HelloReply, CallError> {
+        let root = groups.root_mut();
+        let own = pb::HelloReply::new(&root.config().name, self.config.cluster, root.config().levels);
+        let own = pb::HelloReply { level: root.state().level().raw().into(), ..own };
+        greet(hello, &own)?;
+        let (is_master, epoch) = (hello.role() == pb::Role::Master, root.members().epoch);
+        if root.is_of_an_earlier_epoch(hello.epoch) && !is_master {
+            let message = format!("this master's group has epoch {epoch}, not {}", hello.epoch);
+            return Err(CallError::Rejected { message });
+        }
+        let leader_address = root.leader_address().unwrap_or_default();
+        let id = MasterId::from_raw(hello.node_id);
+        // Invalid levels were refused above.
+        if let Some(levels) = Levels::said(hello.level_lowest, hello.level_highest) {
+            self.versions.connected(conn, &hello.name, is_master.then_some(id), levels);
+        }
+        let acknowledged = |group: &Group| {
+            let Acknowledged { index, term } = group.acknowledged_by(id).filter(|_| is_master)?;
+            Some(pb::Acknowledged { index, term, cell: group.cell().raw().into() })
+        };
+        Ok(pb::HelloReply {
+            leader_address,
+            epoch,
+            acknowledged: acknowledged(groups.root()),
+            acknowledged_cells: groups.others().filter_map(acknowledged).collect(),
+            ..own
+        })
+    }
+
+    /// Records the source address of an accepted node.
+    pub(crate) fn located(&mut self, conn: ConnId, address: IpAddr) {
+        self.versions.located(conn, address);
+    }
+
+    /// Returns the topological location of a connection's peer, or `None` if it is unknown.
+    fn location_of(&self, conn: ConnId) -> Option<Place<'_>> {
+        self.registry.location_of(self.versions.address(conn)?)
+    }
+
+    /// Checks that `from` may use a session. Only the client that opened it may; knowing its number is not enough.
+    fn may_use(&self, from: &Principal, session: SessionId) -> Result<(), CallError> {
+        let owner = self.cells.get(&session.cell()).and_then(|cell| cell.sessions.client(session));
+        if owner.is_none_or(|owner| from.may_be(owner)) {
+            return Ok(());
+        }
+        let error = CallError::Rejected { message: format!("session {session} is another client's") };
+        self.metrics.refused().forbidden(&from.name, &error);
+        Err(error)
+    }
+
+    /// Handles a closed connection.
+    pub(crate) fn closed(&mut self, now: Duration, conn: ConnId) {
+        self.registry.closed(conn);
+        for cell in self.cells.values_mut() {
+            cell.sessions.disconnected(conn, now);
+            cell.parked.retain(|ticket| !self.pending.remove_if_from(ticket, conn));
+            cell.waiters.disconnected(conn);
+        }
+        self.versions.disconnected(conn);
+    }
+
+    /// Handles a request from an authenticated sender. The reply is an effect, produced immediately or after commit.
+    /// Returns the cell whose group is affected.
+    pub(crate) fn request(
+        &mut self,
+        groups: &mut Groups,
+        now: Now,
+        from: &Principal,
+        conn: ConnId,
+        header: Header,
+        body: Bytes,
+    ) -> Option<CellId> {
+        let may = from
+            .may_send(header.kind)
+            .inspect_err(|error| self.metrics.refused().forbidden(&from.name, error));
+        let dispatch = |()| dispatch::dispatch(self, groups, now, from, conn, header, body.clone());
+        let result = may.and_then(dispatch);
+        match result {
+            Ok(Action::Reply(body)) => {
+                self.out.reply(conn, header, Ok(&body));
+                None
+            }
+            Ok(Action::Later(cell)) => Some(cell),
+            Ok(Action::Await(cell, waits)) => {
+                self.defer_request(cell, now.mono, from, (conn, header, body), waits);
+                None
+            }
+            Ok(Action::Propose { cell, request, command, context }) => {
+                let by = request.map(|request| request.id.session);
+                let waits = self.delegation_conflicts(groups.get_mut(cell)?.state(), &command, by, now);
+                if !waits.is_empty() {
+                    self.defer_request(cell, now.mono, from, (conn, header, body), waits);
+                    return None;
+                }
+                let proposer = Proposer::Client { conn, header, context };
+                self.propose(groups.get_mut(cell)?, now.mono, proposer, request, *command);
+                Some(cell)
+            }
+            Ok(Action::MembershipChange(change, member, done)) => {
+                let context = Context::Changed(done);
+                let ticket = self.pending.enter(Proposer::Client { conn, header, context });
+                if let Err(error) = groups.root_mut().propose_change(change, &member, Some(ticket)) {
+                    self.refuse(ticket, &error);
+                }
+                Some(groups.root().cell())
+            }
+            Err(error) => {
+                self.out.reply(conn, header, Err(&error));
+                None
+            }
+        }
+    }
+
+    /// Proposes a command to the group, immediately or once no lease conflicts with it.
+    fn propose(
+        &mut self,
+        group: &mut Group,
+        now: Duration,
+        proposer: Proposer,
+        request: Option<Request>,
+        command: Command,
+    ) {
+        let deadline = proposer.deadline();
+        let ticket = self.pending.enter(proposer);
+        // Masters of an earlier release could not decode a command above the cluster's level.
+        let known = command.level() <= group.state().level();
+        if let Err(error) = command.check().and(known.then_some(()).ok_or(FsError::NotSupported)) {
+            return self.fail(ticket, &error.into());
+        }
+        let proposal = Proposal { request, command, ticket };
+        let quiescer = &self.cell(group.cell()).ledger.quiescer;
+        let Some(lease) = blocking_lease(group.state(), quiescer, &proposal) else {
+            return group.enqueue(proposal);
+        };
+        if self.cannot_merge_patch(group.state(), lease, now) {
+            return self.fail(ticket, &FsError::NoSpace.into());
+        }
+        self.recall_blocking(group.state(), lease, now);
+        if !self.cell(group.cell()).parked.park(proposal, lease, now, deadline) {
+            self.fail(ticket, &CallError::Refused(FsError::LeaseHeld));
+        }
+    }
+
+    /// Handles a chunkserver's report of its copies.
+    fn chunks_reported(&mut self, now: Duration, server: ServerId, scope: &ReportScope) {
+        for cell in self.cells.values_mut().filter(|cell| cell.leads && scope.everything) {
+            cell.ledger.sweep_server(server);
+        }
+        for &chunk in &scope.chunks {
+            if let Some(cell) = self.cells.get_mut(&chunk.cell()).filter(|cell| cell.leads) {
+                cell.ledger.mark(chunk, now);
+            }
+        }
+        for &chunk in &scope.failed {
+            if let Some(cell) = self.cells.get_mut(&chunk.cell()).filter(|cell| cell.leads) {
+                cell.workers.failed(now, chunk);
+            }
+        }
+    }
+
+    /// Adds a chunkserver from the state to the registry.
+    #[cfg(test)]
+    pub(crate) fn upsert(&mut self, row: &mooseng_meta::ServerRow) {
+        self.registry.upsert(row);
+    }
+
+    /// Returns the number of turns that the root cell's workers have run.
+    #[cfg(test)]
+    pub(crate) fn turns_of_workers(&mut self) -> usize {
+        self.cell(CellId::ROOT).workers.turns
+    }
+
+    /// Returns the repair progress of a cell, if this master leads it.
+    pub(crate) fn repair_progress(&self, cell: CellId) -> Option<RepairProgress> {
+        let ledger = &self.cells.get(&cell).filter(|cell| cell.leads)?.ledger;
+        let busy = !ledger.is_complete() || ledger.is_due(Duration::MAX);
+        let first = Urgency::ALL.into_iter().find_map(|urgency| ledger.todo(urgency, None).next());
+        Some(RepairProgress { busy, todo: ledger.todo_len(), first, away: ledger.availabilities.away() })
+    }
+
+    /// Surveys the format levels that all nodes support.
+    pub(crate) fn survey(&self, group: &Group, now: Duration) -> Survey {
+        let sessions = self.cells.get(&group.cell()).map(|cell| &cell.sessions);
+        self.versions.survey(group, &self.registry, sessions, now)
+    }
+
+    /// Handles the result of a scan, or its failure.
+    pub(crate) fn scanned(&mut self, group: &mut Group, now: Now, found: Result<ScanResult, CallError>) {
+        self.scans.done(found, &mut self.out);
+        self.scans.begin(group, now.mono, &mut self.out);
+    }
+
+    /// Whether this master started so recently that chunkservers may not have found it yet.
+    fn is_young(&self, now: Duration) -> bool {
+        now.saturating_sub(self.started) < STARTUP_GRACE
+    }
+
+    /// Returns the effects since the last call, in order.
+    pub(crate) fn take_effects(&mut self) -> Vec<Effect> {
+        self.out.take()
+    }
+}

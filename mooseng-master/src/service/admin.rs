@@ -1,0 +1,293 @@
+//! Administrative requests: cluster status and membership changes of the master group.
+
+pub(crate) mod balance;
+pub(crate) mod classes;
+pub(crate) mod health;
+pub(crate) mod rescue;
+pub(crate) mod servers;
+pub(crate) mod settings;
+pub(crate) mod topology;
+pub(crate) mod trash;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_meta::{Member, ServerMode, StoreCache, TableCounts};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{Level, MasterId};
+
+use super::Service;
+
+use super::dispatch::{Action, Context, rejected, respond};
+use crate::group::{Group, Groups};
+use crate::raft::MembershipChange;
+use crate::worker::WorkerStatus;
+
+/// The maximum number of orphans counted. Counting more would take too long between two heartbeats.
+const ORPHANS_COUNTED: usize = 10_000;
+
+/// Returns the cluster status as seen by this master. Any master replies: a follower knows the masters and the servers
+/// connected to it, and the leader knows everything.
+pub(super) fn cluster_status(service: &Service, groups: &Groups, now: Duration) -> Result<Action, CallError> {
+    let group = groups.root();
+    let cell = service.cells.get(&group.cell());
+    let state = group.state();
+    let totals = state.totals();
+    let servers = service.registry.iter().map(|(id, server)| pb::ServerStatus {
+        id: id.raw(),
+        name: server.name.clone(),
+        address: server.address.clone(),
+        labels: server.place.labels.iter().map(ToString::to_string).collect(),
+        region: server.place.region.clone(),
+        rack: server.place.rack.clone(),
+        state: if server.is_up(now) { "up" } else { "down" }.into(),
+        total_bytes: server.total_bytes(),
+        free_bytes: server.free_bytes(),
+        chunks: server.disks.iter().map(|disk| disk.copies).fold(0, u64::saturating_add),
+        disks: server.disks.len() as u64,
+        disks_failed: server.disks.iter().filter(|disk| disk.failed).count() as u64,
+        door: server.door.as_ref().map(Into::into),
+        mode: match server.mode {
+            ServerMode::Normal => pb::ServerMode::Normal,
+            ServerMode::Draining => pb::ServerMode::Draining,
+            ServerMode::Maintenance { .. } => pb::ServerMode::Maintenance,
+        }
+        .into(),
+        maintenance_until_ns: match server.mode {
+            ServerMode::Maintenance { until } => until.raw(),
+            ServerMode::Normal | ServerMode::Draining => 0,
+        },
+        empty: servers::is_empty(service, groups, id),
+        scrub: Some(pb::ScrubStatus {
+            period_s: server.scrubbed.period_s,
+            since_unix_s: server.scrubbed.since_unix_s,
+            complete: server.scrubbed.complete,
+        }),
+    });
+    let servers = servers.collect();
+    let sessions =
+        if group.leads() { cell.map_or(0, |cell| cell.sessions.len()) } else { state.sessions().len() };
+    respond(&pb::ClusterStatusReply {
+        cluster_id: Bytes::copy_from_slice(&service.config.cluster.bytes()),
+        masters: masters(group),
+        servers,
+        sessions: sessions as u64,
+        inodes: totals.inodes,
+        used_bytes: totals.used_bytes,
+        chunks: totals.chunks,
+        orphans: state.orphans(ORPHANS_COUNTED).len() as u64,
+        epoch: group.members().epoch,
+        joining: joining(group, now),
+        level: state.level().raw().into(),
+        workers: cell.iter().flat_map(|cell| cell.workers.status()).map(worker).collect(),
+        cells: groups.iter().map(cell_status).collect(),
+        door: Some((&service.metrics.snapshot()).into()),
+        cache: state.cache().map(StoreCache::counts).unwrap_or_default().into_iter().map(cache).collect(),
+    })
+}
+
+fn cache(counts: TableCounts) -> pb::CacheStatus {
+    let TableCounts { table, hits, misses, evictions, bytes, capacity_bytes, load_us } = counts;
+    pb::CacheStatus { table: table.into(), hits, misses, evictions, bytes, capacity_bytes, load_us }
+}
+
+fn cell_status(group: &Group) -> pb::CellStatus {
+    pb::CellStatus {
+        cell: group.cell().raw().into(),
+        role: group.node().role().name().into(),
+        leader: group.node().leader().map_or(0, MasterId::number),
+        term: group.node().term(),
+        applied_index: group.state().applied_index(),
+        voters: u32::try_from(group.members().voters().len()).unwrap_or(u32::MAX),
+    }
+}
+
+fn worker(status: &WorkerStatus) -> pb::WorkerStatus {
+    let WorkerStatus { name, pending, applied, commands_sent, refused, last_error } = status;
+    pb::WorkerStatus {
+        name: (*name).to_owned(),
+        under_way: *pending,
+        applied: *applied,
+        ordered: *commands_sent,
+        refused: *refused,
+        trouble: last_error.clone(),
+    }
+}
+
+fn masters(group: &Group) -> Vec<pb::MasterStatus> {
+    let leader = group.node().leader();
+    let leads = group.leads();
+    let status = |member: &Member| {
+        let id = member.id;
+        let role = match id {
+            _ if id == group.config().id && group.membership().removed => "removed",
+            _ if Some(id) == leader => "leader",
+            _ if leads && id != group.config().id && !group.node().is_active(id) => "unreachable",
+            _ if !member.voter => "learner",
+            _ if id == group.config().id => group.node().role().name(),
+            _ => "follower",
+        };
+        let own = id == group.config().id;
+        pb::MasterStatus {
+            id: id.number(),
+            name: member.name.clone(),
+            address: member.address.clone(),
+            role: role.into(),
+            term: group.node().term(),
+            commit_index: group.node().commit_index(),
+            applied_index: if own { group.state().applied_index() } else { group.node().matched(id) },
+            voter: member.voter,
+        }
+    };
+    group.members().members.iter().map(status).collect()
+}
+
+/// Returns the masters with a pending join request, including this one if applicable.
+fn joining(group: &Group, now: Duration) -> Vec<pb::MasterStatus> {
+    let status = |id: MasterId, name: &str, address: &str| pb::MasterStatus {
+        id: id.number(),
+        name: name.into(),
+        address: address.into(),
+        role: "joining".into(),
+        ..Default::default()
+    };
+    let own = group.members().members.is_empty();
+    let own = own.then(|| status(group.config().id, &group.config().name, &group.config().address));
+    let joining =
+        group.membership().pending_joins(now).filter(|request| group.members().get(request.id).is_none());
+    own.into_iter()
+        .chain(joining.map(|request| status(request.id, &request.name, &request.address)))
+        .collect()
+}
+
+/// Admits a master with a pending join request as a learner. It is promoted to voter automatically, unless it is to
+/// stay a learner.
+pub(super) fn add_master(
+    group: &Group,
+    now: Duration,
+    it: &pb::AddMasterRequest,
+) -> Result<Action, CallError> {
+    group.must_lead()?;
+    let named = |name: &str, id: MasterId| it.master == name || it.master == id.number().to_string();
+    if let Some(member) = group.members().members.iter().find(|member| named(&member.name, member.id)) {
+        return rejected(format!("{} is in the group already", member.name));
+    }
+    let Some(request) =
+        group.membership().pending_joins(now).find(|request| named(&request.name, request.id))
+    else {
+        return rejected(format!(
+            "no master called {} has asked to join: start it with an empty data directory, this cluster's id and key, and `peers` that name a master of this cluster",
+            it.master
+        ));
+    };
+    let member = Member {
+        id: request.id,
+        name: request.name.clone(),
+        address: request.address.clone(),
+        voter: false,
+        wants_vote: !it.learner,
+    };
+    let what = if it.learner {
+        "a learner: a copy of the metadata, without a vote"
+    } else {
+        "a voter once it has caught up"
+    };
+    let done = format!("{} at {} becomes {what}", member.name, member.address);
+    change(it.dry_run, MembershipChange::Learner(request.id), member, done)
+}
+
+/// Removes a master from the group.
+pub(super) fn remove_master(group: &Group, it: &pb::RemoveMasterRequest) -> Result<Action, CallError> {
+    group.must_lead()?;
+    let member = find(group, &it.master)?;
+    if member.id == group.config().id {
+        return rejected(format!(
+            "{} leads: first transfer the leadership (mooseng cluster transfer-leader), then remove it",
+            member.name
+        ));
+    }
+    let left: Vec<MasterId> = group.node().voters().into_iter().filter(|id| *id != member.id).collect();
+    let answering =
+        left.iter().filter(|id| **id == group.config().id || group.node().is_active(**id)).count();
+    let needed = left.len() / 2 + 1;
+    if answering < needed {
+        return rejected(format!(
+            "without {} the group would have {} voters, of which {answering} respond and {needed} are needed: repair one of them first",
+            member.name,
+            left.len()
+        ));
+    }
+    let done = format!("{} leaves; {} voters stay, {needed} of them needed", member.name, left.len());
+    change(it.dry_run, MembershipChange::Remove(member.id), member.clone(), done)
+}
+
+fn change(
+    dry_run: bool,
+    change: MembershipChange,
+    member: Member,
+    done: String,
+) -> Result<Action, CallError> {
+    if dry_run {
+        respond(&pb::MembershipReply { done })
+    } else {
+        Ok(Action::MembershipChange(change, member, done))
+    }
+}
+
+/// Transfers leadership to another master.
+pub(super) fn transfer_leader(
+    group: &mut Group,
+    now: Duration,
+    it: &pb::TransferLeaderRequest,
+) -> Result<Action, CallError> {
+    group.must_lead()?;
+    let to = if it.master.is_empty() { group.node().successor() } else { Some(find(group, &it.master)?.id) };
+    let Some(member) = to.and_then(|to| group.members().get(to)).cloned() else {
+        return rejected("no other voter responds".into());
+    };
+    match () {
+        () if member.id == group.config().id => return rejected(format!("{} leads already", member.name)),
+        () if !member.voter => return rejected(format!("{} is a learner and cannot lead", member.name)),
+        () if !group.node().has_caught_up(member.id) => {
+            return rejected(format!("{} does not respond, or lags behind", member.name));
+        }
+        () => {}
+    }
+    if !it.dry_run {
+        group.hand_over_to(now, member.id);
+    }
+    respond(&pb::TransferLeaderReply { to: member.name })
+}
+
+/// Raises the cluster's format level to the highest that all nodes support.
+pub(super) fn upgrade(
+    service: &Service,
+    group: &Group,
+    now: Duration,
+    it: &pb::UpgradeRequest,
+) -> Result<Action, CallError> {
+    group.must_serve_reads(now)?;
+    let survey = service.survey(group, now);
+    let command = survey.raise_level()?;
+    let reply = upgraded(survey.level, survey.highest);
+    if it.dry_run {
+        respond(&reply)
+    } else {
+        let (command, context) = (Box::new(command.into()), Context::Upgraded(reply));
+        Ok(Action::Propose { cell: group.cell(), request: None, command, context })
+    }
+}
+
+fn upgraded(before: Level, level: Level) -> pb::UpgradeReply {
+    pb::UpgradeReply { level_before: before.raw().into(), level: level.raw().into() }
+}
+
+fn find<'a>(group: &'a Group, master: &str) -> Result<&'a Member, CallError> {
+    let named = |member: &&Member| member.name == master || member.id.number().to_string() == master;
+    let names =
+        || group.members().members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
+    group.members().members.iter().find(named).ok_or_else(|| CallError::Rejected {
+        message: format!("no master of the group is called {master}: there are {}", names()),
+    })
+}

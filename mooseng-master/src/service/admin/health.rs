@@ -1,0 +1,201 @@
+//! Chunk health queries, served from the leader's in-memory state and never by a scan.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mooseng_meta::{ChunkRow, SessionRow};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{CellId, ChunkId, ChunkIndex, InodeId, ServerId};
+
+use crate::group::{Group, Groups, Now, Unready};
+use crate::registry::Registry;
+use crate::repair::{ChunkState, Condition, CopyState, Inspector, Tally, assess, assess_shards};
+use crate::service::dispatch::{Action, respond};
+use crate::service::{CellState, Service};
+
+/// The maximum number of chunks in one reply.
+const LIST_MAX: u32 = 1000;
+
+/// Returns the cells that this master leads, which include the root cell.
+pub(crate) fn led<'a>(
+    service: &'a Service,
+    groups: &'a Groups,
+    now: Duration,
+) -> Result<impl Iterator<Item = (&'a Group, &'a CellState)>, Unready> {
+    groups.root().must_serve_reads(now)?;
+    let cell = |group: &'a Group| Some((group, service.cells.get(&group.cell()).filter(|cell| cell.leads)?));
+    Ok(groups.iter().filter_map(cell))
+}
+
+/// Returns health totals over all chunks.
+pub(crate) fn chunk_health(service: &Service, groups: &Groups, now: Duration) -> Result<Action, CallError> {
+    let mut matrix: BTreeMap<(u8, u8), u64> = BTreeMap::new();
+    let mut conditions = BTreeMap::from(Condition::ALL.map(|condition| (condition, 0)));
+    let mut reply = pb::ChunkHealthReply { complete: true, ..Default::default() };
+    for (group, cell) in led(service, groups, now)? {
+        reply.lost_and_found += group.state().lost_and_found_entries();
+        let losses =
+            |row: SessionRow| pb::ClientLosses { count: cell.sessions.losses(row.session), client: row.name };
+        reply.losses.extend(group.state().sessions().into_iter().map(losses).filter(|it| it.count > 0));
+        let ledger = &cell.ledger;
+        for (place, chunks) in ledger.matrix() {
+            *matrix.entry(place).or_default() += chunks;
+        }
+        for (condition, chunks) in &mut conditions {
+            *chunks += ledger.count(*condition);
+        }
+        reply.unknown += ledger.unknown();
+        reply.todo += ledger.todo_len() as u64;
+        reply.complete &= ledger.is_complete();
+        reply.marked += ledger.marked_len() as u64;
+    }
+    let count = |((wanted, live), chunks): ((u8, u8), u64)| pb::ChunkCount {
+        wanted: wanted.into(),
+        live: live.into(),
+        chunks,
+    };
+    reply.matrix = matrix.into_iter().map(count).collect();
+    let count = |(condition, chunks)| pb::ConditionCount { condition: named(condition).into(), chunks };
+    reply.conditions = conditions.into_iter().map(count).collect();
+    respond(&reply)
+}
+
+/// Lists the chunks in a condition, or a single chunk, each with its copies.
+pub(crate) fn list_chunks(
+    service: &Service,
+    groups: &Groups,
+    now: Now,
+    it: &pb::ListChunksRequest,
+) -> Result<Action, CallError> {
+    let limit = if it.limit == 0 { LIST_MAX } else { it.limit.min(LIST_MAX) } as usize;
+    let condition = Condition::ALL.into_iter().find(|&condition| named(condition) == it.condition());
+    let condition = condition.ok_or_else(|| CallError::Rejected { message: "no such condition".into() })?;
+    let (only, after) = (ChunkId::from_raw(it.only), ChunkId::from_raw(it.after));
+    let (mut chunks, mut named) = (Vec::new(), 0);
+    // Cells are iterated in the order of their chunk ids.
+    for (group, cell) in led(service, groups, now.mono)? {
+        let wanted: Vec<ChunkId> = match () {
+            () if it.only != 0 => (only.cell() == group.cell()).then_some(only).into_iter().collect(),
+            () if it.inode != 0 => match InodeId::from_raw(it.inode) {
+                inode if inode.cell() == group.cell() => {
+                    group.state().chunks_of(inode, ChunkIndex::from_raw(it.from_index), limit)?
+                }
+                _ => Vec::new(),
+            },
+            () => cell.ledger.by_condition(condition, Some(after)).take(limit - named).collect(),
+        };
+        named += wanted.len();
+        let status = |chunk| status(group, &service.registry, cell, now, chunk);
+        chunks.extend(wanted.into_iter().filter_map(status));
+    }
+    if it.only != 0 && chunks.is_empty() {
+        let why = if only.cell() == CellId::ROOT { "" } else { ", or its cell has another leader" };
+        let message = format!("no file has {only}{why}");
+        return Err(CallError::Rejected { message });
+    }
+    // Some chunks may have been deleted since they were listed. The caller resumes after the last one returned.
+    respond(&pb::ListChunksReply { end: it.only != 0 || named < limit || chunks.is_empty(), chunks })
+}
+
+fn status(
+    group: &Group,
+    registry: &Registry,
+    cell: &CellState,
+    now: Now,
+    chunk: ChunkId,
+) -> Option<pb::ChunkStatus> {
+    let inspector = Inspector { state: group.state(), registry, ledger: &cell.ledger, now: now.wall };
+    if let Some(new) = inspector.uncommitted(chunk) {
+        let copies = new.replicas.iter().map(|(server, index, state)| place(*server, *index, *state, true));
+        return Some(pb::ChunkStatus {
+            wanted: new.tally.wanted.into(),
+            leased: true,
+            copies: copies.collect(),
+            data_parts: new.row.layout.code().map_or(0, |code| code.data().into()),
+            ..described(chunk, &new.row, Some(new.tally))
+        });
+    }
+    let chunk_state = inspector.chunk_state(chunk);
+    let copies = |list: &[(ServerId, CopyState)], listed| -> Vec<pb::CopyPlace> {
+        list.iter().map(|(server, state)| place(*server, 0, *state, listed)).collect()
+    };
+    let (row, mut view) = match chunk_state {
+        ChunkState::Known { row, view, .. } => (row, view),
+        ChunkState::Encoded { row, view, code } => {
+            let (tally, _) = assess_shards(&view, code);
+            let listed = (1..).zip(&view.listed);
+            let listed = listed.map(|(index, (server, state))| place(*server, index, *state, true));
+            let unlisted =
+                view.unlisted.iter().map(|(server, index, state)| place(*server, *index, *state, false));
+            return Some(pb::ChunkStatus {
+                wanted: code.parts().into(),
+                leased: false,
+                copies: listed.chain(unlisted).collect(),
+                data_parts: code.data().into(),
+                ..described(chunk, &row, Some(tally))
+            });
+        }
+        ChunkState::Unknown(_) | ChunkState::Nothing => return None,
+    };
+    let mut listed = copies(&view.listed, true);
+    if cell.ledger.awaits_report(chunk, now.mono) {
+        let reported = view.as_if_reported();
+        let both = view.listed.iter().zip(&reported.listed).zip(&mut listed);
+        both.filter(|((seems, is), _)| seems != is).for_each(|(_, copy)| copy.state = "unreported".into());
+        *view = reported;
+    }
+    let tally = assess(&view).map(|(tally, _)| tally);
+    Some(pb::ChunkStatus {
+        wanted: u32::try_from(view.wanted).unwrap_or(u32::MAX),
+        leased: view.leased,
+        copies: [listed, copies(&view.unlisted, false)].concat(),
+        ..described(chunk, &row, tally)
+    })
+}
+
+/// Returns the status fields common to all chunks.
+fn described(chunk: ChunkId, row: &ChunkRow, tally: Option<Tally>) -> pb::ChunkStatus {
+    pb::ChunkStatus {
+        chunk: chunk.raw(),
+        inode: row.inode.raw(),
+        index: row.index.raw(),
+        live: tally.map_or(0, |tally| tally.live.into()),
+        version: row.committed.raw(),
+        conditions: tally
+            .into_iter()
+            .flat_map(|tally| tally.conditions())
+            .map(|condition| named(condition).into())
+            .collect(),
+        ..Default::default()
+    }
+}
+
+fn place(server: ServerId, index: u8, state: CopyState, listed: bool) -> pb::CopyPlace {
+    let name = match state {
+        CopyState::Good { .. } => "good",
+        CopyState::InDoubt { .. } => "in-doubt",
+        CopyState::Stale { .. } => "stale",
+        CopyState::Lost => "lost",
+        CopyState::Away(_) => "away",
+    };
+    pb::CopyPlace {
+        server: server.raw(),
+        part: index.into(),
+        state: name.into(),
+        version: state.version().map_or(0, |version| version.raw()),
+        verified: state.is_verified(),
+        counted: listed,
+    }
+}
+
+fn named(condition: Condition) -> pb::ChunkCondition {
+    match condition {
+        Condition::Missing => pb::ChunkCondition::Missing,
+        Condition::Endangered => pb::ChunkCondition::Endangered,
+        Condition::UnderGoal => pb::ChunkCondition::UnderGoal,
+        Condition::OverGoal => pb::ChunkCondition::OverGoal,
+        Condition::InDoubt => pb::ChunkCondition::InDoubt,
+        Condition::Misplaced => pb::ChunkCondition::Misplaced,
+    }
+}

@@ -1,0 +1,168 @@
+//! Salvages a chunk that has no good copy. Repair reads the intact blocks of damaged replicas, and an administrator may
+//! accept an older copy.
+
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{ChunkId, ChunkVersion, Code, Level, ServerId};
+
+use crate::group::{Groups, Now};
+use crate::registry::Registry;
+use crate::repair::{ChunkState, ChunkView, CopyState, Inspector, ShardView};
+use crate::service::Service;
+use crate::service::dispatch::{Action, rejected, require_version, respond};
+
+/// The reply while the masters try a block-level repair.
+const REBUILDING: &str =
+    "the masters are rebuilding it from the intact blocks of damaged replicas: run this again in a minute";
+
+/// Adds to a fetch order all other replicas that can stand in for damaged blocks of its sources.
+pub(crate) fn with_spare_sources(registry: &Registry, now: Now, mut command: pb::CopyChunk) -> pb::CopyChunk {
+    let is_plain_copy = command.data_parts == 0;
+    let version = ChunkVersion::from_raw(if is_plain_copy { command.version } else { command.made_of });
+    for (address, index) in registry.repair_sources(ChunkId::from_raw(command.chunk), version, now.mono) {
+        let index = u32::from(index);
+        if is_plain_copy && index == command.part && address != command.source {
+            command.fallbacks.push(address);
+        } else if command.source.is_empty()
+            && index > 0
+            && command.parts.iter().all(|part| part.index != index)
+        {
+            command.parts.push(pb::PartSource { address, index });
+        }
+    }
+    command
+}
+
+/// Accepts the most complete copy as the chunk's content and rebuilds the others from it. Data missing from that copy
+/// is lost.
+pub(crate) fn accept(
+    service: &mut Service,
+    groups: &Groups,
+    now: Now,
+    it: &pb::RescueChunkRequest,
+) -> Result<Action, CallError> {
+    let chunk = ChunkId::from_raw(it.chunk);
+    let Some(group) = groups.iter().find(|group| group.cell() == chunk.cell()) else {
+        return rejected(format!("this master does not host the cell of {chunk}"));
+    };
+    group.must_serve_reads(now.mono)?;
+    require_version(group.state(), Level::CLASSES, "chunk repairs")?;
+    let Some(cell) = service.cells.get_mut(&chunk.cell()).filter(|cell| cell.leads) else {
+        return Err(CallError::Unavailable { message: "this master has just become leader: retry".into() });
+    };
+    let inspector =
+        Inspector { state: group.state(), registry: &service.registry, ledger: &cell.ledger, now: now.wall };
+    let chunk_state = inspector.chunk_state(chunk);
+    let name = |server| service.registry.get(server).map(|known| known.name.clone()).unwrap_or_default();
+    let view = match chunk_state {
+        ChunkState::Known { view, .. } => view,
+        ChunkState::Encoded { view, code, .. } => return rejected(diagnose_shards(&view, code, name)),
+        _ => return rejected(format!("no file has {chunk}")),
+    };
+    let (server, state) = choose(&view, it.force, name).map_err(|message| CallError::Rejected { message })?;
+    if !it.dry_run {
+        cell.ledger.accept(chunk, server);
+        cell.ledger.mark(chunk, now.mono);
+    }
+    let version = state.version().map_or(0, |version| version.raw());
+    let in_doubt = matches!(state, CopyState::InDoubt { .. });
+    respond(&pb::RescueChunkReply { server: server.raw(), version, in_doubt })
+}
+
+/// Chooses the most complete copy. A copy in doubt has all synced data, and the first such copy is the one that readers
+/// get. Otherwise the newest stale copy is chosen.
+fn choose(
+    view: &ChunkView,
+    force: bool,
+    name: impl Fn(ServerId) -> String,
+) -> Result<(ServerId, CopyState), String> {
+    if view.leased {
+        return Err("a client is writing the chunk: repair continues when it has finished".into());
+    }
+    if view.listed.iter().chain(&view.unlisted).any(|(_, state)| matches!(state, CopyState::Good { .. })) {
+        return Err("it has a good copy, and the others are rebuilt from it".into());
+    }
+    if view.salvage.is_possible() && !force {
+        return Err(REBUILDING.into());
+    }
+    let away = view.listed.iter().find(|(_, state)| matches!(state, CopyState::Away(_)));
+    if let Some((server, _)) = away.filter(|_| !force) {
+        return Err(format!(
+            "{} is away and may have a complete copy: start it, or use --force",
+            name(*server)
+        ));
+    }
+    let first = view.listed.iter().find(|(_, state)| matches!(state, CopyState::InDoubt { .. }));
+    let stale = view.listed.iter().filter(|(_, state)| matches!(state, CopyState::Stale { .. }));
+    let left = first.or_else(|| stale.max_by_key(|(_, state)| state.version()));
+    left.copied().ok_or_else(|| match view.salvage.lost_block {
+        _ if view.salvage.is_possible() => REBUILDING.into(),
+        Some(block) => format!(
+            "block {block} is damaged in every copy; the intact blocks can still be read: take the file from a backup"
+        ),
+        None => "no running server has a copy of it: take the file from a backup".into(),
+    })
+}
+
+/// The state of an erasure-coded chunk. An administrator has nothing to accept: shards of different versions do not combine.
+fn diagnose_shards(view: &ShardView, code: Code, name: impl Fn(ServerId) -> String) -> String {
+    let good = view.listed.iter().filter(|(_, state)| matches!(state, CopyState::Good { .. })).count();
+    if good >= code.data().into() {
+        return "it has enough good shards, and the others are rebuilt from them".into();
+    }
+    let away = view.listed.iter().find(|(_, state)| matches!(state, CopyState::Away(_)));
+    let advice = match (away, view.salvage.lost_block) {
+        _ if view.salvage.is_possible() => REBUILDING.into(),
+        (Some((server, _)), _) => format!("{} is away and has a shard: start it", name(*server)),
+        (None, Some(row)) => format!(
+            "row {row} is damaged in too many shards; the intact rows can still be read: take the file from a backup"
+        ),
+        (None, None) => "take the file from a backup".into(),
+    };
+    format!("{good} shards are good and {} are needed; {advice}", code.data())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::repair::{Availability, Moves};
+
+    #[test]
+    fn rescue_picks_most_complete_copy() {
+        let version = ChunkVersion::from_raw;
+        let (doubt, good) = (
+            CopyState::InDoubt { version: version(3), verified: false },
+            CopyState::Good { version: version(3), verified: false },
+        );
+        let stale = |raw| CopyState::Stale { version: version(raw) };
+        let (lost, away) = (CopyState::Lost, CopyState::Away(Availability::Gone));
+        let chosen = |listed: &[CopyState], force| {
+            let listed = (1..).map(ServerId::from_raw).zip(listed.iter().copied()).collect();
+            let view = ChunkView {
+                wanted: 2,
+                committed: version(3),
+                granted: version(3),
+                leased: false,
+                differs: false,
+                reserved: None,
+                accepted: None,
+                listed,
+                unlisted: Vec::new(),
+                moves: Moves::default(),
+                salvage: Default::default(),
+            };
+            choose(&view, force, |_| "cs9".into()).map(|(server, _)| server.raw())
+        };
+        assert_eq!(chosen(&[stale(2), doubt, doubt], false), Ok(2));
+        assert_eq!(chosen(&[lost, stale(1), stale(2)], false), Ok(3));
+        assert_eq!(chosen(&[doubt, away], true), Ok(1));
+        for (listed, why) in [
+            (&[doubt, away][..], "cs9 is away"),
+            (&[doubt, good], "has a good copy"),
+            (&[lost, lost], "from a backup"),
+        ] {
+            let refused = chosen(listed, false).unwrap_err();
+            assert!(refused.contains(why), "{refused}");
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Topology requests: the administrator-supplied locations of machines that do not report their own.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_meta::{ClusterCommand, Command};
+use mooseng_protocol::pb;
+use mooseng_protocol::rpc::Rpc as _;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{Level, Topology};
+
+use crate::group::Group;
+use crate::registry::Registry;
+use crate::service::Service;
+use crate::service::dispatch::{Action, Context, decode, rejected, require_version, respond};
+
+/// Replies to a topology request, or returns the command to propose.
+pub(crate) fn dispatch(
+    service: &Service,
+    group: &Group,
+    now: Duration,
+    kind: u16,
+    body: Bytes,
+) -> Result<Action, CallError> {
+    group.must_serve_reads(now)?;
+    require_version(group.state(), Level::UPKEEP, "topologies")?;
+    match kind {
+        pb::GetTopologyRequest::KIND => respond(&reply(&service.registry, &group.state().topology())),
+        pb::SetTopologyRequest::KIND => set(group, &decode(body)?),
+        kind => rejected(format!("a master does not serve {kind:#x}")),
+    }
+}
+
+fn set(group: &Group, it: &pb::SetTopologyRequest) -> Result<Action, CallError> {
+    let topology = Topology::parse(&it.text);
+    let topology = topology.or_else(|error| rejected(error.to_string()))?;
+    if it.dry_run {
+        // Preview the result in a temporary registry.
+        let mut registry = Registry::default();
+        registry.set_topology(topology.clone(), &group.state().servers());
+        return respond(&reply(&registry, &topology));
+    }
+    let command = Box::new(Command::from(ClusterCommand::SetTopology { topology }));
+    Ok(Action::Propose { cell: group.cell(), request: None, command, context: Context::Topology })
+}
+
+/// Returns the topology and the resulting locations of the chunkservers.
+pub(crate) fn reply(registry: &Registry, topology: &Topology) -> pb::TopologyReply {
+    let place = |(_, server): (_, &crate::registry::KnownServer)| pb::ServerSite {
+        name: server.name.clone(),
+        address: server.address.clone(),
+        region: server.place.region.clone(),
+        rack: server.place.rack.clone(),
+    };
+    pb::TopologyReply { text: topology.to_string(), servers: registry.iter().map(place).collect() }
+}

@@ -1,0 +1,210 @@
+//! Handlers of chunkserver requests.
+
+mod commands;
+
+use std::time::Duration;
+
+use mooseng_erasure::Sketch;
+use mooseng_meta::{ClusterCommand, ServerPlace};
+use mooseng_protocol::convert::{id16, part};
+use mooseng_protocol::limits::{DISKS_MAX, TEXT_MAX};
+use mooseng_protocol::pb;
+use mooseng_protocol::rpc::Rpc as _;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{ChunkId, ChunkVersion, Labels, Level, Part, ServerId, Tuning};
+use prost::Message as _;
+
+use super::dispatch::{Action, Context, at_most, respond};
+use super::reply::master_addresses;
+use crate::conn::ConnId;
+use crate::group::{Group, Groups};
+use crate::registry::{Copy, Disk, Registry, Report, Scrubbed};
+
+/// Registers a server, or recognizes one that is already registered.
+pub(super) fn register(
+    registry: &mut Registry,
+    group: &Group,
+    now: Duration,
+    conn: ConnId,
+    it: pb::RegisterServerRequest,
+) -> Result<Action, CallError> {
+    let uuid = id16(&it.uuid, "uuid")?;
+    at_most(it.name.len(), TEXT_MAX, "name")?;
+    at_most(it.address.len(), TEXT_MAX, "address")?;
+    at_most(it.disks.len(), DISKS_MAX, "disks")?;
+    let place = place(&it)?;
+    // The location cannot be stored below the format level of storage classes.
+    let place = (group.state().level() >= Level::CLASSES).then_some(place);
+    let known = group.state().servers().into_iter().find(|row| row.uuid == uuid);
+    if let Some(row) = known
+        && row.name == it.name
+        && row.address == it.address
+        && place.as_ref().is_none_or(|place| *place == row.place)
+    {
+        return Ok(Action::Reply(registered(registry, group, now, conn, &it, row.server)));
+    }
+    group.must_lead()?;
+    let (name, address) = (it.name.clone(), it.address.clone());
+    let command = ClusterCommand::RegisterServer { uuid, name, address, place }.into();
+    let (command, context) = (Box::new(command), Context::Registered(it));
+    Ok(Action::Propose { cell: group.cell(), request: None, command, context })
+}
+
+/// Returns the labels, region and rack that a server reports.
+fn place(it: &pb::RegisterServerRequest) -> Result<ServerPlace, CallError> {
+    at_most(it.region.len(), TEXT_MAX, "region")?;
+    at_most(it.rack.len(), TEXT_MAX, "rack")?;
+    let labels = Labels::parse(&it.labels);
+    let labels = labels.map_err(|error| CallError::Rejected { message: format!("labels: {error}") })?;
+    Ok(ServerPlace { labels, region: it.region.clone(), rack: it.rack.clone() })
+}
+
+/// Completes the registration of a server that has been assigned its number.
+pub(super) fn registered(
+    registry: &mut Registry,
+    group: &Group,
+    now: Duration,
+    conn: ConnId,
+    it: &pb::RegisterServerRequest,
+    server: ServerId,
+) -> Vec<u8> {
+    if let Some(server) = registry.heartbeat(server, conn, now, disks(&it.disks)) {
+        server.has_placed = group.state().level() >= Level::CLASSES;
+        server.scrubbed = scrubbed(&it.disks);
+    }
+    pb::RegisterServerReply { server: server.raw() }.encode_to_vec()
+}
+
+/// Handles a chunkserver's heartbeat.
+pub(super) fn heartbeat(
+    registry: &mut Registry,
+    groups: &Groups,
+    tuning: Tuning,
+    now: Duration,
+    conn: ConnId,
+    it: pb::HeartbeatRequest,
+) -> Result<Action, CallError> {
+    at_most(it.disks.len(), DISKS_MAX, "disks")?;
+    let id = ServerId::from_raw(it.server);
+    let leader = groups.lead_any();
+    let Some(server) = registry.heartbeat(id, conn, now, disks(&it.disks)) else {
+        return Err(CallError::Unavailable {
+            message: format!("server {id} is not known here yet: register first"),
+        });
+    };
+    server.scrubbed = scrubbed(&it.disks);
+    // RPC metrics are sent only occasionally; the last report is kept.
+    if let Some(metrics) = it.door {
+        server.record_metrics(metrics.into(), pb::ReadChunkRequest::KIND);
+    }
+    let want_full_report = leader && !server.reported;
+    let can_keep_more = !server.has_placed && groups.root().state().level() >= Level::CLASSES;
+    let register_again = can_keep_more && groups.root().must_lead().is_ok();
+    let masters = if leader { master_addresses(groups.root()) } else { Vec::new() };
+    let epoch = groups.root().members().epoch;
+    respond(&pb::HeartbeatReply {
+        leader,
+        want_full_report,
+        masters,
+        epoch,
+        register_again,
+        fetch_bytes_per_s: tuning.repair_rate,
+        fetch_gives_way: tuning.repair_gives_way,
+        balance_percent: if tuning.balance { tuning.balance_percent } else { 0 },
+    })
+}
+
+/// The scope of a chunk report.
+#[derive(Debug)]
+pub(crate) struct ReportScope {
+    /// Whether it covers all copies on the server.
+    pub(super) everything: bool,
+    /// The chunks that it covers.
+    pub(super) chunks: Vec<ChunkId>,
+    /// The chunks whose copies could not be fetched.
+    pub(super) failed: Vec<ChunkId>,
+}
+
+/// Handles a server's report of its copies.
+pub(super) fn report(
+    registry: &mut Registry,
+    groups: &Groups,
+    it: &pb::ChunkReportRequest,
+) -> Result<ReportScope, CallError> {
+    if !groups.lead_any() {
+        return Err(groups.root().not_leader().into());
+    }
+    let copy = |copy: &pb::CopyStatus| {
+        let version = ChunkVersion::from_raw(copy.version);
+        let &pb::CopyStatus { in_doubt, verified, leaving, .. } = copy;
+        let sketch = copy.sketch.map(|sketch| Sketch(sketch.to_le_bytes()));
+        part(copy.chunk, copy.part).map(|part| (part, Copy { version, in_doubt, verified, leaving, sketch }))
+    };
+    let lost = it.lost.iter().map(|chunk| part(*chunk, 0));
+    let lost = lost.chain(it.lost_parts.iter().map(|lost| Part::try_from(*lost)));
+    let report = Report {
+        full: it.full,
+        last: it.last,
+        copies: it.chunks.iter().map(copy).collect::<Result<_, _>>()?,
+        lost: lost.collect::<Result<_, _>>()?,
+    };
+    let damaged = |it: &pb::DamagedReplica| {
+        part(it.chunk, it.index)
+            .map(|part| (part, (ChunkVersion::from_raw(it.version), it.bad_blocks.clone())))
+    };
+    let damaged = it.damaged.iter().map(damaged).collect::<Result<_, _>>()?;
+    if let Some(server) = registry.get_mut(ServerId::from_raw(it.server)) {
+        server.report_damaged(&report, damaged);
+    }
+    let named = report.copies.iter().map(|(part, _)| part).chain(&report.lost).map(|part| part.chunk());
+    let scope = ReportScope {
+        everything: report.full && report.last,
+        chunks: if report.full { Vec::new() } else { named.collect() },
+        failed: it.failed.iter().map(|failure| ChunkId::from_raw(failure.chunk)).collect(),
+    };
+    for failure in &it.failed {
+        let (reason, source) = (failure.reason().as_str_name(), &failure.source);
+        tracing::warn!(
+            server = it.server,
+            chunk = failure.chunk,
+            source,
+            reason,
+            "a chunkserver failed to fetch a copy; repair will retry"
+        );
+    }
+    if !registry.report(ServerId::from_raw(it.server), report) {
+        let message = format!("server {} is not known here yet: register first", it.server);
+        return Err(CallError::Unavailable { message });
+    }
+    Ok(scope)
+}
+
+/// Returns the scrub status of a server, determined by its least recently scrubbed disk in use.
+fn scrubbed(disks: &[pb::DiskStatus]) -> Scrubbed {
+    let since = |disk: &pb::DiskStatus| match disk.last_complete_unix_s {
+        0 => disk.scrub_started_unix_s,
+        last => last,
+    };
+    let in_use = || disks.iter().filter(|disk| !disk.failed);
+    Scrubbed {
+        period_s: in_use().map(|disk| disk.scrub_period_s).max().unwrap_or(0),
+        since_unix_s: in_use().map(since).filter(|since| *since > 0).min().unwrap_or(0),
+        complete: in_use().all(|disk| disk.last_complete_unix_s > 0),
+    }
+}
+
+fn disks(disks: &[pb::DiskStatus]) -> Vec<Disk> {
+    let disk = |disk: &pb::DiskStatus| {
+        // A disk that accepts no new copies counts as full.
+        let free_space = if disk.state() == pb::DiskState::ReadWrite { disk.free_bytes } else { 0 };
+        Disk {
+            total_bytes: disk.total_bytes.saturating_sub(disk.free_bytes - free_space),
+            free_bytes: free_space,
+            failed: disk.failed,
+            copies: disk.chunks,
+            quarantine_bytes: disk.quarantine_bytes,
+            closed: disk.state() != pb::DiskState::ReadWrite,
+        }
+    };
+    disks.iter().map(disk).collect()
+}

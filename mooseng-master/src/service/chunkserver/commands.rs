@@ -1,0 +1,97 @@
+//! Encodes the workers' commands and pushes them to chunkservers.
+
+use mooseng_protocol::convert::ranges_to_wire;
+use mooseng_protocol::pb;
+use mooseng_types::{ChunkVersion, Code, Part, SessionId};
+
+use crate::group::Now;
+use crate::service::Service;
+use crate::service::admin::rescue;
+use crate::worker::{Fetch, ServerCommand, Source};
+
+impl Service {
+    pub(crate) fn send_command(&mut self, now: Now, command: ServerCommand) {
+        let Some(conn) = self.registry.get(command.server()).and_then(|server| server.conn) else { return };
+        match command {
+            ServerCommand::Delete(_, replicas) => {
+                let (full, parts): (Vec<Part>, Vec<Part>) =
+                    replicas.into_iter().partition(|replica| replica.is_whole());
+                let chunks = full.into_iter().map(|replica| replica.chunk().raw()).collect();
+                let parts = parts.into_iter().map(pb::PartRef::from).collect();
+                self.out.push(conn, &pb::DeleteChunks { chunks, parts });
+            }
+            ServerCommand::Fetch(_, fetch) => {
+                let copy = rescue::with_spare_sources(&self.registry, now, self.copy_command(now, fetch));
+                self.out.push(conn, &copy);
+            }
+            ServerCommand::Reconcile(_, replica, version) => {
+                let (chunk, index) = (replica.chunk().raw(), replica.index().into());
+                self.out.push(conn, &pb::SettleChunk { chunk, index, version: version.raw() });
+            }
+            ServerCommand::Verify(_, replicas) => {
+                let parts = replicas.into_iter().map(pb::PartRef::from).collect();
+                self.out.push(conn, &pb::VerifyChunks { parts });
+            }
+            ServerCommand::Quarantine(_, copies, keep_s) => {
+                let condemned = |(replica, version): (Part, ChunkVersion)| pb::CondemnedCopy {
+                    chunk: replica.chunk().raw(),
+                    index: replica.index().into(),
+                    version: version.raw(),
+                };
+                let copies = copies.into_iter().map(condemned).collect();
+                self.out.push(conn, &pb::QuarantineChunks { copies, keep_s });
+            }
+        }
+    }
+
+    fn copy_command(&self, now: Now, fetch: Fetch) -> pb::CopyChunk {
+        let Fetch { replica, version, source, replace, awaited } = fetch;
+        let token = |version| self.tokens.for_reading(now, SessionId::from_raw(0), replica.chunk(), version);
+        let command = pb::CopyChunk {
+            chunk: replica.chunk().raw(),
+            part: replica.index().into(),
+            version: version.raw(),
+            replace,
+            awaited,
+            ..Default::default()
+        };
+        let made = |version: ChunkVersion, code: Code| pb::CopyChunk {
+            token: token(version),
+            made_of: version.raw(),
+            data_parts: code.data().into(),
+            parity_parts: code.parity().into(),
+            ..command.clone()
+        };
+        match source {
+            Source::Same(source) => pb::CopyChunk { source, token: token(version), ..command },
+            Source::Copy { address, version, code, length_bytes } => pb::CopyChunk {
+                source: address,
+                length: u32::try_from(length_bytes).unwrap_or(u32::MAX),
+                ..made(version, code)
+            },
+            Source::Shards { shards, version: made_of, code, patch, others } => {
+                let other = |(address, replica): (String, Part)| pb::PartTarget {
+                    address,
+                    index: replica.index().into(),
+                    token: self.tokens.for_delivering(now, replica, version),
+                };
+                let others = others.into_iter().map(other).collect();
+                let shard = |(address, index): (String, u8)| pb::PartSource { address, index: index.into() };
+                let patch = patch.map(|patch| pb::PatchSource {
+                    addresses: patch.addresses,
+                    chunk: patch.chunk.raw(),
+                    version: patch.version.raw(),
+                    token: self.tokens.for_reading(now, SessionId::from_raw(0), patch.chunk, patch.version),
+                    patched: ranges_to_wire(&patch.patched),
+                    below_length: patch.below_length,
+                });
+                pb::CopyChunk {
+                    parts: shards.into_iter().map(shard).collect(),
+                    patch,
+                    others,
+                    ..made(made_of, code)
+                }
+            }
+        }
+    }
+}

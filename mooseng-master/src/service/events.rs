@@ -1,0 +1,204 @@
+//! Handles the events of a group: applied commands, refused proposals and leader changes.
+
+use std::time::Duration;
+
+use mooseng_meta::{ClusterCommand, Command, RepairCommand, Response};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{CellId, ChunkId, InodeId, Level, SessionId};
+
+use super::pending::Proposer;
+use super::{Service, reply};
+use crate::group::{Event, Group, Now, Ticket, Unready};
+use crate::lease::{Reservations, Waits};
+use crate::registry::Registry;
+use crate::repair::{Ledger, ReservedVersion};
+
+impl Service {
+    /// Handles an event of the group.
+    pub(crate) fn handle_event(&mut self, group: &mut Group, now: Now, event: Event) {
+        let is_root = group.cell() == CellId::ROOT;
+        match event {
+            Event::Applied { command, response, session, ticket, touched } => {
+                self.touched(group, &touched.chunks, now.mono);
+                let waits = self.invalidate_changed(group.cell(), &touched, session, now.mono);
+                // Applications have long seen a delegated operation, and its client waits for this reply before it
+                // acknowledges any invalidation. Delaying the reply could deadlock two clients.
+                let waits = if command.is_own() { Waits::default() } else { waits };
+                self.applied(group, now, &command, &response, ticket.is_some());
+                if let Some(ticket) = ticket {
+                    self.complete(group, now, ticket, (response, session, &touched.inodes), waits);
+                }
+            }
+            Event::Changed(ticket) => {
+                self.complete(group, now, ticket, (Response::Done, None, &[]), Waits::default());
+            }
+            Event::Refused(ticket, why) => self.refuse(ticket, &why),
+            // Only the root group stores the chunkservers and is scanned.
+            Event::Installed if is_root => {
+                self.registry = Registry::of_state(group.state());
+                // The snapshot may cover the entry that raised the level.
+                self.disconnect_below(group.state().level());
+            }
+            Event::Flushed if is_root => self.scans.begin(group, now.mono, &mut self.out),
+            Event::Installed | Event::Flushed => {}
+            Event::BecameLeader => self.become_leader(group, now),
+            Event::LostLeadership => {
+                let error = Unready::LeaderChanged.into();
+                if is_root {
+                    self.scans.refuse_waiting(&error, &mut self.out);
+                }
+                let cell = self.cell(group.cell());
+                cell.leads = false;
+                cell.ledger = Ledger::default();
+                cell.recalls.end();
+                let waiters = cell.waiters.take_all();
+                for ticket in cell.parked.take_all() {
+                    self.fail(ticket, &error);
+                }
+                for (conn, to) in waiters {
+                    self.out.reply(conn, to, Err(&error));
+                }
+            }
+        }
+    }
+
+    /// Handles an applied command, regardless of which master proposed it.
+    fn applied(&mut self, group: &mut Group, now: Now, command: &Command, response: &Response, mine: bool) {
+        match command {
+            // A follower may become leader before a server registered through another master contacts it. A copy on a
+            // server without an address would be left out of the next write.
+            Command::Cluster(
+                ClusterCommand::RegisterServer { .. }
+                | ClusterCommand::SetServerMode { .. }
+                | ClusterCommand::ForgetServer { .. },
+            ) => self.registry.sync_servers(&group.state().servers()),
+            Command::Cluster(ClusterCommand::SetTopology { topology }) => {
+                self.registry.set_topology(topology.clone(), &group.state().servers());
+            }
+            Command::Cluster(ClusterCommand::RaiseLevel { level }) => {
+                self.disconnect_below(*level);
+                // The new level may enable more repair actions.
+                self.cell(group.cell()).ledger.sweep_rows();
+            }
+            // Only a successful command counts. If it was refused, a writer may have taken the version meanwhile.
+            Command::Repair(RepairCommand::BeginSettle { chunk, granted }) if *response == Response::Done => {
+                let (state, cell) = (group.state(), self.cell(group.cell()));
+                if let Some(row) = state.chunk(*chunk).filter(|_| cell.leads) {
+                    let goal = state.goal_for(&row, now.wall);
+                    let code = goal.and_then(|(goal, _)| goal.code());
+                    let length_bytes = state.copy_length(&row);
+                    let reserved =
+                        ReservedVersion { version: granted.next(), length_bytes, code, chosen: None };
+                    cell.ledger.reserve_version(*chunk, reserved);
+                }
+            }
+            Command::Cluster(ClusterCommand::CloseSession { session }) => {
+                let cell = self.cell(group.cell());
+                cell.sessions.closed(*session);
+                cell.leases.closed(*session);
+                cell.reservations.closed(*session);
+            }
+            Command::Cluster(ClusterCommand::LapseSession { session }) => {
+                let cell = self.cell(group.cell());
+                cell.sessions.lapsed(*session, Duration::ZERO, now.mono);
+                cell.leases.closed(*session);
+            }
+            Command::Cluster(ClusterCommand::OpenSession { .. }) => {
+                if let Response::Session(session) = response {
+                    self.cell(group.cell()).sessions.reclaimed(*session, now.mono);
+                }
+            }
+            // The goals of chunks may have changed.
+            Command::Class(_) => self.cell(group.cell()).ledger.sweep_rows(),
+            _ => {}
+        }
+        // Track a session that an earlier leader opened and that was applied only now.
+        let cell = self.cell(group.cell());
+        if let (false, true, Response::Session(session)) = (mine, cell.leads, response)
+            && let Command::Cluster(ClusterCommand::OpenSession { client, .. }) = command
+        {
+            cell.sessions.known(*session, *client, now.mono);
+            cell.leases.inherit(*session);
+        }
+        self.leases_moved(group, command.moves_leases(), now.mono);
+    }
+
+    /// Marks chunks whose rows changed. The servers' reports on them arrive later.
+    fn touched(&mut self, group: &Group, chunks: &[ChunkId], now: Duration) {
+        let report_lag = self.config.repair.report_lag;
+        if let Some(cell) = self.cells.get_mut(&group.cell()).filter(|cell| cell.leads) {
+            for chunk in chunks {
+                let is_encoded =
+                    || group.state().chunk(*chunk).is_some_and(|row| row.layout.code().is_some());
+                // Shard reports do not change with the row, and a request is waiting.
+                let is_ready = cell.ledger.is_decode_wanted(*chunk) && is_encoded();
+                cell.ledger.mark(*chunk, if is_ready { now } else { now + report_lag });
+            }
+        }
+    }
+
+    /// Completes the applied proposal with this ticket, given the response, the requesting session, if any, and the
+    /// changed inodes.
+    fn complete(
+        &mut self,
+        group: &Group,
+        now: Now,
+        ticket: Ticket,
+        applied: (Response, Option<SessionId>, &[InodeId]),
+        waits: Waits,
+    ) {
+        match self.pending.leave(ticket) {
+            Some(Proposer::Client { conn, header, context }) => {
+                let reply = reply::complete(self, group, now, conn, context, applied);
+                self.reply_to_change(group.cell(), (conn, header), reply, waits);
+            }
+            Some(Proposer::Worker(cell, worker)) => self.cell(cell).workers.applied(worker, &applied.0),
+            None => {}
+        }
+    }
+
+    pub(super) fn refuse(&mut self, ticket: Ticket, why: &Unready) {
+        match self.pending.leave(ticket) {
+            Some(Proposer::Client { conn, header, .. }) => {
+                self.out.reply(conn, header, Err(&why.clone().into()));
+            }
+            Some(Proposer::Worker(cell, worker)) => self.cell(cell).workers.refused(worker, why),
+            None => {}
+        }
+    }
+
+    /// Replies to a client's request with an error. (Workers wait only for the group.)
+    pub(super) fn fail(&mut self, ticket: Ticket, error: &CallError) {
+        if let Some(Proposer::Client { conn, header, .. }) = self.pending.leave(ticket) {
+            self.out.reply(conn, header, Err(error));
+        }
+    }
+
+    /// Disconnects the nodes that do not support this level.
+    fn disconnect_below(&mut self, level: Level) {
+        self.versions.take_below(level).into_iter().for_each(|conn| self.out.cut(conn));
+    }
+
+    fn become_leader(&mut self, group: &Group, Now { mono: now, wall }: Now) {
+        self.registry.clear_reports();
+        let cell = self.cell(group.cell());
+        cell.leads = true;
+        let sessions = group.state().sessions();
+        let ids = sessions.iter().map(|row| row.session);
+        // A lapsed session has no read leases, so no change waits for it.
+        cell.leases.begin(ids.clone().filter(|id| group.state().session_is_active(*id)), now);
+        cell.sessions.begin(now, sessions.iter().map(|row| (row.session, row.client)));
+        for (id, at) in ids.filter_map(|id| Some((id, group.state().session_lapsed_at(id)?))) {
+            cell.sessions.lapsed(id, Duration::from_secs(wall.seconds_since(at)), now);
+        }
+        cell.reservations = Reservations::default();
+        cell.workers.begin();
+        cell.ledger.begin();
+        cell.recalls.begin(group.node().term());
+        if group.cell() == CellId::ROOT {
+            let leader_address = group.config().address.clone();
+            self.out.announce(&pb::LeaderChanged { leader_address });
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Grants delegations on objects that a session created, and on directories in which it changed entries.
+
+use std::time::Duration;
+
+use mooseng_meta::MetaState;
+use mooseng_types::{Attr, FileKind, Level};
+
+use crate::lease::{Creation, CreatorRights, EntryChange, Rights};
+use crate::service::Service;
+
+impl Service {
+    /// Grants the creator of an object its rights on the object and on the parent directory.
+    pub(crate) fn delegate_to_creator(
+        &mut self,
+        state: &MetaState,
+        now: Duration,
+        creation: &Creation,
+        attr: &Attr,
+    ) -> CreatorRights {
+        let wants = creation.wants_content || creation.wants_entries;
+        let has_space = wants && self.may_delegate(state, creation.session, creation.parent, now);
+        let leases = &mut self.cell(state.cell()).leases;
+        if !leases.grant(creation.session, attr.inode, now) {
+            return CreatorRights::default();
+        }
+        let level = state.level();
+        let entries =
+            Rights::BUFFER_ENTRIES.when(creation.wants_entries && has_space && level >= Level::OWN_CHANGES);
+        let data = Rights::BUFFER_DATA
+            .when(creation.wants_content && (has_space || creation.is_late) && level >= Level::DELEGATIONS);
+        let wanted = match attr.kind {
+            FileKind::File => data,
+            FileKind::Directory => entries,
+            _ => Rights::NONE,
+        };
+        let object = Rights::CACHE | leases.delegate(creation.session, attr.inode, wanted, now);
+        CreatorRights { object, parent: leases.delegate(creation.session, creation.parent, entries, now) }
+    }
+
+    /// Handles a change of entries. Returns whether all these directories are delegated to the session.
+    pub(crate) fn delegate_entries(&mut self, state: &MetaState, now: Duration, names: &EntryChange) -> bool {
+        let right = Rights::BUFFER_ENTRIES;
+        names.delegate_to.filter(|_| state.level() >= Level::OWN_CHANGES).is_some_and(|session| {
+            names.directories.iter().all(|directory| {
+                self.may_delegate(state, session, *directory, now)
+                    && self.cell(state.cell()).leases.delegate(session, *directory, right, now) == right
+            })
+        })
+    }
+}

@@ -1,0 +1,205 @@
+//! Sends invalidations, and delays the reply to a change until no other session caches the state that it replaced.
+
+use std::time::Duration;
+
+use mooseng_meta::Touched;
+use mooseng_protocol::frame::Header;
+use mooseng_protocol::limits::{FORGET_MAX, HELD_BACK_MAX};
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::Principal;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{CellId, InodeId, SessionId};
+
+use crate::conn::ConnId;
+use crate::group::Groups;
+use crate::lease::{InvalidationBatch, WaitingReply, Waits};
+use crate::service::dispatch::{Action, at_most, respond};
+use crate::service::metadata::changes;
+use crate::service::{CellState, Service};
+
+impl CellState {
+    /// Marks unresponsive sessions as in doubt, since they may have unreported open files. No file is permanently
+    /// deleted until they report them.
+    fn mark_unresponsive(&mut self) {
+        for session in self.leases.take_unresponsive() {
+            self.sessions.mark_unconfirmed(session);
+        }
+    }
+}
+
+impl Service {
+    /// Sends other sessions invalidations for an applied entry. `by` is the requesting session, if any. Returns what
+    /// the reply must wait for.
+    pub(crate) fn invalidate_changed(
+        &mut self,
+        cell: CellId,
+        touched: &Touched,
+        by: Option<SessionId>,
+        now: Duration,
+    ) -> Waits {
+        let here = self.cell(cell);
+        if !here.leads {
+            return Waits::default();
+        }
+        let leases = &mut here.leases;
+        let waits = if touched.again {
+            leases.waits_for_retry(by, now)
+        } else {
+            leases.changed(&touched.inodes, &touched.names, by, now)
+        };
+        here.mark_unresponsive();
+        if !waits.is_empty() {
+            self.send_invalidations(cell, now);
+        }
+        waits
+    }
+
+    /// Replies to a change, immediately or once all waits are satisfied.
+    pub(crate) fn reply_to_change(
+        &mut self,
+        cell: CellId,
+        (conn, to): (ConnId, Header),
+        reply: Result<Vec<u8>, CallError>,
+        waits: Waits,
+    ) {
+        if waits.is_empty() {
+            self.out.reply(conn, to, reply.as_deref());
+        } else {
+            self.cell(cell).waiters.replies.push(WaitingReply { conn, header: to, payload: reply, waits });
+        }
+    }
+
+    /// Sends the invalidations that are due.
+    pub(crate) fn send_invalidations(&mut self, cell: CellId, now: Duration) {
+        let Some(cell) = self.cells.get_mut(&cell) else { return };
+        let due = cell.leases.due(now, |session| cell.sessions.conn(session));
+        cell.mark_unresponsive();
+        for (conn, invalidation) in due {
+            let InvalidationBatch { session, epoch, number, inodes, changed } = invalidation;
+            let changed = changed.into_iter().map(|(directory, names)| pb::ChangedNames {
+                directory: directory.raw(),
+                names: names.into_iter().map(|name| name.into_bytes().into()).collect(),
+            });
+            let inodes = inodes.iter().map(|inode| inode.raw()).collect();
+            self.out.push(
+                conn,
+                &pb::Forget {
+                    session: session.raw(),
+                    number,
+                    inodes,
+                    read_epoch: epoch,
+                    changed: changed.collect(),
+                },
+            );
+        }
+    }
+
+    /// Sends due invalidations and replies, after time has passed or a session has responded.
+    pub(crate) fn poll_invalidations(&mut self, cell: CellId, now: Duration) {
+        self.send_invalidations(cell, now);
+        let Some(cell) = self.cells.get_mut(&cell) else { return };
+        for waiter in cell.waiters.replies.take_ready(&cell.leases, now) {
+            self.out.reply(waiter.conn, waiter.header, waiter.payload.as_deref());
+        }
+    }
+
+    /// Handles a session's acknowledgement of invalidations.
+    pub(crate) fn acknowledge_invalidation(
+        &mut self,
+        groups: &Groups,
+        now: Duration,
+        from: &Principal,
+        it: &pb::AcknowledgeForgetRequest,
+    ) -> Result<Action, CallError> {
+        at_most(it.open_inodes.len(), FORGET_MAX, "open_inodes")?;
+        at_most(it.still_delegated.len(), HELD_BACK_MAX, "still_delegated")?;
+        let session = changes::session(it.session);
+        let cell = groups.of_session(session)?.cell();
+        self.may_use(from, session)?;
+        let here = self.cell(cell);
+        for raw in &it.open_inodes {
+            here.sessions.open(session, InodeId::from_raw(*raw), it.open_number);
+        }
+        let retained: Vec<InodeId> = it.still_delegated.iter().copied().map(InodeId::from_raw).collect();
+        here.leases.acknowledge_retaining(session, (it.read_epoch, it.number), &retained);
+        self.poll_invalidations(cell, now);
+        respond(&pb::Empty {})
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_protocol::rpc::Rpc as _;
+
+    use super::*;
+    use crate::core::testing::{Leader, number};
+
+    /// Opens a session that takes read leases, over connection `client`.
+    fn reader(leader: &mut Leader, client: u8) -> u64 {
+        let session = leader.open(client);
+        let counts_for = [1, 2].map(|read_epoch| {
+            let resume =
+                pb::ResumeSessionRequest { session, read_epoch, list_follows: true, ..Default::default() };
+            leader.call(client.into(), &resume).unwrap().read_lease_ms
+        });
+        assert_eq!(counts_for, [Some(0), Some(2000)]);
+        session
+    }
+
+    #[test]
+    fn change_reply_waits_for_invalidation_ack() {
+        let mut leader = Leader::new();
+        let [writer, observer] = [1, 2].map(|client| reader(&mut leader, client));
+        let get_attr = pb::GetAttrRequest { inode: 1, session: observer, delegate: false };
+        assert!(leader.call(2, &get_attr).unwrap().leased);
+        leader.pushed.clear();
+
+        let meta = Some(pb::RequestMeta { session: writer, seq: 1, acked_below: 1 });
+        let make = pb::CreateRequest { meta, parent: 1, name: "a".into(), kind: 4, ..Default::default() };
+        assert_eq!(leader.send(1, 7, &make), []);
+        assert_eq!(leader.pass(Duration::from_millis(100)), []);
+        let [(conn, frame)] = &leader.pushed[..] else { panic!("{:?}", leader.pushed) };
+        assert_eq!((number(*conn), frame.header.kind), (2, pb::Forget::KIND));
+
+        let confirm = pb::AcknowledgeForgetRequest {
+            session: observer,
+            number: 1,
+            read_epoch: 2,
+            ..Default::default()
+        };
+        let replies = leader.send(2, 8, &confirm);
+        let answered: Vec<_> = replies.iter().map(|(conn, it)| (number(*conn), it.header.request)).collect();
+        assert_eq!(answered, [(1, 7), (2, 8)]);
+        let others = Leader::read::<pb::CreateRequest>(&replies[0].1).unwrap().directories.unwrap().others;
+        assert_eq!(others.len(), 1, "the new object is listed");
+        assert!(leader.call(2, &get_attr).unwrap().attr.unwrap().nlink == 3);
+    }
+
+    #[test]
+    fn unresponsive_session_keeps_unlinked_file() {
+        let mut leader = Leader::new();
+        let [writer, observer] = [1, 2].map(|client| reader(&mut leader, client));
+        let meta = |seq| Some(pb::RequestMeta { session: writer, seq, acked_below: seq });
+        let make =
+            pb::CreateRequest { meta: meta(1), parent: 1, name: "a".into(), kind: 8, ..Default::default() };
+        let file = leader.call(1, &make).unwrap().attr.unwrap().inode;
+        let get_attr = pb::GetAttrRequest { inode: file, session: observer, delegate: false };
+        assert!(leader.call(2, &get_attr).unwrap().leased);
+        let remove = pb::UnlinkRequest { meta: meta(2), parent: 1, name: "a".into(), ..Default::default() };
+        assert_eq!(leader.send(1, 7, &remove), []);
+        let replies = leader.pass(Duration::from_secs(3));
+        assert_eq!(replies.len(), 1, "the wait has expired");
+        assert!(leader.call(2, &get_attr).is_ok(), "it may have it open");
+
+        let resume = pb::ResumeSessionRequest {
+            session: observer,
+            list_follows: true,
+            as_of: 9,
+            read_epoch: 3,
+            ..Default::default()
+        };
+        leader.call(2, &resume).unwrap();
+        leader.pass(Duration::from_secs(1));
+        assert!(leader.call(2, &get_attr).is_err(), "no session has it open");
+    }
+}

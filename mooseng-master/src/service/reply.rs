@@ -1,0 +1,277 @@
+//! Builds replies: [`complete`] turns the state's response to a committed command into the reply for the client.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_meta::{ChunkRow, Grant, Layout, MetaState, RESERVED_INODES, Response};
+use mooseng_protocol::convert::ranges_to_wire;
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{ChunkId, ChunkIndex, FsError, InodeId, Part, ServerId, SessionId};
+use prost::Message as _;
+
+use super::admin::{classes, settings, topology};
+use super::dispatch::Context;
+use super::metadata::{self, batch};
+use super::{Service, chunkserver};
+use crate::conn::ConnId;
+use crate::group::{Group, Now};
+use crate::lease::{self, Creation, CreatorRights, Rights};
+use crate::multiregion::placement::Place;
+
+/// Builds the reply to an applied command, given the response, the requesting session, if any, and the changed inodes.
+pub(super) fn complete(
+    service: &mut Service,
+    group: &Group,
+    now: Now,
+    conn: ConnId,
+    context: Context,
+    (response, session, changed): (Response, Option<SessionId>, &[InodeId]),
+) -> Result<Vec<u8>, CallError> {
+    let cell = group.cell();
+    let leases = |service: &mut Service, inode| {
+        session.is_some_and(|session| service.cell(cell).leases.grant(session, inode, now.mono))
+    };
+    apply_side_effects(service, group, now.mono, &context, &response);
+    let reply = match (context, unrefused(response)?) {
+        (Context::Empty | Context::ClosedSession(_), _) => Vec::new(),
+        (Context::Attr | Context::Recalling(..) | Context::Resized(..), Response::Attr(attr)) => {
+            attr_reply(attr, leases(service, attr.inode)).encode_to_vec()
+        }
+        (Context::Linked(directory), Response::Attr(attr)) => {
+            let directories = directories(group, &[directory], changed);
+            pb::AttrReply { directories, ..attr_reply(attr, leases(service, attr.inode)) }.encode_to_vec()
+        }
+        (Context::Creation(creation), Response::Attr(attr)) => {
+            let directories = directories(group, &[creation.parent], changed);
+            let CreatorRights { object, parent } =
+                service.delegate_to_creator(group.state(), now.mono, &creation, &attr);
+            let names_delegated = parent.intersects(Rights::BUFFER_ENTRIES);
+            pb::AttrReply { directories, names_delegated, ..leased_attr_reply(attr, object) }.encode_to_vec()
+        }
+        (Context::Reserved, Response::Inodes(first)) => {
+            pb::ReserveInodesReply { first: first.raw(), count: RESERVED_INODES as u32 }.encode_to_vec()
+        }
+        (Context::EntryChange(names), _) => {
+            let both = &names.directories;
+            let directories = directories(group, if both[0] == both[1] { &both[..1] } else { both }, changed);
+            let names_delegated = service.delegate_entries(group.state(), now.mono, &names);
+            pb::NamesReply { directories, names_delegated }.encode_to_vec()
+        }
+        (Context::Batch(contexts), Response::Batch(responses)) => {
+            batch::reply(service, group, now.mono, &contexts, responses)?
+        }
+        (Context::Grant(session, ..), Response::Grant(grant)) => {
+            grant_reply(service, group.state(), now, session, grant)?.encode_to_vec()
+        }
+        (Context::OpenedSession(client, read_epoch), Response::Session(session)) => {
+            let here = service.cell(cell);
+            here.sessions.opened(session, client, now.mono);
+            here.sessions.resumed(session, conn, now.mono);
+            let epoch = lease::epoch_at(group.state().level(), read_epoch);
+            here.leases.opened(session, epoch, now.mono);
+            let reply = metadata::session_reply(&service.config, group.state(), session);
+            let read_lease_ms = (epoch > 0).then_some(lease::TERM.as_millis() as u32);
+            let write_back_bytes = Some(service.reserve(group.state(), session, now.mono));
+            pb::OpenSessionReply { read_lease_ms, write_back_bytes, ..reply }.encode_to_vec()
+        }
+        (Context::PutClass, Response::Class(id)) => {
+            classes::put_reply(service, group, now.mono, id)?.encode_to_vec()
+        }
+        (Context::SetClass, Response::Changed(changed)) => pb::SetClassReply { changed }.encode_to_vec(),
+        (Context::Restored, Response::Attr(attr)) => {
+            pb::RestoreTrashReply { inode: attr.inode.raw() }.encode_to_vec()
+        }
+        (Context::Purged, Response::Changed(purged)) => pb::PurgeTrashReply { purged }.encode_to_vec(),
+        (Context::Setting(setting), Response::Done) => {
+            settings::status(service, group.state(), setting).encode_to_vec()
+        }
+        (Context::Topology, Response::Done) => {
+            topology::reply(&service.registry, &group.state().topology()).encode_to_vec()
+        }
+        (Context::Upgraded(reply), Response::Done) => reply.encode_to_vec(),
+        (Context::Changed(done), Response::Done) => pb::MembershipReply { done }.encode_to_vec(),
+        (Context::Registered(request), Response::Server(server)) => {
+            chunkserver::registered(&mut service.registry, group, now.mono, conn, &request, server)
+        }
+        (_, response) => return Err(mismatched(&response)),
+    };
+    Ok(reply)
+}
+
+/// Applies the side effects of a response to the service.
+pub(super) fn apply_side_effects(
+    service: &mut Service,
+    group: &Group,
+    now: Duration,
+    context: &Context,
+    response: &Response,
+) {
+    match (context, response) {
+        (
+            Context::Grant(_, inode, index) | Context::Recalling(inode, index),
+            Response::Refused(FsError::LeaseHeld),
+        ) => {
+            service.recall(group.state(), *inode, *index, now);
+        }
+        (Context::Resized(inode, size), Response::Refused(FsError::LeaseHeld)) => {
+            let old = group.state().getattr(*inode).map_or(0, |attr| attr.size);
+            if let Some(index) = ChunkIndex::of_offset(old.min(*size)) {
+                service.recall(group.state(), *inode, index, now);
+            }
+        }
+        (Context::Creation(Creation { session, open: Some(number), .. }), Response::Attr(attr)) => {
+            service.cell(group.cell()).sessions.open(*session, attr.inode, *number);
+        }
+        (Context::ClosedSession(session), _) => service.cell(group.cell()).sessions.closed(*session),
+        _ => {}
+    }
+}
+
+/// Converts a refusal by the state into the error that the client sees.
+fn unrefused(response: Response) -> Result<Response, CallError> {
+    match response {
+        Response::Refused(error) => Err(CallError::Refused(error)),
+        other => Ok(other),
+    }
+}
+
+/// Reports a response of the wrong type, which is a bug, as an I/O error instead of a wrong result.
+pub(super) fn mismatched(response: &Response) -> CallError {
+    tracing::error!(?response, "a command returned the wrong type of response; replying with an I/O error");
+    CallError::Refused(FsError::Io)
+}
+
+pub(super) fn attr_reply(attr: mooseng_types::Attr, leased: bool) -> pb::AttrReply {
+    pb::AttrReply { attr: Some(attr.into()), leased, ..Default::default() }
+}
+
+/// Returns the attributes of an object together with the session's rights on it.
+pub(super) fn leased_attr_reply(attr: mooseng_types::Attr, rights: Rights) -> pb::AttrReply {
+    let delegated = rights.intersects(Rights::BUFFER);
+    pb::AttrReply { delegated, ..attr_reply(attr, rights.intersects(Rights::CACHE)) }
+}
+
+/// Returns the current attributes of directories, and the other inodes changed with them.
+fn directories(group: &Group, inodes: &[InodeId], changed: &[InodeId]) -> Option<pb::Directories> {
+    let state = group.state();
+    let attrs = inodes.iter().filter_map(|inode| state.getattr(*inode).ok()).map(Into::into).collect();
+    let others = changed.iter().filter(|inode| !inodes.contains(inode)).map(|inode| inode.raw()).collect();
+    Some(pb::Directories { index: state.applied_index(), attrs, others })
+}
+
+fn grant_reply(
+    service: &mut Service,
+    state: &MetaState,
+    now: Now,
+    session: SessionId,
+    grant: Grant,
+) -> Result<pb::GrantWriteReply, CallError> {
+    if grant.fresh {
+        grant.servers.iter().for_each(|server| service.registry.record_assignment(*server));
+    }
+    let row = state.chunk(grant.chunk);
+    let code = row.as_ref().filter(|row| row.lease == Some(session)).and_then(|row| row.layout.code());
+    let below = row.as_ref().map(|row| below(service, state, now, session, row)).transpose()?.flatten();
+    let (registry, tokens) = (&service.registry, &service.tokens);
+    let (token, servers, part_tokens) = match code {
+        // This is a repeated reply for a chunk that no longer exists. It has no write token, so the sender makes a new
+        // request.
+        None if row.is_none() => (Bytes::new(), registry.in_order(&grant.servers), Vec::new()),
+        None => (
+            tokens.for_writing(now, session, &grant, Part::whole(grant.chunk)),
+            registry.addresses(grant.chunk, &grant.servers, now.mono),
+            Vec::new(),
+        ),
+        Some(code) => {
+            let parts = (1..=code.parts()).filter_map(|index| Part::new(grant.chunk, index));
+            let to_write = parts.map(|part| tokens.for_writing(now, session, &grant, part)).collect();
+            let to_read = tokens.for_reading(now, session, grant.chunk, grant.base_version);
+            (to_read, registry.in_order(&grant.servers), to_write)
+        }
+    };
+    Ok(pb::GrantWriteReply {
+        chunk: grant.chunk.raw(),
+        version: grant.version.raw(),
+        servers: addresses(servers),
+        valid_length: grant.valid_length,
+        inline: grant.inline,
+        token,
+        fresh: grant.fresh,
+        attr: Some(grant.attr.into()),
+        data_parts: code.map_or(0, |code| code.data().into()),
+        part_tokens,
+        below,
+    })
+}
+
+/// Returns the location of the chunk underlying a patch.
+fn below(
+    service: &Service,
+    state: &MetaState,
+    now: Now,
+    session: SessionId,
+    row: &ChunkRow,
+) -> Result<Option<pb::Below>, CallError> {
+    let parts = row.below.as_ref().and_then(|below| Some((below, state.chunk(below.chunk)?)));
+    let Some((below, parts)) = parts else { return Ok(None) };
+    let chunk = location(service, state, now, (session, None), &(row.index, below.chunk, parts))?;
+    Ok(Some(pb::Below { chunk: Some(Box::new(chunk)), patched: ranges_to_wire(&below.patched) }))
+}
+
+fn addresses(known: Vec<(ServerId, String)>) -> Vec<pb::ServerAddress> {
+    let address = |(server, address): (ServerId, String)| pb::ServerAddress { server: server.raw(), address };
+    known.into_iter().map(address).collect()
+}
+
+/// Returns the location of a file's chunk for a session, the nearest copy first.
+pub(super) fn location(
+    service: &Service,
+    state: &MetaState,
+    now: Now,
+    (session, reader): (SessionId, Option<&Place<'_>>),
+    found: &(ChunkIndex, ChunkId, ChunkRow),
+) -> Result<pb::ChunkLocation, CallError> {
+    let (index, chunk, row) = found;
+    let (servers, nearest) = match &row.layout {
+        Layout::Striped(stripe) => (service.registry.in_order(stripe.servers()), 0),
+        // If copies differ or may diverge, all readers must try them in the same order.
+        Layout::Copies(copies) => match reader.filter(|_| row.is_quiet()) {
+            Some(reader) => service.registry.nearest_first(reader, *chunk, copies, now.mono),
+            None => (service.registry.addresses(*chunk, copies, now.mono), 0),
+        },
+    };
+    if servers.iter().all(|(_, address)| address.is_empty()) {
+        return Err(unknown_servers());
+    }
+    let (servers, nearest) = match row.layout {
+        Layout::Copies(_) => service.registry.with_damaged_copies((servers, nearest), *chunk, row.committed),
+        Layout::Striped(_) => (servers, nearest),
+    };
+    let (servers, code) = (addresses(servers), row.layout.code());
+    Ok(pb::ChunkLocation {
+        index: index.raw(),
+        chunk: chunk.raw(),
+        version: row.committed.raw(),
+        valid_length: row.valid_length,
+        servers,
+        nearest,
+        token: service.tokens.for_reading(now, session, *chunk, row.committed),
+        // A lapsed writer may have died in the middle of a write.
+        differs: row.differs || row.lease.is_some_and(|holder| !state.session_is_active(holder)),
+        data_parts: code.map_or(0, |code| code.data().into()),
+        below: below(service, state, now, session, row)?.map(Box::new),
+    })
+}
+
+/// Returns the error for a chunk whose servers are not yet known here. Proceeding without them would treat their copies
+/// as lost.
+pub(super) fn unknown_servers() -> CallError {
+    let message = "this master does not know the chunk's servers yet".into();
+    CallError::Unavailable { message }
+}
+
+/// Returns the addresses of all masters in the group.
+pub(super) fn master_addresses(group: &Group) -> Vec<String> {
+    group.members().members.iter().map(|member| member.address.clone()).collect()
+}

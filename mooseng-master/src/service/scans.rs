@@ -1,0 +1,320 @@
+//! Full metadata scans: fsck, path lookup by inode, and trash listing. The runtime scans a view of the store on a
+//! separate thread while the event loop continues.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mooseng_meta::{
+    Checked, FormatError, Names, StoreView, Trashed, check_view, names_in_view, trash_in_view,
+};
+use mooseng_protocol::frame::Header;
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{CellId, FileKind, InodeId};
+use prost::Message;
+
+use super::outbox::Outbox;
+use crate::conn::ConnId;
+use crate::group::Group;
+
+/// The maximum number of requests that wait for a scan to start.
+const WAITING_MAX: usize = 16;
+/// The maximum number of violations reported individually. The rest are counted.
+const VIOLATIONS_MAX: usize = 1000;
+/// The maximum number of objects whose names one request may ask for.
+const NAMED_MAX: usize = 10_000;
+/// The maximum number of deleted objects in one reply.
+const TRASHED_MAX: usize = 10_000;
+/// Bytes of paths after which a reply takes no more objects. The paths of one object fit into the rest of the frame.
+const PATHS_BYTES: usize = 4 << 20;
+
+/// The purpose of a scan.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Scan {
+    /// Check the consistency of the metadata.
+    Check,
+    /// Find the paths of these objects.
+    Names(Vec<InodeId>),
+    /// List the restorable deleted objects, starting at this one.
+    Trash(InodeId),
+}
+
+/// The result of a scan.
+#[derive(Debug)]
+pub enum ScanResult {
+    /// The result of a check.
+    Checked(Checked),
+    /// Names of objects.
+    Names(Vec<Names>),
+    /// Deleted objects.
+    Trash(Vec<Trashed>),
+}
+
+impl Scan {
+    pub(super) fn for_names(it: &pb::FindNamesRequest) -> Result<Self, CallError> {
+        let inodes: Vec<InodeId> = it.inodes.iter().copied().map(InodeId::from_raw).collect();
+        let rejected = |message: String| Err(CallError::Rejected { message });
+        if inodes.len() > NAMED_MAX {
+            return rejected(format!("a request can look up the names of at most {NAMED_MAX} objects"));
+        }
+        match inodes.iter().find(|inode| inode.cell() != CellId::ROOT) {
+            Some(other) => rejected(format!("{other} is in {}, whose names are not searched", other.cell())),
+            None => Ok(Self::Names(inodes)),
+        }
+    }
+
+    /// Scans the rows of this cell's store. This can be slow.
+    pub fn read(&self, view: Arc<dyn StoreView>, cell: CellId) -> Result<ScanResult, FormatError> {
+        match self {
+            Self::Check => check_view(view, cell).map(ScanResult::Checked),
+            Self::Names(inodes) => names_in_view(view, cell, inodes).map(ScanResult::Names),
+            Self::Trash(from) => trash_in_view(view, cell, *from, TRASHED_MAX + 1).map(ScanResult::Trash),
+        }
+    }
+}
+
+impl ScanResult {
+    fn reply(&self) -> Vec<u8> {
+        match self {
+            Self::Checked(found) => checked(found).encode_to_vec(),
+            Self::Names(names) => named(names).encode_to_vec(),
+            Self::Trash(trashed) => listed(trashed).encode_to_vec(),
+        }
+    }
+}
+
+/// The requests that wait for a scan.
+#[derive(Debug, Default)]
+pub(crate) struct Scans {
+    waiting: Vec<Waiting>,
+    /// The recipients of the running scan's result; empty if none is running.
+    running: Vec<(ConnId, Header)>,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    conn: ConnId,
+    header: Header,
+    /// The last entry applied when the request arrived. The store must contain it.
+    index: u64,
+    scan: Scan,
+}
+
+impl Scans {
+    /// Queues a scan of the current or a later state. The reply is sent when the scan finishes.
+    pub(super) fn request(
+        &mut self,
+        group: &mut Group,
+        now: Duration,
+        (conn, header): (ConnId, Header),
+        scan: Scan,
+        out: &mut Outbox,
+    ) -> Result<(), CallError> {
+        group.must_serve_reads(now)?;
+        if self.waiting.len() >= WAITING_MAX {
+            return Err(CallError::Unavailable {
+                message: "too many requests are waiting for a metadata scan".into(),
+            });
+        }
+        self.waiting.push(Waiting { conn, header, index: group.state().applied_index(), scan });
+        self.begin(group, now, out);
+        Ok(())
+    }
+
+    /// Starts the oldest requested scan, unless one is running or the store lacks entries that must be scanned.
+    pub(super) fn begin(&mut self, group: &mut Group, now: Duration, out: &mut Outbox) {
+        let Some(index) = self.waiting.iter().map(|it| it.index).max() else { return };
+        if !self.running.is_empty() {
+            return;
+        }
+        if group.durable_index() < index {
+            return group.flush(now);
+        }
+        let Some(scan) = self.waiting.first().map(|first| first.scan.clone()) else { return };
+        // Identical requests share one scan.
+        let served = self.waiting.extract_if(.., |it| it.scan == scan);
+        self.running = served.map(|it| (it.conn, it.header)).collect();
+        out.scan(Arc::clone(group.state().store()), scan);
+    }
+
+    /// Replies with the result of a scan, or its failure.
+    pub(super) fn done(&mut self, found: Result<ScanResult, CallError>, out: &mut Outbox) {
+        let reply = found.map(|found| found.reply());
+        for (conn, header) in std::mem::take(&mut self.running) {
+            out.reply(conn, header, reply.as_deref());
+        }
+    }
+
+    /// Refuses the waiting requests when this master loses leadership, so that they go to the next leader.
+    pub(super) fn refuse_waiting(&mut self, error: &CallError, out: &mut Outbox) {
+        for it in std::mem::take(&mut self.waiting) {
+            out.reply(it.conn, it.header, Err(error));
+        }
+    }
+}
+
+fn checked(found: &Checked) -> pb::CheckReply {
+    let mut violations: Vec<String> =
+        found.violations.iter().take(VIOLATIONS_MAX).map(ToString::to_string).collect();
+    if found.violations.len() > VIOLATIONS_MAX {
+        violations.push(format!("and {} more", found.violations.len() - VIOLATIONS_MAX));
+    }
+    pb::CheckReply { violations, inodes: found.totals.inodes, chunks: found.totals.chunks }
+}
+
+fn named(names: &[Names]) -> pb::FindNamesReply {
+    let mut bytes = 0;
+    let fitting = names.iter().take_while(|it| {
+        let fits = bytes < PATHS_BYTES;
+        bytes += it.paths.iter().map(Vec::len).sum::<usize>();
+        fits
+    });
+    let object = |it: &Names| pb::ObjectNames {
+        inode: it.inode.raw(),
+        exists: it.exists,
+        links: it.links,
+        paths: it.paths.iter().map(|path| path.clone().into()).collect(),
+    };
+    pb::FindNamesReply { objects: fitting.map(object).collect() }
+}
+
+fn listed(trashed: &[Trashed]) -> pb::ListTrashReply {
+    let mut bytes = 0;
+    let fitting = trashed.iter().take(TRASHED_MAX).take_while(|it| {
+        let fits = bytes < PATHS_BYTES;
+        bytes += it.path.len();
+        fits
+    });
+    let object = |it: &Trashed| pb::TrashedObject {
+        inode: it.attr.inode.raw(),
+        kind: it.attr.kind.raw().into(),
+        length: if it.attr.kind == FileKind::File { it.attr.size } else { 0 },
+        uid: it.attr.uid,
+        path: it.path.clone().into(),
+        parent: it.parent.raw(),
+        is_parent_deleted: it.is_parent_deleted,
+        deleted_ns: it.deleted.raw(),
+        end_ns: it.end.raw(),
+    };
+    let objects: Vec<_> = fitting.map(object).collect();
+    let next = trashed.get(objects.len()).map_or(0, |it| it.attr.inode.raw());
+    pb::ListTrashReply { objects, next }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_protocol::rpc::Rpc;
+
+    use super::*;
+    use crate::core::Effect::Desk as ForService;
+    use crate::core::testing::{core, framed, principal};
+    use crate::core::{Effect, MasterCore, Now};
+    use crate::group::testing::{NOW, config};
+    use crate::raft::Recovered;
+    use crate::{group, service};
+
+    /// Ends a turn and performs all effects except flushes and checks, which the test controls.
+    fn end_turn(core: &mut MasterCore, now: Now) -> Vec<Effect> {
+        core.tick(now);
+        core.end_turn(now);
+        let mut left = Vec::new();
+        for effect in core.take_effects() {
+            match effect {
+                Effect::Group(_, group::Effect::Persist(batch)) => core.persisted(CellId::ROOT, batch.number),
+                ForService(service::Effect::Frame(..) | service::Effect::Scan(..))
+                | Effect::Group(_, group::Effect::Flush(..)) => left.push(effect),
+                _ => {}
+            }
+        }
+        left
+    }
+
+    fn flush(core: &mut MasterCore, now: Now, effect: &Effect) {
+        let Effect::Group(_, group::Effect::Flush(store, batch)) = effect else {
+            panic!("{effect:?} is no flush")
+        };
+        store.write(batch);
+        core.flushed(now, CellId::ROOT);
+    }
+
+    /// Returns the serving leader of a single-master group.
+    fn serving() -> (MasterCore, Now) {
+        let mut core = core(config(1), Recovered::default());
+        let mut now = NOW;
+        while core.groups.root().must_serve_reads(now.mono).is_err() {
+            now.mono += MasterCore::next_tick();
+            for effect in end_turn(&mut core, now) {
+                flush(&mut core, now, &effect);
+            }
+            assert!(now.mono < Duration::from_secs(60), "it does not serve");
+        }
+        (core, now)
+    }
+
+    fn request<R: Rpc>(core: &mut MasterCore, now: Now, conn: u64, request: &R) -> Vec<Effect> {
+        let header = Header { kind: R::KIND, request: 1, ..Header::default() };
+        core.request(now, &principal(R::SENDERS[0]), framed(conn), header, request.encode_to_vec().into());
+        end_turn(core, now)
+    }
+
+    #[test]
+    fn check_waits_for_flush_and_running_scan() {
+        let (mut core, now) = serving();
+        request(
+            &mut core,
+            now,
+            1,
+            &pb::OpenSessionRequest { client_id: vec![1; 16].into(), ..Default::default() },
+        );
+        end_turn(&mut core, now);
+        let effects = request(&mut core, now, 1, &pb::CheckRequest {});
+        let [needed] = &effects[..] else { panic!("{effects:?}") };
+        flush(&mut core, now, needed);
+        let begun = end_turn(&mut core, now);
+        let [ForService(service::Effect::Scan(store, scan))] = &begun[..] else { panic!("{begun:?}") };
+        assert_eq!(request(&mut core, now, 2, &pb::CheckRequest {}).len(), 0);
+        core.scanned(now, Ok(scan.read(store.view().into(), CellId::ROOT).unwrap()));
+        let after = end_turn(&mut core, now);
+        assert!(
+            matches!(
+                after[..],
+                [
+                    ForService(service::Effect::Frame(ConnId::Framed(1), _)),
+                    ForService(service::Effect::Scan(..))
+                ]
+            ),
+            "{after:?}"
+        );
+        core.scanned(now, Err(CallError::Unavailable { message: "no thread".into() }));
+        let after = end_turn(&mut core, now);
+        assert!(matches!(after[..], [ForService(service::Effect::Frame(ConnId::Framed(2), _))]), "{after:?}");
+    }
+
+    #[test]
+    fn name_scan_reply_is_bounded() {
+        let (mut core, now) = serving();
+        let names = |inode| pb::FindNamesRequest { inodes: vec![inode] };
+        let effects = request(&mut core, now, 1, &names(1));
+        let [needed] = &effects[..] else { panic!("{effects:?}") };
+        flush(&mut core, now, needed);
+        let begun = end_turn(&mut core, now);
+        let [ForService(service::Effect::Scan(store, scan))] = &begun[..] else { panic!("{begun:?}") };
+        assert!(request(&mut core, now, 2, &pb::CheckRequest {}).is_empty());
+        assert!(request(&mut core, now, 3, &names(2)).is_empty());
+        core.scanned(now, Ok(scan.read(store.view().into(), CellId::ROOT).unwrap()));
+        let after = end_turn(&mut core, now);
+        assert!(matches!(after[1], ForService(service::Effect::Scan(_, Scan::Check))), "{after:?}");
+
+        let one =
+            |length| Names { inode: InodeId::ROOT, exists: true, links: 1, paths: vec![vec![b'x'; length]] };
+        let replied = |lengths: &[usize]| {
+            named(&lengths.iter().map(|length| one(*length)).collect::<Vec<_>>()).objects.len()
+        };
+        assert_eq!(
+            (replied(&[9, 9, 9]), replied(&[PATHS_BYTES, 9]), replied(&[9, PATHS_BYTES, 9])),
+            (3, 1, 2)
+        );
+        let many = pb::FindNamesRequest { inodes: vec![1; NAMED_MAX + 1] };
+        assert!(Scan::for_names(&many).is_err() && Scan::for_names(&names(1 << 48)).is_err());
+    }
+}

@@ -1,0 +1,137 @@
+//! Checks whether a storage class has space: for reservations, and to distinguish a full class from one whose
+//! chunkservers are down.
+
+use std::time::Duration;
+
+use mooseng_meta::{ChunkRow, MetaState, ServerMode};
+use mooseng_types::{
+    CHUNK_SIZE, ChunkId, ClassId, ClassState, Goal, InodeId, Level, Part, ServerId, SessionId, StorageClass,
+};
+
+use super::Service;
+use crate::lease::RESERVATION_BYTES;
+use crate::multiregion::placement::{Candidate, PlacementRequest, choose};
+use crate::registry::KnownServer;
+use crate::repair::Availability;
+
+/// Free space that a chunkserver needs beyond all reservations. Other writes use it up during the seconds that a reservation still lasts.
+const HEADROOM_BYTES: u64 = 1 << 30;
+/// Larger servers keep a fiftieth of their size as headroom, up to this.
+const HEADROOM_MAX_BYTES: u64 = 64 << 30;
+
+/// The goal of new chunks of a class; that of any server before the cluster has classes.
+fn goal_of(class: Option<&StorageClass>) -> Goal {
+    class.map_or_else(|| Goal::any(1), |class| class.goal(ClassState::Create).while_written())
+}
+
+impl Service {
+    /// How many copies of a new chunk the class would place on the servers that `is_usable` accepts, whatever their space and load.
+    fn placeable(
+        &self,
+        class: Option<&StorageClass>,
+        is_usable: impl Fn(ServerId, &KnownServer) -> bool,
+    ) -> usize {
+        let usable = self.registry.iter().filter(|(id, server)| is_usable(*id, server));
+        let idle = |(id, server)| Candidate {
+            free_bytes: 2 * CHUNK_SIZE,
+            total_bytes: 2 * CHUNK_SIZE,
+            recently_given: 0,
+            is_overloaded: false,
+            ..KnownServer::candidate(server, id)
+        };
+        let candidates: Vec<Candidate<'_>> = usable.map(idle).collect();
+        let (goal, strictness) = (&goal_of(class), class.map(|class| class.strictness).unwrap_or_default());
+        choose(&PlacementRequest {
+            goal,
+            strictness,
+            candidates: &candidates,
+            taken: &[],
+            writer: None,
+            seed: 0,
+        })
+        .placed
+        .len()
+    }
+
+    /// Whether a server has been down for so long that repair replaces its copies.
+    fn is_gone(&self, state: &MetaState, server: ServerId) -> bool {
+        self.cells
+            .get(&state.cell())
+            .is_some_and(|cell| cell.ledger.availabilities.of(server) == Availability::Gone)
+    }
+
+    /// Whether a chunkserver of the class is up and has space for all reservations.
+    fn has_space(&mut self, state: &MetaState, class: ClassId, now: Duration) -> bool {
+        let reservations = &self.cell(state.cell()).reservations;
+        if let Some(has_space) = reservations.checked(class, now) {
+            return has_space;
+        }
+        let needed = reservations.needed_bytes(now);
+        let has_space = self.placeable(state.class(class).as_ref(), |_, server| {
+            let headroom = (server.total_bytes() / 50).clamp(HEADROOM_BYTES, HEADROOM_MAX_BYTES);
+            server.is_up(now) && server.mode == ServerMode::Normal && server.free_bytes() >= needed + headroom
+        }) > 0;
+        self.cell(state.cell()).reservations.set_checked(class, has_space, now);
+        has_space
+    }
+
+    /// Whether the session may get a delegation under which it closes new files in the class of `object` early.
+    pub(super) fn may_delegate(
+        &mut self,
+        state: &MetaState,
+        session: SessionId,
+        object: InodeId,
+        now: Duration,
+    ) -> bool {
+        let Ok(class) = state.class_of(object) else { return false };
+        let has_space = self.has_space(state, class, now);
+        // Clients of earlier releases do not support reservations, and treat every delegation as one.
+        let all_know = state.level() >= Level::RECLAIM;
+        self.cell(state.cell()).reservations.may_delegate(session, class, has_space, now)
+            && (all_know || self.registry.has_ample_space(now))
+    }
+
+    /// Renews the session's reservation if there is space. Returns its size.
+    pub(super) fn reserve(&mut self, state: &MetaState, session: SessionId, now: Duration) -> u64 {
+        let mut classes = self.cell(state.cell()).reservations.classes(session, now);
+        if classes.is_empty() {
+            classes.push(ClassId::from_raw(0));
+        }
+        if !classes.into_iter().all(|class| self.has_space(state, class, now)) {
+            return 0;
+        }
+        self.cell(state.cell()).reservations.renew(session, now);
+        RESERVATION_BYTES
+    }
+
+    /// Whether a new chunk of the file finds no server because of an outage, and not because the class is full.
+    pub(super) fn awaits_servers(&self, state: &MetaState, inode: InodeId, now: Duration) -> bool {
+        let class = state.class_for(inode);
+        let is_serving = |server: &KnownServer| server.is_up(now) && server.mode == ServerMode::Normal;
+        let none_serves = self.placeable(class.as_ref(), |_, server| is_serving(server)) == 0;
+        self.placeable(class.as_ref(), |id, server| {
+            let may_have_space = server.heard.is_none() || server.free_bytes() > 0;
+            let is_away = !is_serving(server) && server.mode != ServerMode::Draining;
+            is_away && (none_serves || (may_have_space && !self.is_gone(state, id)))
+        }) > 0
+    }
+
+    /// Whether the full copies that replace an erasure-coded `chunk` and its patch have space, once absent servers
+    /// return.
+    pub(super) fn fits_full_copies(
+        &self,
+        state: &MetaState,
+        chunk: ChunkId,
+        row: &ChunkRow,
+        now: Duration,
+    ) -> bool {
+        let (class, length) = (state.class_for(row.inode), state.copy_length(row));
+        let counts =
+            |id, server: &KnownServer| server.mode != ServerMode::Draining && !self.is_gone(state, id);
+        let fitting = self.placeable(class.as_ref(), |id, server| {
+            let has_copy = server.copies.contains_key(&Part::whole(chunk));
+            counts(id, server) && (has_copy || !server.is_up(now) || server.space_for_copies() >= length)
+        });
+        fitting >= self.placeable(class.as_ref(), counts)
+    }
+}

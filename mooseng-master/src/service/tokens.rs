@@ -1,0 +1,80 @@
+//! Issues the tokens that authorize access to chunks.
+
+use bytes::Bytes;
+use mooseng_meta::Grant;
+use mooseng_protocol::token::{Token, TokenKey};
+use mooseng_types::{ChunkId, ChunkVersion, Part, SessionId};
+
+use crate::group::Now;
+
+/// The lifetime of a chunk token, in seconds. Versions provide fencing; this only limits the value of a stolen token.
+const TOKEN_SECONDS: u64 = 24 * 3600;
+
+/// Signs tokens.
+#[derive(Debug)]
+pub(crate) struct Tokens {
+    key: TokenKey,
+}
+
+impl Tokens {
+    pub(super) fn new(key: TokenKey) -> Self {
+        Self { key }
+    }
+
+    /// Returns a token for a session to read a chunk at `version` or later.
+    pub(super) fn for_reading(
+        &self,
+        now: Now,
+        session: SessionId,
+        chunk: ChunkId,
+        version: ChunkVersion,
+    ) -> Bytes {
+        self.sign(&Token {
+            part: Part::whole(chunk),
+            base_version: version,
+            version,
+            read: true,
+            write: false,
+            create: false,
+            session,
+            expiry_unix_s: expiry(now),
+        })
+    }
+
+    /// Returns a token for a session to write the granted full copy or shard.
+    pub(super) fn for_writing(&self, now: Now, session: SessionId, grant: &Grant, replica: Part) -> Bytes {
+        self.sign(&Token {
+            part: replica,
+            base_version: grant.base_version,
+            version: grant.version,
+            read: true,
+            write: true,
+            // Copies of an uncommitted chunk may be created, even by a later writer than its creator.
+            create: grant.base_version.raw() == 0,
+            session,
+            expiry_unix_s: expiry(now),
+        })
+    }
+
+    /// Returns a token for a chunkserver to create a shard on another one.
+    pub(super) fn for_delivering(&self, now: Now, replica: Part, version: ChunkVersion) -> Bytes {
+        self.sign(&Token {
+            part: replica,
+            base_version: version,
+            version,
+            read: false,
+            write: true,
+            create: true,
+            session: SessionId::from_raw(0),
+            expiry_unix_s: expiry(now),
+        })
+    }
+
+    fn sign(&self, token: &Token) -> Bytes {
+        Bytes::copy_from_slice(&self.key.sign(token))
+    }
+}
+
+fn expiry(now: Now) -> u64 {
+    u64::try_from(now.wall.timespec().0).unwrap_or(0) + TOKEN_SECONDS
+}

@@ -1,0 +1,153 @@
+//! Answers the repair planner's queries from the rows and the registry: a chunk's next step, and the servers with free
+//! space for it.
+
+use std::collections::BTreeSet;
+
+use mooseng_types::{ChunkId, Goal, Part, ServerId, Strictness};
+
+use super::super::Round;
+use super::{chunk_state, next_step};
+use crate::multiregion::placement::{Candidate, Choice, PlacementRequest, choose};
+use crate::repair::{
+    Availability, ChunkState, ClusterView, CopyState, Step, assess_shards, group_by_requirement,
+};
+
+/// The planner's view of the rows and the registry.
+pub(super) struct RoundView<'a, 'b>(pub(super) &'a Round<'b>);
+
+impl<'a> RoundView<'a, '_> {
+    /// Returns the eligible target servers, excluding those in `has_one`.
+    fn candidates(&self, has_one: &[ServerId], usable: &dyn Fn(ServerId) -> bool) -> Vec<Candidate<'a>> {
+        let mut candidates = self.0.registry.candidates(self.0.now, has_one);
+        candidates.retain(|candidate| {
+            self.0.ledger.availabilities.of(candidate.server) == Availability::Serving
+                && usable(candidate.server)
+        });
+        candidates
+    }
+
+    fn known(&self, servers: impl Iterator<Item = ServerId>) -> Vec<Candidate<'a>> {
+        servers.filter_map(|server| Some(self.0.registry.get(server)?.candidate(server))).collect()
+    }
+
+    fn choose(
+        &self,
+        chunk: ChunkId,
+        goal: &Goal,
+        strictness: Strictness,
+        candidates: &[Candidate<'_>],
+        taken: &[Candidate<'_>],
+    ) -> Choice {
+        let seed = chunk.raw() ^ self.0.now.as_millis() as u64;
+        choose(&PlacementRequest { goal, strictness, candidates, taken, writer: None, seed })
+    }
+}
+
+impl ClusterView for RoundView<'_, '_> {
+    fn step(&mut self, chunk: ChunkId) -> Option<(Step, u64)> {
+        match chunk_state(self.0, chunk) {
+            ChunkState::Known { row, view, shards } => {
+                let (_, step) = next_step(self.0, chunk, &view, shards.as_deref()).1?;
+                Some((step, self.0.state().copy_length(&row)))
+            }
+            ChunkState::Encoded { row, view, code } => {
+                let (_, step) = assess_shards(&view, code).1?;
+                Some((step, self.0.state().copy_length(&row)))
+            }
+            ChunkState::Unknown(copies) => Some((Step::Quarantine { copies }, 0)),
+            ChunkState::Nothing => None,
+        }
+    }
+
+    fn target(&mut self, chunk: ChunkId, usable: &dyn Fn(ServerId) -> bool) -> Option<ServerId> {
+        let ChunkState::Known { row, view, .. } = chunk_state(self.0, chunk) else { return None };
+        let (goal, strictness) = self.0.state().goal_for(&row, self.0.wall)?;
+        let good = |(_, state): &&(ServerId, CopyState)| matches!(state, CopyState::Good { .. });
+        let has_one = view.listed.iter().chain(view.unlisted.iter().filter(good));
+        let has_one: Vec<ServerId> = has_one.map(|(server, _)| *server).collect();
+        let candidates = self.candidates(&has_one, usable);
+        let stays = |(server, _): &&(ServerId, CopyState)| !view.moves.leaving.contains(server);
+        let live = view.listed.iter().filter(good).filter(stays).map(|(server, _)| *server);
+        let taken = self.known(live);
+        let choice = self.choose(chunk, &goal.while_written(), strictness, &candidates, &taken);
+        if let Some(to) = view.moves.to {
+            return candidates.iter().any(|candidate| candidate.server == to).then_some(to);
+        }
+        // A copy moved to satisfy labels moves only to a server with matching labels.
+        let only_matching = !view.moves.leaving.is_empty() && view.moves.only_matching;
+        choice.placed.iter().find(|placed| placed.is_right || !only_matching).map(|placed| placed.server)
+    }
+
+    fn places(
+        &mut self,
+        chunk: ChunkId,
+        indexes: &[u8],
+        usable: &dyn Fn(ServerId) -> bool,
+    ) -> Vec<(u8, ServerId)> {
+        let (row, view) = match chunk_state(self.0, chunk) {
+            ChunkState::Known { row, shards: Some(view), .. } | ChunkState::Encoded { row, view, .. } => {
+                (row, view)
+            }
+            _ => return Vec::new(),
+        };
+        let Some((goal, strictness)) = self.0.state().goal_for(&row, self.0.wall) else { return Vec::new() };
+        let is_shard = |index: u8| index > 0;
+        let builds_shards = indexes.iter().copied().any(is_shard);
+        // A server holds at most one shard, and may also hold a full copy.
+        let listed =
+            view.listed.iter().map(|(server, state)| (*server, u8::from(view.code.is_some()), *state));
+        // Leftovers of a failed attempt have a different version and are replaced.
+        let made = if view.code.is_some() && builds_shards { view.committed } else { view.granted };
+        // A surplus shard is removed only once the chunk is healthy, so it must not prevent its server from taking
+        // another.
+        let unlisted = view.unlisted.iter().copied().filter(|(_, index, _)| !view.is_in_place(*index));
+        let there = listed.chain(unlisted).filter(|(_, index, state)| {
+            matches!(state, CopyState::Good { version, .. } if *version == made)
+                && is_shard(*index) == builds_shards
+        });
+        let there: Vec<(ServerId, u8)> = match view.code {
+            None if builds_shards => {
+                view.spread(made).into_iter().map(|(index, (server, _))| (server, index)).collect()
+            }
+            _ => there.map(|(server, index, _)| (server, index)).collect(),
+        };
+        let has_one: Vec<ServerId> = there.iter().map(|(server, _)| *server).collect();
+        let candidates = self.candidates(&has_one, usable);
+        // Shards that are leaving and duplicate shards do not occupy a placement slot.
+        let mut seen = BTreeSet::new();
+        let stays = |(server, index): &&(ServerId, u8)| {
+            !view.leaving.contains(server) && (!is_shard(*index) || seen.insert(*index))
+        };
+        let staying: Vec<ServerId> = there.iter().filter(stays).map(|(server, _)| *server).collect();
+        if !builds_shards {
+            let choice = self.choose(
+                chunk,
+                &goal.while_written(),
+                strictness,
+                &candidates,
+                &self.known(staying.into_iter()),
+            );
+            return indexes.iter().copied().zip(choice.placed.iter().map(|placed| placed.server)).collect();
+        }
+        // Shards with the same placement requirements are placed in one selection.
+        let mut places: Vec<(u8, ServerId)> = Vec::new();
+        for (goal, now) in group_by_requirement(&goal, indexes.to_vec()) {
+            let taken = self.known(staying.iter().copied().chain(places.iter().map(|(_, server)| *server)));
+            let free: Vec<Candidate<'_>> = candidates
+                .iter()
+                .filter(|candidate| places.iter().all(|(_, server)| *server != candidate.server))
+                .copied()
+                .collect();
+            let choice = self.choose(chunk, &goal, strictness, &free, &taken);
+            let chosen =
+                choice.placed.iter().map(|placed| placed.server).filter(|server| !has_one.contains(server));
+            places.extend(now.into_iter().zip(chosen));
+        }
+        places
+    }
+
+    fn has_in_doubt(&self, server: ServerId, chunk: ChunkId) -> bool {
+        let reported = self.0.registry.get(server).and_then(|server| server.copies.get(&Part::whole(chunk)));
+        reported.is_some_and(|copy| copy.in_doubt)
+    }
+}

@@ -1,0 +1,117 @@
+//! Tests of repair for continuously written chunks.
+
+use super::*;
+
+/// Sets up a chunk that lost server 2 while session 1 writes it; server 3 can take a copy. Returns the next sequence
+/// number of session 1.
+fn with_continuous_writer() -> (Leader, u64, u64) {
+    let (mut leader, inode, grant) = with_a_chunk();
+    assert_eq!(leader.serve_chunks(3), 3);
+    for server in SERVERS {
+        report(&mut leader, server, grant.chunk, false);
+    }
+    let nothing = pb::ChunkReportRequest { server: 3, full: true, last: true, ..Default::default() };
+    leader.call(103, &nothing).unwrap();
+    leader.call(1, &ask_to_write(1, 4, inode, Vec::new())).unwrap();
+    leader.core.closed(leader.now, framed(102));
+    let kept = leader.call(1, &ask_to_write(1, 5, inode, vec![2])).unwrap();
+    assert_eq!((kept.chunk, kept.version, kept.servers.len()), (grant.chunk, 3, 1));
+    report_copy(&mut leader, 1, grant.chunk, 3, false);
+    (leader, inode, grant.chunk)
+}
+
+fn meta(session: u64, seq: u64) -> Option<pb::RequestMeta> {
+    Some(pb::RequestMeta { session, seq, acked_below: seq })
+}
+
+fn ask_to_write(session: u64, seq: u64, inode: u64, failed_servers: Vec<u32>) -> pb::GrantWriteRequest {
+    pb::GrantWriteRequest { meta: meta(session, seq), inode, failed_servers, ..Default::default() }
+}
+
+/// Makes session 1 write and sync once per second.
+fn write_on(leader: &mut Leader, what: (u64, u64, u32), seq: &mut u64, seconds: u64) -> usize {
+    for _ in 0..seconds {
+        commit(leader, what, seq, false);
+        pass_with(leader, &[1, 3], Duration::from_secs(1));
+    }
+    recalls(leader)
+}
+
+/// Returns the number of lease recalls since the last call.
+fn recalls(leader: &mut Leader) -> usize {
+    let before = leader.pushed.len();
+    leader.pushed.retain(|(_, frame)| frame.header.kind != pb::Recall::KIND);
+    before - leader.pushed.len()
+}
+
+/// Session 1 commits this version of a chunk of a file.
+fn commit(leader: &mut Leader, (inode, chunk, version): (u64, u64, u32), seq: &mut u64, release: bool) {
+    let committed = pb::CommittedChunk { index: 0, chunk, version, release, ..Default::default() };
+    let commit = pb::CommitWriteRequest {
+        meta: meta(1, *seq),
+        inode,
+        size_at_least: 10,
+        chunks: vec![committed],
+        mtime_ns: None,
+    };
+    *seq += 1;
+    leader.call(1, &commit).unwrap();
+}
+
+#[test]
+fn busy_chunk_is_quiesced_and_repaired() {
+    let (mut leader, inode, chunk) = with_continuous_writer();
+    let mut seq = 6;
+    assert_eq!(write_on(&mut leader, (inode, chunk, 3), &mut seq, 4), 0, "it may pause by itself");
+    assert_eq!(health(&mut leader), (vec![(2, 1, 1)], vec![0, 1, 0, 0, 0, 0]), "it is known all the same");
+    assert!(write_on(&mut leader, (inode, chunk, 3), &mut seq, 4) > 0, "the lease is recalled");
+
+    // After the writer releases the lease, no client gets it until the new copy exists.
+    leader.open(2);
+    commit(&mut leader, (inode, chunk, 3), &mut seq, true);
+    assert_eq!(leader.send(1, 71, &ask_to_write(1, seq, inode, Vec::new())), []);
+    assert_eq!(leader.send(2, 72, &ask_to_write(2, 1, inode, Vec::new())), []);
+    leader.pass(Duration::from_millis(100));
+    let given = pushed::<pb::CopyChunk>(&mut leader);
+    let given: Vec<_> = given.iter().map(|(server, order)| (*server, order.chunk, order.version)).collect();
+    assert_eq!(given, [(3, chunk, 3)]);
+    report_copy(&mut leader, 3, chunk, 3, true);
+    let replies = leader.pass(Duration::from_millis(500));
+    let [(_, first)] = &replies[..] else { panic!("{replies:?}") };
+    assert_eq!(first.header.request, 71, "the other one waits for a lease as ever");
+    let granted = Leader::read::<pb::GrantWriteRequest>(first).unwrap();
+    assert_eq!((granted.version, granted.servers.len()), (4, 2));
+}
+
+#[test]
+fn failed_repair_releases_writer() {
+    let (mut leader, inode, chunk) = with_continuous_writer();
+    let mut seq = 6;
+    write_on(&mut leader, (inode, chunk, 3), &mut seq, 7);
+    commit(&mut leader, (inode, chunk, 3), &mut seq, true);
+    let begun = leader.now.mono;
+    let request = ask_to_write(1, seq, inode, Vec::new());
+    let granted = loop {
+        match leader.call(1, &request) {
+            Ok(granted) => break granted,
+            Err(_) => pass_with(&mut leader, &[1, 3], Duration::from_millis(500)),
+        }
+    };
+    let waited = leader.now.mono - begun;
+    assert!((Duration::from_secs(2)..Duration::from_secs(11)).contains(&waited), "{waited:?}");
+    seq += 1;
+    let what = (inode, chunk, granted.version);
+    assert_eq!(write_on(&mut leader, what, &mut seq, 25), 0, "and then it has its time");
+}
+
+#[test]
+fn writer_is_not_paused_without_target() {
+    let (mut leader, inode, chunk) = with_continuous_writer();
+    leader.core.closed(leader.now, framed(103));
+    let mut seq = 6;
+    for _ in 0..20 {
+        commit(&mut leader, (inode, chunk, 3), &mut seq, false);
+        pass_with(&mut leader, &[1], Duration::from_secs(1));
+    }
+    assert_eq!(recalls(&mut leader), 0);
+}

@@ -1,0 +1,9 @@
+//! Chunk write leases, as the leader sees them: the requests that wait for one, and the recalls sent to its holder. Pure.
+//!
+//! The leases themselves are replicated in the chunk rows and fence by version, unlike the inode leases of `lease`.
+
+pub(crate) mod parked;
+pub(crate) mod recalls;
+
+pub(crate) use self::parked::{NO_SESSION, Parked, Waiting, blocking_lease, chunk_to_decode};
+pub(crate) use self::recalls::{Recalls, is_held};

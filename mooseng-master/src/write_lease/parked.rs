@@ -1,0 +1,104 @@
+//! Parks requests that wait for another session's lease. The leader checks its state before proposing, recalls the
+//! lease, and proposes the request once the lease is gone. So no refusal enters the log, and no client polls for the
+//! lease.
+
+use std::time::Duration;
+
+use mooseng_meta::{ChunkRow, Command, ContentCommand, LeaseInTheWay, MetaState};
+use mooseng_types::{ChunkId, Level, SessionId};
+
+use crate::group::{Proposal, Ticket};
+use crate::repair::Quiescer;
+
+/// The longest time a request is parked, further limited to half of its sender's deadline. It is then refused, and the
+/// sender retries.
+pub(crate) const PARK_MAX: Duration = Duration::from_secs(1);
+/// The maximum number of parked requests. Further ones are refused immediately.
+pub(crate) const PARKED_MAX: usize = 1024;
+/// No session has this number.
+pub(crate) const NO_SESSION: SessionId = SessionId::from_raw(0);
+
+/// The parked requests, oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct Parked {
+    pub(crate) requests: Vec<Waiting>,
+    pub(crate) checked_at: Duration,
+}
+
+#[derive(Debug)]
+pub(crate) struct Waiting {
+    pub(crate) proposal: Proposal,
+    pub(crate) lease: LeaseInTheWay,
+    pub(crate) until: Duration,
+}
+
+impl Parked {
+    /// Parks a request until the lease is gone; returns `false` if too many are parked. `deadline` is the sender's
+    /// timeout, or zero for none.
+    pub(crate) fn park(
+        &mut self,
+        proposal: Proposal,
+        lease: LeaseInTheWay,
+        now: Duration,
+        deadline: Duration,
+    ) -> bool {
+        let limit = if deadline.is_zero() { PARK_MAX } else { PARK_MAX.min(deadline / 2) };
+        let fits = self.requests.len() < PARKED_MAX;
+        if fits {
+            self.requests.push(Waiting { proposal, lease, until: now + limit });
+        }
+        fits
+    }
+
+    /// Drops the requests whose ticket `keep` rejects.
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(Ticket) -> bool) {
+        self.requests.retain(|it| keep(it.proposal.ticket));
+    }
+
+    /// Removes all requests and returns their tickets, when this master loses leadership.
+    pub(crate) fn take_all(&mut self) -> Vec<Ticket> {
+        std::mem::take(&mut self.requests).into_iter().map(|it| it.proposal.ticket).collect()
+    }
+}
+
+/// Returns what blocks a command from being proposed: a lease, or a held or erasure-coded chunk (which has no lease
+/// holder). A request that already has a stored reply is never blocked.
+pub(crate) fn blocking_lease(
+    state: &MetaState,
+    quiescer: &Quiescer,
+    proposal: &Proposal,
+) -> Option<LeaseInTheWay> {
+    let id = proposal.request?.id;
+    if !state.session_is_active(id.session) || state.stored_response(id).is_some() {
+        return None;
+    }
+    state.lease_in_the_way(&proposal.command).or_else(|| blocking_chunk(state, quiescer, &proposal.command))
+}
+
+/// Blocks new writers of a chunk that is being quiesced; the current writer may continue until its lease is recalled. A
+/// chunk whose patch is full is first decoded into full copies, as is any erasure-coded chunk in a cluster without
+/// patch support.
+fn blocking_chunk(state: &MetaState, quiescer: &Quiescer, command: &Command) -> Option<LeaseInTheWay> {
+    let Command::Content(
+        ContentCommand::GrantWrite { inode, index, .. } | ContentCommand::GrantParts { inode, index, .. },
+    ) = *command
+    else {
+        return None;
+    };
+    if !quiescer.is_holding() && state.level() < Level::CODES {
+        return None;
+    }
+    let found = state.locate(inode, index, 1).ok()?;
+    let (_, chunk, row) = found.first().filter(|(at, ..)| *at == index)?;
+    let is_held =
+        row.lease.is_none() && (chunk_to_decode(state, *chunk, row).is_some() || quiescer.is_held(*chunk));
+    is_held.then_some(LeaseInTheWay { inode, index, holder: NO_SESSION })
+}
+
+/// Returns the erasure-coded chunk that must be decoded into full copies before a file's chunk can be written again.
+pub(crate) fn chunk_to_decode(state: &MetaState, chunk: ChunkId, row: &ChunkRow) -> Option<ChunkId> {
+    match &row.below {
+        Some(below) => row.is_full().then_some(below.chunk),
+        None => (row.layout.code().is_some() && state.level() < Level::PATCHES).then_some(chunk),
+    }
+}

@@ -1,0 +1,132 @@
+//! Tracks the recalls of write leases. A lease is recalled once, however many requests wait for it. The recall is resent only if
+//! the holder does not acknowledge it, or does not release the lease for a while. A recall ends when the lease has
+//! moved or no request wants it any more.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mooseng_meta::{LeaseInTheWay, MetaState, MovesLeases};
+use mooseng_protocol::recall::{Recall, Recalled};
+use mooseng_types::SessionId;
+
+use crate::conn::ConnId;
+
+/// The resend interval of an unacknowledged recall. The holder's queue may be full, or it may have reconnected.
+pub(crate) const RESEND_EVERY: Duration = Duration::from_millis(250);
+/// The resend interval of an acknowledged recall while the lease is still held, since the release may have failed. A
+/// recall that no request has wanted for this long is dropped.
+pub(crate) const RESEND_ACKNOWLEDGED_EVERY: Duration = Duration::from_secs(2);
+/// The maximum number of outstanding recalls. A request that needs another one asks again later.
+pub(crate) const RECALLS_MAX: usize = 4096;
+
+/// The outstanding recalls of a cell.
+#[derive(Debug, Default)]
+pub(crate) struct Recalls {
+    out: BTreeMap<Recalled, Outstanding>,
+    last: u64,
+}
+
+#[derive(Debug)]
+struct Outstanding {
+    number: u64,
+    holder: SessionId,
+    /// When a request last wanted the lease.
+    wanted: Duration,
+    /// The connection and time of the last transmission.
+    sent: Option<(ConnId, Duration)>,
+    acknowledged: bool,
+}
+
+impl Outstanding {
+    fn is_due(&self, conn: ConnId, now: Duration) -> bool {
+        let Some((over, sent)) = self.sent else { return true };
+        let passed = now.saturating_sub(sent);
+        if self.acknowledged {
+            passed >= RESEND_ACKNOWLEDGED_EVERY
+        } else {
+            over != conn || passed >= RESEND_EVERY
+        }
+    }
+}
+
+impl Recalls {
+    /// Starts leading in this term, with recall numbers above those of earlier leaders.
+    pub(crate) fn begin(&mut self, term: u64) {
+        self.last = self.last.max(term << 32);
+    }
+
+    /// Drops all recalls when this master loses leadership.
+    pub(crate) fn end(&mut self) {
+        self.out.clear();
+    }
+
+    /// Records that a request waits for a lease of `holder`. Returns whether the recall is new.
+    pub(crate) fn want(&mut self, what: Recalled, holder: SessionId, now: Duration) -> bool {
+        if let Some(out) = self.out.get_mut(&what).filter(|out| out.holder == holder) {
+            out.wanted = now;
+            return false;
+        }
+        if self.out.len() >= RECALLS_MAX {
+            return false;
+        }
+        self.last += 1;
+        let out = Outstanding { number: self.last, holder, wanted: now, sent: None, acknowledged: false };
+        self.out.insert(what, out);
+        true
+    }
+
+    /// Returns the recalls to send now, in request order. `conn` maps a session to its connection.
+    pub(crate) fn due(
+        &mut self,
+        now: Duration,
+        conn: impl Fn(SessionId) -> Option<ConnId>,
+    ) -> Vec<(ConnId, Recall)> {
+        let mut due = Vec::new();
+        for (what, out) in &mut self.out {
+            let Some(conn) = conn(out.holder).filter(|conn| out.is_due(*conn, now)) else { continue };
+            (out.sent, out.acknowledged) = (Some((conn, now)), false);
+            due.push((conn, Recall { session: out.holder, number: out.number, what: *what }));
+        }
+        due.sort_unstable_by_key(|(_, recall)| recall.number);
+        due
+    }
+
+    /// Records that the holder has queued the recall, if it acknowledges over the connection on which the recall was
+    /// sent.
+    pub(crate) fn acknowledged(&mut self, holder: SessionId, number: u64, over: ConnId) {
+        let mut out = self.out.values_mut();
+        let out = out.find(|out| (out.number, out.holder) == (number, holder));
+        if let Some(out) = out.filter(|out| out.sent.is_some_and(|(conn, _)| conn == over)) {
+            out.acknowledged = true;
+        }
+    }
+
+    /// Ends the recalls of leases that are no longer held.
+    pub(crate) fn moved(&mut self, moved: MovesLeases, is_held: impl Fn(Recalled, SessionId) -> bool) {
+        let touches = |inode| moved == MovesLeases::Any || moved == MovesLeases::Of(inode);
+        self.out.retain(|what, out| !touches(what.inode()) || is_held(*what, out.holder));
+    }
+
+    /// Drops the recalls that `keep` rejects, given the lease and its holder.
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(Recalled, SessionId) -> bool) {
+        self.out.retain(|what, out| keep(*what, out.holder));
+    }
+
+    /// Returns the number of outstanding recalls.
+    #[cfg(test)]
+    pub(crate) fn count(&self) -> usize {
+        self.out.len()
+    }
+
+    /// Drops the recalls that no request has wanted recently.
+    pub(crate) fn drop_unwanted(&mut self, now: Duration) {
+        self.out.retain(|_, out| now.saturating_sub(out.wanted) < RESEND_ACKNOWLEDGED_EVERY);
+    }
+}
+
+/// Whether a lease is unchanged. This reads one row, whereas checking a truncation would read all rows past the new
+/// end.
+pub(crate) fn is_held(state: &MetaState, lease: LeaseInTheWay) -> bool {
+    let found = state.locate(lease.inode, lease.index, 1).unwrap_or_default();
+    found.iter().any(|(_, _, row)| row.lease == Some(lease.holder))
+}
