@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use mooseng_master::raft::{Message, SnapshotOf};
-use mooseng_master::snapshot::{MemorySink, Receiving, SnapshotError, SnapshotFrame, frames};
+use mooseng_master::raft::{Message, SnapshotMeta};
+use mooseng_master::snapshot::{MemorySink, SnapshotReceiver, SnapshotError, SnapshotFrame, frames};
 use mooseng_master::wire;
 use mooseng_meta::{
     Batch, Member, Membership, MemoryStore, MetaState, MetaStore, StoreView, applied_index_of, base_row,
@@ -34,11 +34,11 @@ fn rows_of(view: &dyn StoreView) -> Rows {
 
 /// Feeds the frames to a receiver. Returns the store if all are accepted.
 fn receive(frames: impl IntoIterator<Item = SnapshotFrame>) -> Option<MemoryStore> {
-    let mut receiving: Option<Receiving<MemorySink>> = None;
+    let mut receiving: Option<SnapshotReceiver<MemorySink>> = None;
     for frame in frames {
         match frame {
             SnapshotFrame::Begin(_, begin) => {
-                receiving = Receiving::begin(begin, MemorySink::default(), SUPPORTED).ok()
+                receiving = SnapshotReceiver::begin(begin, MemorySink::default(), SUPPORTED).ok()
             }
             SnapshotFrame::Rows(rows) => {
                 if receiving.as_mut()?.rows(rows).is_err() {
@@ -96,7 +96,7 @@ fn store(mut data: &[u8]) -> MemoryStore {
 }
 
 fn true_frames(store: &MemoryStore) -> Vec<SnapshotFrame> {
-    let snapshot = SnapshotOf { index: INDEX, term: TERM, ..Default::default() };
+    let snapshot = SnapshotMeta { index: INDEX, term: TERM, ..Default::default() };
     let message = Message { kind: 7, snapshot: Some(snapshot), ..Default::default() };
     let mut all = Vec::new();
     let sent: Result<_, SnapshotError> = frames(CellId::ROOT, &*store.view(), message, &mut |frame| {

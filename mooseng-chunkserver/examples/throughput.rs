@@ -84,7 +84,7 @@ fn caller() -> Caller {
 
 fn token(chunk: u64) -> bytes::Bytes {
     let token = Token {
-        part: ReplicaId::whole(ChunkId::from_raw(chunk)),
+        part: ReplicaId::full_copy(ChunkId::from_raw(chunk)),
         base_version: ChunkVersion::from_raw(1),
         version: ChunkVersion::from_raw(1),
         read: true,
@@ -129,7 +129,7 @@ fn write_all(
             chunk,
             version: 1,
             offset: u32::try_from(offset)?,
-            checksums: checksum::of_range(ReplicaId::whole(ChunkId::from_raw(chunk)), offset, &bytes),
+            checksums: checksum::of_range(ReplicaId::full_copy(ChunkId::from_raw(chunk)), offset, &bytes),
             chain: chain.to_vec(),
             sync: false,
             continues: false,
@@ -201,7 +201,7 @@ fn receive(
     bytes.resize(frame.payload_length, 0);
     client.reader().read_payload(bytes)?;
     let intact = checksum::matches(
-        ReplicaId::whole(ChunkId::from_raw(chunk)),
+        ReplicaId::full_copy(ChunkId::from_raw(chunk)),
         reply.offset.into(),
         bytes,
         &reply.checksums,

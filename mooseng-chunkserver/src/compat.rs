@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_protocol::door::Door;
 use mooseng_protocol::pb;
+use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::status::CallError;
 
 use crate::{
@@ -46,7 +46,7 @@ impl ChunkServer {
     #[deprecated(note = "use `rpc_metrics`")]
     #[doc(hidden)]
     #[must_use]
-    pub fn door(&self) -> &Door {
+    pub fn door(&self) -> &RpcMetrics {
         self.rpc_metrics()
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mooseng_env::config::{self, ConfigError};
 use mooseng_env::secret::{self, Secret};
-use mooseng_types::{ClusterId, Labels, FormatVersions};
+use mooseng_types::{ClusterId, FormatVersions, Labels};
 
 /// The configuration of a chunkserver; `examples/mooseng-chunkserver.toml` explains each key.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Deserialize)]

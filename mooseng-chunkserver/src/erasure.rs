@@ -118,14 +118,14 @@ mod tests {
 
     /// Encodes bytes into shards block by block, as the format specifies.
     fn shards(code: Code, bytes: &[u8]) -> Vec<Vec<u8>> {
-        let mut shards = vec![Vec::new(); code.parts().into()];
+        let mut shards = vec![Vec::new(); code.shards().into()];
         for row in bytes.chunks(code.row_bytes() as usize) {
             let mut padded = row.to_vec();
             padded.resize(code.row_bytes() as usize, 0);
             for (shard, block) in shards.iter_mut().zip(row.chunks(BLOCK)) {
                 shard.extend_from_slice(block);
             }
-            for index in code.data() + 1..=code.parts() {
+            for index in code.data() + 1..=code.shards() {
                 let mut block = vec![0; row.len().min(BLOCK)];
                 parity_block(code, index, &padded, &mut block).unwrap();
                 shards[usize::from(index) - 1].extend_from_slice(&block);
@@ -145,12 +145,12 @@ mod tests {
                 let bytes: Vec<u8> = (0..length as u64).map(|at| (at.wrapping_mul(seed | 1) >> 13) as u8).collect();
                 let shards = shards(code, &bytes);
                 for (index, shard) in (1..).zip(&shards) {
-                    prop_assert_eq!(shard.len() as u64, code.part_length(index, length as u64));
+                    prop_assert_eq!(shard.len() as u64, code.shard_length(index, length as u64));
                 }
-                let mut order: Vec<u8> = (1..=code.parts()).collect();
+                let mut order: Vec<u8> = (1..=code.shards()).collect();
                 let turn = seed as usize % order.len();
                 order.rotate_left(turn);
-                for index in 0..=code.parts() {
+                for index in 0..=code.shards() {
                     let mut gathered = ShardPieces::new(code);
                     for index in order.iter().take(data.into()) {
                         prop_assert!(!gathered.is_complete());
@@ -159,7 +159,7 @@ mod tests {
                     prop_assert!(gathered.is_complete());
                     let rebuilt = match index {
     0 => gathered.decode_chunk().unwrap(),
-    _ => gathered.rebuild_shards(&[index % code.parts() + 1, index]).unwrap().remove(1),
+    _ => gathered.rebuild_shards(&[index % code.shards() + 1, index]).unwrap().remove(1),
     };
                     let wanted = if index == 0 { &bytes } else { &shards[usize::from(index) - 1] };
                     prop_assert!(rebuilt.len() >= wanted.len());

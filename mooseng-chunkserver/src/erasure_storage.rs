@@ -29,7 +29,7 @@ impl EncodedShard {
         request: &ReadRequest,
         buffers: &Arc<BufferPool>,
     ) -> Result<ReadResult, StoreError> {
-        let shard_length = self.code.part_length(self.shard.index(), self.length);
+        let shard_length = self.code.shard_length(self.shard.index(), self.length);
         let from = request.offset.min(shard_length) / BLOCK_SIZE * BLOCK_SIZE;
         let to = (request.offset + request.length).next_multiple_of(BLOCK_SIZE).min(shard_length);
         let mut encoded = vec![0; usize::try_from(to.saturating_sub(from)).unwrap_or(0)];

@@ -106,7 +106,7 @@ mod tests {
     }
 
     fn replica(chunk: u64) -> ReplicaId {
-        ReplicaId::whole(ChunkId::from_raw(chunk))
+        ReplicaId::full_copy(ChunkId::from_raw(chunk))
     }
 
     #[test]

@@ -319,7 +319,12 @@ impl Store {
     }
 
     /// Returns up to `max` copies of a disk after `after`, in order, and the total number after it.
-    pub(crate) fn copies_after(&self, disk: usize, after: Option<ReplicaId>, max: usize) -> (Vec<ReplicaId>, u64) {
+    pub(crate) fn copies_after(
+        &self,
+        disk: usize,
+        after: Option<ReplicaId>,
+        max: usize,
+    ) -> (Vec<ReplicaId>, u64) {
         let Some(disk) = self.disks.get(disk) else { return (Vec::new(), 0) };
         let index = self.lock();
         let later = index.values().filter(|chunk| {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use mooseng_env::config::{self, ConfigError};
 use mooseng_env::secret::{self, Secret};
 use mooseng_protocol::limits::TEXT_MAX;
-use mooseng_types::{ClusterId, Levels, MasterId};
+use mooseng_types::{ClusterId, FormatVersions, MasterId};
 use serde::Deserialize;
 
 use crate::cache_config::CacheConfig;
@@ -113,7 +113,7 @@ pub struct Config {
     /// Bytes of the log kept for masters that lag behind.
     pub log_keep_bytes: usize,
     /// The format levels that this master accepts.
-    pub levels: Levels,
+    pub levels: FormatVersions,
     /// The number of cell groups that this master hosts.
     pub cells: u16,
     /// Log as JSON.
@@ -211,7 +211,7 @@ impl ConfigFile {
             cache: CacheConfig::checked(self.cache_bytes)
                 .map_err(|error| ConfigError::value("cache_bytes", error.to_string()))?,
             log_keep_bytes: self.log_keep_bytes,
-            levels: config::levels(self.level_max)?,
+            levels: config::format_versions(self.level_max)?,
             cells: self.cells.max(1),
             json_logs: self.json_logs,
         })

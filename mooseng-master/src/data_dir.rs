@@ -23,8 +23,8 @@ use std::sync::Arc;
 use anyhow::{Context as _, bail, ensure};
 use mooseng_env::{Disk, Entropy, FsDisk};
 use mooseng_meta::MetaState;
-use mooseng_meta::codec::legacy::LoggedEntry;
-use mooseng_types::{CellId, ClusterId, Levels, MasterId};
+use mooseng_meta::legacy::LoggedEntry;
+use mooseng_types::{CellId, ClusterId, FormatVersions, MasterId};
 
 use crate::cache_enhanced::{HotRows, RowCache};
 use crate::config::Config;
@@ -223,7 +223,7 @@ fn open_store(
 /// Reconciles the log with a store.
 fn reconcile_log(
     data: &Path,
-    levels: Levels,
+    levels: FormatVersions,
     state: MetaState,
     segments: &mut Segments,
     recovered: &mut BTreeMap<CellId, Recovered>,

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use mooseng_env::Entropy;
 use mooseng_meta::{Membership, MetaState};
-use mooseng_types::{CellId, Levels, MasterId, TimeNs};
+use mooseng_types::{CellId, FormatVersions, MasterId, TimeNs};
 
 pub use self::apply::required_version;
 pub use self::effect::Effect;
@@ -78,7 +78,7 @@ pub struct GroupConfig {
     /// Bytes of the log kept for masters that lag behind.
     pub log_keep_bytes: usize,
     /// The format levels that this master accepts.
-    pub levels: Levels,
+    pub levels: FormatVersions,
     /// Whether this master was in a group and its data is damaged. It then never bootstraps another.
     pub lost_group: bool,
 }
@@ -278,7 +278,7 @@ impl Group {
 
     /// Simulates a restart with a release that supports these levels.
     #[cfg(test)]
-    pub(crate) fn upgrade(&mut self, levels: Levels) {
+    pub(crate) fn upgrade(&mut self, levels: FormatVersions) {
         self.config.levels = levels;
     }
 

@@ -15,7 +15,7 @@
 
 use anyhow::{Context as _, bail, ensure};
 use mooseng_env::SystemEntropy;
-use mooseng_meta::codec::legacy::LoggedEntry;
+use mooseng_meta::legacy::LoggedEntry;
 use mooseng_meta::{Member, Membership, MetaState};
 use mooseng_protocol::group_entry::MemberNote;
 use mooseng_types::{ClusterId, MasterId, TimeNs};
@@ -189,7 +189,7 @@ fn write_new_group(
         wants_vote: true,
     };
     let (index, term) = plan.base();
-    state.begin_anew(index, term, Membership { epoch: plan.next_epoch(), members: vec![member] });
+    state.force_recover(index, term, Membership { epoch: plan.next_epoch(), members: vec![member] });
     let Some(batch) = state.freeze() else { bail!("failed to flush the recovered state") };
     state.store().write(&batch);
     state.flushed();

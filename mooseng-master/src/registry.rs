@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use mooseng_erasure::Sketch;
 use mooseng_meta::{MetaState, ServerMode, ServerRow};
-use mooseng_types::{ChunkId, ChunkVersion, Part, ServerId, Site, Topology};
+use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, ServerId, Site, Topology};
 
 pub use self::chunkserver::KnownServer;
 use crate::conn::ConnId;
@@ -75,9 +75,9 @@ pub struct Report {
     /// Whether this is the last page of a full report.
     pub last: bool,
     /// The copies and shards that the server has.
-    pub copies: Vec<(Part, Copy)>,
+    pub copies: Vec<(ReplicaId, Copy)>,
     /// The copies and shards that it no longer has.
-    pub lost: Vec<Part>,
+    pub lost: Vec<ReplicaId>,
 }
 
 /// All chunkservers of the cluster.
@@ -211,7 +211,7 @@ impl Registry {
     }
 
     /// Drops the confirmations of replicas whose deletion everywhere has been committed.
-    pub fn clear_confirmed(&mut self, replicas: &[Part]) {
+    pub fn clear_confirmed(&mut self, replicas: &[ReplicaId]) {
         for server in self.servers.values_mut() {
             for replica in replicas {
                 server.confirmed.remove(replica);
@@ -298,7 +298,7 @@ impl Registry {
     /// Returns those of `servers` that are up and, with `sure`, have reported a copy of `chunk`.
     #[must_use]
     pub fn up_with(&self, chunk: ChunkId, sure: bool, servers: &[ServerId], now: Duration) -> Vec<ServerId> {
-        let replica = Part::whole(chunk);
+        let replica = ReplicaId::full_copy(chunk);
         let has = |server: &KnownServer| !sure || (server.reported && server.copies.contains_key(&replica));
         let is_up =
             |id: &ServerId| self.servers.get(id).is_some_and(|server| server.is_up(now) && has(server));
@@ -355,10 +355,10 @@ impl Registry {
     /// Returns the reported replicas of a chunk, in server order: full copies with index 0, and shards.
     #[must_use]
     pub fn replicas(&self, chunk: ChunkId) -> Vec<(ServerId, u8, Copy)> {
-        let Some(last) = Part::new(chunk, Part::INDEX_MAX) else { return Vec::new() };
+        let Some(last) = ReplicaId::new(chunk, ReplicaId::INDEX_MAX) else { return Vec::new() };
         let replicas = |(id, server): (&ServerId, &KnownServer)| {
             let id = *id;
-            let replicas = server.copies.range(Part::whole(chunk)..=last);
+            let replicas = server.copies.range(ReplicaId::full_copy(chunk)..=last);
             replicas.map(move |(replica, copy)| (id, replica.index(), *copy)).collect::<Vec<_>>()
         };
         self.servers.iter().flat_map(replicas).collect()
@@ -373,7 +373,7 @@ impl Registry {
 
     /// Returns up to `limit` of a server's replicas after `after`, in order.
     #[must_use]
-    pub fn replicas_of(&self, id: ServerId, after: Option<Part>, limit: usize) -> Vec<Part> {
+    pub fn replicas_of(&self, id: ServerId, after: Option<ReplicaId>, limit: usize) -> Vec<ReplicaId> {
         let from = after.map_or(Unbounded, Excluded);
         let copies =
             self.servers.get(&id).into_iter().flat_map(|server| server.copies.range((from, Unbounded)));

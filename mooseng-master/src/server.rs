@@ -37,8 +37,8 @@ use anyhow::Context as _;
 use mio::{Events, Poll, Token};
 use mooseng_env::{Clock, Entropy, SystemEntropy, Threads};
 use mooseng_meta::StoreCache as _;
-use mooseng_protocol::door::Door;
 use mooseng_protocol::principal::Keyring;
+use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::token::TokenKey;
 use mooseng_types::{CellId, Tuning};
 
@@ -79,7 +79,7 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 pub struct Server {
     core: MasterCore,
     /// The RPC metrics, recorded without involving the request handlers.
-    metrics: Arc<Door>,
+    metrics: Arc<RpcMetrics>,
     clock: Arc<dyn Clock>,
     poll: Poll,
     listener: Listener,

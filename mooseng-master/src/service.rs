@@ -31,14 +31,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_env::Entropy;
 use mooseng_meta::{Command, MetaState, Request};
-use mooseng_protocol::door::Door;
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
+use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::TokenKey;
 use mooseng_protocol::transport::greet;
-use mooseng_types::{CellId, ChunkId, ClusterId, FsError, Levels, MasterId, ServerId, SessionId};
+use mooseng_types::{CellId, ChunkId, ClusterId, FormatVersions, FsError, MasterId, ServerId, SessionId};
 
 use self::chunkserver::ReportScope;
 use self::dispatch::{Action, Context};
@@ -106,7 +106,7 @@ pub struct Service {
     cells: BTreeMap<CellId, CellState>,
     out: Outbox,
     /// RPC metrics, which the runtime updates.
-    metrics: Arc<Door>,
+    metrics: Arc<RpcMetrics>,
     started: Duration,
 }
 
@@ -169,7 +169,7 @@ impl Service {
     }
 
     /// Returns the RPC metrics.
-    pub(crate) fn metrics(&self) -> Arc<Door> {
+    pub(crate) fn metrics(&self) -> Arc<RpcMetrics> {
         Arc::clone(&self.metrics)
     }
 
@@ -214,7 +214,7 @@ impl Service {
     ) -> Result<pb::HelloReply, CallError> {
         let root = groups.root_mut();
         let own = pb::HelloReply::new(&root.config().name, self.config.cluster, root.config().levels);
-        let own = pb::HelloReply { level: root.state().level().raw().into(), ..own };
+        let own = pb::HelloReply { level: root.state().format_version().raw().into(), ..own };
         greet(hello, &own)?;
         let (is_master, epoch) = (hello.role() == pb::Role::Master, root.members().epoch);
         if root.is_of_an_earlier_epoch(hello.epoch) && !is_master {
@@ -224,7 +224,7 @@ impl Service {
         let leader_address = root.leader_address().unwrap_or_default();
         let id = MasterId::from_raw(hello.node_id);
         // Invalid levels were refused above.
-        if let Some(levels) = Levels::said(hello.level_lowest, hello.level_highest) {
+        if let Some(levels) = FormatVersions::from_wire(hello.level_lowest, hello.level_highest) {
             self.versions.connected(conn, &hello.name, is_master.then_some(id), levels);
         }
         let acknowledged = |group: &Group| {
@@ -253,11 +253,11 @@ impl Service {
     /// Checks that `from` may use a session. Only the client that opened it may; knowing its number is not enough.
     fn may_use(&self, from: &Principal, session: SessionId) -> Result<(), CallError> {
         let owner = self.cells.get(&session.cell()).and_then(|cell| cell.sessions.client(session));
-        if owner.is_none_or(|owner| from.may_be(owner)) {
+        if owner.is_none_or(|owner| from.may_act_for(owner)) {
             return Ok(());
         }
         let error = CallError::Rejected { message: format!("session {session} is another client's") };
-        self.metrics.refused().forbidden(&from.name, &error);
+        self.metrics.rejections().forbidden(&from.name, &error);
         Err(error)
     }
 
@@ -285,7 +285,7 @@ impl Service {
     ) -> Option<CellId> {
         let may = from
             .may_send(header.kind)
-            .inspect_err(|error| self.metrics.refused().forbidden(&from.name, error));
+            .inspect_err(|error| self.metrics.rejections().forbidden(&from.name, error));
         let dispatch = |()| dispatch::dispatch(self, groups, now, from, conn, header, body.clone());
         let result = may.and_then(dispatch);
         match result {
@@ -336,7 +336,7 @@ impl Service {
         let deadline = proposer.deadline();
         let ticket = self.pending.enter(proposer);
         // Masters of an earlier release could not decode a command above the cluster's level.
-        let known = command.level() <= group.state().level();
+        let known = command.format_version() <= group.state().format_version();
         if let Err(error) = command.check().and(known.then_some(()).ok_or(FsError::NotSupported)) {
             return self.fail(ticket, &error.into());
         }

@@ -11,7 +11,7 @@ mod sender;
 use bytes::Bytes;
 use mooseng_meta::{CodecError, MemoryStore};
 use mooseng_protocol::status::CallError;
-use mooseng_types::{Level, Levels};
+use mooseng_types::{FormatVersion, FormatVersions};
 
 pub use receiver::{Received, SnapshotReceiver};
 pub use sender::{Ending, Sent, SnapshotFrame, frames};
@@ -91,9 +91,9 @@ pub enum Flaw {
     )]
     Level {
         /// The snapshot's format level.
-        level: Level,
+        level: FormatVersion,
         /// The format levels this master supports.
-        levels: Levels,
+        levels: FormatVersions,
     },
     /// A required row is missing.
     #[error("it has no {0}")]

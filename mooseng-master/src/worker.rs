@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mooseng_meta::{Command, MetaState, Response};
-use mooseng_types::{ByteRanges, ChunkId, ChunkVersion, Code, InodeId, Part, ServerId, TimeNs};
+use mooseng_types::{ByteRanges, ChunkId, ChunkVersion, Code, InodeId, ReplicaId, ServerId, TimeNs};
 
 pub(crate) use self::supervisor::{Supervisor, WorkerId, WorkerStatus};
 
@@ -95,15 +95,15 @@ pub(crate) struct Jobs {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum ServerCommand {
     /// Delete these copies and shards.
-    Delete(ServerId, Vec<Part>),
+    Delete(ServerId, Vec<ReplicaId>),
     /// Fetch a copy from a server that has an intact one.
     Fetch(ServerId, Fetch),
     /// Make this server's copy authoritative among copies that may differ, and give it this version.
-    Reconcile(ServerId, Part, ChunkVersion),
+    Reconcile(ServerId, ReplicaId, ChunkVersion),
     /// Read and verify every block of these copies.
-    Verify(ServerId, Vec<Part>),
+    Verify(ServerId, Vec<ReplicaId>),
     /// Quarantine these copies, at these versions, for this many seconds before deleting them.
-    Quarantine(ServerId, Vec<(Part, ChunkVersion)>, u64),
+    Quarantine(ServerId, Vec<(ReplicaId, ChunkVersion)>, u64),
 }
 
 impl ServerCommand {
@@ -123,7 +123,7 @@ impl ServerCommand {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Fetch {
     /// The copy or shard to create on the server.
-    pub(crate) replica: Part,
+    pub(crate) replica: ReplicaId,
     pub(crate) version: ChunkVersion,
     /// The source of the data.
     pub(crate) source: Source,
@@ -147,7 +147,7 @@ pub(crate) enum Source {
         version: ChunkVersion,
         code: Code,
         patch: Option<Patch>,
-        others: Vec<(String, Part)>,
+        others: Vec<(String, ReplicaId)>,
     },
 }
 

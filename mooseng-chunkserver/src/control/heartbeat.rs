@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::pb;
+use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::status::CallError;
 use mooseng_types::ReplicaId;
 
@@ -157,7 +157,9 @@ impl HeartbeatState {
                                 let copy = CopyInfo::new(replica, chunk.as_ref(), version, in_doubt);
                                 report.chunks.push(status(&copy, verified));
                             }
-                            CopyEvent::Lost if replica.is_whole() => report.lost.push(replica.chunk().raw()),
+                            CopyEvent::Lost if replica.is_full_copy() => {
+                                report.lost.push(replica.chunk().raw())
+                            }
                             CopyEvent::Lost => report.lost_parts.push(replica.into()),
                         }
                     }
@@ -344,7 +346,7 @@ mod tests {
                 other => panic!("{other:?}"),
             }
             state.on_heartbeat_reply(&reporter, &pb::HeartbeatReply::default());
-            reporter.rpc_metrics.refused().stranger(&"peer", &"why");
+            reporter.rpc_metrics.rejections().unauthenticated(&"peer", &"why");
             state.start_round();
         }
         assert_eq!(sent, [(0, 0), (10, 10), (20, 20)]);
@@ -384,7 +386,7 @@ mod tests {
 
         let present =
             CopyEvent::Present { version: ChunkVersion::from_raw(3), in_doubt: true, verified: true };
-        let whole = ReplicaId::whole(ChunkId::from_raw(9));
+        let whole = ReplicaId::full_copy(ChunkId::from_raw(9));
         let shards = [1, 2].map(|index| ReplicaId::new(whole.chunk(), index).unwrap());
         state.on_heartbeat_reply(&reporter, &pb::HeartbeatReply::default());
         assert!(matches!(state.next(&reporter), MasterMessage::Wait));

@@ -60,7 +60,7 @@ mod tests {
     fn conversion_marks_torn_table_dirty_and_interrupted_copy_in_doubt() {
         let table = [1, 2, 3, 4];
         let clean = Header {
-            part: ReplicaId::whole(ChunkId::from_raw(1)),
+            part: ReplicaId::full_copy(ChunkId::from_raw(1)),
             version: ChunkVersion::from_raw(1),
             cluster: ClusterId::from_bytes([1; 16]),
             dirty: false,

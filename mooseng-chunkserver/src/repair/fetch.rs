@@ -162,7 +162,7 @@ impl Fetch {
                 _ => return Err(report_failure(events, replica, &command.source, FetchError::Code)),
             },
         };
-        let patch = command.patch.clone().filter(|_| replica.is_whole()).map(Patch::new).transpose();
+        let patch = command.patch.clone().filter(|_| replica.is_full_copy()).map(Patch::new).transpose();
         let patch = patch.map_err(|_| report_failure(events, replica, &command.source, FetchError::Code))?;
         let (store, events) = (Arc::clone(store), Arc::clone(events));
         Ok(Some(Self {
@@ -222,7 +222,7 @@ impl Fetch {
     /// Returns the next range to read from each shard, when decoding.
     fn shard_range(&self) -> Option<(u64, u64)> {
         let code = self.gathered.as_ref()?.code();
-        let is_whole = self.replica().is_whole();
+        let is_whole = self.replica().is_full_copy();
         Some(if is_whole {
             let rows = rows_per_request(code, self.read_length());
             (self.length.div_ceil(code.row_bytes()) * BLOCK_SIZE, rows * BLOCK_SIZE)
@@ -360,7 +360,7 @@ impl Fetch {
         }
         self.failures = 0;
         self.is_last = from + length >= self.shard_length;
-        if !replica.is_whole() {
+        if !replica.is_full_copy() {
             let wanted: Vec<u8> = self.deliveries.indexes().chain([replica.index()]).collect();
             let mut decoded = gathered.rebuild_shards(&wanted).ok_or(FetchError::Code)?;
             let local = decoded.pop().ok_or(FetchError::Code)?;

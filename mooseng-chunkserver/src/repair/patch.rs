@@ -70,7 +70,7 @@ impl Patch {
 
     /// Returns the id of the copy to read.
     pub(crate) fn replica(&self) -> ReplicaId {
-        ReplicaId::whole(ChunkId::from_raw(self.source.chunk))
+        ReplicaId::full_copy(ChunkId::from_raw(self.source.chunk))
     }
 
     /// Builds the next read request.

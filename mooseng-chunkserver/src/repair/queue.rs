@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     fn replica(chunk: u64) -> ReplicaId {
-        ReplicaId::whole(ChunkId::from_raw(chunk))
+        ReplicaId::full_copy(ChunkId::from_raw(chunk))
     }
 
     #[test]

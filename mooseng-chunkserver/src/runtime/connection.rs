@@ -6,13 +6,13 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use mooseng_env::{Clock, Threads, nonce};
-use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::frame::Frame;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Principal, Role};
+use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::token::TokenKey;
-use mooseng_protocol::transport::{FrameReader, FrameStream, AcceptError, Socket, greet};
+use mooseng_protocol::transport::{AcceptError, FrameReader, FrameStream, Socket, greet};
 use mooseng_types::ChunkCause;
 
 use crate::copy_events::CopyEvents;
@@ -83,7 +83,7 @@ pub(crate) fn serve(
     let principal = match stream.welcome(&service.keys, nonce(), greet) {
         Ok(principal) => principal,
         Err(AcceptError::Stranger(error)) => {
-            return service.rpc_metrics.refused().stranger(&stream.reader().peer(), &error);
+            return service.rpc_metrics.rejections().unauthenticated(&stream.reader().peer(), &error);
         }
         Err(AcceptError::Known(error)) => {
             return tracing::warn!(peer = stream.reader().peer(), %error, "connection refused");
@@ -148,7 +148,7 @@ impl Connection {
         reader: &mut FrameReader,
     ) -> Result<Result<(), CallError>, TransportError> {
         if let Err(error) = self.principal.may_send(frame.header.kind) {
-            self.service.rpc_metrics.refused().forbidden(&self.principal.name, &error);
+            self.service.rpc_metrics.rejections().forbidden(&self.principal.name, &error);
             return Ok(Err(error));
         }
         if let Some(admin) = Admin::decode(frame.header.kind, &frame.body) {
@@ -180,7 +180,7 @@ impl Connection {
         let payload = if matches!(request, Request::Write(_) | Request::Deliver(_)) {
             let mut buffer = pool.write_buffers.take(frame.payload_length);
             reader.read_payload(&mut buffer)?;
-            self.service.rpc_metrics.moved().received(buffer.len());
+            self.service.rpc_metrics.byte_counters().received(buffer.len());
             Some(Arc::new(buffer))
         } else {
             None

@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mooseng_env::Threads;
-use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY, Header};
 use mooseng_protocol::principal::Role;
+use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::transport::{FrameStream, Socket};
 use mooseng_types::ChunkCause;
 
@@ -157,7 +157,7 @@ impl Connections {
 /// Replies to the hello of an excess connection with an error, so that the peer knows the reason.
 fn refuse(rpc_metrics: &RpcMetrics, socket: Arc<Socket>, max: usize) {
     let Ok(mut stream) = FrameStream::new(socket) else { return };
-    rpc_metrics.refused().stranger(&stream.reader().peer(), &"too many connections are open");
+    rpc_metrics.rejections().unauthenticated(&stream.reader().peer(), &"too many connections are open");
     let Ok(frame) = stream.reader().receive_within(REFUSAL_TIMEOUT) else { return };
     let message = format!("the server has {max} connections, its limit");
     let header = Header { flags: FLAG_REPLY | FLAG_ERROR, ..frame.header };

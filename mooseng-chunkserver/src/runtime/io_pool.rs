@@ -270,7 +270,7 @@ mod tests {
             for chunk in 0..3 {
                 let done = Arc::clone(&done);
                 let job = move || done.lock().unwrap().entry(chunk).or_default().push(turn);
-                pool.submit(Some(ReplicaId::whole(ChunkId::from_raw(chunk))), job).unwrap();
+                pool.submit(Some(ReplicaId::full_copy(ChunkId::from_raw(chunk))), job).unwrap();
             }
         }
         pool.stop();

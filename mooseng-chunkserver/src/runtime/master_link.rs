@@ -101,7 +101,7 @@ fn connect(context: &Arc<LinkContext>, master: &str) -> Result<Arc<Mux>, CallErr
     let for_push = Arc::clone(context);
     let on_push = move |kind: u16, body: Bytes| for_push.dispatcher.dispatch(kind, &body);
     let own = &context.caller.hello;
-    let caller = context.caller.saying(pb::Hello { epoch: context.epoch.highest(), ..own.clone() });
+    let caller = context.caller.with_hello(pb::Hello { epoch: context.epoch.highest(), ..own.clone() });
     let (mux, reply) = Mux::connect(master, &caller, CONNECT_TIMEOUT, on_push)?;
     if reply.cluster_id != own.cluster_id {
         let message = "the master belongs to another cluster".to_owned();

@@ -16,11 +16,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use mooseng_env::{Clock, Signal};
-use mooseng_protocol::rpc_metrics::{self, RpcMetrics, Outcome};
 use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY, Header};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc::Rpc as _;
+use mooseng_protocol::rpc_metrics::{self, Outcome, RpcMetrics};
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::FrameWriter;
 
@@ -334,7 +334,7 @@ impl Outbox {
             Reply::Read(reply, None) => self.lock_writer().send(header, &reply, &[]),
             Reply::Read(reply, Some((buffer, from, length))) => {
                 let sent = self.lock_writer().begin(header, &reply, &buffer[from..from + length])?;
-                self.rpc_metrics.moved().sent(length);
+                self.rpc_metrics.byte_counters().sent(length);
                 return Ok(sent.map(|sent| Reply::Remainder(buffer, from + sent..from + length)));
             }
             Reply::Remainder(buffer, remainder) => self.lock_writer().finish(&buffer[remainder]),
@@ -358,8 +358,8 @@ impl Outbox {
         // A partial payload cannot be retracted, so a failure closes the connection and the client retries.
         let source = match sent {
             Ok(()) => {
-                self.rpc_metrics.moved().sent(length);
-                self.rpc_metrics.moved().took_shortcut(length);
+                self.rpc_metrics.byte_counters().sent(length);
+                self.rpc_metrics.byte_counters().zero_copy(length);
                 let mut state = self.lock();
                 state.sent_bytes += length as u64;
                 let end = state.sent_bytes;

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use mooseng_env::daemon::{open_files_limit, raise_open_files};
 use mooseng_env::{Clock, Disk, FsDisk, SystemClock, SystemEntropy, Threads, nonce};
-use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Role};
+use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::token::TokenKey;
 use mooseng_protocol::transport::Socket;
 use mooseng_types::ClusterId;

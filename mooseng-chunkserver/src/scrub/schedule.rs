@@ -218,7 +218,7 @@ mod tests {
     const START: u64 = 1_790_000_000;
 
     fn replica(chunk: u64) -> ReplicaId {
-        ReplicaId::whole(ChunkId::from_raw(chunk))
+        ReplicaId::full_copy(ChunkId::from_raw(chunk))
     }
 
     fn now(s: u64) -> Now {
@@ -226,7 +226,12 @@ mod tests {
     }
 
     /// Runs the schedule once a second until `until`. Returns which copy was read when.
-    fn run(scrub: &mut ScrubSchedule, copies: &BTreeSet<ReplicaId>, from: u64, until: u64) -> Vec<(u64, ReplicaId)> {
+    fn run(
+        scrub: &mut ScrubSchedule,
+        copies: &BTreeSet<ReplicaId>,
+        from: u64,
+        until: u64,
+    ) -> Vec<(u64, ReplicaId)> {
         let mut read = Vec::new();
         for s in from..until {
             loop {

@@ -218,7 +218,7 @@ impl Scrubber {
             }
             Ok(status) => {
                 // The leader compares shards by their sketches.
-                if !replica.is_whole() {
+                if !replica.is_full_copy() {
                     verification.report(status);
                 }
                 false

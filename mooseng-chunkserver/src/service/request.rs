@@ -151,7 +151,7 @@ fn check_payload(length: usize, checksums: &[u32]) -> Result<(), CallError> {
 }
 
 fn admit_delivery(store: &Store, token: Token, it: &pb::DeliverPartRequest) -> Result<Change, CallError> {
-    if !token.write || !token.create || token.part.is_whole() {
+    if !token.write || !token.create || token.part.is_full_copy() {
         return Err(fault(ChunkCause::TokenInvalid, "the token does not allow creating a shard"));
     }
     let replica = token.part;
@@ -169,7 +169,7 @@ fn admit_read(store: &Store, token: &Token, read: &pb::ReadChunkRequest) -> Resu
         return Err(fault(ChunkCause::TokenInvalid, "the token does not allow reading"));
     }
     let encoded = shard_to_encode(token.part, read)?;
-    let replica = if encoded.is_some() { ReplicaId::whole(token.part.chunk()) } else { token.part };
+    let replica = if encoded.is_some() { ReplicaId::full_copy(token.part.chunk()) } else { token.part };
     let chunk = store.find(replica).ok_or(StoreError::NotFound { part: replica })?;
     let range = ReadRequest {
         oldest: ChunkVersion::from_raw(read.version).max(token.base_version),
@@ -183,13 +183,16 @@ fn admit_read(store: &Store, token: &Token, read: &pb::ReadChunkRequest) -> Resu
 }
 
 /// Returns the shard to encode from a full copy, or `None` for a read of stored data.
-fn shard_to_encode(replica: ReplicaId, read: &pb::ReadChunkRequest) -> Result<Option<EncodedShard>, CallError> {
+fn shard_to_encode(
+    replica: ReplicaId,
+    read: &pb::ReadChunkRequest,
+) -> Result<Option<EncodedShard>, CallError> {
     if read.data_parts == 0 {
         return Ok(None);
     }
     let code = convert::code(read.data_parts, read.parity_parts)?;
     let length = u64::from(read.made_length);
-    if replica.is_whole() || replica.index() > code.parts() || length > CHUNK_SIZE {
+    if replica.is_full_copy() || replica.index() > code.shards() || length > CHUNK_SIZE {
         let message = format!("cannot encode {replica} from a chunk of {length} bytes with code {code}");
         return Err(CallError::Rejected { message });
     }
@@ -233,7 +236,7 @@ impl Change {
                 .and_then(|()| if *sync { chunk.sync(now, token) } else { Ok(()) }),
             // A shard is written once, so a sync finishes it. Marking it clean keeps a power cut from leaving it in
             // doubt.
-            ChangeKind::Sync if !chunk.id().is_whole() => {
+            ChangeKind::Sync if !chunk.id().is_full_copy() => {
                 chunk.sync(now, token).and_then(|()| chunk.clean_if_idle(now, Duration::ZERO))
             }
             ChangeKind::Sync => chunk.sync(now, token),
@@ -292,7 +295,12 @@ impl Tokens {
     }
 
     /// Verifies a token for `replica` and returns it.
-    pub(crate) fn check(&mut self, bytes: &[u8], replica: ReplicaId, now_unix_s: u64) -> Result<Token, CallError> {
+    pub(crate) fn check(
+        &mut self,
+        bytes: &[u8],
+        replica: ReplicaId,
+        now_unix_s: u64,
+    ) -> Result<Token, CallError> {
         let known = self.known.iter().find(|(known, _)| known == bytes).map(|(_, token)| *token);
         let token = match known.filter(|token| token.expiry_unix_s >= now_unix_s) {
             Some(token) => token,
@@ -307,7 +315,7 @@ impl Tokens {
             }
         };
         // A read token for a full copy covers all shards of the chunk.
-        let reads_all = token.part.is_whole() && token.part.chunk() == replica.chunk() && !token.write;
+        let reads_all = token.part.is_full_copy() && token.part.chunk() == replica.chunk() && !token.write;
         if token.part != replica && !reads_all {
             let message = format!("the token is for {}, not for {replica}", token.part);
             return Err(fault(ChunkCause::TokenInvalid, message));
@@ -333,7 +341,7 @@ mod tests {
     use super::*;
 
     fn full(chunk: u64) -> ReplicaId {
-        ReplicaId::whole(ChunkId::from_raw(chunk))
+        ReplicaId::full_copy(ChunkId::from_raw(chunk))
     }
 
     fn token(chunk: u64, expiry_unix_s: u64) -> Token {

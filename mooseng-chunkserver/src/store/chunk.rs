@@ -273,7 +273,7 @@ impl Chunk {
 
     /// Returns a sketch builder for a shard. Full copies are compared by version only.
     pub(super) fn sketcher(&self) -> Option<Sketcher> {
-        (!self.id.is_whole()).then(Sketcher::default)
+        (!self.id.is_full_copy()).then(Sketcher::default)
     }
 
     pub(super) fn set_sketch(&self, sketch: Option<Sketch>) {

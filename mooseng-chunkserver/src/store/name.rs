@@ -20,7 +20,7 @@ pub(super) struct Stem(pub(super) ReplicaId);
 impl fmt::Display for Stem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0.chunk().raw())?;
-        if self.0.is_whole() { Ok(()) } else { write!(f, ".p{:02}", self.0.index()) }
+        if self.0.is_full_copy() { Ok(()) } else { write!(f, ".p{:02}", self.0.index()) }
     }
 }
 
@@ -31,7 +31,7 @@ impl Stem {
         let canonical = digits.len() == CHUNK_DIGITS
             && digits.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
         let chunk = ChunkId::from_raw(u64::from_str_radix(digits, 16).ok().filter(|_| canonical)?);
-        let Some(replica) = rest.strip_prefix('p') else { return Some((ReplicaId::whole(chunk), rest)) };
+        let Some(replica) = rest.strip_prefix('p') else { return Some((ReplicaId::full_copy(chunk), rest)) };
         let (digits, rest) = replica.split_once('.')?;
         let canonical = digits.len() == 2 && digits.bytes().all(|digit| digit.is_ascii_digit());
         let index = digits.parse().ok().filter(|index| canonical && *index != 0)?;

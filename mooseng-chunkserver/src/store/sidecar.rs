@@ -60,7 +60,7 @@ pub enum BadSidecar {
     Format(u16),
     /// The checksum is valid, but the shard index does not fit the format.
     #[error("the sidecar has format {format}, which does not allow shard index {part:#x}")]
-    ReplicaId {
+    Part {
         /// Its format.
         format: u16,
         /// The four bytes of the shard index.
@@ -78,7 +78,7 @@ impl Header {
     pub fn encode(&self) -> [u8; HEADER_SIZE] {
         let mut out = [0; HEADER_SIZE];
         out[0..8].copy_from_slice(MAGIC);
-        let format = if self.part.is_whole() { FORMAT_FULL } else { FORMAT_SHARD };
+        let format = if self.part.is_full_copy() { FORMAT_FULL } else { FORMAT_SHARD };
         out[8..10].copy_from_slice(&format.to_le_bytes());
         let flags = u16::from(self.dirty) * DIRTY
             + u16::from(self.interrupted) * INTERRUPTED
@@ -106,8 +106,8 @@ impl Header {
         let chunk = ChunkId::from_raw(u64::from(word(16)) | u64::from(word(20)) << 32);
         let named = || u8::try_from(word(12)).ok().and_then(|index| ReplicaId::new(chunk, index));
         let part = match half(8) {
-            FORMAT_FULL => named().filter(|part| part.is_whole()),
-            FORMAT_SHARD => named().filter(|part| !part.is_whole()),
+            FORMAT_FULL => named().filter(|part| part.is_full_copy()),
+            FORMAT_SHARD => named().filter(|part| !part.is_full_copy()),
             unknown => return Err(BadSidecar::Format(unknown)),
         };
         let part = part.ok_or(BadSidecar::Part { format: half(8), part: word(12) })?;
@@ -144,7 +144,7 @@ mod tests {
 
     fn header() -> Header {
         Header {
-            part: ReplicaId::whole(ChunkId::from_raw(0x0102_0304_0506_0708)),
+            part: ReplicaId::full_copy(ChunkId::from_raw(0x0102_0304_0506_0708)),
             version: ChunkVersion::from_raw(9),
             cluster: ClusterId::from_bytes([0xcc; 16]),
             dirty: true,

@@ -65,7 +65,7 @@ fn memory(capacity: u64) -> (MemoryDisk, Arc<dyn Disk>, Store, Arc<CopyEvents>) 
 }
 
 fn id(raw: u64) -> ReplicaId {
-    ReplicaId::whole(ChunkId::from_raw(raw))
+    ReplicaId::full_copy(ChunkId::from_raw(raw))
 }
 
 fn version(raw: u32) -> ChunkVersion {

@@ -1,10 +1,10 @@
 //! Clients and chains of servers.
 
 use mooseng_chunkserver::ChunkServer;
-use mooseng_protocol::rpc_metrics::ByteCounts;
 use mooseng_protocol::frame::FLAG_REPLY;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
+use mooseng_protocol::rpc_metrics::ByteCounts;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::FrameStream;
 use mooseng_types::ChunkCause;

@@ -84,7 +84,7 @@ fn unconsumed_reply_is_stable_and_writer_gets_busy() {
         let Ok(reply) = reply else { break };
         let mut got = vec![0; reader.reader().payload_left()];
         reader.reader().read_payload(&mut got).unwrap();
-        let chunk = mooseng_types::ReplicaId::whole(mooseng_types::ChunkId::from_raw(5));
+        let chunk = mooseng_types::ReplicaId::full_copy(mooseng_types::ChunkId::from_raw(5));
         assert!(
             mooseng_protocol::checksum::matches(chunk, reply.offset.into(), &got, &reply.checksums),
             "it changed on its way"

@@ -2,12 +2,12 @@
 
 use std::net::TcpListener;
 
-use mooseng_protocol::rpc_metrics::{ByteCounts, Snapshot};
 use mooseng_protocol::frame::{FLAG_ERROR, FLAG_PUSH, FLAG_REPLY, Frame, Header};
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Role};
 use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::rpc_metrics::{ByteCounts, Snapshot};
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::{FrameStream, Socket};
 use prost::Message;
@@ -210,7 +210,7 @@ fn heartbeats_carry_rpc_counts_and_outcomes() {
     let counts = |kind| {
         let row = rpc_metrics.of(kind).unwrap();
         assert!(row.max_us > 0 && row.percentile_us(99) > 0, "{row:?}");
-        [row.requests, row.refused, row.failed, row.lost, row.under_way()]
+        [row.requests, row.refused, row.failed, row.lost, row.in_flight()]
     };
     assert_eq!(counts(pb::WriteChunkRequest::KIND), [3, 0, 0, 0, 0]);
     assert_eq!(counts(pb::ReadChunkRequest::KIND), [2, 0, 1, 0, 0]);

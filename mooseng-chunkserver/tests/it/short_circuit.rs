@@ -38,7 +38,10 @@ fn local_reader_gets_read_only_descriptor_of_idle_copy() {
     let mut file = mailbox.take().unwrap();
     let mut read = vec![0; bytes.len()];
     file.read_exact_at(&mut read, 0).unwrap();
-    assert!(checksum::matches(ReplicaId::whole(ChunkId::from_raw(7)), 0, &read, &lent.checksums) && read == bytes);
+    assert!(
+        checksum::matches(ReplicaId::full_copy(ChunkId::from_raw(7)), 0, &read, &lent.checksums)
+            && read == bytes
+    );
     assert!(file.write_all(b"x").is_err());
 
     drop(mailbox);

@@ -76,7 +76,7 @@ pub(crate) fn keys() -> Keyring {
 
 /// Builds a caller with this hello and the key of its role.
 pub(crate) fn caller_with(hello: pb::Hello) -> Caller {
-    let role = Role::said(hello.role()).unwrap();
+    let role = Role::from_wire(hello.role()).unwrap();
     Caller::new(hello, keys().of(role).clone(), mooseng_env::nonce)
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn caller(role: Role) -> Caller {
 }
 
 pub(crate) fn token(chunk: u64, base: u32, version: u32, create: bool) -> bytes::Bytes {
-    token_for(ReplicaId::whole(ChunkId::from_raw(chunk)), base, version, create)
+    token_for(ReplicaId::full_copy(ChunkId::from_raw(chunk)), base, version, create)
 }
 
 pub(crate) fn token_for(replica: ReplicaId, base: u32, version: u32, create: bool) -> bytes::Bytes {
@@ -114,7 +114,7 @@ pub(crate) fn write_request(
         chunk,
         version: 0,
         offset,
-        checksums: checksum::of_range(ReplicaId::whole(ChunkId::from_raw(chunk)), offset.into(), bytes),
+        checksums: checksum::of_range(ReplicaId::full_copy(ChunkId::from_raw(chunk)), offset.into(), bytes),
         chain: chain.to_vec(),
         sync: false,
         continues: false,
@@ -158,7 +158,7 @@ pub(crate) fn read(
     let reply = stream.call(&request, &[], TIMEOUT)?;
     let mut bytes = vec![0; stream.reader().payload_left()];
     stream.reader().read_payload(&mut bytes)?;
-    let id = ReplicaId::whole(ChunkId::from_raw(chunk));
+    let id = ReplicaId::full_copy(ChunkId::from_raw(chunk));
     assert!(checksum::matches(id, reply.offset.into(), &bytes, &reply.checksums), "bytes do not verify");
     Ok((reply, bytes))
 }

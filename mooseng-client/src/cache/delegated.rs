@@ -244,7 +244,7 @@ impl MetaCache {
         }
         let attr = change.applied_to(known, when.timestamp(&[known]));
         self.put_changed(attr, when.asked);
-        Some((attr, change.takes_rights_away(&known)))
+        Some((attr, change.reduces_access(&known)))
     }
 
     /// Extends or ends a directory's delegation after the masters have applied an operation in it.

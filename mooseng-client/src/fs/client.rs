@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mooseng_env::{BufferPool, Clock, Entropy, SystemClock, SystemEntropy, Threads};
-use mooseng_protocol::rpc_metrics::{ByteCounts, Snapshot};
 use mooseng_protocol::principal::PrincipalKey;
+use mooseng_protocol::rpc_metrics::{ByteCounts, Snapshot};
 use mooseng_types::{Attr, InodeId};
 
 use super::inode::Inode;

@@ -13,9 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use mooseng_env::{Buffer, BufferPool, Clock, waits};
-use mooseng_protocol::rpc_metrics::{InFlight, Outcome};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::rpc_metrics::{InFlight, Outcome};
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::FrameStream;
 use mooseng_types::{ChunkCause, ServerId};
@@ -101,7 +101,7 @@ impl ChunkClient {
         let result = self.local.as_ref()?.read(source, wanted, &self.buffers, request_descriptor);
         if let Some(ReadReply::Bytes { bytes, .. }) = &result {
             self.metrics.moved().received(bytes.len());
-            self.metrics.moved().took_shortcut(bytes.len());
+            self.metrics.moved().zero_copy(bytes.len());
         }
         result
     }
@@ -134,7 +134,7 @@ impl ChunkClient {
         how: WriteOptions,
     ) -> Result<(), Fault> {
         if let Some(code) = grant.code() {
-            let split = Split::with_memory(code, data, |length| self.buffers.lend(length));
+            let split = Split::with_memory(code, data, |length| self.buffers.take_unbounded(length));
             return self.write_shards(grant, offset, &split, how);
         }
         let request = messages::write_chunk(grant, offset, data, how);

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mooseng_protocol::convert::{self, BadMessage};
 use mooseng_protocol::{checksum, pb};
-use mooseng_types::{Attr, BLOCK_SIZE, ChunkId, ChunkIndex, ChunkVersion, Code, InodeId, ReplicaId, ServerId, TimeNs};
+use mooseng_types::{
+    Attr, BLOCK_SIZE, ChunkId, ChunkIndex, ChunkVersion, Code, InodeId, ReplicaId, ServerId, TimeNs,
+};
 
 use crate::chunk::{ChunkRef, Commit, Grant, Granted, GrantedShards, Located, Opened, PatchBase, Placement};
 use crate::file::{GrantParams, InlineJob, LocateJob, ReadRequest, Source};
@@ -58,7 +60,7 @@ pub fn granted(reply: pb::GrantWriteReply) -> Result<Granted, BadMessage> {
         token: reply.token,
     };
     let shards = match code(reply.data_parts, reply.servers.len())? {
-        Some(code) if reply.part_tokens.len() != usize::from(code.parts()) => {
+        Some(code) if reply.part_tokens.len() != usize::from(code.shards()) => {
             return Err(BadMessage { field: "part_tokens" });
         }
         code => code.map(|code| GrantedShards { code, tokens: reply.part_tokens }),
@@ -191,7 +193,7 @@ pub fn write_chunk(grant: &Grant, offset: u64, data: &[u8], options: WriteOption
         chunk: chunk.chunk.raw(),
         version: chunk.version.raw(),
         offset: narrow(offset),
-        checksums: checksum::of_range(ReplicaId::whole(chunk.chunk), offset, data),
+        checksums: checksum::of_range(ReplicaId::full_copy(chunk.chunk), offset, data),
         chain: chain_tail(grant),
         sync: options.sync,
         continues: options.continues,
@@ -243,7 +245,7 @@ pub fn sync_shard(grant: &Grant, position: usize) -> pb::SyncChunkRequest {
 fn shard_at(grant: &Grant, position: usize) -> (ReplicaId, Bytes) {
     let index = u8::try_from(position + 1).ok().and_then(|index| ReplicaId::new(grant.chunk.chunk, index));
     let token = grant.parts.as_ref().and_then(|shards| shards.tokens.get(position));
-    (index.unwrap_or(ReplicaId::whole(grant.chunk.chunk)), token.cloned().unwrap_or_default())
+    (index.unwrap_or(ReplicaId::full_copy(grant.chunk.chunk)), token.cloned().unwrap_or_default())
 }
 
 /// Makes a chunk durable.

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use mooseng_env::Clock;
-use mooseng_protocol::rpc_metrics::{self, InFlight, ByteCounters, Outcome, Snapshot};
 use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::rpc_metrics::{self, ByteCounters, InFlight, Outcome, Snapshot};
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::Mux;
 
@@ -59,7 +59,7 @@ impl RpcMetrics {
 
     /// Returns the counters of chunk data transferred.
     pub(crate) fn moved(&self) -> &ByteCounters {
-        self.metrics.moved()
+        self.metrics.byte_counters()
     }
 
     /// Returns the current metrics.

@@ -56,7 +56,7 @@ impl Identity {
     pub(crate) fn caller_of_masters(&self, session: u64, epoch: u64) -> Caller {
         let caller = self.caller();
         let client_id = self.client_id.to_vec().into();
-        caller.saying(pb::Hello { epoch, node_id: session, client_id, ..caller.hello.clone() })
+        caller.with_hello(pb::Hello { epoch, node_id: session, client_id, ..caller.hello.clone() })
     }
 }
 

@@ -27,7 +27,7 @@ impl DeferredAttrs {
     /// Whether this change may be deferred. `stored` is the masters' state of the file; a change that revokes access
     /// under it must not wait.
     pub(crate) fn may_defer(&self, change: &SetAttr, stored: &Attr) -> bool {
-        self.is_new && change.size.is_none() && !change.takes_rights_away(stored)
+        self.is_new && change.size.is_none() && !change.reduces_access(stored)
     }
 
     /// Adds a change. A time of "now" is resolved immediately.

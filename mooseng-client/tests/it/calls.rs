@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use mooseng_client::Client;
-use mooseng_protocol::rpc_metrics::RequestStats;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::rpc_metrics::RequestStats;
 use mooseng_types::{FsError, InodeId};
 
 use crate::fake::{Fault, World, key};
@@ -157,7 +157,7 @@ fn close_saves_data_and_ends_session() {
 /// Counts of requests of a kind: sent, refused, failed, lost, in flight.
 fn passed<R: Rpc>(client: &Client) -> [u64; 5] {
     let metrics = client.requests();
-    let counts = |row: &RequestStats| [row.requests, row.refused, row.failed, row.lost, row.under_way()];
+    let counts = |row: &RequestStats| [row.requests, row.refused, row.failed, row.lost, row.in_flight()];
     metrics.of(R::KIND).map_or([0; 5], counts)
 }
 

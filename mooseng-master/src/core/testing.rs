@@ -12,7 +12,7 @@ use mooseng_protocol::principal::{Principal, Role};
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::TokenKey;
-use mooseng_types::{CellId, ClusterId, Levels, TimeNs};
+use mooseng_types::{CellId, ClusterId, FormatVersions, TimeNs};
 use prost::Message as _;
 
 use super::{ConnId, CoreConfig, Effect, GroupConfig, Limits, MasterCore, Now, ServiceConfig};
@@ -69,7 +69,7 @@ impl Leader {
     }
 
     /// Creates a leader whose cluster was bootstrapped by a master with these levels.
-    pub(crate) fn bootstrapped_by(levels: Levels) -> Self {
+    pub(crate) fn bootstrapped_by(levels: FormatVersions) -> Self {
         Self::with(core(GroupConfig { levels, ..config(1) }, Recovered::default()))
     }
 

@@ -1,4 +1,4 @@
-//! Converts a data directory of release 113c388 ([`mooseng_meta::codec::legacy`]). Every step survives a crash.
+//! Converts a data directory of release 113c388 ([`mooseng_meta::legacy`]). Every step survives a crash.
 //!
 //! 1. The converted rows go into a new store. The directory is still valid for the old release.
 //! 2. One log batch replaces all entries with their converted form. Repeating this step changes nothing.
@@ -7,8 +7,8 @@
 use anyhow::Context as _;
 use bytes::Bytes;
 use mooseng_meta::MetaState;
-use mooseng_meta::codec::legacy::{RowConverter, convert_entry, is_legacy_log, is_legacy_store};
-use mooseng_types::{CellId, Level};
+use mooseng_meta::legacy::{RowConverter, convert_entry, is_legacy_log, is_legacy_store};
+use mooseng_types::{CellId, FormatVersion};
 
 use super::holds_command;
 use crate::raft::log::Segments;
@@ -20,7 +20,7 @@ pub(super) fn is_legacy(state: &MetaState, log: &Recovered, has_format_file: boo
     is_legacy_store(&**state.store()).unwrap_or_else(|| {
         let commands = log.entries.iter().filter(|entry| holds_command(entry));
         !has_format_file
-            && state.level() == Level::FIRST
+            && state.format_version() == FormatVersion::FIRST
             && is_legacy_log(commands.map(|entry| &entry.data[..]))
     })
 }

@@ -1,8 +1,8 @@
 //! Applies committed entries to the state.
 
-use mooseng_meta::codec::legacy::LoggedEntry;
+use mooseng_meta::legacy::LoggedEntry;
 use mooseng_meta::{ClusterCommand, Command, Entry, MetaState};
-use mooseng_types::{Level, Levels};
+use mooseng_types::{FormatVersion, FormatVersions};
 
 use super::membership::change::read_change;
 use super::{Event, Group, Ticket, Unready};
@@ -12,7 +12,7 @@ use crate::raft::LogEntry;
 const COMMAND: u8 = 0;
 
 /// Whether an entry from another master can be applied. A committed entry that cannot be applied aborts the process.
-pub(super) fn is_readable(logged: &LogEntry, levels: Levels) -> bool {
+pub(super) fn is_readable(logged: &LogEntry, levels: FormatVersions) -> bool {
     match logged.kind {
         COMMAND if logged.data.is_empty() => true,
         COMMAND => match LoggedEntry::decode(&logged.data) {
@@ -24,14 +24,14 @@ pub(super) fn is_readable(logged: &LogEntry, levels: Levels) -> bool {
 }
 
 /// Returns the format level to which an entry raises the cluster, if any.
-fn raises_to(logged: &LogEntry) -> Option<Level> {
+fn raises_to(logged: &LogEntry) -> Option<FormatVersion> {
     if logged.kind != COMMAND || logged.data.is_empty() {
         return None;
     }
     raised_by(&Entry::decode(&logged.data).ok()?)
 }
 
-fn raised_by(entry: &Entry) -> Option<Level> {
+fn raised_by(entry: &Entry) -> Option<FormatVersion> {
     match entry.command {
         Command::Cluster(ClusterCommand::RaiseLevel { level }) => Some(level),
         _ => None,
@@ -41,9 +41,9 @@ fn raised_by(entry: &Entry) -> Option<Level> {
 /// Returns the format level needed to continue with this store and log, which may hold an unapplied entry that raises
 /// the level.
 #[must_use]
-pub fn required_version(state: &MetaState, log: &[LogEntry]) -> Level {
+pub fn required_version(state: &MetaState, log: &[LogEntry]) -> FormatVersion {
     let waiting = log.iter().filter(|entry| entry.index > state.applied_index());
-    waiting.filter_map(raises_to).fold(state.level(), Level::max)
+    waiting.filter_map(raises_to).fold(state.format_version(), FormatVersion::max)
 }
 
 impl Group {
@@ -109,11 +109,14 @@ mod tests {
             let data = Entry { stamp: TimeNs::from_raw(0), request: None, command }.encode();
             LogEntry { term: 1, index, kind: 0, data: data.into() }
         };
-        let raise = || ClusterCommand::RaiseLevel { level: Level::IDENTITY }.into();
+        let raise = || ClusterCommand::RaiseLevel { level: FormatVersion::IDENTITY }.into();
         let other = || ClusterCommand::CloseSession { session: SessionId::from_raw(9) }.into();
-        assert_eq!(required_version(&state, &[]), Level::FIRST);
-        assert_eq!(required_version(&state, &[entry(8, other())]), Level::FIRST);
-        assert_eq!(required_version(&state, &[entry(8, other()), entry(9, raise())]), Level::IDENTITY);
-        assert_eq!(required_version(&state, &[entry(7, raise())]), Level::FIRST, "the state has it");
+        assert_eq!(required_version(&state, &[]), FormatVersion::FIRST);
+        assert_eq!(required_version(&state, &[entry(8, other())]), FormatVersion::FIRST);
+        assert_eq!(
+            required_version(&state, &[entry(8, other()), entry(9, raise())]),
+            FormatVersion::IDENTITY
+        );
+        assert_eq!(required_version(&state, &[entry(7, raise())]), FormatVersion::FIRST, "the state has it");
     }
 }

@@ -1,6 +1,6 @@
 //! The events that a group reports to the service.
 
-use mooseng_meta::{Command, Response, Touched};
+use mooseng_meta::{ChangeSet, Command, Response};
 use mooseng_types::SessionId;
 
 #[cfg(doc)]
@@ -22,7 +22,7 @@ pub(crate) enum Event {
         /// The ticket, if this master proposed the command.
         ticket: Option<Ticket>,
         /// The objects that the command changed.
-        touched: Touched,
+        touched: ChangeSet,
     },
     /// A membership change proposed by this master was applied.
     Changed(Ticket),

@@ -162,7 +162,7 @@ impl Group {
         tracing::info!("bootstrapping the master group");
         self.membership.bootstrapping = true;
         let (index, term) = BOOTSTRAP_BASE;
-        self.state.found(index, term, Membership { epoch: 1, members: vec![self.own_member()] });
+        self.state.bootstrap(index, term, Membership { epoch: 1, members: vec![self.own_member()] });
         self.flush(now);
     }
 

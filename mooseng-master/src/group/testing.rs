@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mooseng_env::SystemEntropy;
 use mooseng_meta::{Member, Membership, MemoryStore, MetaState, MetaStore};
-use mooseng_types::level::SUPPORTED;
+use mooseng_types::format_version::SUPPORTED;
 use mooseng_types::{CellId, MasterId, TimeNs};
 
 use super::{Event, Group, GroupConfig, Now, Peer};
@@ -63,7 +63,7 @@ fn members() -> Membership {
 pub(crate) fn snapshot(index: u64, term: u64) -> (Message, Arc<dyn MetaStore>) {
     let store: Arc<dyn MetaStore> = Arc::new(MemoryStore::new());
     let mut state = MetaState::open(Arc::clone(&store), CellId::ROOT).unwrap();
-    state.found(index, 1, members());
+    state.bootstrap(index, 1, members());
     store.write(&state.freeze().unwrap());
     let snapshot = SnapshotMeta { index, term: 1, voters: vec![1, 2], learners: vec![] };
     let message = Message { kind: 7, to: 1, from: 2, term, snapshot: Some(snapshot), ..Default::default() };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mooseng_meta::MetaState;
-use mooseng_types::{Attr, CellId, FileKind, InodeId, Level, SessionId, TimeNs};
+use mooseng_types::{Attr, CellId, FileKind, FormatVersion, InodeId, SessionId, TimeNs};
 
 use super::{LeaseTable, Rights, Waits};
 use crate::group::Now;
@@ -13,16 +13,18 @@ use crate::group::Now;
 const NEW_FOR: Duration = Duration::from_mins(10);
 
 /// Whether an earlier leader may have delegated the object, judging by its stored attributes.
-pub(crate) fn may_be_delegated(attr: &Attr, level: Level, now: Now) -> bool {
+pub(crate) fn may_be_delegated(attr: &Attr, level: FormatVersion, now: Now) -> bool {
     let is_young = |since: TimeNs| {
         let age = now.wall.raw().saturating_sub(since.raw());
         i128::from(age) < NEW_FOR.as_nanos() as i128
     };
     match attr.kind {
-        FileKind::File if level >= Level::OWN_ATTRIBUTES => true,
-        FileKind::File => level >= Level::DELEGATIONS && attr.content_version == 0 && is_young(attr.btime),
-        FileKind::Directory if level >= Level::OWN_DIRECTORIES => true,
-        FileKind::Directory => level >= Level::OWN_CHANGES && is_young(attr.ctime),
+        FileKind::File if level >= FormatVersion::DELEGATED_ATTRS => true,
+        FileKind::File => {
+            level >= FormatVersion::DELEGATIONS && attr.content_version == 0 && is_young(attr.btime)
+        }
+        FileKind::Directory if level >= FormatVersion::DELEGATED_DIRS => true,
+        FileKind::Directory => level >= FormatVersion::DELEGATED_OPS && is_young(attr.ctime),
         _ => false,
     }
 }
@@ -50,8 +52,9 @@ impl<'a> Access<'a> {
     /// Accesses the entries of a directory. Returns whether the session now has a read lease on it.
     pub(crate) fn entries(&mut self, directory: InodeId) -> bool {
         let (state, now) = (self.state, self.now);
-        let is_new =
-            || state.getattr(directory).is_ok_and(|attr| may_be_delegated(&attr, state.level(), now));
+        let is_new = || {
+            state.getattr(directory).is_ok_and(|attr| may_be_delegated(&attr, state.format_version(), now))
+        };
         let is_new = self.leases.awaits_inherited(now.mono) && is_new();
         let leased = self.check((directory, is_new), FileKind::Directory);
         if !leased && !self.must_wait() {
@@ -62,8 +65,8 @@ impl<'a> Access<'a> {
 
     /// Accesses an object's attributes or content; otherwise like [`Access::entries`].
     pub(crate) fn object(&mut self, attr: &Attr) -> bool {
-        let leased =
-            self.check((attr.inode, may_be_delegated(attr, self.state.level(), self.now)), attr.kind);
+        let leased = self
+            .check((attr.inode, may_be_delegated(attr, self.state.format_version(), self.now)), attr.kind);
         if !leased && !self.must_wait() && attr.kind == FileKind::File {
             self.leases.record_file_access(attr.inode, self.now.mono);
         }
@@ -74,10 +77,10 @@ impl<'a> Access<'a> {
     /// buffer a file's attributes or a directory's entries.
     pub(crate) fn attributes(&mut self, attr: &Attr, delegate: bool) -> Rights {
         let leased = self.object(attr);
-        let level = self.state.level();
+        let level = self.state.format_version();
         let wanted = match attr.kind {
-            FileKind::File => Rights::BUFFER_ATTRIBUTES.when(level >= Level::OWN_ATTRIBUTES),
-            FileKind::Directory => Rights::BUFFER_ENTRIES.when(level >= Level::OWN_DIRECTORIES),
+            FileKind::File => Rights::BUFFER_ATTRIBUTES.when(level >= FormatVersion::DELEGATED_ATTRS),
+            FileKind::Directory => Rights::BUFFER_ENTRIES.when(level >= FormatVersion::DELEGATED_DIRS),
             _ => Rights::NONE,
         };
         let by = self.by.filter(|_| delegate && leased && attr.nlink > 0);
@@ -87,7 +90,7 @@ impl<'a> Access<'a> {
     }
 
     fn check(&mut self, object: (InodeId, bool), kind: FileKind) -> bool {
-        if self.state.level() >= Level::DELEGATIONS {
+        if self.state.format_version() >= FormatVersion::DELEGATIONS {
             self.leases.check_conflict(object, self.by, self.now.mono, &mut self.waits);
         }
         let grant = if kind == FileKind::File { LeaseTable::grant_file } else { LeaseTable::grant };

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use mooseng_protocol::limits::FORGET_MAX;
+use mooseng_protocol::limits::INVALIDATE_MAX;
 use mooseng_types::{FileName, InodeId, SessionId};
 
 use super::table::FENCE;
@@ -94,7 +94,7 @@ impl Holder {
             inodes: some.iter().map(|it| it.inode).collect(),
             changed: changed_names(some),
         };
-        events.chunks(FORGET_MAX).map(batch).collect()
+        events.chunks(INVALIDATE_MAX).map(batch).collect()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use mooseng_types::{InodeId, Level, SessionId};
+use mooseng_types::{FormatVersion, InodeId, SessionId};
 
 use super::backoff::Backoff;
 use super::delegations::Delegations;
@@ -23,8 +23,8 @@ const ACCESS_BACKOFF_MS: u64 = 1500;
 
 /// Returns the lease epoch of a session that requests epoch `requested` at this cluster level; 0 means no read leases. A
 /// later leader of an earlier release would not wait for them to expire.
-pub(crate) fn epoch_at(level: Level, requested: u64) -> u64 {
-    if level >= Level::LEASES { requested } else { 0 }
+pub(crate) fn epoch_at(level: FormatVersion, requested: u64) -> u64 {
+    if level >= FormatVersion::LEASES { requested } else { 0 }
 }
 
 /// The leases that a leader has granted on the inodes of a cell.

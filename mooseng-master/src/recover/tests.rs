@@ -32,7 +32,7 @@ fn config(data: &std::path::Path) -> Config {
         session_timeout: Duration::from_secs(10),
         cache: CacheConfig::new(1 << 20),
         log_keep_bytes: 1 << 20,
-        levels: mooseng_types::level::SUPPORTED,
+        levels: mooseng_types::format_version::SUPPORTED,
         cells: 1,
         json_logs: false,
     }
@@ -55,7 +55,7 @@ fn make(config: &Config) -> MasterId {
     let others = [1, 3].map(|number| MasterId::new(number, 7));
     let mut group = Membership { epoch: 1, members: vec![] };
     [others[0], id, others[1]].into_iter().for_each(|id| group.put(member(id)));
-    state.found(1, 1, group);
+    state.bootstrap(1, 1, group);
     let batch = state.freeze().unwrap();
     state.store().write(&batch);
     state.flushed();

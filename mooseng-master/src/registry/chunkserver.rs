@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use mooseng_meta::{ServerMode, ServerPlace};
-use mooseng_protocol::door::{Requests, Snapshot};
-use mooseng_types::{CHUNK_SIZE, ChunkId, Part, ServerId};
+use mooseng_protocol::rpc_metrics::{RequestStats, Snapshot};
+use mooseng_types::{CHUNK_SIZE, ChunkId, ReplicaId, ServerId};
 
 use super::{Copy, Disk, Scrubbed};
 use crate::conn::ConnId;
@@ -50,15 +50,15 @@ pub struct KnownServer {
     /// Whether its full report has arrived.
     pub reported: bool,
     /// Its copies and shards, once it has reported.
-    pub copies: BTreeMap<Part, Copy>,
+    pub copies: BTreeMap<ReplicaId, Copy>,
     /// The damaged replicas of which it can still read the intact blocks.
     pub(super) damaged: damaged::DamagedReplicas,
     /// Deletions that were sent and are not yet confirmed.
-    pub deleting: BTreeSet<Part>,
+    pub deleting: BTreeSet<ReplicaId>,
     /// Deletions that were sent and confirmed.
-    pub confirmed: BTreeSet<Part>,
+    pub confirmed: BTreeSet<ReplicaId>,
     pub(super) recently_given: u64,
-    pub(super) partial_report: BTreeMap<Part, Copy>,
+    pub(super) partial_report: BTreeMap<ReplicaId, Copy>,
 }
 
 impl KnownServer {
@@ -74,11 +74,11 @@ impl KnownServer {
     }
 
     pub(super) fn has_in_doubt(&self, chunk: ChunkId) -> bool {
-        self.copies.get(&Part::whole(chunk)).is_some_and(|copy| copy.in_doubt)
+        self.copies.get(&ReplicaId::full_copy(chunk)).is_some_and(|copy| copy.in_doubt)
     }
 
     /// Records that the server no longer has this replica.
-    pub(super) fn lost(&mut self, replica: Part) {
+    pub(super) fn lost(&mut self, replica: ReplicaId) {
         self.copies.remove(&replica);
         self.partial_report.remove(&replica);
         if self.deleting.remove(&replica) {
@@ -144,7 +144,7 @@ impl KnownServer {
     #[must_use]
     pub fn candidate(&self, server: ServerId) -> Candidate<'_> {
         let under_way = |metrics: &Snapshot| {
-            metrics.requests.iter().map(Requests::under_way).fold(0, u64::saturating_add)
+            metrics.requests.iter().map(RequestStats::in_flight).fold(0, u64::saturating_add)
         };
         Candidate {
             server,

@@ -21,8 +21,8 @@ fn registry() -> Registry {
     registry
 }
 
-fn whole(chunk: u64) -> Part {
-    Part::whole(ChunkId::from_raw(chunk))
+fn whole(chunk: u64) -> ReplicaId {
+    ReplicaId::full_copy(ChunkId::from_raw(chunk))
 }
 
 fn copy(in_doubt: bool) -> Copy {
@@ -159,7 +159,7 @@ fn shards_are_distinct_from_full_copies() {
     let mut registry = registry();
     let (server, now) = (ServerId::from_raw(1), Duration::from_secs(9));
     registry.heartbeat(server, ConnId::Framed(1), now, Vec::new()).unwrap();
-    let part = Part::new(ChunkId::from_raw(7), 3).unwrap();
+    let part = ReplicaId::new(ChunkId::from_raw(7), 3).unwrap();
     let has = |part, in_doubt| Report { copies: vec![(part, copy(in_doubt))], ..Report::default() };
     let lost = |part| Report { lost: vec![part], ..Report::default() };
     registry.report(server, has(part, false));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mooseng_meta::ClusterCommand;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{Level, Levels, MasterId};
+use mooseng_types::{FormatVersion, FormatVersions, MasterId};
 
 use crate::conn::ConnId;
 use crate::group::Group;
@@ -23,7 +23,7 @@ struct Node {
     name: String,
     /// The id, if the node is another master.
     master: Option<MasterId>,
-    levels: Levels,
+    levels: FormatVersions,
     /// The source address, or `None` if the node has no connection of its own.
     address: Option<IpAddr>,
 }
@@ -36,9 +36,9 @@ pub(crate) struct NodeVersions(BTreeMap<ConnId, Node>);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Survey {
     /// The cluster's level.
-    pub(crate) level: Level,
+    pub(crate) level: FormatVersion,
     /// The highest level that all connected nodes support.
-    pub(crate) highest: Level,
+    pub(crate) highest: FormatVersion,
     /// Nodes that are not connected. The level cannot rise without them.
     pub(crate) missing: Vec<String>,
     /// Connected nodes whose highest level is below this master's.
@@ -47,7 +47,7 @@ pub(crate) struct Survey {
 
 impl Survey {
     /// Returns the level to which the cluster can be raised now.
-    pub(crate) fn target(&self) -> Option<Level> {
+    pub(crate) fn target(&self) -> Option<FormatVersion> {
         (self.missing.is_empty() && self.highest > self.level).then_some(self.highest)
     }
 
@@ -73,7 +73,13 @@ impl Survey {
 
 impl NodeVersions {
     /// Records a node's Hello. `master` is the id if the node is another master.
-    pub(crate) fn connected(&mut self, conn: ConnId, name: &str, master: Option<MasterId>, levels: Levels) {
+    pub(crate) fn connected(
+        &mut self,
+        conn: ConnId,
+        name: &str,
+        master: Option<MasterId>,
+        levels: FormatVersions,
+    ) {
         self.0.insert(conn, Node { name: name.to_owned(), master, levels, address: None });
     }
 
@@ -89,12 +95,12 @@ impl NodeVersions {
         self.0.get(&conn)?.address
     }
 
-    fn levels(&self, conn: Option<ConnId>) -> Option<Levels> {
+    fn levels(&self, conn: Option<ConnId>) -> Option<FormatVersions> {
         Some(self.0.get(&conn?)?.levels)
     }
 
     /// Returns the levels that a master reported over its newest connection.
-    fn versions_of_master(&self, id: MasterId) -> Option<Levels> {
+    fn versions_of_master(&self, id: MasterId) -> Option<FormatVersions> {
         self.0.values().rev().find(|node| node.master == Some(id)).map(|node| node.levels)
     }
 
@@ -107,7 +113,7 @@ impl NodeVersions {
     fn survey_masters(&self, group: &Group) -> Survey {
         let (own, id) = (group.config().levels, group.config().id);
         let mut survey = Survey {
-            level: group.state().level(),
+            level: group.state().format_version(),
             highest: own.highest(),
             missing: Vec::new(),
             behind: Vec::new(),
@@ -145,14 +151,14 @@ impl NodeVersions {
     /// Returns the highest level at which a new cluster can start, or `None` until all bootstrapping masters have
     /// connected, since only an explicit command raises the level later. Chunkservers may have registered before that.
     /// One that has not reconnected, or supports less, keeps the cluster at its first level.
-    pub(crate) fn initial_version(&self, survey: &Survey, group: &Group) -> Option<Level> {
+    pub(crate) fn initial_version(&self, survey: &Survey, group: &Group) -> Option<FormatVersion> {
         let initial_masters = self.survey_masters(group);
         initial_masters.missing.is_empty().then(|| survey.target().unwrap_or(survey.level))
     }
 
     /// Removes and returns the connections of nodes that connected after the survey and do not support the new level.
     /// When they reconnect, the refusal gives the reason.
-    pub(crate) fn take_below(&mut self, level: Level) -> Vec<ConnId> {
+    pub(crate) fn take_below(&mut self, level: FormatVersion) -> Vec<ConnId> {
         let behind = |(conn, node): (&ConnId, &Node)| {
             (!node.levels.has(level)).then(|| (*conn, node.name.clone(), node.levels))
         };
@@ -167,7 +173,7 @@ impl NodeVersions {
 
 impl Survey {
     /// Records a node's levels; `levels` is `None` if the node is not connected.
-    fn note(&mut self, own: Levels, levels: Option<Levels>, name: impl FnOnce() -> String) {
+    fn note(&mut self, own: FormatVersions, levels: Option<FormatVersions>, name: impl FnOnce() -> String) {
         match levels {
             None => self.missing.push(name()),
             Some(levels) if levels.highest() < own.highest() => {

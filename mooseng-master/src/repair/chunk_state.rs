@@ -1,7 +1,7 @@
 //! Combines a chunk's row with the servers' reports.
 
 use mooseng_meta::{ChunkRow, MetaState, ServerMode};
-use mooseng_types::{ChunkId, ChunkVersion, Code, Goal, Part, ServerId, TimeNs};
+use mooseng_types::{ChunkId, ChunkVersion, Code, Goal, ReplicaId, ServerId, TimeNs};
 
 use super::moves::Moves;
 use super::view::Salvage;
@@ -54,7 +54,7 @@ impl Inspector<'_> {
         let Some(row) = state.chunk(chunk) else {
             // Dead chunks are deleted elsewhere. A chunk id that this state never allocated is newer than the state:
             // the masters may have been rolled back, and its file may still exist somewhere.
-            if state.is_dead(chunk) || !state.has_given_out(chunk) {
+            if state.is_dead(chunk) || !state.has_issued(chunk) {
                 return ChunkState::Nothing;
             }
             let serving = replicas
@@ -73,7 +73,7 @@ impl Inspector<'_> {
             if let Some(patch) = &patch {
                 view.is_patched_now = !patch.is_quiet();
                 // Once the file is no longer changing, the chunk and its patch are merged.
-                view.wanted.take_if(|_| state.is_at_rest(row.inode, now));
+                view.wanted.take_if(|_| state.is_idle(row.inode, now));
             }
             view
         };
@@ -146,7 +146,7 @@ fn shard_view(
     let availability = |server| ledger.availabilities.of(server);
     let mut unlisted = replicas.to_vec();
     let mut listed = Vec::new();
-    for (server, replica) in row.layout.parts(chunk) {
+    for (server, replica) in row.layout.replicas(chunk) {
         let reported =
             replicas.iter().find(|(other, index, _)| (*other, *index) == (server, replica.index()));
         let state = CopyState::from_report(reported.map(|(.., copy)| *copy), row.committed)
@@ -164,7 +164,7 @@ fn shard_view(
     };
     let places = registry.iter().filter(takes).count();
     // A shard on a draining disk moves to another disk of its server, or else to another server.
-    let is_on_drained_disk = |(server, replica): &(ServerId, Part)| {
+    let is_on_drained_disk = |(server, replica): &(ServerId, ReplicaId)| {
         replicas
             .iter()
             .any(|(other, index, copy)| (*other, *index) == (*server, replica.index()) && copy.leaving)
@@ -174,7 +174,7 @@ fn shard_view(
             && registry.get(*server).is_some_and(KnownServer::has_space_for_chunk)
     };
     let (inside, outside): (Vec<_>, Vec<_>) =
-        row.layout.parts(chunk).filter(is_on_drained_disk).partition(|(server, _)| stays(server));
+        row.layout.replicas(chunk).filter(is_on_drained_disk).partition(|(server, _)| stays(server));
     let drained = listed.iter().map(|(server, _)| *server);
     let drained = drained.filter(|server| mode(server) == Some(ServerMode::Draining));
     let servers: Vec<ServerId> = listed.iter().map(|(server, _)| *server).collect();

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use mooseng_types::{ChunkId, ChunkVersion, Code, Part, ServerId};
+use mooseng_types::{ChunkId, ChunkVersion, Code, ReplicaId, ServerId};
 
 use super::{Availabilities, Condition, Quiescer, Tally, Transfer, Urgency};
 
@@ -22,7 +22,7 @@ pub(crate) enum Sweep {
     /// All rows from this one on.
     Rows(ChunkId),
     /// All replicas that a server has or should have, after this one.
-    Server(ServerId, Option<Part>),
+    Server(ServerId, Option<ReplicaId>),
     /// All rows from this one on, because time has passed: nothing is known to be wrong with any of them.
     Ageing(ChunkId),
 }

@@ -151,7 +151,7 @@ pub(crate) fn is_shard_no_worse(
         .into_iter()
         .zip(together(listed))
         .all(|(after, before)| after <= before.max(may_be_lost));
-    let (goal, alike) = goal.alike(index);
+    let (goal, alike) = goal.shard_group(index);
     let right = |servers: &[ServerId]| {
         let asked = (1..=u8::MAX).zip(servers).filter(|(at, _)| alike.contains(at));
         kept(&goal, &asked.map(|(_, server)| *server).collect::<Vec<_>>(), registry).len()

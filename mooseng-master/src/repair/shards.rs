@@ -201,7 +201,7 @@ impl ShardView {
 pub(crate) fn group_by_requirement(goal: &Goal, indexes: Vec<u8>) -> Vec<(Goal, Vec<u8>)> {
     let (mut groups, mut left) = (Vec::new(), indexes);
     while let Some(first) = left.first().copied() {
-        let (asked, alike) = goal.alike(first);
+        let (asked, alike) = goal.shard_group(first);
         let is_now = |index: &u8| *index == first || alike.contains(index);
         let (now, later) = left.into_iter().partition(is_now);
         groups.push((asked, now));
@@ -213,7 +213,7 @@ pub(crate) fn group_by_requirement(goal: &Goal, indexes: Vec<u8>) -> Vec<(Goal, 
 /// Returns the tally and next step of an erasure-coded chunk.
 pub(crate) fn assess_shards(view: &ShardView, code: Code) -> (Tally, Option<(Urgency, Step)>) {
     let good: Vec<(ServerId, u8)> = view.good().collect();
-    let (live, needed, all) = (good.len(), usize::from(code.data()), usize::from(code.parts()));
+    let (live, needed, all) = (good.len(), usize::from(code.data()), usize::from(code.shards()));
     let servers: Vec<ServerId> = view.listed.iter().map(|(server, _)| *server).collect();
     let agreement = if live == all { view.agreement(code, &servers, view.committed) } else { None };
     let agreement = agreement.unwrap_or(Agreement::All);
@@ -269,7 +269,7 @@ pub(crate) fn next_encoding_step(view: &ShardView, next: Option<(Urgency, Step)>
         None => next.is_none() && view.committed == view.granted,
     };
     match view.wanted {
-        Some(code) if is_complete && is_idle && view.places >= usize::from(code.parts()) => {
+        Some(code) if is_complete && is_idle && view.places >= usize::from(code.shards()) => {
             encode(view, code).map(|step| (Urgency::Misplaced, step))
         }
         _ if next.is_none() && is_complete && view.committed == view.granted && !view.differs => {
@@ -371,7 +371,7 @@ fn decode(view: &ShardView, code: Code, good: Vec<(ServerId, u8)>) -> Option<Ste
 fn encode(view: &ShardView, code: Code) -> Option<Step> {
     let Some(version) = view.build() else { return begin(view) };
     let made = view.spread(version);
-    let missing: Vec<u8> = (1..=code.parts()).filter(|index| !made.contains_key(index)).collect();
+    let missing: Vec<u8> = (1..=code.shards()).filter(|index| !made.contains_key(index)).collect();
     let unverified = made.iter().filter(|(_, (_, verified))| !verified);
     let unverified: Vec<(ServerId, u8)> = unverified.map(|(index, (server, _))| (*server, *index)).collect();
     // A restarted server does not know whether its shards were verified.

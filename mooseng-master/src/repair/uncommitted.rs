@@ -25,17 +25,17 @@ impl Inspector<'_> {
         let state_on = |server| good.or_away(ledger.availabilities.of(server));
         let replicas: Vec<_> = row
             .layout
-            .parts(chunk)
+            .replicas(chunk)
             .map(|(server, replica)| (server, replica.index(), state_on(server)))
             .collect();
-        let blocks_drain = row.layout.parts(chunk).any(|(server, replica)| {
+        let blocks_drain = row.layout.replicas(chunk).any(|(server, replica)| {
             registry.get(server).is_some_and(|server| {
                 server.mode == ServerMode::Draining
                     || server.copies.get(&replica).is_some_and(|copy| copy.leaving)
             })
         });
         let (needed, wanted) = match row.layout.code() {
-            Some(code) => (code.data().into(), code.parts().into()),
+            Some(code) => (code.data().into(), code.shards().into()),
             None => (1, state.goal_for(&row, now).map_or(1, |(goal, _)| goal.while_written().copies().len())),
         };
         let live = replicas.iter().filter(|(.., state)| matches!(state, CopyState::Good { .. })).count();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use mio::event::Event;
 use mio::{Registry, Token};
 use mooseng_protocol::frame::{BODY_MAX, Frame};
-use mooseng_protocol::handshake::{Heard, OPENING_MAX, Opening};
+use mooseng_protocol::handshake::{Acceptor, HandshakeStep, OPENING_MAX};
 use mooseng_protocol::principal::{Keyring, Principal, Role};
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::Socket;
@@ -23,7 +23,7 @@ const OUTPUT_MAX: usize = 64 << 20;
 pub(super) struct Connection {
     stream: Stream,
     peer: SocketAddr,
-    opening: Opening,
+    opening: Acceptor,
     /// The peer's identity, once authenticated.
     principal: Option<Arc<Principal>>,
     in_flight: InFlight,
@@ -38,7 +38,7 @@ impl Connection {
         peer: SocketAddr,
         registry: &Registry,
         token: Token,
-        opening: Opening,
+        opening: Acceptor,
     ) -> io::Result<Self> {
         socket.set_nodelay()?;
         socket.keep_alive()?;
@@ -81,8 +81,8 @@ impl Connection {
     }
 
     /// Handles a handshake frame from an unauthenticated peer.
-    pub(super) fn hear(&mut self, keys: &Keyring, frame: &Frame) -> Result<Heard, CallError> {
-        self.opening.hear(keys, frame.header.kind, &frame.body)
+    pub(super) fn hear(&mut self, keys: &Keyring, frame: &Frame) -> Result<HandshakeStep, CallError> {
+        self.opening.receive(keys, frame.header.kind, &frame.body)
     }
 
     /// Whether the handshake has timed out.

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use mio::{Registry, Token};
-use mooseng_protocol::handshake::Opening;
+use mooseng_protocol::handshake::Acceptor;
 use mooseng_protocol::transport::Socket;
 
 use super::connection::Connection;
@@ -43,7 +43,7 @@ impl Connections {
         &mut self,
         (socket, peer): (Socket, SocketAddr),
         registry: &Registry,
-        opening: Opening,
+        opening: Acceptor,
     ) -> io::Result<Option<Token>> {
         let token = Token(self.next);
         self.next += 1;
@@ -128,7 +128,7 @@ mod tests {
     fn oldest_unauthenticated_connection_is_evicted() {
         let poll = Poll::new().unwrap();
         let mut all = Connections::new(2);
-        let opening = |at| Opening::new(at, [0; 32]);
+        let opening = |at| Acceptor::new(at, [0; 32]);
         let add = |all: &mut Connections, at| all.add(socket(), poll.registry(), opening(at)).unwrap();
         assert_eq!(add(&mut all, Duration::ZERO), None);
         let principal = Principal { role: Role::Client, name: "x".into(), node: 0, client: None };

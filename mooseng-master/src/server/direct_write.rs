@@ -8,7 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use mio::Events;
-use mooseng_env::{StandIn, Threads};
+use mooseng_env::{Standby, Threads};
 use mooseng_types::CellId;
 
 use super::{EVENTS_MAX, Server};
@@ -49,9 +49,9 @@ impl LoadTracker {
 }
 
 /// Starts the standby thread that takes over a blocked loop.
-pub(super) fn standby(threads: &Threads) -> io::Result<StandIn<Box<Server>>> {
+pub(super) fn standby(threads: &Threads) -> io::Result<Standby<Box<Server>>> {
     let mut events = Events::with_capacity(EVENTS_MAX);
-    StandIn::start(threads, "master-stand-in", BLOCK_MAX, move |server: &mut Box<Server>| {
+    Standby::start(threads, "master-stand-in", BLOCK_MAX, move |server: &mut Box<Server>| {
         if server.failed.is_some() {
             server.clock.sleep(MasterCore::next_tick());
         } else {
@@ -71,7 +71,7 @@ impl Server {
     pub(super) fn turn_and_write(
         mut self: Box<Self>,
         events: &mut Events,
-        standby: &StandIn<Box<Self>>,
+        standby: &Standby<Box<Self>>,
     ) -> io::Result<Box<Self>> {
         self.turn(events)?;
         while let Some((cell, batch)) = self.unwritten.take() {
@@ -84,7 +84,7 @@ impl Server {
         self: Box<Self>,
         cell: CellId,
         batch: Persist,
-        standby: &StandIn<Box<Self>>,
+        standby: &Standby<Box<Self>>,
     ) -> io::Result<Box<Self>> {
         let (log, inbox) = (self.log.log(), self.inbox());
         let Some(direct_writer) = log.direct_writer() else {

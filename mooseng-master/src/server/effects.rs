@@ -107,7 +107,7 @@ impl Server {
                 self.snapshots.closed(token);
             }
             if connection.principal().is_none() {
-                self.metrics.refused().stranger(&connection.peer(), &"it did not authenticate");
+                self.metrics.rejections().unauthenticated(&connection.peer(), &"it did not authenticate");
             }
             let now = self.now();
             connection.in_flight().lost(&self.metrics, now.mono);

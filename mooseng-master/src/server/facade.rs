@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use mooseng_protocol::door::{Door, Entered};
 use mooseng_protocol::frame::{self, Header};
 use mooseng_protocol::principal::{Principal, Role};
+use mooseng_protocol::rpc_metrics::{InFlight, RpcMetrics};
 
 use super::in_flight::outcome;
 use super::inbox::{FacadeReply, reply_to_facade};
@@ -14,7 +14,7 @@ use super::inbox::{FacadeReply, reply_to_facade};
 pub(super) struct Facade {
     /// The identity used for facade requests.
     pub(super) principal: Principal,
-    waiting: HashMap<u64, (Entered, FacadeReply)>,
+    waiting: HashMap<u64, (InFlight, FacadeReply)>,
     next: u64,
 }
 
@@ -26,7 +26,13 @@ impl Facade {
     }
 
     /// Registers a request and records it in the RPC metrics. Returns a header with its request number.
-    pub(super) fn enter(&mut self, metrics: &Door, kind: u16, reply: FacadeReply, now: Duration) -> Header {
+    pub(super) fn enter(
+        &mut self,
+        metrics: &RpcMetrics,
+        kind: u16,
+        reply: FacadeReply,
+        now: Duration,
+    ) -> Header {
         let request = self.next;
         self.next += 1;
         self.waiting.insert(request, (metrics.enter(kind, now), reply));
@@ -34,7 +40,7 @@ impl Facade {
     }
 
     /// Replies to the request with this number, using this frame.
-    pub(super) fn answer(&mut self, metrics: &Door, number: u64, frame: &[u8], now: Duration) {
+    pub(super) fn answer(&mut self, metrics: &RpcMetrics, number: u64, frame: &[u8], now: Duration) {
         if let Some((entered, reply)) = self.waiting.remove(&number) {
             let header = frame::header_of(frame).unwrap_or_default();
             metrics.leave(entered, outcome(header, frame), now);

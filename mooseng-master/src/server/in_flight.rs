@@ -4,9 +4,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use mooseng_protocol::door::{Door, Entered, Outcome};
 use mooseng_protocol::frame::{self, FLAG_ERROR, FLAG_REPLY, HEADER_SIZE, Header};
 use mooseng_protocol::pb;
+use mooseng_protocol::rpc_metrics::{self, Outcome, RpcMetrics};
 use prost::Message as _;
 
 /// The maximum number of requests timed at once per connection; more than any node sends before waiting.
@@ -14,11 +14,11 @@ const WAITING_MAX: usize = 8192;
 
 /// The requests in flight, by request number.
 #[derive(Debug, Default)]
-pub(super) struct InFlight(HashMap<u64, Entered>);
+pub(super) struct InFlight(HashMap<u64, rpc_metrics::InFlight>);
 
 impl InFlight {
     /// Records the arrival of a request that expects a reply.
-    pub(super) fn enter(&mut self, metrics: &Door, header: Header, now: Duration) {
+    pub(super) fn enter(&mut self, metrics: &RpcMetrics, header: Header, now: Duration) {
         let entered = metrics.enter(header.kind, now);
         // Two requests with one number are indistinguishable, and those beyond the limit are not tracked.
         let unseen =
@@ -29,7 +29,7 @@ impl InFlight {
     }
 
     /// Records an outgoing frame. If it is a reply, its request is finished.
-    pub(super) fn answered(&mut self, metrics: &Door, frame: &[u8], now: Duration) {
+    pub(super) fn answered(&mut self, metrics: &RpcMetrics, frame: &[u8], now: Duration) {
         let Some(header) = frame::header_of(frame).filter(|header| header.flags & FLAG_REPLY != 0) else {
             return;
         };
@@ -39,7 +39,7 @@ impl InFlight {
     }
 
     /// Counts the pending requests as lost when the connection closes.
-    pub(super) fn lost(&mut self, metrics: &Door, now: Duration) {
+    pub(super) fn lost(&mut self, metrics: &RpcMetrics, now: Duration) {
         for (_, entered) in self.0.drain() {
             metrics.leave(entered, Outcome::Lost, now);
         }
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn request_ends_once_on_reply_or_disconnect() {
-        let (metrics, mut in_flight) = (Door::default(), InFlight::default());
+        let (metrics, mut in_flight) = (RpcMetrics::default(), InFlight::default());
         let second = Header { request: 2, ..CREATE };
         in_flight.enter(&metrics, CREATE, at(0));
         in_flight.enter(&metrics, second, at(0));
@@ -87,16 +87,16 @@ mod tests {
         let refusal = CallError::Refused(FsError::Exists);
         in_flight.answered(&metrics, &reply_frame(second, Err(&refusal)), at(5));
         let row = &metrics.snapshot().requests[0];
-        assert_eq!((row.requests, row.under_way(), row.refused, row.lost), (3, 1, 1, 0));
+        assert_eq!((row.requests, row.in_flight(), row.refused, row.lost), (3, 1, 1, 0));
         assert_eq!((row.total_us, row.max_us), (25_000, 20_000));
         in_flight.lost(&metrics, at(100));
         let row = &metrics.snapshot().requests[0];
-        assert_eq!((row.requests, row.under_way(), row.refused, row.lost), (3, 0, 1, 1));
+        assert_eq!((row.requests, row.in_flight(), row.refused, row.lost), (3, 0, 1, 1));
     }
 
     #[test]
     fn duplicate_and_excess_requests_count_as_lost() {
-        let (metrics, mut in_flight) = (Door::default(), InFlight::default());
+        let (metrics, mut in_flight) = (RpcMetrics::default(), InFlight::default());
         let requests = WAITING_MAX as u64 + 10;
         for request in 0..requests {
             in_flight.enter(&metrics, Header { request, ..CREATE }, at(0));
@@ -105,6 +105,6 @@ mod tests {
         assert_eq!(in_flight.0.len(), WAITING_MAX);
         in_flight.lost(&metrics, at(1));
         let row = &metrics.snapshot().requests[0];
-        assert_eq!((row.requests, row.lost, row.under_way()), (requests + 1, requests + 1, 0));
+        assert_eq!((row.requests, row.lost, row.in_flight()), (requests + 1, requests + 1, 0));
     }
 }

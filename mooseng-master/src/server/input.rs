@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use mio::Token;
 use mooseng_env::nonce;
-use mooseng_protocol::door::Outcome;
 use mooseng_protocol::frame::{FLAG_ONE_WAY, Frame};
-use mooseng_protocol::handshake::{Heard, OPENING_MAX, Opening};
+use mooseng_protocol::handshake::{Acceptor, HandshakeStep, OPENING_MAX};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc as _;
+use mooseng_protocol::rpc_metrics::Outcome;
 use prost::Message as _;
 
 use super::connection::Connection;
@@ -24,10 +24,10 @@ impl Server {
     pub(super) fn accept(&mut self) {
         while let Some((socket, peer)) = self.listener.next() {
             if self.connections.are_full() {
-                self.metrics.refused().stranger(&peer, &"too many connections are open");
+                self.metrics.rejections().unauthenticated(&peer, &"too many connections are open");
                 continue;
             }
-            let opening = Opening::new(self.clock.monotonic(), nonce());
+            let opening = Acceptor::new(self.clock.monotonic(), nonce());
             match self.connections.add((socket, peer), self.poll.registry(), opening) {
                 Ok(displaced) => displaced.into_iter().for_each(|token| self.close(token)),
                 Err(error) => tracing::warn!(%error, %peer, "failed to register a connection; closing it"),
@@ -95,8 +95,8 @@ impl Server {
         let Some(connection) = self.connections.get(token) else { return };
         let peer = connection.peer();
         let result = match connection.hear(&self.keys, frame) {
-            Ok(Heard::Challenge(challenge)) => Ok(challenge.encode_to_vec()),
-            Ok(Heard::Proven(proven)) => {
+            Ok(HandshakeStep::Challenge(challenge)) => Ok(challenge.encode_to_vec()),
+            Ok(HandshakeStep::Proven(proven)) => {
                 connection.welcome(proven.principal().clone());
                 let reply = self.core.welcome(conn_of(token), proven.hello());
                 self.core.located(conn_of(token), peer.ip());

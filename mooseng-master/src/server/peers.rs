@@ -12,7 +12,7 @@ use mio::event::Event;
 use mio::{Registry, Token};
 use mooseng_env::nonce;
 use mooseng_protocol::frame::{self, BODY_MAX, FLAG_ERROR, FLAG_ONE_WAY, Frame, Header};
-use mooseng_protocol::handshake::{Asking, Caller, Proving};
+use mooseng_protocol::handshake::{AwaitingChallenge, AwaitingWelcome, Caller};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Role};
 use mooseng_protocol::rpc::Rpc;
@@ -50,9 +50,9 @@ enum Stage {
     /// The socket is still connecting, or there is none.
     Dialled,
     /// The Hello has been sent.
-    Asking(Asking),
+    AwaitingChallenge(AwaitingChallenge),
     /// The Proof has been sent.
-    Proving(Proving),
+    AwaitingWelcome(AwaitingWelcome),
     /// Both sides are authenticated as masters of this cluster.
     Welcome,
 }
@@ -240,9 +240,9 @@ impl Link {
                 // Failing to set the option only costs latency.
                 drop(socket.set_nodelay());
                 let hello = pb::Hello { epoch: own().epoch, ..caller.hello.clone() };
-                let asking = caller.saying(hello).begin();
+                let asking = caller.with_hello(hello).begin();
                 self.send_step(asking.hello());
-                self.stage = Stage::Asking(asking);
+                self.stage = Stage::AwaitingChallenge(asking);
             }
             Ok(false) => {}
             Err(error) => {
@@ -291,13 +291,13 @@ impl Link {
 
     fn receive(&mut self, frame: &Frame, own: &dyn Fn() -> LocalState) -> Result<(), CallError> {
         match std::mem::replace(&mut self.stage, Stage::Dialled) {
-            Stage::Asking(asking) => {
+            Stage::AwaitingChallenge(asking) => {
                 let proving = asking.challenged(&read_reply::<pb::Hello>(frame)?)?;
                 self.send_step(&proving.proof());
-                self.stage = Stage::Proving(proving);
+                self.stage = Stage::AwaitingWelcome(proving);
                 self.had = own().last;
             }
-            Stage::Proving(proving) => {
+            Stage::AwaitingWelcome(proving) => {
                 let reply = proving.welcomed(&read_reply::<pb::Proof>(frame)?)?;
                 self.stage = Stage::Welcome;
                 self.logged_unreachable = false;

@@ -16,7 +16,7 @@ use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::FrameStream;
-use mooseng_types::{CellId, Levels, MasterId};
+use mooseng_types::{CellId, FormatVersions, MasterId};
 
 use super::Inbox;
 use super::outgoing::{Outgoing, Wanted};
@@ -180,7 +180,7 @@ fn throttle(clock: &dyn Clock, bytes: usize) {
 pub(super) struct Incoming {
     pub(super) place: StorePlace,
     pub(super) cache: RowCache,
-    pub(super) levels: Levels,
+    pub(super) levels: FormatVersions,
 }
 
 /// A snapshot being received over one connection.

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use mooseng_meta::{Member, ServerMode, StoreCache, TableCounts};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{Level, MasterId};
+use mooseng_types::{FormatVersion, MasterId};
 
 use super::Service;
 
@@ -79,7 +79,7 @@ pub(super) fn cluster_status(service: &Service, groups: &Groups, now: Duration) 
         orphans: state.orphans(ORPHANS_COUNTED).len() as u64,
         epoch: group.members().epoch,
         joining: joining(group, now),
-        level: state.level().raw().into(),
+        level: state.format_version().raw().into(),
         workers: cell.iter().flat_map(|cell| cell.workers.status()).map(worker).collect(),
         cells: groups.iter().map(cell_status).collect(),
         door: Some((&service.metrics.snapshot()).into()),
@@ -279,7 +279,7 @@ pub(super) fn upgrade(
     }
 }
 
-fn upgraded(before: Level, level: Level) -> pb::UpgradeReply {
+fn upgraded(before: FormatVersion, level: FormatVersion) -> pb::UpgradeReply {
     pb::UpgradeReply { level_before: before.raw().into(), level: level.raw().into() }
 }
 

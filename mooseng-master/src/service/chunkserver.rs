@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use mooseng_erasure::Sketch;
 use mooseng_meta::{ClusterCommand, ServerPlace};
-use mooseng_protocol::convert::{id16, part};
+use mooseng_protocol::convert::{id16, replica};
 use mooseng_protocol::limits::{DISKS_MAX, TEXT_MAX};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{ChunkId, ChunkVersion, Labels, Level, Part, ServerId, Tuning};
+use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, Labels, ReplicaId, ServerId, Tuning};
 use prost::Message as _;
 
 use super::dispatch::{Action, Context, at_most, respond};
@@ -34,7 +34,7 @@ pub(super) fn register(
     at_most(it.disks.len(), DISKS_MAX, "disks")?;
     let place = place(&it)?;
     // The location cannot be stored below the format level of storage classes.
-    let place = (group.state().level() >= Level::CLASSES).then_some(place);
+    let place = (group.state().format_version() >= FormatVersion::CLASSES).then_some(place);
     let known = group.state().servers().into_iter().find(|row| row.uuid == uuid);
     if let Some(row) = known
         && row.name == it.name
@@ -69,7 +69,7 @@ pub(super) fn registered(
     server: ServerId,
 ) -> Vec<u8> {
     if let Some(server) = registry.heartbeat(server, conn, now, disks(&it.disks)) {
-        server.has_placed = group.state().level() >= Level::CLASSES;
+        server.has_placed = group.state().format_version() >= FormatVersion::CLASSES;
         server.scrubbed = scrubbed(&it.disks);
     }
     pb::RegisterServerReply { server: server.raw() }.encode_to_vec()
@@ -98,7 +98,8 @@ pub(super) fn heartbeat(
         server.record_metrics(metrics.into(), pb::ReadChunkRequest::KIND);
     }
     let want_full_report = leader && !server.reported;
-    let can_keep_more = !server.has_placed && groups.root().state().level() >= Level::CLASSES;
+    let can_keep_more =
+        !server.has_placed && groups.root().state().format_version() >= FormatVersion::CLASSES;
     let register_again = can_keep_more && groups.root().must_lead().is_ok();
     let masters = if leader { master_addresses(groups.root()) } else { Vec::new() };
     let epoch = groups.root().members().epoch;
@@ -138,10 +139,11 @@ pub(super) fn report(
         let version = ChunkVersion::from_raw(copy.version);
         let &pb::CopyStatus { in_doubt, verified, leaving, .. } = copy;
         let sketch = copy.sketch.map(|sketch| Sketch(sketch.to_le_bytes()));
-        part(copy.chunk, copy.part).map(|part| (part, Copy { version, in_doubt, verified, leaving, sketch }))
+        replica(copy.chunk, copy.part)
+            .map(|part| (part, Copy { version, in_doubt, verified, leaving, sketch }))
     };
-    let lost = it.lost.iter().map(|chunk| part(*chunk, 0));
-    let lost = lost.chain(it.lost_parts.iter().map(|lost| Part::try_from(*lost)));
+    let lost = it.lost.iter().map(|chunk| replica(*chunk, 0));
+    let lost = lost.chain(it.lost_parts.iter().map(|lost| ReplicaId::try_from(*lost)));
     let report = Report {
         full: it.full,
         last: it.last,
@@ -149,7 +151,7 @@ pub(super) fn report(
         lost: lost.collect::<Result<_, _>>()?,
     };
     let damaged = |it: &pb::DamagedReplica| {
-        part(it.chunk, it.index)
+        replica(it.chunk, it.index)
             .map(|part| (part, (ChunkVersion::from_raw(it.version), it.bad_blocks.clone())))
     };
     let damaged = it.damaged.iter().map(damaged).collect::<Result<_, _>>()?;

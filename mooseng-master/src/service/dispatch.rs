@@ -10,7 +10,7 @@ use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::rpc::{self, Rpc};
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, ChunkIndex, InodeId, Level, ServerId, SessionId, Setting};
+use mooseng_types::{CellId, ChunkIndex, FormatVersion, InodeId, ServerId, SessionId, Setting};
 use prost::Message;
 
 use super::admin::{self, balance, classes, health, rescue, servers, settings, topology, trash};
@@ -109,8 +109,8 @@ pub(super) fn rejected<T>(message: String) -> Result<T, CallError> {
 }
 
 /// Refuses a feature that needs a higher format level; the error explains how to upgrade.
-pub(super) fn require_version(state: &MetaState, needed: Level, what: &str) -> Result<(), CallError> {
-    let level = state.level();
+pub(super) fn require_version(state: &MetaState, needed: FormatVersion, what: &str) -> Result<(), CallError> {
+    let level = state.format_version();
     if level >= needed {
         return Ok(());
     }

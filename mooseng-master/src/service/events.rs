@@ -5,7 +5,7 @@ use std::time::Duration;
 use mooseng_meta::{ClusterCommand, Command, RepairCommand, Response};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, ChunkId, InodeId, Level, SessionId};
+use mooseng_types::{CellId, ChunkId, FormatVersion, InodeId, SessionId};
 
 use super::pending::Proposer;
 use super::{Service, reply};
@@ -24,7 +24,7 @@ impl Service {
                 let waits = self.invalidate_changed(group.cell(), &touched, session, now.mono);
                 // Applications have long seen a delegated operation, and its client waits for this reply before it
                 // acknowledges any invalidation. Delaying the reply could deadlock two clients.
-                let waits = if command.is_own() { Waits::default() } else { waits };
+                let waits = if command.is_delegated() { Waits::default() } else { waits };
                 self.applied(group, now, &command, &response, ticket.is_some());
                 if let Some(ticket) = ticket {
                     self.complete(group, now, ticket, (response, session, &touched.inodes), waits);
@@ -38,7 +38,7 @@ impl Service {
             Event::Installed if is_root => {
                 self.registry = Registry::of_state(group.state());
                 // The snapshot may cover the entry that raised the level.
-                self.disconnect_below(group.state().level());
+                self.disconnect_below(group.state().format_version());
             }
             Event::Flushed if is_root => self.scans.begin(group, now.mono, &mut self.out),
             Event::Installed | Event::Flushed => {}
@@ -121,7 +121,7 @@ impl Service {
             cell.sessions.known(*session, *client, now.mono);
             cell.leases.inherit(*session);
         }
-        self.leases_moved(group, command.moves_leases(), now.mono);
+        self.leases_moved(group, command.lease_changes(), now.mono);
     }
 
     /// Marks chunks whose rows changed. The servers' reports on them arrive later.
@@ -176,7 +176,7 @@ impl Service {
     }
 
     /// Disconnects the nodes that do not support this level.
-    fn disconnect_below(&mut self, level: Level) {
+    fn disconnect_below(&mut self, level: FormatVersion) {
         self.versions.take_below(level).into_iter().for_each(|conn| self.out.cut(conn));
     }
 

@@ -11,7 +11,7 @@ use mooseng_meta::{Command, MetaState};
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, FileKind, Level, SessionId};
+use mooseng_types::{CellId, FileKind, FormatVersion, SessionId};
 use prost::Message;
 
 use super::Service;
@@ -47,8 +47,9 @@ impl Service {
         now: Now,
     ) -> Access<'a> {
         let (cell, session) = (state.cell(), changes::session(session));
-        let may =
-            state.level() >= Level::LEASES && session.cell() == cell && self.may_use(from, session).is_ok();
+        let may = state.format_version() >= FormatVersion::LEASES
+            && session.cell() == cell
+            && self.may_use(from, session).is_ok();
         Access::new(&mut self.cell(cell).leases, state, may.then_some(session), now)
     }
 
@@ -64,7 +65,7 @@ impl Service {
         let mut waits = Waits::default();
         // A request of an ended session is refused. Its client may hold the file's delegation under its next session
         // until it gets this reply.
-        if state.level() < Level::DELEGATIONS
+        if state.format_version() < FormatVersion::DELEGATIONS
             || by.is_some_and(|by| state.session_has_ended(by) || state.session_lapsed_at(by).is_some())
         {
             return waits;
@@ -72,10 +73,11 @@ impl Service {
         let leases = &mut self.cell(state.cell()).leases;
         // A delegated operation was permitted by an earlier leader. Clients send such operations before they resume, so
         // they would wait for each other.
-        let awaits_inherited = leases.awaits_inherited(now.mono) && !command.is_own();
+        let awaits_inherited = leases.awaits_inherited(now.mono) && !command.is_delegated();
         let mut access = |inode| {
-            let is_new =
-                || state.getattr(inode).is_ok_and(|attr| may_be_delegated(&attr, state.level(), now));
+            let is_new = || {
+                state.getattr(inode).is_ok_and(|attr| may_be_delegated(&attr, state.format_version(), now))
+            };
             leases.check_conflict((inode, awaits_inherited && is_new()), by, now.mono, &mut waits);
         };
         command.each_object(&mut access);

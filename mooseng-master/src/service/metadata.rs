@@ -9,13 +9,14 @@ use bytes::Bytes;
 use mooseng_meta::{ClusterCommand, MetaState, Request, SessionRow};
 use mooseng_protocol::convert::id16;
 use mooseng_protocol::limits::{
-    CLIENT_NAME_MAX, CONTENTS_MAX, HELD_BACK_MAX, LISTING_MAX, LOCATE_MAX, OPEN_MAX, RELEASE_MAX, UNACKED_MAX,
+    CLIENT_NAME_MAX, CONTENTS_MAX, LISTING_MAX, LOCATE_MAX, OPEN_MAX, RELEASE_MAX, UNACKED_MAX,
+    WRITE_BACK_MAX,
 };
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::rpc::{self, Rpc};
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CHUNK_SIZE, ChunkIndex, FileKind, FileName, FsError, InodeId, Level, SessionId};
+use mooseng_types::{CHUNK_SIZE, ChunkIndex, FileKind, FileName, FormatVersion, FsError, InodeId, SessionId};
 use prost::Message;
 
 use self::changes::{ChangeRequest, copies, inode, session};
@@ -257,7 +258,7 @@ fn change(
             let session = session(it.meta.map_or(0, |meta| meta.session));
             require_version(
                 groups.of_session(session)?.state(),
-                Level::OWN_CHANGES,
+                FormatVersion::DELEGATED_OPS,
                 "reserved inode numbers",
             )?;
             ChangeRequest::new(it.meta, ClusterCommand::ReserveInodes, Context::Reserved)
@@ -304,7 +305,7 @@ fn open_session(
     group.must_take_changes()?;
     let cell = group.cell();
     let client = id16(&it.client_id, "client_id")?;
-    if !from.may_be(client) {
+    if !from.may_act_for(client) {
         return Err(CallError::Rejected {
             message: "a client must open sessions under the id of its hello".into(),
         });
@@ -361,14 +362,14 @@ fn resume_session(
     }
     service.may_use(from, id)?;
     at_most(it.open_inodes.len(), OPEN_MAX, "open_inodes")?;
-    at_most(it.delegated.len(), HELD_BACK_MAX, "delegated")?;
+    at_most(it.delegated.len(), WRITE_BACK_MAX, "delegated")?;
     let cell = service.cell(group.cell());
     cell.sessions.resumed(id, conn, now);
     cell.sessions.set_losses(id, it.recent_losses);
     if it.list_follows {
         cell.sessions.list_open(id, it.as_of, it.open_inodes.iter().map(|raw| inode(*raw)));
     }
-    let epoch = epoch_at(group.state().level(), it.read_epoch);
+    let epoch = epoch_at(group.state().format_version(), it.read_epoch);
     if !it.list_follows && cell.leases.is_new_epoch(id, epoch) {
         // The session has given up read leases under which files may be open.
         cell.sessions.mark_unconfirmed(id);

@@ -7,7 +7,7 @@ use mooseng_meta::{ChunkRow, Grant, Layout, MetaState, RESERVED_INODES, Response
 use mooseng_protocol::convert::ranges_to_wire;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{ChunkId, ChunkIndex, FsError, InodeId, Part, ServerId, SessionId};
+use mooseng_types::{ChunkId, ChunkIndex, FsError, InodeId, ReplicaId, ServerId, SessionId};
 use prost::Message as _;
 
 use super::admin::{classes, settings, topology};
@@ -68,7 +68,7 @@ pub(super) fn complete(
             let here = service.cell(cell);
             here.sessions.opened(session, client, now.mono);
             here.sessions.resumed(session, conn, now.mono);
-            let epoch = lease::epoch_at(group.state().level(), read_epoch);
+            let epoch = lease::epoch_at(group.state().format_version(), read_epoch);
             here.leases.opened(session, epoch, now.mono);
             let reply = metadata::session_reply(&service.config, group.state(), session);
             let read_lease_ms = (epoch > 0).then_some(lease::TERM.as_millis() as u32);
@@ -179,12 +179,12 @@ fn grant_reply(
         // request.
         None if row.is_none() => (Bytes::new(), registry.in_order(&grant.servers), Vec::new()),
         None => (
-            tokens.for_writing(now, session, &grant, Part::whole(grant.chunk)),
+            tokens.for_writing(now, session, &grant, ReplicaId::full_copy(grant.chunk)),
             registry.addresses(grant.chunk, &grant.servers, now.mono),
             Vec::new(),
         ),
         Some(code) => {
-            let parts = (1..=code.parts()).filter_map(|index| Part::new(grant.chunk, index));
+            let parts = (1..=code.shards()).filter_map(|index| ReplicaId::new(grant.chunk, index));
             let to_write = parts.map(|part| tokens.for_writing(now, session, &grant, part)).collect();
             let to_read = tokens.for_reading(now, session, grant.chunk, grant.base_version);
             (to_read, registry.in_order(&grant.servers), to_write)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_meta::{
-    Checked, FormatError, Names, StoreView, Trashed, check_view, names_in_view, trash_in_view,
+    CheckReport, FormatError, Names, StoreView, TrashEntry, check_view, names_in_view, trash_in_view,
 };
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::pb;
@@ -43,11 +43,11 @@ pub enum Scan {
 #[derive(Debug)]
 pub enum ScanResult {
     /// The result of a check.
-    Checked(Checked),
+    Checked(CheckReport),
     /// Names of objects.
     Names(Vec<Names>),
     /// Deleted objects.
-    Trash(Vec<Trashed>),
+    Trash(Vec<TrashEntry>),
 }
 
 impl Scan {
@@ -153,7 +153,7 @@ impl Scans {
     }
 }
 
-fn checked(found: &Checked) -> pb::CheckReply {
+fn checked(found: &CheckReport) -> pb::CheckReply {
     let mut violations: Vec<String> =
         found.violations.iter().take(VIOLATIONS_MAX).map(ToString::to_string).collect();
     if found.violations.len() > VIOLATIONS_MAX {
@@ -178,14 +178,14 @@ fn named(names: &[Names]) -> pb::FindNamesReply {
     pb::FindNamesReply { objects: fitting.map(object).collect() }
 }
 
-fn listed(trashed: &[Trashed]) -> pb::ListTrashReply {
+fn listed(trashed: &[TrashEntry]) -> pb::ListTrashReply {
     let mut bytes = 0;
     let fitting = trashed.iter().take(TRASHED_MAX).take_while(|it| {
         let fits = bytes < PATHS_BYTES;
         bytes += it.path.len();
         fits
     });
-    let object = |it: &Trashed| pb::TrashedObject {
+    let object = |it: &TrashEntry| pb::TrashedObject {
         inode: it.attr.inode.raw(),
         kind: it.attr.kind.raw().into(),
         length: if it.attr.kind == FileKind::File { it.attr.size } else { 0 },

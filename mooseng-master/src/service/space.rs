@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use mooseng_meta::{ChunkRow, MetaState, ServerMode};
 use mooseng_types::{
-    CHUNK_SIZE, ChunkId, ClassId, ClassState, Goal, InodeId, Level, Part, ServerId, SessionId, StorageClass,
+    CHUNK_SIZE, ChunkId, ClassId, ClassState, FormatVersion, Goal, InodeId, ReplicaId, ServerId, SessionId,
+    StorageClass,
 };
 
 use super::Service;
@@ -86,7 +87,7 @@ impl Service {
         let Ok(class) = state.class_of(object) else { return false };
         let has_space = self.has_space(state, class, now);
         // Clients of earlier releases do not support reservations, and treat every delegation as one.
-        let all_know = state.level() >= Level::RECLAIM;
+        let all_know = state.format_version() >= FormatVersion::RECLAIM;
         self.cell(state.cell()).reservations.may_delegate(session, class, has_space, now)
             && (all_know || self.registry.has_ample_space(now))
     }
@@ -129,7 +130,7 @@ impl Service {
         let counts =
             |id, server: &KnownServer| server.mode != ServerMode::Draining && !self.is_gone(state, id);
         let fitting = self.placeable(class.as_ref(), |id, server| {
-            let has_copy = server.copies.contains_key(&Part::whole(chunk));
+            let has_copy = server.copies.contains_key(&ReplicaId::full_copy(chunk));
             counts(id, server) && (has_copy || !server.is_up(now) || server.space_for_copies() >= length)
         });
         fitting >= self.placeable(class.as_ref(), counts)

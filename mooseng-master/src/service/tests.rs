@@ -12,8 +12,8 @@ use mooseng_meta::{BATCH_MAX, ClusterCommand, Entry, MetaState};
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::batch_change::Change as Item;
 use mooseng_protocol::status::CallError;
-use mooseng_types::level::SUPPORTED;
-use mooseng_types::{CellId, ChunkId, FsError, InodeId, Level, Levels, ServerId, TimeNs};
+use mooseng_types::format_version::SUPPORTED;
+use mooseng_types::{CellId, ChunkId, FormatVersion, FormatVersions, FsError, InodeId, ServerId, TimeNs};
 
 use crate::core::Effect;
 use crate::core::testing::{Leader, core, framed};
@@ -133,18 +133,18 @@ fn removed_leader_stops_claiming_leadership() {
 #[test]
 fn snapshot_install_disconnects_outdated_node() {
     let mut core = core(config(1), Recovered::default());
-    let old = Levels::new(Level::FIRST, Level::FIRST).unwrap();
+    let old = FormatVersions::new(FormatVersion::FIRST, FormatVersion::FIRST).unwrap();
     core.welcome(framed(5), &pb::Hello::new(pb::Role::Client, "old", None, old)).unwrap();
     core.welcome(framed(6), &pb::Hello::new(pb::Role::Client, "new", None, SUPPORTED)).unwrap();
     let (_, store) = snapshot(41, 3);
     let (message, _) = snapshot(42, 3);
     let mut state = MetaState::open(Arc::clone(&store), CellId::ROOT).unwrap();
-    let command = ClusterCommand::RaiseLevel { level: Level::IDENTITY }.into();
+    let command = ClusterCommand::RaiseLevel { level: FormatVersion::IDENTITY }.into();
     state.apply(42, &Entry { stamp: NOW.wall, request: None, command });
     store.write(&state.freeze().unwrap());
     core.snapshot_received(NOW, CellId::ROOT, message, store);
     core.end_turn(NOW);
-    assert_eq!(core.state().level(), Level::IDENTITY);
+    assert_eq!(core.state().format_version(), FormatVersion::IDENTITY);
     let cut = |effect| match effect {
         Effect::Desk(service::Effect::Cut(conn)) => Some(conn),
         _ => None,
@@ -208,7 +208,7 @@ fn invalid_batch_is_refused_before_proposal() {
     assert!(leader.call(1, &empty).is_err());
     assert!(leader.call(1, &batch(session, 1, &["a"; BATCH_MAX], "a")).is_err());
     assert_eq!(leader.core.state().applied_index(), before);
-    let old = Levels::new(Level::FIRST, Level::FIRST).unwrap();
+    let old = FormatVersions::new(FormatVersion::FIRST, FormatVersion::FIRST).unwrap();
     let mut leader = Leader::bootstrapped_by(old);
     let session = leader.open(1);
     let before = leader.core.state().applied_index();

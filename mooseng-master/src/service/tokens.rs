@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mooseng_meta::Grant;
 use mooseng_protocol::token::{Token, TokenKey};
-use mooseng_types::{ChunkId, ChunkVersion, Part, SessionId};
+use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, SessionId};
 
 use crate::group::Now;
 
@@ -30,7 +30,7 @@ impl Tokens {
         version: ChunkVersion,
     ) -> Bytes {
         self.sign(&Token {
-            part: Part::whole(chunk),
+            part: ReplicaId::full_copy(chunk),
             base_version: version,
             version,
             read: true,
@@ -42,7 +42,13 @@ impl Tokens {
     }
 
     /// Returns a token for a session to write the granted full copy or shard.
-    pub(super) fn for_writing(&self, now: Now, session: SessionId, grant: &Grant, replica: Part) -> Bytes {
+    pub(super) fn for_writing(
+        &self,
+        now: Now,
+        session: SessionId,
+        grant: &Grant,
+        replica: ReplicaId,
+    ) -> Bytes {
         self.sign(&Token {
             part: replica,
             base_version: grant.base_version,
@@ -57,7 +63,7 @@ impl Tokens {
     }
 
     /// Returns a token for a chunkserver to create a shard on another one.
-    pub(super) fn for_delivering(&self, now: Now, replica: Part, version: ChunkVersion) -> Bytes {
+    pub(super) fn for_delivering(&self, now: Now, replica: ReplicaId, version: ChunkVersion) -> Bytes {
         self.sign(&Token {
             part: replica,
             base_version: version,

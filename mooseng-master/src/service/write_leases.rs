@@ -5,7 +5,7 @@ mod recall;
 
 use std::time::Duration;
 
-use mooseng_meta::{LeaseInTheWay, MetaState, MovesLeases};
+use mooseng_meta::{LeaseChanges, LeaseConflict, MetaState};
 use mooseng_protocol::status::CallError;
 use mooseng_types::{FsError, InodeId};
 
@@ -19,8 +19,8 @@ const RECHECK_EVERY: Duration = Duration::from_millis(250);
 impl Service {
     /// Handles an applied entry. Of the requests that wait for a lease on the same file, proposes the first unblocked
     /// one; the others wait for its outcome.
-    pub(super) fn leases_moved(&mut self, group: &mut Group, moved: MovesLeases, now: Duration) {
-        if moved == MovesLeases::None {
+    pub(super) fn leases_moved(&mut self, group: &mut Group, moved: LeaseChanges, now: Duration) {
+        if moved == LeaseChanges::None {
             return;
         }
         self.end_recalls(group, moved);
@@ -28,7 +28,7 @@ impl Service {
         let mut proposed: Vec<InodeId> = Vec::new();
         for mut waiting in std::mem::take(&mut self.cell(cell).parked.requests) {
             let inode = waiting.lease.inode;
-            let touched = moved == MovesLeases::Any || moved == MovesLeases::Of(inode);
+            let touched = moved == LeaseChanges::Any || moved == LeaseChanges::Of(inode);
             if !touched || proposed.contains(&inode) || is_held(group.state(), waiting.lease) {
                 self.cell(cell).parked.requests.push(waiting);
                 continue;
@@ -67,7 +67,7 @@ impl Service {
             return;
         }
         // A proposal that was refused, or could not be made, has not woken the other waiters.
-        self.leases_moved(group, MovesLeases::Any, now);
+        self.leases_moved(group, LeaseChanges::Any, now);
         let requests = &self.cell(group.cell()).parked.requests;
         let mut leases: Vec<_> = requests.iter().map(|it| it.lease).collect();
         leases.sort_unstable_by_key(|lease| (lease.inode, lease.index));
@@ -78,7 +78,7 @@ impl Service {
     }
 
     /// Whether a request waits for a full patch to be merged into full copies for which there is no space.
-    pub(super) fn cannot_merge_patch(&self, state: &MetaState, lease: LeaseInTheWay, now: Duration) -> bool {
+    pub(super) fn cannot_merge_patch(&self, state: &MetaState, lease: LeaseConflict, now: Duration) -> bool {
         let found = state.locate(lease.inode, lease.index, 1).unwrap_or_default();
         let found = found.first().filter(|_| lease.holder == NO_SESSION);
         found.is_some_and(|(_, chunk, row)| {
@@ -88,7 +88,7 @@ impl Service {
     }
 
     /// Recalls the lease that blocks a request, or has the erasure-coded chunk decoded into full copies.
-    pub(super) fn recall_blocking(&mut self, state: &MetaState, lease: LeaseInTheWay, now: Duration) {
+    pub(super) fn recall_blocking(&mut self, state: &MetaState, lease: LeaseConflict, now: Duration) {
         if lease.holder != NO_SESSION {
             return self.recall(state, lease.inode, lease.index, now);
         }

@@ -1,8 +1,8 @@
 //! Snapshot receiver: validates incoming rows, writes them to a new store and verifies the result.
 
 use bytes::Bytes;
-use mooseng_meta::{Landmark, Membership, landmark};
-use mooseng_types::Levels;
+use mooseng_meta::{Membership, StoreProperty, store_property};
+use mooseng_types::FormatVersions;
 
 use super::rows_hash::RowsHash;
 use super::{Ending, Flaw, KEY_MAX, SnapshotError, SnapshotSink, VALUE_MAX};
@@ -14,7 +14,7 @@ pub struct SnapshotReceiver<S> {
     index: u64,
     term: u64,
     sink: S,
-    levels: Levels,
+    levels: FormatVersions,
     rows: u64,
     bytes: u64,
     hash: RowsHash,
@@ -52,7 +52,7 @@ impl<S> std::fmt::Debug for SnapshotReceiver<S> {
 
 impl<S: SnapshotSink> SnapshotReceiver<S> {
     /// Starts receiving into the empty `sink`, for a master that supports `levels`.
-    pub fn begin(message: Message, sink: S, levels: Levels) -> Result<Self, SnapshotError> {
+    pub fn begin(message: Message, sink: S, levels: FormatVersions) -> Result<Self, SnapshotError> {
         let refused = SnapshotError::Refused { row: 0, flaw: Flaw::NoSnapshot };
         let (index, term) = match &message.snapshot {
             Some(snapshot) if snapshot.index > 0 && snapshot.term > 0 => (snapshot.index, snapshot.term),
@@ -115,14 +115,14 @@ impl<S: SnapshotSink> SnapshotReceiver<S> {
         if *key <= self.last {
             return Err(Flaw::Order);
         }
-        match landmark(key, value)? {
-            Some(Landmark::Base { .. }) => return Err(Flaw::HasBase),
-            Some(Landmark::Level(level)) if !self.levels.has(level) => {
+        match store_property(key, value)? {
+            Some(StoreProperty::Base { .. }) => return Err(Flaw::HasBase),
+            Some(StoreProperty::Level(level)) if !self.levels.has(level) => {
                 return Err(Flaw::Level { level, levels: self.levels });
             }
-            Some(Landmark::Format) => self.format_seen = true,
-            Some(Landmark::AppliedIndex(index)) => self.applied_index = Some(index),
-            Some(Landmark::Membership(membership)) => self.membership = Some(membership),
+            Some(StoreProperty::Format) => self.format_seen = true,
+            Some(StoreProperty::AppliedIndex(index)) => self.applied_index = Some(index),
+            Some(StoreProperty::Membership(membership)) => self.membership = Some(membership),
             _ => {}
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! Snapshot sender: splits a view of the leader's store into frames.
 
 use bytes::Bytes;
-use mooseng_meta::{BASE, Landmark, StoreView, landmark};
+use mooseng_meta::{BASE, StoreProperty, StoreView, store_property};
 use mooseng_types::CellId;
 
 use super::rows_hash::RowsHash;
@@ -72,9 +72,9 @@ fn check(view: &dyn StoreView, message: &Message) -> Result<(), Flaw> {
     // The few rows that describe the store have the key prefix `m`.
     let mut outcome: Result<(), Flaw> = Ok(());
     view.scan(&BASE[..1], &mut |key, value| {
-        match landmark(key, value) {
-            Ok(Some(Landmark::AppliedIndex(index))) => found = Some(index),
-            Ok(Some(Landmark::Membership(_))) => group = true,
+        match store_property(key, value) {
+            Ok(Some(StoreProperty::AppliedIndex(index))) => found = Some(index),
+            Ok(Some(StoreProperty::Membership(_))) => group = true,
             Ok(_) => {}
             Err(error) => outcome = Err(error.into()),
         }

@@ -21,7 +21,7 @@ pub(crate) fn group() -> Membership {
 pub(crate) fn store(rows: &Rows) -> Arc<MemoryStore> {
     let store = Arc::new(MemoryStore::new());
     let mut state = MetaState::open(Arc::<MemoryStore>::clone(&store), CellId::ROOT).unwrap();
-    state.found(69, 1, group());
+    state.bootstrap(69, 1, group());
     state.skip(70);
     let mut batch = Batch::clone(&state.freeze().unwrap());
     batch.rows.extend(rows.iter().map(|(key, value)| (key.clone(), Some(value.clone()))));

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use mooseng_meta::{BASE, Batch, MetaState, MetaStore, StoreView, applied_index_of};
-use mooseng_types::level::SUPPORTED;
-use mooseng_types::{CellId, Level};
+use mooseng_types::format_version::SUPPORTED;
+use mooseng_types::{CellId, FormatVersion};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -169,7 +169,7 @@ fn malformed_frames_are_rejected() {
     assert_eq!(flaw(with(row(b"mb", vec![1, 1, 1]))), Flaw::HasBase);
     assert_eq!(flaw(with(row(b"mf", vec![1, 2]))), Flaw::Landmark(CodecError::Format(2)));
     assert_eq!(flaw(with(row(b"mm", vec![]))), Flaw::Landmark(CodecError::Truncated));
-    let level = Level::from_raw(SUPPORTED.highest().raw() + 1);
+    let level = FormatVersion::from_raw(SUPPORTED.highest().raw() + 1);
     assert_eq!(flaw(with(row(b"ml", vec![1, level.raw() as u8]))), Flaw::Level { level, levels: SUPPORTED });
     let mut empty = frames.clone();
     empty.insert(1, SnapshotFrame::Rows(Vec::new()));

@@ -89,7 +89,7 @@ mod tests {
     use mooseng_meta::MetaStore as _;
     use mooseng_protocol::frame::{FLAG_REPLY, Frame, Header};
     use mooseng_protocol::transport::Socket;
-    use mooseng_types::level::SUPPORTED;
+    use mooseng_types::format_version::SUPPORTED;
 
     use super::*;
     use crate::snapshot::testing::{Rows, all_rows, message, store};

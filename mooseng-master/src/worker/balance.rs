@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use mooseng_types::{ChunkId, Part, ServerId, Tuning};
+use mooseng_types::{ChunkId, ReplicaId, ServerId, Tuning};
 
 use super::{Round, Worker};
 use crate::repair::{ChunkState, Fills, Transfer, assess, assess_shards, is_no_worse, is_shard_no_worse};
@@ -26,7 +26,7 @@ pub(super) struct Balance {
     /// The settings of the last round, kept so that a change takes effect immediately.
     tuning: Tuning,
     /// The server being scanned and the last copy examined.
-    at: Option<(ServerId, Option<Part>)>,
+    at: Option<(ServerId, Option<ReplicaId>)>,
 }
 
 impl Balance {
@@ -98,7 +98,7 @@ fn end_transfers(round: &mut Round<'_>) {
     let is_over = |(chunk, transfer): (&ChunkId, &Transfer)| {
         let row = state.chunk(*chunk).filter(|row| row.lease.is_none());
         let is_over = row.is_none_or(|row| {
-            let has: Vec<ServerId> = row.layout.parts(*chunk).map(|(server, _)| server).collect();
+            let has: Vec<ServerId> = row.layout.replicas(*chunk).map(|(server, _)| server).collect();
             let wanted = || {
                 state.goal_for(&row, round.wall).map_or(1, |(goal, _)| goal.while_written().copies().len())
             };
@@ -150,7 +150,7 @@ fn target(
             let listed: Vec<ServerId> = view.listed.iter().map(|(server, _)| *server).collect();
             let index = u8::try_from(listed.iter().position(|server| *server == from)? + 1).ok()?;
             let goal = round.state().goal_for(&row, round.wall)?.0;
-            let bytes = code.part_length(index, round.state().copy_length(&row));
+            let bytes = code.shard_length(index, round.state().copy_length(&row));
             let suits = |to| {
                 !listed.contains(&to)
                     && has_space(to)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mooseng_meta::RepairCommand;
-use mooseng_types::{ChunkId, Part, ServerId};
+use mooseng_types::{ChunkId, ReplicaId, ServerId};
 
 use super::{RESEND_EVERY, Round, ServerCommand, Worker};
 
@@ -35,7 +35,7 @@ impl Worker for DeleteDeadChunks {
         let dead = round.state().dead_chunks(ChunkId::from_raw(self.from), DEAD_MAX);
         self.from = if dead.len() < DEAD_MAX { 0 } else { dead.last().map_or(0, |dead| dead.0.raw() + 1) };
         let (mut deleted, mut deleted_replicas) = (Vec::new(), Vec::new());
-        let mut server_commands: Vec<(ServerId, Vec<Part>)> = Vec::new();
+        let mut server_commands: Vec<(ServerId, Vec<ReplicaId>)> = Vec::new();
         for (chunk, replicas) in dead {
             let mut left = 0;
             for &(id, replica) in &replicas {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mooseng_meta::ClusterCommand;
-use mooseng_types::Level;
+use mooseng_types::FormatVersion;
 
 use super::{Round, Worker};
 
@@ -19,7 +19,7 @@ impl Worker for ExpireSessions {
     }
 
     fn work(&mut self, round: &mut Round<'_>) {
-        let can_lapse = round.state().level() >= Level::RECLAIM;
+        let can_lapse = round.state().format_version() >= FormatVersion::RECLAIM;
         let reclaim = if can_lapse { round.limits.tuning.session_reclaim } else { Duration::ZERO };
         for session in round.sessions.expired(round.now, self.timeout, reclaim) {
             tracing::info!(%session, "closing an expired session");

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mooseng_meta::{RepairCommand, ServerMode};
-use mooseng_types::{ChunkId, ChunkVersion, ClassId, Level, Part, ServerId, StorageClass};
+use mooseng_types::{ChunkId, ChunkVersion, ClassId, FormatVersion, ReplicaId, ServerId, StorageClass};
 
 use self::cluster_view::RoundView;
 use super::{Fetch, Patch, Round, ServerCommand, Source, Worker};
@@ -111,7 +111,7 @@ impl Heal {
             Sweep::Server(server, after) => {
                 // The server-to-chunk index supplies the copies that a server should have but has not reported.
                 let mut replicas = round.registry.replicas_of(server, after, EXAMINED_MAX);
-                match round.state().held_by(server, after, EXAMINED_MAX) {
+                match round.state().replicas_on(server, after, EXAMINED_MAX) {
                     Some(held) => replicas.extend(held),
                     // Without the index, only the chunk rows show what the server should have.
                     None if after.is_none() => round.ledger.sweep_rows(),
@@ -259,7 +259,7 @@ impl Heal {
         }
         let mut server_commands = CommandBatches::default();
         for (chunk, job) in plan.jobs {
-            let (replica, replica_at) = (Part::whole(chunk), |index| Part::new(chunk, index));
+            let (replica, replica_at) = (ReplicaId::full_copy(chunk), |index| ReplicaId::new(chunk, index));
             match job {
                 Job::Add { server, version } => {
                     round.propose(RepairCommand::AddReplica { chunk, version, server });
@@ -321,8 +321,8 @@ impl Heal {
 /// Batches commands of the same kind for each server.
 #[derive(Default)]
 struct CommandBatches {
-    verify: BTreeMap<ServerId, Vec<Part>>,
-    quarantine: BTreeMap<(ServerId, u64), Vec<(Part, ChunkVersion)>>,
+    verify: BTreeMap<ServerId, Vec<ReplicaId>>,
+    quarantine: BTreeMap<(ServerId, u64), Vec<(ReplicaId, ChunkVersion)>>,
 }
 
 impl CommandBatches {
@@ -387,7 +387,7 @@ fn source(
             None => {
                 let shards = shards.iter().filter_map(|(server, index)| Some((address(*server)?, *index)));
                 let patch = if index == 0 { patch(round, chunk) } else { None };
-                let other = |&(index, server)| Some((address(server)?, Part::new(chunk, index)?));
+                let other = |&(index, server)| Some((address(server)?, ReplicaId::new(chunk, index)?));
                 let others = others.iter().filter_map(other).collect();
                 Source::Shards {
                     shards: shards.take(code.data().into()).collect(),
@@ -435,14 +435,14 @@ fn next_step(
     // Masters of an earlier release cannot decode these entries.
     let is_known = |step: &Step| {
         let settles = matches!(step, Step::BeginReconcile { .. } | Step::EndReconcile { .. });
-        !settles || round.state().level() >= Level::CLASSES
+        !settles || round.state().format_version() >= FormatVersion::CLASSES
     };
     let next = next.flatten().filter(|(_, step)| is_known(step) && is_in_time(step));
     let is_committed = tally.is_some();
     (
         tally,
         match shards {
-            Some(shards) if is_committed && round.state().level() >= Level::CODES => {
+            Some(shards) if is_committed && round.state().format_version() >= FormatVersion::CODES => {
                 next_encoding_step(shards, next)
             }
             _ => next,

@@ -9,8 +9,8 @@ use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
-use mooseng_types::level::SUPPORTED;
-use mooseng_types::{ChunkId, Level, Levels, Part, ServerId};
+use mooseng_types::format_version::SUPPORTED;
+use mooseng_types::{ChunkId, FormatVersion, FormatVersions, ReplicaId, ServerId};
 use prost::Message as _;
 
 use crate::core::MasterCore;
@@ -147,7 +147,7 @@ fn dead_chunk_is_dropped_after_all_deletions() {
 
 #[test]
 fn upgrade_builds_server_to_chunk_index() {
-    let old = Levels::new(Level::FIRST, Level::FIRST).unwrap();
+    let old = FormatVersions::new(FormatVersion::FIRST, FormatVersion::FIRST).unwrap();
     let (mut leader, _, grant) = with_a_chunk_of(Leader::bootstrapped_by(old));
     leader.core.groups.root_mut().upgrade(SUPPORTED);
     // The store already holds one more chunk than a round indexes.
@@ -159,14 +159,14 @@ fn upgrade_builds_server_to_chunk_index() {
     leader.core.state().store().write(&Batch { applied_index: 0, rows });
     pass(&mut leader, Duration::from_secs(1));
     assert_eq!(leader.core.state().next_to_index(), None, "not at this level");
-    let command = ClusterCommand::RaiseLevel { level: Level::IDENTITY }.into();
+    let command = ClusterCommand::RaiseLevel { level: FormatVersion::IDENTITY }.into();
     let proposal = Proposal { request: None, command, ticket: Ticket(u64::MAX) };
     leader.core.groups.root_mut().enqueue(proposal);
     pass(&mut leader, Duration::from_secs(1));
     let state = leader.core.state();
     assert!(state.is_indexed());
-    let held = |server| state.held_by(ServerId::from_raw(server), None, usize::MAX).unwrap();
-    assert_eq!(held(1), [Part::whole(ChunkId::from_raw(grant.chunk))]);
+    let held = |server| state.replicas_on(ServerId::from_raw(server), None, usize::MAX).unwrap();
+    assert_eq!(held(1), [ReplicaId::full_copy(ChunkId::from_raw(grant.chunk))]);
     assert_eq!(held(2).len(), 1 + INDEX_MAX as usize);
     let index = state.applied_index();
     pass(&mut leader, Duration::from_secs(1));

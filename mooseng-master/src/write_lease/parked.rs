@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use mooseng_meta::{ChunkRow, Command, ContentCommand, LeaseInTheWay, MetaState};
-use mooseng_types::{ChunkId, Level, SessionId};
+use mooseng_meta::{ChunkRow, Command, ContentCommand, LeaseConflict, MetaState};
+use mooseng_types::{ChunkId, FormatVersion, SessionId};
 
 use crate::group::{Proposal, Ticket};
 use crate::repair::Quiescer;
@@ -28,7 +28,7 @@ pub(crate) struct Parked {
 #[derive(Debug)]
 pub(crate) struct Waiting {
     pub(crate) proposal: Proposal,
-    pub(crate) lease: LeaseInTheWay,
+    pub(crate) lease: LeaseConflict,
     pub(crate) until: Duration,
 }
 
@@ -38,7 +38,7 @@ impl Parked {
     pub(crate) fn park(
         &mut self,
         proposal: Proposal,
-        lease: LeaseInTheWay,
+        lease: LeaseConflict,
         now: Duration,
         deadline: Duration,
     ) -> bool {
@@ -67,38 +67,40 @@ pub(crate) fn blocking_lease(
     state: &MetaState,
     quiescer: &Quiescer,
     proposal: &Proposal,
-) -> Option<LeaseInTheWay> {
+) -> Option<LeaseConflict> {
     let id = proposal.request?.id;
     if !state.session_is_active(id.session) || state.stored_response(id).is_some() {
         return None;
     }
-    state.lease_in_the_way(&proposal.command).or_else(|| blocking_chunk(state, quiescer, &proposal.command))
+    state.lease_conflict(&proposal.command).or_else(|| blocking_chunk(state, quiescer, &proposal.command))
 }
 
 /// Blocks new writers of a chunk that is being quiesced; the current writer may continue until its lease is recalled. A
 /// chunk whose patch is full is first decoded into full copies, as is any erasure-coded chunk in a cluster without
 /// patch support.
-fn blocking_chunk(state: &MetaState, quiescer: &Quiescer, command: &Command) -> Option<LeaseInTheWay> {
+fn blocking_chunk(state: &MetaState, quiescer: &Quiescer, command: &Command) -> Option<LeaseConflict> {
     let Command::Content(
         ContentCommand::GrantWrite { inode, index, .. } | ContentCommand::GrantParts { inode, index, .. },
     ) = *command
     else {
         return None;
     };
-    if !quiescer.is_holding() && state.level() < Level::CODES {
+    if !quiescer.is_holding() && state.format_version() < FormatVersion::CODES {
         return None;
     }
     let found = state.locate(inode, index, 1).ok()?;
     let (_, chunk, row) = found.first().filter(|(at, ..)| *at == index)?;
     let is_held =
         row.lease.is_none() && (chunk_to_decode(state, *chunk, row).is_some() || quiescer.is_held(*chunk));
-    is_held.then_some(LeaseInTheWay { inode, index, holder: NO_SESSION })
+    is_held.then_some(LeaseConflict { inode, index, holder: NO_SESSION })
 }
 
 /// Returns the erasure-coded chunk that must be decoded into full copies before a file's chunk can be written again.
 pub(crate) fn chunk_to_decode(state: &MetaState, chunk: ChunkId, row: &ChunkRow) -> Option<ChunkId> {
     match &row.below {
         Some(below) => row.is_full().then_some(below.chunk),
-        None => (row.layout.code().is_some() && state.level() < Level::PATCHES).then_some(chunk),
+        None => {
+            (row.layout.code().is_some() && state.format_version() < FormatVersion::PATCHES).then_some(chunk)
+        }
     }
 }

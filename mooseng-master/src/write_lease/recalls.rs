@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mooseng_meta::{LeaseInTheWay, MetaState, MovesLeases};
+use mooseng_meta::{LeaseChanges, LeaseConflict, MetaState};
 use mooseng_protocol::recall::{Recall, Recalled};
 use mooseng_types::SessionId;
 
@@ -102,8 +102,8 @@ impl Recalls {
     }
 
     /// Ends the recalls of leases that are no longer held.
-    pub(crate) fn moved(&mut self, moved: MovesLeases, is_held: impl Fn(Recalled, SessionId) -> bool) {
-        let touches = |inode| moved == MovesLeases::Any || moved == MovesLeases::Of(inode);
+    pub(crate) fn moved(&mut self, moved: LeaseChanges, is_held: impl Fn(Recalled, SessionId) -> bool) {
+        let touches = |inode| moved == LeaseChanges::Any || moved == LeaseChanges::Of(inode);
         self.out.retain(|what, out| !touches(what.inode()) || is_held(*what, out.holder));
     }
 
@@ -126,7 +126,7 @@ impl Recalls {
 
 /// Whether a lease is unchanged. This reads one row, whereas checking a truncation would read all rows past the new
 /// end.
-pub(crate) fn is_held(state: &MetaState, lease: LeaseInTheWay) -> bool {
+pub(crate) fn is_held(state: &MetaState, lease: LeaseConflict) -> bool {
     let found = state.locate(lease.inode, lease.index, 1).unwrap_or_default();
     found.iter().any(|(_, _, row)| row.lease == Some(lease.holder))
 }

@@ -18,7 +18,7 @@ use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::FrameStream;
 use mooseng_types::ClusterId;
-use mooseng_types::level::SUPPORTED;
+use mooseng_types::format_version::SUPPORTED;
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([3; 16]);
 const CLUSTER_KEY: [u8; 32] = [7; 32];
@@ -176,7 +176,7 @@ pub(crate) fn hello(role: Role) -> pb::Hello {
 
 /// Returns a caller that sends `hello` and has its role's key.
 pub(crate) fn saying(hello: pb::Hello) -> Caller {
-    let role = Role::said(hello.role()).unwrap();
+    let role = Role::from_wire(hello.role()).unwrap();
     Caller::new(hello, Keyring::derive(&CLUSTER_KEY).of(role).clone(), mooseng_env::nonce)
 }
 

@@ -6,11 +6,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use mooseng_env::{Clock as _, SystemClock};
-use mooseng_protocol::door::Snapshot;
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::admin_client::AdminClient;
 use mooseng_protocol::pb::metadata_client::MetadataClient;
 use mooseng_protocol::rpc::Rpc as _;
+use mooseng_protocol::rpc_metrics::Snapshot;
 use mooseng_types::FileKind;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -116,7 +116,7 @@ async fn works(master: &Master) {
     let status = status.into_inner();
     assert_eq!(status.masters[0].role, "leader");
     let metrics = Snapshot::from(status.door.unwrap());
-    let passed = |kind| metrics.of(kind).map(|row| (row.requests, row.refused, row.under_way()));
+    let passed = |kind| metrics.of(kind).map(|row| (row.requests, row.refused, row.in_flight()));
     assert_eq!(passed(pb::CreateRequest::KIND), Some((3, 1, 0)));
     assert_eq!(passed(pb::LookupRequest::KIND), Some((2, 1, 0)));
     // The facade is unauthenticated, so callers have only the client role.

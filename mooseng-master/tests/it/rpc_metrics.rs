@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use mooseng_protocol::door::{Requests, Snapshot};
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Role};
 use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::rpc_metrics::{RequestStats, Snapshot};
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::FrameStream;
 use mooseng_types::{FileKind, FsError};
@@ -21,7 +21,7 @@ fn metrics(status: pb::ClusterStatusReply) -> Snapshot {
     status.door.unwrap().into()
 }
 
-fn passed<R: Rpc>(client: &mut Client) -> Requests {
+fn passed<R: Rpc>(client: &mut Client) -> RequestStats {
     let metrics = metrics(client.call(&pb::ClusterStatusRequest {}).unwrap());
     metrics.of(R::KIND).cloned().unwrap_or_default()
 }
@@ -33,8 +33,8 @@ fn connect(cluster: &TestCluster, id: u8) -> FrameStream {
 }
 
 /// Returns the counts of one request kind: received, refused, failed, lost, in flight.
-fn counts(row: &Requests) -> [u64; 5] {
-    [row.requests, row.refused, row.failed, row.lost, row.under_way()]
+fn counts(row: &RequestStats) -> [u64; 5] {
+    [row.requests, row.refused, row.failed, row.lost, row.in_flight()]
 }
 
 #[test]
@@ -116,6 +116,6 @@ fn waiting_request_is_timed_or_counted_lost() {
         Err(error) => panic!("{error}"),
     }
     let row = passed::<pb::GrantWriteRequest>(&mut client);
-    assert_eq!((row.requests, row.lost, row.under_way()), (3, 1, 0));
+    assert_eq!((row.requests, row.lost, row.in_flight()), (3, 1, 0));
     assert!(row.refused == 1 || u128::from(row.max_us) >= waited.as_micros(), "{row:?} {waited:?}");
 }

@@ -18,7 +18,7 @@ const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
 
 fn token() -> Token {
     Token {
-        part: ReplicaId::whole(ChunkId::from_raw(1)),
+        part: ReplicaId::full_copy(ChunkId::from_raw(1)),
         base_version: ChunkVersion::from_raw(1),
         version: ChunkVersion::from_raw(1),
         read: true,
@@ -91,7 +91,7 @@ fn file_bytes_are_held_until_next_request_or_tcp_ack() {
     }
     assert!(sent.elapsed() >= CONSUMED_AFTER);
     let passed = &rpc_metrics.snapshot().requests[0];
-    assert_eq!((passed.requests, passed.under_way(), passed.errors()), (2, 0, 0));
+    assert_eq!((passed.requests, passed.in_flight(), passed.errors()), (2, 0, 0));
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn request_is_counted_once_on_reply_or_disconnect() {
     let outbox = Outbox::new(writer, Arc::clone(&rpc_metrics), clock, clients);
     let counts = || {
         let row = &rpc_metrics.snapshot().requests[0];
-        (row.requests, row.refused, row.failed, row.lost, row.under_way())
+        (row.requests, row.refused, row.failed, row.lost, row.in_flight())
     };
     let begin = || outbox.begin_request(Header { kind: pb::SyncChunkRequest::KIND, ..Header::default() });
     let (done, failed, late) = (begin(), begin(), begin());

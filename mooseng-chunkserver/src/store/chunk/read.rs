@@ -61,7 +61,7 @@ impl ReadRequest {
         if have < need {
             return Err(StoreError::Stale { part: replica, have, need });
         }
-        if have > need && need.raw() > 0 && !replica.is_whole() {
+        if have > need && need.raw() > 0 && !replica.is_full_copy() {
             return Err(StoreError::OtherLayout { part: replica, have, need });
         }
         Ok(())
@@ -278,7 +278,7 @@ impl Chunk {
     fn is_read_past_cache(&self, plan: &Plan, now: Duration) -> bool {
         let (start, end) = plan.aligned;
         let length = end - start;
-        let is_long = CacheBypass::is_for(length, plan.replica.is_whole()) || end >= plan.copy_length;
+        let is_long = CacheBypass::applies_to(length, plan.replica.is_full_copy()) || end >= plan.copy_length;
         if !is_long || plan.file.is_cached(start, length) {
             return false;
         }

@@ -131,7 +131,12 @@ impl Damaged {
     }
 
     /// Moves a copy's remaining files here. With `is_old`, they do not mark the copy as broken.
-    pub(in crate::store) fn move_in(&self, replica: ReplicaId, paths: &CopyPaths, is_old: bool) -> io::Result<()> {
+    pub(in crate::store) fn move_in(
+        &self,
+        replica: ReplicaId,
+        paths: &CopyPaths,
+        is_old: bool,
+    ) -> io::Result<()> {
         let number = self.moved.fetch_add(1, Ordering::Relaxed);
         let suffix = if is_old { format!(".{OLD}") } else { String::new() };
         let mut result = Ok(());

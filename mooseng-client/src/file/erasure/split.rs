@@ -27,8 +27,8 @@ impl<'a> Split<'a> {
 impl<'a, M: DerefMut<Target = [u8]>> Split<'a, M> {
     /// Computes the parity into buffers from `memory`, which may hold any content. No buffer is longer than `data`.
     pub(crate) fn with_memory(code: Code, data: &'a [u8], memory: impl Fn(usize) -> M) -> Self {
-        let length = |index| usize::try_from(code.part_length(index, data.len() as u64)).unwrap_or(0);
-        let parity = (code.data() + 1..=code.parts()).map(|index| memory(length(index)));
+        let length = |index| usize::try_from(code.shard_length(index, data.len() as u64)).unwrap_or(0);
+        let parity = (code.data() + 1..=code.shards()).map(|index| memory(length(index)));
         let mut this = Self { code, data, parity: parity.collect() };
         // A piece has few rows, and all but the last are full.
         if let Ok(coder) = ErasureCoder::shared(code.data().into(), code.parity().into()) {
@@ -80,10 +80,10 @@ mod tests {
             let bytes: Vec<u8> = (0..length as u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 23) as u8).collect();
             let split = Split::with_memory(code, &bytes, |length| vec![0xa5; length]);
             let rows = length.div_ceil(usize::from(data) * BLOCK);
-            let shards: Vec<Vec<u8>> = (0..usize::from(code.parts())).map(|position| {
+            let shards: Vec<Vec<u8>> = (0..usize::from(code.shards())).map(|position| {
                 let mut shard = split.shard(position).concat();
                 let index = u8::try_from(position + 1).unwrap();
-                assert_eq!(shard.len() as u64, code.part_length(index, length as u64));
+                assert_eq!(shard.len() as u64, code.shard_length(index, length as u64));
                 shard.resize(rows * BLOCK, 0);
                 shard
             }).collect();

@@ -307,7 +307,7 @@ impl StripeRead {
     /// Assembles the data in chunk order.
     fn join(&self) -> Bytes {
         if let Some(pool) = self.pool.as_ref().filter(|_| self.length >= BLOCK_SIZE) {
-            let mut out = pool.lend(self.length as usize);
+            let mut out = pool.take_unbounded(self.length as usize);
             self.join_into(&mut out);
             return Bytes::from_owner(out);
         }
@@ -366,7 +366,7 @@ mod tests {
             coder.encode(&views, &mut parity.iter_mut().map(Vec::as_mut_slice).collect::<Vec<_>>()).unwrap();
             let mut shards: Vec<Vec<u8>> = data.into_iter().chain(parity).collect();
             for (index, shard) in (1..).zip(&mut shards) {
-                shard.truncate(code.part_length(index, length as u64) as usize);
+                shard.truncate(code.shard_length(index, length as u64) as usize);
             }
             Self { code, bytes, shards }
         }
@@ -376,7 +376,7 @@ mod tests {
             let (chunk, version) = (ChunkId::from_raw(1), ChunkVersion::from_raw(1));
             Source {
                 chunk: ChunkRef { chunk, version, token: Bytes::new() },
-                servers: (1..=self.code.parts().into()).map(server).collect(),
+                servers: (1..=self.code.shards().into()).map(server).collect(),
                 nearest: 0,
                 valid_length: self.bytes.len() as u64,
                 intact: false,
@@ -409,7 +409,7 @@ mod tests {
     ) -> (Option<Bytes>, usize) {
         let (mut hedging, mut now, mut requested) = (HedgePolicy::default(), Duration::ZERO, 0);
         let pool = BufferPool::new(4 << 20);
-        pool.lend(length as usize).fill(0xa5);
+        pool.take_unbounded(length as usize).fill(0xa5);
         let mut read =
             StripeRead::new(chunk.code, &chunk.source(), (offset, length), &hedging).with_pool(Some(pool));
         let mut results: Vec<(usize, ReadReply)> = Vec::new();

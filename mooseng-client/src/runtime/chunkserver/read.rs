@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_env::{Buffer, BufferPool, waits};
-use mooseng_protocol::rpc_metrics::{InFlight, Outcome};
 use mooseng_protocol::pb;
+use mooseng_protocol::rpc_metrics::{InFlight, Outcome};
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::{FrameStream, Socket};
 use mooseng_types::{ChunkCause, ReplicaId};
@@ -102,7 +102,7 @@ impl Pending {
             self.filled += self.stream.reader().read_some_payload(rest)?;
         } else {
             self.reply = Some(wire::receive_reply::<pb::ReadChunkRequest>(&mut self.stream, self.request)?);
-            self.payload = Some(buffers.lend(self.stream.reader().payload_left()));
+            self.payload = Some(buffers.take_unbounded(self.stream.reader().payload_left()));
         }
         Ok(())
     }
@@ -165,7 +165,7 @@ impl<'a> PendingReads<'a> {
                 self.client.metrics.moved().received(payload.len());
                 let (begins, length) = (u64::from(reply.offset), u64::from(reply.copy_length));
                 let (chunk, range) = (source.chunk.chunk, (wanted.offset, wanted.length));
-                let replica = ReplicaId::new(chunk, wanted.index).unwrap_or(ReplicaId::whole(chunk));
+                let replica = ReplicaId::new(chunk, wanted.index).unwrap_or(ReplicaId::full_copy(chunk));
                 let result = ReadReply::verified(replica, (begins, payload), &reply.checksums, length, range);
                 match &result {
                     ReadReply::Bytes { damaged, .. } if !damaged.is_empty() && !pending.verify => {

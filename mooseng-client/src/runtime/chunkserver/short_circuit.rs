@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_env::disk::{FsDisk, CacheBypass};
+use mooseng_env::disk::{CacheBypass, FsDisk};
 use mooseng_env::fd_passing::Mailbox;
 use mooseng_env::{BufferPool, Clock, DiskFile, Signal, waits};
 use mooseng_protocol::pb;
@@ -167,7 +167,7 @@ impl LocalCopies {
         let now = self.clock.monotonic();
         // A copy may have lost this client's own writes, which only its server can detect. Long shard reads run in
         // parallel on their servers.
-        let is_long_shard_read = !key.1.is_whole() && wanted.length >= SHORT;
+        let is_long_shard_read = !key.1.is_full_copy() && wanted.length >= SHORT;
         if source.intact
             || is_long_shard_read
             || lock(&self.remote).get(&key.0).is_some_and(|again| now < *again)
@@ -243,8 +243,8 @@ impl LocalCopies {
         let start = wanted.offset / BLOCK_SIZE * BLOCK_SIZE;
         let end = (wanted.offset + wanted.length).next_multiple_of(BLOCK_SIZE).min(copy_length);
         let length = end - start;
-        let mut buffer = buffers.lend(usize::try_from(length).ok()?);
-        let is_long = CacheBypass::is_for(length, key.1.is_whole()) || end == copy_length;
+        let mut buffer = buffers.take_unbounded(usize::try_from(length).ok()?);
+        let is_long = CacheBypass::applies_to(length, key.1.is_full_copy()) || end == copy_length;
         let past_cache = is_long && !descriptor.file.is_cached(start, length) && {
             let now = self.clock.monotonic();
             lock(&self.copies).get_mut(&key).is_some_and(|copy| copy.past_cache.admit(now, start, length))

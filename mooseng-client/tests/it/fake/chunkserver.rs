@@ -13,7 +13,7 @@ impl State {
         match frame.header.kind {
             pb::WriteChunkRequest::KIND => {
                 let request: pb::WriteChunkRequest = decode_request(frame);
-                let chunk = ReplicaId::whole(ChunkId::from_raw(request.chunk));
+                let chunk = ReplicaId::full_copy(ChunkId::from_raw(request.chunk));
                 let offset = request.offset.into();
                 assert!(checksum::matches(chunk, offset, payload, &request.checksums));
                 self.along_chain(id, &request.chain, |server| {
@@ -86,7 +86,8 @@ impl State {
         let from = (request.offset as usize / block * block).min(copy.len());
         let to = ((request.offset + request.length) as usize).next_multiple_of(block).min(copy.len());
         back.extend_from_slice(&copy[from..to]);
-        let checksums = checksum::of_range(ReplicaId::whole(ChunkId::from_raw(request.chunk)), from as u64, back);
+        let checksums =
+            checksum::of_range(ReplicaId::full_copy(ChunkId::from_raw(request.chunk)), from as u64, back);
         if server.damaged
             && let Some(byte) = back.first_mut()
         {

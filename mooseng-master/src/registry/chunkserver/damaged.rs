@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mooseng_types::{ChunkId, ChunkVersion, Part, ServerId};
+use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, ServerId};
 
 use super::KnownServer;
 use crate::registry::{Registry, Report};
@@ -18,14 +18,14 @@ type Damage = (ChunkVersion, Vec<u32>);
 /// find that copy only through the entry.
 #[derive(Debug, Default)]
 pub(in crate::registry) struct DamagedReplicas {
-    replicas: BTreeMap<Part, Damage>,
+    replicas: BTreeMap<ReplicaId, Damage>,
     /// The entries of a full report that is not yet complete.
-    staged: BTreeMap<Part, Damage>,
+    staged: BTreeMap<ReplicaId, Damage>,
 }
 
 impl KnownServer {
     /// Records the damaged replicas that came with `report`.
-    pub fn report_damaged(&mut self, report: &Report, damaged: Vec<(Part, Damage)>) {
+    pub fn report_damaged(&mut self, report: &Report, damaged: Vec<(ReplicaId, Damage)>) {
         let DamagedReplicas { replicas, staged } = &mut self.damaged;
         for replica in &report.lost {
             replicas.remove(replica);
@@ -40,10 +40,10 @@ impl KnownServer {
         }
     }
 
-    fn damaged_of(&self, chunk: ChunkId) -> impl Iterator<Item = (&Part, &Damage)> {
+    fn damaged_of(&self, chunk: ChunkId) -> impl Iterator<Item = (&ReplicaId, &Damage)> {
         self.damaged
             .replicas
-            .range(Part::whole(chunk)..)
+            .range(ReplicaId::full_copy(chunk)..)
             .take_while(move |(replica, _)| replica.chunk() == chunk)
     }
 }
@@ -85,7 +85,7 @@ impl Registry {
     ) -> (Vec<(ServerId, String)>, u32) {
         let listed = servers.len();
         for (id, server) in self.iter() {
-            let damaged = server.damaged.replicas.get(&Part::whole(chunk));
+            let damaged = server.damaged.replicas.get(&ReplicaId::full_copy(chunk));
             if damaged.is_some_and(|(has, _)| *has == version)
                 && servers.iter().all(|(other, _)| *other != id)
             {

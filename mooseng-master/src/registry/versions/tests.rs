@@ -19,8 +19,8 @@ use crate::raft::{HardState, Recovered};
 const NEW: (u16, u16) = (1, 2);
 const OLD: (u16, u16) = (1, 1);
 
-fn range((lowest, highest): (u16, u16)) -> Levels {
-    Levels::new(Level::from_raw(lowest), Level::from_raw(highest)).unwrap()
+fn range((lowest, highest): (u16, u16)) -> FormatVersions {
+    FormatVersions::new(FormatVersion::from_raw(lowest), FormatVersion::from_raw(highest)).unwrap()
 }
 
 fn send_hello(leader: &mut Leader, conn: u64, role: pb::Role, levels: (u16, u16)) {
@@ -46,8 +46,8 @@ fn upgrade(leader: &mut Leader, dry_run: bool) -> Result<(u32, u32), String> {
 
 #[test]
 fn cluster_bootstraps_at_highest_supported_version() {
-    assert_eq!(Leader::bootstrapped_by(range(NEW)).core.state().level(), Level::IDENTITY);
-    assert_eq!(Leader::bootstrapped_by(range(OLD)).core.state().level(), Level::FIRST);
+    assert_eq!(Leader::bootstrapped_by(range(NEW)).core.state().format_version(), FormatVersion::IDENTITY);
+    assert_eq!(Leader::bootstrapped_by(range(OLD)).core.state().format_version(), FormatVersion::FIRST);
 }
 
 /// Masters with given levels that bootstrap a cluster together.
@@ -62,7 +62,7 @@ impl InitialMasters {
         let initial_master = |(number, levels): (u16, (u16, u16))| {
             let store: Arc<dyn MetaStore> = Arc::new(MemoryStore::new());
             let mut state = MetaState::open(Arc::clone(&store), CellId::ROOT).unwrap();
-            state.found(1, 1, group());
+            state.bootstrap(1, 1, group());
             store.write(&state.freeze().unwrap());
             let own = voter(number);
             let group = GroupConfig {
@@ -136,7 +136,7 @@ impl InitialMasters {
 
     /// Returns the level of each master that has bootstrapped.
     fn levels(&self) -> Vec<Option<u16>> {
-        let level = |core: &MasterCore| core.state().settings().map(|_| core.state().level().raw());
+        let level = |core: &MasterCore| core.state().settings().map(|_| core.state().format_version().raw());
         self.masters.iter().map(level).collect()
     }
 }
@@ -184,9 +184,9 @@ fn disconnected_chunkserver_limits_bootstrap_version() {
 fn upgrade_raises_version_unless_dry_run() {
     let mut leader = cluster(NEW, NEW);
     assert_eq!(upgrade(&mut leader, true), Ok((1, 2)));
-    assert_eq!(leader.core.state().level(), Level::FIRST);
+    assert_eq!(leader.core.state().format_version(), FormatVersion::FIRST);
     assert_eq!(upgrade(&mut leader, false), Ok((1, 2)));
-    assert_eq!(leader.core.state().level(), Level::IDENTITY);
+    assert_eq!(leader.core.state().format_version(), FormatVersion::IDENTITY);
     assert!(leader.cut.is_empty());
     assert!(upgrade(&mut leader, false).unwrap_err().contains("the level is 2 already"));
 }
@@ -200,7 +200,7 @@ fn outdated_node_blocks_upgrade() {
         let mut leader = cluster(server, client);
         let said = upgrade(&mut leader, false).unwrap_err();
         assert!(said.contains(says), "{said}");
-        assert_eq!(leader.core.state().level(), Level::FIRST);
+        assert_eq!(leader.core.state().format_version(), FormatVersion::FIRST);
     }
 }
 
@@ -211,7 +211,7 @@ fn disconnected_node_blocks_upgrade() {
     leader.core.closed(now, ConnId::Framed(101));
     let said = upgrade(&mut leader, false).unwrap_err();
     assert!(said.contains("not connected to the leader:  (chunkserver s1 at s1:1)"), "{said}");
-    assert_eq!(leader.core.state().level(), Level::FIRST);
+    assert_eq!(leader.core.state().format_version(), FormatVersion::FIRST);
 }
 
 #[test]
@@ -233,6 +233,6 @@ fn upgrade_disconnects_late_outdated_node() {
     let command = survey.raise_level().unwrap().into();
     leader.core.groups.root_mut().enqueue(Proposal { request: None, command, ticket: Ticket(u64::MAX) });
     leader.pass(MasterCore::next_tick());
-    assert_eq!(leader.core.state().level(), Level::IDENTITY);
+    assert_eq!(leader.core.state().format_version(), FormatVersion::IDENTITY);
     assert_eq!(leader.cut, [ConnId::Framed(50)]);
 }

@@ -82,7 +82,7 @@ impl Cluster {
 
     fn view(&self) -> ShardView {
         let row: Vec<(ServerId, u8)> =
-            self.layout.parts(CHUNK).map(|(server, part)| (server, part.index())).collect();
+            self.layout.replicas(CHUNK).map(|(server, part)| (server, part.index())).collect();
         let replicas =
             self.servers.iter().flat_map(|(id, replicas)| replicas.keys().map(|index| (*id, *index)));
         let unlisted = replicas.filter(|piece| !row.contains(piece));
@@ -174,7 +174,7 @@ impl Cluster {
                 }
             }
             Job::Reshape { version, layout } => {
-                for (id, part) in layout.parts(CHUNK) {
+                for (id, part) in layout.replicas(CHUNK) {
                     assert_eq!(self.servers[&id][&part.index()], (version, true), "what was never made");
                 }
                 assert_eq!(version.raw(), self.granted);
@@ -274,7 +274,7 @@ fn chunk_is_encoded_and_decoded_for_writer() {
 fn shard_rebuild_falls_back_to_one_job_per_server() {
     let mut cluster = Cluster::new(8, Code::new(4, 2));
     assert!(heal(&mut cluster, 30));
-    for (server, _) in cluster.layout.parts(CHUNK).take(2) {
+    for (server, _) in cluster.layout.replicas(CHUNK).take(2) {
         cluster.servers.remove(&server);
     }
     let (mut jobs, mut ledger) = (Jobs::default(), Ledger::default());
@@ -322,7 +322,7 @@ fn shard_moves_to_balancing_target() {
     let mut cluster = Cluster::new(8, Code::new(4, 2));
     assert!(heal(&mut cluster, 30));
     let servers = |cluster: &Cluster| -> Vec<ServerId> {
-        cluster.layout.parts(CHUNK).map(|(server, _)| server).collect()
+        cluster.layout.replicas(CHUNK).map(|(server, _)| server).collect()
     };
     let before = servers(&cluster);
     let free = cluster.servers.keys().copied().filter(|server| !before.contains(server));
@@ -351,7 +351,7 @@ fn inconsistent_shard_is_rebuilt_first() {
     let mut cluster = Cluster::new(6, code);
     assert!(heal(&mut cluster, 30));
     for index in 1..=6 {
-        let (odd, _) = cluster.layout.parts(CHUNK).find(|(_, part)| part.index() == index).unwrap();
+        let (odd, _) = cluster.layout.replicas(CHUNK).find(|(_, part)| part.index() == index).unwrap();
         cluster.wrong.insert((odd, index));
         // A client waits for full copies, which would be decoded from the wrong shard.
         cluster.wanted = None;
@@ -417,7 +417,7 @@ fn every_shard_has_one_placement_group() {
 fn ambiguous_mismatch_is_reported_without_removal() {
     let mut cluster = Cluster::new(4, Code::new(2, 1));
     assert!(heal(&mut cluster, 30));
-    let (odd, part) = cluster.layout.parts(CHUNK).next().unwrap();
+    let (odd, part) = cluster.layout.replicas(CHUNK).next().unwrap();
     cluster.wrong.insert((odd, part.index()));
     let (tally, next) = assess_shards(&cluster.view(), Code::new(2, 1).unwrap());
     assert!(next.is_none() && tally.conditions().eq([Condition::InDoubt]), "{next:?}");
@@ -435,7 +435,7 @@ fn decode_proceeds_despite_unplaceable_shard() {
     let mut cluster = Cluster::new(6, Code::new(4, 2));
     assert!(heal(&mut cluster, 30));
     cluster.servers.remove(&server(3));
-    assert!(!cluster.layout.parts(CHUNK).all(|(id, _)| cluster.servers.contains_key(&id)));
+    assert!(!cluster.layout.replicas(CHUNK).all(|(id, _)| cluster.servers.contains_key(&id)));
     cluster.wanted = None;
     assert!(heal(&mut cluster, 30));
     assert_eq!((cluster.layout.copies().map(<[_]>::len), leftovers(&cluster)), (Ok(2), 0));
@@ -448,7 +448,7 @@ fn shards_leave_drained_server() {
     let Layout::Striped(stripe) = cluster.layout.clone() else { panic!() };
     cluster.draining = vec![stripe.servers()[3]];
     assert!(heal(&mut cluster, 30));
-    assert!(cluster.layout.parts(CHUNK).all(|(id, _)| !cluster.draining.contains(&id)));
+    assert!(cluster.layout.replicas(CHUNK).all(|(id, _)| !cluster.draining.contains(&id)));
     assert_eq!(leftovers(&cluster), 0);
     let (before, made) = (cluster.layout.clone(), vec![1, 6]);
     cluster.inside.clone_from(&made);

@@ -7,7 +7,7 @@ use mooseng_meta::{ClassCommand, Command, MetaState, SET_CLASS_MAX};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{ClassId, ClassName, ClassState, InodeId, Level, StorageClass};
+use mooseng_types::{ClassId, ClassName, ClassState, FormatVersion, InodeId, StorageClass};
 
 use crate::group::Group;
 use crate::multiregion::placement::{Fit, Placed};
@@ -24,7 +24,7 @@ pub(crate) fn dispatch(
     body: Bytes,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now)?;
-    require_version(group.state(), Level::CLASSES, "storage classes")?;
+    require_version(group.state(), FormatVersion::CLASSES, "storage classes")?;
     match kind {
         pb::ListClassesRequest::KIND => list(service, group.state(), now, &decode(body)?),
         pb::PutClassRequest::KIND => put(service, group, now, &decode(body)?),
@@ -56,7 +56,7 @@ fn put(
     let state = group.state();
     let class = StorageClass::try_from(&it.class.clone().unwrap_or_default())?;
     if class.trash_retention_s > 0 {
-        require_version(state, Level::UPKEEP, "classes that keep deleted files")?;
+        require_version(state, FormatVersion::ADMINISTRATION, "classes that keep deleted files")?;
     }
     let changed = if it.change.is_empty() { None } else { Some(find(state, &it.change)?.0) };
     if let Some((id, _)) = state.class_named(&class.name)
@@ -181,7 +181,7 @@ fn chosen(service: &Service, placed: &Placed) -> pb::ChosenServer {
 
 /// Returns the states for which a class defines its own goal.
 fn states(class: &StorageClass) -> impl Iterator<Item = ClassState> {
-    ClassState::ALL.into_iter().filter(|state| class.own_goal(*state).is_some())
+    ClassState::ALL.into_iter().filter(|state| class.explicit_goal(*state).is_some())
 }
 
 fn fit(service: &Service, now: Duration, class: &StorageClass, state: ClassState) -> Fit {

@@ -129,7 +129,7 @@ fn status(
             let unlisted =
                 view.unlisted.iter().map(|(server, index, state)| place(*server, *index, *state, false));
             return Some(pb::ChunkStatus {
-                wanted: code.parts().into(),
+                wanted: code.shards().into(),
                 leased: false,
                 copies: listed.chain(unlisted).collect(),
                 data_parts: code.data().into(),

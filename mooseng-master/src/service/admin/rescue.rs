@@ -3,7 +3,7 @@
 
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{ChunkId, ChunkVersion, Code, Level, ServerId};
+use mooseng_types::{ChunkId, ChunkVersion, Code, FormatVersion, ServerId};
 
 use crate::group::{Groups, Now};
 use crate::registry::Registry;
@@ -46,7 +46,7 @@ pub(crate) fn accept(
         return rejected(format!("this master does not host the cell of {chunk}"));
     };
     group.must_serve_reads(now.mono)?;
-    require_version(group.state(), Level::CLASSES, "chunk repairs")?;
+    require_version(group.state(), FormatVersion::CLASSES, "chunk repairs")?;
     let Some(cell) = service.cells.get_mut(&chunk.cell()).filter(|cell| cell.leads) else {
         return Err(CallError::Unavailable { message: "this master has just become leader: retry".into() });
     };

@@ -5,7 +5,7 @@ use mooseng_meta::{ClusterCommand, Command, ServerMode};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CHUNK_SIZE, ClassState, Level, ServerId, TimeNs};
+use mooseng_types::{CHUNK_SIZE, ClassState, FormatVersion, ServerId, TimeNs};
 
 use crate::group::{Groups, Now};
 use crate::multiregion::placement::Fit;
@@ -25,7 +25,7 @@ pub(crate) fn dispatch(
     body: Bytes,
 ) -> Result<Action, CallError> {
     groups.root().must_serve_reads(now.mono)?;
-    require_version(groups.root().state(), Level::CLASSES, "server modes")?;
+    require_version(groups.root().state(), FormatVersion::CLASSES, "server modes")?;
     match kind {
         pb::SetServerModeRequest::KIND => set_mode(service, groups, now, &decode(body)?),
         pb::ForgetServerRequest::KIND => forget(service, groups, now, &decode(body)?),
@@ -126,7 +126,7 @@ fn forget(
 pub(crate) fn is_empty(service: &Service, groups: &Groups, server: ServerId) -> Option<bool> {
     for group in groups.iter() {
         service.cells.get(&group.cell()).filter(|cell| cell.leads)?;
-        if !group.state().held_by(server, None, 1)?.is_empty() {
+        if !group.state().replicas_on(server, None, 1)?.is_empty() {
             return Some(false);
         }
     }

@@ -8,7 +8,7 @@ use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_types::tuning::SETTINGS;
-use mooseng_types::{Level, Setting, SettingError, Tuning};
+use mooseng_types::{FormatVersion, Setting, SettingError, Tuning};
 
 use crate::group::Group;
 use crate::service::Service;
@@ -40,7 +40,7 @@ fn list(service: &Service, state: &MetaState, it: &pb::ListSettingsRequest) -> R
 }
 
 fn change(service: &Service, group: &Group, it: pb::ChangeSettingRequest) -> Result<Action, CallError> {
-    require_version(group.state(), Level::UPKEEP, "settings")?;
+    require_version(group.state(), FormatVersion::ADMINISTRATION, "settings")?;
     let setting = Setting::named(&it.name).map_err(refused)?;
     let defaults = service.config.repair.tuning;
     let mut tuning = defaults;
@@ -49,7 +49,7 @@ fn change(service: &Service, group: &Group, it: pb::ChangeSettingRequest) -> Res
     }
     // Store the value in its canonical form, or nothing if it equals the default.
     let value = Some(setting.get(tuning)).filter(|value| *value != setting.get(defaults));
-    let command = Box::new(Command::from(ClusterCommand::SetValue { name: it.name, value }));
+    let command = Box::new(Command::from(ClusterCommand::SetValue { name: setting.name().into(), value }));
     Ok(Action::Propose { cell: group.cell(), request: None, command, context: Context::Setting(setting) })
 }
 

@@ -7,7 +7,7 @@ use mooseng_meta::{ClusterCommand, Command};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{Level, Topology};
+use mooseng_types::{FormatVersion, Topology};
 
 use crate::group::Group;
 use crate::registry::Registry;
@@ -23,7 +23,7 @@ pub(crate) fn dispatch(
     body: Bytes,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now)?;
-    require_version(group.state(), Level::UPKEEP, "topologies")?;
+    require_version(group.state(), FormatVersion::ADMINISTRATION, "topologies")?;
     match kind {
         pb::GetTopologyRequest::KIND => respond(&reply(&service.registry, &group.state().topology())),
         pb::SetTopologyRequest::KIND => set(group, &decode(body)?),

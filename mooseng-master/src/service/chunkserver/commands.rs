@@ -2,7 +2,7 @@
 
 use mooseng_protocol::convert::ranges_to_wire;
 use mooseng_protocol::pb;
-use mooseng_types::{ChunkVersion, Code, Part, SessionId};
+use mooseng_types::{ChunkVersion, Code, ReplicaId, SessionId};
 
 use crate::group::Now;
 use crate::service::Service;
@@ -14,8 +14,8 @@ impl Service {
         let Some(conn) = self.registry.get(command.server()).and_then(|server| server.conn) else { return };
         match command {
             ServerCommand::Delete(_, replicas) => {
-                let (full, parts): (Vec<Part>, Vec<Part>) =
-                    replicas.into_iter().partition(|replica| replica.is_whole());
+                let (full, parts): (Vec<ReplicaId>, Vec<ReplicaId>) =
+                    replicas.into_iter().partition(|replica| replica.is_full_copy());
                 let chunks = full.into_iter().map(|replica| replica.chunk().raw()).collect();
                 let parts = parts.into_iter().map(pb::PartRef::from).collect();
                 self.out.push(conn, &pb::DeleteChunks { chunks, parts });
@@ -33,7 +33,7 @@ impl Service {
                 self.out.push(conn, &pb::VerifyChunks { parts });
             }
             ServerCommand::Quarantine(_, copies, keep_s) => {
-                let condemned = |(replica, version): (Part, ChunkVersion)| pb::CondemnedCopy {
+                let condemned = |(replica, version): (ReplicaId, ChunkVersion)| pb::CondemnedCopy {
                     chunk: replica.chunk().raw(),
                     index: replica.index().into(),
                     version: version.raw(),
@@ -70,7 +70,7 @@ impl Service {
                 ..made(version, code)
             },
             Source::Shards { shards, version: made_of, code, patch, others } => {
-                let other = |(address, replica): (String, Part)| pb::PartTarget {
+                let other = |(address, replica): (String, ReplicaId)| pb::PartTarget {
                     address,
                     index: replica.index().into(),
                     token: self.tokens.for_delivering(now, replica, version),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mooseng_meta::MetaState;
-use mooseng_types::{Attr, FileKind, Level};
+use mooseng_types::{Attr, FileKind, FormatVersion};
 
 use crate::lease::{Creation, CreatorRights, EntryChange, Rights};
 use crate::service::Service;
@@ -23,11 +23,12 @@ impl Service {
         if !leases.grant(creation.session, attr.inode, now) {
             return CreatorRights::default();
         }
-        let level = state.level();
-        let entries =
-            Rights::BUFFER_ENTRIES.when(creation.wants_entries && has_space && level >= Level::OWN_CHANGES);
-        let data = Rights::BUFFER_DATA
-            .when(creation.wants_content && (has_space || creation.is_late) && level >= Level::DELEGATIONS);
+        let level = state.format_version();
+        let entries = Rights::BUFFER_ENTRIES
+            .when(creation.wants_entries && has_space && level >= FormatVersion::DELEGATED_OPS);
+        let data = Rights::BUFFER_DATA.when(
+            creation.wants_content && (has_space || creation.is_late) && level >= FormatVersion::DELEGATIONS,
+        );
         let wanted = match attr.kind {
             FileKind::File => data,
             FileKind::Directory => entries,
@@ -40,11 +41,13 @@ impl Service {
     /// Handles a change of entries. Returns whether all these directories are delegated to the session.
     pub(crate) fn delegate_entries(&mut self, state: &MetaState, now: Duration, names: &EntryChange) -> bool {
         let right = Rights::BUFFER_ENTRIES;
-        names.delegate_to.filter(|_| state.level() >= Level::OWN_CHANGES).is_some_and(|session| {
-            names.directories.iter().all(|directory| {
-                self.may_delegate(state, session, *directory, now)
-                    && self.cell(state.cell()).leases.delegate(session, *directory, right, now) == right
-            })
-        })
+        names.delegate_to.filter(|_| state.format_version() >= FormatVersion::DELEGATED_OPS).is_some_and(
+            |session| {
+                names.directories.iter().all(|directory| {
+                    self.may_delegate(state, session, *directory, now)
+                        && self.cell(state.cell()).leases.delegate(session, *directory, right, now) == right
+                })
+            },
+        )
     }
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use mooseng_meta::Touched;
+use mooseng_meta::ChangeSet;
 use mooseng_protocol::frame::Header;
-use mooseng_protocol::limits::{FORGET_MAX, HELD_BACK_MAX};
+use mooseng_protocol::limits::{INVALIDATE_MAX, WRITE_BACK_MAX};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::status::CallError;
@@ -33,7 +33,7 @@ impl Service {
     pub(crate) fn invalidate_changed(
         &mut self,
         cell: CellId,
-        touched: &Touched,
+        touched: &ChangeSet,
         by: Option<SessionId>,
         now: Duration,
     ) -> Waits {
@@ -111,8 +111,8 @@ impl Service {
         from: &Principal,
         it: &pb::AcknowledgeForgetRequest,
     ) -> Result<Action, CallError> {
-        at_most(it.open_inodes.len(), FORGET_MAX, "open_inodes")?;
-        at_most(it.still_delegated.len(), HELD_BACK_MAX, "still_delegated")?;
+        at_most(it.open_inodes.len(), INVALIDATE_MAX, "open_inodes")?;
+        at_most(it.still_delegated.len(), WRITE_BACK_MAX, "still_delegated")?;
         let session = changes::session(it.session);
         let cell = groups.of_session(session)?.cell();
         self.may_use(from, session)?;

@@ -304,7 +304,7 @@ fn requested_directory_delegation_outlives_leader() {
     assert!(!Leader::read::<pb::GetAttrRequest>(&replies[1].1).unwrap().delegated, "both use it");
     let old =
         Attr { ctime: TimeNs::from_raw(i64::MIN), ..mooseng_protocol::convert::attr(left.attr).unwrap() };
-    let levels = [Level::OWN_ATTRIBUTES, Level::OWN_DIRECTORIES];
+    let levels = [FormatVersion::DELEGATED_ATTRS, FormatVersion::DELEGATED_DIRS];
     assert_eq!(levels.map(|level| may_be_delegated(&old, level, leader.now)), [false, true]);
 }
 

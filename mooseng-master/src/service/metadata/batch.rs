@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_meta::{BATCH_MAX, CommandBatch, LateChange, OwnChange, Response};
+use mooseng_meta::{BATCH_MAX, CommandBatch, DeferredChange, DelegatedOp, Response};
 use mooseng_protocol::convert::BadMessage;
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::batch_change::Change as Item;
@@ -47,9 +47,11 @@ impl TryFrom<pb::BatchRequest> for ChangeRequest {
                         creation.is_late = true;
                     }
                     let objects = (InodeId::from_raw(inode), change.replaced.map(InodeId::from_raw));
-                    OwnChange::new(command, objects, made_at)?.into()
+                    DelegatedOp::new(command, objects, made_at)?.into()
                 }
-                (Some(made_at), None) => LateChange::new(command, made_at, change.content_version)?.into(),
+                (Some(made_at), None) => {
+                    DeferredChange::new(command, made_at, change.content_version)?.into()
+                }
                 (None, None) => command,
                 (None, Some(_)) => return Err(BadMessage { field: "made_ns" }.into()),
             });

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mooseng_meta::{
-    AttrCommand, ClusterCommand, Command, CommittedChunk, ContentCommand, LateChange, Layout, MetaState,
+    AttrCommand, ClusterCommand, Command, CommittedChunk, ContentCommand, DeferredChange, Layout, MetaState,
     NameCommand, RenameMode, Stripe, XattrMode,
 };
 use mooseng_protocol::convert::{kind as kind_of, mode, ranges};
@@ -11,8 +11,8 @@ use mooseng_protocol::limits::{COMMIT_MAX, FAILED_MAX, INDEXES_MAX};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{
-    ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassState, FileKind, FileName, FsError, Goal, InodeId,
-    Level, ServerId, SessionId, SetAttr, Strictness, TimeNs,
+    ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassState, FileKind, FileName, FormatVersion, FsError, Goal,
+    InodeId, ServerId, SessionId, SetAttr, Strictness, TimeNs,
 };
 
 use crate::conn::ConnId;
@@ -259,7 +259,7 @@ impl TryFrom<pb::WriteInlineRequest> for ChangeRequest {
         let mut command =
             Command::from(ContentCommand::WriteInline { inode: inode(it.inode), offset, append, data });
         if content_version.is_some() {
-            command = LateChange::new(command, TimeNs::from_raw(made_ns), content_version)?.into();
+            command = DeferredChange::new(command, TimeNs::from_raw(made_ns), content_version)?.into();
         }
         Ok(Self::new(meta, command, Context::Recalling(inode(it.inode), ChunkIndex::from_raw(0))))
     }
@@ -312,12 +312,12 @@ fn shard_layout(
     (inode, writer): (InodeId, Option<Place<'_>>),
     piece_bytes: u32,
 ) -> Option<Layout> {
-    let class = state.class_for(inode).filter(|_| state.level() >= Level::DIRECT)?;
+    let class = state.class_for(inode).filter(|_| state.format_version() >= FormatVersion::DIRECT)?;
     let goal = class.goal(ClassState::Create);
     let code = goal.code()?;
     let is_whole_rows = piece_bytes > 0 && u64::from(piece_bytes).is_multiple_of(code.row_bytes());
     // If parity belongs on different servers, the shards are placed when the chunk is encoded.
-    let is_uniform = goal.alike(1).1.len() == usize::from(code.parts());
+    let is_uniform = goal.shard_group(1).1.len() == usize::from(code.shards());
     if !is_whole_rows || !is_uniform {
         return None;
     }

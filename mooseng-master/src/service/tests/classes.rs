@@ -5,8 +5,8 @@ use std::time::Duration;
 use mooseng_meta::ClusterCommand;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::level::SUPPORTED;
-use mooseng_types::{InodeId, Level};
+use mooseng_types::format_version::SUPPORTED;
+use mooseng_types::{FormatVersion, InodeId};
 
 use super::leases;
 use crate::core::testing::Leader;
@@ -168,7 +168,7 @@ fn explain_reports_placement() {
 
 #[test]
 fn classes_require_their_format_version() {
-    let levels = SUPPORTED.up_to(Level::IDENTITY).unwrap();
+    let levels = SUPPORTED.up_to(FormatVersion::IDENTITY).unwrap();
     let mut leader = Leader::bootstrapped_by(levels);
     let server = serve(&mut leader, 1, &["ssd"], "r1");
     let refused = create(&mut leader, "x", "2").unwrap_err();
@@ -179,7 +179,7 @@ fn classes_require_their_format_version() {
     };
     assert!(!beat(&mut leader));
     leader.core.groups.root_mut().upgrade(SUPPORTED);
-    let command = ClusterCommand::RaiseLevel { level: Level::CLASSES }.into();
+    let command = ClusterCommand::RaiseLevel { level: FormatVersion::CLASSES }.into();
     let proposal = Proposal { request: None, command, ticket: Ticket(u64::MAX) };
     leader.core.groups.root_mut().enqueue(proposal);
     leader.pass(Duration::from_millis(100));

@@ -1,7 +1,7 @@
 //! Settings as administrators see them.
 
 use mooseng_protocol::pb;
-use mooseng_types::{Level, Levels};
+use mooseng_types::{FormatVersion, FormatVersions};
 
 use crate::core::testing::Leader;
 
@@ -44,7 +44,7 @@ fn invalid_setting_error_lists_allowed_values() {
     let wrong = set(&mut leader, "balance", Some("maybe")).unwrap_err();
     assert!(wrong.contains("give on or off"), "{wrong}");
     assert!(leader.call(ADMIN, &pb::ListSettingsRequest { name: "x".into() }).is_err());
-    let old = Levels::new(Level::FIRST, Level::IDENTITY).unwrap();
+    let old = FormatVersions::new(FormatVersion::FIRST, FormatVersion::IDENTITY).unwrap();
     let mut leader = Leader::bootstrapped_by(old);
     let early = set(&mut leader, "balance", Some("off")).unwrap_err();
     assert!(early.contains("mooseng cluster upgrade"), "{early}");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_meta::{LeaseInTheWay, MetaState, MovesLeases};
+use mooseng_meta::{LeaseChanges, LeaseConflict, MetaState};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::recall::Recalled;
@@ -67,11 +67,11 @@ impl Service {
     }
 
     /// Ends the recalls of leases that an applied entry has moved.
-    pub(crate) fn end_recalls(&mut self, group: &Group, moved: MovesLeases) {
+    pub(crate) fn end_recalls(&mut self, group: &Group, moved: LeaseChanges) {
         let state = group.state();
         self.cell(group.cell()).recalls.moved(moved, |what, holder| {
             let Recalled::Chunk { inode, index } = what;
-            is_held(state, LeaseInTheWay { inode, index, holder })
+            is_held(state, LeaseConflict { inode, index, holder })
         });
     }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use mooseng_types::{ChunkId, Goal, Part, ServerId, Strictness};
+use mooseng_types::{ChunkId, Goal, ReplicaId, ServerId, Strictness};
 
 use super::super::Round;
 use super::{chunk_state, next_step};
@@ -147,7 +147,8 @@ impl ClusterView for RoundView<'_, '_> {
     }
 
     fn has_in_doubt(&self, server: ServerId, chunk: ChunkId) -> bool {
-        let reported = self.0.registry.get(server).and_then(|server| server.copies.get(&Part::whole(chunk)));
+        let reported =
+            self.0.registry.get(server).and_then(|server| server.copies.get(&ReplicaId::full_copy(chunk)));
         reported.is_some_and(|copy| copy.in_doubt)
     }
 }

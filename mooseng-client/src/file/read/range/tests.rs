@@ -88,9 +88,10 @@ fn missing_copies_are_located_again_once() {
 fn reply_keeps_only_verified_blocks_in_range() {
     let chunk = ChunkId::from_raw(5);
     let data: Vec<u8> = (0..100_000u32).map(|i| i as u8).collect();
-    let checksums = checksum::of_range(ReplicaId::whole(chunk), 0, &data);
+    let checksums = checksum::of_range(ReplicaId::full_copy(chunk), 0, &data);
     let check = |payload: Vec<u8>, range: (u64, u64)| {
-        let reply = ReadReply::verified(ReplicaId::whole(chunk), (0, payload.into()), &checksums, 100_000, range);
+        let reply =
+            ReadReply::verified(ReplicaId::full_copy(chunk), (0, payload.into()), &checksums, 100_000, range);
         let ReadReply::Bytes { offset, bytes, damaged, .. } = reply else { panic!() };
         (offset, bytes, damaged)
     };
