@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use mooseng_meta::{MetaState, MetaStore, ServerRow};
-use mooseng_protocol::door::Snapshot;
+use mooseng_protocol::rpc_metrics::Snapshot;
 use mooseng_types::{CellId, ChunkId, Level, Part, ServerId, SessionId, Topology};
 
 use crate::cache_enhanced::{CachedStore, RowCache};

@@ -170,7 +170,7 @@ fn upgrade_builds_server_to_chunk_index() {
     assert_eq!(held(2).len(), 1 + INDEX_MAX as usize);
     let index = state.applied_index();
     pass(&mut leader, Duration::from_secs(1));
-    assert_eq!(leader.core.state().applied_index(), index, "there is nothing left to do");
+    assert_eq!(leader.core.state().applied_index(), index, "no work remains");
 }
 
 #[test]

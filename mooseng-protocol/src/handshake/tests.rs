@@ -23,7 +23,7 @@ fn keys() -> Keyring {
 }
 
 fn caller(role: Role, keys: &Keyring) -> Caller {
-    let hello = pb::Hello::new(role.into(), "somebody", Some(ClusterId::from_bytes([3; 16])), SUPPORTED);
+    let hello = pb::Hello::new(role.into(), "laptop", Some(ClusterId::from_bytes([3; 16])), SUPPORTED);
     Caller::new(pb::Hello { node_id: 9, ..hello }, keys.of(role).clone(), || CALLER_NONCE)
 }
 

@@ -38,7 +38,7 @@ fn balancing_moves_copy_safely_and_stops() {
     assert_eq!(gone.iter().map(|(server, _)| *server).collect::<Vec<_>>(), [2]);
     leader.call(102, &pb::ChunkReportRequest { server: 2, lost: vec![chunk], ..Default::default() }).unwrap();
     pass_with_used(&mut leader, [20, 60, 20], Duration::from_secs(90));
-    assert_eq!(pushed::<pb::CopyChunk>(&mut leader), [], "the fuller one has nothing left to give");
+    assert_eq!(pushed::<pb::CopyChunk>(&mut leader), [], "the fuller server has no more copies to move");
     assert_eq!(health(&mut leader), (vec![(2, 2, 1)], vec![0; 6]));
 }
 
