@@ -6,6 +6,7 @@
 
 pub(crate) mod counts;
 mod empty;
+mod everyday;
 mod failover;
 mod groups;
 mod load;
@@ -61,9 +62,15 @@ pub(crate) struct BenchArgs {
     /// Repetitions of each fault in the `failover` and `servers` suites.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
-    /// Number of files in the `million` suite, and of chunk copies in `start`.
-    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1000..=10_000_000))]
-    files: u64,
+    /// Number of files in `everyday` [default: 4000] and `million`, and of chunk copies in `start` [default: 1000000].
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1000..=10_000_000))]
+    files: Option<u64>,
+    /// Take the files of `everyday` from this directory instead of from `cargo vendor`.
+    #[arg(long, value_name = "DIR")]
+    source: Option<PathBuf>,
+    /// Measure this `mooseng` binary instead of making a release build.
+    #[arg(long, value_name = "PATH", conflicts_with = "dir")]
+    binary: Option<PathBuf>,
     /// MiB of files in the `rebuild` suite; needs about 2.5 times as much disk space.
     #[arg(long, default_value_t = 4096, value_parser = clap::value_parser!(u64).range(64..=1_000_000))]
     stored: u64,
@@ -105,6 +112,21 @@ pub(crate) struct BenchArgs {
     port_base: u16,
 }
 
+impl BenchArgs {
+    /// Returns the binary to measure: `--binary`, or else a release build.
+    fn binary(&self, root: &Path) -> Result<PathBuf> {
+        match &self.binary {
+            Some(binary) => binary.canonicalize().with_context(|| format!("find {}", binary.display())),
+            None => test::build(root, true),
+        }
+    }
+
+    /// Returns the size of the `million` and `start` suites.
+    fn files(&self) -> u64 {
+        self.files.unwrap_or(1_000_000)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Group {
     Meta,
@@ -122,6 +144,8 @@ impl Group {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Special {
+    /// tar, git, rsync, rm and SQLite on real source files; compares with MooseFS unless another peer is given.
+    Everyday,
     /// How long a mount stalls when the leader fails.
     Failover,
     /// Durable creates by many callers without a mount.
@@ -267,6 +291,7 @@ pub(crate) fn run(root: &Path, args: &BenchArgs) -> Result<()> {
         return count(root, args, scratch.path());
     }
     match args.suite {
+        Some(Special::Everyday) => return compare_everyday(root, args, scratch.path()),
         Some(Special::Failover) => return failover::run(root, args, scratch.path()),
         Some(Special::Wire) => return wire::run(root, args, scratch.path()),
         Some(Special::Groups) => return groups::run(root, args, scratch.path()),
@@ -276,7 +301,7 @@ pub(crate) fn run(root: &Path, args: &BenchArgs) -> Result<()> {
         Some(Special::Start) => return start::run(root, args, scratch.path()),
         None => {}
     }
-    let mut targets = targets(root, args, scratch.path())?;
+    let mut targets = targets(root, args, &args.peer, scratch.path())?;
     for target in &targets {
         println!("{}: {}", target.name(), target.durability());
     }
@@ -298,10 +323,22 @@ pub(crate) fn run(root: &Path, args: &BenchArgs) -> Result<()> {
     measured
 }
 
+fn compare_everyday(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
+    let source = everyday::Source::prepare(root, args, scratch)?;
+    let has_peer = !args.peer.is_empty() || args.against.is_some();
+    let mut targets = targets(root, args, if has_peer { &args.peer } else { &[Peer::Moosefs] }, scratch)?;
+    let mut report =
+        Report::new(targets.iter().map(|target| (target.name().to_owned(), target.durability())).collect());
+    let measured = everyday::rounds(args, &source, &mut targets, &mut report);
+    report.print();
+    println!("A ratio below 1 means that the first target is slower.\n{}", source.summary());
+    measured
+}
+
 fn count(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     let binary = match &args.against {
         Some(binary) => binary.clone(),
-        None => test::build(root, true)?,
+        None => args.binary(root)?,
     };
     let (data, mount) = (scratch.join("data"), scratch.join("mnt"));
     let options = Options { binary, data, mount, port_base: args.port_base, masters: 3, chunkservers: 3 };
@@ -310,7 +347,7 @@ fn count(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
 }
 
 /// The targets, all running at once, in the order in which each round takes them.
-fn targets(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<Vec<Box<dyn Target>>> {
+fn targets(root: &Path, args: &BenchArgs, peers: &[Peer], scratch: &Path) -> Result<Vec<Box<dyn Target>>> {
     let mut targets: Vec<Box<dyn Target>> = Vec::new();
     let mut port_base = args.port_base;
     let mut usual = |binary: PathBuf| {
@@ -319,7 +356,7 @@ fn targets(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<Vec<Box<dyn 
         port_base += ours::PORTS;
         setup
     };
-    let built = || test::build(root, true);
+    let built = || args.binary(root);
     let start = |name, setup| ours::start(name, scratch, setup).map(Box::new);
     match &args.dir {
         Some(directory) => targets.push(Box::new(Plain::new(directory)?)),
@@ -330,7 +367,7 @@ fn targets(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<Vec<Box<dyn 
         let binary = binary.canonicalize().with_context(|| format!("find {}", binary.display()))?;
         targets.push(start("other", usual(binary))?);
     }
-    for peer in &args.peer {
+    for peer in peers {
         let (name, base) = (peer.name(), scratch.join(peer.name()));
         if targets.iter().any(|target| target.name() == name) {
             bail!("a run can have only one peer that is {name}");

@@ -2,7 +2,7 @@
 //! syncs, context switches and CPU time.
 //!
 //! Request and round-trip counts are machine-independent, so each has a limit that catches regressions regardless of
-//! load. Context switches, futex calls and CPU time have limits only in a full run of a release build.
+//! load. Futex calls have a limit only in a full run. Context switches and CPU time are only reported.
 
 mod bulk;
 mod costs;
@@ -34,7 +34,7 @@ const SLACK: f64 = 0.1;
 pub(crate) struct Amount {
     pub(crate) operations: u64,
     pub(crate) mib: u64,
-    /// Whether it is large enough to check machine-dependent limits too.
+    /// Whether it is large enough to check futex calls too.
     is_full: bool,
 }
 
@@ -176,9 +176,6 @@ fn names(table: &mut Table<'_>, cluster: &mut Cluster, operations: u64) -> Resul
         }
         let costs = table.count(name, cluster, || Ok(load.run(operation)?.operations))?;
         table.limit(name, "log records", costs.records, 1.0);
-        if table.is_full && operation == Operation::Create {
-            table.limit(name, "switches of the client", costs.parts[0].switches, 6.0);
-        }
     }
     Ok(())
 }

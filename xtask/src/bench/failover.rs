@@ -18,7 +18,7 @@ use rustix::process::Signal;
 use super::BenchArgs;
 use crate::cluster::{Cluster, Options};
 use crate::status::{self, Status};
-use crate::{shell, test, wait};
+use crate::{shell, wait};
 
 const SYNC_LIMIT: Duration = Duration::from_secs(60);
 /// Longer than a client's retry limit.
@@ -83,7 +83,7 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
 
 /// Starts a cluster whose mount disables kernel caching, so that every stat reaches the masters.
 fn start(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<Cluster> {
-    let binary = test::build(root, true)?;
+    let binary = args.binary(root)?;
     let (data, mount) = (scratch.join("data"), scratch.join("mnt"));
     let options = Options { binary, data, mount, port_base: args.port_base, masters: 3, chunkservers: 3 };
     let mut cluster = Cluster::start(&options)?;

@@ -13,7 +13,7 @@ use super::usage::{Snapshot, rss_mib};
 use super::wire::{Counts, Sample, build_example, can_count_syncs, load, masters_of, perf_sum, summary};
 use super::{BenchArgs, SETTLE};
 use crate::cluster::{Cluster, Options};
-use crate::{shell, status, test, wait};
+use crate::{shell, status, wait};
 
 const LOADED: [u16; 3] = [1, 2, 4];
 const AT_REST: [u16; 3] = [1, 16, 256];
@@ -27,7 +27,7 @@ const PORTS: u16 = 200;
 const WRITES: &str = "syscalls:sys_enter_write,syscalls:sys_enter_sendto,syscalls:sys_enter_writev";
 
 pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
-    let binary = test::build(root, true)?;
+    let binary = args.binary(root)?;
     let caller = build_example(root, "wire")?;
     let counts = can_count_syncs();
     loaded(&binary, &caller, args, scratch, counts)?;

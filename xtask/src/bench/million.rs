@@ -18,7 +18,7 @@ use rustix::process::Signal;
 use self::masters::{COUNT, Masters, name};
 use self::stalls::Create;
 use super::{BenchArgs, usage, wire};
-use crate::{shell, test, wait};
+use crate::{shell, wait};
 
 const FILL_CALLERS: u32 = 64;
 const SYNC_LIMIT: Duration = Duration::from_secs(60);
@@ -40,7 +40,7 @@ const MEMORY: &str = "/dev/shm";
 type FirstFile = (String, String);
 
 pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
-    let binary = test::build(root, true)?;
+    let binary = args.binary(root)?;
     let load = wire::build_example(root, "wire")?;
     let probe = wire::build_example(root, "probe")?;
     let questions = wire::build_example(root, "lookups")?;
@@ -48,11 +48,11 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     (0..COUNT).try_for_each(|number| masters.start(number).map(drop))?;
     masters.in_sync(SYNC_LIMIT)?;
     println!("3 masters (release build) with their data in {}", scratch.display());
-    let file = fill(&masters, &load, args.files)?;
+    let file = fill(&masters, &load, args.files())?;
     peaks(&masters, "after filling");
     // The files' inode numbers follow those of all callers' directories.
     let first = file.0.parse::<u64>().context("a directory without a number")? + u64::from(FILL_CALLERS);
-    lookups::measure(&masters, &questions, first, args.files)?;
+    lookups::measure(&masters, &questions, first, args.files())?;
     peaks(&masters, "after the questions");
     for (kind, signal) in [("SIGTERM", Signal::TERM), ("kill -9", Signal::KILL)] {
         for _ in 0..args.runs {

@@ -17,7 +17,7 @@ use self::side::{SERVERS, Side};
 use super::load::{KINDS, Load, percentile};
 use super::{BenchArgs, Peer, moosefs, stream};
 use crate::cluster::{Cluster, Options};
-use crate::{test, wait};
+use crate::wait;
 
 /// One file for each chunk.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -62,7 +62,7 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     if !args.peer_only {
         let binary = match &args.against {
             Some(binary) => binary.clone(),
-            None => test::build(root, true)?,
+            None => args.binary(root)?,
         };
         let (data, mount) = (scratch.join("data"), scratch.join("mnt"));
         let chunkservers = u32::from(SERVERS);

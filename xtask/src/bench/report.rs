@@ -9,7 +9,7 @@ use super::Done;
 use super::usage::Used;
 
 /// Name prefixes of figures that count files rather than calls.
-const OF_FILES: [&str; 7] = ["untar", "find", "ls_l", "git_", "rm_rf", "readdir_", "chmod_"];
+const OF_FILES: [&str; 8] = ["untar", "rsync", "find", "ls_l", "git_", "rm_rf", "readdir_", "chmod_"];
 
 /// One measured phase.
 #[derive(Debug, Clone, Serialize)]

@@ -13,7 +13,7 @@ use super::BenchArgs;
 use super::load::{self, Load, percentile};
 use crate::cluster::{Cluster, Options};
 use crate::status::Status;
-use crate::{shell, test, wait};
+use crate::{shell, wait};
 
 const SERVERS: u32 = 6;
 /// From the start of the load until the fault.
@@ -41,7 +41,7 @@ const FAULTS: [(Fault, &str); 3] = [
 pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     let binary = match &args.against {
         Some(binary) => binary.clone(),
-        None => test::build(root, true)?,
+        None => args.binary(root)?,
     };
     let (data, mount) = (scratch.join("data"), scratch.join("mnt"));
     let options =

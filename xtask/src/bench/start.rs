@@ -14,7 +14,7 @@ use rustix::process::Signal;
 
 use super::usage::{self, Memory};
 use super::{BenchArgs, drop_caches};
-use crate::{shell, test, wait};
+use crate::{shell, wait};
 
 const START_LIMIT: Duration = Duration::from_secs(1800);
 const STOP_LIMIT: Duration = Duration::from_secs(60);
@@ -37,13 +37,13 @@ struct Server {
 pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     let binary = match &args.against {
         Some(binary) => binary.clone(),
-        None => test::build(root, true)?,
+        None => args.binary(root)?,
     };
     let mut server = Server { binary, scratch: scratch.to_owned(), running: None };
     server.configure(args.port_base)?;
     server.start()?;
     server.end(Signal::TERM)?;
-    let copies = if args.tiny { args.files / 100 } else { args.files };
+    let copies = if args.tiny { args.files() / 100 } else { args.files() };
     let begun = Instant::now();
     (1..=copies).try_for_each(|chunk| make(&server.disk(), chunk))?;
     rustix::fs::sync();

@@ -169,13 +169,13 @@ fn read_names(place: &Path, files: u64, readings: u32) -> Result<Done> {
 }
 
 /// Returns a command that ignores the user's settings.
-fn program(name: &str) -> Command {
+pub(super) fn program(name: &str) -> Command {
     let mut command = Command::new(name);
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default()).env("LC_ALL", "C");
     command
 }
 
-fn git(place: &Path) -> Command {
+pub(super) fn git(place: &Path) -> Command {
     let mut command = program("git");
     command.env("GIT_CONFIG_NOSYSTEM", "1").arg("-C").arg(place);
     command
@@ -183,7 +183,7 @@ fn git(place: &Path) -> Command {
 
 /// Runs a program that must succeed and returns its output. Blocks instead of polling, because some phases last only a
 /// few milliseconds.
-fn run(command: &mut Command) -> Result<String> {
+pub(super) fn run(command: &mut Command) -> Result<String> {
     let name = shell::describe(command);
     let output = command.stdin(Stdio::null()).output().with_context(|| format!("start {name}"))?;
     if !output.status.success() {
@@ -198,7 +198,7 @@ fn timed(command: &mut Command, files: u64) -> Result<Done> {
     Ok(done(files, start))
 }
 
-fn done(files: u64, start: Instant) -> Done {
+pub(super) fn done(files: u64, start: Instant) -> Done {
     Done { operations: files, bytes: 0, time: start.elapsed(), latencies_us: Vec::new() }
 }
 

@@ -10,7 +10,7 @@ use super::BenchArgs;
 use super::target::Pids;
 use super::usage::Snapshot;
 use crate::cluster::{Cluster, Options};
-use crate::{shell, test, verify, wait};
+use crate::{shell, verify, wait};
 
 const CALLERS: [u32; 3] = [1, 16, 64];
 const LAYOUTS: [&str; 2] = ["own", "shared"];
@@ -32,7 +32,7 @@ pub(super) struct Sample {
 }
 
 pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
-    let binary = test::build(root, true)?;
+    let binary = args.binary(root)?;
     let caller = build_example(root, "wire")?;
     let (data, mount) = (scratch.join("data"), scratch.join("mnt"));
     let options = Options { binary, data, mount, port_base: args.port_base, masters: 3, chunkservers: 1 };

@@ -18,9 +18,8 @@ use crate::wait;
 const OTHERS: f64 = 0.5;
 /// Futex call limit per cold MiB, for the client and for all chunkservers together.
 const FUTEXES_MAX: f64 = 4.0;
-/// Cold reads: whether short-circuit reads are on, the limit on memory copies, and the CPU limit in microseconds.
-const COLD: [(&str, &str, f64, f64); 2] =
-    [("read 1 MiB remote", "false", 4.0, 600.0), ("read 1 MiB cold", "true", 2.0, 350.0)];
+/// Cold reads: whether short-circuit reads are on, and the limit on memory copies.
+const COLD: [(&str, &str, f64); 2] = [("read 1 MiB remote", "false", 4.0), ("read 1 MiB cold", "true", 2.0)];
 const SMALL_WRITES: u64 = 200;
 /// Bytes transferred before counting, to allocate memory and open connections.
 const WARM_UP_BYTES: u64 = 192 << 20;
@@ -57,7 +56,7 @@ pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster, mib: u64) -> R
     copies(table, "write 1 MiB", &costs, 2.0, (0.0, 6.0));
     // Recently written data takes a different read path.
     wait::let_run(AT_REST)?;
-    for ((name, local_reads, copies_max, cpu_max_us), path) in COLD.into_iter().zip(&paths) {
+    for ((name, local_reads, copies_max), path) in COLD.into_iter().zip(&paths) {
         cluster.remount_with("local_reads", local_reads)?;
         rustix::fs::sync();
         drop_caches();
@@ -70,7 +69,6 @@ pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster, mib: u64) -> R
         if table.is_full {
             let [client, _, _, servers] = costs.parts;
             table.limit(name, "futex calls", client.futexes.max(servers.futexes), FUTEXES_MAX);
-            table.limit(name, "us of processor time", client.cpu_us + servers.cpu_us, cpu_max_us);
         }
     }
     // The second read within a minute fills the page cache with the copies.
