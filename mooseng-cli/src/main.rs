@@ -2,6 +2,7 @@
 
 mod admin;
 mod command;
+mod layout;
 mod output;
 mod up;
 
@@ -89,7 +90,7 @@ enum Command {
 
 /// The daemons, as `mooseng-master`, `mooseng-chunkserver` and `mooseng-mount` run them.
 #[derive(Debug, Subcommand)]
-#[command(disable_help_flag = true, disable_version_flag = true)]
+#[command(disable_version_flag = true)]
 enum Daemon {
     /// Run a master
     Master(DaemonArgs),
@@ -153,7 +154,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_command_has_an_argument_twice() {
+    fn command_definitions_are_consistent() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn daemon_has_help_and_passes_the_flag_on() {
+        let error = Cli::try_parse_from(["mooseng", "daemon", "--help"]).unwrap_err();
+        assert_eq!(error.kind(), clap::error::ErrorKind::DisplayHelp);
+        let parsed = Cli::try_parse_from(["mooseng", "daemon", "master", "--help"]).unwrap().command;
+        assert!(matches!(parsed, Command::Daemon(Daemon::Master(args)) if args.rest == ["--help"]));
+    }
+
+    #[test]
+    fn released_command_name_is_a_hidden_alias() {
+        for name in ["remove", "forget"] {
+            let parsed = Cli::try_parse_from(["mooseng", "server", name, "1"]).unwrap().command;
+            assert!(matches!(parsed, Command::Server(command::server::ServerCommand::Remove(_))));
+        }
+        let help = Cli::try_parse_from(["mooseng", "server", "--help"]).unwrap_err().to_string();
+        assert!(help.contains("remove") && !help.contains("forget"), "{help}");
     }
 }

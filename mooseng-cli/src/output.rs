@@ -1,6 +1,6 @@
 //! All CLI output. Results go to standard output, as a table or as JSON from the same value. Errors go to standard
 //! error, as one line with the remedy.
-#![expect(clippy::print_stderr, reason = "this is what prints")]
+#![expect(clippy::print_stderr, reason = "this module does all printing")]
 
 use std::io::Write as _;
 use std::time::{Duration, SystemTime};
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_told_in_the_largest_unit_that_fits() {
+    fn bytes_use_largest_unit() {
         assert_eq!(bytes(0), "0 B");
         assert_eq!(bytes(1023), "1023 B");
         assert_eq!(bytes(1536), "1.5 KiB");

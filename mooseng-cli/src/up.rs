@@ -3,8 +3,7 @@
 //! Each daemon is a child process with its own configuration, log and pid file, so that it can be killed and observed
 //! individually.
 
-pub(crate) mod layout;
-mod parts;
+mod daemons;
 mod relocate;
 mod system;
 
@@ -20,16 +19,16 @@ use mooseng_protocol::principal::Role;
 use signal_hook::consts::{SIGCHLD, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
+use self::daemons::Daemons;
 use crate::Target;
 use crate::admin::{self, Masters};
+use crate::layout::{Layout, LayoutOptions};
 use crate::output;
-use layout::{Layout, Wanted};
-use parts::Parts;
 
 /// How long the cluster may take to start.
 const START_MAX: Duration = Duration::from_secs(60);
 /// The polling interval during startup.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Arguments of `up`. The counts apply only when the cluster is created.
 #[derive(Debug, Args)]
@@ -63,19 +62,19 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
     let data = absolute(target.data.as_deref().unwrap_or(Path::new(DATA_DEFAULT)))?;
     let mount = absolute(&args.mount)?;
     system::check()?;
-    std::fs::create_dir_all(&data).with_context(|| format!("make {}", data.display()))?;
+    std::fs::create_dir_all(&data).with_context(|| format!("create {}", data.display()))?;
     let _lock = lock(&data)?;
-    let wanted = Wanted {
+    let options = LayoutOptions {
         masters: args.masters,
         chunkservers: args.chunkservers,
         copies: args.copies,
         port_base: args.port_base,
     };
-    let layout = Layout::load_or_make(&data, &wanted)?;
+    let layout = Layout::load_or_create(&data, &options)?;
     relocate::relocate(&data, &layout)?;
     layout.write_keys(&data)?;
     layout.write_configs(&data, &mount)?;
-    let mut parts = Parts::new(&data, &layout)?;
+    let mut daemons = Daemons::new(&data, &layout)?;
     system::clear_dead_mount(&mount)?;
     ensure!(
         !system::is_mounted(&mount)?,
@@ -83,23 +82,23 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
         mount.display()
     );
     check_ports_are_free(&layout)?;
-    let started = start(&mut parts, &layout, &mount, &mut signals);
+    let started = start(&mut daemons, &layout, &mount, &mut signals);
     let done = match started {
         Ok(true) => {
             announce(&data, &mount, &layout);
-            watch(&mut parts, &mount, args.respawn, &mut signals)
+            watch(&mut daemons, &mount, args.respawn, &mut signals)
         }
         Ok(false) => Ok(()),
         Err(error) => Err(error),
     };
-    let stopped = parts.stop(&mount);
+    let stopped = daemons.stop(&mount);
     // A mount that died or was killed leaves a dead mount point.
     let cleared = system::clear_dead_mount(&mount);
     done.and(stopped).and(cleared).map(|()| ExitCode::SUCCESS)
 }
 
 fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
-    std::path::absolute(path).with_context(|| format!("find {}", path.display()))
+    std::path::absolute(path).with_context(|| format!("resolve {}", path.display()))
 }
 
 fn lock(data: &Path) -> anyhow::Result<DirLock> {
@@ -127,33 +126,42 @@ fn check_ports_are_free(layout: &Layout) -> anyhow::Result<()> {
 }
 
 /// Starts all daemons and waits until they serve. Returns `false` on a stop signal.
-fn start(parts: &mut Parts, layout: &Layout, mount: &Path, signals: &mut Signals) -> anyhow::Result<bool> {
+fn start(
+    daemons: &mut Daemons,
+    layout: &Layout,
+    mount: &Path,
+    signals: &mut Signals,
+) -> anyhow::Result<bool> {
     let clock = SystemClock::default();
     let masters = layout.masters.iter().map(|master| master.address.clone()).collect();
-    let masters = Masters::new(masters, layout.keys(parts.data())?.of(Role::Admin).clone());
-    parts.start_servers()?;
+    let masters = Masters::new(masters, layout.keys(daemons.data())?.of(Role::Admin).clone());
+    daemons.start_servers()?;
     let mut state = String::new();
     while !serves(&masters, layout.chunkservers.len(), &mut state) {
         ensure!(
             clock.monotonic() < START_MAX,
-            "the cluster did not come up in a minute: {state}; see {}",
-            parts.logs()
+            "the cluster did not start within a minute: {state}; see {}",
+            daemons.logs()
         );
-        parts.all_alive()?;
-        if told_to_stop(signals) {
+        daemons.ensure_all_alive()?;
+        if stop_requested(signals) {
             return Ok(false);
         }
-        clock.sleep(LOOK_EVERY);
+        clock.sleep(POLL_INTERVAL);
     }
-    std::fs::create_dir_all(mount).with_context(|| format!("make {}", mount.display()))?;
-    parts.start_mount()?;
+    std::fs::create_dir_all(mount).with_context(|| format!("create {}", mount.display()))?;
+    daemons.start_mount()?;
     while !system::is_mounted(mount)? {
-        ensure!(clock.monotonic() < START_MAX, "the mount did not come up in a minute; see {}", parts.logs());
-        parts.all_alive()?;
-        if told_to_stop(signals) {
+        ensure!(
+            clock.monotonic() < START_MAX,
+            "the mount did not start within a minute; see {}",
+            daemons.logs()
+        );
+        daemons.ensure_all_alive()?;
+        if stop_requested(signals) {
             return Ok(false);
         }
-        clock.sleep(LOOK_EVERY);
+        clock.sleep(POLL_INTERVAL);
     }
     Ok(true)
 }
@@ -177,15 +185,15 @@ fn serves(masters: &Masters, chunkservers: usize, state: &mut String) -> bool {
     }
 }
 
-fn told_to_stop(signals: &mut Signals) -> bool {
+fn stop_requested(signals: &mut Signals) -> bool {
     signals.pending().any(|signal| signal != SIGCHLD)
 }
 
 fn announce(data: &Path, mount: &Path, layout: &Layout) {
     let (data, mount) = (data.display(), mount.display());
     output::line(&format!("cluster {} is up", layout.cluster_id));
-    for part in layout.masters.iter().chain(&layout.chunkservers) {
-        output::line(&format!("  {:<16} {}", part.name, part.address));
+    for node in layout.masters.iter().chain(&layout.chunkservers) {
+        output::line(&format!("  {:<16} {}", node.name, node.address));
     }
     output::line(&format!("  data {data}"));
     output::line(&format!("  logs {data}/log"));
@@ -196,25 +204,25 @@ fn announce(data: &Path, mount: &Path, layout: &Layout) {
     let program =
         std::env::current_exe().map_or_else(|_| "mooseng".into(), |path| path.display().to_string());
     output::line(&format!("  {program} --data {data} cluster status"));
-    output::line(&format!("  kill -9 $(cat {data}/run/master-1.pid)   # the file system goes on"));
+    output::line(&format!("  kill -9 $(cat {data}/run/master-1.pid)   # the file system stays available"));
     output::line("ready: stop with Ctrl-C");
 }
 
 /// Waits for a stop signal and reports daemons that die meanwhile.
-fn watch(parts: &mut Parts, mount: &Path, respawn: bool, signals: &mut Signals) -> anyhow::Result<()> {
+fn watch(daemons: &mut Daemons, mount: &Path, respawn: bool, signals: &mut Signals) -> anyhow::Result<()> {
     loop {
         for signal in signals.wait() {
             if signal != SIGCHLD {
                 output::line("stopping");
                 return Ok(());
             }
-            for name in parts.reap()? {
+            for name in daemons.reap()? {
                 if respawn {
-                    output::note(&format!("{name} has died and is started again; see {}", parts.logs()));
+                    output::note(&format!("{name} died and is being restarted; see {}", daemons.logs()));
                     system::clear_dead_mount(mount)?;
-                    parts.start(&name)?;
+                    daemons.start(&name)?;
                 } else {
-                    output::note(&format!("{name} has died; see {}", parts.logs()));
+                    output::note(&format!("{name} died; see {}", daemons.logs()));
                 }
             }
         }

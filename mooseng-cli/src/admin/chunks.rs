@@ -3,7 +3,7 @@
 use mooseng_protocol::pb;
 use serde::Serialize;
 
-use super::{Masters, ask_leader};
+use super::{Masters, call_leader};
 
 /// Sums over all chunks.
 #[derive(Debug, Default, Serialize)]
@@ -61,7 +61,7 @@ pub(crate) fn condition_name(condition: pb::ChunkCondition) -> &'static str {
 
 /// Queries the leader.
 pub(crate) fn chunk_health(masters: &Masters) -> anyhow::Result<ChunkHealth> {
-    let reply = ask_leader(masters, &pb::ChunkHealthRequest {})?;
+    let reply = call_leader(masters, &pb::ChunkHealthRequest {})?;
     let condition = |it: &pb::ConditionCount| ConditionCount {
         condition: condition_name(it.condition()),
         chunks: it.chunks,

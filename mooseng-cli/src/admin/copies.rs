@@ -6,7 +6,7 @@ use mooseng_protocol::pb;
 use serde::Serialize;
 
 use super::names::{File, find_names};
-use super::{Masters, ask_leader, cluster_status, condition_name};
+use super::{Masters, call_leader, cluster_status, condition_name};
 use crate::output;
 
 /// Chunks per file name lookup.
@@ -26,7 +26,8 @@ pub(crate) struct Chunk {
     pub(crate) leased: bool,
     pub(crate) conditions: Vec<&'static str>,
     /// The number of data shards; 0 unless the chunk is erasure-coded.
-    pub(crate) data_parts: u32,
+    #[serde(rename = "data_parts")]
+    pub(crate) data_shards: u32,
     pub(crate) copies: Vec<Copy>,
     /// The owning file; `None` if names were not requested or not returned.
     #[serde(flatten)]
@@ -39,7 +40,8 @@ pub(crate) struct Copy {
     pub(crate) server: u32,
     pub(crate) name: String,
     /// The shard index; 0 for a full copy.
-    pub(crate) part: u32,
+    #[serde(rename = "part")]
+    pub(crate) shard: u32,
     pub(crate) state: String,
     pub(crate) version: u32,
     pub(crate) verified: bool,
@@ -52,7 +54,7 @@ impl Chunk {
         let copy = |copy: pb::CopyPlace| Copy {
             server: copy.server,
             name: servers.get(&copy.server).cloned().unwrap_or_else(|| format!("server {}", copy.server)),
-            part: copy.part,
+            shard: copy.part,
             state: copy.state,
             version: copy.version,
             verified: copy.verified,
@@ -68,35 +70,35 @@ impl Chunk {
             version: it.version,
             leased: it.leased,
             conditions,
-            data_parts: it.data_parts,
+            data_shards: it.data_parts,
             copies: it.copies.into_iter().map(copy).collect(),
             file: None,
         }
     }
 
     /// Whether the chunk is fully readable and meets its goal. An uncommitted chunk has no content yet.
-    pub(crate) fn is_well(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         let harmless = |name: &&str| ["overgoal", "misplaced"].contains(name);
         self.version == 0 || self.conditions.iter().all(harmless)
     }
 
     /// Formats the live and wanted copies or shards for a table.
     pub(crate) fn count(&self) -> String {
-        let Self { live, wanted, data_parts, .. } = self;
+        let Self { live, wanted, data_shards, .. } = self;
         match () {
-            () if *data_parts > 0 => format!("{live}/{wanted} parts, {data_parts} needed"),
+            () if *data_shards > 0 => format!("{live}/{wanted} shards, {data_shards} needed"),
             () if self.leased => format!("{live}/{wanted}, being written"),
             () => format!("{live}/{wanted}"),
         }
     }
 
     /// Formats the copies for a table.
-    pub(crate) fn places(&self) -> String {
+    pub(crate) fn format_copies(&self) -> String {
         let place = |copy: &Copy| {
-            let beside = if copy.counted { "" } else { " beside" };
+            let uncounted = if copy.counted { "" } else { " (not counted)" };
             let verified = if copy.verified { " verified" } else { "" };
-            let part = if copy.part > 0 { format!("part {} ", copy.part) } else { String::new() };
-            format!("{}:{part}{}{verified}{beside}", copy.name, copy.state)
+            let shard = if copy.shard > 0 { format!("shard {} ", copy.shard) } else { String::new() };
+            format!("{}:{shard}{}{verified}{uncounted}", copy.name, copy.state)
         };
         self.copies.iter().map(place).collect::<Vec<_>>().join(", ")
     }
@@ -113,7 +115,7 @@ pub(crate) fn chunks(
     let servers: BTreeMap<u32, String> = servers.collect();
     let mut batch = Vec::new();
     loop {
-        let reply = ask_leader(masters, &request)?;
+        let reply = call_leader(masters, &request)?;
         if let Some(last) = reply.chunks.last() {
             (request.after, request.from_index) = (last.chunk, last.index.saturating_add(1));
         }
@@ -137,7 +139,9 @@ fn name(masters: &Masters, chunks: &mut [Chunk]) {
         Ok(files) => {
             chunks.iter_mut().for_each(|chunk| chunk.file = files.get(&chunk.inode).cloned());
         }
-        Err(error) => output::note(&format!("the names of the files are not known: {error:#}")),
+        Err(error) => {
+            output::note(&format!("failed to look up file names; showing inode numbers instead: {error:#}"))
+        }
     }
 }
 
@@ -146,11 +150,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chunk_is_well_if_nothing_that_matters_to_readers_is_wrong_with_it() {
+    fn surplus_or_misplaced_chunk_is_healthy() {
         let chunk = |version, conditions: &[pb::ChunkCondition]| {
             let conditions = conditions.iter().map(|it| (*it).into()).collect();
             let status = pb::ChunkStatus { version, conditions, ..Default::default() };
-            Chunk::new(status, &BTreeMap::new()).is_well()
+            Chunk::new(status, &BTreeMap::new()).is_healthy()
         };
         use pb::ChunkCondition as Is;
         assert!(chunk(1, &[]) && chunk(1, &[Is::OverGoal, Is::Misplaced]) && chunk(0, &[Is::Missing]));

@@ -6,13 +6,13 @@ use std::time::Duration;
 use mooseng_protocol::pb;
 use serde::Serialize;
 
-use super::{Masters, ask_leader_within};
+use super::{Masters, call_leader_within};
 use crate::output;
 
 /// The leader's limit per request.
 const INODES_MAX: usize = 10_000;
 /// The timeout: the leader scans all entries, possibly after finishing another scan.
-const LIMIT: Duration = Duration::from_secs(3600);
+const TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The names of a file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
@@ -29,8 +29,8 @@ impl File {
     /// Formats one name, with any qualifier, for display.
     pub(crate) fn describe(&self) -> String {
         match &self.paths[..] {
-            _ if self.gone => "deleted just now".into(),
-            [] if self.links == 0 => "deleted, and still open".into(),
+            _ if self.gone => "deleted since it was listed".into(),
+            [] if self.links == 0 => "deleted but still open".into(),
             [] => format!("a file with {} names", self.links),
             [last, ..] if self.links == 0 => format!("{}, in the trash", output::name(last)),
             [only] if self.links == 1 => output::name(only),
@@ -46,13 +46,13 @@ pub(crate) fn find_names(
 ) -> anyhow::Result<BTreeMap<u64, File>> {
     let inodes: Vec<u64> = inodes.collect::<BTreeSet<_>>().into_iter().collect();
     let mut files = BTreeMap::new();
-    let mut left = &inodes[..];
-    while !left.is_empty() {
-        let asked = left.iter().copied().take(INODES_MAX).collect();
-        let reply = ask_leader_within(masters, &pb::FindNamesRequest { inodes: asked }, LIMIT)?;
-        anyhow::ensure!(!reply.objects.is_empty(), "the leader has told no names");
+    let mut remaining = &inodes[..];
+    while !remaining.is_empty() {
+        let batch = remaining.iter().copied().take(INODES_MAX).collect();
+        let reply = call_leader_within(masters, &pb::FindNamesRequest { inodes: batch }, TIMEOUT)?;
+        anyhow::ensure!(!reply.objects.is_empty(), "the leader returned no file names");
         // The leader omits the last ones if the reply would be too long.
-        left = left.get(reply.objects.len()..).unwrap_or_default();
+        remaining = remaining.get(reply.objects.len()..).unwrap_or_default();
         files.extend(reply.objects.into_iter().map(|it| (it.inode, file(&it))));
     }
     Ok(files)
@@ -68,16 +68,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_called_by_its_first_name_and_one_without_says_why() {
+    fn description_shows_first_path_or_deletion_state() {
         let describe = |exists, links, paths: &[&str]| {
             let paths = paths.iter().map(|path| path.as_bytes().to_vec().into()).collect();
             file(&pb::ObjectNames { inode: 7, exists, links, paths }).describe()
         };
         assert_eq!(describe(true, 1, &["/a/b"]), "/a/b");
         assert_eq!(describe(true, 3, &["/a/b", "/c"]), "/a/b (1 of 3 names)");
-        assert_eq!(describe(true, 0, &[]), "deleted, and still open");
+        assert_eq!(describe(true, 0, &[]), "deleted but still open");
         assert_eq!(describe(true, 0, &["/a/b"]), "/a/b, in the trash");
-        assert_eq!(describe(false, 0, &[]), "deleted just now");
+        assert_eq!(describe(false, 0, &[]), "deleted since it was listed");
         assert_eq!(describe(true, 1, &["/a\nb\u{1b}[1m"]), "/a\\nb\\u{1b}[1m");
     }
 }

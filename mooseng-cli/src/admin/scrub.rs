@@ -40,10 +40,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pass_is_overdue_when_two_should_have_ended() {
+    fn scrub_is_overdue_after_two_periods() {
         let scrub = |period_s, since_unix_s| Scrub { period_s, since_unix_s, complete: true };
         assert!(!scrub(100, 1000).is_overdue(1200) && scrub(100, 1000).is_overdue(1201));
-        assert!(!scrub(0, 1000).is_overdue(9999), "there are no passes");
+        assert!(!scrub(0, 1000).is_overdue(9999), "scrubbing is disabled");
         assert!(!scrub(100, 0).is_overdue(9999), "none has begun");
         assert!(!scrub(100, 9999).is_overdue(1000), "the server's clock is ahead");
     }

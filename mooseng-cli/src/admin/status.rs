@@ -11,12 +11,12 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::ClusterId;
 use serde::Serialize;
 
-use super::door::Door;
+use super::rpc_metrics::RpcMetrics;
 use super::scrub::Scrub;
-use super::{Masters, learn};
+use super::{Masters, add_address};
 
 /// The reply timeout, short so that a stalled master is shown as unreachable.
-const ANSWER: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The cluster, as status shows it.
 #[derive(Debug, Serialize)]
@@ -47,12 +47,15 @@ pub(crate) struct ClusterStatus {
 #[derive(Debug, Serialize)]
 pub(crate) struct Worker {
     pub(crate) name: String,
-    pub(crate) under_way: u64,
+    #[serde(rename = "under_way")]
+    pub(crate) in_flight: u64,
     pub(crate) applied: u64,
-    pub(crate) ordered: u64,
+    #[serde(rename = "ordered")]
+    pub(crate) commands_sent: u64,
     pub(crate) refused: u64,
     /// Why its last command was refused.
-    pub(crate) trouble: String,
+    #[serde(rename = "trouble")]
+    pub(crate) last_error: String,
 }
 
 /// A Raft group as seen by the most authoritative master.
@@ -80,7 +83,8 @@ pub(crate) struct Master {
     /// Chunkservers that it sees as up; `None` if it does not reply.
     pub(crate) servers_up: Option<u64>,
     /// Its RPC metrics; `None` if it does not reply or its release does not report them.
-    pub(crate) door: Option<Door>,
+    #[serde(rename = "door")]
+    pub(crate) rpc_metrics: Option<RpcMetrics>,
     /// Its metadata cache statistics by table; empty if not reported.
     pub(crate) cache: Vec<CachedTable>,
 }
@@ -129,7 +133,8 @@ pub(crate) struct Server {
     /// Whether no chunk counts a copy on it; `None` if the master does not know.
     pub(crate) empty: Option<bool>,
     /// Its last reported RPC metrics.
-    pub(crate) door: Option<Door>,
+    #[serde(rename = "door")]
+    pub(crate) rpc_metrics: Option<RpcMetrics>,
     /// Its scrub status; `None` if the master does not report it.
     pub(crate) scrub: Option<Scrub>,
 }
@@ -142,7 +147,7 @@ impl ClusterStatus {
 
     /// Finds a master by name or number. While one incarnation replaces another, prefers the reachable one.
     pub(crate) fn find(&self, master: &str) -> Option<&Master> {
-        let named = |it: &&Master| is_called(it.id, &it.name, master) && it.role != "removed";
+        let named = |it: &&Master| is_named(it.id, &it.name, master) && it.role != "removed";
         let mut found: Vec<&Master> = self.masters.iter().filter(named).collect();
         found.sort_by_key(|it| it.role == "unreachable");
         found.first().copied()
@@ -150,21 +155,21 @@ impl ClusterStatus {
 
     /// Finds a joining master by name or number.
     pub(crate) fn find_joining(&self, master: &str) -> Option<&Joining> {
-        self.joining.iter().find(|it| is_called(it.id, &it.name, master))
+        self.joining.iter().find(|it| is_named(it.id, &it.name, master))
     }
 
     /// Finds a chunkserver by name or number.
     pub(crate) fn find_server(&self, word: &str) -> anyhow::Result<&Server> {
         let named: Vec<&Server> =
-            self.servers.iter().filter(|it| is_called(it.id.into(), &it.name, word)).collect();
+            self.servers.iter().filter(|it| is_named(it.id.into(), &it.name, word)).collect();
         match named.as_slice() {
             [server] => Ok(server),
             [] => {
                 let names: Vec<&str> = self.servers.iter().map(|it| it.name.as_str()).collect();
-                bail!("no chunkserver is called {word}: there are {}", names.join(", "))
+                bail!("unknown chunkserver {word}; known chunkservers: {}", names.join(", "))
             }
             [first, ..] => bail!(
-                "{} chunkservers are called {word}: say a number, as in {} (mooseng server list)",
+                "{} chunkservers are named {word}: use an id such as {} (see mooseng server list)",
                 named.len(),
                 first.id
             ),
@@ -178,18 +183,18 @@ impl ClusterStatus {
 }
 
 /// Whether the name or number of a master or a chunkserver is `word`.
-fn is_called(id: u64, name: &str, word: &str) -> bool {
+fn is_named(id: u64, name: &str, word: &str) -> bool {
     name == word || id.to_string() == word
 }
 
 /// One master's reply.
-struct Answer {
+struct MasterReply {
     reply: pb::ClusterStatusReply,
     /// Its own entry; `None` if it was reached at an address that it does not know.
     own: Option<pb::MasterStatus>,
 }
 
-impl Answer {
+impl MasterReply {
     fn new(reply: pb::ClusterStatusReply, address: &str) -> Self {
         let here = |it: &&pb::MasterStatus| it.address == *address;
         let own = reply.masters.iter().chain(&reply.joining).find(here).cloned();
@@ -216,39 +221,42 @@ impl Answer {
 /// Returns the leader's view of the cluster, or else any master's. Masters that do not reply are marked unreachable.
 pub(crate) fn cluster_status(masters: &Masters) -> anyhow::Result<ClusterStatus> {
     let mut addresses = masters.addresses.clone();
-    let mut answers = Vec::new();
+    let mut replies = Vec::new();
     let mut last = None;
     let mut next = 0;
     while let Some(address) = addresses.get(next).cloned() {
         next += 1;
-        match masters.ask(&address, &pb::ClusterStatusRequest {}, ANSWER) {
+        match masters.call(&address, &pb::ClusterStatusRequest {}, REPLY_TIMEOUT) {
             Ok(reply) => {
-                reply.masters.iter().for_each(|told| learn(&mut addresses, &told.address));
-                answers.push(Answer::new(reply, &address));
+                reply.masters.iter().for_each(|member| add_address(&mut addresses, &member.address));
+                replies.push(MasterReply::new(reply, &address));
             }
             // Keep a refusal over other errors, because it shows that the master is running.
             Err(_) if matches!(last, Some(CallError::Rejected { .. })) => {}
             Err(error) => last = Some(error),
         }
     }
-    match merge(&answers) {
+    match merge(&replies) {
         Some(status) => Ok(status),
         None => {
             if let Some(CallError::Rejected { message }) = last {
-                bail!("the masters at {} refuse: {message}", masters.addresses.join(", "));
+                bail!("the masters at {} rejected the request: {message}", masters.addresses.join(", "));
             }
             let why = last.map_or_else(String::new, |error| format!(" ({:#})", anyhow::Error::from(error)));
-            bail!("no master answers at {}{why}: is the cluster running?", masters.addresses.join(", "))
+            bail!(
+                "no master is reachable at {}{why}: check that the cluster is running",
+                masters.addresses.join(", ")
+            )
         }
     }
 }
 
-fn merge(answers: &[Answer]) -> Option<ClusterStatus> {
-    let best = answers.iter().max_by_key(|answer| answer.authority())?;
+fn merge(replies: &[MasterReply]) -> Option<ClusterStatus> {
+    let best = replies.iter().max_by_key(|response| response.authority())?;
     let mut masters: Vec<Master> =
-        best.reply.masters.iter().map(|told| shown(told, answers, &best.reply)).collect();
+        best.reply.masters.iter().map(|member| describe_member(member, replies, &best.reply)).collect();
     // List a removed master that still runs, so that the operator can stop it.
-    for own in answers.iter().filter(|it| it.has_role("removed")).filter_map(|it| it.own.as_ref()) {
+    for own in replies.iter().filter(|it| it.has_role("removed")).filter_map(|it| it.own.as_ref()) {
         if !masters.iter().any(|master| master.address == own.address) {
             masters.push(Master { voter: false, ..master(own, None) });
         }
@@ -266,11 +274,11 @@ fn merge(answers: &[Answer]) -> Option<ClusterStatus> {
     });
     let worker = |it: &pb::WorkerStatus| Worker {
         name: it.name.clone(),
-        under_way: it.under_way,
+        in_flight: it.under_way,
         applied: it.applied,
-        ordered: it.ordered,
+        commands_sent: it.ordered,
         refused: it.refused,
-        trouble: it.trouble.clone(),
+        last_error: it.trouble.clone(),
     };
     let cell = |it: &pb::CellStatus| Cell {
         cell: it.cell,
@@ -321,13 +329,13 @@ fn server(s: &pb::ServerStatus) -> Server {
         },
         maintenance_until_ns: s.maintenance_until_ns,
         empty: s.empty,
-        door: s.door.clone().map(Door::from),
+        rpc_metrics: s.door.clone().map(RpcMetrics::from),
         scrub: s.scrub.map(Scrub::from),
     }
 }
 
 /// Converts a master's `status`; `own` is its own reply, if any.
-fn master(status: &pb::MasterStatus, own: Option<&Answer>) -> Master {
+fn master(status: &pb::MasterStatus, own: Option<&MasterReply>) -> Master {
     Master {
         id: status.id,
         name: status.name.clone(),
@@ -337,8 +345,8 @@ fn master(status: &pb::MasterStatus, own: Option<&Answer>) -> Master {
         term: status.term,
         commit_index: status.commit_index,
         applied_index: status.applied_index,
-        servers_up: own.map(Answer::servers_up),
-        door: own.and_then(|own| own.reply.door.clone()).map(Door::from),
+        servers_up: own.map(MasterReply::servers_up),
+        rpc_metrics: own.and_then(|own| own.reply.door.clone()).map(RpcMetrics::from),
         cache: own.iter().flat_map(|own| &own.reply.cache).map(cached_table).collect(),
     }
 }
@@ -356,18 +364,22 @@ fn cached_table(it: &pb::CacheStatus) -> CachedTable {
 }
 
 /// Describes a member from its own reply, or from `best` if it did not reply.
-fn shown(told: &pb::MasterStatus, answers: &[Answer], best: &pb::ClusterStatusReply) -> Master {
+fn describe_member(
+    member: &pb::MasterStatus,
+    replies: &[MasterReply],
+    best: &pb::ClusterStatusReply,
+) -> Master {
     // While one incarnation replaces another, both have the same number and address.
-    let twice = best.masters.iter().filter(|other| other.id == told.id).count() > 1;
-    let named = |answer: &&Answer| {
-        let own = answer.own.as_ref();
-        own.is_some_and(|own| own.id == told.id && own.role != "joining")
+    let twice = best.masters.iter().filter(|other| other.id == member.id).count() > 1;
+    let named = |response: &&MasterReply| {
+        let own = response.own.as_ref();
+        own.is_some_and(|own| own.id == member.id && own.role != "joining")
     };
-    let answer = answers.iter().filter(|answer| answer.reply.epoch == best.epoch).find(named);
-    match answer.and_then(|answer| Some((answer, answer.own.as_ref()?))) {
-        _ if twice => master(told, None),
-        Some((answer, own)) => Master { voter: told.voter, ..master(own, Some(answer)) },
-        None => Master { role: "unreachable".into(), ..master(told, None) },
+    let response = replies.iter().filter(|response| response.reply.epoch == best.epoch).find(named);
+    match response.and_then(|response| Some((response, response.own.as_ref()?))) {
+        _ if twice => master(member, None),
+        Some((response, own)) => Master { voter: member.voter, ..master(own, Some(response)) },
+        None => Master { role: "unreachable".into(), ..master(member, None) },
     }
 }
 
@@ -388,12 +400,12 @@ mod tests {
         }
     }
 
-    fn answer(from: u64, epoch: u64, masters: &[(u64, &str)], joining: &[u64]) -> Answer {
+    fn response(from: u64, epoch: u64, masters: &[(u64, &str)], joining: &[u64]) -> MasterReply {
         let masters = masters.iter().map(|(id, role)| status(*id, role)).collect();
         let joining = joining.iter().map(|id| status(*id, "joining")).collect();
         let door = Some(pb::DoorStatus { strangers: from, ..Default::default() });
         let reply = pb::ClusterStatusReply { epoch, masters, joining, door, ..Default::default() };
-        Answer::new(reply, &format!("h:{from}"))
+        MasterReply::new(reply, &format!("h:{from}"))
     }
 
     fn roles(status: &ClusterStatus) -> Vec<(u64, &str)> {
@@ -401,52 +413,55 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_knows_the_group_and_each_master_its_role() {
+    fn merge_takes_members_from_leader_and_roles_from_each_master() {
         let group = [(1, "leader"), (2, "follower"), (3, "unreachable"), (4, "learner")];
         let old = [(1, "follower"), (2, "candidate"), (3, "follower")];
-        let answers = [
-            answer(2, 1, &old, &[]),
-            answer(1, 1, &group, &[5]),
-            answer(4, 1, &[(1, "leader"), (4, "learner")], &[]),
+        let replies = [
+            response(2, 1, &old, &[]),
+            response(1, 1, &group, &[5]),
+            response(4, 1, &[(1, "leader"), (4, "learner")], &[]),
         ];
-        let merged = merge(&answers).unwrap();
+        let merged = merge(&replies).unwrap();
         assert_eq!(roles(&merged), [(1, "leader"), (2, "candidate"), (3, "unreachable"), (4, "learner")]);
         assert_eq!((merged.voters, merged.voters_reachable, merged.failures_survived), (3, 2, 0));
-        let doors: Vec<_> =
-            merged.masters.iter().map(|it| it.door.as_ref().map(|door| door.strangers)).collect();
-        assert_eq!(doors, [Some(1), Some(2), None, Some(4)], "each tells of its own");
+        let peers: Vec<_> = merged
+            .masters
+            .iter()
+            .map(|it| it.rpc_metrics.as_ref().map(|it| it.unauthenticated_peers))
+            .collect();
+        assert_eq!(peers, [Some(1), Some(2), None, Some(4)], "each master reports its own metrics");
         assert_eq!(merged.find_joining("m5").map(|it| it.returns), Some(false));
         assert_eq!(merged.find("4").map(|it| it.voter), Some(false));
     }
 
     #[test]
-    fn the_group_of_a_later_epoch_counts_whoever_leads_an_earlier_one() {
-        let answers = [
-            answer(1, 1, &[(1, "leader"), (2, "follower"), (3, "unreachable")], &[]),
-            answer(3, 2, &[(3, "leader")], &[]),
+    fn later_epoch_wins_over_earlier_leader() {
+        let replies = [
+            response(1, 1, &[(1, "leader"), (2, "follower"), (3, "unreachable")], &[]),
+            response(3, 2, &[(3, "leader")], &[]),
         ];
-        let merged = merge(&answers).unwrap();
+        let merged = merge(&replies).unwrap();
         assert_eq!((roles(&merged), merged.epoch), (vec![(3, "leader")], 2));
         assert_eq!((merged.voters, merged.failures_survived), (1, 0));
     }
 
     #[test]
-    fn a_master_that_was_removed_is_shown_and_does_not_count() {
-        let answers = [
-            answer(1, 1, &[(1, "leader")], &[]),
-            answer(2, 1, &[(1, "leader"), (2, "removed")], &[]),
-            answer(6, 0, &[], &[6]),
+    fn removed_master_is_listed_but_not_counted() {
+        let replies = [
+            response(1, 1, &[(1, "leader")], &[]),
+            response(2, 1, &[(1, "leader"), (2, "removed")], &[]),
+            response(6, 0, &[], &[6]),
         ];
-        let merged = merge(&answers).unwrap();
+        let merged = merge(&replies).unwrap();
         assert_eq!(roles(&merged), [(1, "leader"), (2, "removed")]);
         assert_eq!((merged.voters, merged.voters_reachable), (1, 1));
     }
 
     #[test]
-    fn while_a_master_comes_back_the_leader_is_believed_about_both_its_lives() {
+    fn leader_reports_both_incarnations_of_rejoining_master() {
         let group = [(1, "leader"), (2, "unreachable"), (3, "follower"), (2, "learner")];
-        let answers = [answer(1, 1, &group, &[]), answer(2, 1, &[(1, "leader"), (2, "follower")], &[])];
-        let merged = merge(&answers).unwrap();
+        let replies = [response(1, 1, &group, &[]), response(2, 1, &[(1, "leader"), (2, "follower")], &[])];
+        let merged = merge(&replies).unwrap();
         let expected = [(1, "leader"), (2, "unreachable"), (3, "unreachable"), (2, "learner")];
         assert_eq!(roles(&merged), expected);
         assert_eq!(merged.find("m2").map(|it| it.role.as_str()), Some("learner"));

@@ -54,13 +54,14 @@ struct Status {
     schema: u32,
     on: bool,
     percent: u64,
-    copies_under_way: u64,
+    #[serde(rename = "copies_under_way")]
+    copies_in_flight: u64,
     waits: bool,
-    chunkservers: Vec<Fill>,
+    chunkservers: Vec<ServerUsage>,
 }
 
 #[derive(Serialize)]
-struct Fill {
+struct ServerUsage {
     id: u32,
     name: String,
     used_bytes: u64,
@@ -74,7 +75,7 @@ pub(crate) fn run(target: &Target, command: &BalanceCommand) -> anyhow::Result<E
         BalanceCommand::Start(args) => {
             let percent = args.percent.as_deref().map(|text| {
                 let number = text.strip_suffix('%').unwrap_or(text).parse().ok();
-                number.filter(|number| (1..=100).contains(number)).context("--percent: give 1% to 100%")
+                number.filter(|number| (1..=100).contains(number)).context("--percent must be 1% to 100%")
             });
             let percent = percent.transpose()?;
             if !args.dry_run {
@@ -90,7 +91,7 @@ pub(crate) fn run(target: &Target, command: &BalanceCommand) -> anyhow::Result<E
             (args.json, 0)
         }
     };
-    let reply = admin::ask_leader(&admin::masters(target)?, &pb::BalanceStatusRequest { percent })?;
+    let reply = admin::call_leader(&admin::masters(target)?, &pb::BalanceStatusRequest { percent })?;
     let status = Status::from(reply);
     if json {
         output::json(&status)?;
@@ -104,12 +105,12 @@ impl From<pb::BalanceStatusReply> for Status {
     fn from(it: pb::BalanceStatusReply) -> Self {
         let fill = |it: pb::ServerFill| {
             let pb::ServerFill { server: id, name, used_bytes, total_bytes, used_after_bytes } = it;
-            Fill { id, name, used_bytes, total_bytes, used_after_bytes }
+            ServerUsage { id, name, used_bytes, total_bytes, used_after_bytes }
         };
-        let mut chunkservers: Vec<Fill> = it.servers.into_iter().map(fill).collect();
+        let mut chunkservers: Vec<ServerUsage> = it.servers.into_iter().map(fill).collect();
         chunkservers.sort_by(|one, other| one.name.cmp(&other.name));
-        let pb::BalanceStatusReply { on, percent, under_way: copies_under_way, waits, .. } = it;
-        Self { schema: 1, on, percent, copies_under_way, waits, chunkservers }
+        let pb::BalanceStatusReply { on, percent, under_way: copies_in_flight, waits, .. } = it;
+        Self { schema: 1, on, percent, copies_in_flight, waits, chunkservers }
     }
 }
 
@@ -117,32 +118,32 @@ impl Status {
     fn show(&self) {
         let percent = self.percent;
         output::line(&match self.on {
-            true => format!(
-                "balancing is on: copies go until no chunkserver is fuller than another by more than {percent}%"
-            ),
-            false => "balancing is off: mooseng balance start".into(),
+            true => {
+                format!("balancing is on: copies move until chunkserver usage differs by at most {percent}%")
+            }
+            false => "balancing is off; start it with: mooseng balance start".into(),
         });
         if self.on && self.waits {
             output::line(
-                "it waits: some chunks need more copies first, or have not been looked at yet (mooseng health)",
+                "balancing is waiting for repair, or for the leader to check all chunks (see mooseng health)",
             );
         }
-        if self.copies_under_way > 0 {
-            output::line(&format!("{} copies are on their way", self.copies_under_way));
+        if self.copies_in_flight > 0 {
+            output::line(&format!("{} copies are being moved", self.copies_in_flight));
         }
         let leave: u64 =
             self.chunkservers.iter().map(|it| it.used_bytes.saturating_sub(it.used_after_bytes)).sum();
         output::line(&match leave {
-            0 => format!("nothing has to go for a threshold of {percent}%"),
-            bytes => format!("about {} have to go for a threshold of {percent}%", output::bytes(bytes)),
+            0 => format!("no data needs to move for a threshold of {percent}%"),
+            bytes => format!("about {} must move for a threshold of {percent}%", output::bytes(bytes)),
         });
         output::line("");
-        let row = |it: &Fill| {
+        let row = |it: &ServerUsage| {
             let full = |used: u64| format!("{:.1}%", used as f64 * 100.0 / it.total_bytes.max(1) as f64);
             let (used, total) = (output::bytes(it.used_bytes), output::bytes(it.total_bytes));
             vec![output::name(&it.name), used, total, full(it.used_bytes), full(it.used_after_bytes)]
         };
         let rows: Vec<_> = self.chunkservers.iter().map(row).collect();
-        output::table(&["CHUNKSERVER", "USED", "TOTAL", "FULL", "WILL BE"], &rows);
+        output::table(&["CHUNKSERVER", "USED", "TOTAL", "USAGE", "TARGET"], &rows);
     }
 }

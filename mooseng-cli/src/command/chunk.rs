@@ -13,7 +13,7 @@ use crate::Target;
 /// Chunk subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ChunkCommand {
-    /// Count chunks by wanted and live copies
+    /// Count chunks by goal and number of live copies
     Matrix(matrix::MatrixArgs),
     /// List the chunks in a condition, with their files and copies
     List(list::ListArgs),

@@ -74,7 +74,7 @@ impl From<pb::SettingStatus> for Setting {
 pub(crate) fn run(target: &Target, command: &ConfigCommand) -> anyhow::Result<ExitCode> {
     match command {
         ConfigCommand::Get(args) => {
-            let settings = ask(target, &args.name)?;
+            let settings = fetch_settings(target, &args.name)?;
             if args.json {
                 return json(settings);
             }
@@ -89,7 +89,7 @@ pub(crate) fn run(target: &Target, command: &ConfigCommand) -> anyhow::Result<Ex
             output::line(&format!("{} is {}{of_default}", setting.name, setting.value));
         }
         ConfigCommand::Diff(args) => {
-            let mut settings = ask(target, "")?;
+            let mut settings = fetch_settings(target, "")?;
             settings.retain(|it| it.value != it.default);
             if args.json {
                 return json(settings);
@@ -105,22 +105,22 @@ pub(crate) fn run(target: &Target, command: &ConfigCommand) -> anyhow::Result<Ex
             }
         }
         ConfigCommand::List(args) => {
-            let settings = ask(target, "")?;
+            let settings = fetch_settings(target, "")?;
             if args.json {
                 return json(settings);
             }
             let row = |it: Setting| vec![it.name, it.value, it.default, it.unit, it.meaning];
             let rows: Vec<Vec<String>> = settings.into_iter().map(row).collect();
-            output::table(&["SETTING", "VALUE", "DEFAULT", "UNIT", "MEANING"], &rows);
+            output::table(&["SETTING", "VALUE", "DEFAULT", "UNIT", "DESCRIPTION"], &rows);
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Returns the named setting, or all for an empty name.
-fn ask(target: &Target, name: &str) -> anyhow::Result<Vec<Setting>> {
+fn fetch_settings(target: &Target, name: &str) -> anyhow::Result<Vec<Setting>> {
     let request = pb::ListSettingsRequest { name: name.to_owned() };
-    let reply = admin::ask_leader(&admin::masters(target)?, &request)?;
+    let reply = admin::call_leader(&admin::masters(target)?, &request)?;
     Ok(reply.settings.into_iter().map(Setting::from).collect())
 }
 
@@ -128,7 +128,7 @@ fn ask(target: &Target, name: &str) -> anyhow::Result<Vec<Setting>> {
 pub(super) fn change(target: &Target, name: &str, value: &str) -> anyhow::Result<Setting> {
     let value = Some(value.to_owned()).filter(|value| value != "default");
     let request = pb::ChangeSettingRequest { name: name.to_owned(), value };
-    Ok(admin::ask_leader(&admin::masters(target)?, &request)?.into())
+    Ok(admin::call_leader(&admin::masters(target)?, &request)?.into())
 }
 
 fn json(settings: Vec<Setting>) -> anyhow::Result<ExitCode> {

@@ -44,7 +44,7 @@ pub(crate) fn run(target: &Target, command: &DiskCommand) -> anyhow::Result<Exit
 
 /// Selects a disk.
 #[derive(Debug, Args)]
-pub(crate) struct Which {
+pub(crate) struct DiskSelector {
     /// Name or number of the chunkserver
     server: String,
     /// Directory of the disk, as shown by `mooseng disk list`
@@ -74,10 +74,10 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    fn new(server: &Server, told: pb::DiskStatus) -> Self {
-        let state = match told.state() {
+    fn new(server: &Server, status: pb::DiskStatus) -> Self {
+        let state = match status.state() {
             pb::DiskState::Removed => "removed",
-            _ if told.failed => "failed",
+            _ if status.failed => "failed",
             pb::DiskState::Draining => "draining",
             pb::DiskState::ReadOnly => "read-only",
             pb::DiskState::ReadWrite => "read-write",
@@ -86,21 +86,21 @@ impl Disk {
             server: server.id,
             name: server.name.clone(),
             state,
-            safe_to_pull: state == "removed" || state == "draining" && told.chunks == 0,
-            disk: told.path,
-            reason: told.reason,
-            copies: told.chunks,
-            free_bytes: told.free_bytes,
-            total_bytes: told.total_bytes,
-            quarantine_copies: told.quarantine_copies,
-            quarantine_bytes: told.quarantine_bytes,
-            damaged_found: told.damaged_found,
-            last_scrub_unix_s: told.last_complete_unix_s,
+            safe_to_pull: state == "removed" || state == "draining" && status.chunks == 0,
+            disk: status.path,
+            reason: status.reason,
+            copies: status.chunks,
+            free_bytes: status.free_bytes,
+            total_bytes: status.total_bytes,
+            quarantine_copies: status.quarantine_copies,
+            quarantine_bytes: status.quarantine_bytes,
+            damaged_found: status.damaged_found,
+            last_scrub_unix_s: status.last_complete_unix_s,
         }
     }
 
     /// Describes its state for display.
-    fn words(&self) -> String {
+    fn describe_state(&self) -> String {
         match self.state {
             "draining" if self.safe_to_pull => "draining: safe to pull now".into(),
             "draining" => format!("draining: {} copies left", self.copies),
@@ -112,30 +112,33 @@ impl Disk {
 
 /// The disks of a server.
 fn disks(masters: &Masters, server: &Server) -> anyhow::Result<Vec<Disk>> {
-    let told = masters.ask_server(server, &pb::ListDisksRequest {})?;
-    Ok(told.disks.into_iter().map(|told| Disk::new(server, told)).collect())
+    let status = masters.call_server(server, &pb::ListDisksRequest {})?;
+    Ok(status.disks.into_iter().map(|status| Disk::new(server, status)).collect())
 }
 
 /// Finds one disk of a server.
-fn find(masters: &Masters, server: &Server, which: &Which) -> anyhow::Result<Disk> {
+fn find(masters: &Masters, server: &Server, selector: &DiskSelector) -> anyhow::Result<Disk> {
     let all = disks(masters, server)?;
-    let named = |disk: &&Disk| disk.disk.trim_end_matches('/') == which.disk.trim_end_matches('/');
+    let named = |disk: &&Disk| disk.disk.trim_end_matches('/') == selector.disk.trim_end_matches('/');
     let Some(disk) = all.iter().find(named) else {
         let known: Vec<&str> = all.iter().map(|disk| disk.disk.as_str()).collect();
-        bail!("{} has no disk {}: there are {}", server.name, which.disk, known.join(", "));
+        bail!("{} has no disk {}; its disks: {}", server.name, selector.disk, known.join(", "));
     };
     Ok(disk.clone())
 }
 
 /// Returns the masters, the cluster status and the selected disk.
-fn look_up(target: &Target, which: &Which) -> anyhow::Result<(Masters, admin::ClusterStatus, Disk)> {
+fn look_up(
+    target: &Target,
+    selector: &DiskSelector,
+) -> anyhow::Result<(Masters, admin::ClusterStatus, Disk)> {
     let masters = admin::masters(target)?;
     let status = admin::cluster_status(&masters)?;
-    let disk = find(&masters, status.find_server(&which.server)?, which)?;
+    let disk = find(&masters, status.find_server(&selector.server)?, selector)?;
     Ok((masters, status, disk))
 }
 
-fn say(
+fn set_state(
     masters: &Masters,
     server: &Server,
     disk: &Disk,
@@ -143,7 +146,7 @@ fn say(
     force: bool,
 ) -> anyhow::Result<()> {
     let request = pb::SetDiskStateRequest { disk: disk.disk.clone(), state: state.into(), force };
-    masters.ask_server(server, &request).map(drop)
+    masters.call_server(server, &request).map(drop)
 }
 
 #[cfg(test)]
@@ -151,20 +154,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_state_says_what_can_be_done_with_the_disk_now() {
-        let words = |told: pb::DiskStatus| {
-            let disk = Disk::new(&Server::default(), told);
-            (disk.words(), disk.safe_to_pull)
+    fn disk_state_shows_when_safe_to_pull() {
+        let describe_state = |status: pb::DiskStatus| {
+            let disk = Disk::new(&Server::default(), status);
+            (disk.describe_state(), disk.safe_to_pull)
         };
         let draining = pb::DiskStatus { state: pb::DiskState::Draining.into(), ..Default::default() };
-        assert_eq!(words(draining.clone()), ("draining: safe to pull now".into(), true));
+        assert_eq!(describe_state(draining.clone()), ("draining: safe to pull now".into(), true));
         assert_eq!(
-            words(pb::DiskStatus { chunks: 3, ..draining.clone() }),
+            describe_state(pb::DiskStatus { chunks: 3, ..draining.clone() }),
             ("draining: 3 copies left".into(), false)
         );
         let failed = pb::DiskStatus { failed: true, reason: "input/output error".into(), ..draining };
-        assert_eq!(words(failed), ("failed: input/output error".into(), false));
+        assert_eq!(describe_state(failed), ("failed: input/output error".into(), false));
         let removed = pb::DiskStatus { state: pb::DiskState::Removed.into(), ..Default::default() };
-        assert_eq!(words(removed), ("removed".into(), true));
+        assert_eq!(describe_state(removed), ("removed".into(), true));
     }
 }

@@ -12,7 +12,7 @@ use crate::admin;
 use crate::output;
 
 /// The timeout; the check reads all metadata once.
-const LIMIT: Duration = Duration::from_secs(3600);
+const TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Arguments of `fsck`.
 #[derive(Debug, Args)]
@@ -31,7 +31,7 @@ struct Report {
 
 /// Exits with 0 if the metadata is consistent, otherwise 1.
 pub(crate) fn run(target: &Target, args: &FsckArgs) -> anyhow::Result<ExitCode> {
-    let reply = admin::ask_leader_within(&admin::masters(target)?, &pb::CheckRequest {}, LIMIT)?;
+    let reply = admin::call_leader_within(&admin::masters(target)?, &pb::CheckRequest {}, TIMEOUT)?;
     let report = Report { violations: reply.violations, inodes: reply.inodes, chunks: reply.chunks };
     if args.json {
         output::json(&report)?;

@@ -1,12 +1,13 @@
 //! `mooseng health`: reports cluster problems with their severity and remedy.
 
-mod standing;
+mod persistent;
 
 use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
 
+pub(super) use self::persistent::persistent_findings;
 use crate::Target;
 use crate::admin::{self, ChunkHealth, ClusterStatus, Server};
 use crate::output;
@@ -18,8 +19,6 @@ pub(crate) struct HealthArgs {
     #[arg(long)]
     json: bool,
 }
-
-pub(super) use standing::standing;
 
 /// The severity of a finding.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
@@ -35,7 +34,8 @@ pub(super) struct Finding {
     /// A stable identifier for monitoring.
     id: &'static str,
     severity: Severity,
-    pub(super) what: String,
+    #[serde(rename = "what")]
+    pub(super) message: String,
     /// The remedy.
     action: String,
 }
@@ -46,20 +46,20 @@ struct Json<'a> {
     findings: &'a [Finding],
 }
 
-/// Exit code 0 if all is well, 3 without a leader, 4 for warnings, 5 for errors.
+/// Exits with 0 if the cluster is healthy, 3 without a leader, 4 for warnings, 5 for errors.
 pub(crate) fn run(target: &Target, args: &HealthArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::masters(target)?;
     let status = admin::cluster_status(&masters)?;
     if status.leader().is_none() {
-        output::error(&anyhow::anyhow!("no master leads: are a majority of the masters running?"));
+        output::error(&anyhow::anyhow!("no leader: check that a majority of the masters is running"));
         return Ok(ExitCode::from(3));
     }
-    let masters = masters.with_told(&status);
+    let masters = masters.with_discovered(&status);
     let chunks = admin::chunk_health(&masters)?;
-    let mut findings = of_servers(&status);
-    findings.extend(standing(&masters, &status)?);
-    findings.extend(of_chunks(&chunks));
-    findings.extend(of_clients(&chunks));
+    let mut findings = check_servers(&status);
+    findings.extend(persistent_findings(&masters, &status)?);
+    findings.extend(check_chunks(&chunks));
+    findings.extend(check_clients(&chunks));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     if args.json {
         output::json(&Json { schema: 1, findings: &findings })?;
@@ -77,26 +77,29 @@ fn print(findings: &[Finding]) {
     if findings.is_empty() {
         output::line("healthy");
     }
-    for Finding { id, severity, what, action } in findings {
+    for Finding { id, severity, message, action } in findings {
         let severity = match severity {
             Severity::Warning => "warning",
             Severity::Error => "ERROR",
         };
-        output::line(&format!("{severity} {id}: {what}"));
+        output::line(&format!("{severity} {id}: {message}"));
         output::line(&format!("    {action}"));
     }
 }
 
 /// Checks the masters and chunkservers.
-fn of_servers(status: &ClusterStatus) -> Vec<Finding> {
+fn check_servers(status: &ClusterStatus) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let silent = status.masters.iter().filter(|master| master.voter && master.role == "unreachable");
-    for master in silent {
+    let unreachable = status.masters.iter().filter(|master| master.voter && master.role == "unreachable");
+    for master in unreachable {
         findings.push(Finding {
             id: "MASTER_DOWN",
             severity: if status.failures_survived == 0 { Severity::Error } else { Severity::Warning },
-            what: format!("{} does not answer; {} more may fail", master.name, status.failures_survived),
-            action: format!("start it at {}, or replace it: docs/operations.md", master.address),
+            message: format!(
+                "{} is unreachable; the quorum tolerates {} more failures",
+                master.name, status.failures_survived
+            ),
+            action: format!("start it at {}, or replace it: docs/masters.md", master.address),
         });
     }
     let missed = |server: &&Server| server.state != "up" && server.mode != "maintenance";
@@ -104,33 +107,33 @@ fn of_servers(status: &ClusterStatus) -> Vec<Finding> {
         findings.push(Finding {
             id: "SERVER_DOWN",
             severity: Severity::Warning,
-            what: format!("chunkserver {} at {} does not answer", server.name, server.address),
-            action: "start it; if it stays away, its copies are made anew on others by themselves".into(),
+            message: format!("chunkserver {} at {} is unreachable", server.name, server.address),
+            action: "start it; if it stays offline, its copies are re-replicated automatically".into(),
         });
     }
     for server in status.servers.iter().filter(|server| server.disks_failed > 0) {
         findings.push(Finding {
             id: "DISK_FAILED",
             severity: Severity::Warning,
-            what: format!("{} of {} disks of {} failed", server.disks_failed, server.disks, server.name),
-            action: "its copies are made anew on others; replace the disk: docs/operations.md".into(),
+            message: format!("{} of {} disks of {} failed", server.disks_failed, server.disks, server.name),
+            action: "its copies are re-replicated automatically; replace the disk: docs/operations.md".into(),
         });
     }
     findings
 }
 
 /// Reports changes that clients accepted but could not store as made.
-fn of_clients(health: &ChunkHealth) -> Vec<Finding> {
+fn check_clients(health: &ChunkHealth) -> Vec<Finding> {
     let lost = health.losses.iter().map(|(client, count)| Finding {
         id: "WRITE_BACK_FAILED",
         severity: Severity::Warning,
-        what: format!("client {client:?} could not store {count} accepted changes within the last hour"),
+        message: format!("client {client:?} could not store {count} accepted changes within the last hour"),
         action: "the mount's log names the inodes; check those files. The warning ends after an hour".into(),
     });
     let kept = (health.lost_and_found > 0).then(|| Finding {
         id: "LOST_AND_FOUND",
         severity: Severity::Warning,
-        what: format!(
+        message: format!(
             "/lost+found has {} entries from changes that conflicted with another client",
             health.lost_and_found
         ),
@@ -140,12 +143,12 @@ fn of_clients(health: &ChunkHealth) -> Vec<Finding> {
 }
 
 /// Reports chunks that lack copies.
-fn of_chunks(health: &ChunkHealth) -> Vec<Finding> {
+fn check_chunks(health: &ChunkHealth) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut find = |count: u64, id, severity, what: &str, action: &str| {
+    let mut find = |count: u64, id, severity, message: &str, action: &str| {
         if count > 0 {
-            let what = format!("{count} {what}");
-            findings.push(Finding { id, severity, what, action: action.to_owned() });
+            let message = format!("{count} {message}");
+            findings.push(Finding { id, severity, message, action: action.to_owned() });
         }
     };
     let count = |name: &str| health.count(name);
@@ -153,36 +156,38 @@ fn of_chunks(health: &ChunkHealth) -> Vec<Finding> {
         count("missing"),
         "CHUNKS_MISSING",
         Severity::Error,
-        "chunks cannot be read: no copy is there",
-        "bring back the servers or disks that have them: mooseng chunk list --missing",
+        "chunks are unreadable: no copy is available",
+        "restore the servers or disks that hold them: mooseng chunk list --missing",
     );
     find(
         count("endangered"),
         "CHUNKS_ENDANGERED",
         Severity::Error,
         "chunks have one copy left",
-        "they are copied by themselves if servers with room are up: mooseng chunk list --endangered",
+        "they are re-replicated automatically if online servers have free space: mooseng chunk list --endangered",
     );
     find(
         count("undergoal"),
         "CHUNKS_UNDER_GOAL",
         Severity::Warning,
-        "chunks have fewer copies than they should",
-        "they are copied by themselves if servers with room are up: mooseng chunk list --undergoal",
+        "chunks have fewer copies than their goal",
+        "they are re-replicated automatically if online servers have free space: mooseng chunk list --undergoal",
     );
     find(
         count("in-doubt"),
         "CHUNKS_IN_DOUBT",
         Severity::Warning,
         "chunks have a copy that may lack the last writes before its server stopped",
-        "such copies are made anew from good ones by themselves: mooseng chunk list --in-doubt",
+        "these copies are replaced automatically from intact ones: mooseng chunk list --in-doubt",
     );
     if !health.complete {
         findings.push(Finding {
             id: "CHUNKS_NOT_COUNTED",
             severity: Severity::Warning,
-            what: "the leader has not looked at all chunks yet: it is new, or a server came or went".into(),
-            action: "ask again in a while".into(),
+            message:
+                "the leader has not checked all chunks yet, after an election or a chunkserver state change"
+                    .into(),
+            action: "try again later".into(),
         });
     }
     findings
@@ -194,13 +199,13 @@ mod tests {
     use crate::admin::ConditionCount;
 
     #[test]
-    fn findings_have_ids_and_the_worst_decides() {
+    fn findings_have_ids_and_severities() {
         let count = |condition, chunks| ConditionCount { condition, chunks };
         let conditions = vec![count("missing", 0), count("endangered", 2), count("undergoal", 9)];
         let health = ChunkHealth { conditions, complete: true, ..ChunkHealth::default() };
-        let found: Vec<_> = of_chunks(&health).into_iter().map(|it| (it.id, it.severity)).collect();
+        let found: Vec<_> = check_chunks(&health).into_iter().map(|it| (it.id, it.severity)).collect();
         assert_eq!(found, [("CHUNKS_ENDANGERED", Severity::Error), ("CHUNKS_UNDER_GOAL", Severity::Warning)]);
         let healthy = ChunkHealth { complete: true, ..ChunkHealth::default() };
-        assert_eq!(of_chunks(&healthy), []);
+        assert_eq!(check_chunks(&healthy), []);
     }
 }

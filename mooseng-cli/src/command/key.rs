@@ -12,7 +12,7 @@ use crate::output;
 
 /// The role of a derived key.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum For {
+enum KeyRole {
     /// Key for mounts (client_key_file)
     Client,
     /// Key for this command (--key-file)
@@ -23,7 +23,7 @@ enum For {
 #[derive(Debug, Args)]
 pub(crate) struct KeyArgs {
     /// Role to derive the key for
-    role: For,
+    role: KeyRole,
     /// Read the cluster key from this file
     #[arg(long, value_name = "FILE", default_value = "/etc/mooseng/cluster.key")]
     from: PathBuf,
@@ -39,22 +39,22 @@ pub(crate) fn run(args: &KeyArgs) -> anyhow::Result<ExitCode> {
     let cluster_key = Secret::load(&args.from, secret::REMEDY)?;
     let keys = Keyring::derive(cluster_key.bytes());
     let role = match args.role {
-        For::Client => Role::Client,
-        For::Admin => Role::Admin,
+        KeyRole::Client => Role::Client,
+        KeyRole::Admin => Role::Admin,
     };
     let key = Secret::take(&mut keys.of(role).bytes().clone());
     let to = args.to.display();
     if key.would_overwrite(&args.to).with_context(|| format!("read {to}"))? {
         // Comparing the content also covers links and copies.
         let holds_cluster_key = !cluster_key.would_overwrite(&args.to)?;
-        ensure!(!holds_cluster_key, "{to} holds the cluster's key: name another file with --to");
+        ensure!(!holds_cluster_key, "{to} contains the cluster key: choose another file with --to");
         ensure!(
             args.force,
-            "{to} holds something else: name another file with --to, or replace it with --force"
+            "{to} exists with different content: choose another file with --to, or overwrite it with --force"
         );
     }
     key.save(&args.to).with_context(|| format!("write {}", args.to.display()))?;
-    output::note(&format!("{} has the key of this cluster's {role}s", args.to.display()));
+    output::note(&format!("wrote the {role} key to {}", args.to.display()));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cluster_key_is_never_overwritten_and_another_key_only_with_force() {
+    fn overwrite_needs_force_and_spares_cluster_key() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
         let key = |role, to: &str, force| run(&KeyArgs { role, from: path("cluster"), to: path(to), force });
@@ -74,16 +74,16 @@ mod tests {
         fs::hard_link(path("cluster"), path("hard")).unwrap();
         std::os::unix::fs::symlink(path("cluster"), path("soft")).unwrap();
         for (to, force) in [("cluster", false), ("cluster", true), ("hard", true), ("soft", true)] {
-            let error = key(For::Client, to, force).unwrap_err().to_string();
-            assert!(error.contains("holds the cluster's key"), "{error}");
+            let error = key(KeyRole::Client, to, force).unwrap_err().to_string();
+            assert!(error.contains("contains the cluster key"), "{error}");
             assert_eq!(fs::read_to_string(path("cluster")).unwrap(), digits);
         }
-        key(For::Client, "out", false).unwrap();
-        key(For::Client, "out", false).unwrap();
+        key(KeyRole::Client, "out", false).unwrap();
+        key(KeyRole::Client, "out", false).unwrap();
         let client = fs::read(path("out")).unwrap();
-        assert!(key(For::Admin, "out", false).unwrap_err().to_string().contains("--force"));
+        assert!(key(KeyRole::Admin, "out", false).unwrap_err().to_string().contains("--force"));
         assert_eq!(fs::read(path("out")).unwrap(), client);
-        key(For::Admin, "out", true).unwrap();
+        key(KeyRole::Admin, "out", true).unwrap();
         assert_ne!(fs::read(path("out")).unwrap(), client);
     }
 }

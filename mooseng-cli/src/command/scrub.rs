@@ -55,7 +55,7 @@ pub(crate) fn run(target: &Target, command: &ScrubCommand) -> anyhow::Result<Exi
     let disk = args.disk.clone().unwrap_or_default();
     let (mut did, mut failed) = (Vec::new(), Vec::new());
     for server in servers {
-        match masters.ask_server(server, &pb::ScrubRequest { action: action.into(), disk: disk.clone() }) {
+        match masters.call_server(server, &pb::ScrubRequest { action: action.into(), disk: disk.clone() }) {
             Ok(_) => did.push(server.name.as_str()),
             Err(error) => failed.push(error),
         }

@@ -1,9 +1,9 @@
 //! `mooseng server`: lists chunkservers and changes their mode.
 
 mod drain;
-mod forget;
 mod list;
 mod maintenance;
+mod remove;
 
 use std::process::ExitCode;
 
@@ -20,8 +20,9 @@ pub(crate) enum ServerCommand {
     Drain(drain::DrainArgs),
     /// Let a chunkserver be offline for a while without re-replicating its copies
     Maintenance(maintenance::MaintenanceArgs),
-    /// Unregister a permanently removed chunkserver on which no chunk has a copy
-    Forget(forget::ForgetArgs),
+    /// Unregister a permanently stopped chunkserver that holds no copies
+    #[command(alias = "forget")]
+    Remove(remove::RemoveArgs),
 }
 
 pub(crate) fn run(target: &Target, command: &ServerCommand) -> anyhow::Result<ExitCode> {
@@ -29,6 +30,6 @@ pub(crate) fn run(target: &Target, command: &ServerCommand) -> anyhow::Result<Ex
         ServerCommand::List(args) => list::run(target, args),
         ServerCommand::Drain(args) => drain::run(target, args),
         ServerCommand::Maintenance(args) => maintenance::run(target, args),
-        ServerCommand::Forget(args) => forget::run(target, args),
+        ServerCommand::Remove(args) => remove::run(target, args),
     }
 }

@@ -12,7 +12,7 @@ use mooseng_env::{Disk as _, FsDisk};
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::layout::{CLUSTER_KEY, LAYOUT_FILE, Layout, config_path};
+use crate::layout::{CLUSTER_KEY, LAYOUT_FILE, Layout, config_path};
 use crate::output;
 
 /// The paths in the configuration of any daemon.
@@ -143,12 +143,13 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::up::layout::Wanted;
+    use crate::layout::LayoutOptions;
 
-    fn make(data: &Path) -> Layout {
+    fn create(data: &Path) -> Layout {
         fs::create_dir(data).unwrap();
-        let wanted = Wanted { masters: Some(1), chunkservers: Some(1), copies: None, port_base: None };
-        let layout = Layout::load_or_make(data, &wanted).unwrap();
+        let options =
+            LayoutOptions { masters: Some(1), chunkservers: Some(1), copies: None, port_base: None };
+        let layout = Layout::load_or_create(data, &options).unwrap();
         layout.write_configs(data, Path::new("/mnt")).unwrap();
         layout
     }
@@ -169,10 +170,10 @@ mod tests {
     }
 
     #[test]
-    fn a_copied_or_moved_directory_uses_its_own_files_and_keeps_edits() {
+    fn relocation_rewrites_paths_and_keeps_edits() {
         let dir = tempfile::tempdir().unwrap();
         let [original, copied, moved] = ["original", "copied", "moved"].map(|name| dir.path().join(name));
-        let layout = make(&original);
+        let layout = create(&original);
         edit(&original, "master-1", |text| format!("cache_bytes = 1 # mine\n{text}"));
         let before = texts(&original);
         copy(&original, &copied);
@@ -186,12 +187,12 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_would_share_a_disk_with_its_original_is_refused() {
+    fn copy_sharing_a_disk_is_rejected() {
         for by_link in [false, true] {
             let dir = tempfile::tempdir().unwrap();
             let [original, copied, outside] =
                 ["original", "copied", "outside"].map(|name| dir.path().join(name));
-            let layout = make(&original);
+            let layout = create(&original);
             let disk = original.join("chunkserver-1/disk");
             fs::rename(&disk, &outside).unwrap();
             if by_link {

@@ -14,17 +14,17 @@ use rustix::mount::{UnmountFlags, unmount};
 use crate::output;
 
 /// The lock file held while installing packages.
-const INSTALLING: &str = "/run/lock/mooseng-installs";
+const INSTALL_LOCK: &str = "/run/lock/mooseng-installs";
 
 /// Checks the prerequisites of a mount.
 pub(crate) fn check() -> anyhow::Result<()> {
     let root = rustix::process::geteuid().is_root();
     if !Path::new("/dev/fuse").exists() {
-        mend(root, "/dev/fuse is missing", "modprobe fuse || mknod -m 666 /dev/fuse c 10 229")?;
+        fix(root, "/dev/fuse is missing", "modprobe fuse || mknod -m 666 /dev/fuse c 10 229")?;
     }
     let opened = File::options().read(true).write(true).open("/dev/fuse");
     if opened.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
-        mend(root, "/dev/fuse is not open to this user", "chmod 666 /dev/fuse")?;
+        fix(root, "this user cannot access /dev/fuse", "chmod 666 /dev/fuse")?;
     }
     if !in_path("fusermount3") {
         let command = if in_path("apt-get") {
@@ -36,19 +36,19 @@ pub(crate) fn check() -> anyhow::Result<()> {
         };
         // Two clusters may be started at once on a fresh machine, and package managers do not wait for each other.
         let lock = if root {
-            File::create(INSTALLING).and_then(|file| file.lock().map(|()| file)).ok()
+            File::create(INSTALL_LOCK).and_then(|file| file.lock().map(|()| file)).ok()
         } else {
             None
         };
         if !in_path("fusermount3") {
-            mend(root, "fusermount3 is missing", command)?;
+            fix(root, "fusermount3 is missing", command)?;
         }
         drop(lock);
     }
     Ok(())
 }
 
-fn mend(root: bool, what: &str, command: &str) -> anyhow::Result<()> {
+fn fix(root: bool, what: &str, command: &str) -> anyhow::Result<()> {
     if !root {
         bail!("{what}: as root, run  {command}");
     }
@@ -61,7 +61,7 @@ fn mend(root: bool, what: &str, command: &str) -> anyhow::Result<()> {
         .status()
         .with_context(|| format!("run  {command}"))?;
     if !status.success() {
-        bail!("{what}, and this did not mend it:  {command}");
+        bail!("{what}, and this command failed:  {command}");
     }
     Ok(())
 }
@@ -75,7 +75,7 @@ fn in_path(program: &str) -> bool {
 pub(crate) fn is_mounted(mount: &Path) -> anyhow::Result<bool> {
     let mount = resolved(mount).unwrap_or_else(|| mount.to_owned());
     let table = fs::read_to_string("/proc/self/mountinfo").context("read /proc/self/mountinfo")?;
-    Ok(table.lines().any(|line| is_ours(line, &mount)))
+    Ok(table.lines().any(|line| is_mooseng_mount(line, &mount)))
 }
 
 /// Resolves symbolic links without querying the mounted file system, which may be stuck.
@@ -85,7 +85,7 @@ fn resolved(path: &Path) -> Option<PathBuf> {
 }
 
 /// Field 5 is the mount point with blanks as `\040`; the type follows the ` - ` (`proc(5)`).
-fn is_ours(line: &str, mount: &Path) -> bool {
+fn is_mooseng_mount(line: &str, mount: &Path) -> bool {
     let escaped = mount.to_string_lossy().replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011");
     let point = line.split(' ').nth(4) == Some(&escaped);
     // A mount by root without fusermount3 has no subtype, so the source identifies it.
@@ -100,7 +100,7 @@ pub(crate) fn clear_dead_mount(mount: &Path) -> anyhow::Result<()> {
     }
     let shown = mount.display();
     detach(mount).with_context(|| format!("{shown} is a dead mount: run  fusermount3 -u -z {shown}"))?;
-    output::note(&format!("{shown}: a mount whose process is gone was taken away"));
+    output::note(&format!("{shown}: detached a dead mount"));
     Ok(())
 }
 
@@ -119,11 +119,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mount_is_known_by_its_point_and_its_type() {
+    fn mount_is_identified_by_point_and_type() {
         let line = "36 35 0:52 / /mnt/a\\040b rw,nosuid - fuse.mooseng mooseng rw,user_id=0";
-        assert!(is_ours(line, Path::new("/mnt/a b")));
-        assert!(!is_ours(line, Path::new("/mnt/a")));
-        assert!(is_ours(&line.replace("fuse.mooseng", "fuse"), Path::new("/mnt/a b")));
-        assert!(!is_ours(&line.replace("fuse.mooseng", "ext4"), Path::new("/mnt/a b")));
+        assert!(is_mooseng_mount(line, Path::new("/mnt/a b")));
+        assert!(!is_mooseng_mount(line, Path::new("/mnt/a")));
+        assert!(is_mooseng_mount(&line.replace("fuse.mooseng", "fuse"), Path::new("/mnt/a b")));
+        assert!(!is_mooseng_mount(&line.replace("fuse.mooseng", "ext4"), Path::new("/mnt/a b")));
     }
 }

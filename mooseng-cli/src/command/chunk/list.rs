@@ -70,7 +70,7 @@ const HEAD: [&str; 5] = ["CHUNK", "INDEX", "LIVE", "COPIES", "FILE"];
 
 fn row(chunk: &Chunk) -> Vec<String> {
     let file = chunk.file.as_ref().map_or_else(|| format!("inode {}", chunk.inode), |file| file.describe());
-    vec![format!("{:#x}", chunk.chunk), chunk.index.to_string(), chunk.count(), chunk.places(), file]
+    vec![format!("{:#x}", chunk.chunk), chunk.index.to_string(), chunk.count(), chunk.format_copies(), file]
 }
 
 pub(super) fn list(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> {
@@ -98,7 +98,7 @@ pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode>
         found = chunks.into_iter().next();
         Ok(())
     })?;
-    let chunk = found.with_context(|| format!("no file has chunk {only:#x}"))?;
+    let chunk = found.with_context(|| format!("chunk {only:#x} belongs to no file"))?;
     if args.json {
         output::json(&chunk)?;
         return Ok(ExitCode::SUCCESS);
@@ -136,9 +136,9 @@ pub(super) fn number(word: &str) -> anyhow::Result<u64> {
         Some(digits) => u64::from_str_radix(digits, 16),
         None => word.parse(),
     };
-    let number = number.with_context(|| format!("{word:?} is no number of a chunk"))?;
+    let number = number.with_context(|| format!("invalid chunk id {word:?}"))?;
     if number == 0 {
-        bail!("no chunk has the number 0");
+        bail!("invalid chunk id 0");
     }
     Ok(number)
 }

@@ -1,4 +1,4 @@
-//! `mooseng chunk matrix`: counts chunks by wanted and live copies.
+//! `mooseng chunk matrix`: counts chunks by goal and number of live copies.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -38,13 +38,10 @@ pub(super) fn run(target: &Target, args: &MatrixArgs) -> anyhow::Result<ExitCode
         output::line(&format!("{} chunks on servers belong to no file", health.unknown));
     }
     if !health.complete {
-        output::note("the leader has not looked at all chunks yet: counts will change");
+        output::note("the leader has not checked all chunks yet; the counts will change");
     }
     if health.marked > 0 {
-        output::note(&format!(
-            "{} chunks have changed and are looked at again within seconds",
-            health.marked
-        ));
+        output::note(&format!("{} chunks have changed and will be rechecked within seconds", health.marked));
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -59,7 +56,7 @@ fn table(health: &ChunkHealth) -> (Vec<String>, Vec<Vec<String>>) {
             *cell += count.chunks;
         }
     }
-    let head = ["WANTED".to_owned()].into_iter().chain((0..=most).map(|live| format!("{live} LIVE")));
+    let head = ["GOAL".to_owned()].into_iter().chain((0..=most).map(|live| format!("{live} LIVE")));
     let row = |(wanted, counts): (u32, Vec<u64>)| {
         [wanted.to_string()].into_iter().chain(counts.into_iter().map(|count| count.to_string())).collect()
     };
@@ -72,12 +69,12 @@ mod tests {
     use crate::admin::ChunkCount;
 
     #[test]
-    fn the_matrix_has_a_row_for_each_goal_and_a_column_for_each_number_of_copies() {
+    fn matrix_has_goal_rows_and_live_columns() {
         let count = |wanted, live, chunks| ChunkCount { wanted, live, chunks };
         let matrix = vec![count(2, 0, 1), count(2, 2, 7), count(3, 2, 5)];
         let health = ChunkHealth { matrix, ..ChunkHealth::default() };
         let (head, rows) = table(&health);
-        assert_eq!(head, ["WANTED", "0 LIVE", "1 LIVE", "2 LIVE"]);
+        assert_eq!(head, ["GOAL", "0 LIVE", "1 LIVE", "2 LIVE"]);
         assert_eq!(rows, [["2", "1", "0", "7"], ["3", "0", "0", "5"]]);
     }
 }

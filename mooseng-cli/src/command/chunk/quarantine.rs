@@ -52,12 +52,13 @@ pub(crate) struct RestoreArgs {
 
 /// A copy in quarantine.
 #[derive(Debug, Serialize)]
-struct Kept {
+struct QuarantinedCopy {
     schema: u32,
     server: u32,
     name: String,
     chunk: u64,
-    part: u32,
+    #[serde(rename = "part")]
+    shard: u32,
     version: u32,
     length_bytes: u64,
     until_unix_s: u64,
@@ -67,7 +68,7 @@ struct Kept {
 #[derive(Serialize)]
 struct Restored<'a> {
     schema: u32,
-    restored: &'a Kept,
+    restored: &'a QuarantinedCopy,
     dry_run: bool,
 }
 
@@ -85,27 +86,27 @@ fn list(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> {
         Some(word) => vec![status.find_server(word)?],
         None => status.servers.iter().collect(),
     };
-    let (mut rows, mut silent) = (Vec::new(), Vec::new());
+    let (mut rows, mut unreachable) = (Vec::new(), Vec::new());
     for server in servers {
-        match kept(&masters, server) {
+        match list_quarantined(&masters, server) {
             Ok(copies) if args.json => copies.iter().try_for_each(output::json_line)?,
             Ok(copies) => rows.extend(copies.iter().map(row)),
-            Err(error) => silent.push(error),
+            Err(error) => unreachable.push(error),
         }
     }
     if !rows.is_empty() {
-        output::table(&["CHUNKSERVER", "CHUNK", "PART", "VERSION", "LENGTH", "KEPT UNTIL"], &rows);
+        output::table(&["CHUNKSERVER", "CHUNK", "SHARD", "VERSION", "LENGTH", "EXPIRES"], &rows);
     }
-    silent.iter().for_each(output::error);
-    Ok(if silent.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    unreachable.iter().for_each(output::error);
+    Ok(if unreachable.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn row(it: &Kept) -> Vec<String> {
+fn row(it: &QuarantinedCopy) -> Vec<String> {
     let until = i64::try_from(it.until_unix_s).unwrap_or(i64::MAX).saturating_mul(1_000_000_000);
     vec![
         it.name.clone(),
         format!("{:#x}", it.chunk),
-        if it.part == 0 { "-".to_owned() } else { it.part.to_string() },
+        if it.shard == 0 { "-".to_owned() } else { it.shard.to_string() },
         it.version.to_string(),
         output::bytes(it.length_bytes),
         output::time(TimeNs::from_raw(until)),
@@ -113,17 +114,17 @@ fn row(it: &Kept) -> Vec<String> {
 }
 
 /// Lists a server's quarantined copies.
-fn kept(masters: &Masters, server: &Server) -> anyhow::Result<Vec<Kept>> {
+fn list_quarantined(masters: &Masters, server: &Server) -> anyhow::Result<Vec<QuarantinedCopy>> {
     let (mut after, mut copies) = (None, Vec::new());
     loop {
-        let reply = masters.ask_server(server, &pb::ListQuarantineRequest { after, limit: 0 })?;
+        let reply = masters.call_server(server, &pb::ListQuarantineRequest { after, limit: 0 })?;
         after = reply.copies.last().cloned();
-        let copy = |it: pb::QuarantinedCopy| Kept {
+        let copy = |it: pb::QuarantinedCopy| QuarantinedCopy {
             schema: 1,
             server: server.id,
             name: server.name.clone(),
             chunk: it.chunk,
-            part: it.index,
+            shard: it.index,
             version: it.version,
             length_bytes: it.length_bytes,
             until_unix_s: it.until_unix_s,
@@ -141,22 +142,24 @@ fn restore(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::masters(target)?;
     let status = admin::cluster_status(&masters)?;
     let server = status.find_server(&args.server)?;
-    let is_meant =
-        |it: &Kept| it.chunk == chunk && args.copy_version.is_none_or(|version| version == it.version);
-    let mut found: Vec<Kept> = kept(&masters, server)?.into_iter().filter(is_meant).collect();
+    let is_selected = |it: &QuarantinedCopy| {
+        it.chunk == chunk && args.copy_version.is_none_or(|version| version == it.version)
+    };
+    let mut found: Vec<QuarantinedCopy> =
+        list_quarantined(&masters, server)?.into_iter().filter(is_selected).collect();
     found.sort_by_key(|it| it.version);
     let copy = found.pop().with_context(|| format!("{} has no such copy in quarantine", server.name))?;
-    if found.iter().any(|other| other.part != copy.part) {
-        bail!("{} has several parts of chunk {chunk:#x} in quarantine", server.name);
+    if found.iter().any(|other| other.shard != copy.shard) {
+        bail!("{} has several shards of chunk {chunk:#x} in quarantine", server.name);
     }
     if !args.dry_run {
-        let request = pb::RestoreQuarantinedRequest { chunk, index: copy.part, version: copy.version };
-        masters.ask_server(server, &request)?;
+        let request = pb::RestoreQuarantinedRequest { chunk, index: copy.shard, version: copy.version };
+        masters.call_server(server, &request)?;
     }
     if args.json {
         output::json(&Restored { schema: 1, restored: &copy, dry_run: args.dry_run })?;
     } else {
-        let done = if args.dry_run { "would come back" } else { "is back" };
+        let done = if args.dry_run { "would be restored" } else { "restored" };
         output::line(&format!("version {} of chunk {chunk:#x} {done} on {}", copy.version, server.name));
     }
     Ok(ExitCode::SUCCESS)

@@ -11,8 +11,8 @@ use mooseng_protocol::pb;
 use mooseng_types::{StorageClass, Strictness};
 use serde::{Deserialize, Serialize};
 
-use super::list::ask;
-use super::put::{How, send};
+use super::list::fetch_classes;
+use super::put::{PutOptions, send};
 use crate::Target;
 use crate::admin;
 use crate::output;
@@ -32,7 +32,7 @@ pub(crate) struct ImportArgs {
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
-    how: How,
+    options: PutOptions,
 }
 
 /// A class definition as written in the file.
@@ -76,21 +76,21 @@ impl Default for Definition {
 }
 
 impl From<pb::StorageClass> for Definition {
-    fn from(told: pb::StorageClass) -> Self {
+    fn from(status: pb::StorageClass) -> Self {
         let goal = |text: String| Some(text).filter(|text| !text.is_empty());
         Self {
-            name: told.name,
-            keep: told.keep,
-            create: goal(told.create),
-            archive: goal(told.archive),
-            trash: goal(told.trash),
-            archive_delay_s: told.archive_delay_s,
-            archive_length_min_bytes: told.archive_length_min_bytes,
-            trash_retention_s: told.trash_retention_s,
-            trash_retention_min_s: told.trash_retention_min_s,
-            strictness: told.strictness,
-            priority: told.priority,
-            description: told.description,
+            name: status.name,
+            keep: status.keep,
+            create: goal(status.create),
+            archive: goal(status.archive),
+            trash: goal(status.trash),
+            archive_delay_s: status.archive_delay_s,
+            archive_length_min_bytes: status.archive_length_min_bytes,
+            trash_retention_s: status.trash_retention_s,
+            trash_retention_min_s: status.trash_retention_min_s,
+            strictness: status.strictness,
+            priority: status.priority,
+            description: status.description,
         }
     }
 }
@@ -123,17 +123,18 @@ struct Classes {
 
 /// The result of an import or dry run.
 #[derive(Default, Serialize)]
-struct Imported {
+struct ImportReport {
     schema: u32,
     dry_run: bool,
-    made: Vec<String>,
+    #[serde(rename = "made")]
+    created: Vec<String>,
     changed: Vec<String>,
     /// Classes that already match the file.
     unchanged: Vec<String>,
 }
 
 pub(super) fn export(target: &Target, args: &ExportArgs) -> anyhow::Result<ExitCode> {
-    let class = ask(target, "")?.into_iter().map(|class| class.definition).collect();
+    let class = fetch_classes(target, "")?.into_iter().map(|class| class.definition).collect();
     let classes = Classes { class };
     if args.json {
         output::json(&classes)?;
@@ -147,20 +148,21 @@ pub(super) fn import(target: &Target, args: &ImportArgs) -> anyhow::Result<ExitC
     let what = || format!("read {}", args.file.display());
     let Classes { class } =
         toml::from_str(&fs::read_to_string(&args.file).with_context(what)?).with_context(what)?;
-    let known: Vec<Definition> = ask(target, "")?.into_iter().map(|class| class.definition).collect();
+    let known: Vec<Definition> =
+        fetch_classes(target, "")?.into_iter().map(|class| class.definition).collect();
     let mut names = BTreeSet::new();
     let differs = |it: &Definition| known.iter().any(|known| known.name == it.name && known != it);
     for it in &class {
         if !names.insert(&it.name) {
-            bail!("{} has class {} twice", args.file.display(), it.name);
+            bail!("{} defines class {} twice", args.file.display(), it.name);
         }
         if !args.replace && differs(it) {
-            bail!("class {} exists and is not as the file says; --replace changes it", it.name);
+            bail!("class {} exists with a different definition; use --replace to update it", it.name);
         }
     }
     let masters = admin::masters(target)?;
-    let How { force, dry_run, json } = args.how;
-    let mut done = Imported { schema: 1, dry_run, ..Imported::default() };
+    let PutOptions { force, dry_run, json } = args.options;
+    let mut done = ImportReport { schema: 1, dry_run, ..ImportReport::default() };
     for it in class {
         let exists = known.iter().any(|known| known.name == it.name);
         if exists && !differs(&it) {
@@ -172,20 +174,20 @@ pub(super) fn import(target: &Target, args: &ImportArgs) -> anyhow::Result<ExitC
         let class =
             send(&masters, change, it.clone(), force, dry_run).with_context(|| format!("class {name}"))?;
         if !class.is_fulfilled() {
-            output::note(&format!("class {name} cannot be fulfilled by the servers that are up"));
+            output::note(&format!("class {name} cannot be fulfilled by the online servers"));
         }
-        if exists { done.changed.push(name) } else { done.made.push(name) }
+        if exists { done.changed.push(name) } else { done.created.push(name) }
     }
     if json {
         output::json(&done)?;
     } else {
         let would = if dry_run { "would be " } else { "" };
-        for (names, what) in [(&done.made, "made"), (&done.changed, "changed")] {
+        for (names, what) in [(&done.created, "created"), (&done.changed, "changed")] {
             names.iter().for_each(|name| output::line(&format!("class {name} {would}{what}")));
         }
         output::line(&format!(
-            "{} {would}made, {} {would}changed, {} unchanged",
-            done.made.len(),
+            "{} {would}created, {} {would}changed, {} unchanged",
+            done.created.len(),
             done.changed.len(),
             done.unchanged.len()
         ));
@@ -198,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_needs_a_name_and_a_goal_and_says_the_rest_if_it_likes() {
+    fn class_file_round_trips_with_defaults() {
         let text = "[[class]]\nname = \"gold\"\nkeep = \"A,B\"\ntrash = \"1\"\n";
         let Classes { class } = toml::from_str(text).unwrap();
         let wanted = Definition {

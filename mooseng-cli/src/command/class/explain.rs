@@ -22,7 +22,7 @@ pub(crate) struct ExplainArgs {
 }
 
 #[derive(Serialize)]
-struct Explained {
+struct Explanation {
     schema: u32,
     path: String,
     inode: u64,
@@ -39,8 +39,10 @@ struct Explained {
 #[derive(Serialize)]
 struct Copy {
     copy: u32,
-    asked: String,
-    right: bool,
+    #[serde(rename = "asked")]
+    required: String,
+    #[serde(rename = "right")]
+    matches: bool,
     server: String,
     labels: Vec<String>,
     region: String,
@@ -52,11 +54,11 @@ struct Copy {
 pub(super) fn run(target: &Target, args: &ExplainArgs) -> anyhow::Result<ExitCode> {
     let inode = objects::inode_of(&args.path)?;
     let masters = admin::masters(target)?;
-    let reply = admin::ask_leader(&masters, &pb::ExplainClassRequest { inodes: vec![inode] })?;
+    let reply = admin::call_leader(&masters, &pb::ExplainClassRequest { inodes: vec![inode] })?;
     let copy = |it: pb::ChosenServer| Copy {
         copy: it.copy,
-        asked: it.asked,
-        right: it.right,
+        required: it.asked,
+        matches: it.right,
         server: it.name,
         labels: it.labels,
         region: it.region,
@@ -64,7 +66,7 @@ pub(super) fn run(target: &Target, args: &ExplainArgs) -> anyhow::Result<ExitCod
         host: it.host,
         free_bytes: it.free_bytes,
     };
-    let explained = Explained {
+    let explained = Explanation {
         schema: 1,
         path: args.path.display().to_string(),
         inode,
@@ -83,14 +85,14 @@ pub(super) fn run(target: &Target, args: &ExplainArgs) -> anyhow::Result<ExitCod
     Ok(ExitCode::SUCCESS)
 }
 
-fn print(it: &Explained) {
+fn print(it: &Explanation) {
     output::line(&format!("{}: class {}, goal {} ({})", it.path, it.class, it.goal, it.strictness));
     let or_none = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
     let row = |copy: &Copy| {
         vec![
             copy.copy.to_string(),
-            copy.asked.clone(),
-            if copy.right { "yes".into() } else { "NO".into() },
+            copy.required.clone(),
+            if copy.matches { "yes".into() } else { "NO".into() },
             copy.server.clone(),
             or_none(&copy.labels.join(",")),
             or_none(&copy.region),
@@ -99,11 +101,13 @@ fn print(it: &Explained) {
             output::bytes(copy.free_bytes),
         ]
     };
-    let head = ["COPY", "ASKED", "RIGHT", "SERVER", "LABELS", "REGION", "RACK", "HOST", "FREE"];
+    let head = ["COPY", "REQUIRED", "MATCHES", "SERVER", "LABELS", "REGION", "RACK", "HOST", "FREE"];
     output::table(&head, &it.copies.iter().map(row).collect::<Vec<_>>());
     it.warnings.iter().for_each(|warning| output::line(warning));
     if it.must_wait {
-        output::line("a new chunk waits: the right servers have too much to do");
+        output::line("a new chunk must wait: the matching servers are overloaded");
     }
-    output::line("of servers that do equally well one is drawn by free space: the next chunk may get others");
+    output::line(
+        "equally suitable servers are chosen at random, weighted by free space; the next chunk may differ",
+    );
 }

@@ -35,16 +35,16 @@ struct Json<'a> {
 }
 
 /// All classes, or the one with this name; sorted by name.
-pub(super) fn ask(target: &Target, name: &str) -> anyhow::Result<Vec<Class>> {
+pub(super) fn fetch_classes(target: &Target, name: &str) -> anyhow::Result<Vec<Class>> {
     let request = pb::ListClassesRequest { name: name.to_owned() };
-    let reply = admin::ask_leader(&admin::masters(target)?, &request)?;
+    let reply = admin::call_leader(&admin::masters(target)?, &request)?;
     let mut classes: Vec<Class> = reply.classes.into_iter().map(Class::from).collect();
     classes.sort_by(|one, other| one.definition.name.cmp(&other.definition.name));
     Ok(classes)
 }
 
 pub(super) fn list(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> {
-    let classes = ask(target, "")?;
+    let classes = fetch_classes(target, "")?;
     if args.json {
         output::json(&Json { schema: 1, classes: &classes })?;
     } else {
@@ -54,7 +54,7 @@ pub(super) fn list(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode>
 }
 
 pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode> {
-    let classes = ask(target, &args.name)?;
+    let classes = fetch_classes(target, &args.name)?;
     if args.json {
         output::json(&Json { schema: 1, classes: &classes })?;
     } else {
@@ -66,20 +66,20 @@ pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode>
 fn print(class: &Class) {
     let it = &class.definition;
     let objects = class.objects.map_or_else(String::new, |objects| format!(", {objects} objects"));
-    output::line(&format!("class {} (number {}){objects}", it.name, class.id));
+    output::line(&format!("class {} (id {}){objects}", it.name, class.id));
     if !it.description.is_empty() {
         output::line(&it.description);
     }
-    output::line(&format!("labels are taken: {}; priority {}", it.strictness, it.priority));
+    output::line(&format!("label strictness: {}; priority: {}", it.strictness, it.priority));
     output::line(&format!(
-        "archived after {} without a change, from {} on",
+        "archive delay: {}; minimum file size for archiving: {}",
         time::seconds(it.archive_delay_s),
         output::bytes(it.archive_length_min_bytes)
     ));
     output::line(&match it.trash_retention_s {
-        0 => "deleted files are gone at once".to_owned(),
+        0 => "trash: disabled".to_owned(),
         kept => format!(
-            "deleted files are kept for {}; the goal for the trash holds from {} on",
+            "trash retention: {}; minimum retention for the trash goal: {}",
             time::seconds(kept),
             time::seconds(it.trash_retention_min_s)
         ),

@@ -10,7 +10,7 @@ use mooseng_types::time;
 use serde::Serialize;
 
 use super::exchange::Definition;
-use super::list::ask;
+use super::list::fetch_classes;
 use super::view::Class;
 use crate::Target;
 use crate::admin::{self, Masters};
@@ -18,7 +18,7 @@ use crate::output;
 
 /// Options that define a class.
 #[derive(Debug, Args)]
-struct Wanted {
+struct ClassOptions {
     /// Goal for newly written data; "" to use the keep goal
     #[arg(long, value_name = "GOAL")]
     create: Option<String>,
@@ -50,12 +50,12 @@ struct Wanted {
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
     #[command(flatten)]
-    how: How,
+    options: PutOptions,
 }
 
 /// Options shared by the commands that store a class.
 #[derive(Clone, Copy, Debug, Args)]
-pub(super) struct How {
+pub(super) struct PutOptions {
     /// Accept the class even if the online servers cannot fulfil it
     #[arg(long)]
     pub(super) force: bool,
@@ -75,7 +75,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "GOAL")]
     keep: String,
     #[command(flatten)]
-    wanted: Wanted,
+    class: ClassOptions,
 }
 
 #[derive(Debug, Args)]
@@ -89,18 +89,18 @@ pub(crate) struct ChangeArgs {
     #[arg(long, value_name = "GOAL")]
     keep: Option<String>,
     #[command(flatten)]
-    wanted: Wanted,
+    class: ClassOptions,
 }
 
 /// The JSON result.
 #[derive(Serialize)]
-struct Put {
+struct PutReport {
     schema: u32,
     dry_run: bool,
     class: Class,
 }
 
-impl Wanted {
+impl ClassOptions {
     /// Applies the options that were given.
     fn apply(&self, to: &mut Definition) -> anyhow::Result<()> {
         let goals =
@@ -116,7 +116,7 @@ impl Wanted {
             (self.trash_retention_min, &mut to.trash_retention_min_s),
         ] {
             if let Some(given) = given {
-                *seconds = u32::try_from(given.as_secs()).context("a time of more than 136 years")?;
+                *seconds = u32::try_from(given.as_secs()).context("the duration exceeds 136 years")?;
             }
         }
         to.archive_length_min_bytes = self.archive_length_min.unwrap_or(to.archive_length_min_bytes);
@@ -134,42 +134,47 @@ impl Wanted {
 pub(super) fn create(target: &Target, args: &CreateArgs) -> anyhow::Result<ExitCode> {
     let mut definition =
         Definition { name: args.name.clone(), keep: args.keep.clone(), ..Definition::default() };
-    args.wanted.apply(&mut definition)?;
-    put(target, "", definition, args.wanted.how)
+    args.class.apply(&mut definition)?;
+    put(target, "", definition, args.class.options)
 }
 
 pub(super) fn change(target: &Target, args: &ChangeArgs) -> anyhow::Result<ExitCode> {
-    let Some(now) = ask(target, &args.name)?.pop() else { bail!("no class is called {}", args.name) };
+    let Some(now) = fetch_classes(target, &args.name)?.pop() else { bail!("unknown class {}", args.name) };
     let mut definition = now.definition;
-    args.wanted.apply(&mut definition)?;
+    args.class.apply(&mut definition)?;
     if let Some(keep) = &args.keep {
         definition.keep.clone_from(keep);
     }
     if let Some(name) = &args.rename {
         definition.name.clone_from(name);
     }
-    put(target, &args.name, definition, args.wanted.how)
+    put(target, &args.name, definition, args.class.options)
 }
 
-fn put(target: &Target, change: &str, definition: Definition, how: How) -> anyhow::Result<ExitCode> {
-    let How { force, dry_run, json } = how;
+fn put(
+    target: &Target,
+    change: &str,
+    definition: Definition,
+    options: PutOptions,
+) -> anyhow::Result<ExitCode> {
+    let PutOptions { force, dry_run, json } = options;
     let class = send(&admin::masters(target)?, change, definition, force, dry_run)?;
     if json {
-        output::json(&Put { schema: 1, dry_run, class })?;
+        output::json(&PutReport { schema: 1, dry_run, class })?;
         return Ok(ExitCode::SUCCESS);
     }
-    let what = if change.is_empty() { "made" } else { "changed" };
+    let what = if change.is_empty() { "created" } else { "changed" };
     let name = &class.definition.name;
     output::line(&if dry_run {
         let verdict = if class.is_fulfilled() { "can be fulfilled" } else { "CANNOT be fulfilled" };
         format!("class {name} would be {what}; it {verdict}")
     } else {
-        format!("class {name} is {what}")
+        format!("class {name} {what}")
     });
     class.print_states();
     if !change.is_empty() && !dry_run {
         output::note(
-            "chunks that exist follow by themselves; `mooseng chunk list --misplaced` names those that have yet to move",
+            "existing chunks move automatically; `mooseng chunk list --misplaced` lists those still pending",
         );
     }
     Ok(ExitCode::SUCCESS)
@@ -185,6 +190,6 @@ pub(super) fn send(
 ) -> anyhow::Result<Class> {
     let class = Some(definition.into());
     let request = pb::PutClassRequest { change: change.to_owned(), class, force, dry_run };
-    let reply = admin::ask_leader(masters, &request)?;
-    Ok(reply.class.context("the leader has left out the class")?.into())
+    let reply = admin::call_leader(masters, &request)?;
+    Ok(reply.class.context("the leader's reply contains no class")?.into())
 }

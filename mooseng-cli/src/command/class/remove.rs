@@ -32,11 +32,11 @@ struct Removed<'a> {
 pub(super) fn run(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitCode> {
     let (name, dry_run) = (&args.name, args.dry_run);
     let request = pb::RemoveClassRequest { name: name.clone(), dry_run };
-    admin::ask_leader(&admin::masters(target)?, &request)?;
+    admin::call_leader(&admin::masters(target)?, &request)?;
     if args.json {
         output::json(&Removed { schema: 1, removed: name, dry_run })?;
     } else {
-        let done = if dry_run { "can be removed: no object has it" } else { "is removed" };
+        let done = if dry_run { "is unused and can be removed" } else { "removed" };
         output::line(&format!("class {name} {done}"));
     }
     Ok(ExitCode::SUCCESS)

@@ -37,7 +37,7 @@ pub(super) struct State {
 }
 
 impl From<pb::ClassStatus> for Class {
-    fn from(told: pb::ClassStatus) -> Self {
+    fn from(status: pb::ClassStatus) -> Self {
         let state = |fit: pb::ClassFit| State {
             state: fit.state,
             goal: fit.goal,
@@ -50,10 +50,10 @@ impl From<pb::ClassStatus> for Class {
             warnings: fit.warnings,
         };
         Self {
-            id: told.id,
-            definition: told.class.unwrap_or_default().into(),
-            objects: told.objects,
-            states: told.fits.into_iter().map(state).collect(),
+            id: status.id,
+            definition: status.class.unwrap_or_default().into(),
+            objects: status.objects,
+            states: status.fits.into_iter().map(state).collect(),
         }
     }
 }
@@ -83,7 +83,7 @@ impl Class {
 
     /// The table header.
     pub(super) const HEAD: [&str; 8] =
-        ["CLASS", "KEEP", "CREATE", "ARCHIVE", "TRASH", "OBJECTS", "LOSSES", "FULFILLED"];
+        ["CLASS", "KEEP", "CREATE", "ARCHIVE", "TRASH", "OBJECTS", "TOLERATES", "FULFILLED"];
 
     /// Prints the placement results of its states.
     pub(super) fn print_states(&self) {
@@ -98,7 +98,7 @@ impl Class {
             ]
         };
         let rows: Vec<_> = self.states.iter().map(row).collect();
-        output::table(&["STATE", "GOAL", "SERVERS", "PLACED", "ELSEWHERE", "LOSSES"], &rows);
+        output::table(&["STATE", "GOAL", "SERVERS", "PLACED", "SUBSTITUTED", "TOLERATES"], &rows);
         for state in &self.states {
             state.warnings.iter().for_each(|warning| output::line(&format!("{}: {warning}", state.state)));
         }

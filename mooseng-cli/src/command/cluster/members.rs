@@ -21,19 +21,19 @@ use crate::admin::{self, ClusterStatus, Master, Masters};
 use crate::output;
 
 /// The status polling interval.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The polling interval for a leadership transfer, which takes milliseconds.
-const LOOK_OFTEN: Duration = Duration::from_millis(2);
+const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The interval between progress messages.
-const TELL_EVERY: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for a newly started master's join request.
-const KNOCK_MAX: Duration = Duration::from_secs(10);
+const JOIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for a leadership transfer; longer than any election.
-const TRANSFER_MAX: Duration = Duration::from_secs(10);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a new leader may take to learn which masters are reachable.
-const SETTLE_MAX: Duration = Duration::from_secs(3);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Entries that a learner may lag and still count as caught up, since some are always in flight.
-const NEARLY: u64 = 64;
+const LAG_ENTRIES_MAX: u64 = 64;
 /// The exit code after Ctrl-C.
 const INTERRUPTED: u8 = 130;
 
@@ -90,7 +90,7 @@ pub(crate) struct TransferArgs {
 
 /// The result of a change.
 #[derive(Debug, Serialize)]
-struct Done {
+struct ChangeReport {
     done: String,
     dry_run: bool,
     /// The master's final state, if the command waited.
@@ -98,12 +98,12 @@ struct Done {
     took_ms: Option<u64>,
 }
 
-impl Done {
-    fn tell(&self, json: bool) -> anyhow::Result<ExitCode> {
+impl ChangeReport {
+    fn print_result(&self, json: bool) -> anyhow::Result<ExitCode> {
         if json {
             output::json(self)?;
         } else if self.dry_run {
-            output::line(&format!("would be done: {}", self.done));
+            output::line(&format!("dry run: {}", self.done));
         } else {
             output::line(&self.done);
         }
@@ -120,30 +120,31 @@ pub(super) fn add(target: &Target, args: &AddArgs) -> anyhow::Result<ExitCode> {
     let interrupted = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register(SIGINT, Arc::clone(&interrupted)).context("wait for Ctrl-C")?;
     let masters = admin::masters(target)?;
-    let status = wait_for_knock(&masters, &args.name, &interrupted)?;
+    let status = wait_for_join_request(&masters, &args.name, &interrupted)?;
     if interrupted.load(Ordering::Relaxed) {
-        output::note("interrupted before anything was done");
+        output::note("interrupted; nothing was changed");
         return Ok(ExitCode::from(INTERRUPTED));
     }
-    let masters = masters.with_told(&status);
+    let masters = masters.with_discovered(&status);
     let request =
         pb::AddMasterRequest { master: args.name.clone(), learner: args.learner, dry_run: args.dry_run };
-    let done = admin::ask_leader(&masters, &request)?.done;
-    let report = Done { done, dry_run: args.dry_run, master: None, took_ms: None };
+    let done = admin::call_leader(&masters, &request)?.done;
+    let report = ChangeReport { done, dry_run: args.dry_run, master: None, took_ms: None };
     if args.dry_run || args.no_wait {
-        return report.tell(args.json);
+        return report.print_result(args.json);
     }
     output::note(&report.done);
     let wait = Joining { masters: &masters, args, interrupted: &interrupted };
-    match wait.until_it_takes_part()? {
+    match wait.wait_until_caught_up()? {
         Some((master, took)) => {
-            let what = if args.learner { "a learner, and has caught up" } else { "a voter" };
+            let what = if args.learner { "a learner and has caught up" } else { "a voter" };
             let done = format!("{} is {what}", master.name);
-            Done { done, dry_run: false, master: Some(master), took_ms: Some(millis(took)) }.tell(args.json)
+            ChangeReport { done, dry_run: false, master: Some(master), took_ms: Some(millis(took)) }
+                .print_result(args.json)
         }
         None => {
             output::note(&format!(
-                "not waiting any longer; {} goes on joining, as `mooseng cluster status` shows",
+                "stopped waiting; {} is still joining (see `mooseng cluster status`)",
                 args.name
             ));
             Ok(ExitCode::from(INTERRUPTED))
@@ -153,19 +154,19 @@ pub(super) fn add(target: &Target, args: &AddArgs) -> anyhow::Result<ExitCode> {
 
 /// Waits for a newly started master's join request. On timeout it returns anyway, and the leader's error gives the
 /// remedy.
-fn wait_for_knock(masters: &Masters, name: &str, stop: &AtomicBool) -> anyhow::Result<ClusterStatus> {
+fn wait_for_join_request(masters: &Masters, name: &str, stop: &AtomicBool) -> anyhow::Result<ClusterStatus> {
     let clock = SystemClock::default();
-    let mut told = false;
+    let mut announced = false;
     loop {
         let status = admin::cluster_status(masters)?;
         let known = status.find_joining(name).is_some() || status.find(name).is_some();
-        if known || clock.monotonic() > KNOCK_MAX || stop.load(Ordering::Relaxed) {
+        if known || clock.monotonic() > JOIN_REQUEST_TIMEOUT || stop.load(Ordering::Relaxed) {
             return Ok(status);
         }
-        if !std::mem::replace(&mut told, true) {
-            output::note(&format!("waiting for {name} to ask to be let in"));
+        if !std::mem::replace(&mut announced, true) {
+            output::note(&format!("waiting for a join request from {name}"));
         }
-        clock.sleep(LOOK_EVERY);
+        clock.sleep(POLL_INTERVAL);
     }
 }
 
@@ -178,23 +179,24 @@ struct Joining<'a> {
 
 impl Joining<'_> {
     /// Waits until the master has caught up. Returns its state and the time taken, or `None` if interrupted.
-    fn until_it_takes_part(&self) -> anyhow::Result<Option<(Master, Duration)>> {
+    fn wait_until_caught_up(&self) -> anyhow::Result<Option<(Master, Duration)>> {
         let clock = SystemClock::default();
-        let mut last_told = None;
+        let mut last_progress = None;
         loop {
             // A brief period without a leader is not an error.
             let status = admin::cluster_status(self.masters).ok();
             let found = status.as_ref().and_then(|status| Some((status.find(&self.args.name)?, status)));
             if let Some((master, status)) = found {
                 let commit = status.leader().map_or(u64::MAX, |leader| leader.commit_index);
-                if takes_part(master, commit, self.args.learner) {
+                if is_caught_up(master, commit, self.args.learner) {
                     return Ok(Some((master.clone(), clock.monotonic())));
                 }
-                let due = last_told.is_none_or(|at| clock.monotonic().saturating_sub(at) >= TELL_EVERY);
+                let due =
+                    last_progress.is_none_or(|at| clock.monotonic().saturating_sub(at) >= PROGRESS_INTERVAL);
                 if due && commit < u64::MAX {
-                    last_told = Some(clock.monotonic());
-                    let (name, role, has) = (&master.name, &master.role, master.applied_index);
-                    output::note(&format!("{name}: {role}, has {has} of {commit} entries"));
+                    last_progress = Some(clock.monotonic());
+                    let (name, role, applied) = (&master.name, &master.role, master.applied_index);
+                    output::note(&format!("{name}: {role}, applied {applied} of {commit} entries"));
                 }
             }
             if self.interrupted.load(Ordering::Relaxed) {
@@ -202,70 +204,71 @@ impl Joining<'_> {
             }
             ensure!(
                 clock.monotonic() < self.args.timeout,
-                "{} has not caught up in {} s; it goes on joining: look with `mooseng cluster status` and into its log",
+                "{} did not catch up within {} s and is still joining: check `mooseng cluster status` and its log",
                 self.args.name,
                 self.args.timeout.as_secs()
             );
-            clock.sleep(LOOK_EVERY);
+            clock.sleep(POLL_INTERVAL);
         }
     }
 }
 
-fn takes_part(master: &Master, commit: u64, learner: bool) -> bool {
-    let answers = !["unreachable", "joining"].contains(&master.role.as_str());
-    let up_to_date = master.applied_index.saturating_add(NEARLY) >= commit;
-    answers && up_to_date && (learner || master.voter)
+fn is_caught_up(master: &Master, commit: u64, learner: bool) -> bool {
+    let is_reachable = !["unreachable", "joining"].contains(&master.role.as_str());
+    let up_to_date = master.applied_index.saturating_add(LAG_ENTRIES_MAX) >= commit;
+    is_reachable && up_to_date && (learner || master.voter)
 }
 
 pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::masters(target)?;
     let status = admin::cluster_status(&masters)?;
-    let masters = masters.with_told(&status);
+    let masters = masters.with_discovered(&status);
     let leads = status.leader().zip(status.find(&args.name)).filter(|(leader, it)| leader.id == it.id);
     if let Some((leader, _)) = leads.filter(|_| args.transfer) {
         let name = leader.name.clone();
-        let (to, took) = hand_over(&masters, "", args.dry_run)?;
+        let (to, took) = transfer_leadership(&masters, "", args.dry_run)?;
         if args.dry_run {
-            let done = format!("{to} leads instead of {name}, then {name} leaves");
-            return Done { done, dry_run: true, master: None, took_ms: None }.tell(args.json);
+            let done = format!("transfer leadership from {name} to {to}, then remove {name}");
+            return ChangeReport { done, dry_run: true, master: None, took_ms: None }.print_result(args.json);
         }
-        output::note(&format!("{to} leads instead of {name}, after {} ms", millis(took)));
+        output::note(&format!("transferred leadership from {name} to {to} in {} ms", millis(took)));
     }
     let request = pb::RemoveMasterRequest { master: args.name.clone(), dry_run: args.dry_run };
     let clock = SystemClock::default();
     let reply = loop {
-        match admin::ask_leader(&masters, &request) {
-            Err(_) if leads.is_some() && args.transfer && clock.monotonic() < SETTLE_MAX => {
-                clock.sleep(LOOK_EVERY);
+        match admin::call_leader(&masters, &request) {
+            Err(_) if leads.is_some() && args.transfer && clock.monotonic() < DISCOVERY_TIMEOUT => {
+                clock.sleep(POLL_INTERVAL);
             }
             other => break other?,
         }
     };
     if !args.dry_run {
-        output::note(&format!("now stop {}; its data directory is of no more use", args.name));
+        output::note(&format!("stop {} now; its data directory is no longer needed", args.name));
     }
-    Done { done: reply.done, dry_run: args.dry_run, master: None, took_ms: None }.tell(args.json)
+    ChangeReport { done: reply.done, dry_run: args.dry_run, master: None, took_ms: None }
+        .print_result(args.json)
 }
 
 pub(super) fn transfer(target: &Target, args: &TransferArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::masters(target)?;
     let status = admin::cluster_status(&masters)?;
-    let masters = masters.with_told(&status);
-    let (to, took) = hand_over(&masters, &args.name, args.dry_run)?;
+    let masters = masters.with_discovered(&status);
+    let (to, took) = transfer_leadership(&masters, &args.name, args.dry_run)?;
     if args.dry_run {
-        let done = format!("{to} leads");
-        return Done { done, dry_run: true, master: None, took_ms: None }.tell(args.json);
+        let done = format!("transfer leadership to {to}");
+        return ChangeReport { done, dry_run: true, master: None, took_ms: None }.print_result(args.json);
     }
     let took_ms = millis(took);
-    let done = format!("{to} leads, after {took_ms} ms");
-    Done { done, dry_run: false, master: None, took_ms: Some(took_ms) }.tell(args.json)
+    let done = format!("transferred leadership to {to} in {took_ms} ms");
+    ChangeReport { done, dry_run: false, master: None, took_ms: Some(took_ms) }.print_result(args.json)
 }
 
 /// Transfers leadership to `to` or the best candidate. Returns the new leader and the time taken.
-fn hand_over(masters: &Masters, to: &str, dry_run: bool) -> anyhow::Result<(String, Duration)> {
+fn transfer_leadership(masters: &Masters, to: &str, dry_run: bool) -> anyhow::Result<(String, Duration)> {
     let request = pb::TransferLeaderRequest { master: to.to_owned(), dry_run };
     let clock = SystemClock::default();
-    let to = admin::ask_leader(masters, &request)?.to;
+    let to = admin::call_leader(masters, &request)?.to;
     if dry_run {
         return Ok((to, Duration::ZERO));
     }
@@ -275,11 +278,16 @@ fn hand_over(masters: &Masters, to: &str, dry_run: bool) -> anyhow::Result<(Stri
         let took = clock.monotonic().saturating_sub(begun);
         match status.leader() {
             Some(leader) if leader.name == to => return Ok((to, took)),
-            Some(leader) if took > TRANSFER_MAX => {
-                bail!("{to} did not take over in time; {} leads: look at the log of {to}", leader.name)
+            Some(leader) if took > TRANSFER_TIMEOUT => {
+                bail!(
+                    "leadership transfer to {to} timed out; {} is the leader: check the log of {to}",
+                    leader.name
+                )
             }
-            None if took > TRANSFER_MAX => bail!("{to} did not take over in time, and nobody leads"),
-            _ => clock.sleep(LOOK_OFTEN),
+            None if took > TRANSFER_TIMEOUT => {
+                bail!("leadership transfer to {to} timed out, and there is no leader")
+            }
+            _ => clock.sleep(TRANSFER_POLL_INTERVAL),
         }
     }
 }
@@ -289,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_master_takes_part_when_it_answers_has_caught_up_and_votes() {
+    fn caught_up_master_is_reachable_current_and_voting() {
         let master = |role: &str, voter, applied_index| Master {
             id: 4,
             name: "m4".into(),
@@ -300,13 +308,13 @@ mod tests {
             commit_index: 0,
             applied_index,
             servers_up: Some(0),
-            door: None,
+            rpc_metrics: None,
             cache: Vec::new(),
         };
-        assert!(takes_part(&master("follower", true, 1000), 1010, false));
-        assert!(takes_part(&master("learner", false, 1000), 1010, true));
-        assert!(!takes_part(&master("learner", false, 1000), 1010, false));
-        assert!(!takes_part(&master("learner", false, 100), 1010, true));
-        assert!(!takes_part(&master("unreachable", true, 1010), 1010, false));
+        assert!(is_caught_up(&master("follower", true, 1000), 1010, false));
+        assert!(is_caught_up(&master("learner", false, 1000), 1010, true));
+        assert!(!is_caught_up(&master("learner", false, 1000), 1010, false));
+        assert!(!is_caught_up(&master("learner", false, 100), 1010, true));
+        assert!(!is_caught_up(&master("unreachable", true, 1010), 1010, false));
     }
 }

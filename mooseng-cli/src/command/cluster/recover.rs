@@ -18,7 +18,7 @@ use crate::admin::{self, Masters};
 use crate::output;
 
 /// The exit code for a configuration or usage error.
-const MISTAKE: u8 = 2;
+const USAGE_ERROR: u8 = 2;
 
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {
@@ -27,7 +27,7 @@ pub(crate) struct RecoverArgs {
     config: PathBuf,
     /// Perform the recovery; without this flag, only show the plan
     #[arg(long = "unsafe")]
-    really: bool,
+    force: bool,
     /// Confirm with this cluster id instead of being prompted
     #[arg(long, value_name = "ID")]
     cluster: Option<String>,
@@ -38,7 +38,7 @@ pub(crate) struct RecoverArgs {
 
 /// The recovery plan for display.
 #[derive(Debug, Serialize)]
-struct Shown {
+struct PlanReport {
     cluster_id: String,
     master: u64,
     name: String,
@@ -49,20 +49,22 @@ struct Shown {
     committed_index: u64,
     epoch: u64,
     next_epoch: u64,
-    left_out: Vec<LeftOut>,
+    #[serde(rename = "left_out")]
+    excluded: Vec<ExcludedMaster>,
     done: bool,
 }
 
 #[derive(Debug, Serialize)]
-struct LeftOut {
+struct ExcludedMaster {
     name: String,
     address: String,
 }
 
-impl Shown {
+impl PlanReport {
     fn new(config: &Config, plan: &Plan) -> Self {
-        let left_out = plan.left_out.iter();
-        let left_out = left_out.map(|it| LeftOut { name: it.name.clone(), address: it.address.clone() });
+        let excluded = plan.left_out.iter();
+        let excluded =
+            excluded.map(|it| ExcludedMaster { name: it.name.clone(), address: it.address.clone() });
         Self {
             cluster_id: plan.cluster.to_string(),
             master: plan.id.number(),
@@ -74,18 +76,18 @@ impl Shown {
             committed_index: plan.committed,
             epoch: plan.group.epoch,
             next_epoch: plan.next_epoch(),
-            left_out: left_out.collect(),
+            excluded: excluded.collect(),
             done: false,
         }
     }
 
     fn time(&self) -> &str {
-        self.last_time.as_deref().unwrap_or("at a time that its log does not hold any more")
+        self.last_time.as_deref().unwrap_or("time unknown, no longer in the log")
     }
 
     fn names(&self) -> String {
-        let names: Vec<&str> = self.left_out.iter().map(|it| it.name.as_str()).collect();
-        if names.is_empty() { "nobody".to_owned() } else { names.join(", ") }
+        let names: Vec<&str> = self.excluded.iter().map(|it| it.name.as_str()).collect();
+        if names.is_empty() { "none".to_owned() } else { names.join(", ") }
     }
 
     fn lines(&self) -> Vec<String> {
@@ -93,13 +95,13 @@ impl Shown {
         let mut lines = vec![
             format!("cluster {}, master {} ({})", self.cluster_id, self.master, self.name),
             format!("last entry: {last_index} of term {last_term}, {}", self.time()),
-            format!("known to be on a majority: up to entry {committed_index}"),
+            format!("known to be committed: up to entry {committed_index}"),
         ];
-        for it in &self.left_out {
-            lines.push(format!("left out: {} at {}", it.name, it.address));
+        for it in &self.excluded {
+            lines.push(format!("excluded: {} at {}", it.name, it.address));
         }
         lines.push(format!(
-            "the group of epoch {epoch} becomes one of epoch {next_epoch}, with {} alone",
+            "the epoch changes from {epoch} to {next_epoch}, with {} as the only member",
             self.name
         ));
         lines
@@ -107,16 +109,15 @@ impl Shown {
 
     fn warning(&self) -> Vec<String> {
         let (index, time, names) = (self.last_index, self.time(), self.names());
-        let mut lines =
-            vec![format!("Everything that was acknowledged after entry {index} ({time}) is lost.")];
+        let mut lines = vec![format!("All changes acknowledged after entry {index} ({time}) will be lost.")];
         let first = self.committed_index + 1;
         if first <= index {
             lines.push(format!(
-                "Entries {first} to {index} count from now on, whether or not a majority had them."
+                "Entries {first} to {index} will be committed, even if no majority stored them."
             ));
         }
         lines.push(format!(
-            "Left out: {names}. Never start one of them again with its present data directory."
+            "Excluded masters: {names}. Never restart them with their current data directories."
         ));
         lines
     }
@@ -127,46 +128,49 @@ pub(super) fn run(args: &RecoverArgs) -> anyhow::Result<ExitCode> {
         Ok(config) => config,
         Err(error) => {
             output::error(&error.into());
-            return Ok(ExitCode::from(MISTAKE));
+            return Ok(ExitCode::from(USAGE_ERROR));
         }
     };
     let plan = recover::plan(&config)?;
-    let mut shown = Shown::new(&config, &plan);
+    let mut report = PlanReport::new(&config, &plan);
     if plan.is_alone() {
         bail!(
-            "{} is alone in its group (epoch {}): there is nothing to make anew; start it",
+            "{} is the only member of its group (epoch {}): no recovery is needed; start it",
             config.name,
             plan.group.epoch
         );
     }
-    if !args.really {
+    if !args.force {
         if args.json {
-            output::json(&shown)?;
+            output::json(&report)?;
         } else {
-            shown.lines().iter().for_each(|line| output::line(line));
-            output::line("nothing was changed; --unsafe does it");
+            report.lines().iter().for_each(|line| output::line(line));
+            output::line("nothing was changed; use --unsafe to perform the recovery");
         }
         return Ok(ExitCode::SUCCESS);
     }
-    refuse_if_others_live(&config, &plan)?;
-    let told = shown.lines().into_iter().chain(shown.warning());
-    told.for_each(|line| output::note(&line));
-    if let Err(error) = confirm(&shown.cluster_id, args.cluster.as_deref()) {
+    ensure_group_is_down(&config, &plan)?;
+    let lines = report.lines().into_iter().chain(report.warning());
+    lines.for_each(|line| output::note(&line));
+    if let Err(error) = confirm(&report.cluster_id, args.cluster.as_deref()) {
         output::error(&error);
-        return Ok(ExitCode::from(MISTAKE));
+        return Ok(ExitCode::from(USAGE_ERROR));
     }
     recover::recover(&config, &plan)?;
-    shown.done = true;
+    report.done = true;
     if args.json {
-        output::json(&shown)?;
+        output::json(&report)?;
     } else {
-        output::line(&format!("done: {} is the group of epoch {}; start it", config.name, shown.next_epoch));
+        output::line(&format!(
+            "recovered: {} is the only member in epoch {}; start it",
+            config.name, report.next_epoch
+        ));
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Refuses to recover while the old group has a leader or any running master, which could revive it.
-fn refuse_if_others_live(config: &Config, plan: &Plan) -> anyhow::Result<()> {
+fn ensure_group_is_down(config: &Config, plan: &Plan) -> anyhow::Result<()> {
     let own = plan.id.number();
     let configured = config.peers.iter().filter(|peer| peer.id != own).map(|peer| peer.address.clone());
     let members = plan.group.members.iter().filter(|it| it.id != plan.id).map(|it| it.address.clone());
@@ -180,7 +184,7 @@ fn refuse_if_others_live(config: &Config, plan: &Plan) -> anyhow::Result<()> {
     }
     if let Some(leader) = status.leader() {
         bail!(
-            "the group lives: {} at {} leads it (epoch {}). Nothing was done; to bring this master back, move its data directory away and start it",
+            "the group is available: {} at {} is its leader (epoch {}). Nothing was changed; to rejoin this master, move its data directory aside and start it",
             leader.name,
             leader.address,
             status.epoch
@@ -190,7 +194,7 @@ fn refuse_if_others_live(config: &Config, plan: &Plan) -> anyhow::Result<()> {
     let running: Vec<String> = running.map(|it| format!("{} at {}", it.name, it.address)).collect();
     if !running.is_empty() {
         bail!(
-            "{} runs. Nothing was done; if enough of the others can be brought back, do that; if not, stop it first, and never start it again with its present data directory",
+            "still running: {}. Nothing was changed; restore a majority if possible; otherwise stop these masters first, and never restart them with their current data directories",
             running.join(", ")
         );
     }
@@ -201,15 +205,15 @@ fn confirm(cluster: &str, given: Option<&str>) -> anyhow::Result<()> {
     let typed = match given {
         Some(given) => given.to_owned(),
         None if std::io::stdin().is_terminal() => {
-            output::note("type the cluster's id to do it:");
+            output::note("type the cluster id to confirm:");
             let mut line = String::new();
             std::io::stdin().read_line(&mut line)?;
             line
         }
-        None => bail!("nothing was done: give the cluster's id with --cluster, or type it on a terminal"),
+        None => bail!("nothing was changed: confirm with --cluster ID, or run the command on a terminal"),
     };
     if typed.trim() != cluster {
-        bail!("nothing was done: that is not the cluster's id, which is {cluster}");
+        bail!("nothing was changed: wrong cluster id; this cluster's id is {cluster}");
     }
     Ok(())
 }

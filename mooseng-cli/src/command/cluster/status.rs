@@ -33,12 +33,12 @@ pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<ExitCode
     } else {
         print(&status);
         if leader.is_some() {
-            let masters = masters.clone().with_told(&status);
-            match health::standing(&masters, &status) {
+            let masters = masters.clone().with_discovered(&status);
+            match health::persistent_findings(&masters, &status) {
                 Ok(findings) => {
-                    findings.iter().for_each(|it| output::line(&format!("warning: {}", it.what)));
+                    findings.iter().for_each(|it| output::line(&format!("warning: {}", it.message)));
                 }
-                Err(error) => output::note(&format!("not all is known: {error:#}")),
+                Err(error) => output::note(&format!("failed to check for further warnings: {error:#}")),
             }
         }
     }
@@ -47,7 +47,7 @@ pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<ExitCode
 
 fn print(status: &ClusterStatus) {
     let ClusterStatus { cluster_id, epoch, level, .. } = status;
-    output::line(&format!("cluster {cluster_id}, epoch {epoch}, level {level}"));
+    output::line(&format!("cluster {cluster_id}, epoch {epoch}, format level {level}"));
     output::line("");
     print_masters(status);
     output::line("");
@@ -88,12 +88,12 @@ fn print_masters(status: &ClusterStatus) {
         .collect();
     output::table(&["MASTER", "ROLE", "ADDRESS", "TERM", "APPLIED"], &rows);
     for it in &status.joining {
-        let what = if it.returns {
-            "takes its place again by itself".to_owned()
+        let message = if it.returns {
+            "it is a returning member and is admitted automatically".to_owned()
         } else {
-            format!("let it in with: mooseng cluster add-master {}", it.name)
+            format!("admit it with: mooseng cluster add-master {}", it.name)
         };
-        output::line(&format!("{} at {} asks to be let in; {what}", it.name, it.address));
+        output::line(&format!("{} at {} requests to join; {message}", it.name, it.address));
     }
     warnings(status).iter().for_each(|warning| output::line(&format!("warning: {warning}")));
 }
@@ -112,29 +112,31 @@ fn warnings(status: &ClusterStatus) -> Vec<String> {
         let needed = voters / 2 + 1;
         let left = match status.failures_survived {
             _ if status.voters_reachable < needed => {
-                format!("{needed} of {voters} voters are needed: nothing goes on")
+                format!("no quorum: {needed} of {voters} voters are needed")
             }
-            0 => "the next failure of a voter stops everything".to_owned(),
-            more => format!("the failure of {more} more is survived"),
+            0 => "one more voter failure loses the quorum".to_owned(),
+            more => format!("the quorum tolerates {more} more failures"),
         };
-        warnings.push(format!("no answer from {}; {left}", unreachable.join(", ")));
+        warnings.push(format!("unreachable: {}; {left}", unreachable.join(", ")));
     }
     if voters > 0 && voters.is_multiple_of(2) {
         warnings.push(format!(
-            "{voters} voters survive no more failures than {}: add a master, or remove one",
+            "{voters} voters tolerate no more failures than {}: add a master, or remove one",
             voters - 1
         ));
     }
     // A leader cannot place new chunks on servers that it does not see.
-    let heard = status.masters.iter().filter_map(|master| master.servers_up).max().unwrap_or(0);
+    let most_seen = status.masters.iter().filter_map(|master| master.servers_up).max().unwrap_or(0);
     for master in status.masters.iter().filter(|master| master.voter) {
-        if let Some(up) = master.servers_up.filter(|up| *up < heard) {
+        if let Some(up) = master.servers_up.filter(|up| *up < most_seen) {
             let name = &master.name;
-            warnings.push(format!("{name} hears {up} of {heard} chunkservers: it should not lead yet"));
+            warnings.push(format!(
+                "{name} sees {up} of {most_seen} chunkservers and should not become leader yet"
+            ));
         }
     }
     for master in status.masters.iter().filter(|master| master.role == "removed") {
-        warnings.push(format!("the group goes on without {}: stop it", master.name));
+        warnings.push(format!("{} was removed from the group but is still running: stop it", master.name));
     }
     warnings
 }
@@ -155,7 +157,7 @@ mod tests {
             commit_index: 1,
             applied_index: 1,
             servers_up: (*role != "unreachable").then_some(2),
-            door: None,
+            rpc_metrics: None,
             cache: Vec::new(),
         };
         let masters: Vec<Master> = (1..).zip(roles).map(master).collect();
@@ -190,16 +192,16 @@ mod tests {
     }
 
     #[test]
-    fn what_should_be_mended_is_said_with_what_it_would_cost() {
+    fn warnings_state_remaining_fault_tolerance() {
         check(&["leader"], &[]);
         check(&["leader", "follower", "follower", "learner"], &[]);
-        check(&["leader", "follower", "unreachable"], &["the next failure of a voter stops everything"]);
-        check(&["candidate", "unreachable", "unreachable"], &["2 of 3 voters are needed: nothing goes on"]);
-        check(&["leader", "follower", "follower", "follower", "unreachable"], &["the failure of 1 more"]);
-        check(&["leader", "follower"], &["2 voters survive no more failures than 1"]);
-        check(&["leader", "removed"], &["goes on without m2"]);
+        check(&["leader", "follower", "unreachable"], &["one more voter failure loses the quorum"]);
+        check(&["candidate", "unreachable", "unreachable"], &["no quorum: 2 of 3 voters are needed"]);
+        check(&["leader", "follower", "follower", "follower", "unreachable"], &["tolerates 1 more"]);
+        check(&["leader", "follower"], &["2 voters tolerate no more failures than 1"]);
+        check(&["leader", "removed"], &["m2 was removed"]);
         let mut restarted = status(&["leader", "follower", "follower"]);
         restarted.masters[2].servers_up = Some(1);
-        assert_eq!(warnings(&restarted), ["m3 hears 1 of 2 chunkservers: it should not lead yet"]);
+        assert_eq!(warnings(&restarted), ["m3 sees 1 of 2 chunkservers and should not become leader yet"]);
     }
 }

@@ -44,31 +44,31 @@ pub(crate) struct ImportArgs {
 }
 
 #[derive(Debug, Serialize)]
-struct Shown {
+struct TopologyReport {
     schema: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     dry_run: Option<bool>,
     text: String,
-    servers: Vec<Standing>,
+    servers: Vec<ServerLocation>,
 }
 
 /// A chunkserver's location, from its configuration or the topology.
 #[derive(Debug, Serialize)]
-struct Standing {
+struct ServerLocation {
     name: String,
     address: String,
     region: String,
     rack: String,
 }
 
-impl Shown {
-    fn new(told: pb::TopologyReply, dry_run: Option<bool>) -> Self {
-        let standing = |it: pb::ServerSite| {
+impl TopologyReport {
+    fn new(reply: pb::TopologyReply, dry_run: Option<bool>) -> Self {
+        let location = |it: pb::ServerSite| {
             let pb::ServerSite { name, address, region, rack } = it;
-            Standing { name, address, region, rack }
+            ServerLocation { name, address, region, rack }
         };
-        let servers = told.servers.into_iter().map(standing).collect();
-        Self { schema: 1, dry_run, text: told.text, servers }
+        let servers = reply.servers.into_iter().map(location).collect();
+        Self { schema: 1, dry_run, text: reply.text, servers }
     }
 }
 
@@ -80,13 +80,13 @@ pub(super) fn run(target: &Target, command: &TopologyCommand) -> anyhow::Result<
 }
 
 fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode> {
-    let told = admin::ask_leader(&admin::masters(target)?, &pb::GetTopologyRequest {})?;
+    let reply = admin::call_leader(&admin::masters(target)?, &pb::GetTopologyRequest {})?;
     if args.json {
-        output::json(&Shown::new(told, None))?;
-    } else if told.text.is_empty() {
-        output::note("nothing is said of any network: mooseng cluster topology import FILE");
+        output::json(&TopologyReport::new(reply, None))?;
+    } else if reply.text.is_empty() {
+        output::note("no topology is configured; set one with: mooseng cluster topology import FILE");
     } else {
-        output::line(told.text.trim_end());
+        output::line(reply.text.trim_end());
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -96,18 +96,19 @@ fn import(target: &Target, args: &ImportArgs) -> anyhow::Result<ExitCode> {
     let text = fs::read_to_string(&args.file).with_context(|| format!("read {shown}"))?;
     let topology = Topology::parse(&text).map_err(|error| anyhow!("{shown}, {error}"))?;
     let request = pb::SetTopologyRequest { text: topology.to_string(), dry_run: args.dry_run };
-    let told = Shown::new(admin::ask_leader(&admin::masters(target)?, &request)?, Some(args.dry_run));
+    let reply =
+        TopologyReport::new(admin::call_leader(&admin::masters(target)?, &request)?, Some(args.dry_run));
     if args.json {
-        output::json(&told)?;
+        output::json(&reply)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let row = |it: &Standing| {
+    let row = |it: &ServerLocation| {
         let or_none = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
         vec![it.name.clone(), it.address.clone(), or_none(&it.region), or_none(&it.rack)]
     };
-    let rows: Vec<Vec<String>> = told.servers.iter().map(row).collect();
+    let rows: Vec<Vec<String>> = reply.servers.iter().map(row).collect();
     output::table(&["CHUNKSERVER", "ADDRESS", "REGION", "RACK"], &rows);
-    let would = if args.dry_run { "would hold" } else { "hold" };
-    output::line(&format!("{} lines {would} from now on", topology.len()));
+    let would = if args.dry_run { "would be imported" } else { "imported" };
+    output::line(&format!("{} lines {would}", topology.len()));
     Ok(ExitCode::SUCCESS)
 }

@@ -30,15 +30,15 @@ struct Upgraded {
 
 pub(super) fn run(target: &Target, args: &UpgradeArgs) -> anyhow::Result<ExitCode> {
     let dry_run = args.dry_run;
-    let reply = admin::ask_leader(&admin::masters(target)?, &pb::UpgradeRequest { dry_run })?;
+    let reply = admin::call_leader(&admin::masters(target)?, &pb::UpgradeRequest { dry_run })?;
     let pb::UpgradeReply { level_before, level } = reply;
     if args.json {
         output::json(&Upgraded { level_before, level, dry_run })?;
     } else if dry_run {
-        output::line(&format!("would be done: the level rises from {level_before} to {level}"));
+        output::line(&format!("dry run: raise the format level from {level_before} to {level}"));
     } else {
-        output::line(&format!("the level has risen from {level_before} to {level}"));
-        output::note("releases that do not know it are refused from here on; there is no way back");
+        output::line(&format!("raised the format level from {level_before} to {level}"));
+        output::note("releases that do not support this level are now rejected; the level cannot be lowered");
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -10,7 +10,7 @@ use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::pb;
 use serde::Serialize;
 
-use super::{Disk, Which, disks, find, look_up, say};
+use super::{Disk, DiskSelector, disks, find, look_up, set_state};
 use crate::Target;
 use crate::admin::{Masters, Server};
 use crate::output;
@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
     #[command(flatten)]
-    which: Which,
+    selector: DiskSelector,
     /// Show how many copies would move and where, without changing anything
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
@@ -43,15 +43,15 @@ struct Json<'a> {
 }
 
 pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode> {
-    let (masters, status, before) = look_up(target, &args.which)?;
-    let server = status.find_server(&args.which.server)?;
+    let (masters, status, before) = look_up(target, &args.selector)?;
+    let server = status.find_server(&args.selector.server)?;
     let mut disk = before.clone();
     if !args.dry_run {
-        say(&masters, server, &disk, pb::DiskState::Draining, false)?;
+        set_state(&masters, server, &disk, pb::DiskState::Draining, false)?;
         disk = if args.wait {
-            wait(&masters, server, &args.which)?
+            wait(&masters, server, &args.selector)?
         } else {
-            find(&masters, server, &args.which)?
+            find(&masters, server, &args.selector)?
         };
     }
     if args.json {
@@ -63,11 +63,11 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
         () if args.dry_run => {
             let others = disks(&masters, server)?;
             let open = others.iter().filter(|it| it.disk != *path && it.state == "read-write");
-            let room = open.map(|it| it.free_bytes).fold(0, u64::saturating_add);
+            let free_bytes = open.map(|it| it.free_bytes).fold(0, u64::saturating_add);
             output::line(&format!(
-                "{} copies would go to other disks of {name}, which have room for {}, and then to other servers",
+                "{} copies would move to other disks of {name} ({} free), and then to other servers",
                 before.copies,
-                output::bytes(room)
+                output::bytes(free_bytes)
             ));
         }
         () if disk.safe_to_pull => {
@@ -76,7 +76,7 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
             ));
         }
         () => output::line(&format!(
-            "{path} is being drained of {} copies: mooseng disk list says when it can be pulled",
+            "{path} is draining, {} copies left; mooseng disk list shows when it can be pulled",
             disk.copies
         )),
     }
@@ -84,12 +84,12 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
 }
 
 /// Waits until the disk is safe to pull.
-fn wait(masters: &Masters, server: &Server, which: &Which) -> anyhow::Result<Disk> {
+fn wait(masters: &Masters, server: &Server, selector: &DiskSelector) -> anyhow::Result<Disk> {
     let clock = SystemClock::default();
     loop {
-        let disk = find(masters, server, which)?;
+        let disk = find(masters, server, selector)?;
         if disk.state != "draining" {
-            bail!("{} is not being drained any more: it is {}", disk.disk, disk.words());
+            bail!("{} is no longer draining; its state is {}", disk.disk, disk.describe_state());
         }
         if disk.safe_to_pull {
             return Ok(disk);

@@ -6,7 +6,7 @@ use clap::Args;
 use mooseng_types::TimeNs;
 use serde::Serialize;
 
-use super::{Disk, Which, disks, look_up};
+use super::{Disk, DiskSelector, disks, look_up};
 use crate::Target;
 use crate::admin::{self, Server};
 use crate::output;
@@ -23,7 +23,7 @@ pub(crate) struct ListArgs {
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
     #[command(flatten)]
-    which: Which,
+    selector: DiskSelector,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -65,7 +65,7 @@ fn row(it: &Disk) -> Vec<String> {
     vec![
         it.name.clone(),
         it.disk.clone(),
-        it.words(),
+        it.describe_state(),
         it.copies.to_string(),
         output::bytes(it.free_bytes),
         output::bytes(it.total_bytes),
@@ -73,7 +73,7 @@ fn row(it: &Disk) -> Vec<String> {
 }
 
 pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode> {
-    let (_, _, disk) = look_up(target, &args.which)?;
+    let (_, _, disk) = look_up(target, &args.selector)?;
     if args.json {
         output::json(&Json { schema: 1, disks: &[disk] })?;
         return Ok(ExitCode::SUCCESS);
@@ -85,7 +85,7 @@ pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode>
     let rows = [
         ("chunkserver", disk.name.clone()),
         ("disk", disk.disk.clone()),
-        ("state", disk.words()),
+        ("state", disk.describe_state()),
         ("copies", disk.copies.to_string()),
         ("free", output::bytes(disk.free_bytes)),
         ("total", output::bytes(disk.total_bytes)),
@@ -93,8 +93,8 @@ pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode>
             "in quarantine",
             format!("{} copies, {}", disk.quarantine_copies, output::bytes(disk.quarantine_bytes)),
         ),
-        ("all copies read", scrubbed),
-        ("found damaged", disk.damaged_found.to_string()),
+        ("last scrub", scrubbed),
+        ("damaged copies", disk.damaged_found.to_string()),
     ];
     rows.iter().for_each(|(name, value)| output::line(&format!("{name:<16}{value}")));
     Ok(ExitCode::SUCCESS)

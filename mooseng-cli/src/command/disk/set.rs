@@ -6,14 +6,14 @@ use clap::Args;
 use mooseng_protocol::pb;
 use serde::Serialize;
 
-use super::{Disk, Which, find, look_up, say};
+use super::{Disk, DiskSelector, find, look_up, set_state};
 use crate::Target;
 use crate::output;
 
 #[derive(Debug, Args)]
 pub(crate) struct SetArgs {
     #[command(flatten)]
-    which: Which,
+    selector: DiskSelector,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -22,7 +22,7 @@ pub(crate) struct SetArgs {
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
     #[command(flatten)]
-    which: Which,
+    selector: DiskSelector,
     /// Remove the disk even if it may hold the only copies, which are lost unless it returns
     #[arg(long)]
     force: bool,
@@ -43,39 +43,44 @@ struct Json<'a> {
 }
 
 pub(super) fn run(target: &Target, args: &SetArgs, state: pb::DiskState) -> anyhow::Result<ExitCode> {
-    let (masters, status, disk) = look_up(target, &args.which)?;
-    let server = status.find_server(&args.which.server)?;
-    say(&masters, server, &disk, state, false)?;
-    let disk = find(&masters, server, &args.which)?;
-    tell(args.json, false, &disk, &format!("{} of {} is {}", disk.disk, disk.name, disk.words()))
+    let (masters, status, disk) = look_up(target, &args.selector)?;
+    let server = status.find_server(&args.selector.server)?;
+    set_state(&masters, server, &disk, state, false)?;
+    let disk = find(&masters, server, &args.selector)?;
+    print_result(
+        args.json,
+        false,
+        &disk,
+        &format!("{} of {} is {}", disk.disk, disk.name, disk.describe_state()),
+    )
 }
 
 pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitCode> {
-    let (masters, status, disk) = look_up(target, &args.which)?;
-    let server = status.find_server(&args.which.server)?;
+    let (masters, status, disk) = look_up(target, &args.selector)?;
+    let server = status.find_server(&args.selector.server)?;
     if args.dry_run {
         let text = match disk.copies {
             0 => format!("{} has no copies", disk.disk),
             copies if disk.state == "failed" => {
-                format!("{} had {copies} copies, which are made again already", disk.disk)
+                format!("{} had {copies} copies, which are re-replicated automatically", disk.disk)
             }
             copies => format!(
-                "{copies} copies would be given up: mooseng disk drain {} {} makes them elsewhere first",
+                "{copies} copies would be lost; move them first with: mooseng disk drain {} {}",
                 disk.name, disk.disk
             ),
         };
-        return tell(args.json, true, &disk, &text);
+        return print_result(args.json, true, &disk, &text);
     }
-    say(&masters, server, &disk, pb::DiskState::Removed, args.force)?;
-    let disk = find(&masters, server, &args.which)?;
+    set_state(&masters, server, &disk, pb::DiskState::Removed, args.force)?;
+    let disk = find(&masters, server, &args.selector)?;
     let text = format!(
         "{0} can be pulled; when another disk is mounted there: mooseng disk enable {1} {0}",
         disk.disk, disk.name
     );
-    tell(args.json, false, &disk, &text)
+    print_result(args.json, false, &disk, &text)
 }
 
-fn tell(json: bool, dry_run: bool, disk: &Disk, text: &str) -> anyhow::Result<ExitCode> {
+fn print_result(json: bool, dry_run: bool, disk: &Disk, text: &str) -> anyhow::Result<ExitCode> {
     if json {
         output::json(&Json { schema: 1, dry_run, disk })?;
     } else {

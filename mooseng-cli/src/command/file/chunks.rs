@@ -33,31 +33,32 @@ pub(super) struct File {
     inode: u64,
     size_bytes: u64,
     /// Whether all its data is readable and meets its goal.
-    well: bool,
+    #[serde(rename = "well")]
+    healthy: bool,
     /// Excludes holes. A small file may be stored inline in the metadata.
     pub(super) chunks: Vec<Chunk>,
 }
 
 impl File {
-    pub(super) fn look(masters: &Masters, path: &Path) -> anyhow::Result<Self> {
+    pub(super) fn query(masters: &Masters, path: &Path) -> anyhow::Result<Self> {
         let inode = objects::inode_of(path)?;
         let found = fs::symlink_metadata(path).with_context(|| path.display().to_string())?;
-        ensure!(found.is_file(), "{} is no regular file: only those have chunks", path.display());
+        ensure!(found.is_file(), "{} is not a regular file and has no chunks", path.display());
         let mut chunks = Vec::new();
         let request = pb::ListChunksRequest { inode, ..Default::default() };
         admin::chunks(masters, request, false, |more| {
             chunks.extend(more);
             Ok(())
         })?;
-        let well = chunks.iter().all(Chunk::is_well);
+        let healthy = chunks.iter().all(Chunk::is_healthy);
         let path = path.display().to_string();
-        Ok(Self { schema: 1, path, inode, size_bytes: found.len(), well, chunks })
+        Ok(Self { schema: 1, path, inode, size_bytes: found.len(), healthy, chunks })
     }
 
     fn head(&self) -> String {
         let content = match self.chunks.len() {
             0 if self.size_bytes == 0 => "empty".to_owned(),
-            0 => "no chunks: its content lives in the metadata, or is a hole".to_owned(),
+            0 => "no chunks (stored inline, or sparse)".to_owned(),
             1 => "1 chunk".to_owned(),
             many => format!("{many} chunks"),
         };
@@ -70,7 +71,7 @@ impl File {
 pub(super) fn info(target: &Target, args: &ChunksArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::masters(target)?;
     for path in &args.paths {
-        let file = File::look(&masters, path)?;
+        let file = File::query(&masters, path)?;
         if args.json {
             output::json_line(&file)?;
             continue;
@@ -81,34 +82,34 @@ pub(super) fn info(target: &Target, args: &ChunksArgs) -> anyhow::Result<ExitCod
     Ok(ExitCode::SUCCESS)
 }
 
-/// Shows only what is wrong. Exit code 1 if anything is.
+/// Shows only unhealthy chunks. Exits with 1 if there are any.
 pub(super) fn check(target: &Target, args: &ChunksArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::masters(target)?;
-    let mut all_well = true;
+    let mut all_healthy = true;
     for path in &args.paths {
-        let file = File::look(&masters, path)?;
-        all_well &= file.well;
+        let file = File::query(&masters, path)?;
+        all_healthy &= file.healthy;
         if args.json {
             output::json_line(&file)?;
             continue;
         }
-        let bad = file.chunks.iter().filter(|chunk| !chunk.is_well()).count();
-        let verdict = if bad == 0 { "well".into() } else { format!("NOT well: {bad} chunks") };
+        let bad = file.chunks.iter().filter(|chunk| !chunk.is_healthy()).count();
+        let verdict = if bad == 0 { "healthy".into() } else { format!("UNHEALTHY: {bad} chunks") };
         output::line(&format!("{}, {verdict}", file.head()));
-        show(&mut file.chunks.iter().filter(|chunk| !chunk.is_well()));
+        show(&mut file.chunks.iter().filter(|chunk| !chunk.is_healthy()));
     }
-    if !all_well && !admin::chunk_health(&masters)?.complete {
-        output::note("the leader has not looked at all chunks yet: ask again in a while");
+    if !all_healthy && !admin::chunk_health(&masters)?.complete {
+        output::note("the leader has not checked all chunks yet; try again later");
     }
-    Ok(if all_well { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if all_healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn show(chunks: &mut dyn Iterator<Item = &Chunk>) {
     let row = |chunk: &Chunk| {
-        let conditions = if chunk.is_well() { "well".to_owned() } else { chunk.conditions.join(", ") };
+        let conditions = if chunk.is_healthy() { "healthy".to_owned() } else { chunk.conditions.join(", ") };
         let number = format!("{:#x}", chunk.chunk);
         let (index, version) = (chunk.index.to_string(), chunk.version.to_string());
-        vec![index, number, version, chunk.count(), conditions, chunk.places()]
+        vec![index, number, version, chunk.count(), conditions, chunk.format_copies()]
     };
     let rows: Vec<Vec<String>> = chunks.map(row).collect();
     if !rows.is_empty() {

@@ -35,7 +35,7 @@ pub(crate) struct ClassArgs {
 }
 
 #[derive(Serialize)]
-struct Has<'a> {
+struct ObjectClass<'a> {
     path: String,
     inode: u64,
     class: &'a str,
@@ -58,30 +58,32 @@ pub(super) fn run(target: &Target, args: &ClassArgs) -> anyhow::Result<ExitCode>
     for path in &args.paths {
         let inode = objects::inode_of(path)?;
         if !args.recursive {
-            take(&masters, args, &[(path.clone(), inode)], &mut done)?;
+            process_batch(&masters, args, &[(path.clone(), inode)], &mut done)?;
             continue;
         }
         let mut batch = Vec::with_capacity(OBJECTS_MAX);
         for found in Tree::below(path)? {
             batch.push(found?);
             if batch.len() == OBJECTS_MAX {
-                take(&masters, args, &batch, &mut done)?;
+                process_batch(&masters, args, &batch, &mut done)?;
                 batch.clear();
             }
         }
-        take(&masters, args, &batch, &mut done)?;
+        process_batch(&masters, args, &batch, &mut done)?;
     }
     if let Some(class) = &args.set {
         let ((objects, changed), dry_run) = (done, args.dry_run);
         if args.json {
             output::json_line(&Changed { schema: 1, class, dry_run, objects, changed })?;
         } else {
-            let what = if dry_run { "would be given" } else { "were given" };
-            output::line(&format!("{changed} of {objects} objects {what} class {class}; the others had it"));
+            let what = if dry_run { "would change" } else { "changed" };
+            output::line(&format!(
+                "{changed} of {objects} objects {what} to class {class}; the others already had it"
+            ));
         }
         if changed > 0 && !dry_run {
             output::note(
-                "chunks that exist follow by themselves; `mooseng chunk list --misplaced` names those that have yet to move",
+                "existing chunks move automatically; `mooseng chunk list --misplaced` lists those still pending",
             );
         }
     }
@@ -89,7 +91,7 @@ pub(super) fn run(target: &Target, args: &ClassArgs) -> anyhow::Result<ExitCode>
 }
 
 /// Shows or changes some objects, and counts those seen and those changed.
-fn take(
+fn process_batch(
     masters: &Masters,
     args: &ClassArgs,
     objects: &[(PathBuf, u64)],
@@ -102,10 +104,10 @@ fn take(
     *seen += inodes.len() as u64;
     if let Some(class) = &args.set {
         let request = pb::SetClassRequest { name: class.clone(), inodes, dry_run: args.dry_run };
-        *changed += u64::from(admin::ask_leader(masters, &request)?.changed);
+        *changed += u64::from(admin::call_leader(masters, &request)?.changed);
         return Ok(());
     }
-    let reply = admin::ask_leader(masters, &pb::ExplainClassRequest { inodes })?;
+    let reply = admin::call_leader(masters, &pb::ExplainClassRequest { inodes })?;
     for ((path, inode), object) in objects.iter().zip(&reply.objects) {
         // The object was removed meanwhile.
         if object.class.is_empty() {
@@ -113,7 +115,7 @@ fn take(
         }
         if args.json {
             let (path, class) = (path.display().to_string(), object.class.as_str());
-            output::json_line(&Has { path, inode: *inode, class })?;
+            output::json_line(&ObjectClass { path, inode: *inode, class })?;
         } else {
             output::line(&format!("{}: {}", path.display(), object.class));
         }

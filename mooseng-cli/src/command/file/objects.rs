@@ -29,13 +29,13 @@ pub(crate) fn inode_of(path: &Path) -> anyhow::Result<u64> {
 /// only the siblings along the current path.
 pub(super) struct Tree {
     device: u64,
-    left: Vec<PathBuf>,
+    pending: Vec<PathBuf>,
 }
 
 impl Tree {
     pub(super) fn below(root: &Path) -> anyhow::Result<Self> {
         let found = fs::symlink_metadata(root).with_context(|| root.display().to_string())?;
-        Ok(Self { device: found.dev(), left: vec![root.to_owned()] })
+        Ok(Self { device: found.dev(), pending: vec![root.to_owned()] })
     }
 
     fn step(&mut self, path: PathBuf) -> anyhow::Result<Option<(PathBuf, u64)>> {
@@ -48,7 +48,7 @@ impl Tree {
         };
         if found.is_dir() {
             for entry in fs::read_dir(&path).with_context(|| path.display().to_string())? {
-                self.left.push(entry.with_context(|| path.display().to_string())?.path());
+                self.pending.push(entry.with_context(|| path.display().to_string())?.path());
             }
         }
         Ok(Some((path, found.ino())))
@@ -59,7 +59,7 @@ impl Iterator for Tree {
     type Item = anyhow::Result<(PathBuf, u64)>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        while let Some(path) = self.left.pop() {
+        while let Some(path) = self.pending.pop() {
             if let Some(found) = self.step(path).transpose() {
                 return Some(found);
             }
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tree_has_everything_below_once_and_links_lead_nowhere() {
+    fn walk_visits_entries_once_without_following_symlinks() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("a/b")).unwrap();
         fs::write(dir.path().join("a/b/file"), "x").unwrap();
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_on_another_file_system_is_refused() {
+    fn foreign_file_system_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let refused = inode_of(dir.path()).unwrap_err().to_string();
         assert!(refused.contains("is not on a mounted MooseNG"), "{refused}");

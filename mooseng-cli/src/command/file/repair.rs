@@ -46,8 +46,8 @@ pub(super) fn run(target: &Target, args: &RepairArgs) -> anyhow::Result<ExitCode
     let masters = admin::masters(target)?;
     let mut done = true;
     for path in &args.paths {
-        let file = File::look(&masters, path)?;
-        let bad: Vec<_> = file.chunks.iter().filter(|chunk| chunk.live < chunk.data_parts.max(1)).collect();
+        let file = File::query(&masters, path)?;
+        let bad: Vec<_> = file.chunks.iter().filter(|chunk| chunk.live < chunk.data_shards.max(1)).collect();
         if bad.is_empty() && !args.json {
             let verdict =
                 "every chunk has a good copy or enough shards, as far as reads and scrubs have found";
@@ -56,13 +56,13 @@ pub(super) fn run(target: &Target, args: &RepairArgs) -> anyhow::Result<ExitCode
         for chunk in bad {
             let (force, dry_run) = (args.force, args.dry_run);
             let request = pb::RescueChunkRequest { chunk: chunk.chunk, force, dry_run };
-            let (chunkserver, message) = match admin::ask_leader(&masters, &request) {
+            let (chunkserver, message) = match admin::call_leader(&masters, &request) {
                 Ok(reply) => {
                     let server = chunk.copies.iter().find(|copy| copy.server == reply.server);
                     let lost = match reply.in_doubt {
-                        true => "what had not been synced when its servers lost power may be lost".to_owned(),
+                        true => "data that was unsynced when its servers lost power may be lost".to_owned(),
                         false => format!(
-                            "it is of version {}, all later writes up to {} are lost",
+                            "it has version {}; all later writes up to version {} are lost",
                             reply.version, chunk.version
                         ),
                     };
@@ -87,8 +87,8 @@ pub(super) fn run(target: &Target, args: &RepairArgs) -> anyhow::Result<ExitCode
                 continue;
             }
             let what = match chunkserver {
-                Some(name) if dry_run => format!("the copy on {name} would count: "),
-                Some(name) => format!("the copy on {name} counts from now on: "),
+                Some(name) if dry_run => format!("would accept the copy on {name}: "),
+                Some(name) => format!("accepted the copy on {name}: "),
                 None => "not repaired: ".into(),
             };
             output::line(&format!("{}, chunk {index}: {what}{message}", output::name(&file.path)));

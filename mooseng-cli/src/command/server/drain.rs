@@ -55,7 +55,7 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
     let masters = admin::masters(target)?;
     let status = admin::cluster_status(&masters)?;
     let server = status.find_server(&args.server)?;
-    let masters = masters.with_told(&status);
+    let masters = masters.with_discovered(&status);
     let mode = if args.undo { pb::ServerMode::Normal } else { pb::ServerMode::Draining };
     let request = |dry_run| pb::SetServerModeRequest {
         server: server.id,
@@ -64,10 +64,10 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
         dry_run,
         ..Default::default()
     };
-    let plan = admin::ask_leader(&masters, &request(true))?;
+    let plan = admin::call_leader(&masters, &request(true))?;
     let mut safe = server.empty == Some(true);
     if !args.dry_run {
-        admin::ask_leader(&masters, &request(false))?;
+        admin::call_leader(&masters, &request(false))?;
         if args.wait {
             wait(&masters, server.id)?;
             safe = true;
@@ -83,14 +83,14 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
         return Ok(ExitCode::SUCCESS);
     }
     match () {
-        () if args.undo => output::line(&format!("{name} gets copies again")),
+        () if args.undo => output::line(&format!("drain cancelled: {name} accepts new copies again")),
         () if args.dry_run => {
-            output::line(&format!("{} copies of {name} would go to other servers", plan.copies));
-            plan.warnings.iter().for_each(|warning| output::line(&format!("in the way: {warning}")));
+            output::line(&format!("{} copies of {name} would move to other servers", plan.copies));
+            plan.warnings.iter().for_each(|warning| output::line(&format!("blocked: {warning}")));
         }
         () if safe => output::line(&format!("{name} is drained: safe to pull now")),
         () => output::line(&format!(
-            "{name} is being drained of {} copies: mooseng server list says when it can be taken away",
+            "{name} is draining, {} copies left; mooseng server list shows when it can be removed",
             plan.copies
         )),
     }
@@ -104,10 +104,10 @@ fn wait(masters: &Masters, id: u32) -> anyhow::Result<()> {
     loop {
         let status = admin::cluster_status(masters)?;
         let Some(server) = status.servers.iter().find(|it| it.id == id) else {
-            bail!("the server is not known any more");
+            bail!("the server is no longer registered");
         };
         if server.mode != "draining" {
-            bail!("{} is not being drained any more: somebody has ended that", server.name);
+            bail!("the drain of {} was cancelled", server.name);
         }
         if server.empty == Some(true) {
             return Ok(());
@@ -127,7 +127,7 @@ fn progress(first: u64, left: u64, elapsed: Duration) -> String {
     if moved == 0 {
         return format!("{left} copies left");
     }
-    format!("{left} copies left, {rate:.0}/s, about {:.0} s to go", left as f64 / rate)
+    format!("{left} copies left, {rate:.0}/s, about {:.0} s remaining", left as f64 / rate)
 }
 
 #[cfg(test)]
@@ -135,8 +135,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_tells_the_rate_and_the_time_to_go_once_there_is_a_rate() {
+    fn progress_shows_rate_and_remaining_time() {
         assert_eq!(progress(100, 100, Duration::from_secs(1)), "100 copies left");
-        assert_eq!(progress(100, 60, Duration::from_secs(10)), "60 copies left, 4/s, about 15 s to go");
+        assert_eq!(progress(100, 60, Duration::from_secs(10)), "60 copies left, 4/s, about 15 s remaining");
     }
 }

@@ -48,7 +48,7 @@ pub(super) fn run(target: &Target, args: &MaintenanceArgs) -> anyhow::Result<Exi
         maintenance_s: seconds,
         ..Default::default()
     };
-    admin::ask_leader(&masters.with_told(&status), &request)?;
+    admin::call_leader(&masters.with_discovered(&status), &request)?;
     let name = &server.name;
     if args.json {
         let mode = if args.end { "normal" } else { "maintenance" };
@@ -57,7 +57,7 @@ pub(super) fn run(target: &Target, args: &MaintenanceArgs) -> anyhow::Result<Exi
         output::line(&format!("the maintenance of {name} has ended"));
     } else {
         output::line(&format!(
-            "{name} may be away for {}: its copies are not made again elsewhere, and it gets no new ones",
+            "{name} is in maintenance for {}: its copies are not re-replicated, and it receives no new ones",
             time::seconds(u32::try_from(seconds).unwrap_or(u32::MAX))
         ));
     }

@@ -9,12 +9,12 @@ use anyhow::Context as _;
 use mooseng_protocol::pb;
 use mooseng_types::{FileKind, TimeNs};
 
-use crate::admin::{Masters, ask_leader_within};
+use crate::admin::{Masters, call_leader_within};
 use crate::command::file::objects;
 use crate::output;
 
 /// The timeout; the leader may have to finish another metadata scan first.
-const LIMIT: Duration = Duration::from_secs(3600);
+const TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A deleted object.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,7 +39,7 @@ impl Deleted {
     }
 
     /// Formats its path for display.
-    pub(super) fn shown(&self) -> String {
+    pub(super) fn display_path(&self) -> String {
         output::name(&String::from_utf8_lossy(&self.path))
     }
 
@@ -70,7 +70,7 @@ impl From<pb::TrashedObject> for Deleted {
 pub(super) fn of(masters: &Masters) -> anyhow::Result<Vec<Deleted>> {
     let (mut from, mut all) = (0, Vec::new());
     loop {
-        let reply = ask_leader_within(masters, &pb::ListTrashRequest { from }, LIMIT)?;
+        let reply = call_leader_within(masters, &pb::ListTrashRequest { from }, TIMEOUT)?;
         all.extend(reply.objects.into_iter().map(Deleted::from));
         if reply.next <= from {
             return Ok(all);
@@ -121,7 +121,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_only_begins_with_the_same_letters_is_not_below() {
+    fn path_prefix_matches_whole_components() {
         let file = deleted(5, "/dir/file", (1, false));
         for above in ["/", "/dir", "/dir/", "/dir/file"] {
             assert!(file.is_at_or_below(above.as_bytes()), "{above}");
@@ -133,7 +133,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_path_on_no_mount_is_one_from_the_root_on() {
+    fn unmounted_path_is_relative_to_root() {
         assert_eq!(from_root(Path::new("/dir/that is not there")).unwrap(), b"/dir/that is not there");
     }
 }

@@ -49,13 +49,13 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> 
             })
         })?;
     } else if found.is_empty() {
-        output::line("nothing there");
+        output::line("no entries");
         output::note(
-            "deleted files are kept where their class says so: mooseng class change CLASS --trash-retention 24h",
+            "the trash is enabled per storage class: mooseng class change CLASS --trash-retention 24h",
         );
     } else {
         output::table(
-            &["DELETED", "KEPT UNTIL", "INODE", "LENGTH", "PATH"],
+            &["DELETED", "EXPIRES", "INODE", "LENGTH", "PATH"],
             &found.iter().map(row).collect::<Vec<_>>(),
         );
     }
@@ -68,6 +68,6 @@ fn row(it: &Deleted) -> Vec<String> {
         output::time(it.end),
         it.inode.to_string(),
         if it.is_directory { "-".to_owned() } else { output::bytes(it.length_bytes) },
-        format!("{}{}", it.shown(), if it.is_directory { "/" } else { "" }),
+        format!("{}{}", it.display_path(), if it.is_directory { "/" } else { "" }),
     ]
 }

@@ -45,19 +45,15 @@ pub(super) fn run(target: &Target, args: &PurgeArgs) -> anyhow::Result<ExitCode>
     if !args.dry_run {
         for some in found.chunks(INODES_MAX) {
             let inodes = some.iter().map(|it| it.inode).collect();
-            admin::ask_leader(&masters, &pb::PurgeTrashRequest { inodes })?;
+            admin::call_leader(&masters, &pb::PurgeTrashRequest { inodes })?;
         }
     }
     let length_bytes = found.iter().map(|it| it.length_bytes).sum();
     if args.json {
         output::json(&Purged { schema: 1, dry_run: args.dry_run, objects: found.len(), length_bytes })?;
     } else {
-        let done = if args.dry_run { "would be gone" } else { "are gone" };
-        output::line(&format!(
-            "{} deleted objects with {} {done} for good",
-            found.len(),
-            output::bytes(length_bytes)
-        ));
+        let done = if args.dry_run { "would be purged" } else { "purged" };
+        output::line(&format!("{} deleted objects ({}) {done}", found.len(), output::bytes(length_bytes)));
     }
     Ok(ExitCode::SUCCESS)
 }

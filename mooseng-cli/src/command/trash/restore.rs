@@ -16,7 +16,7 @@ use crate::command::file::objects;
 use crate::{Target, output};
 
 /// Files restored concurrently, so that they share the disk syncs on a majority of masters.
-const AT_ONCE: usize = 16;
+const CONCURRENCY: usize = 16;
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
@@ -56,10 +56,10 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCod
         Some(inode) => all.iter().filter(|it| it.inode == inode).collect(),
         None => newest(&all, &paths),
     };
-    ensure!(!wanted.is_empty(), "nothing of that is in the trash: mooseng trash list");
+    ensure!(!wanted.is_empty(), "no matching entry is in the trash; see mooseng trash list");
     let directories = all.iter().filter(|it| it.is_directory).map(|it| (it.inode, it)).collect();
     let mut restoring =
-        Restoring { masters: &masters, directories, to, dry_run: args.dry_run, back: BTreeMap::new() };
+        Restorer { masters: &masters, directories, to, dry_run: args.dry_run, restored: BTreeMap::new() };
     let mut failed = 0;
     for (it, outcome) in wanted.iter().zip(restoring.restore_all(&wanted)) {
         let error = outcome.err().map(|error| format!("{error:#}"));
@@ -68,11 +68,11 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCod
             let path = &String::from_utf8_lossy(&it.path);
             output::json_line(&Restored { schema: 1, inode: it.inode, path, dry_run: args.dry_run, error })?;
         } else if let Some(error) = error {
-            output::note(&format!("{}: {error}", it.shown()));
+            output::note(&format!("{}: {error}", it.display_path()));
         }
     }
     if !args.json {
-        let done = if args.dry_run { "would come back" } else { "are back" };
+        let done = if args.dry_run { "would be restored" } else { "restored" };
         output::line(&format!("{} of {} deleted objects {done}", wanted.len() - failed, wanted.len()));
     }
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -92,29 +92,29 @@ fn newest<'a>(all: &'a [Deleted], paths: &[Vec<u8>]) -> Vec<&'a Deleted> {
 }
 
 /// Restores objects, each after its directory.
-struct Restoring<'a> {
+struct Restorer<'a> {
     masters: &'a Masters,
     /// All directories in the trash.
     directories: BTreeMap<u64, &'a Deleted>,
     to: Option<u64>,
     dry_run: bool,
     /// Maps each restored directory to the inode that now has its name.
-    back: BTreeMap<u64, u64>,
+    restored: BTreeMap<u64, u64>,
 }
 
-impl Restoring<'_> {
+impl Restorer<'_> {
     /// Restores the directories in order, then the files. Returns the result for each.
     fn restore_all(&mut self, wanted: &[&Deleted]) -> Vec<anyhow::Result<()>> {
         // Find each file's target directory; directories are restored in this loop.
-        let mut places: Vec<(&Deleted, anyhow::Result<Option<u64>>)> = Vec::with_capacity(wanted.len());
+        let mut targets: Vec<(&Deleted, anyhow::Result<Option<u64>>)> = Vec::with_capacity(wanted.len());
         for it in wanted {
             let place =
                 if it.is_directory { self.directory(it).map(|_| None) } else { self.parent(it).map(Some) };
-            places.push((it, place));
+            targets.push((it, place));
         }
         let this = &*self;
         thread::scope(|scope| {
-            for some in places.chunks_mut(wanted.len().div_ceil(AT_ONCE).max(1)) {
+            for some in targets.chunks_mut(wanted.len().div_ceil(CONCURRENCY).max(1)) {
                 scope.spawn(|| {
                     some.iter_mut().for_each(|(it, place)| {
                         if let Ok(Some(parent)) = place
@@ -126,18 +126,18 @@ impl Restoring<'_> {
                 });
             }
         });
-        places.into_iter().map(|(_, place)| place.map(drop)).collect()
+        targets.into_iter().map(|(_, place)| place.map(drop)).collect()
     }
 
     /// Restores a directory after its ancestors. Returns the inode that now has its name.
     fn directory(&mut self, it: &Deleted) -> anyhow::Result<u64> {
-        if let Some(there) = self.back.get(&it.inode) {
-            return Ok(*there);
+        if let Some(inode) = self.restored.get(&it.inode) {
+            return Ok(*inode);
         }
         let parent = self.parent(it)?;
-        let there = self.restore(it, parent)?;
-        self.back.insert(it.inode, there);
-        Ok(there)
+        let inode = self.restore(it, parent)?;
+        self.restored.insert(it.inode, inode);
+        Ok(inode)
     }
 
     /// Returns an object's target directory, restoring that first if needed.
@@ -145,11 +145,11 @@ impl Restoring<'_> {
         let above = self.directories.get(&it.parent).copied().filter(|_| it.is_parent_deleted);
         match (above, self.to) {
             // The contents of a directory restored elsewhere follow it.
-            (Some(above), to) if to.is_none() || self.back.contains_key(&above.inode) => {
+            (Some(above), to) if to.is_none() || self.restored.contains_key(&above.inode) => {
                 self.directory(above)
             }
             (_, Some(to)) => Ok(to),
-            _ if it.is_parent_deleted => bail!("its directory is gone for good; name another one with --to"),
+            _ if it.is_parent_deleted => bail!("its directory was purged; choose another one with --to"),
             _ => Ok(it.parent),
         }
     }
@@ -160,8 +160,8 @@ impl Restoring<'_> {
             return Ok(it.inode);
         }
         let request = pb::RestoreTrashRequest { inode: it.inode, parent, name: it.name().to_vec().into() };
-        let reply = admin::ask_leader(self.masters, &request);
-        Ok(reply.context("it stays in the trash (--to DIR puts it elsewhere)")?.inode)
+        let reply = admin::call_leader(self.masters, &request);
+        Ok(reply.context("it remains in the trash (use --to DIR to restore it elsewhere)")?.inode)
     }
 }
 
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_each_path_the_last_comes_back_and_directories_first() {
+    fn newest_entry_per_path_is_restored_parents_first() {
         let all = [
             deleted(9, "/a/b/file", (8, true)),
             deleted(8, "/a/b/", (7, true)),

@@ -8,30 +8,30 @@ use super::{Finding, Severity};
 use crate::admin::{self, ClusterStatus, Masters, Server};
 
 /// Queries the leader for the classes and takes the rest from the status.
-pub(in crate::command) fn standing(
+pub(in crate::command) fn persistent_findings(
     masters: &Masters,
     status: &ClusterStatus,
 ) -> anyhow::Result<Vec<Finding>> {
     let mut findings = Vec::new();
     if status.level >= u32::from(Level::CLASSES.raw()) {
-        let reply = admin::ask_leader(masters, &pb::ListClassesRequest::default())?;
-        findings.extend(reply.classes.iter().flat_map(of_class));
+        let reply = admin::call_leader(masters, &pb::ListClassesRequest::default())?;
+        findings.extend(reply.classes.iter().flat_map(check_class));
     }
     let (now, _) = SystemClock::default().wall().timespec();
     let now = u64::try_from(now).unwrap_or(0);
-    findings.extend(status.servers.iter().filter_map(|server| of_scrub(server, now)));
+    findings.extend(status.servers.iter().filter_map(|server| check_scrub(server, now)));
     Ok(findings)
 }
 
 /// Checks one class. Unused classes are ignored.
-fn of_class(status: &pb::ClassStatus) -> Vec<Finding> {
+fn check_class(status: &pb::ClassStatus) -> Vec<Finding> {
     let name = status.class.as_ref().map_or("", |class| class.name.as_str());
     let missed = status.fits.iter().filter(|fit| !fit.is_met && status.objects != Some(0));
     let finding = |fit: &pb::ClassFit| Finding {
         id: "CLASS_UNFULFILLED",
         severity: Severity::Warning,
-        what: format!(
-            "storage class {name}, {} ({}): {} of {} copies find a right server; {} servers that are up match",
+        message: format!(
+            "storage class {name}, {} ({}): {} of {} copies can be placed on a matching server; {} online servers match",
             fit.state, fit.goal, fit.placed, fit.copies, fit.matching
         ),
         action: format!("start or add servers with its labels, or change it: mooseng class show {name}"),
@@ -39,25 +39,21 @@ fn of_class(status: &pb::ClassStatus) -> Vec<Finding> {
     missed.map(finding).collect()
 }
 
-fn of_scrub(server: &Server, now_unix_s: u64) -> Option<Finding> {
+fn check_scrub(server: &Server, now_unix_s: u64) -> Option<Finding> {
     const DAY: u64 = 86_400;
     let scrub = server.scrub.filter(|scrub| server.state == "up" && scrub.is_overdue(now_unix_s))?;
     let days = scrub.age(now_unix_s)?.as_secs() / DAY;
-    let what = if scrub.complete {
-        "the last pass over its copies ended"
-    } else {
-        "the first pass over its copies began"
-    };
+    let message = if scrub.complete { "the last scrub pass ended" } else { "the first scrub pass began" };
     Some(Finding {
         id: "SCRUB_OVERDUE",
         severity: Severity::Warning,
-        what: format!(
-            "{}: {what} {days} days ago; one should take {} days",
+        message: format!(
+            "{}: {message} {days} days ago; the scrub period is {} days",
             server.name,
             scrub.period_s / DAY
         ),
         action: format!(
-            "if it was paused: mooseng scrub resume {}; else its disk is too busy or too slow",
+            "if it was paused: mooseng scrub resume {}; otherwise its disk is too busy or too slow",
             server.name
         ),
     })
@@ -68,13 +64,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_class_that_objects_have_is_missed() {
+    fn unused_class_is_not_reported() {
         let fit =
             |is_met| pb::ClassFit { state: "keep".into(), goal: "2A".into(), is_met, ..Default::default() };
         let class = pb::StorageClass { name: "gold".into(), ..Default::default() };
         let found = |objects, fits: &[bool]| {
             let fits = fits.iter().copied().map(fit).collect();
-            of_class(&pb::ClassStatus { id: 4, class: Some(class.clone()), objects, fits }).len()
+            check_class(&pb::ClassStatus { id: 4, class: Some(class.clone()), objects, fits }).len()
         };
         assert_eq!((found(Some(3), &[true, false]), found(None, &[false, false])), (1, 2));
         assert_eq!((found(Some(0), &[false]), found(Some(3), &[true])), (0, 0));

@@ -1,4 +1,4 @@
-//! `mooseng server forget`.
+//! `mooseng server remove`.
 
 use std::process::ExitCode;
 
@@ -10,7 +10,7 @@ use crate::Target;
 use crate::{admin, output};
 
 #[derive(Debug, Args)]
-pub(crate) struct ForgetArgs {
+pub(crate) struct RemoveArgs {
     /// Name or number of the chunkserver
     server: String,
     /// Print JSON
@@ -19,21 +19,22 @@ pub(crate) struct ForgetArgs {
 }
 
 #[derive(Serialize)]
-struct Forgotten<'a> {
+struct Removed<'a> {
     schema: u32,
-    forgotten: &'a str,
+    #[serde(rename = "forgotten")]
+    removed: &'a str,
 }
 
-pub(super) fn run(target: &Target, args: &ForgetArgs) -> anyhow::Result<ExitCode> {
+pub(super) fn run(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::masters(target)?;
     let status = admin::cluster_status(&masters)?;
     let server = status.find_server(&args.server)?;
-    admin::ask_leader(&masters.with_told(&status), &pb::ForgetServerRequest { server: server.id })?;
+    admin::call_leader(&masters.with_discovered(&status), &pb::ForgetServerRequest { server: server.id })?;
     let name = &server.name;
     if args.json {
-        output::json(&Forgotten { schema: 1, forgotten: name })?;
+        output::json(&Removed { schema: 1, removed: name })?;
     } else {
-        output::line(&format!("{name} is forgotten"));
+        output::line(&format!("{name} removed"));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -8,9 +8,10 @@ use serde::Serialize;
 
 /// RPC metrics since the process started.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Door {
+pub(crate) struct RpcMetrics {
     /// Connections that ended without authenticating.
-    pub(crate) strangers: u64,
+    #[serde(rename = "strangers")]
+    pub(crate) unauthenticated_peers: u64,
     /// Requests from a role that must not send them.
     pub(crate) forbidden: u64,
     /// Chunk data received with requests.
@@ -18,14 +19,15 @@ pub(crate) struct Door {
     /// Chunk data sent with replies.
     sent_bytes: u64,
     /// The share of it sent zero-copy.
-    shortcut_bytes: u64,
+    #[serde(rename = "shortcut_bytes")]
+    zero_copy_bytes: u64,
     /// Metrics by request name.
-    pub(crate) requests: BTreeMap<String, Passed>,
+    pub(crate) requests: BTreeMap<String, RequestMetrics>,
 }
 
 /// The metrics of one request kind.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Passed {
+pub(crate) struct RequestMetrics {
     /// Requests received.
     requests: u64,
     /// The sum of the next three.
@@ -42,22 +44,22 @@ pub(crate) struct Passed {
     p99_us: u64,
 }
 
-impl From<pb::DoorStatus> for Door {
-    fn from(told: pb::DoorStatus) -> Self {
-        let Snapshot { requests, strangers, forbidden, moved } = told.into();
-        let requests = requests.iter().map(|row| (name(row), Passed::from(row))).collect();
+impl From<pb::DoorStatus> for RpcMetrics {
+    fn from(status: pb::DoorStatus) -> Self {
+        let snapshot = Snapshot::from(status);
+        let requests = snapshot.requests.iter().map(|row| (name(row), RequestMetrics::from(row))).collect();
         Self {
-            strangers,
-            forbidden,
-            received_bytes: moved.received,
-            sent_bytes: moved.sent,
-            shortcut_bytes: moved.shortcut,
+            unauthenticated_peers: snapshot.strangers,
+            forbidden: snapshot.forbidden,
+            received_bytes: snapshot.moved.received,
+            sent_bytes: snapshot.moved.sent,
+            zero_copy_bytes: snapshot.moved.shortcut,
             requests,
         }
     }
 }
 
-impl From<&Requests> for Passed {
+impl From<&Requests> for RequestMetrics {
     fn from(row: &Requests) -> Self {
         Self {
             requests: row.requests,
@@ -86,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_json_names_each_request_and_says_how_it_went() {
+    fn json_keeps_released_keys() {
         let counts = |kind| pb::RequestCounts { kind, requests: 1, ..Default::default() };
         let create = pb::RequestCounts {
             kind: 0x0107,
@@ -99,10 +101,10 @@ mod tests {
             below_us: vec![0, 0, 9, 0, 0, 0, 0, 0, 0, 1],
         };
         let requests = vec![counts(0), create, counts(0x0ffe), counts(0x0fff)];
-        let moved =
+        let bytes =
             pb::DoorStatus { received_bytes: 9, sent_bytes: 10, shortcut_bytes: 11, ..Default::default() };
-        let door = Door::from(pb::DoorStatus { requests, strangers: 7, forbidden: 8, ..moved });
-        let json = serde_json::to_value(&door).unwrap();
+        let metrics = RpcMetrics::from(pb::DoorStatus { requests, strangers: 7, forbidden: 8, ..bytes });
+        let json = serde_json::to_value(&metrics).unwrap();
         let names: Vec<&String> = json["requests"].as_object().unwrap().keys().collect();
         assert_eq!(names, ["CreateRequest", "unknown", "unknown 0x0ffe", "unknown 0x0fff"]);
         let expected = serde_json::json!({

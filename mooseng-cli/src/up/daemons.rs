@@ -11,17 +11,17 @@ use anyhow::{Context as _, bail, ensure};
 use mooseng_env::{Clock as _, SystemClock};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
-use super::layout::{Layout, config_path};
 use super::system;
+use crate::layout::{Layout, config_path};
 
 /// How long a daemon may take to stop before it is killed.
 const STOP_MAX: Duration = Duration::from_secs(15);
 /// The same for a mount that has detached, and so is not stuck. It tries for 60 s to save its dirty data.
 const MOUNT_STOP_MAX: Duration = Duration::from_secs(70);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
-struct Part {
+struct Daemon {
     name: String,
     kind: &'static str,
     child: Option<Child>,
@@ -29,36 +29,37 @@ struct Part {
 
 /// All daemons in start order: masters, chunkservers, mount. They stop in reverse order.
 #[derive(Debug)]
-pub(crate) struct Parts {
+pub(crate) struct Daemons {
     data: PathBuf,
-    parts: Vec<Part>,
+    daemons: Vec<Daemon>,
 }
 
-impl Parts {
+impl Daemons {
     /// Lists the daemons of `layout` without starting them. Fails if any still run from an earlier start.
     pub(crate) fn new(data: &Path, layout: &Layout) -> anyhow::Result<Self> {
         for dir in ["run", "log"] {
             fs::create_dir_all(data.join(dir))
-                .with_context(|| format!("make {}", data.join(dir).display()))?;
+                .with_context(|| format!("create {}", data.join(dir).display()))?;
         }
-        let part = |name: &str, kind| Part { name: name.to_owned(), kind, child: None };
-        let masters = layout.masters.iter().map(|p| part(&p.name, "master"));
-        let servers = layout.chunkservers.iter().map(|p| part(&p.name, "chunkserver"));
-        let parts = Self {
+        let daemon = |name: &str, kind| Daemon { name: name.to_owned(), kind, child: None };
+        let masters = layout.masters.iter().map(|p| daemon(&p.name, "master"));
+        let servers = layout.chunkservers.iter().map(|p| daemon(&p.name, "chunkserver"));
+        let daemons = Self {
             data: data.to_owned(),
-            parts: masters.chain(servers).chain([part("mount", "mount")]).collect(),
+            daemons: masters.chain(servers).chain([daemon("mount", "mount")]).collect(),
         };
-        let running: Vec<String> = parts.parts.iter().filter_map(|p| parts.left_running(&p.name)).collect();
+        let running: Vec<String> =
+            daemons.daemons.iter().filter_map(|p| daemons.leftover_pid(&p.name)).collect();
         ensure!(
             running.is_empty(),
-            "parts of this cluster still run: stop them with kill {}",
+            "daemons of this cluster are still running: stop them with kill {}",
             running.join(" ")
         );
-        Ok(parts)
+        Ok(daemons)
     }
 
     /// Returns the pid of a daemon that an earlier `up` left running.
-    fn left_running(&self, name: &str) -> Option<String> {
+    fn leftover_pid(&self, name: &str) -> Option<String> {
         let pid: i32 = fs::read_to_string(self.pid_file(name)).ok()?.trim().parse().ok()?;
         test_kill_process(Pid::from_raw(pid)?).ok()?;
         // The pid may have been reused.
@@ -89,7 +90,7 @@ impl Parts {
     /// Starts masters and chunkservers.
     pub(crate) fn start_servers(&mut self) -> anyhow::Result<()> {
         let names: Vec<String> =
-            self.parts.iter().filter(|p| p.kind != "mount").map(|p| p.name.clone()).collect();
+            self.daemons.iter().filter(|p| p.kind != "mount").map(|p| p.name.clone()).collect();
         names.iter().try_for_each(|name| self.start(name))
     }
 
@@ -103,9 +104,9 @@ impl Parts {
         let (pid_file, log_file) = (self.pid_file(name), self.log_file(name));
         let log = File::options().create(true).append(true).open(&log_file);
         let log = log.with_context(|| format!("open {}", log_file.display()))?;
-        let part = self.parts.iter_mut().find(|part| part.name == name).context("no such part")?;
-        let child = Command::new(std::env::current_exe().context("find this program")?)
-            .args(["daemon", part.kind, "--config"])
+        let daemon = self.daemons.iter_mut().find(|daemon| daemon.name == name).context("no such daemon")?;
+        let child = Command::new(std::env::current_exe().context("locate the mooseng executable")?)
+            .args(["daemon", daemon.kind, "--config"])
             .arg(config_path(&self.data, name))
             // A separate process group keeps Ctrl-C from the daemons, so that `up` stops them in order.
             .process_group(0)
@@ -116,12 +117,12 @@ impl Parts {
             .with_context(|| format!("start {name}"))?;
         fs::write(&pid_file, format!("{}\n", child.id()))
             .with_context(|| format!("write {}", pid_file.display()))?;
-        part.child = Some(child);
+        daemon.child = Some(child);
         Ok(())
     }
 
     /// Fails with the last log line of a daemon that has died.
-    pub(crate) fn all_alive(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn ensure_all_alive(&mut self) -> anyhow::Result<()> {
         if let Some(name) = self.reap()?.first() {
             let last = last_line(&self.log_file(name)).unwrap_or_default();
             bail!("{name} did not start: {last}");
@@ -132,12 +133,17 @@ impl Parts {
     /// Returns the daemons that have died since the last call.
     pub(crate) fn reap(&mut self) -> anyhow::Result<Vec<String>> {
         let mut dead = Vec::new();
-        for part in &mut self.parts {
-            let Some(child) = &mut part.child else { continue };
+        for daemon in &mut self.daemons {
+            let Some(child) = &mut daemon.child else { continue };
             if let Some(status) = child.try_wait()? {
-                tracing::debug!(part.name, signal = status.signal(), code = status.code(), "a part ended");
-                part.child = None;
-                dead.push(part.name.clone());
+                tracing::debug!(
+                    "part.name" = daemon.name,
+                    signal = status.signal(),
+                    code = status.code(),
+                    "daemon exited"
+                );
+                daemon.child = None;
+                dead.push(daemon.name.clone());
             }
         }
         Ok(dead)
@@ -149,9 +155,9 @@ impl Parts {
         for kind in ["mount", "chunkserver", "master"] {
             failures.extend(self.stop_kind(kind, mount)?);
         }
-        for part in &self.parts {
+        for daemon in &self.daemons {
             // The file may already be gone.
-            drop(fs::remove_file(self.pid_file(&part.name)));
+            drop(fs::remove_file(self.pid_file(&daemon.name)));
         }
         ensure!(failures.is_empty(), "{}", failures.join("; "));
         Ok(())
@@ -165,32 +171,35 @@ impl Parts {
             is_mount && clock.monotonic() < MOUNT_STOP_MAX && matches!(system::is_mounted(mount), Ok(false))
         };
         let mut failures = Vec::new();
-        let mut asked = false;
+        let mut signalled = false;
         loop {
-            let mut running =
-                self.parts.iter_mut().filter(|part| part.kind == kind && part.child.is_some()).peekable();
+            let mut running = self
+                .daemons
+                .iter_mut()
+                .filter(|daemon| daemon.kind == kind && daemon.child.is_some())
+                .peekable();
             if running.peek().is_none() {
                 return Ok(failures);
             }
-            for part in running {
-                let Some(child) = &mut part.child else { continue };
+            for daemon in running {
+                let Some(child) = &mut daemon.child else { continue };
                 if let Some(status) = child.try_wait()? {
-                    if is_mount && asked && status.code().is_some_and(|code| code != 0) {
-                        let log = self.data.join("log").join(format!("{}.log", part.name));
-                        failures.push(format!("the mount did not save everything; see {}", log.display()));
+                    if is_mount && signalled && status.code().is_some_and(|code| code != 0) {
+                        let log = self.data.join("log").join(format!("{}.log", daemon.name));
+                        failures.push(format!("the mount exited with unsaved data; see {}", log.display()));
                     }
-                    part.child = None;
-                } else if !asked {
+                    daemon.child = None;
+                } else if !signalled {
                     signal(child, Signal::TERM);
                 } else if clock.monotonic() > STOP_MAX && !is_saving() {
                     signal(child, Signal::KILL);
                     child.wait()?;
-                    failures.push(format!("{} did not stop and had to be killed", part.name));
-                    part.child = None;
+                    failures.push(format!("{} did not stop and had to be killed", daemon.name));
+                    daemon.child = None;
                 }
             }
-            asked = true;
-            clock.sleep(LOOK_EVERY);
+            signalled = true;
+            clock.sleep(POLL_INTERVAL);
         }
     }
 }
@@ -199,7 +208,7 @@ fn signal(child: &Child, signal: Signal) {
     let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
     if let Some(Err(error)) = pid.map(|pid| kill_process(pid, signal)) {
         // It has exited meanwhile and is reaped next.
-        tracing::debug!(%error, "a part was not signalled");
+        tracing::debug!(%error, "failed to signal a daemon");
     }
 }
 

@@ -15,7 +15,7 @@ use crate::output;
 /// A daemon and its address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Part {
+pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) address: String,
     /// A master's gRPC address; empty for other daemons.
@@ -29,13 +29,13 @@ pub(crate) struct Part {
 pub(crate) struct Layout {
     pub(crate) cluster_id: String,
     pub(crate) copies: u8,
-    pub(crate) masters: Vec<Part>,
-    pub(crate) chunkservers: Vec<Part>,
+    pub(crate) masters: Vec<Node>,
+    pub(crate) chunkservers: Vec<Node>,
 }
 
 /// The values given on the command line.
 #[derive(Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct LayoutOptions {
     pub(crate) masters: Option<u64>,
     pub(crate) chunkservers: Option<u64>,
     pub(crate) copies: Option<u8>,
@@ -45,9 +45,9 @@ pub(crate) struct Wanted {
 const PORT_BASE: u16 = 9421;
 
 /// The file that describes the cluster.
-pub(super) const LAYOUT_FILE: &str = "cluster.toml";
+pub(crate) const LAYOUT_FILE: &str = "cluster.toml";
 /// The file with the cluster key, used by masters and chunkservers.
-pub(super) const CLUSTER_KEY: &str = "cluster.key";
+pub(crate) const CLUSTER_KEY: &str = "cluster.key";
 /// The key of mounts.
 const CLIENT_KEY: &str = "client.key";
 /// The key of the command line.
@@ -65,35 +65,35 @@ impl Layout {
     }
 
     /// Loads the cluster in `data`, or creates one. Options that contradict an existing cluster are an error.
-    pub(crate) fn load_or_make(data: &Path, wanted: &Wanted) -> anyhow::Result<Self> {
+    pub(crate) fn load_or_create(data: &Path, options: &LayoutOptions) -> anyhow::Result<Self> {
         let Some(layout) = Self::load(data)? else {
-            return Self::make(data, wanted);
+            return Self::create(data, options);
         };
         let (masters, chunkservers) = (layout.masters.len() as u64, layout.chunkservers.len() as u64);
         let dir = data.display();
         ensure!(
-            wanted.masters.is_none_or(|n| n == masters)
-                && wanted.chunkservers.is_none_or(|n| n == chunkservers),
-            "{dir} holds a cluster of {masters} masters and {chunkservers} chunkservers: leave the numbers out, or use another --data"
+            options.masters.is_none_or(|n| n == masters)
+                && options.chunkservers.is_none_or(|n| n == chunkservers),
+            "{dir} holds a cluster of {masters} masters and {chunkservers} chunkservers: omit --masters and --chunkservers, or use another --data"
         );
         ensure!(
-            wanted.copies.is_none_or(|n| n == layout.copies),
-            "{dir} holds a cluster with {} copies: leave --copies out, or use another --data",
+            options.copies.is_none_or(|n| n == layout.copies),
+            "{dir} holds a cluster with {} copies: omit --copies, or use another --data",
             layout.copies
         );
         Ok(layout)
     }
 
-    fn make(data: &Path, wanted: &Wanted) -> anyhow::Result<Self> {
-        let masters = wanted.masters.unwrap_or(3);
-        let chunkservers = wanted.chunkservers.unwrap_or(6);
-        let copies = wanted.copies.unwrap_or(2);
+    fn create(data: &Path, options: &LayoutOptions) -> anyhow::Result<Self> {
+        let masters = options.masters.unwrap_or(3);
+        let chunkservers = options.chunkservers.unwrap_or(6);
+        let copies = options.copies.unwrap_or(2);
         ensure!(masters % 2 == 1 && masters <= 7, "--masters must be 1, 3, 5 or 7");
         ensure!((1..=64).contains(&chunkservers), "--chunkservers must be 1 to 64");
         ensure!((1..=9).contains(&copies), "--copies must be 1 to 9");
-        let base = wanted.port_base.unwrap_or(PORT_BASE);
+        let base = options.port_base.unwrap_or(PORT_BASE);
         ensure!(base <= u16::MAX - 200, "--port-base must leave 200 ports above it");
-        let part = |kind: &str, number: u64, port: u64, grpc: Option<u64>| Part {
+        let node = |kind: &str, number: u64, port: u64, grpc: Option<u64>| Node {
             name: format!("{kind}-{number}"),
             address: format!("127.0.0.1:{}", u64::from(base) + port),
             grpc_address: grpc
@@ -104,8 +104,8 @@ impl Layout {
         let layout = Self {
             cluster_id: ClusterId::from_bytes(id).to_string(),
             copies,
-            masters: (1..=masters).map(|n| part("master", n, n - 1, Some(n + 9))).collect(),
-            chunkservers: (1..=chunkservers).map(|n| part("chunkserver", n, n + 19, None)).collect(),
+            masters: (1..=masters).map(|n| node("master", n, n - 1, Some(n + 9))).collect(),
+            chunkservers: (1..=chunkservers).map(|n| node("chunkserver", n, n + 19, None)).collect(),
         };
         ensure!(
             !config_path(data, "master-1").exists(),
@@ -136,7 +136,7 @@ impl Layout {
                 let backup = backups.find(|backup| !backup.exists()).context("no free name for a key")?;
                 fs::rename(&path, &backup).with_context(|| format!("rename {}", path.display()))?;
                 output::note(&format!(
-                    "{} held another key, which is now in {}",
+                    "{} contained a different key, which was moved to {}",
                     path.display(),
                     backup.display()
                 ));
@@ -149,26 +149,28 @@ impl Layout {
     /// Writes missing daemon configurations, and the mount's if the mount point has changed. A mount configuration from
     /// a release without keys gets the key path added.
     pub(crate) fn write_configs(&self, data: &Path, mount: &Path) -> anyhow::Result<()> {
-        for (number, part) in (1..).zip(&self.masters) {
-            self.write_config(data, &part.name, &self.master_config(data, number, part)?)?;
+        for (number, node) in (1..).zip(&self.masters) {
+            self.write_config(data, &node.name, &self.master_config(data, number, node)?)?;
         }
-        for part in &self.chunkservers {
-            let disk = data.join(&part.name).join("disk");
-            fs::create_dir_all(&disk).with_context(|| format!("make {}", disk.display()))?;
-            self.write_config(data, &part.name, &self.chunkserver_config(data, part, disk)?)?;
+        for node in &self.chunkservers {
+            let disk = data.join(&node.name).join("disk");
+            fs::create_dir_all(&disk).with_context(|| format!("create {}", disk.display()))?;
+            self.write_config(data, &node.name, &self.chunkserver_config(data, node, disk)?)?;
         }
         let path = config_path(data, "mount");
         let found = fs::read_to_string(&path).unwrap_or_default();
-        let kept = toml::from_str::<Kept>(&found).ok().filter(|kept| kept.mount_point == mount);
-        match kept {
-            Some(Kept { client_key_file: Some(_), .. }) => Ok(()),
-            Some(Kept { client_key_file: None, .. }) => {
+        let existing = toml::from_str::<ExistingMountConfig>(&found)
+            .ok()
+            .filter(|existing| existing.mount_point == mount);
+        match existing {
+            Some(ExistingMountConfig { client_key_file: Some(_), .. }) => Ok(()),
+            Some(ExistingMountConfig { client_key_file: None, .. }) => {
                 let key = toml::to_string(&ClientKey { client_key_file: data.join(CLIENT_KEY) })?;
                 write(&path, &format!("{key}{found}"))
             }
             None => {
                 fs::create_dir_all(data.join("mount"))
-                    .with_context(|| format!("make {}", data.join("mount").display()))?;
+                    .with_context(|| format!("create {}", data.join("mount").display()))?;
                 write(&path, &self.mount_config(data, mount)?)
             }
         }
@@ -179,7 +181,8 @@ impl Layout {
         if path.exists() {
             return Ok(());
         }
-        fs::create_dir_all(data.join(name)).with_context(|| format!("make {}", data.join(name).display()))?;
+        fs::create_dir_all(data.join(name))
+            .with_context(|| format!("create {}", data.join(name).display()))?;
         write(&path, text)
     }
 
@@ -187,16 +190,16 @@ impl Layout {
         self.masters.iter().map(|master| master.address.clone()).collect()
     }
 
-    fn master_config(&self, data: &Path, id: u64, part: &Part) -> anyhow::Result<String> {
+    fn master_config(&self, data: &Path, id: u64, node: &Node) -> anyhow::Result<String> {
         let peers = (1..).zip(&self.masters);
         let peers =
             peers.map(|(id, peer)| Peer { id, name: peer.name.clone(), address: peer.address.clone() });
         Ok(toml::to_string(&MasterConfig {
-            name: part.name.clone(),
+            name: node.name.clone(),
             id,
-            data: data.join(&part.name),
-            listen: part.address.clone(),
-            grpc_listen: part.grpc_address.clone(),
+            data: data.join(&node.name),
+            listen: node.address.clone(),
+            grpc_listen: node.grpc_address.clone(),
             cluster_id: self.cluster_id.clone(),
             key_file: data.join(CLUSTER_KEY),
             copies: self.copies,
@@ -204,12 +207,12 @@ impl Layout {
         })?)
     }
 
-    fn chunkserver_config(&self, data: &Path, part: &Part, disk: PathBuf) -> anyhow::Result<String> {
+    fn chunkserver_config(&self, data: &Path, node: &Node, disk: PathBuf) -> anyhow::Result<String> {
         Ok(toml::to_string(&ChunkserverConfig {
-            name: part.name.clone(),
-            data: data.join(&part.name),
+            name: node.name.clone(),
+            data: data.join(&node.name),
             disks: vec![disk],
-            listen: part.address.clone(),
+            listen: node.address.clone(),
             masters: self.addresses(),
             cluster_id: self.cluster_id.clone(),
             key_file: data.join(CLUSTER_KEY),
@@ -243,7 +246,7 @@ fn save(secret: &Secret, path: &Path) -> anyhow::Result<()> {
 
 /// The keys read from an existing mount configuration.
 #[derive(Deserialize)]
-struct Kept {
+struct ExistingMountConfig {
     mount_point: PathBuf,
     client_key_file: Option<PathBuf>,
 }
@@ -298,32 +301,32 @@ struct MountConfig {
 mod tests {
     use super::*;
 
-    fn wanted() -> Wanted {
-        Wanted { masters: None, chunkservers: None, copies: None, port_base: Some(20_000) }
+    fn options() -> LayoutOptions {
+        LayoutOptions { masters: None, chunkservers: None, copies: None, port_base: Some(20_000) }
     }
 
     #[test]
-    fn a_cluster_is_made_once_and_found_again() {
+    fn layout_is_created_once_and_reloaded() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(Layout::load(dir.path()).unwrap(), None);
-        let made = Layout::load_or_make(dir.path(), &wanted()).unwrap();
-        assert_eq!((made.masters.len(), made.chunkservers.len(), made.copies), (3, 6, 2));
+        let created = Layout::load_or_create(dir.path(), &options()).unwrap();
+        assert_eq!((created.masters.len(), created.chunkservers.len(), created.copies), (3, 6, 2));
         let mut addresses: Vec<_> =
-            made.masters.iter().chain(&made.chunkservers).map(|part| &part.address).collect();
-        addresses.extend(made.masters.iter().map(|part| &part.grpc_address));
+            created.masters.iter().chain(&created.chunkservers).map(|node| &node.address).collect();
+        addresses.extend(created.masters.iter().map(|node| &node.grpc_address));
         addresses.sort();
         addresses.dedup();
-        assert_eq!(addresses.len(), 12, "no two parts share an address");
-        assert_eq!(Layout::load_or_make(dir.path(), &wanted()).unwrap(), made);
-        let other = Wanted { masters: Some(1), ..wanted() };
-        let error = Layout::load_or_make(dir.path(), &other).unwrap_err().to_string();
+        assert_eq!(addresses.len(), 12, "no two daemons share an address");
+        assert_eq!(Layout::load_or_create(dir.path(), &options()).unwrap(), created);
+        let other = LayoutOptions { masters: Some(1), ..options() };
+        let error = Layout::load_or_create(dir.path(), &other).unwrap_err().to_string();
         assert!(error.contains("3 masters"), "{error}");
     }
 
     #[test]
-    fn a_configuration_edited_by_hand_stays_and_a_moved_mount_is_followed() {
+    fn configs_keep_edits_and_follow_mount_point() {
         let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::load_or_make(dir.path(), &wanted()).unwrap();
+        let layout = Layout::load_or_create(dir.path(), &options()).unwrap();
         layout.write_configs(dir.path(), Path::new("/a")).unwrap();
         let master = config_path(dir.path(), "master-1");
         fs::write(&master, "edited").unwrap();
@@ -334,9 +337,9 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_configured_before_there_were_keys_is_told_where_its_key_is_and_stays_as_it_was_edited() {
+    fn keyless_mount_config_gains_key_and_keeps_edits() {
         let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::load_or_make(dir.path(), &wanted()).unwrap();
+        let layout = Layout::load_or_create(dir.path(), &options()).unwrap();
         layout.write_configs(dir.path(), Path::new("/a")).unwrap();
         let path = config_path(dir.path(), "mount");
         let edited = "mount_point = \"/a\"\nthreads = 3 # mine\n";
@@ -345,16 +348,16 @@ mod tests {
             layout.write_configs(dir.path(), Path::new("/a")).unwrap();
             let text = fs::read_to_string(&path).unwrap();
             assert!(text.ends_with(edited) && text.matches("client_key_file").count() == 1, "{text}");
-            let kept: Kept = toml::from_str(&text).unwrap();
-            assert_eq!(kept.client_key_file, Some(dir.path().join(CLIENT_KEY)));
+            let existing: ExistingMountConfig = toml::from_str(&text).unwrap();
+            assert_eq!(existing.client_key_file, Some(dir.path().join(CLIENT_KEY)));
         }
     }
 
     #[test]
-    fn mount_and_command_line_get_keys_that_are_not_the_clusters_and_nobody_else_reads() {
+    fn derived_keys_are_distinct_and_private() {
         use std::os::unix::fs::PermissionsExt as _;
         let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::load_or_make(dir.path(), &wanted()).unwrap();
+        let layout = Layout::load_or_create(dir.path(), &options()).unwrap();
         layout.write_keys(dir.path()).unwrap();
         layout.write_configs(dir.path(), Path::new("/a")).unwrap();
         let text = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
@@ -369,19 +372,19 @@ mod tests {
     }
 
     #[test]
-    fn no_existing_key_is_lost() {
+    fn existing_keys_are_preserved() {
         let dir = tempfile::tempdir().unwrap();
         let text = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
         let (cluster, client) = ("5a".repeat(32), "6b".repeat(32));
         fs::write(dir.path().join(CLUSTER_KEY), &cluster).unwrap();
         fs::write(dir.path().join(CLIENT_KEY), &client).unwrap();
-        let layout = Layout::load_or_make(dir.path(), &wanted()).unwrap();
+        let layout = Layout::load_or_create(dir.path(), &options()).unwrap();
         (0..2).for_each(|_| layout.write_keys(dir.path()).unwrap());
         assert_eq!([text(CLUSTER_KEY), text("client.key.1")], [cluster, client]);
         assert!(!dir.path().join("client.key.2").exists());
         layout.write_configs(dir.path(), Path::new("/a")).unwrap();
         fs::remove_file(dir.path().join(LAYOUT_FILE)).unwrap();
-        let error = Layout::load_or_make(dir.path(), &wanted()).unwrap_err().to_string();
+        let error = Layout::load_or_create(dir.path(), &options()).unwrap_err().to_string();
         assert!(error.contains("restore that file"), "{error}");
     }
 }
