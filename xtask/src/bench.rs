@@ -13,7 +13,7 @@ mod load;
 mod metadata;
 mod million;
 mod moosefs;
-mod ours;
+mod mooseng;
 mod rebuild;
 mod report;
 mod servers;
@@ -30,12 +30,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use clap::{Args, ValueEnum};
 
-use self::ours::Setup;
+use self::mooseng::Setup;
 use self::report::Report;
 use self::target::{Plain, Target};
 use self::usage::{Memory, Snapshot};
 use crate::cluster::{Cluster, Options};
-use crate::{test, wait};
+use crate::{cargo, wait};
 
 /// Memory to pre-fault, as much as the largest phase needs. A VM that returns free memory to its host pays for the
 /// first touch of each page.
@@ -55,7 +55,7 @@ const SETTLE: Duration = Duration::from_secs(8);
 pub(crate) struct BenchArgs {
     /// Run a special suite instead of the file system load; most other options are then ignored.
     #[arg(long, value_enum)]
-    suite: Option<Special>,
+    suite: Option<SuiteName>,
     /// Count requests, round trips, system calls, syncs and context switches per operation instead of measuring time.
     #[arg(long, conflicts_with_all = ["suite", "dir", "peer"])]
     counts: bool,
@@ -117,7 +117,7 @@ impl BenchArgs {
     fn binary(&self, root: &Path) -> Result<PathBuf> {
         match &self.binary {
             Some(binary) => binary.canonicalize().with_context(|| format!("find {}", binary.display())),
-            None => test::build(root, true),
+            None => cargo::build_release(root),
         }
     }
 
@@ -143,7 +143,7 @@ impl Group {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum Special {
+pub(crate) enum SuiteName {
     /// tar, git, rsync, rm and SQLite on real source files; compares with MooseFS unless another peer is given.
     Everyday,
     /// How long a mount stalls when the leader fails.
@@ -208,7 +208,7 @@ pub(crate) enum FsyncMode {
 }
 
 /// The result of a phase.
-pub(crate) struct Done {
+pub(crate) struct Measurement {
     pub(crate) operations: u64,
     pub(crate) bytes: u64,
     pub(crate) time: Duration,
@@ -227,10 +227,10 @@ pub(crate) struct Runner<'a> {
 
 impl Runner<'_> {
     /// The working directory on the target, made if needed.
-    pub(crate) fn place(&self, name: &str) -> Result<PathBuf> {
-        let place = self.target.directory().join("xtask-bench").join(name);
-        std::fs::create_dir_all(&place).with_context(|| format!("make {}", place.display()))?;
-        Ok(place)
+    pub(crate) fn directory(&self, name: &str) -> Result<PathBuf> {
+        let directory = self.target.directory().join("xtask-bench").join(name);
+        std::fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+        Ok(directory)
     }
 
     /// Scales a count down in a tiny run.
@@ -238,7 +238,7 @@ impl Runner<'_> {
         if self.tiny { (count / 100).max(1) } else { count }
     }
 
-    pub(crate) fn measure(&mut self, name: &str, phase: impl FnOnce() -> Result<Done>) -> Result<()> {
+    pub(crate) fn measure(&mut self, name: &str, phase: impl FnOnce() -> Result<Measurement>) -> Result<()> {
         wait::check_interrupt()?;
         let pids = self.target.pids();
         let before = Snapshot::take(&pids);
@@ -277,13 +277,13 @@ fn touch_memory() {
 
 fn drop_caches() {
     if let Err(error) = std::fs::write("/proc/sys/vm/drop_caches", "3") {
-        eprintln!("xtask: caches were not dropped ({error}): figures called cold are warm");
+        eprintln!("xtask: caches were not dropped ({error}): the cold figures use warm caches");
     }
 }
 
 pub(crate) fn run(root: &Path, args: &BenchArgs) -> Result<()> {
     if args.runs == 0 || args.runs > 100 {
-        bail!("between 1 and 100 rounds");
+        bail!("--runs must be 1 to 100");
     }
     let scratch = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
     let scratch = tempfile::Builder::new().prefix("mooseng-bench-").tempdir_in(scratch)?;
@@ -291,14 +291,14 @@ pub(crate) fn run(root: &Path, args: &BenchArgs) -> Result<()> {
         return count(root, args, scratch.path());
     }
     match args.suite {
-        Some(Special::Everyday) => return compare_everyday(root, args, scratch.path()),
-        Some(Special::Failover) => return failover::run(root, args, scratch.path()),
-        Some(Special::Wire) => return wire::run(root, args, scratch.path()),
-        Some(Special::Groups) => return groups::run(root, args, scratch.path()),
-        Some(Special::Million) => return million::run(root, args, scratch.path()),
-        Some(Special::Servers) => return servers::run(root, args, scratch.path()),
-        Some(Special::Rebuild) => return rebuild::run(root, args, scratch.path()),
-        Some(Special::Start) => return start::run(root, args, scratch.path()),
+        Some(SuiteName::Everyday) => return compare_everyday(root, args, scratch.path()),
+        Some(SuiteName::Failover) => return failover::run(root, args, scratch.path()),
+        Some(SuiteName::Wire) => return wire::run(root, args, scratch.path()),
+        Some(SuiteName::Groups) => return groups::run(root, args, scratch.path()),
+        Some(SuiteName::Million) => return million::run(root, args, scratch.path()),
+        Some(SuiteName::Servers) => return servers::run(root, args, scratch.path()),
+        Some(SuiteName::Rebuild) => return rebuild::run(root, args, scratch.path()),
+        Some(SuiteName::Start) => return start::run(root, args, scratch.path()),
         None => {}
     }
     let mut targets = targets(root, args, &args.peer, scratch.path())?;
@@ -309,13 +309,13 @@ pub(crate) fn run(root: &Path, args: &BenchArgs) -> Result<()> {
         Report::new(targets.iter().map(|target| (target.name().to_owned(), target.durability())).collect());
     let measured = rounds(args, scratch.path(), &mut targets, &mut report);
     if measured.is_ok() {
-        wait::let_run(IDLE)?;
+        wait::sleep(IDLE)?;
     }
     for target in &targets {
         let pids = target.pids();
         report.memory(target.name(), usage::rss_mib(&pids.servers), usage::rss_mib(&pids.clients));
         let all: Vec<u32> = pids.servers.iter().chain(&pids.clients).copied().collect();
-        report.peaks(target.name(), usage::each_mib(&all, Memory::Most));
+        report.peaks(target.name(), usage::each_mib(&all, Memory::Peak));
         report.idle(target.name(), usage::each_mib(&all, Memory::Now));
     }
     report.print();
@@ -342,8 +342,8 @@ fn count(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     };
     let (data, mount) = (scratch.join("data"), scratch.join("mnt"));
     let options = Options { binary, data, mount, port_base: args.port_base, masters: 3, chunkservers: 3 };
-    let amount = if args.tiny { counts::LITTLE } else { counts::MUCH };
-    counts::run(&mut Cluster::start(&options)?, scratch, amount)
+    let workload = if args.tiny { counts::SMALL } else { counts::LARGE };
+    counts::run(&mut Cluster::start(&options)?, scratch, workload)
 }
 
 /// The targets, all running at once, in the order in which each round takes them.
@@ -353,11 +353,11 @@ fn targets(root: &Path, args: &BenchArgs, peers: &[Peer], scratch: &Path) -> Res
     let mut usual = |binary: PathBuf| {
         let setup =
             Setup { binary, port_base, mode: args.fsync_mode, masters: 3, class: None, local_reads: true };
-        port_base += ours::PORTS;
+        port_base += mooseng::PORTS;
         setup
     };
     let built = || args.binary(root);
-    let start = |name, setup| ours::start(name, scratch, setup).map(Box::new);
+    let start = |name, setup| mooseng::start(name, scratch, setup).map(Box::new);
     match &args.dir {
         Some(directory) => targets.push(Box::new(Plain::new(directory)?)),
         None if args.peer_only => {}
@@ -370,7 +370,7 @@ fn targets(root: &Path, args: &BenchArgs, peers: &[Peer], scratch: &Path) -> Res
     for peer in peers {
         let (name, base) = (peer.name(), scratch.join(peer.name()));
         if targets.iter().any(|target| target.name() == name) {
-            bail!("a run can have only one peer that is {name}");
+            bail!("the peer {name} is given twice");
         }
         targets.push(match peer {
             Peer::Moosefs | Peer::MoosefsDurable => {
@@ -379,7 +379,7 @@ fn targets(root: &Path, args: &BenchArgs, peers: &[Peer], scratch: &Path) -> Res
             Peer::Empty => Box::new(empty::start(root, &base)?),
             Peer::Local => Box::new(Plain::create(name, base)?),
             Peer::OneMaster => start(name, Setup { masters: 1, ..usual(built()?) })?,
-            Peer::Coded => start(name, Setup { class: Some(ours::CODED.into()), ..usual(built()?) })?,
+            Peer::Coded => start(name, Setup { class: Some(mooseng::CODED.into()), ..usual(built()?) })?,
             Peer::Remote => start(name, Setup { local_reads: false, ..usual(built()?) })?,
         });
     }
@@ -404,8 +404,10 @@ fn rounds(
                     Group::Rand => stream::random(&mut runner),
                     Group::Tree => tree::trees(&mut runner),
                 };
-                let place = target.directory().join("xtask-bench");
-                std::fs::remove_dir_all(&place).or_else(ignore_missing).context("clean up between phases")?;
+                let directory = target.directory().join("xtask-bench");
+                std::fs::remove_dir_all(&directory)
+                    .or_else(ignore_missing)
+                    .context("clean up between phases")?;
                 result?;
             }
         }

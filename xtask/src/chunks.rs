@@ -8,7 +8,7 @@ use serde::Deserialize;
 use crate::cluster::Cluster;
 use crate::shell;
 
-const ASK_LIMIT: Duration = Duration::from_secs(30);
+const QUERY_LIMIT: Duration = Duration::from_secs(30);
 
 /// The output of `mooseng chunk matrix --json`.
 #[derive(Debug, Deserialize)]
@@ -35,8 +35,8 @@ struct Condition {
 }
 
 impl Chunks {
-    pub(crate) fn ask(cluster: &Cluster) -> Result<Self> {
-        let done = shell::finish(&mut cluster.mooseng(&["chunk", "matrix", "--json"]), ASK_LIMIT)?;
+    pub(crate) fn query(cluster: &Cluster) -> Result<Self> {
+        let done = shell::finish(&mut cluster.mooseng(&["chunk", "matrix", "--json"]), QUERY_LIMIT)?;
         serde_json::from_str(&done.stdout).with_context(|| shell::tail(&done.stderr).to_owned())
     }
 
@@ -60,15 +60,15 @@ impl Chunks {
 
     /// Returns the chunks that lack a copy, as `mooseng health` counts them, or `None` until the leader has checked
     /// all.
-    pub(crate) fn lacking(&self) -> Option<u64> {
-        let lacking = ["missing", "endangered", "undergoal"].map(|condition| self.count(condition));
-        self.complete.then(|| lacking.iter().sum())
+    pub(crate) fn undergoal(&self) -> Option<u64> {
+        let undergoal = ["missing", "endangered", "undergoal"].map(|condition| self.count(condition));
+        self.complete.then(|| undergoal.iter().sum())
     }
 
     /// Whether no copy is missing or surplus.
     pub(crate) fn is_healed(&self) -> bool {
-        let troubled: u64 = self.conditions.iter().map(|it| it.chunks).sum();
-        self.is_at_goal() && troubled == 0 && self.unknown == 0 && self.todo == 0
+        let unhealthy: u64 = self.conditions.iter().map(|it| it.chunks).sum();
+        self.is_at_goal() && unhealthy == 0 && self.unknown == 0 && self.todo == 0
     }
 
     pub(crate) fn count(&self, condition: &str) -> u64 {

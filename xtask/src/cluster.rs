@@ -55,7 +55,7 @@ impl Cluster {
         if !mounts::is_mounted(&o.mount) {
             fs::create_dir_all(&o.mount)?;
         }
-        let log_path = self.beside("up.log");
+        let log_path = self.harness_file("up.log");
         let log = File::create(&log_path).context("create the log of `up`")?;
         let mut up = Command::new(&o.binary);
         up.arg("up").arg("--data").arg(&o.data).arg("--mount").arg(&o.mount);
@@ -71,7 +71,7 @@ impl Cluster {
             }
             Ok(fs::read_to_string(&log_path)?.lines().any(|line| line.starts_with("ready")))
         });
-        ready.map_err(|error| error.context(self.last_words()))
+        ready.map_err(|error| error.context(self.log_tails()))
     }
 
     /// Daemons and commands that start from now on run this binary.
@@ -93,7 +93,7 @@ impl Cluster {
 
     /// Holds the pid of `mooseng up` from its start on.
     pub(crate) fn up_pid_file(&self) -> PathBuf {
-        self.beside("up.pid")
+        self.harness_file("up.pid")
     }
 
     /// `mooseng --data DATA …` with another directory than this cluster's.
@@ -161,8 +161,8 @@ impl Cluster {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).process_group(0);
         let mut child = command.spawn().with_context(|| format!("start a shell for {name}"))?;
         let pipes = child.stdin.take().zip(child.stdout.take()).context("a shell without pipes");
-        let stopped = pipes.and_then(|(go, said)| {
-            BufReader::new(said).read_line(&mut String::new())?;
+        let stopped = pipes.and_then(|(go, output)| {
+            BufReader::new(output).read_line(&mut String::new())?;
             self.stop_one(name)?;
             meanwhile(self)?;
             Ok(go)
@@ -252,7 +252,10 @@ impl Cluster {
         if !stopped {
             let left: Vec<_> = self.pids().into_keys().collect();
             self.kill_all();
-            bail!("{} s after SIGTERM these still ran: {left:?} (or `up` itself)", STOP_LIMIT.as_secs());
+            bail!(
+                "{} s after SIGTERM these are still running: {left:?} (or `up` itself)",
+                STOP_LIMIT.as_secs()
+            );
         }
         if mounts::is_mounted(&self.options.mount) {
             mounts::unmount(&self.options.mount);
@@ -281,30 +284,30 @@ impl Cluster {
             bail!("the mount daemon still runs {} s after SIGTERM", STOP_LIMIT.as_secs());
         }
         mounts::unmount(&self.options.mount);
-        let log = File::options().create(true).append(true).open(self.beside("remount.log"))?;
+        let log = File::options().create(true).append(true).open(self.harness_file("remount.log"))?;
         let mut command = self.daemon("mount", &self.options.data.join("mount/config.toml"));
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
         let child = command.spawn().context("start the mount daemon")?;
-        fs::write(self.beside("remount.pid"), child.id().to_string())?;
+        fs::write(self.harness_file("remount.pid"), child.id().to_string())?;
         let (child, point) = (self.mount.insert(child), &self.options.mount);
-        wait::until(MOUNT_LIMIT, "the mount to come back", || {
+        wait::until(MOUNT_LIMIT, "the remount", || {
             if let Some(status) = child.try_wait()? {
                 bail!("the mount daemon ended: {status}");
             }
             Ok(mounts::is_mounted(point))
         })
-        .map_err(|error| error.context(self.last_words()))
+        .map_err(|error| error.context(self.log_tails()))
     }
 
     /// Returns the tails of all logs, for failure reports.
-    pub(crate) fn last_words(&self) -> String {
+    pub(crate) fn log_tails(&self) -> String {
         let logs = fs::read_dir(self.options.data.join("log"))
             .into_iter()
             .flatten()
             .flatten()
             .map(|entry| entry.path());
         let mut words = String::new();
-        for path in [self.beside("up.log"), self.beside("remount.log")].into_iter().chain(logs) {
+        for path in [self.harness_file("up.log"), self.harness_file("remount.log")].into_iter().chain(logs) {
             let text = fs::read_to_string(&path).unwrap_or_default();
             let lines: Vec<&str> = text.lines().collect();
             let last = lines.get(lines.len().saturating_sub(12)..).unwrap_or_default();
@@ -314,12 +317,12 @@ impl Cluster {
     }
 
     /// Returns the output of `up` since its last start.
-    pub(crate) fn said(&self) -> Result<String> {
-        Ok(fs::read_to_string(self.beside("up.log"))?)
+    pub(crate) fn output(&self) -> Result<String> {
+        Ok(fs::read_to_string(self.harness_file("up.log"))?)
     }
 
-    fn beside(&self, what: &str) -> PathBuf {
-        beside(&self.options.data, what)
+    fn harness_file(&self, what: &str) -> PathBuf {
+        harness_file(&self.options.data, what)
     }
 
     fn reap_ended(&mut self) {
@@ -362,16 +365,16 @@ fn kind_of(name: &str) -> &str {
 }
 
 /// A file of the harness beside the data directory, which belongs to the cluster alone.
-fn beside(data: &Path, what: &str) -> PathBuf {
+fn harness_file(data: &Path, what: &str) -> PathBuf {
     data.with_extension(what)
 }
 
-/// Kills what a cluster left behind and unmounts, knowing only its directories; for guards, and for the parent of a suite
+/// Kills a cluster's leftover processes and unmounts it, given only its directories; for guards, and for the parent of a suite
 /// that was itself killed.
 pub(crate) fn sweep(data: &Path, mount: &Path) {
-    let aside = ["up.pid", "remount.pid"].map(|name| fs::read_to_string(beside(data, name)));
+    let pid_files = ["up.pid", "remount.pid"].map(|name| fs::read_to_string(harness_file(data, name)));
     let mut pids: Vec<u32> =
-        aside.into_iter().flatten().filter_map(|text| text.trim().parse().ok()).collect();
+        pid_files.into_iter().flatten().filter_map(|text| text.trim().parse().ok()).collect();
     pids.extend(recorded_pids(data).into_values());
     pids.retain(|pid| is_ours(*pid));
     for pid in &pids {
@@ -404,22 +407,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_recorded_pid_that_belongs_to_somebody_else_is_left_alone() {
+    fn sweep_spares_reused_pid() {
         let scratch = tempfile::tempdir().unwrap();
         let data = scratch.path().join("data");
         fs::create_dir_all(data.join("run")).unwrap();
-        let mut stranger = Command::new("sleep").arg("1000").spawn().unwrap();
-        fs::write(data.join("run/master-1.pid"), format!("{}\n", stranger.id())).unwrap();
-        assert_eq!(recorded_pids(&data), BTreeMap::from([("master-1".to_owned(), stranger.id())]));
+        let mut foreign = Command::new("sleep").arg("1000").spawn().unwrap();
+        fs::write(data.join("run/master-1.pid"), format!("{}\n", foreign.id())).unwrap();
+        assert_eq!(recorded_pids(&data), BTreeMap::from([("master-1".to_owned(), foreign.id())]));
         sweep(&data, &scratch.path().join("mnt"));
-        let alive = stranger.try_wait().unwrap().is_none();
-        stranger.kill().unwrap();
-        stranger.wait().unwrap();
+        let alive = foreign.try_wait().unwrap().is_none();
+        foreign.kill().unwrap();
+        foreign.wait().unwrap();
         assert!(alive);
     }
 
     #[test]
-    fn a_key_is_set_once_and_before_the_first_table() {
+    fn key_is_set_once_before_first_table() {
         let text = with_key("point = 1\nfsync = 2\n[tls]\nfsync_count = 3\n", "fsync", "4");
         assert_eq!(text, "fsync = 4\npoint = 1\n[tls]\nfsync_count = 3\n");
     }

@@ -16,7 +16,7 @@ const MOUNT_LIMIT: Duration = Duration::from_secs(30);
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 
 /// Settings that disable kernel caching of names and attributes.
-pub(crate) const EXACT: &str = "kernel_leases = false";
+pub(crate) const NO_KERNEL_LEASES: &str = "kernel_leases = false";
 /// Settings that let the kernel batch writes.
 pub(crate) const EXCLUSIVE: &str = "exclusive = true";
 
@@ -53,7 +53,7 @@ impl ExtraMount {
             }
             Ok(mounts::is_mounted(&mount.point))
         })
-        .map_err(|error| error.context(cluster.last_words()))?;
+        .map_err(|error| error.context(cluster.log_tails()))?;
         Ok(mount)
     }
 
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_and_place_are_its_own_and_the_rest_is_the_clusters() {
+    fn configuration_overrides_name_and_mount_point() {
         let own = "name = \"mount\"\nmasters = [\"a:1\"]\nmount_point = \"/x\"\n";
         assert_eq!(
             configuration(own, "b", Path::new("/y"), "attr_timeout_ms = 0"),

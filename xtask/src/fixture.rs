@@ -27,9 +27,9 @@ const LISTING: &str = "listing.txt";
 /// A file in the trash, in the fixtures of releases that have one.
 pub(crate) const TRASHED: &str = "trashed";
 
-/// The cluster of a fixture in the directory `place`.
-pub(crate) fn options(binary: &Path, place: &Path) -> Options {
-    let (data, mount) = (place.join("data"), place.join("mnt"));
+/// The cluster of a fixture in the directory `directory`.
+pub(crate) fn options(binary: &Path, directory: &Path) -> Options {
+    let (data, mount) = (directory.join("data"), directory.join("mnt"));
     Options { binary: binary.to_owned(), data, mount, port_base: PORT_BASE, masters: 3, chunkservers: 3 }
 }
 
@@ -37,18 +37,18 @@ fn archive(root: &Path, commit: &str) -> PathBuf {
     root.join(format!("xtask/fixtures/{commit}.tar.gz"))
 }
 
-/// Unpacks a fixture into `place`, and returns its listing.
-pub(crate) fn unpack(root: &Path, commit: &str, place: &Path) -> Result<String> {
-    fs::create_dir_all(place)?;
+/// Unpacks a fixture into `directory`, and returns its listing.
+pub(crate) fn unpack(root: &Path, commit: &str, directory: &Path) -> Result<String> {
+    fs::create_dir_all(directory)?;
     let mut tar = Command::new("tar");
-    shell::stdout(tar.args(["--no-same-owner", "-xzf"]).arg(archive(root, commit)).current_dir(place))?;
-    Ok(fs::read_to_string(place.join(LISTING))?)
+    shell::stdout(tar.args(["--no-same-owner", "-xzf"]).arg(archive(root, commit)).current_dir(directory))?;
+    Ok(fs::read_to_string(directory.join(LISTING))?)
 }
 
 /// Writes the fixture of a release with that release's binary.
 pub(crate) fn write(root: &Path, commit: &str) -> Result<()> {
-    let place = tempfile::Builder::new().prefix("mooseng-fixture-").tempdir()?;
-    let options = options(&release::binary(root, commit)?, place.path());
+    let directory = tempfile::Builder::new().prefix("mooseng-fixture-").tempdir()?;
+    let options = options(&release::binary(root, commit)?, directory.path());
     let mut cluster = Cluster::start(&options)?;
     populate(&options.mount.join("stored"))?;
     if commit != release::FIRST {
@@ -57,7 +57,7 @@ pub(crate) fn write(root: &Path, commit: &str) -> Result<()> {
     cluster.stop()?;
     cluster.launch()?;
     populate(&options.mount.join("logged/by-all"))?;
-    let status = Status::ask(cluster.mooseng(&[]))?;
+    let status = Status::query(cluster.mooseng(&[]))?;
     cluster.kill(status.follower(0).context("there is no follower")?)?;
     populate(&options.mount.join("logged/by-two"))?;
     if commit != release::FIRST {
@@ -68,13 +68,13 @@ pub(crate) fn write(root: &Path, commit: &str) -> Result<()> {
     open.write_all(&pattern(100_000, 0))?;
     open.sync_all()?;
     File::open(options.mount.join("logged"))?.sync_all()?;
-    fs::write(place.path().join(LISTING), listing(&options.mount)?)?;
+    fs::write(directory.path().join(LISTING), listing(&options.mount)?)?;
     cluster.kill_all();
     let mut tar = Command::new("tar");
     tar.args(["--sparse", "--sort=name", "--exclude=data/log", "--exclude=data/run"]);
     // This file names the boot of this machine. Without it, a fixture opens everywhere as it would after a power cut.
     tar.args(["--exclude=disk/mount", "-czf"]);
-    shell::stdout(tar.arg(archive(root, commit)).args([LISTING, "data"]).current_dir(place.path()))?;
+    shell::stdout(tar.arg(archive(root, commit)).args([LISTING, "data"]).current_dir(directory.path()))?;
     println!("wrote {}", archive(root, commit).display());
     Ok(())
 }

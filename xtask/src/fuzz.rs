@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
 
-use crate::{shell, verify, wait};
+use crate::{cargo, shell, wait};
 
 /// What libFuzzer needs of the compiler, as cargo-fuzz passes it.
 const RUSTFLAGS: &str = "--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
@@ -67,7 +67,7 @@ fn fuzz(root: &Path, programs: &Path, target: &str, seconds: u64) -> Result<()> 
     let (learnt, artifacts) =
         (format!("target/fuzz/corpus/{target}"), format!("target/fuzz/artifacts/{target}/"));
     for folder in [&learnt, &artifacts] {
-        std::fs::create_dir_all(root.join(folder)).with_context(|| format!("make {folder}"))?;
+        std::fs::create_dir_all(root.join(folder)).with_context(|| format!("create {folder}"))?;
     }
     let program = programs.join(target);
     let mut command = Command::new(root.join(&program));
@@ -99,8 +99,8 @@ fn fuzz(root: &Path, programs: &Path, target: &str, seconds: u64) -> Result<()> 
 }
 
 /// Cargo on the crate of the targets. `--target` keeps the flags away from build scripts and macros.
-fn cargo(root: &Path, triple: &str, words: &[&str]) -> Command {
-    let mut command = verify::command(root, words);
+fn cargo(root: &Path, triple: &str, args: &[&str]) -> Command {
+    let mut command = cargo::command(root, args);
     command.args(["--release", "--locked", "--manifest-path", "fuzz/Cargo.toml"]);
     command.args(["--target", triple, "--target-dir", "target/fuzz"]);
     command.env("RUSTFLAGS", RUSTFLAGS).env("RUSTC_BOOTSTRAP", "1");
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crash_is_found_in_what_libfuzzer_says() {
+    fn crash_is_parsed_from_libfuzzer_output() {
         let stderr = "==1== ERROR\nartifact_prefix='a/'; Test unit written to a/crash-1f\nBase64: AA==\n";
         assert_eq!(artifact(stderr), Some("a/crash-1f"));
         assert_eq!(artifact("Done 7 runs in 1 second(s)\n"), None);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_that_is_not_there_is_refused() {
+    fn unknown_target_is_rejected() {
         let all = || vec!["frame".to_owned(), "token".to_owned()];
         assert_eq!(chosen(all(), &[]).unwrap(), all());
         assert_eq!(chosen(all(), &["token".into()]).unwrap(), ["token"]);

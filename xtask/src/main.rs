@@ -1,11 +1,8 @@
-//! The project's own tool: `cargo xtask verify`, `fix`, `tidy`, `test`, `bench` and `fuzz`.
-#![expect(
-    clippy::print_stdout,
-    clippy::print_stderr,
-    reason = "a tool for the terminal; what it prints is its product"
-)]
+//! The project's task runner: `cargo xtask verify`, `fix`, `tidy`, `test`, `bench` and `fuzz`.
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
 mod bench;
+mod cargo;
 mod chunks;
 mod cluster;
 mod extra_mount;
@@ -19,6 +16,7 @@ mod status;
 mod suite;
 mod test;
 mod tidy;
+mod tree;
 mod verify;
 mod wait;
 
@@ -29,9 +27,6 @@ use anyhow::{Context as _, Result};
 use clap::{Args, Parser, Subcommand};
 
 use crate::suite::{Context, Outcome};
-
-/// The first port of the first suite; each suite has a hundred of its own.
-const PORT_BASE: u16 = 23_000;
 
 #[derive(Parser)]
 #[command(name = "xtask", about = "Checks, tests and measures MooseNG")]
@@ -48,8 +43,8 @@ enum Task {
     Fix,
     /// Check only the repository's file rules.
     Tidy,
-    /// Run unit tests, doc tests, fresh simulator seeds, and the end-to-end suites on a mounted cluster.
-    Test(TestArgs),
+    /// Run unit tests, doc tests, the simulator, and the end-to-end suites on a mounted cluster.
+    Test(test::TestArgs),
     /// Benchmark MooseNG, a directory, or a peer alongside MooseNG.
     Bench(bench::BenchArgs),
     /// Fuzz every decoder.
@@ -66,29 +61,6 @@ enum Task {
 }
 
 #[derive(Args)]
-struct TestArgs {
-    /// Use smaller loads.
-    #[arg(long)]
-    quick: bool,
-    /// Add the long suites: rolling_upgrade, which builds the previous release.
-    #[arg(long)]
-    full: bool,
-    /// Only this suite (may be repeated): unit, doc, explore (only when named), smoke, kill_all, …
-    #[arg(long, value_name = "NAME")]
-    only: Vec<String>,
-    /// Number of power cuts in kill_all and cuts [default: 3], repetitions of each fault in failover [default: 1], and
-    /// thousands of operations in two_mounts [default: 1].
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    rounds: Option<u32>,
-    /// Repeat the random choices of the suite run that printed this seed.
-    #[arg(long)]
-    seed: Option<u64>,
-    /// The first port on 127.0.0.0/8; each suite takes the next 100.
-    #[arg(long, default_value_t = PORT_BASE)]
-    port_base: u16,
-}
-
-#[derive(Args)]
 struct SuiteArgs {
     name: String,
     #[arg(long)]
@@ -102,7 +74,7 @@ struct SuiteArgs {
     #[arg(long)]
     seed: Option<u64>,
     #[arg(long)]
-    quick: bool,
+    full: bool,
 }
 
 fn main() -> ExitCode {
@@ -122,15 +94,13 @@ fn run(task: Task) -> Result<ExitCode> {
         Task::Verify => verify::verify(&root)?,
         Task::Fix => verify::fix(&root)?,
         Task::Tidy => tidy::run(&root)?,
-        Task::Test(TestArgs { quick, full, only, rounds, seed, port_base }) => {
-            test::run(&root, &test::Wanted { quick, full, only, rounds, seed, port_base })?;
-        }
+        Task::Test(args) => test::run(&root, &args)?,
         Task::Bench(args) => bench::run(&root, &args)?,
         Task::Fuzz(args) => fuzz::run(&root, &args)?,
         Task::Fixture { release } => fixture::write(&root, &release)?,
-        Task::Suite(SuiteArgs { name, binary, scratch, port_base, rounds, seed, quick }) => {
-            let context = Context { root, binary, scratch, port_base, quick, rounds, seed };
-            if let Outcome::Skipped(reason) = test::run_one(&context, &name)? {
+        Task::Suite(SuiteArgs { name, binary, scratch, port_base, rounds, seed, full }) => {
+            let context = Context { root, binary, scratch, port_base, full, rounds, seed };
+            if let Outcome::Skipped(reason) = suite::run(&context, &name)? {
                 println!("{name}: SKIPPED: {reason}");
                 return Ok(ExitCode::from(suite::SKIPPED));
             }

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mount_points_below_a_directory_are_found_with_their_spaces() {
+    fn mount_points_are_unescaped_and_filtered() {
         let table = "36 35 98:0 / /tmp/a/mnt rw - fuse x rw\n37 35 0:9 / /tmp/a/b\\040c rw - tmpfs x rw\n38 35 0:9 / /tmp/ab rw - ext4 x rw\n";
         assert_eq!(
             parse(table, Path::new("/tmp/a")),

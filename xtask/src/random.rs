@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_gives_the_same_bytes() {
+    fn seed_determines_bytes() {
         assert_eq!(Random::seeded(7).bytes(100), Random::seeded(7).bytes(100));
         assert_ne!(Random::seeded(7).bytes(100), Random::seeded(8).bytes(100));
     }

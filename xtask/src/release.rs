@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use crate::{shell, verify};
+use crate::{cargo, shell};
 
 /// The commit of the first release. It has no format levels, and its wire protocol is refused.
 pub(crate) const FIRST: &str = "113c388";
@@ -42,8 +42,7 @@ fn build(root: &Path, commit: &str, releases: &Path, binary: &Path) -> Result<()
     let (archive, target) = (source.path().join("source.tar"), source.path().join("target"));
     shell::stdout(Command::new("git").args(["archive", commit, "--output"]).arg(&archive).current_dir(root))?;
     shell::stdout(Command::new("tar").arg("-xf").arg(&archive).current_dir(source.path()))?;
-    let mut cargo =
-        verify::command(source.path(), &["build", "--locked", "--bin", "mooseng", "--target-dir"]);
+    let mut cargo = cargo::command(source.path(), &["build", "--locked", "--bin", "mooseng", "--target-dir"]);
     shell::visible(cargo.arg(&target), BUILD_LIMIT)?;
     Ok(fs::rename(target.join("debug/mooseng"), binary)?)
 }

@@ -25,7 +25,7 @@ pub(crate) struct Finished {
     pub(crate) stderr: String,
 }
 
-/// Runs to the end or to `limit`, whatever the exit code; killed with everything it started when the limit is passed.
+/// Runs a program and accepts any exit code. Kills its process group after `limit`.
 pub(crate) fn finish(command: &mut Command, limit: Duration) -> Result<Finished> {
     let name = describe(command);
     let (mut out, mut err) = (tempfile::tempfile()?, tempfile::tempfile()?);
@@ -159,17 +159,21 @@ pub(crate) fn kill_group(child: &mut Child) {
     child.wait().ok();
 }
 
-/// Sends a signal to one process; one that is gone is no error.
+/// Sends a signal to one process, which may have exited.
 pub(crate) fn signal(pid: u32, signal: Signal) {
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
         rustix::process::kill_process(pid, signal).ok();
     }
 }
 
-/// Whether the process is there and not a zombie.
+/// Whether any thread of the process still runs. The main thread of a killed process is a zombie before the others have
+/// exited, and until then the process holds its locks and ports.
 pub(crate) fn is_alive(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with('Z') && !rest.starts_with('X'))
+    let has_other_threads =
+        |fields: &str| fields.split(' ').nth(17).is_some_and(|count| !["0", "1"].contains(&count));
+    stat.rsplit_once(") ")
+        .is_some_and(|(_, fields)| !fields.starts_with(['Z', 'X']) || has_other_threads(fields))
 }
 
 /// The program of a process, as the kernel has it in `cmdline`.
@@ -185,9 +189,9 @@ pub(crate) fn has_program(name: &str) -> bool {
 }
 
 pub(crate) fn describe(command: &Command) -> String {
-    let mut words = vec![command.get_program().to_string_lossy().into_owned()];
-    words.extend(command.get_args().map(|word| word.to_string_lossy().into_owned()));
-    words.join(" ")
+    let mut args = vec![command.get_program().to_string_lossy().into_owned()];
+    args.extend(command.get_args().map(|word| word.to_string_lossy().into_owned()));
+    args.join(" ")
 }
 
 pub(crate) fn tail(text: &str) -> &str {
@@ -210,16 +214,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_that_hangs_is_killed_at_its_limit_with_its_children() {
+    fn timeout_kills_process_group() {
         let mut command = Command::new("sh");
         command.args(["-c", "sleep 1000 & echo $!; wait"]);
-        let error = stdout_within(&mut command, Duration::from_millis(300)).unwrap_err().to_string();
+        let error = stdout_within(&mut command, Duration::from_secs(2)).unwrap_err().to_string();
         let grandchild: u32 = error.lines().nth(1).unwrap().trim().parse().unwrap();
         assert!(wait::quietly(Duration::from_secs(5), || !is_alive(grandchild)));
     }
 
     #[test]
-    fn a_step_of_a_clean_up_answers_only_if_it_succeeds_in_time() {
+    fn clean_up_returns_output_only_on_success() {
         let sh = |script: &str, limit| clean_up(Command::new("sh").args(["-c", script]), limit);
         assert_eq!(sh("echo done", Duration::from_secs(10)), Some("done\n".to_owned()));
         assert_eq!(sh("echo done; exit 1", Duration::from_secs(10)), None);
@@ -227,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_an_output_has_why_it_failed_and_not_what_daemons_have_logged() {
+    fn tail_omits_daemon_logs() {
         let logged = "2026-12-24T12:43:01.311893Z ERROR written data was lost";
         let mut command = Command::new("sh");
         command.args(["-c", &format!("echo reason; for i in $(seq 500); do echo '{logged}'; done")]);
@@ -237,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_program_is_reported_with_its_words() {
+    fn failure_includes_output() {
         let error =
             stdout(Command::new("sh").args(["-c", "echo reason >&2; exit 3"])).unwrap_err().to_string();
         assert!(error.contains("reason") && error.contains('3'), "{error}");

@@ -10,9 +10,9 @@ use serde::Deserialize;
 use crate::{shell, wait};
 
 /// Each unreachable master delays the command by several seconds.
-const ASK_LIMIT: Duration = Duration::from_secs(20);
+const QUERY_LIMIT: Duration = Duration::from_secs(20);
 /// Entries that a follower may be behind while the load goes on.
-const BEHIND_MAX: u64 = 200;
+const LAG_MAX: u64 = 200;
 
 /// The status of the masters, as the leader or any other master sees it.
 #[derive(Debug, Deserialize)]
@@ -43,8 +43,8 @@ pub(crate) struct Master {
     #[serde(default)]
     pub(crate) servers_up: Option<u64>,
     /// Its RPC metrics; `None` if it does not respond.
-    #[serde(default)]
-    pub(crate) door: Option<Door>,
+    #[serde(default, rename = "door")]
+    pub(crate) rpc_metrics: Option<RpcMetrics>,
     /// Its cache of metadata, by table.
     #[serde(default)]
     pub(crate) cache: Vec<CachedTable>,
@@ -60,22 +60,22 @@ pub(crate) struct CachedTable {
 }
 
 #[derive(Debug, Deserialize)]
-pub(crate) struct Door {
+pub(crate) struct RpcMetrics {
     /// By the name of the request.
-    pub(crate) requests: BTreeMap<String, Passed>,
+    pub(crate) requests: BTreeMap<String, RequestMetrics>,
 }
 
 #[derive(Debug, Deserialize)]
-pub(crate) struct Passed {
+pub(crate) struct RequestMetrics {
     pub(crate) requests: u64,
 }
 
 impl Status {
     /// Queries the status with `command`: `mooseng` with the arguments that select the cluster.
-    pub(crate) fn ask(mut command: Command) -> Result<Status> {
+    pub(crate) fn query(mut command: Command) -> Result<Status> {
         command.args(["cluster", "status", "--json"]);
         // Without a leader there is a status too; only the exit code differs.
-        let done = shell::finish(&mut command, ASK_LIMIT)?;
+        let done = shell::finish(&mut command, QUERY_LIMIT)?;
         serde_json::from_str(&done.stdout).with_context(|| shell::tail(&done.stderr).to_owned())
     }
 
@@ -84,7 +84,7 @@ impl Status {
         self.masters.iter().map(|master| master.applied_index).max().unwrap_or(0)
     }
 
-    /// Whether there is a leader, and every master is within `BEHIND_MAX` entries of it.
+    /// Whether there is a leader, and every master is within `LAG_MAX` entries of it.
     pub(crate) fn in_sync(&self) -> bool {
         let most = self.applied();
         let reached = |role: &str| role == "leader" || role == "follower";
@@ -92,7 +92,7 @@ impl Status {
             && self
                 .masters
                 .iter()
-                .all(|master| reached(&master.role) && master.applied_index + BEHIND_MAX >= most)
+                .all(|master| reached(&master.role) && master.applied_index + LAG_MAX >= most)
     }
 
     pub(crate) fn follower(&self, number: usize) -> Option<&str> {
@@ -105,7 +105,7 @@ impl Status {
 pub(crate) fn wait_in_sync(limit: Duration, command: impl Fn() -> Command) -> Result<Status> {
     let mut last = None;
     let waited = wait::until(limit, "all masters to be in sync", || {
-        let status = Status::ask(command()).ok();
+        let status = Status::query(command()).ok();
         let done = status.as_ref().is_some_and(Status::in_sync);
         last = status.or(last.take());
         Ok(done)
@@ -118,7 +118,7 @@ pub(crate) fn wait_in_sync(limit: Duration, command: impl Fn() -> Command) -> Re
 pub(crate) fn wait_for_groups(limit: Duration, groups: usize, command: impl Fn() -> Command) -> Result<()> {
     let mut last = None;
     let waited = wait::until(limit, "all masters to vote in all groups", || {
-        let status = Status::ask(command()).ok();
+        let status = Status::query(command()).ok();
         let done = status.as_ref().is_some_and(|status| {
             let complete = status.cells.iter().filter(|cell| cell.voters == status.masters.len()).count();
             last = Some(complete);
@@ -129,15 +129,15 @@ pub(crate) fn wait_for_groups(limit: Duration, groups: usize, command: impl Fn()
     waited.with_context(|| format!("last seen: {last:?} groups complete"))
 }
 
-/// Whether this build can hand the leadership over.
+/// Whether this build can transfer leadership.
 pub(crate) fn can_transfer(mut mooseng: Command) -> bool {
-    let help = shell::finish(mooseng.args(["cluster", "transfer-leader", "--help"]), ASK_LIMIT);
+    let help = shell::finish(mooseng.args(["cluster", "transfer-leader", "--help"]), QUERY_LIMIT);
     help.is_ok_and(|done| done.status.success())
 }
 
 /// Transfers leadership to a follower of the leader's choice.
 pub(crate) fn transfer(mut mooseng: Command) -> Result<()> {
-    shell::stdout_within(mooseng.args(["cluster", "transfer-leader"]), ASK_LIMIT).map(drop)
+    shell::stdout_within(mooseng.args(["cluster", "transfer-leader"]), QUERY_LIMIT).map(drop)
 }
 
 #[cfg(test)]
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn in_sync_means_all_there_with_a_leader_and_nobody_far_behind() {
+    fn in_sync_needs_leader_and_current_followers() {
         assert!(status("\"m\"", &[("leader", 500), ("follower", 400)]).in_sync());
         assert!(!status("\"m\"", &[("leader", 5000), ("follower", 400)]).in_sync());
         assert!(!status("\"m\"", &[("leader", 500), ("unreachable", 500)]).in_sync());

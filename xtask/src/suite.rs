@@ -1,11 +1,11 @@
-//! The end-to-end suites: each drives a real, mounted cluster from outside, as a user would, and has a limit on its time.
+//! The end-to-end suites. Each drives a real, mounted cluster as a user would, within a time limit.
 
 mod bad_start;
+mod bit_rot;
 mod classes;
-mod codes;
 mod counts;
-mod cuts;
 mod dead_mount;
+mod erasure_coding;
 mod failover;
 mod fsx;
 mod full_disk;
@@ -18,27 +18,27 @@ mod killed_mounts;
 mod load;
 mod membership;
 mod outages;
-mod parts;
 mod pjdfstest;
-mod released;
+mod power_cuts;
+mod release_data;
 mod rolling_upgrade;
-mod rot;
+mod shard_loss;
 mod shared;
 mod signals;
 mod smoke;
 mod soak;
 mod stream;
 mod syscall;
-mod tools;
-pub(crate) mod tree;
+pub(crate) mod tools;
 mod two_mounts;
 mod upgrade;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
+use self::Usage::{Busy, Exclusive, Idle};
 use crate::cluster::{Cluster, Options};
 use crate::random::Random;
 
@@ -57,11 +57,12 @@ pub(crate) enum Outcome {
 pub(crate) struct Context {
     pub(crate) root: PathBuf,
     pub(crate) binary: PathBuf,
-    /// A directory of its own, removed afterwards; whatever is mounted below it is taken down.
+    /// A private directory, which is unmounted and removed afterwards.
     pub(crate) scratch: PathBuf,
     /// The first of a hundred ports that no other suite uses.
     pub(crate) port_base: u16,
-    pub(crate) quick: bool,
+    /// Whether to use the large loads and run every variant.
+    pub(crate) full: bool,
     /// The number of rounds, if the caller set it.
     pub(crate) rounds: Option<u32>,
     /// The random seed, if the caller set it.
@@ -72,7 +73,12 @@ pub(crate) struct Context {
 const PORTS_PER_CLUSTER: u16 = 50;
 
 impl Context {
-    /// The seed of this run; to be printed.
+    /// Chooses between the values for the default run and for `--full`.
+    fn scale<T>(&self, default: T, full: T) -> T {
+        if self.full { full } else { default }
+    }
+
+    /// Returns the seed of this run, which the suite must print.
     fn seed(&self) -> u64 {
         self.seed.unwrap_or_else(Random::fresh_seed)
     }
@@ -84,11 +90,11 @@ impl Context {
 
     /// The n-th cluster of a suite, with directories and ports of its own.
     fn options_for(&self, number: u16) -> Options {
-        let place = self.scratch.join(format!("cluster-{number}"));
+        let directory = self.scratch.join(format!("cluster-{number}"));
         Options {
             binary: self.binary.clone(),
-            data: place.join("data"),
-            mount: place.join("mnt"),
+            data: directory.join("data"),
+            mount: directory.join("mnt"),
             port_base: self.port_base + number * PORTS_PER_CLUSTER,
             masters: 3,
             chunkservers: 3,
@@ -99,7 +105,7 @@ impl Context {
         Cluster::start(&self.options())
     }
 
-    /// Takes down what any cluster of this suite left behind.
+    /// Kills and unmounts the leftovers of this suite's clusters.
     pub(crate) fn sweep(&self) {
         for number in 0..2 {
             let options = self.options_for(number);
@@ -110,59 +116,90 @@ impl Context {
     }
 }
 
-/// One suite.
+/// How a suite uses the machine, which decides what may run beside it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Usage {
+    /// It keeps a CPU busy.
+    Busy,
+    /// It mostly waits for timeouts.
+    Idle,
+    /// It measures time or memory, or changes machine-wide state.
+    Exclusive,
+}
+
 pub(crate) struct Suite {
     pub(crate) name: &'static str,
-    /// Whether it must run alone, because it measures time or memory or changes machine-wide state.
-    pub(crate) is_alone: bool,
+    pub(crate) usage: Usage,
     pub(crate) limit: fn(&Context) -> Duration,
     pub(crate) run: fn(&Context) -> Result<Outcome>,
 }
 
 const fn suite(
     name: &'static str,
+    usage: Usage,
     limit: fn(&Context) -> Duration,
     run: fn(&Context) -> Result<Outcome>,
 ) -> Suite {
-    Suite { name, is_alone: false, limit, run }
+    Suite { name, usage, limit, run }
 }
 
-const fn alone(
-    name: &'static str,
-    limit: fn(&Context) -> Duration,
-    run: fn(&Context) -> Result<Outcome>,
-) -> Suite {
-    Suite { is_alone: true, ..suite(name, limit, run) }
-}
-
+/// All suites, the longest of each usage first, so that the lanes end together.
 pub(crate) const SUITES: [Suite; 26] = [
-    suite("smoke", |_| minutes(8), smoke::run),
-    suite("kill_all", |context| minutes(2 + kill_all::rounds(context)), kill_all::run),
-    alone("kill_chunkserver", |_| minutes(5), kill_chunkserver::run),
-    suite("heal", |context| minutes(if context.quick { 8 } else { 20 }), heal::run),
-    suite("classes", |_| minutes(8), classes::run),
-    suite("parts", |_| minutes(8), parts::run),
-    suite("codes", |_| minutes(12), codes::run),
-    suite("rot", |_| minutes(12), rot::run),
-    alone("soak", |context| minutes(if context.quick { 8 } else { 60 }), soak::run),
-    suite("full_disk", |_| minutes(5), full_disk::run),
-    suite("bad_start", |_| minutes(6), bad_start::run),
-    suite("pjdfstest", |_| minutes(6), pjdfstest::run),
-    suite("membership", |_| minutes(5), membership::run),
-    suite("upgrade", |_| minutes(4), upgrade::run),
-    suite("released", |_| minutes(8), released::run),
-    suite("rolling_upgrade", |_| minutes(55), rolling_upgrade::run),
-    suite("full_masters", |_| minutes(6), full_masters::run),
-    suite("outages", |_| minutes(10), outages::run),
-    suite("fsx", |_| minutes(20), fsx::run),
-    alone("failover", failover::limit, failover::run),
-    suite("dead_mount", |_| minutes(4), dead_mount::run),
-    suite("signals", |_| minutes(8), signals::run),
-    suite("killed_mounts", |context| minutes(2 + killed_mounts::rounds(context)), killed_mounts::run),
-    suite("two_mounts", |context| minutes(5 + 2 * two_mounts::rounds(context)), two_mounts::run),
-    alone("counts", |_| minutes(5), counts::run),
-    alone("cuts", |context| minutes(3 + 4 * cuts::rounds(context)), cuts::run),
+    suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
+    suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
+    suite("fsx", Busy, |_| minutes(20), fsx::run),
+    suite("bit_rot", Busy, |_| minutes(12), bit_rot::run),
+    suite("signals", Busy, |_| minutes(8), signals::run),
+    suite("erasure_coding", Busy, |_| minutes(8), erasure_coding::run),
+    suite("shard_loss", Busy, |_| minutes(12), shard_loss::run),
+    suite(
+        "killed_mounts",
+        Busy,
+        |context| minutes(2 + 2 * killed_mounts::rounds(context)),
+        killed_mounts::run,
+    ),
+    suite("smoke", Busy, |_| minutes(8), smoke::run),
+    suite("membership", Busy, |_| minutes(5), membership::run),
+    suite("upgrade", Busy, |_| minutes(4), upgrade::run),
+    suite("full_disk", Busy, |_| minutes(5), full_disk::run),
+    suite("full_masters", Busy, |_| minutes(6), full_masters::run),
+    suite("kill_all", Busy, |context| minutes(2 + kill_all::rounds(context)), kill_all::run),
+    suite("pjdfstest", Busy, |_| minutes(6), pjdfstest::run),
+    suite("outages", Idle, |_| minutes(10), outages::run),
+    suite("heal", Idle, |context| minutes(context.scale(8, 20)), heal::run),
+    suite("release_data", Idle, |_| minutes(8), release_data::run),
+    suite("dead_mount", Idle, |_| minutes(4), dead_mount::run),
+    suite("classes", Idle, |_| minutes(8), classes::run),
+    suite("bad_start", Idle, |_| minutes(6), bad_start::run),
+    suite("failover", Exclusive, failover::limit, failover::run),
+    suite("counts", Exclusive, |_| minutes(5), counts::run),
+    suite(
+        "soak",
+        Exclusive,
+        |context| minutes(if context.full || context.rounds.is_some() { 60 } else { 8 }),
+        soak::run,
+    ),
+    suite("power_cuts", Exclusive, |context| minutes(3 + 4 * power_cuts::rounds(context)), power_cuts::run),
+    suite("kill_chunkserver", Exclusive, |_| minutes(5), kill_chunkserver::run),
 ];
+
+/// Maps a suite's former name to its current one.
+pub(crate) fn current_name(name: &str) -> &str {
+    match name {
+        "codes" => "shard_loss",
+        "cuts" => "power_cuts",
+        "parts" => "erasure_coding",
+        "released" => "release_data",
+        "rot" => "bit_rot",
+        current => current,
+    }
+}
+
+/// Runs one suite in this process.
+pub(crate) fn run(context: &Context, name: &str) -> Result<Outcome> {
+    let suite = SUITES.iter().find(|suite| suite.name == current_name(name));
+    (suite.with_context(|| format!("unknown suite {name}"))?.run)(context)
+}
 
 fn minutes(count: u32) -> Duration {
     Duration::from_secs(u64::from(count) * 60)
@@ -173,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn suites_have_names_of_their_own() {
+    fn suite_names_are_unique() {
         let mut names: Vec<_> = SUITES.iter().map(|suite| suite.name).collect();
         names.sort_unstable();
         names.dedup();

@@ -1,291 +1,239 @@
-//! `test`: runs the crates' tests, including the simulator's, then the end-to-end suites, each in its own process with
-//! a time limit.
+//! `test`: runs the crates' tests, including the simulator's, and then the end-to-end suites.
 //!
-//! A hung file system blocks its caller, so each suite is a separate process that the parent can kill before cleaning
-//! up its cluster.
+//! The default run covers every feature once. `--full` adds larger loads, more seeds and rounds, and every variant.
 
-use std::fs;
-use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+mod child;
+mod summary;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command;
 use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail};
-use rustix::process::Signal;
+use anyhow::{Result, bail, ensure};
+use clap::Args;
 
-use crate::suite::{self, Context, Outcome, SUITES, Suite};
-use crate::{shell, verify, wait};
+use self::summary::Summary;
+use crate::suite::tools::{FSX, FUSERMOUNT, PJDFSTEST, PROGRAMS, Program};
+use crate::suite::{self, Outcome, SUITES, Suite, Usage};
+use crate::{cargo, shell, wait};
 
-const UNIT_LIMIT: Duration = Duration::from_secs(35 * 60);
-const BUILD_LIMIT: Duration = Duration::from_secs(20 * 60);
-/// Time for a terminated suite to stop its cluster.
-const GRACE: Duration = Duration::from_secs(60);
-/// How long `--only explore` simulates fresh seeds. The simulator's tests use fixed seeds, so a full test run is
-/// deterministic.
+const UNIT_LIMIT: Duration = Duration::from_secs(45 * 60);
+/// Set to 1 for the crates' tests with `--full`.
+const FULL_VARIABLE: &str = "MOOSENG_TEST_FULL";
+/// How long `--only explore` simulates fresh seeds. The simulator's tests use fixed seeds, so they are deterministic.
 const EXPLORE_TIME: &str = "300s";
 const EXPLORE_LIMIT: Duration = Duration::from_secs(10 * 60);
 /// Suites that run only with `--full`, or when they are named.
-const LONG_SUITES: [&str; 1] = ["rolling_upgrade"];
+const FULL_ONLY: [&str; 1] = ["rolling_upgrade"];
 const PORTS_PER_SUITE: u16 = 100;
-/// Number of concurrent suites; they mostly wait.
-const LANES: usize = 2;
-/// The running executable, even if building the tests has replaced its file.
-const THIS_PROGRAM: &str = "/proc/self/exe";
-/// Where a failed suite's data and logs are kept until the next run.
-const KEPT: &str = "target/xtask-test";
+/// The kinds of suite that each lane takes. A third busy suite would starve the others on two cores.
+const SHARED_LANES: [&[Usage]; 3] =
+    [&[Usage::Busy, Usage::Idle], &[Usage::Busy, Usage::Idle], &[Usage::Idle]];
+const EXCLUSIVE_LANE: [&[Usage]; 1] = [&[Usage::Exclusive]];
 
-/// The caller's options.
-#[derive(Debug)]
-pub(crate) struct Wanted {
-    pub(crate) quick: bool,
-    /// Also the [`LONG_SUITES`].
-    pub(crate) full: bool,
-    /// Names of suites; all that run by default when empty.
-    pub(crate) only: Vec<String>,
-    pub(crate) rounds: Option<u32>,
-    pub(crate) seed: Option<u64>,
-    pub(crate) port_base: u16,
+#[derive(Args, Debug)]
+pub(crate) struct TestArgs {
+    /// Add long soaks, more seeds and rounds, every variant, and rolling_upgrade, which builds the previous release.
+    #[arg(long)]
+    full: bool,
+    /// Accepted for compatibility; the default run uses the small loads.
+    #[arg(long = "quick", hide = true)]
+    _quick: bool,
+    /// Run only this suite (may be repeated): unit, doc, explore (only when named), smoke, kill_all, …
+    #[arg(long, value_name = "NAME")]
+    only: Vec<String>,
+    /// Number of rounds in the suites that repeat a fault or a workload.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    rounds: Option<u32>,
+    /// Repeat the random choices of the suite run that printed this seed.
+    #[arg(long)]
+    seed: Option<u64>,
+    /// The first port on 127.0.0.0/8; each suite takes the next 100.
+    #[arg(long, default_value_t = 23_000, value_parser = clap::value_parser!(u16).range(1024..=62_000))]
+    port_base: u16,
 }
 
-#[derive(Debug, Default)]
-struct Tally {
-    passed: Vec<String>,
-    /// Failed suites, each with its reason.
-    failed: Vec<(String, String)>,
-    skipped: Vec<String>,
-}
-
-pub(crate) fn run(root: &Path, wanted: &Wanted) -> Result<()> {
-    let known = || ["unit", "doc", "explore"].into_iter().chain(SUITES.iter().map(|suite| suite.name));
-    if let Some(name) = wanted.only.iter().find(|name| !known().any(|suite| suite == *name)) {
-        bail!("no suite {name}; there are: {}", known().collect::<Vec<_>>().join(", "));
-    }
-    let is_wanted = |name: &str| match wanted.only.as_slice() {
-        [] => wanted.full || !LONG_SUITES.contains(&name),
-        only => only.iter().any(|only| only == name),
-    };
-    let mut tally = Tally::default();
-    if is_wanted("unit") {
-        tally.add("unit", unit(root).map(|()| Outcome::Passed));
-    }
-    if is_wanted("doc") {
-        tally.add("doc", doc(root).map(|()| Outcome::Passed));
-    }
-    if wanted.only.iter().any(|only| only == "explore") {
-        tally.add("explore", explore(root).map(|()| Outcome::Passed));
-    }
-    let suites: Vec<(u16, &Suite)> = (0..).zip(&SUITES).filter(|(_, suite)| is_wanted(suite.name)).collect();
-    if !suites.is_empty() {
-        end_to_end(root, wanted, &suites, &mut tally);
-    }
-    tally.summary()
-}
-
-fn end_to_end(root: &Path, wanted: &Wanted, suites: &[(u16, &Suite)], tally: &mut Tally) {
-    if !Path::new("/dev/fuse").exists() {
-        for (_, suite) in suites {
-            tally.add(
-                suite.name,
-                Ok(Outcome::Skipped("there is no /dev/fuse: NO FILE SYSTEM WAS MOUNTED".to_owned())),
-            );
+impl TestArgs {
+    /// Returns the current names of the selected steps.
+    fn selection(&self) -> Result<BTreeSet<&'static str>> {
+        let names = || ["unit", "doc"].into_iter().chain(SUITES.iter().map(|suite| suite.name));
+        if self.only.is_empty() {
+            return Ok(names().filter(|name| self.full || !FULL_ONLY.contains(name)).collect());
         }
+        let known: Vec<&str> = names().chain(["explore"]).collect();
+        let find = |name: &String| match known.iter().find(|known| **known == suite::current_name(name)) {
+            Some(known) => Ok(*known),
+            None => bail!("unknown suite {name}; known suites: {}", known.join(", ")),
+        };
+        self.only.iter().map(find).collect()
+    }
+}
+
+pub(crate) fn run(root: &Path, args: &TestArgs) -> Result<()> {
+    let (selection, summary, start) = (args.selection()?, Summary::default(), Instant::now());
+    let suites: Vec<(u16, &Suite)> =
+        (0..).zip(&SUITES).filter(|(_, suite)| selection.contains(suite.name)).collect();
+    let missing = missing_programs(&suites, shell::has_program);
+    if !missing.is_empty() {
+        println!("{}", describe_missing(&missing));
+        ensure!(!args.full, "--full needs all programs");
+    }
+    if selection.contains("unit") {
+        summary.record("unit", || unit(root, args.full));
+    }
+    if selection.contains("doc") {
+        summary.record("doc", || cargo_test(root, &["test", "--workspace", "--doc", "--quiet"], args.full));
+    }
+    if selection.contains("explore") {
+        summary.record("explore", || explore(root));
+    }
+    if !suites.is_empty() {
+        end_to_end(root, args, suites, &missing, &summary);
+    }
+    if !missing.is_empty() {
+        println!("{}", describe_missing(&missing));
+    }
+    summary.finish(start.elapsed())
+}
+
+fn missing_programs(suites: &[(u16, &Suite)], is_installed: impl Fn(&str) -> bool) -> Vec<&'static Program> {
+    let is_selected = |name: &&str| suites.iter().any(|(_, suite)| suite.name == *name);
+    let used = PROGRAMS
+        .iter()
+        .filter(|program| program.required_by.iter().chain(program.optional_for).any(is_selected));
+    let used = used.chain((!suites.is_empty()).then_some(&FUSERMOUNT));
+    used.filter(|program| !is_installed(program.name)).collect()
+}
+
+fn describe_missing(missing: &[&Program]) -> String {
+    let (names, packages): (Vec<_>, Vec<_>) =
+        missing.iter().map(|program| (program.name, program.package)).unzip();
+    format!(
+        "missing programs: {}; checks that need them cannot run. Install them with: apt-get install {}",
+        names.join(", "),
+        packages.join(" ")
+    )
+}
+
+fn end_to_end(
+    root: &Path,
+    args: &TestArgs,
+    mut suites: Vec<(u16, &Suite)>,
+    missing: &[&Program],
+    summary: &Summary,
+) {
+    let has_fuse = Path::new("/dev/fuse").exists();
+    suites.retain(|(_, suite)| {
+        let reason = match missing.iter().find(|program| program.required_by.contains(&suite.name)) {
+            _ if !has_fuse => "there is no /dev/fuse: NO FILE SYSTEM WAS MOUNTED".to_owned(),
+            Some(Program { name, package, .. }) => format!("needs {name} from the package {package}"),
+            None => return true,
+        };
+        summary.record(suite.name, || Ok(Outcome::Skipped(reason)));
+        false
+    });
+    if suites.is_empty() {
         return;
     }
-    let binary = match build(root, false) {
+    let binary = match cargo::build_debug(root, "mooseng") {
         Ok(binary) => binary,
-        Err(error) => {
-            for (_, suite) in suites {
-                tally.add(suite.name, Err(anyhow::anyhow!("the binary was not built: {error:#}")));
-            }
-            return;
+        Err(error) => return summary.record("build", || Err(error)),
+    };
+    // A compilation beside running suites would starve them.
+    for tool in [FSX, PJDFSTEST] {
+        if suites.iter().any(|(_, suite)| suite.name == tool.name)
+            && let Err(error) = tool.install(root)
+        {
+            summary.record(tool.name, || Err(error));
+            suites.retain(|(_, suite)| suite.name != tool.name);
+        }
+    }
+    let queue = Mutex::new(suites);
+    let lane = |kinds: &[Usage]| {
+        while let Some((index, suite)) = take_next(&queue, kinds) {
+            let port_base = args.port_base + index * PORTS_PER_SUITE;
+            summary.record(suite.name, || child::run(root, args, &binary, port_base, suite));
         }
     };
-    let (alone, beside): (Vec<_>, Vec<_>) = suites.iter().copied().partition(|(_, suite)| suite.is_alone);
-    let tally = Mutex::new(tally);
-    for (lanes, suites) in [(LANES, beside), (1, alone)] {
-        let waiting = Mutex::new(suites.into_iter());
-        let lane = || {
-            let next = || wait::lock(&waiting).next();
-            while let Some((index, suite)) = next() {
-                let outcome = if wait::interrupted() {
-                    Err(anyhow::anyhow!("interrupted"))
-                } else {
-                    one(root, wanted, &binary, wanted.port_base + index * PORTS_PER_SUITE, suite)
-                };
-                wait::lock(&tally).add(suite.name, outcome);
-            }
-        };
-        thread::scope(|scope| (0..lanes).for_each(|_| drop(scope.spawn(lane))));
+    for lanes in [SHARED_LANES.as_slice(), &EXCLUSIVE_LANE] {
+        thread::scope(|scope| lanes.iter().for_each(|kinds| drop(scope.spawn(|| lane(kinds)))));
     }
 }
 
-impl Tally {
-    fn add(&mut self, name: &str, outcome: Result<Outcome>) {
-        match outcome {
-            Ok(Outcome::Passed) => {
-                println!("=== {name}: passed");
-                self.passed.push(name.to_owned());
-            }
-            Ok(Outcome::Skipped(reason)) => {
-                println!("=== {name}: SKIPPED: {reason}");
-                self.skipped.push(name.to_owned());
-            }
-            Err(error) => {
-                println!("=== {name}: FAILED");
-                self.failed.push((name.to_owned(), format!("{error:#}")));
-            }
-        }
-    }
-
-    /// Prints the failure reasons last, so that the end of a long log is enough.
-    fn summary(&self) -> Result<()> {
-        for (name, why) in &self.failed {
-            println!("=== {name}: FAILED: {why}");
-        }
-        if !self.skipped.is_empty() {
-            println!("skipped: {}", self.skipped.join(", "));
-        }
-        println!(
-            "{} passed, {} failed, {} skipped",
-            self.passed.len(),
-            self.failed.len(),
-            self.skipped.len()
-        );
-        let failed: Vec<&str> = self.failed.iter().map(|(name, _)| name.as_str()).collect();
-        if failed.is_empty() { Ok(()) } else { bail!("failed: {}", failed.join(", ")) }
-    }
+/// Takes the first suite of the first of these kinds that has one left.
+fn take_next<'a>(queue: &Mutex<Vec<(u16, &'a Suite)>>, kinds: &[Usage]) -> Option<(u16, &'a Suite)> {
+    let mut queue = wait::lock(queue);
+    let position = kinds.iter().find_map(|kind| queue.iter().position(|(_, suite)| suite.usage == *kind))?;
+    Some(queue.remove(position))
 }
 
-fn unit(root: &Path) -> Result<()> {
+fn unit(root: &Path, full: bool) -> Result<Outcome> {
     let nextest: &[&str] = &["nextest", "run", "--workspace", "--no-fail-fast"];
     let plain: &[&str] = &["test", "--workspace", "--lib", "--bins", "--tests", "--no-fail-fast"];
-    let words = if shell::has_program("cargo-nextest") { nextest } else { plain };
-    shell::visible(&mut verify::command(root, words), UNIT_LIMIT)
+    cargo_test(root, if shell::has_program("cargo-nextest") { nextest } else { plain }, full)
 }
 
-fn doc(root: &Path) -> Result<()> {
-    shell::visible(&mut verify::command(root, &["test", "--workspace", "--doc", "--quiet"]), UNIT_LIMIT)
+fn cargo_test(root: &Path, args: &[&str], full: bool) -> Result<Outcome> {
+    let mut command = cargo::command(root, args);
+    shell::visible(command.envs(full.then_some((FULL_VARIABLE, "1"))), UNIT_LIMIT).map(|()| Outcome::Passed)
 }
 
 /// Runs the simulator on fresh seeds. It prints the first seed and how to reproduce a failure.
-fn explore(root: &Path) -> Result<()> {
-    build_all(root)?;
-    let mut explore = Command::new(target(root).join("debug/explore"));
-    shell::visible(explore.args(["--for", EXPLORE_TIME, "--quiet"]), EXPLORE_LIMIT)
+fn explore(root: &Path) -> Result<Outcome> {
+    let mut explore = Command::new(cargo::build_debug(root, "explore")?);
+    shell::visible(explore.args(["--for", EXPLORE_TIME, "--quiet"]), EXPLORE_LIMIT).map(|()| Outcome::Passed)
 }
 
-/// Builds the unit tests and the programs together. Separate builds would select different features and rebuild the
-/// dependencies.
-fn build_all(root: &Path) -> Result<()> {
-    shell::visible(&mut verify::command(root, &["build", "--workspace", "--bins", "--tests"]), BUILD_LIMIT)
-}
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
 
-fn target(root: &Path) -> PathBuf {
-    std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), |path| root.join(path))
-}
+    use super::*;
 
-/// Builds `mooseng` and returns its path.
-pub(crate) fn build(root: &Path, release: bool) -> Result<PathBuf> {
-    if release {
-        let words = ["build", "--package", "mooseng-cli", "--bin", "mooseng", "--release"];
-        shell::visible(&mut verify::command(root, &words), BUILD_LIMIT)?;
-    } else {
-        build_all(root)?;
+    #[derive(Parser)]
+    struct Cli {
+        #[command(flatten)]
+        args: TestArgs,
     }
-    Ok(target(root).join(if release { "release" } else { "debug" }).join("mooseng"))
-}
 
-/// Runs one suite as a child process, ends it at its limit, and always cleans up.
-fn one(root: &Path, wanted: &Wanted, binary: &Path, port_base: u16, suite: &Suite) -> Result<Outcome> {
-    println!("=== {}", suite.name);
-    let start = Instant::now();
-    let scratch = tempfile::Builder::new().prefix("mooseng-test-").tempdir()?;
-    let context = Context {
-        root: root.to_owned(),
-        binary: binary.to_owned(),
-        scratch: scratch.path().to_owned(),
-        port_base,
-        quick: wanted.quick,
-        rounds: wanted.rounds,
-        seed: wanted.seed,
-    };
-    let mut command = Command::new(THIS_PROGRAM);
-    command.arg0("xtask");
-    command.arg("suite").arg(suite.name).arg("--binary").arg(binary).arg("--scratch").arg(scratch.path());
-    command.arg("--port-base").arg(port_base.to_string());
-    if let Some(rounds) = wanted.rounds {
-        command.arg("--rounds").arg(rounds.to_string());
+    fn selection(args: &[&str]) -> Result<BTreeSet<&'static str>> {
+        Cli::parse_from([&["test"], args].concat()).args.selection()
     }
-    if let Some(seed) = wanted.seed {
-        command.arg("--seed").arg(seed.to_string());
+
+    #[test]
+    fn full_run_includes_default_run() {
+        let (default, full) = (selection(&["--quick"]).unwrap(), selection(&["--full"]).unwrap());
+        assert_eq!(full.difference(&default).copied().collect::<Vec<_>>(), FULL_ONLY);
+        assert_eq!(full.len(), SUITES.len() + 2);
     }
-    if wanted.quick {
-        command.arg("--quick");
+
+    #[test]
+    fn only_accepts_former_names() {
+        let selected =
+            selection(&["--only=parts", "--only=codes", "--only=rot", "--only=cuts", "--only=released"]);
+        assert_eq!(
+            selected.unwrap(),
+            ["erasure_coding", "shard_loss", "bit_rot", "power_cuts", "release_data"].into()
+        );
+        assert!(selection(&["--only=none"]).is_err());
     }
-    let mut output = shell::Output::of(&mut command)?;
-    let mut child = command.process_group(0).spawn().context("start the suite")?;
-    let limit = (suite.limit)(&context);
-    let ended = wait::until(limit, &format!("the suite {}", suite.name), || {
-        let status = child.try_wait()?;
-        output.show()?;
-        Ok(status.is_some())
-    });
-    if ended.is_err() {
-        end(&mut child, &context);
+
+    #[test]
+    fn missing_programs_are_named_for_selected_suites() {
+        let suites: Vec<_> = (0..).zip(&SUITES).filter(|(_, suite)| suite.name == "power_cuts").collect();
+        let message = describe_missing(&missing_programs(&suites, |name| name == "mount"));
+        assert!(message.ends_with("apt-get install e2fsprogs fuse3"), "{message}");
+        assert!(missing_programs(&[], |_| false).is_empty());
     }
-    context.sweep();
-    let code = child.wait()?.code();
-    output.show()?;
-    println!("=== {}: {} s", suite.name, start.elapsed().as_secs());
-    ended?;
-    match code {
-        Some(0) => Ok(Outcome::Passed),
-        Some(code) if code == i32::from(suite::SKIPPED) => {
-            Ok(Outcome::Skipped("it said so above".to_owned()))
-        }
-        _ => {
-            let kept = keep(root, suite.name, scratch)?;
-            bail!("logs are in {}; it said last:\n{}", kept.display(), output.tail()?)
+
+    #[test]
+    fn programs_refer_to_existing_suites() {
+        for name in PROGRAMS.iter().flat_map(|program| program.required_by.iter().chain(program.optional_for))
+        {
+            assert!(SUITES.iter().any(|suite| suite.name == *name), "{name}");
         }
     }
-}
-
-/// Ends a suite. SIGTERM lets it stop its own cluster; if it hangs in the mount, killing the mount daemon unblocks it.
-fn end(child: &mut Child, context: &Context) {
-    shell::signal(child.id(), Signal::TERM);
-    if !wait::quietly(GRACE, || !matches!(child.try_wait(), Ok(None))) {
-        context.sweep();
-        shell::kill_group(child);
-    }
-}
-
-/// Preserves the logs and journals of a failed suite for inspection.
-fn keep(root: &Path, name: &str, scratch: tempfile::TempDir) -> Result<PathBuf> {
-    let place = root.join(KEPT).join(name);
-    if place.exists() {
-        fs::remove_dir_all(&place)?;
-    }
-    fs::create_dir_all(&place)?;
-    let mut directories = vec![scratch.path().to_path_buf()];
-    while let Some(directory) = directories.pop() {
-        for entry in fs::read_dir(&directory)?.flatten() {
-            let path = entry.path();
-            if entry.file_type()?.is_dir() {
-                directories.push(path);
-            } else if path.extension().is_some_and(|end| end == "log" || end == "toml") {
-                let flat = path.strip_prefix(scratch.path())?.to_string_lossy().replace('/', "_");
-                fs::copy(&path, place.join(flat))?;
-            }
-        }
-    }
-    scratch.close()?;
-    Ok(place)
-}
-
-/// The child's side: runs one suite in this process.
-pub(crate) fn run_one(context: &Context, name: &str) -> Result<Outcome> {
-    let suite = SUITES.iter().find(|suite| suite.name == name).with_context(|| format!("no suite {name}"))?;
-    (suite.run)(context)
 }

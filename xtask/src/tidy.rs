@@ -3,6 +3,7 @@
 //! A rule takes the tracked text as values and returns findings, so its tests need no disk.
 
 mod borders;
+mod cycles;
 mod header;
 mod layering;
 mod length;
@@ -14,6 +15,7 @@ mod runtime;
 mod schema;
 mod sockets;
 mod source;
+mod tokens;
 mod words;
 
 use std::fmt;
@@ -53,13 +55,14 @@ impl fmt::Display for Finding {
 
 type Rule = fn(&Tree) -> Vec<Finding>;
 
-const RULES: [(&str, Rule); 12] = [
+const RULES: [(&str, Rule); 13] = [
     ("orphans", orphans::check),
     ("names", names::check),
     ("length", length::check),
     ("header", header::check),
     ("words", words::check),
     ("layering", layering::check),
+    ("cycles", cycles::check),
     ("borders", borders::check),
     ("runtime", runtime::check),
     ("schema", schema::check),

@@ -11,10 +11,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 
 const POLL: Duration = Duration::from_millis(20);
+const POLL_MAX: Duration = Duration::from_millis(100);
 
 static INTERRUPTED: OnceLock<Arc<AtomicBool>> = OnceLock::new();
 
-/// From here on SIGINT, SIGTERM and SIGHUP end every wait with an error, so that guards run and clean up.
+/// Makes SIGINT, SIGTERM and SIGHUP fail every wait, so that guards clean up.
 pub(crate) fn catch_signals() -> Result<()> {
     let flag = Arc::clone(INTERRUPTED.get_or_init(Arc::default));
     for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM, signal_hook::consts::SIGHUP] {
@@ -27,7 +28,7 @@ pub(crate) fn interrupted() -> bool {
     INTERRUPTED.get().is_some_and(|flag| flag.load(Ordering::Relaxed))
 }
 
-/// Fails once a signal has come: for loops that do not wait.
+/// Fails after a signal; for loops that do not wait.
 pub(crate) fn check_interrupt() -> Result<()> {
     if interrupted() { bail!("interrupted") } else { Ok(()) }
 }
@@ -35,14 +36,19 @@ pub(crate) fn check_interrupt() -> Result<()> {
 /// Polls `done` until it returns true. Fails after `limit` or on a signal.
 pub(crate) fn until(limit: Duration, what: &str, mut done: impl FnMut() -> Result<bool>) -> Result<()> {
     let deadline = Instant::now() + limit;
-    while !done()? {
-        check_interrupt()?;
-        if Instant::now() >= deadline {
-            bail!("waited {} s for {what}", limit.as_secs());
+    loop {
+        let start = Instant::now();
+        if done()? {
+            return Ok(());
         }
-        pause(POLL);
+        check_interrupt()?;
+        // Only a check that began after the deadline proves a timeout; this thread may have been descheduled.
+        if start >= deadline {
+            bail!("timed out after {} s waiting for {what}", limit.as_secs());
+        }
+        // A check that runs a program is repeated less often, so that it leaves the CPU to the cluster.
+        pause((3 * start.elapsed()).clamp(POLL, POLL_MAX));
     }
-    Ok(())
 }
 
 /// Polls during clean-up, ignoring signals. Returns whether `done` became true in time.
@@ -57,8 +63,8 @@ pub(crate) fn quietly(limit: Duration, mut done: impl FnMut() -> bool) -> bool {
     true
 }
 
-/// Sleeps while the load runs; the only wait here for time itself.
-pub(crate) fn let_run(time: Duration) -> Result<()> {
+/// Sleeps for a fixed time, or until a signal.
+pub(crate) fn sleep(time: Duration) -> Result<()> {
     let deadline = Instant::now() + time;
     while Instant::now() < deadline {
         check_interrupt()?;
@@ -75,7 +81,7 @@ fn pause(time: Duration) {
     std::thread::sleep(time);
 }
 
-/// The lock of a mutex, also after a thread of the load panicked while it held it.
+/// Locks a mutex, ignoring poisoning.
 pub(crate) fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -85,11 +91,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wait_ends_with_the_answer_or_with_its_limit() {
-        let mut asked = 0;
+    fn wait_ends_on_success_or_timeout() {
+        let mut polls = 0;
         until(Duration::from_secs(5), "the third answer", || {
-            asked += 1;
-            Ok(asked == 3)
+            polls += 1;
+            Ok(polls == 3)
         })
         .unwrap();
         let error = until(Duration::ZERO, "nothing", || Ok(false)).unwrap_err();

@@ -16,22 +16,22 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use self::costs::{Cost, Costs, Counter, PARTS};
+use self::costs::{COMPONENTS, Cost, Costs, Counter};
 use super::metadata::{Load, Operation};
 use crate::cluster::Cluster;
 use crate::{shell, wait};
 
 /// How long background activity is measured.
-const AT_REST: Duration = Duration::from_secs(2);
+const IDLE: Duration = Duration::from_secs(2);
 /// Longer than any kernel cache timeout.
-const BELIEVED: Duration = Duration::from_millis(1100);
+const CACHE_TIMEOUT: Duration = Duration::from_millis(1100);
 const TREE_LIMIT: Duration = Duration::from_secs(300);
 /// Allowance for occasional requests, such as for the directory or to release a lease.
 const SLACK: f64 = 0.1;
 
 /// The size of the workload.
 #[derive(Clone, Copy)]
-pub(crate) struct Amount {
+pub(crate) struct Workload {
     pub(crate) operations: u64,
     pub(crate) mib: u64,
     /// Whether it is large enough to check futex calls too.
@@ -74,33 +74,31 @@ const fn limit(name: &'static str, fuse: f64, round_trips: f64) -> Limit {
 }
 
 /// A small workload, whose counts are just as exact.
-pub(crate) const LITTLE: Amount = Amount { operations: 100, mib: 64, is_full: false };
+pub(crate) const SMALL: Workload = Workload { operations: 100, mib: 64, is_full: false };
 /// The amount of a full run.
-pub(crate) const MUCH: Amount = Amount { operations: 1000, mib: 1024, is_full: true };
+pub(crate) const LARGE: Workload = Workload { operations: 1000, mib: 1024, is_full: true };
 
 /// Counts on an otherwise idle cluster. Fails if an operation exceeds its limit.
-pub(crate) fn run(cluster: &mut Cluster, scratch: &Path, amount: Amount) -> Result<()> {
-    let place = scratch.join("counts");
-    fs::create_dir(&place)?;
-    let counter = Counter::new(&place);
+pub(crate) fn run(cluster: &mut Cluster, scratch: &Path, workload: Workload) -> Result<()> {
+    let directory = scratch.join("counts");
+    fs::create_dir(&directory)?;
+    let counter = Counter::new(&directory);
     if !counter.has_events() {
-        println!(
-            "the kernel's events cannot be counted here (perf, as root): no requests of the kernel, system calls or syncs"
-        );
+        println!("kernel events need perf and root; FUSE requests, system calls and syncs are not counted");
     }
-    let ((), at_rest) = counter.during(cluster, || wait::let_run(AT_REST))?;
-    let mut table = Table { counter, at_rest, is_full: amount.is_full, over: Vec::new() };
-    bulk::count(&mut table, cluster, amount.mib)?;
-    names(&mut table, cluster, amount.operations)?;
-    lists(&mut table, cluster, amount.operations)?;
-    tree(&mut table, cluster, &place, amount.operations)?;
-    ensure!(table.over.is_empty(), "more than there may be:\n  {}", table.over.join("\n  "));
+    let ((), idle) = counter.during(cluster, || wait::sleep(IDLE))?;
+    let mut table = Table { counter, idle, is_full: workload.is_full, over: Vec::new() };
+    bulk::count(&mut table, cluster, workload.mib)?;
+    names(&mut table, cluster, workload.operations)?;
+    lists(&mut table, cluster, workload.operations)?;
+    tree(&mut table, cluster, &directory, workload.operations)?;
+    ensure!(table.over.is_empty(), "limits exceeded:\n  {}", table.over.join("\n  "));
     Ok(())
 }
 
 struct Table<'a> {
     counter: Counter<'a>,
-    at_rest: Costs,
+    idle: Costs,
     is_full: bool,
     /// The operations that exceed their limits.
     over: Vec<String>,
@@ -110,18 +108,18 @@ impl Table<'_> {
     /// Counts during `work`, which returns its number of operations.
     fn count(&mut self, name: &str, cluster: &Cluster, work: impl FnOnce() -> Result<u64>) -> Result<Costs> {
         let (operations, costs) = self.counter.during(cluster, work).with_context(|| name.to_owned())?;
-        let costs = costs.of_each(operations, &self.at_rest);
+        let costs = costs.per_operation(operations, &self.idle);
         print(name, &costs);
         let limit =
             LIMITS.iter().find(|limit| limit.name == name).with_context(|| format!("no limit for {name}"))?;
-        self.limit(name, "requests of the kernel", costs.fuse_requests().unwrap_or(0.0), limit.fuse);
+        self.limit(name, "FUSE requests", costs.fuse_requests().unwrap_or(0.0), limit.fuse);
         self.limit(name, "round trips", costs.awaited_round_trips(), limit.round_trips);
         Ok(costs)
     }
 
     fn limit(&mut self, name: &str, what: &str, count: f64, most: f64) {
         if count > most {
-            self.over.push(format!("{name}: {count:.2} {what}, and not {most:.2}"));
+            self.over.push(format!("{name}: {count:.2} {what}, limit {most:.2}"));
         }
     }
 }
@@ -132,21 +130,21 @@ fn print(name: &str, costs: &Costs) {
         shown.map(|(name, count)| format!("{name} {count:.2}")).collect::<Vec<_>>().join(", ")
     };
     let named = |name: &str| name.trim_end_matches("Request").to_owned();
-    let asked = costs.round_trips.iter().map(|(name, count)| (named(name), *count)).collect();
-    println!("{name:<18} {:>6.2} round trips: {}", costs.all_round_trips(), list(asked));
+    let requests = costs.round_trips.iter().map(|(name, count)| (named(name), *count)).collect();
+    println!("{name:<18} {:>6.2} round trips: {}", costs.all_round_trips(), list(requests));
     if let (Some(all), Some(fuse)) = (costs.fuse_requests(), &costs.fuse) {
         let fuse = fuse.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect();
-        println!("{:<18} {all:>6.2} requests of the kernel: {}", "", list(fuse));
+        println!("{:<18} {all:>6.2} FUSE requests: {}", "", list(fuse));
     }
     println!("{:<18} {:>6.2} log records", "", costs.records);
-    for (part, cost) in PARTS.iter().zip(costs.parts) {
+    for (component, cost) in COMPONENTS.iter().zip(costs.components) {
         let Cost { syscalls, futexes, syncs, switches, cpu_us } = cost;
         let events = costs
             .fuse
             .as_ref()
             .map(|_| format!("{syscalls:>6.1} system calls ({futexes:.1} futex), {syncs:>5.2} syncs, "));
         println!(
-            "{:<18} {part:>14}: {}{switches:>5.1} switches, {cpu_us:>5.0} us",
+            "{:<18} {component:>14}: {}{switches:>5.1} switches, {cpu_us:>5.0} us",
             "",
             events.unwrap_or_default()
         );
@@ -154,9 +152,9 @@ fn print(name: &str, costs: &Costs) {
 }
 
 fn names(table: &mut Table<'_>, cluster: &mut Cluster, operations: u64) -> Result<()> {
-    let place = cluster.mount_point().join("names");
-    fs::create_dir(&place)?;
-    let mut load = Load::new(&place, 1, operations)?;
+    let directory = cluster.mount_point().join("names");
+    fs::create_dir(&directory)?;
+    let mut load = Load::new(&directory, 1, operations)?;
     let figures = [
         ("mkdir", Operation::Mkdir),
         ("rmdir", Operation::Rmdir),
@@ -182,10 +180,10 @@ fn names(table: &mut Table<'_>, cluster: &mut Cluster, operations: u64) -> Resul
 
 /// Lists the 4 KiB files without and with attributes, then again with cold caches.
 fn lists(table: &mut Table<'_>, cluster: &mut Cluster, operations: u64) -> Result<()> {
-    let place = cluster.mount_point().join("names/t0");
+    let directory = cluster.mount_point().join("names/t0");
     let list = |with_attributes: bool| {
         let mut count = 0;
-        for entry in fs::read_dir(&place)? {
+        for entry in fs::read_dir(&directory)? {
             let entry = entry?;
             if with_attributes {
                 entry.metadata()?;
@@ -199,7 +197,7 @@ fn lists(table: &mut Table<'_>, cluster: &mut Cluster, operations: u64) -> Resul
     table.count("list names", cluster, || list(false))?;
     cluster.remount()?;
     table.count("list attributes", cluster, || list(true))?;
-    wait::let_run(BELIEVED)?;
+    wait::sleep(CACHE_TIMEOUT)?;
     table.count("find again", cluster, || list(true)).map(drop)
 }
 
@@ -207,8 +205,8 @@ fn lists(table: &mut Table<'_>, cluster: &mut Cluster, operations: u64) -> Resul
 fn tree(table: &mut Table<'_>, cluster: &Cluster, scratch: &Path, operations: u64) -> Result<()> {
     let (source, archive) = (scratch.join("tree"), scratch.join("tree.tar"));
     fs::create_dir(&source)?;
-    crate::suite::tree::generate(&source, usize::try_from(operations)?, 5)?;
-    let entries = crate::suite::tree::digest(&source)?.len() as u64;
+    crate::tree::generate(&source, usize::try_from(operations)?, 5)?;
+    let entries = crate::tree::digest(&source)?.len() as u64;
     let program = |command: &mut Command| shell::stdout_within(command, TREE_LIMIT);
     program(Command::new("tar").arg("-C").arg(scratch).arg("-cf").arg(&archive).arg("tree"))?;
     let top = cluster.mount_point();

@@ -28,7 +28,7 @@ pub(crate) struct Empty {
 pub(crate) fn start(root: &Path, base: &Path) -> Result<Empty> {
     let program = wire::build_example(root, "empty")?;
     let mount = base.join("mnt");
-    fs::create_dir_all(&mount).with_context(|| format!("make {}", mount.display()))?;
+    fs::create_dir_all(&mount).with_context(|| format!("create {}", mount.display()))?;
     let mut command = Command::new(program);
     command.arg(&mount).stdin(Stdio::null()).process_group(0);
     let server = command.spawn().with_context(|| format!("start {}", shell::describe(&command)))?;
@@ -45,7 +45,7 @@ pub(crate) fn start(root: &Path, base: &Path) -> Result<Empty> {
 
 /// Sets the read-ahead. This needs root, and the other figures do not depend on it.
 fn read_ahead(mount: &Path) -> Result<()> {
-    let device = fs::metadata(mount).context("look at the empty file system")?.dev();
+    let device = fs::metadata(mount).context("stat the empty file system")?.dev();
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
     fs::write(format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb"), READ_AHEAD_KB).ok();
     Ok(())
@@ -61,7 +61,7 @@ impl Target for Empty {
     }
 
     fn durability(&self) -> String {
-        "a FUSE server that answers from memory at once, with one thread; nothing is kept anywhere".to_owned()
+        "a single-threaded FUSE server that replies from memory; nothing is durable".to_owned()
     }
 
     fn pids(&self) -> Pids {

@@ -14,8 +14,8 @@ use mooseng_types::INLINE_MAX;
 use super::report::Report;
 use super::target::Target;
 use super::tree::{self, git, program};
-use super::{BenchArgs, Done, Runner};
-use crate::{shell, verify};
+use super::{BenchArgs, Measurement, Runner};
+use crate::{cargo, shell};
 
 /// The default number of files in the tree.
 const FILES: u64 = 4000;
@@ -47,7 +47,7 @@ impl Source {
         }
         let vendored = tempfile::tempdir_in(scratch)?;
         let vendor = |flags: &[&str]| {
-            let mut cargo = verify::command(root, &["vendor", "--locked", "--respect-source-config"]);
+            let mut cargo = cargo::command(root, &["vendor", "--locked", "--respect-source-config"]);
             shell::stdout_within(cargo.args(flags).arg(vendored.path()), VENDOR_LIMIT)
         };
         // A build downloads only this platform's crates, so the local cache may be incomplete.
@@ -195,7 +195,7 @@ fn sqlite(runner: &mut Runner<'_>, directory: &Path, figure: &str, journal_mode:
 }
 
 /// Times a command in `directory`, followed by an fsync of that directory.
-fn timed(command: &mut Command, directory: &Path, operations: u64) -> Result<Done> {
+fn timed(command: &mut Command, directory: &Path, operations: u64) -> Result<Measurement> {
     let start = Instant::now();
     tree::run(command.current_dir(directory))?;
     File::open(directory)?.sync_all()?;

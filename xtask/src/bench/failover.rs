@@ -42,7 +42,7 @@ enum Kind {
 }
 
 const KINDS: [(Kind, &str); 5] = [
-    (Kind::Nothing, "nothing happens"),
+    (Kind::Nothing, "no fault"),
     (Kind::Kill, "kill -9 of the leader"),
     (Kind::Freeze, "SIGSTOP of the leader, 3 s"),
     (Kind::Stop, "SIGTERM of the leader"),
@@ -69,7 +69,7 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
         let mut stalls = [Vec::new(), Vec::new()];
         for round in 1..=args.rounds {
             let gaps = round_of(kind, &mut cluster, &lanes)
-                .with_context(|| format!("{name}, round {round}\n{}", cluster.last_words()))?;
+                .with_context(|| format!("{name}, round {round}\n{}", cluster.log_tails()))?;
             for (stalls, gap) in stalls.iter_mut().zip(gaps) {
                 stalls.push(gap);
             }
@@ -98,24 +98,24 @@ fn start(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<Cluster> {
 fn round_of(kind: Kind, cluster: &mut Cluster, lanes: &[Lane; 2]) -> Result<[Duration; 2]> {
     let status = in_sync(cluster)?;
     let leader = status.leader.as_deref().context("no leader")?;
-    lanes.iter().for_each(Lane::forget);
-    wait::let_run(BEFORE)?;
+    lanes.iter().for_each(Lane::reset);
+    wait::sleep(BEFORE)?;
     match kind {
         Kind::Nothing => {}
         Kind::Kill => cluster.kill(leader)?,
         Kind::Freeze => {
             let pid = cluster.pid(leader)?;
             shell::signal(pid, Signal::STOP);
-            let waited = wait::let_run(FROZEN);
+            let waited = wait::sleep(FROZEN);
             shell::signal(pid, Signal::CONT);
             waited?;
         }
         Kind::Stop => shell::signal(cluster.pid(leader)?, Signal::TERM),
         Kind::Transfer => status::transfer(cluster.mooseng(&[]))?,
     }
-    wait::let_run(AFTER)?;
+    wait::sleep(AFTER)?;
     let done = lanes.each_ref().map(Lane::done);
-    wait::until(PROGRESS_LIMIT, "both threads to go on", || {
+    wait::until(PROGRESS_LIMIT, "both threads to make progress", || {
         lanes.iter().try_for_each(Lane::check)?;
         Ok(lanes.iter().zip(done).all(|(lane, before)| lane.done() > before))
     })?;
@@ -160,19 +160,19 @@ struct Shared {
 }
 
 impl Lane {
-    fn start(load: &'static str, place: &Path) -> Result<Lane> {
-        fs::create_dir_all(place).with_context(|| format!("make {}", place.display()))?;
+    fn start(load: &'static str, directory: &Path) -> Result<Lane> {
+        fs::create_dir_all(directory).with_context(|| format!("create {}", directory.display()))?;
         let shared = Arc::new(Shared::default());
         if load == "stat" {
-            (0..FILES).try_for_each(|number| File::create(place.join(number.to_string())).map(drop))?;
+            (0..FILES).try_for_each(|number| File::create(directory.join(number.to_string())).map(drop))?;
         }
-        let (place, told) = (place.to_owned(), Arc::clone(&shared));
-        let thread = std::thread::spawn(move || work(load, &place, &told));
+        let (directory, thread_shared) = (directory.to_owned(), Arc::clone(&shared));
+        let thread = std::thread::spawn(move || work(load, &directory, &thread_shared));
         Ok(Lane { shared, thread })
     }
 
     /// Resets the longest gap. A gap in progress counts from its start.
-    fn forget(&self) {
+    fn reset(&self) {
         self.shared.longest_us.store(0, Ordering::SeqCst);
     }
 
@@ -186,7 +186,7 @@ impl Lane {
 
     fn check(&self) -> Result<()> {
         if self.thread.is_finished() {
-            bail!("a thread of the load has ended: an operation failed")
+            bail!("a load thread exited after a failed operation")
         } else {
             Ok(())
         }
@@ -194,15 +194,15 @@ impl Lane {
 
     fn stop(self) -> Result<()> {
         self.shared.stop.store(true, Ordering::SeqCst);
-        self.thread.join().map_err(|_| anyhow!("a thread of the load panicked"))?
+        self.thread.join().map_err(|_| anyhow!("a load thread panicked"))?
     }
 }
 
-fn work(load: &str, place: &Path, shared: &Shared) -> Result<()> {
+fn work(load: &str, directory: &Path, shared: &Shared) -> Result<()> {
     let mut last = Instant::now();
     let mut number = 0;
     while !shared.stop.load(Ordering::SeqCst) && !wait::interrupted() {
-        one(load, place, number).inspect_err(|error| {
+        one(load, directory, number).inspect_err(|error| {
             eprintln!("{load} {number} failed after {} ms: {error}", last.elapsed().as_millis());
         })?;
         let gap = u64::try_from(last.elapsed().as_micros()).unwrap_or(u64::MAX);
@@ -215,8 +215,8 @@ fn work(load: &str, place: &Path, shared: &Shared) -> Result<()> {
 }
 
 /// The n-th operation: creates and removals in turn, or a stat.
-fn one(load: &str, place: &Path, number: usize) -> io::Result<()> {
-    let path = |number: usize| -> PathBuf { place.join(number.to_string()) };
+fn one(load: &str, directory: &Path, number: usize) -> io::Result<()> {
+    let path = |number: usize| -> PathBuf { directory.join(number.to_string()) };
     match load {
         "stat" => fs::metadata(path(number % FILES)).map(drop),
         _ if number.is_multiple_of(2) => {
@@ -231,14 +231,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_summary_tells_the_middle_the_hundredth_and_the_worst() {
+    fn summary_shows_median_p99_and_max() {
         let mut stalls: Vec<Duration> = (1..=30).rev().map(Duration::from_millis).collect();
         let text = summary("x", "create", &mut stalls);
         assert!(text.contains("median    15.0 ms  p99    30.0 ms  max    30.0 ms  (30 rounds)"), "{text}");
     }
 
     #[test]
-    fn a_lane_counts_its_operations_and_its_longest_gap() {
+    fn lane_tracks_operations_and_longest_gap() {
         let scratch = tempfile::tempdir().unwrap();
         for load in LOADS {
             let lane = Lane::start(load, &scratch.path().join(load)).unwrap();

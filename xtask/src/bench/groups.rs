@@ -16,11 +16,11 @@ use crate::cluster::{Cluster, Options};
 use crate::{shell, status, wait};
 
 const LOADED: [u16; 3] = [1, 2, 4];
-const AT_REST: [u16; 3] = [1, 16, 256];
+const IDLE: [u16; 3] = [1, 16, 256];
 const CALLERS: [u32; 3] = [1, 16, 64];
 /// Deadline for all masters to join all groups.
 const GROUPS_LIMIT: Duration = Duration::from_secs(180);
-const REST_SECONDS: u64 = 10;
+const IDLE_SECONDS: u64 = 10;
 /// Ports of one cluster.
 const PORTS: u16 = 200;
 /// The system calls that a master's loop uses to write to a socket.
@@ -31,7 +31,7 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     let caller = build_example(root, "wire")?;
     let counts = can_count_syncs();
     loaded(&binary, &caller, args, scratch, counts)?;
-    at_rest(&binary, args, scratch, counts)
+    idle(&binary, args, scratch, counts)
 }
 
 /// Measures creates under load. All clusters run at once, and the loads take turns.
@@ -51,7 +51,7 @@ fn loaded(binary: &Path, caller: &Path, args: &BenchArgs, scratch: &Path, counts
             wait::check_interrupt()?;
             let layout = format!("cells:{cells}");
             let sample = load(cluster, caller, *port_base, (callers, &layout), counts);
-            samples.push(sample.with_context(|| cluster.last_words())?);
+            samples.push(sample.with_context(|| cluster.log_tails())?);
         }
     }
     println!(
@@ -66,32 +66,32 @@ fn loaded(binary: &Path, caller: &Path, args: &BenchArgs, scratch: &Path, counts
     Ok(())
 }
 
-fn at_rest(binary: &Path, args: &BenchArgs, scratch: &Path, counts: Counts) -> Result<()> {
-    println!("at rest, of the three masters together, over {REST_SECONDS} s:");
+fn idle(binary: &Path, args: &BenchArgs, scratch: &Path, counts: Counts) -> Result<()> {
+    println!("idle, sum of the three masters, over {IDLE_SECONDS} s:");
     println!(" groups   memory MiB    CPU %   writes/s");
-    for cells in AT_REST {
+    for cells in IDLE {
         wait::check_interrupt()?;
         // Ports, and so directories, follow those of the earlier clusters.
         let cluster = start(binary, scratch, args.port_base + LOADED.len() as u16 * PORTS, cells)?;
-        wait::let_run(SETTLE)?;
+        wait::sleep(SETTLE)?;
         let masters = masters_of(&cluster);
         let pids = Pids { servers: masters.clone(), clients: Vec::new() };
-        let (before, begun) = (Snapshot::take(&pids), Instant::now());
+        let (before, started) = (Snapshot::take(&pids), Instant::now());
         let writes = match counts {
             Counts::Perf => {
                 let mut perf = Command::new("perf");
                 let pids: Vec<String> = masters.iter().map(u32::to_string).collect();
                 perf.args(["stat", "-x,", "-e", WRITES, "-p", &pids.join(","), "--", "sleep"]);
-                perf.arg(REST_SECONDS.to_string());
+                perf.arg(IDLE_SECONDS.to_string());
                 Some(perf_sum(&shell::finish(&mut perf, super::wire::RUN_LIMIT)?.stderr))
             }
             Counts::Diskstats => {
-                wait::let_run(Duration::from_secs(REST_SECONDS))?;
+                wait::sleep(Duration::from_secs(IDLE_SECONDS))?;
                 None
             }
         };
-        let seconds = begun.elapsed().as_secs_f64();
-        let used = before.until_now(&pids, begun.elapsed());
+        let seconds = started.elapsed().as_secs_f64();
+        let used = before.until_now(&pids, started.elapsed());
         let writes = writes.map_or_else(|| "-".to_owned(), |writes| format!("{:.0}", writes / seconds));
         println!(
             "{cells:>7}  {:>11.0}  {:>7.1}  {writes:>9}",
@@ -104,8 +104,8 @@ fn at_rest(binary: &Path, args: &BenchArgs, scratch: &Path, counts: Counts) -> R
 
 /// Starts a cluster whose masters host `cells` groups.
 fn start(binary: &Path, scratch: &Path, port_base: u16, cells: u16) -> Result<Cluster> {
-    let place = |kind: &str| -> PathBuf { scratch.join(format!("{kind}-{port_base}-{cells}")) };
-    let (data, mount) = (place("data"), place("mnt"));
+    let directory = |kind: &str| -> PathBuf { scratch.join(format!("{kind}-{port_base}-{cells}")) };
+    let (data, mount) = (directory("data"), directory("mnt"));
     let binary = binary.to_owned();
     let options = Options { binary, data, mount, port_base, masters: 3, chunkservers: 1 };
     let mut cluster = Cluster::start(&options)?;

@@ -55,14 +55,14 @@ pub(super) struct Load {
 
 impl Load {
     /// Recreates the load's files and starts it. Each thread sleeps for `rest` after each operation.
-    pub(super) fn start(kind: Kind, place: &Path, rest: Duration) -> Result<Load> {
-        if place.exists() {
-            fs::remove_dir_all(place).with_context(|| format!("remove {}", place.display()))?;
+    pub(super) fn start(kind: Kind, directory: &Path, rest: Duration) -> Result<Load> {
+        if directory.exists() {
+            fs::remove_dir_all(directory).with_context(|| format!("remove {}", directory.display()))?;
         }
-        fs::create_dir(place).with_context(|| format!("make {}", place.display()))?;
+        fs::create_dir(directory).with_context(|| format!("create {}", directory.display()))?;
         let content = Random::seeded(5).bytes(if kind == Kind::Read { FILE_BYTES } else { WRITE_BYTES });
         let files: Vec<File> =
-            (0..FILES).map(|number| file(place, number, &content)).collect::<Result<_>>()?;
+            (0..FILES).map(|number| file(directory, number, &content)).collect::<Result<_>>()?;
         let (files, content) = (Arc::new(files), Arc::new(Aligned::of(&content)));
         let mut load = Load { shared: Arc::default(), done: Vec::new(), threads: Vec::new() };
         for seed in 0..if kind == Kind::Read { READERS } else { 1 } {
@@ -74,14 +74,14 @@ impl Load {
                 let mut random = Random::seeded(seed);
                 while !shared.stop.load(Ordering::SeqCst) && !wait::interrupted() {
                     let number = usize::try_from(done.load(Ordering::SeqCst))? % FILES;
-                    let begun = Instant::now();
+                    let started = Instant::now();
                     match kind {
                         Kind::Read => read(&files, content.bytes(), &mut random)?,
                         Kind::Write => write(&files, number, content.bytes())?,
                     }
-                    wait::lock(&shared.times).push(begun.elapsed());
+                    wait::lock(&shared.times).push(started.elapsed());
                     done.fetch_add(1, Ordering::SeqCst);
-                    wait::let_run(rest)?;
+                    wait::sleep(rest)?;
                 }
                 Ok(())
             }));
@@ -90,9 +90,9 @@ impl Load {
     }
 
     /// Whether every thread has made progress since this last returned true. Fails if a thread has ended.
-    pub(super) fn has_gone_on(&self) -> Result<bool> {
+    pub(super) fn has_progressed(&self) -> Result<bool> {
         if self.threads.iter().any(JoinHandle::is_finished) {
-            bail!("a thread of the load has ended: an operation failed");
+            bail!("a load thread exited after a failed operation");
         }
         let now: Vec<u64> = self.done.iter().map(|(done, _)| done.load(Ordering::SeqCst)).collect();
         let all = self.done.iter().zip(&now).all(|((_, seen), now)| *now > seen.load(Ordering::SeqCst));
@@ -111,7 +111,7 @@ impl Load {
     pub(super) fn stop(self) -> Result<Vec<Duration>> {
         self.shared.stop.store(true, Ordering::SeqCst);
         for thread in self.threads {
-            thread.join().map_err(|_| anyhow!("a thread of the load panicked"))??;
+            thread.join().map_err(|_| anyhow!("a load thread panicked"))??;
         }
         Ok(std::mem::take(&mut wait::lock(&self.shared.times)))
     }
@@ -124,8 +124,8 @@ pub(super) fn percentile(times: &[Duration], part: usize) -> f64 {
 }
 
 /// Creates a file with this content, opened for direct I/O where the file system allows it.
-fn file(place: &Path, number: usize, content: &[u8]) -> Result<File> {
-    let path = place.join(number.to_string());
+fn file(directory: &Path, number: usize, content: &[u8]) -> Result<File> {
+    let path = directory.join(number.to_string());
     let mut file = File::create(&path)?;
     file.write_all(content)?;
     file.sync_all()?;
@@ -167,7 +167,7 @@ fn read(files: &[File], content: &[u8], random: &mut Random) -> Result<()> {
     let mut buffer = Aligned::of(&[0; READ_BYTES]);
     file.read_exact_at(buffer.bytes_mut(), at as u64)?;
     if content.get(at..at + READ_BYTES) != Some(buffer.bytes()) {
-        bail!("other bytes than were written at {at}");
+        bail!("data differs from what was written at {at}");
     }
     Ok(())
 }
@@ -183,12 +183,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_operation_is_timed_and_a_load_that_has_gone_on_says_so_once() {
+    fn load_times_operations_and_reports_progress() {
         let scratch = tempfile::tempdir().unwrap();
         for kind in KINDS {
             let load = Load::start(kind, &scratch.path().join("load"), Duration::ZERO).unwrap();
             for _ in 0..2 {
-                wait::until(Duration::from_secs(20), "the load to go on", || load.has_gone_on()).unwrap();
+                wait::until(Duration::from_secs(20), "the load to make progress", || load.has_progressed())
+                    .unwrap();
             }
             assert!(load.stop().unwrap().len() >= 2, "{kind:?}");
         }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 
-use super::{Done, Runner};
+use super::{Measurement, Runner};
 use crate::wait;
 
 /// Thread counts, each with its operations per thread.
@@ -38,8 +38,8 @@ pub(super) enum Operation {
 /// mkdir, rmdir, create, stat cold and warm, open and close, rename, unlink.
 pub(super) fn namespace(runner: &mut Runner<'_>) -> Result<()> {
     for (threads, count) in LOADS {
-        let place = runner.place(&format!("names-{threads}"))?;
-        let mut load = Load::new(&place, threads, runner.scaled(count))?;
+        let directory = runner.directory(&format!("names-{threads}"))?;
+        let mut load = Load::new(&directory, threads, runner.scaled(count))?;
         let label = |name: &str| format!("{name}_{threads}t");
         let figures = [
             ("mkdir", Operation::Mkdir),
@@ -65,8 +65,8 @@ pub(super) fn namespace(runner: &mut Runner<'_>) -> Result<()> {
 /// Create, write 4 KiB and close; then read all of it, cold and warm.
 pub(super) fn small_files(runner: &mut Runner<'_>) -> Result<()> {
     for (threads, count) in SMALL_LOADS {
-        let place = runner.place(&format!("small-{threads}"))?;
-        let mut load = Load::new(&place, threads, runner.scaled(count))?;
+        let directory = runner.directory(&format!("small-{threads}"))?;
+        let mut load = Load::new(&directory, threads, runner.scaled(count))?;
         runner.measure(&format!("small4k_write_{threads}t"), || load.run(Operation::WriteSmall))?;
         runner.cold()?;
         runner.measure(&format!("small4k_read_cold_{threads}t"), || load.run(Operation::ReadSmall))?;
@@ -80,8 +80,8 @@ pub(super) fn small_files(runner: &mut Runner<'_>) -> Result<()> {
 /// Changes the mode of existing files.
 pub(super) fn modes(runner: &mut Runner<'_>) -> Result<()> {
     for (threads, count) in LOADS {
-        let place = runner.place(&format!("modes-{threads}"))?;
-        let mut load = Load::new(&place, threads, runner.scaled(count))?;
+        let directory = runner.directory(&format!("modes-{threads}"))?;
+        let mut load = Load::new(&directory, threads, runner.scaled(count))?;
         load.run(Operation::Create)?;
         runner.measure(&format!("chmod_{threads}t"), || load.run(Operation::Chmod))?;
     }
@@ -95,12 +95,12 @@ pub(super) struct Load {
 }
 
 struct Lane {
-    place: PathBuf,
-    made: u64,
+    directory: PathBuf,
+    created: u64,
 }
 
 /// One thread's results.
-struct Ran {
+struct ThreadResult {
     begin: Instant,
     end: Instant,
     latencies_us: Vec<f64>,
@@ -108,17 +108,17 @@ struct Ran {
 }
 
 impl Load {
-    pub(super) fn new(place: &Path, threads: usize, most: u64) -> Result<Load> {
+    pub(super) fn new(directory: &Path, threads: usize, most: u64) -> Result<Load> {
         let lanes = (0..threads).map(|lane| {
-            let place = place.join(format!("t{lane}"));
-            fs::create_dir(&place)?;
-            Ok(Lane { place, made: 0 })
+            let directory = directory.join(format!("t{lane}"));
+            fs::create_dir(&directory)?;
+            Ok(Lane { directory, created: 0 })
         });
         Ok(Load { lanes: lanes.collect::<io::Result<_>>()?, most })
     }
 
     /// Repeats a read-only operation for at least this long.
-    fn run_for(&mut self, operation: Operation, at_least: Duration) -> Result<Done> {
+    fn run_for(&mut self, operation: Operation, at_least: Duration) -> Result<Measurement> {
         let mut all = self.run(operation)?;
         while all.time < at_least {
             let more = self.run(operation)?;
@@ -129,16 +129,16 @@ impl Load {
         Ok(all)
     }
 
-    pub(super) fn run(&mut self, operation: Operation) -> Result<Done> {
-        let makes = matches!(operation, Operation::Mkdir | Operation::Create | Operation::WriteSmall);
+    pub(super) fn run(&mut self, operation: Operation) -> Result<Measurement> {
+        let creates = matches!(operation, Operation::Mkdir | Operation::Create | Operation::WriteSmall);
         let most = self.most;
         let barrier = Barrier::new(self.lanes.len());
-        let ran: Vec<Ran> = std::thread::scope(|scope| {
+        let result: Vec<ThreadResult> = std::thread::scope(|scope| {
             let threads: Vec<_> = self
                 .lanes
                 .iter()
                 .map(|lane| {
-                    let (barrier, count) = (&barrier, if makes { most } else { lane.made });
+                    let (barrier, count) = (&barrier, if creates { most } else { lane.created });
                     scope.spawn(move || {
                         barrier.wait();
                         lane.run(operation, count)
@@ -150,24 +150,24 @@ impl Load {
                 .map(|thread| thread.join().map_err(|_| anyhow::anyhow!("a thread panicked")))
                 .collect::<Result<_>>()
         })?;
-        for (lane, ran) in self.lanes.iter_mut().zip(&ran).filter(|_| makes) {
-            lane.made = ran.latencies_us.len() as u64;
+        for (lane, result) in self.lanes.iter_mut().zip(&result).filter(|_| creates) {
+            lane.created = result.latencies_us.len() as u64;
         }
-        sum(operation, ran)
+        sum(operation, result)
     }
 }
 
 /// Sums the results, timed from the first thread's start to the last one's end.
-fn sum(operation: Operation, ran: Vec<Ran>) -> Result<Done> {
-    let begin = ran.iter().map(|ran| ran.begin).min().context("no thread")?;
-    let end = ran.iter().map(|ran| ran.end).max().context("no thread")?;
-    let mut done = Done { operations: 0, bytes: 0, time: end - begin, latencies_us: Vec::new() };
-    for ran in ran {
-        if let Some(error) = ran.error {
-            bail!("{operation:?} {}: {error}", ran.latencies_us.len());
+fn sum(operation: Operation, result: Vec<ThreadResult>) -> Result<Measurement> {
+    let begin = result.iter().map(|result| result.begin).min().context("no thread")?;
+    let end = result.iter().map(|result| result.end).max().context("no thread")?;
+    let mut done = Measurement { operations: 0, bytes: 0, time: end - begin, latencies_us: Vec::new() };
+    for result in result {
+        if let Some(error) = result.error {
+            bail!("{operation:?} {}: {error}", result.latencies_us.len());
         }
-        done.operations += ran.latencies_us.len() as u64;
-        done.latencies_us.extend(ran.latencies_us);
+        done.operations += result.latencies_us.len() as u64;
+        done.latencies_us.extend(result.latencies_us);
     }
     if done.operations == 0 {
         bail!("{operation:?}: nothing was done in {} s", PHASE_LIMIT.as_secs());
@@ -176,28 +176,28 @@ fn sum(operation: Operation, ran: Vec<Ran>) -> Result<Done> {
 }
 
 impl Lane {
-    fn run(&self, operation: Operation, count: u64) -> Ran {
+    fn run(&self, operation: Operation, count: u64) -> ThreadResult {
         let begin = Instant::now();
-        let mut ran = Ran { begin, end: begin, latencies_us: Vec::new(), error: None };
+        let mut result = ThreadResult { begin, end: begin, latencies_us: Vec::new(), error: None };
         let content: Vec<u8> = (0..SMALL_BYTES).map(|at| (at * 31 % 251) as u8).collect();
         let mut buffer = Vec::with_capacity(SMALL_BYTES + 1);
         for index in 0..count {
-            if ran.end - begin > PHASE_LIMIT || wait::interrupted() {
+            if result.end - begin > PHASE_LIMIT || wait::interrupted() {
                 break;
             }
             let start = Instant::now();
             if let Err(error) = self.one(operation, index, &content, &mut buffer) {
-                ran.error = Some(error);
+                result.error = Some(error);
                 break;
             }
-            ran.end = Instant::now();
-            ran.latencies_us.push((ran.end - start).as_secs_f64() * 1e6);
+            result.end = Instant::now();
+            result.latencies_us.push((result.end - start).as_secs_f64() * 1e6);
         }
-        ran
+        result
     }
 
     fn one(&self, operation: Operation, index: u64, content: &[u8], buffer: &mut Vec<u8>) -> io::Result<()> {
-        let path = |letter: char| self.place.join(format!("{letter}{index}"));
+        let path = |letter: char| self.directory.join(format!("{letter}{index}"));
         let create = || File::options().write(true).create_new(true).open(path('f'));
         match operation {
             Operation::Mkdir => fs::create_dir(path('d')),
@@ -216,7 +216,7 @@ impl Lane {
                 if buffer == content {
                     Ok(())
                 } else {
-                    Err(io::Error::other("other bytes than were written"))
+                    Err(io::Error::other("data differs from what was written"))
                 }
             }
         }
@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_operation_finds_what_the_one_before_left() {
+    fn operations_run_in_sequence() {
         let scratch = tempfile::tempdir().unwrap();
         let mut load = Load::new(scratch.path(), 2, 20).unwrap();
         let all = [

@@ -53,21 +53,21 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     // The files' inode numbers follow those of all callers' directories.
     let first = file.0.parse::<u64>().context("a directory without a number")? + u64::from(FILL_CALLERS);
     lookups::measure(&masters, &questions, first, args.files())?;
-    peaks(&masters, "after the questions");
+    peaks(&masters, "after the lookups");
     for (kind, signal) in [("SIGTERM", Signal::TERM), ("kill -9", Signal::KILL)] {
         for _ in 0..args.runs {
             if signal == Signal::KILL {
                 fill(&masters, &load, REPLAYED)?;
             }
-            cold_start(&mut masters, &probe, &file, (kind, signal)).with_context(|| masters.last_words())?;
+            cold_start(&mut masters, &probe, &file, (kind, signal)).with_context(|| masters.log_tails())?;
         }
     }
     peaks(&masters, "after the last cold start");
-    check(&masters, &load).with_context(|| masters.last_words())?;
-    snapshot(&mut masters, &load, scratch, "the disk of all").with_context(|| masters.last_words())?;
+    check(&masters, &load).with_context(|| masters.log_tails())?;
+    snapshot(&mut masters, &load, scratch, "the shared disk").with_context(|| masters.log_tails())?;
     if let Ok(memory) = tempfile::Builder::new().prefix("mooseng-bench-").tempdir_in(MEMORY) {
         let done = snapshot(&mut masters, &load, memory.path(), "memory");
-        let done = done.with_context(|| masters.last_words());
+        let done = done.with_context(|| masters.log_tails());
         drop(masters);
         done?;
     }
@@ -78,11 +78,12 @@ fn fill(masters: &Masters, load: &Path, files: u64) -> Result<FirstFile> {
     let mut command = Command::new(load);
     command.arg(masters.client_key()).arg(masters.addresses()).arg(FILL_CALLERS.to_string()).arg("own");
     command.arg(FILL_LIMIT.as_secs().to_string()).arg(files.to_string());
-    let said = shell::stdout_within(&mut command, FILL_LIMIT).with_context(|| masters.last_words())?;
-    let (made, seconds) = (wire::value(&said, "operations=")?, wire::value(&said, "seconds=")?);
-    println!("{made:.0} files made in {seconds:.1} s by {FILL_CALLERS} callers: {:.0}/s", made / seconds);
-    let word = |key: &str| said.split_whitespace().find_map(|word| word.strip_prefix(key)).map(str::to_owned);
-    word("directory=").zip(word("name=")).context("the load does not say where its files are")
+    let output = shell::stdout_within(&mut command, FILL_LIMIT).with_context(|| masters.log_tails())?;
+    let (made, seconds) = (wire::value(&output, "operations=")?, wire::value(&output, "seconds=")?);
+    println!("{made:.0} files created in {seconds:.1} s by {FILL_CALLERS} callers: {:.0}/s", made / seconds);
+    let word =
+        |key: &str| output.split_whitespace().find_map(|word| word.strip_prefix(key)).map(str::to_owned);
+    word("directory=").zip(word("name=")).context("the load generator did not report its first file")
 }
 
 /// Stops all masters, empties the page cache, restarts them and prints when they serve.
@@ -102,26 +103,26 @@ fn cold_start(
         .arg(directory)
         .arg(file)
         .arg(PROBE_SECONDS.to_string());
-    let said = tempfile::NamedTempFile::new()?;
-    let mut probing = command.stdout(said.reopen()?).spawn().context("start the probe")?;
-    let answered = probed(masters, said.path(), &mut probing);
-    if answered.is_err() {
+    let output = tempfile::NamedTempFile::new()?;
+    let mut probing = command.stdout(output.reopen()?).spawn().context("start the probe")?;
+    let replied = probed(masters, output.path(), &mut probing);
+    if replied.is_err() {
         probing.kill().ok();
     }
     let ended = probing.wait()?;
-    let begun = answered?;
+    let started = replied?;
     if !ended.success() {
         bail!("the probe ended with {ended}");
     }
     let (mut serving, mut found) = ([0.0; COUNT], 0.0);
-    let first = begun.iter().copied().min().unwrap_or_default();
-    for line in fs::read_to_string(said.path())?.lines() {
+    let first = started.iter().copied().min().unwrap_or_default();
+    for line in fs::read_to_string(output.path())?.lines() {
         let words: Vec<&str> = line.split(' ').collect();
         match words.as_slice() {
             ["hello", address, at] => {
-                let number = masters.at(address).context("a master that is none")?;
-                if let (Some(serving), Some(begun)) = (serving.get_mut(number), begun.get(number)) {
-                    *serving = ms_between(*begun, at.parse()?);
+                let number = masters.at(address).context("unknown master address")?;
+                if let (Some(serving), Some(started)) = (serving.get_mut(number), started.get(number)) {
+                    *serving = ms_between(*started, at.parse()?);
                 }
             }
             ["lookup", at] => found = ms_between(first, at.parse()?),
@@ -140,30 +141,30 @@ fn cold_start(
 }
 
 /// Starts all masters once the probe runs, waits for the probe to end, and returns each master's start time.
-fn probed(masters: &mut Masters, said: &Path, probing: &mut std::process::Child) -> Result<[u64; COUNT]> {
-    wait::until(PROBE_LIMIT, "the probe", || Ok(fs::read_to_string(said)?.starts_with("probing")))?;
-    let mut begun = [0; COUNT];
-    for (number, begun) in begun.iter_mut().enumerate() {
-        *begun = micros(masters.start(number)?)?;
+fn probed(masters: &mut Masters, output: &Path, probing: &mut std::process::Child) -> Result<[u64; COUNT]> {
+    wait::until(PROBE_LIMIT, "the probe", || Ok(fs::read_to_string(output)?.starts_with("probing")))?;
+    let mut started = [0; COUNT];
+    for (number, started) in started.iter_mut().enumerate() {
+        *started = micros(masters.start(number)?)?;
     }
     wait::until(PROBE_LIMIT, "the probe's end", || Ok(probing.try_wait()?.is_some()))?;
-    Ok(begun)
+    Ok(started)
 }
 
-/// Measures a snapshot transfer: a follower rejoins with an empty directory in `place` during a write load.
-fn snapshot(masters: &mut Masters, load: &Path, place: &Path, what: &str) -> Result<()> {
+/// Measures a snapshot transfer: a follower rejoins with an empty directory in `directory` during a write load.
+fn snapshot(masters: &mut Masters, load: &Path, directory: &Path, what: &str) -> Result<()> {
     let status = masters.in_sync(SYNC_LIMIT)?;
     let number = (0..COUNT).find(|number| status.leader != Some(name(*number))).context("no follower")?;
     masters.end(Some(number), Signal::TERM)?;
-    masters.wipe(number, &place.join("wiped"))?;
+    masters.wipe(number, &directory.join("wiped"))?;
     rustix::fs::sync();
     let before: usize = arrivals(masters).len();
     let (key, addresses) = (masters.client_key(), masters.addresses());
-    let (creates, begun, timeline) =
-        beside_writers((&key, &addresses), load, WRITING, || rejoin(masters, number, before))?;
+    let (creates, load_started, timeline) =
+        with_writers((&key, &addresses), load, WRITING, || rejoin(masters, number, before))?;
     let end = creates.iter().map(|it| it.start_us + it.took_us).max().context("no creates")?;
-    let Timeline { started, arrived, voter, said } = timeline;
-    let [rows, bytes, ms] = ["rows=", "bytes=", "ms="].map(|key| wire::value(&said, key));
+    let Timeline { started, arrived, voter, output } = timeline;
+    let [rows, bytes, ms] = ["rows=", "bytes=", "ms="].map(|key| wire::value(&output, key));
     let (rows, bytes, ms) = (rows?, bytes?, ms?);
     let sending = arrived.saturating_sub((ms * 1e3) as u64);
     println!(
@@ -174,13 +175,13 @@ fn snapshot(masters: &mut Masters, load: &Path, place: &Path, what: &str) -> Res
         ms_between(started, arrived) / 1e3,
         ms_between(started, voter) / 1e3
     );
-    let parts = [
-        ("before, two masters", begun, started),
+    let phases = [
+        ("before, two masters", load_started, started),
         ("the snapshot is sent", sending, arrived),
         ("start to voter", started, voter),
         ("after, three masters", voter, end),
     ];
-    say_noticed(&creates, &parts);
+    print_latencies(&creates, &phases);
     peaks(masters, "after the snapshot");
     Ok(())
 }
@@ -188,25 +189,28 @@ fn snapshot(masters: &mut Masters, load: &Path, place: &Path, what: &str) -> Res
 /// Measures an fsck by the leader during a write load.
 fn check(masters: &Masters, load: &Path) -> Result<()> {
     let leader = masters.in_sync(SYNC_LIMIT)?.leader;
-    let (creates, begun, (asked, said, answered)) =
-        beside_writers((&masters.client_key(), &masters.addresses()), load, CHECKED, || {
-            wait::let_run(BEFORE_CHECK)?;
-            let asked = now()?;
-            let said = shell::stdout_within(masters.mooseng().arg("fsck"), CHECKED)?;
-            Ok((asked, said, now()?))
+    let (creates, started, (requested, output, replied)) =
+        with_writers((&masters.client_key(), &masters.addresses()), load, CHECKED, || {
+            wait::sleep(BEFORE_CHECK)?;
+            let requested = now()?;
+            let output = shell::stdout_within(masters.mooseng().arg("fsck"), CHECKED)?;
+            Ok((requested, output, now()?))
         })?;
     let end = creates.iter().map(|it| it.start_us + it.took_us).max().context("no creates")?;
-    println!("fsck beside writers: {} in {:.1} s", said.trim(), ms_between(asked, answered) / 1e3);
-    say_noticed(&creates, &[("before", begun, asked), ("fsck", asked, answered), ("after", answered, end)]);
+    println!("fsck beside writers: {} in {:.1} s", output.trim(), ms_between(requested, replied) / 1e3);
+    print_latencies(
+        &creates,
+        &[("before", started, requested), ("fsck", requested, replied), ("after", replied, end)],
+    );
     if masters.in_sync(SYNC_LIMIT)?.leader != leader {
-        bail!("another master leads after fsck");
+        bail!("the leader changed during fsck");
     }
     peaks(masters, "after fsck");
     Ok(())
 }
 
 /// Runs `meanwhile` during a write load. Returns the creates, their start time and the result.
-fn beside_writers<T>(
+fn with_writers<T>(
     (key, addresses): (&Path, &str),
     load: &Path,
     writing: Duration,
@@ -216,20 +220,20 @@ fn beside_writers<T>(
     let mut command = Command::new(load);
     command.arg(key).arg(addresses).arg(WRITERS.to_string()).arg("own");
     command.arg(writing.as_secs().to_string()).arg(u32::MAX.to_string()).arg(times.path());
-    let (begun, done) = std::thread::scope(|scope| {
+    let (started, done) = std::thread::scope(|scope| {
         let load = scope.spawn(|| shell::stdout_within(&mut command, writing * 2));
-        let begun = now();
+        let started = now();
         let done = meanwhile();
         load.join().map_err(|_| anyhow::anyhow!("the load panicked"))??;
-        Ok::<_, anyhow::Error>((begun?, done?))
+        Ok::<_, anyhow::Error>((started?, done?))
     })?;
-    Ok((stalls::parse(&fs::read_to_string(times.path())?)?, begun, done))
+    Ok((stalls::parse(&fs::read_to_string(times.path())?)?, started, done))
 }
 
-fn say_noticed(creates: &[Create], parts: &[(&str, u64, u64)]) {
-    println!("what {WRITERS} writers noticed:");
-    for (part, from, to) in parts {
-        println!("  {part:<20}  {}", stalls::summary(creates, *from, *to));
+fn print_latencies(creates: &[Create], phases: &[(&str, u64, u64)]) {
+    println!("latency of {WRITERS} writers:");
+    for (phase, from, to) in phases {
+        println!("  {phase:<20}  {}", stalls::summary(creates, *from, *to));
     }
 }
 
@@ -238,20 +242,20 @@ struct Timeline {
     started: u64,
     arrived: u64,
     voter: u64,
-    said: String,
+    output: String,
 }
 
 fn rejoin(masters: &mut Masters, number: usize, before: usize) -> Result<Timeline> {
-    wait::let_run(BEFORE)?;
+    wait::sleep(BEFORE)?;
     let started = micros(masters.start(number)?)?;
-    let mut said = None;
+    let mut output = None;
     wait::until(WRITING, "the snapshot", || {
-        said = arrivals(masters).into_iter().nth(before);
-        Ok(said.is_some())
+        output = arrivals(masters).into_iter().nth(before);
+        Ok(output.is_some())
     })?;
     let arrived = now()?;
     masters.in_sync(WRITING)?;
-    Ok(Timeline { started, arrived, voter: now()?, said: said.unwrap_or_default() })
+    Ok(Timeline { started, arrived, voter: now()?, output: output.unwrap_or_default() })
 }
 
 /// Returns the senders' log lines about completed snapshots.
@@ -262,7 +266,7 @@ fn arrivals(masters: &Masters) -> Vec<String> {
 }
 
 fn peaks(masters: &Masters, when: &str) {
-    let peaks = usage::each_mib(&masters.pids(), usage::Memory::Most);
+    let peaks = usage::each_mib(&masters.pids(), usage::Memory::Peak);
     let words: Vec<String> = peaks.iter().map(|(name, mib)| format!("{name} {mib:.0} MiB")).collect();
     println!("peak memory {when}: {}", words.join(", "));
 }

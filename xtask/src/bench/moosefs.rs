@@ -55,14 +55,13 @@ fn install() -> Result<()> {
         fs::write(policy, "#!/bin/sh\nexit 101\n")?;
         shell::stdout(Command::new("chmod").arg("+x").arg(policy))?;
     }
-    let apt = |words: &[&str]| {
+    let apt = |args: &[&str]| {
         let mut command = Command::new("apt-get");
-        command.args(words).env("DEBIAN_FRONTEND", "noninteractive");
+        command.args(args).env("DEBIAN_FRONTEND", "noninteractive");
         shell::stdout_within(&mut command, INSTALL_LIMIT)
     };
-    let words: Vec<&str> =
-        ["install", "-qy", "--no-install-recommends"].into_iter().chain(PACKAGES).collect();
-    let installed = apt(&["update", "-q"]).and_then(|_| apt(&words));
+    let args: Vec<&str> = ["install", "-qy", "--no-install-recommends"].into_iter().chain(PACKAGES).collect();
+    let installed = apt(&["update", "-q"]).and_then(|_| apt(&args));
     if made {
         fs::remove_file(policy)?;
     }
@@ -87,22 +86,22 @@ impl MooseFs {
             PORT + 1,
             PORT + 2
         );
-        let places = format!(
+        let directories = format!(
             "DATA_PATH = {m}\nEXPORTS_FILENAME = {m}/mfsexports.cfg\nTOPOLOGY_FILENAME = {m}/mfstopology.cfg\n"
         );
         fs::write(
             master.join("mfsmaster.cfg"),
-            format!("{who}{places}{ports}CHANGELOG_SAVE_MODE = {}\n", self.changelog()),
+            format!("{who}{directories}{ports}CHANGELOG_SAVE_MODE = {}\n", self.changelog()),
         )?;
         fs::write(master.join("mfsexports.cfg"), "*\t/\trw,alldirs,admin,maproot=0:0\n*\t.\trw\n")?;
         fs::write(master.join("mfstopology.cfg"), "")?;
         fs::write(master.join("metadata.mfs"), "MFSM NEW")?;
         for number in 1..=self.chunkservers {
-            let (place, disk) = (self.chunkserver(number), self.disk(number));
-            fs::create_dir_all(&place)?;
+            let (directory, disk) = (self.chunkserver(number), self.disk(number));
+            fs::create_dir_all(&directory)?;
             fs::create_dir_all(&disk)?;
-            fs::write(place.join("hdd.cfg"), format!("{}\n", disk.display()))?;
-            let p = place.display();
+            fs::write(directory.join("hdd.cfg"), format!("{}\n", disk.display()))?;
+            let p = directory.display();
             let text = format!(
                 "{who}DATA_PATH = {p}\nHDD_CONF_FILENAME = {p}/hdd.cfg\nBIND_HOST = {ADDRESS}\nMASTER_HOST = {ADDRESS}\n\
                  MASTER_PORT = {}\nMASTER_RECONNECTION_DELAY = 1\nCSSERV_LISTEN_HOST = {ADDRESS}\nCSSERV_LISTEN_PORT = {}\n\
@@ -111,7 +110,7 @@ impl MooseFs {
                 PORT + 3 + 10 * (number - 1),
                 u8::from(self.syncs)
             );
-            fs::write(place.join("mfschunkserver.cfg"), text)?;
+            fs::write(directory.join("mfschunkserver.cfg"), text)?;
         }
         // The daemons drop root, so every parent directory must be searchable.
         let above = self.base.ancestors().take(3).map(|path| path.display().to_string()).collect::<Vec<_>>();
@@ -129,14 +128,14 @@ impl MooseFs {
     }
 
     fn launch(&self) -> Result<()> {
-        let net = |words: &[&str]| shell::finish(Command::new("ip").args(words), STOP_LIMIT);
+        let net = |args: &[&str]| shell::finish(Command::new("ip").args(args), STOP_LIMIT);
         // A killed run may have left any of these behind.
-        for words in [
+        for args in [
             &["netns", "add", &self.namespace()][..],
             &["-n", &self.namespace(), "link", "set", "lo", "up"],
             &["-n", &self.namespace(), "addr", "add", &format!("{ADDRESS}/32"), "dev", "lo"],
         ] {
-            net(words)?;
+            net(args)?;
         }
         let master = self.base.join("master/mfsmaster.cfg");
         self.inside("mfsmaster", |command| command.arg("-c").arg(master).arg("start"))?;
@@ -193,14 +192,14 @@ impl MooseFs {
     }
 
     /// Returns the number of undergoal chunks, from the master's chunk matrix.
-    pub(crate) fn lacking(&self) -> Result<u64> {
+    pub(crate) fn undergoal(&self) -> Result<u64> {
         let port = (PORT + 2).to_string();
-        let said = self.inside("mfscli", |command| command.args(["-H", ADDRESS, "-P", &port, "-SIC"]))?;
-        lacking(&said).with_context(|| format!("mfscli says something else: {}", shell::tail(&said)))
+        let output = self.inside("mfscli", |command| command.args(["-H", ADDRESS, "-P", &port, "-SIC"]))?;
+        undergoal(&output).with_context(|| format!("unexpected output of mfscli: {}", shell::tail(&output)))
     }
 
-    fn lock_pid(&self, place: &str, lock: &str, program: &str) -> Option<u32> {
-        let text = fs::read_to_string(self.base.join(place).join(lock)).ok()?;
+    fn lock_pid(&self, directory: &str, lock: &str, program: &str) -> Option<u32> {
+        let text = fs::read_to_string(self.base.join(directory).join(lock)).ok()?;
         let pid = text.trim().parse().ok()?;
         (shell::is_alive(pid) && shell::command_line(pid).contains(program)).then_some(pid)
     }
@@ -242,9 +241,9 @@ fn end(pids: &[u32]) {
 }
 
 /// Parses the undergoal count from the matrix that `mfscli -SIC` prints.
-fn lacking(said: &str) -> Option<u64> {
+fn undergoal(output: &str) -> Option<u64> {
     let class = |name: &str| {
-        let line = said.lines().find(|line| line.contains(&format!("chunkclass {name}:")))?;
+        let line = output.lines().find(|line| line.contains(&format!("chunkclass {name}:")))?;
         line.rsplit(char::is_whitespace).next()?.parse::<u64>().ok()
     };
     Some(class("missing")? + class("endangered")? + class("undergoal")?)
@@ -301,10 +300,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn chunks_that_lack_copies_are_summed_up() {
-        let said = "all chunks matrix:\tgoal/copies/chunks:\t2\t1\t7\nall chunks matrix:\tchunkclass missing:\t1\n\
+    fn undergoal_chunks_are_summed() {
+        let output = "all chunks matrix:\tgoal/copies/chunks:\t2\t1\t7\nall chunks matrix:\tchunkclass missing:\t1\n\
                     all chunks matrix:\tchunkclass endangered:\t4\nall chunks matrix:\tchunkclass undergoal:\t2\n";
-        assert_eq!(lacking(said), Some(7));
-        assert_eq!(lacking("can't connect to master"), None);
+        assert_eq!(undergoal(output), Some(7));
+        assert_eq!(undergoal("can't connect to master"), None);
     }
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::Done;
-use super::usage::Used;
+use super::Measurement;
+use super::usage::CpuUsage;
 
 /// Name prefixes of figures that count files rather than calls.
 const OF_FILES: [&str; 8] = ["untar", "rsync", "find", "ls_l", "git_", "rm_rf", "readdir_", "chmod_"];
@@ -21,7 +21,7 @@ struct Sample {
     mean_us: f64,
     p99_us: f64,
     #[serde(flatten)]
-    used: Used,
+    used: CpuUsage,
 }
 
 /// The samples of one figure on one target.
@@ -53,7 +53,7 @@ impl Report {
         }
     }
 
-    pub(crate) fn add(&mut self, target: &str, figure: &str, mut done: Done, used: Used) {
+    pub(crate) fn add(&mut self, target: &str, figure: &str, mut done: Measurement, used: CpuUsage) {
         done.latencies_us.sort_by(f64::total_cmp);
         let seconds = done.time.as_secs_f64().max(1e-9);
         let value = if is_bandwidth(figure) {
@@ -95,7 +95,7 @@ impl Report {
         for (name, _) in &self.targets {
             head.push_str(&format!(
                 " | {name:>14.14} {:>19} {:>9} {:>9}",
-                "[least, most]", "srv us/op", "cli us/op"
+                "[min, max]", "srv us/op", "cli us/op"
             ));
         }
         let others: Vec<&str> = self.targets.iter().skip(1).map(|(name, _)| name.as_str()).collect();
@@ -109,7 +109,7 @@ impl Report {
         for (name, (servers, clients)) in &self.memory {
             println!("{name}: resident memory at the end: servers {servers:.0} MiB, client {clients:.0} MiB");
         }
-        for (what, figures) in [("most resident", &self.peaks), ("idle resident", &self.idle)] {
+        for (what, figures) in [("peak resident", &self.peaks), ("idle resident", &self.idle)] {
             for (name, figures) in figures {
                 let each: Vec<String> =
                     figures.iter().map(|(part, mib)| format!("{part} {mib:.0}")).collect();
@@ -125,15 +125,15 @@ impl Report {
                 line.push_str(&format!(" | {:>54}", "not measured"));
                 continue;
             };
-            let (least, most) = series.spread();
+            let (least, most) = series.range();
             let value = series.median(|sample| sample.value);
-            let spread = format!("[{least:.0}, {most:.0}]");
+            let range = format!("[{least:.0}, {most:.0}]");
             let (server, client) = (
                 series.us_per_operation(|used| used.server_s),
                 series.us_per_operation(|used| used.client_s),
             );
             let noisy = if series.noisy() > 0 { "~" } else { " " };
-            line.push_str(&format!(" | {value:>13.1}{noisy} {spread:>19} {server:>9.1} {client:>9.1}"));
+            line.push_str(&format!(" | {value:>13.1}{noisy} {range:>19} {server:>9.1} {client:>9.1}"));
         }
         for (other, _) in self.targets.iter().skip(1) {
             let ratios = self.ratios(figure, other);
@@ -195,7 +195,7 @@ impl Report {
         let mut sides = serde_json::Map::new();
         for (name, _) in &self.targets {
             if let Some(series) = self.series(figure, name) {
-                let (least, most) = series.spread();
+                let (least, most) = series.range();
                 let side = json!({
                     "median": series.median(|sample| sample.value), "least": least, "most": most,
                     "mean_us": series.median(|sample| sample.mean_us), "p99_us": series.median(|sample| sample.p99_us),
@@ -223,12 +223,12 @@ impl Series {
         }
     }
 
-    fn spread(&self) -> (f64, f64) {
+    fn range(&self) -> (f64, f64) {
         let values = self.0.iter().map(|sample| sample.value);
         (values.clone().fold(f64::INFINITY, f64::min), values.fold(0.0, f64::max))
     }
 
-    fn us_per_operation(&self, of: impl Fn(&Used) -> f64) -> f64 {
+    fn us_per_operation(&self, of: impl Fn(&CpuUsage) -> f64) -> f64 {
         self.median(|sample| of(&sample.used) * 1e6 / sample.operations.max(1) as f64)
     }
 
@@ -257,13 +257,17 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn medians_and_spread_are_those_of_the_samples_and_ratios_those_of_the_rounds() {
+    fn report_has_medians_and_per_round_ratios() {
         let mut report = Report::new(["a", "b", "c"].map(|name| (name.to_owned(), String::new())).into());
         for (target, counts) in [("a", [300, 100, 200]), ("b", [50, 100, 900]), ("c", [100, 100, 100])] {
             for operations in counts {
-                let done =
-                    Done { operations, bytes: 0, time: Duration::from_secs(1), latencies_us: vec![1.0, 3.0] };
-                report.add(target, "create_1t", done, Used { server_s: 0.02, ..Used::default() });
+                let done = Measurement {
+                    operations,
+                    bytes: 0,
+                    time: Duration::from_secs(1),
+                    latencies_us: vec![1.0, 3.0],
+                };
+                report.add(target, "create_1t", done, CpuUsage { server_s: 0.02, ..CpuUsage::default() });
             }
         }
         let json = report.json();

@@ -33,7 +33,7 @@ enum Fault {
 }
 
 const FAULTS: [(Fault, &str); 3] = [
-    (Fault::Nothing, "nothing happens"),
+    (Fault::Nothing, "no fault"),
     (Fault::Freeze, "SIGSTOP of a chunkserver, 4 s"),
     (Fault::Kill, "kill -9 of a chunkserver"),
 ];
@@ -59,7 +59,7 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
                 victim = victim % SERVERS + 1;
                 let server = format!("chunkserver-{victim}");
                 let met = round_of(kind, fault, &mut cluster, &server)
-                    .with_context(|| format!("{name}, round {round}\n{}", cluster.last_words()))?;
+                    .with_context(|| format!("{name}, round {round}\n{}", cluster.log_tails()))?;
                 times.extend(met);
             }
             println!("{}", summary(name, kind, &mut times));
@@ -71,28 +71,28 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
 /// Injects one fault under load and returns the latencies of the operations that completed.
 fn round_of(kind: load::Kind, fault: Fault, cluster: &mut Cluster, server: &str) -> Result<Vec<Duration>> {
     let load = Load::start(kind, &cluster.mount_point().join("load"), Duration::ZERO)?;
-    wait::until(PROGRESS_LIMIT, "the load to begin", || load.has_gone_on())?;
+    wait::until(PROGRESS_LIMIT, "the load to begin", || load.has_progressed())?;
     load.take();
-    wait::let_run(BEFORE)?;
+    wait::sleep(BEFORE)?;
     let pid = cluster.pid(server)?;
     match fault {
         Fault::Nothing => {}
         Fault::Freeze => shell::signal(pid, Signal::STOP),
         Fault::Kill => cluster.kill(server)?,
     }
-    let waited = wait::let_run(DURING);
+    let waited = wait::sleep(DURING);
     if fault == Fault::Freeze {
         shell::signal(pid, Signal::CONT);
     }
     waited?;
     // An operation started during the fault counts, however long it takes.
-    wait::until(PROGRESS_LIMIT, "the load to go on", || load.has_gone_on())?;
+    wait::until(PROGRESS_LIMIT, "the load to make progress", || load.has_progressed())?;
     let times = load.stop()?;
     if fault == Fault::Kill {
         cluster.restart(server)?;
     }
     wait::until(RETURN_LIMIT, "all chunkservers to be up", || {
-        let status = Status::ask(cluster.mooseng(&[]))?;
+        let status = Status::query(cluster.mooseng(&[]))?;
         let up = |name: &str| status.masters.iter().find(|it| it.name == name)?.servers_up;
         Ok(status.leader.as_deref().and_then(up) == Some(u64::from(SERVERS)))
     })?;
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_summary_tells_the_middle_the_hundredth_and_the_longest() {
+    fn summary_shows_median_p99_and_max() {
         let mut times: Vec<Duration> = (1..=200).rev().map(Duration::from_millis).collect();
         let text = summary("x", load::KINDS[0], &mut times);
         assert!(

@@ -44,10 +44,10 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     server.start()?;
     server.end(Signal::TERM)?;
     let copies = if args.tiny { args.files() / 100 } else { args.files() };
-    let begun = Instant::now();
+    let started = Instant::now();
     (1..=copies).try_for_each(|chunk| make(&server.disk(), chunk))?;
     rustix::fs::sync();
-    println!("{copies} copies of {COPY_BYTES} bytes made in {:.0} s", begun.elapsed().as_secs_f64());
+    println!("{copies} copies of {COPY_BYTES} bytes created in {:.0} s", started.elapsed().as_secs_f64());
     // The server has no chunk catalogue until its first scan.
     let first = server.start()?;
     server.end(Signal::TERM)?;
@@ -62,7 +62,7 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
                 }
                 let time = server.start()?;
                 let memory: f64 =
-                    usage::each_mib(&server.pids(), Memory::Most).iter().map(|(_, mib)| mib).sum();
+                    usage::each_mib(&server.pids(), Memory::Peak).iter().map(|(_, mib)| mib).sum();
                 server.end(signal)?;
                 let time = time.as_secs_f64();
                 println!("round {round}, after {end}, {caches}: serves after {time:.2} s, {memory:.0} MiB");
@@ -105,17 +105,17 @@ impl Server {
         let mut command = Command::new(&self.binary);
         command.args(["daemon", "chunkserver", "--config"]).arg(self.scratch.join("config.toml"));
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        let begun = Instant::now();
+        let started = Instant::now();
         let child = self.running.insert(command.spawn().context("start the chunkserver")?);
         let log = self.scratch.join("log");
         wait::until(START_LIMIT, "the chunkserver to serve", || {
-            let said = fs::read_to_string(&log)?;
-            if !said.contains(SERVING) && child.try_wait()?.is_some() {
-                bail!("the chunkserver has ended: {}", shell::tail(&said));
+            let output = fs::read_to_string(&log)?;
+            if !output.contains(SERVING) && child.try_wait()?.is_some() {
+                bail!("the chunkserver has ended: {}", shell::tail(&output));
             }
-            Ok(said.contains(SERVING))
+            Ok(output.contains(SERVING))
         })?;
-        Ok(begun.elapsed())
+        Ok(started.elapsed())
     }
 
     fn end(&mut self, signal: Signal) -> Result<()> {
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_has_its_two_files_where_a_chunkserver_looks_for_them() {
+    fn generated_copy_has_data_file_and_sidecar() {
         let disk = tempfile::tempdir().unwrap();
         fs::create_dir(disk.path().join("2c")).unwrap();
         make(disk.path(), 300).unwrap();

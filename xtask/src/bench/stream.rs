@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 
-use super::{Done, Runner};
+use super::{Measurement, Runner};
 use crate::random::Random;
 use crate::wait;
 
@@ -20,7 +20,7 @@ const RANDOM_THREADS: [u64; 2] = [4, 16];
 
 /// 1 GiB written and fsynced, then read cold; where it is erasure coded, another one is read without some servers.
 pub(super) fn sequential(runner: &mut Runner<'_>) -> Result<()> {
-    let path = runner.place("seq")?.join("big");
+    let path = runner.directory("seq")?.join("big");
     let bytes = size(runner);
     runner.touch();
     runner.measure("seq_write_1g_fsync", || write(&path, bytes))?;
@@ -41,7 +41,7 @@ pub(super) fn sequential(runner: &mut Runner<'_>) -> Result<()> {
 
 /// Random 4 KiB reads of a file of 1 GiB, cold, for five seconds.
 pub(super) fn random(runner: &mut Runner<'_>) -> Result<()> {
-    let path = runner.place("rand")?.join("big");
+    let path = runner.directory("rand")?.join("big");
     let bytes = size(runner);
     write(&path, bytes)?;
     let time = if runner.tiny { RANDOM_TIME / 10 } else { RANDOM_TIME };
@@ -59,7 +59,7 @@ fn size(runner: &Runner<'_>) -> u64 {
 }
 
 /// Writes a file of whole MiB, and syncs it.
-pub(super) fn write(path: &Path, bytes: u64) -> Result<Done> {
+pub(super) fn write(path: &Path, bytes: u64) -> Result<Measurement> {
     let block = Random::seeded(11).bytes(CALL_BYTES);
     let start = Instant::now();
     let mut file = File::create(path).with_context(|| format!("create {}", path.display()))?;
@@ -71,11 +71,11 @@ pub(super) fn write(path: &Path, bytes: u64) -> Result<Done> {
         latencies_us.push(call.elapsed().as_secs_f64() * 1e6);
     }
     file.sync_all()?;
-    Ok(Done { operations: latencies_us.len() as u64, bytes, time: start.elapsed(), latencies_us })
+    Ok(Measurement { operations: latencies_us.len() as u64, bytes, time: start.elapsed(), latencies_us })
 }
 
 /// Reads what [`write()`] wrote, and compares it.
-pub(super) fn read(path: &Path, bytes: u64) -> Result<Done> {
+pub(super) fn read(path: &Path, bytes: u64) -> Result<Measurement> {
     let block = Random::seeded(11).bytes(CALL_BYTES);
     let mut buffer = vec![0; CALL_BYTES];
     let start = Instant::now();
@@ -87,13 +87,13 @@ pub(super) fn read(path: &Path, bytes: u64) -> Result<Done> {
         file.read_exact(&mut buffer)?;
         latencies_us.push(call.elapsed().as_secs_f64() * 1e6);
         if buffer != block {
-            bail!("other bytes than were written");
+            bail!("data differs from what was written");
         }
     }
-    Ok(Done { operations: latencies_us.len() as u64, bytes, time: start.elapsed(), latencies_us })
+    Ok(Measurement { operations: latencies_us.len() as u64, bytes, time: start.elapsed(), latencies_us })
 }
 
-fn read_at_random(path: &Path, bytes: u64, threads: u64, time: Duration) -> Result<Done> {
+fn read_at_random(path: &Path, bytes: u64, threads: u64, time: Duration) -> Result<Measurement> {
     let block = Random::seeded(11).bytes(CALL_BYTES);
     let start = Instant::now();
     let lanes: Vec<Result<Vec<f64>>> = std::thread::scope(|scope| {
@@ -112,7 +112,7 @@ fn read_at_random(path: &Path, bytes: u64, threads: u64, time: Duration) -> Resu
         latencies_us.extend(lane?);
     }
     let operations = latencies_us.len() as u64;
-    Ok(Done { operations, bytes: operations * RANDOM_BYTES as u64, time: elapsed, latencies_us })
+    Ok(Measurement { operations, bytes: operations * RANDOM_BYTES as u64, time: elapsed, latencies_us })
 }
 
 fn random_lane(path: &Path, bytes: u64, seed: u64, time: Duration, block: &[u8]) -> Result<Vec<f64>> {
@@ -129,7 +129,7 @@ fn random_lane(path: &Path, bytes: u64, seed: u64, time: Duration, block: &[u8])
         latencies_us.push(call.elapsed().as_secs_f64() * 1e6);
         let at = usize::try_from(offset % CALL_BYTES as u64)?;
         if block.get(at..at + RANDOM_BYTES) != Some(buffer.as_slice()) {
-            bail!("other bytes than were written at {offset}");
+            bail!("data differs from what was written at {offset}");
         }
     }
     Ok(latencies_us)
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_is_read_back_and_checked() {
+    fn reads_verify_written_data() {
         let scratch = tempfile::tempdir().unwrap();
         let path = scratch.path().join("f");
         let bytes = 3 << 20;

@@ -50,7 +50,7 @@ impl Plain {
 
     /// Creates a new directory as a target with the given name.
     pub(crate) fn create(name: &str, directory: PathBuf) -> Result<Plain> {
-        std::fs::create_dir(&directory).with_context(|| format!("make {}", directory.display()))?;
+        std::fs::create_dir(&directory).with_context(|| format!("create {}", directory.display()))?;
         Ok(Plain { name: name.to_owned(), directory })
     }
 }
@@ -65,7 +65,7 @@ impl Target for Plain {
     }
 
     fn durability(&self) -> String {
-        "as the directory's file system has it; not remounted for cold figures".to_owned()
+        "depends on the directory's file system; not remounted for cold figures".to_owned()
     }
 
     fn pids(&self) -> Pids {

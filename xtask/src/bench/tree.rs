@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 
 use super::metadata::{self, Load, Operation};
-use super::{Done, Runner};
+use super::{Measurement, Runner};
 use crate::random::Random;
 use crate::{shell, wait};
 
@@ -46,9 +46,10 @@ struct Source {
 impl Source {
     /// Creates the source on first use.
     fn prepare(scratch: &Path, files: u64) -> Result<Source> {
-        let place = scratch.join("tree");
-        let source = Source { files, archive: place.join("tree.tar"), repository: place.join("repository") };
-        if !place.exists() {
+        let directory = scratch.join("tree");
+        let source =
+            Source { files, archive: directory.join("tree.tar"), repository: directory.join("repository") };
+        if !directory.exists() {
             source.make().context("make a tree of files")?;
         }
         source.warm()?;
@@ -97,13 +98,14 @@ fn generate(top: &Path, files: u64) -> Result<()> {
 }
 
 fn unpacked(runner: &mut Runner<'_>, source: &Source) -> Result<()> {
-    let place = runner.place("unpacked")?;
-    let untar = || timed(program("tar").arg("-xf").arg(&source.archive).arg("-C").arg(&place), source.files);
+    let directory = runner.directory("unpacked")?;
+    let untar =
+        || timed(program("tar").arg("-xf").arg(&source.archive).arg("-C").arg(&directory), source.files);
     runner.measure("untar", untar)?;
     let walks: [(&str, &str, &[&str]); 2] =
         [("find", "find", &[".", "-printf", ""]), ("ls_lr", "ls", &["-lR"])];
     for (figure, name, arguments) in walks {
-        let walk = || timed(program(name).args(arguments).current_dir(&place), source.files);
+        let walk = || timed(program(name).args(arguments).current_dir(&directory), source.files);
         walk()?;
         runner.measure(figure, walk)?;
     }
@@ -111,16 +113,16 @@ fn unpacked(runner: &mut Runner<'_>, source: &Source) -> Result<()> {
 }
 
 fn cloned(runner: &mut Runner<'_>, source: &Source) -> Result<()> {
-    let place = runner.place("cloned")?;
-    let clone = place.join("clone");
+    let directory = runner.directory("cloned")?;
+    let clone = directory.join("clone");
     runner.measure("git_clone", || {
-        let mut command = git(&place);
+        let mut command = git(&directory);
         timed(
             command.args(["clone", "--quiet", "--no-hardlinks"]).args([&source.repository, &clone]),
             source.files,
         )
     })?;
-    wait::let_run(GIT_TRUSTS_AFTER)?;
+    wait::sleep(GIT_TRUSTS_AFTER)?;
     status(&clone)?;
     runner.cold()?;
     runner.measure("git_status_cold", || {
@@ -142,22 +144,22 @@ fn status(clone: &Path) -> Result<()> {
 
 /// Names and attributes in one large directory.
 fn one_directory(runner: &mut Runner<'_>) -> Result<()> {
-    let place = runner.place("wide")?;
-    let mut load = Load::new(&place, 1, runner.scaled(FILES))?;
+    let directory = runner.directory("wide")?;
+    let mut load = Load::new(&directory, 1, runner.scaled(FILES))?;
     let files = load.run(Operation::Create)?.operations;
-    let place = place.join("t0");
+    let directory = directory.join("t0");
     runner.cold()?;
-    runner.measure("readdir_cold", || read_names(&place, files, 1))?;
-    runner.measure("readdir_warm", || read_names(&place, files, WARM_READINGS))?;
+    runner.measure("readdir_cold", || read_names(&directory, files, 1))?;
+    runner.measure("readdir_warm", || read_names(&directory, files, WARM_READINGS))?;
     runner.cold()?;
-    runner.measure("ls_l_cold", || timed(program("ls").arg("-l").arg(&place), files))
+    runner.measure("ls_l_cold", || timed(program("ls").arg("-l").arg(&directory), files))
 }
 
-fn read_names(place: &Path, files: u64, readings: u32) -> Result<Done> {
+fn read_names(directory: &Path, files: u64, readings: u32) -> Result<Measurement> {
     let start = Instant::now();
     for _ in 0..readings {
         let mut found = 0;
-        for entry in fs::read_dir(place)? {
+        for entry in fs::read_dir(directory)? {
             entry?;
             found += 1;
         }
@@ -175,9 +177,9 @@ pub(super) fn program(name: &str) -> Command {
     command
 }
 
-pub(super) fn git(place: &Path) -> Command {
+pub(super) fn git(directory: &Path) -> Command {
     let mut command = program("git");
-    command.env("GIT_CONFIG_NOSYSTEM", "1").arg("-C").arg(place);
+    command.env("GIT_CONFIG_NOSYSTEM", "1").arg("-C").arg(directory);
     command
 }
 
@@ -192,14 +194,14 @@ pub(super) fn run(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-fn timed(command: &mut Command, files: u64) -> Result<Done> {
+fn timed(command: &mut Command, files: u64) -> Result<Measurement> {
     let start = Instant::now();
     run(command.stdout(Stdio::null()))?;
     Ok(done(files, start))
 }
 
-pub(super) fn done(files: u64, start: Instant) -> Done {
-    Done { operations: files, bytes: 0, time: start.elapsed(), latencies_us: Vec::new() }
+pub(super) fn done(files: u64, start: Instant) -> Measurement {
+    Measurement { operations: files, bytes: 0, time: start.elapsed(), latencies_us: Vec::new() }
 }
 
 #[cfg(test)]
@@ -209,10 +211,10 @@ mod tests {
     use crate::bench::target::Plain;
 
     #[test]
-    fn a_tiny_run_on_a_plain_directory_records_every_figure() {
-        let (scratch, place) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    fn tiny_run_records_every_figure() {
+        let (scratch, directory) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let mut report = Report::new(Vec::new());
-        let mut target = Plain::new(place.path()).unwrap();
+        let mut target = Plain::new(directory.path()).unwrap();
         let mut runner =
             Runner { target: &mut target, report: &mut report, scratch: scratch.path(), tiny: true };
         trees(&mut runner).unwrap();

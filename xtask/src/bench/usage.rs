@@ -10,12 +10,12 @@ use super::target::Pids;
 /// `USER_HZ`: Linux shows times to programs in hundredths of a second on every machine.
 const TICKS_PER_SECOND: f64 = 100.0;
 /// Fraction of a phase's wall time that unrelated processes may use before it counts as noisy.
-const NOISE_PART_MAX: f64 = 0.1;
+const NOISE_FRACTION_MAX: f64 = 0.1;
 const NOISE_SECONDS_MIN: f64 = 0.05;
 
-/// What a phase cost, in CPU seconds.
+/// The CPU seconds of a phase.
 #[derive(Debug, Clone, Default, Serialize)]
-pub(crate) struct Used {
+pub(crate) struct CpuUsage {
     pub(crate) server_s: f64,
     pub(crate) client_s: f64,
     /// CPU seconds of processes other than xtask and the target.
@@ -40,7 +40,7 @@ impl Snapshot {
     }
 
     /// Returns the usage since this snapshot. A new process counts from its start.
-    pub(crate) fn until_now(&self, pids: &Pids, wall: Duration) -> Used {
+    pub(crate) fn until_now(&self, pids: &Pids, wall: Duration) -> CpuUsage {
         let now = every_process();
         let since = |pid: u32| {
             let before = self.times.get(&pid).copied().unwrap_or(0.0);
@@ -51,8 +51,8 @@ impl Snapshot {
         let known = |pid: u32| pid == own || pids.servers.contains(&pid) || pids.clients.contains(&pid);
         let foreign_s =
             now.keys().filter(|pid| !known(**pid)).map(|pid| since(*pid)).fold(0.0, |sum, part| sum + part);
-        let noisy = foreign_s > NOISE_PART_MAX * wall.as_secs_f64() + NOISE_SECONDS_MIN;
-        Used { server_s: sum(&pids.servers), client_s: sum(&pids.clients), foreign_s, noisy }
+        let noisy = foreign_s > NOISE_FRACTION_MAX * wall.as_secs_f64() + NOISE_SECONDS_MIN;
+        CpuUsage { server_s: sum(&pids.servers), client_s: sum(&pids.clients), foreign_s, noisy }
     }
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn rss_mib(pids: &[u32]) -> f64 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Memory {
     /// Peak resident size.
-    Most,
+    Peak,
     /// Current resident size.
     Now,
 }
@@ -101,7 +101,7 @@ pub(crate) enum Memory {
 /// Returns each process's memory in MiB, by daemon name for MooseNG and by program name otherwise.
 pub(crate) fn each_mib(pids: &[u32], memory: Memory) -> Vec<(String, f64)> {
     let field = match memory {
-        Memory::Most => "VmHWM:",
+        Memory::Peak => "VmHWM:",
         Memory::Now => "VmRSS:",
     };
     let one = |pid: &u32| {
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_behind_a_name_with_parentheses() {
+    fn stat_parser_skips_parentheses_in_name() {
         let stat = "12 (a) b (c) S 1 12 12 0 -1 4194560 1 2 3 4 150 50 9 9 20 0";
         assert_eq!(cpu_seconds(stat), Some(2.0));
         assert_eq!(cpu_seconds("12 (kworker) S 2 12 12 0 -1 4194560 1 2 3 4 150 50 9 9 20 0"), None);
@@ -140,7 +140,7 @@ mod tests {
     fn memory_is_read() {
         assert_eq!(rss_kib("Name:\tx\nVmRSS:\t  2048 kB\nThreads:\t1\n"), 2048.0);
         assert!(rss_mib(&[std::process::id()]) > 0.5);
-        let peaks = each_mib(&[std::process::id()], Memory::Most);
+        let peaks = each_mib(&[std::process::id()], Memory::Peak);
         assert!(peaks[0].1 >= rss_mib(&[std::process::id()]) / 2.0 && !peaks[0].0.is_empty(), "{peaks:?}");
     }
 }

@@ -10,14 +10,13 @@ use super::BenchArgs;
 use super::target::Pids;
 use super::usage::Snapshot;
 use crate::cluster::{Cluster, Options};
-use crate::{shell, verify, wait};
+use crate::{cargo, shell, wait};
 
 const CALLERS: [u32; 3] = [1, 16, 64];
 const LAYOUTS: [&str; 2] = ["own", "shared"];
 const SECONDS: u32 = 4;
 const OPERATIONS_MAX: u32 = 60_000;
 pub(super) const RUN_LIMIT: Duration = Duration::from_secs(60);
-const BUILD_LIMIT: Duration = Duration::from_secs(20 * 60);
 const SYNCS: &str = "syscalls:sys_enter_fdatasync,syscalls:sys_enter_fsync";
 
 /// One run's figures.
@@ -47,7 +46,7 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
         for ((callers, layout), samples) in loads.zip(&mut samples) {
             wait::check_interrupt()?;
             let sample = load(&cluster, &caller, args.port_base, (callers, layout), counts)
-                .with_context(|| cluster.last_words())?;
+                .with_context(|| cluster.log_tails())?;
             samples.push(sample);
         }
     }
@@ -64,11 +63,9 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
 
 /// Builds an example of the client and returns its path.
 pub(super) fn build_example(root: &Path, name: &str) -> Result<PathBuf> {
-    let words = ["build", "--release", "--package", "mooseng-client", "--example", name];
-    shell::visible(&mut verify::command(root, &words), BUILD_LIMIT)?;
-    let target =
-        std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), |path| root.join(path));
-    Ok(target.join("release/examples").join(name))
+    let args = ["build", "--release", "--package", "mooseng-client", "--example", name];
+    cargo::run(root, &args)?;
+    Ok(cargo::target_directory(root).join("release/examples").join(name))
 }
 
 /// How syncs are counted.
@@ -192,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_read_from_what_programs_say() {
+    fn figures_are_parsed_from_output() {
         let line = "operations=1200 seconds=4.001 p50_us=700 p99_us=3000\n";
         assert_eq!(value(line, "operations=").unwrap(), 1200.0);
         assert!(value(line, "p42_us=").is_err());
@@ -203,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn the_middle_of_the_runs_is_told() {
+    fn summary_shows_median() {
         let sample = |per_second| Sample { per_second, ..Sample::default() };
         assert!(summary(&[sample(9.0), sample(1.0), sample(5.0)]).trim_start().starts_with('5'));
     }

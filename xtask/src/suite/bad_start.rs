@@ -24,8 +24,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
 
     refused("mount point in use", &mut cluster.daemon("mount", &data.join("mount/config.toml")))?;
     cluster.kill("chunkserver-1")?;
-    let stranger = swap_contents(&data.join("chunkserver-1"), &other.data().join("chunkserver-1"))?;
-    refused("data of another cluster (chunkserver)", &mut cluster.daemon("chunkserver", &stranger))?;
+    let foreign = swap_contents(&data.join("chunkserver-1"), &other.data().join("chunkserver-1"))?;
+    refused("data of another cluster (chunkserver)", &mut cluster.daemon("chunkserver", &foreign))?;
     cluster.stop()?;
 
     for (kind, name) in [("master", "master-1"), ("chunkserver", "chunkserver-2"), ("mount", "mount")] {
@@ -33,8 +33,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         let text = fs::read_to_string(&config).with_context(|| format!("read {}", config.display()))?;
         let wrong = data.join(name).join("wrong.toml");
         fs::write(&wrong, format!("no_such_key = 1\n{text}"))?;
-        let said = refused(&format!("wrong key ({kind})"), &mut cluster.daemon(kind, &wrong))?;
-        ensure!(said.contains("no_such_key"), "the line does not name the wrong key: {said}");
+        let output = refused(&format!("wrong key ({kind})"), &mut cluster.daemon(kind, &wrong))?;
+        ensure!(output.contains("no_such_key"), "the error does not name the unknown key: {output}");
     }
     busy_port(&cluster, &data)?;
     refused("unreachable masters (mount)", &mut cluster.daemon("mount", &data.join("mount/config.toml")))?;
@@ -88,7 +88,9 @@ fn refused(what: &str, command: &mut Command) -> Result<String> {
             println!("bad_start: {what}: {} ({line})", done.status);
             Ok((*line).to_owned())
         }
-        _ => bail!("{what}: {}, and not one line of error but:\n{}", done.status, shell::tail(&done.stderr)),
+        _ => {
+            bail!("{what}: {}, and expected one error line, got:\n{}", done.status, shell::tail(&done.stderr))
+        }
     }
 }
 
@@ -112,11 +114,11 @@ mod tests {
     }
 
     #[test]
-    fn one_line_and_an_exit_code_is_what_passes() {
-        let said =
+    fn refusal_needs_one_line_and_exit_code() {
+        let output =
             refused("good", &mut sh("echo 2026-01-01 INFO start >&2; echo 'error: port taken' >&2; exit 1"))
                 .unwrap();
-        assert_eq!(said, "error: port taken");
+        assert_eq!(output, "error: port taken");
         for script in
             ["echo 'error: x' >&2", "exit 1", "echo a >&2; echo b >&2; exit 1", "echo x >&2; kill -9 $$"]
         {
@@ -125,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_found_in_any_configuration() {
+    fn loopback_addresses_are_extracted() {
         let text = "listen = \"127.0.0.1:9421\"\npeers = [\"127.0.0.2:1\", \"10.0.0.1:2\"] # 1.2.3\n";
         assert_eq!(loopback_addresses(text), ["127.0.0.1:9421", "127.0.0.2:1"]);
     }

@@ -10,9 +10,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
 
-use super::{Context, Outcome, tree};
+use super::{Context, Outcome};
 use crate::chunks::Chunks;
 use crate::cluster::Cluster;
+use crate::tree;
 use crate::{shell, wait};
 
 const LIMIT: Duration = Duration::from_secs(90);
@@ -35,7 +36,8 @@ struct Server {
 /// The output of `mooseng file info --json`.
 #[derive(Debug, Deserialize)]
 struct File {
-    well: bool,
+    #[serde(rename = "well")]
+    healthy: bool,
     chunks: Vec<Chunk>,
 }
 
@@ -66,7 +68,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         let config = format!("labels = [\"{label}\"]\nrack = \"{rack}\"\n{}", fs::read_to_string(&path)?);
         fs::write(path, config)?;
         cluster.replace(&server, |_| Ok(()))?;
-        wait::until(LIMIT, &format!("{server} to stand in its rack"), || stands_in(&cluster, &server, rack))?;
+        wait::until(LIMIT, &format!("{server} to report its rack"), || is_in_rack(&cluster, &server, rack))?;
         wait_healed(&cluster).with_context(|| format!("after {server} got its label"))?;
     }
     println!("classes: all chunkservers have labels and racks now, and no chunk was missing meanwhile");
@@ -80,8 +82,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     shell::stdout(&mut cluster.mooseng(&["file", "class", "--set", "mixed", "-r", &dir]))?;
     wait_on(&cluster, &path, ["chunkserver-3", "chunkserver-4"], "its content to be archived")?;
     fs::write(&file, vec![8; 3_000_000])?;
-    wait_on(&cluster, &path, ["chunkserver-1", "chunkserver-2"], "what was changed to come back")?;
-    println!("classes: content went to the servers of its archive, and came back when it was changed");
+    wait_on(&cluster, &path, ["chunkserver-1", "chunkserver-2"], "modified content to leave the archive")?;
+    println!("classes: idle content was archived, and moved back when modified");
 
     fs::remove_file(&file)?;
     cluster.remount()?;
@@ -89,17 +91,17 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-fn stands_in(cluster: &Cluster, server: &str, rack: &str) -> Result<bool> {
-    let told = shell::stdout(&mut cluster.mooseng(&["server", "list", "--json"]))?;
-    let told: Servers = serde_json::from_str(&told).with_context(|| told.clone())?;
-    Ok(told.servers.iter().any(|it| it.name == server && it.rack == rack))
+fn is_in_rack(cluster: &Cluster, server: &str, rack: &str) -> Result<bool> {
+    let output = shell::stdout(&mut cluster.mooseng(&["server", "list", "--json"]))?;
+    let output: Servers = serde_json::from_str(&output).with_context(|| output.clone())?;
+    Ok(output.servers.iter().any(|it| it.name == server && it.rack == rack))
 }
 
 /// Waits until every chunk is healthy; none may be missing meanwhile. Servers may not have reported a just-written
 /// chunk yet.
 fn wait_healed(cluster: &Cluster) -> Result<()> {
-    wait::until(LIMIT, "all chunks to be well", || {
-        let now = Chunks::ask(cluster)?;
+    wait::until(LIMIT, "all chunks to be healthy", || {
+        let now = Chunks::query(cluster)?;
         ensure!(now.count("missing") == 0 || !now.is_settled(), "chunks are missing: {now:?}");
         Ok(now.is_healed())
     })
@@ -113,7 +115,7 @@ fn wait_on(cluster: &Cluster, file: &str, servers: [&str; 2], what: &str) -> Res
         let file: File = serde_json::from_str(&last).with_context(|| last.clone())?;
         let on = |chunk: &Chunk| chunk.copies.iter().map(|copy| copy.name.clone()).collect::<BTreeSet<_>>();
         let wanted: BTreeSet<_> = servers.map(str::to_owned).into();
-        Ok(file.well && !file.chunks.is_empty() && file.chunks.iter().all(|chunk| on(chunk) == wanted))
+        Ok(file.healthy && !file.chunks.is_empty() && file.chunks.iter().all(|chunk| on(chunk) == wanted))
     });
     waited.with_context(|| format!("{}: {last}", Path::new(file).display()))
 }

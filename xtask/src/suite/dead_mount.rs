@@ -13,8 +13,8 @@ use crate::cluster::Cluster;
 use crate::extra_mount::ExtraMount;
 use crate::{mounts, shell, wait};
 
-const ASK_LIMIT: Duration = Duration::from_secs(30);
-const TAKEN_AWAY: &str = "a mount whose process is gone was taken away";
+const QUERY_LIMIT: Duration = Duration::from_secs(30);
+const DETACHED: &str = "detached a dead mount";
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     let mut cluster = context.cluster()?;
@@ -28,7 +28,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     // `up` must kill the mount, and a clean stop must leave nothing mounted.
     shell::signal(cluster.pid("mount")?, Signal::STOP);
     cluster.stop().context("with a stuck mount")?;
-    ensure!(cluster.said()?.contains(TAKEN_AWAY), "after a stuck mount `up` said: {}", cluster.said()?);
+    ensure!(cluster.output()?.contains(DETACHED), "after a stuck mount `up` printed: {}", cluster.output()?);
 
     cluster.launch()?;
     cluster.kill("mount")?;
@@ -38,23 +38,23 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     // The kernel now holds the attributes of the dead mount's root, and `up` must not be misled by them.
     fs::metadata(cluster.mount_point())?;
     cluster.crash();
-    ensure!(mounts::is_mounted(cluster.mount_point()), "a crash was to leave a dead mount behind");
+    ensure!(mounts::is_mounted(cluster.mount_point()), "the crash left no dead mount");
     cluster.launch().context("on a dead mount")?;
     ensure!(
-        cluster.said()?.contains(TAKEN_AWAY),
-        "at its start on a dead mount `up` said: {}",
-        cluster.said()?
+        cluster.output()?.contains(DETACHED),
+        "at its start on a dead mount `up` printed: {}",
+        cluster.output()?
     );
-    ensure!(fs::read(cluster.mount_point().join("file"))? == b"content", "another content");
+    ensure!(fs::read(cluster.mount_point().join("file"))? == b"content", "the content differs");
 
-    dies_when_asked(&mut cluster)?;
+    dies_during_probe(&mut cluster)?;
     second_up(&cluster)?;
     cluster.stop()?;
     Ok(Outcome::Passed)
 }
 
 /// Checks that `up` treats a mount as dead if it dies while not answering the liveness probe.
-fn dies_when_asked(cluster: &mut Cluster) -> Result<()> {
+fn dies_during_probe(cluster: &mut Cluster) -> Result<()> {
     let mount = cluster.pid("mount")?;
     cluster.crash_but(&["mount"]);
     // Stop it only after the crash, since the kernel ends an orphaned process group that has a stopped member.
@@ -63,23 +63,23 @@ fn dies_when_asked(cluster: &mut Cluster) -> Result<()> {
     fs::remove_file(cluster.data().join("run/mount.pid"))?;
     let pid_file = cluster.up_pid_file();
     fs::remove_file(&pid_file)?;
-    let asks = || {
+    let is_probing = || {
         let Ok(pid) = fs::read_to_string(&pid_file) else { return Ok(false) };
         let call = fs::read_to_string(format!("/proc/{pid}/syscall")).unwrap_or_default();
         Ok(call.split(' ').next() == Some(&libc::SYS_statfs.to_string()))
     };
     std::thread::scope(|scope| {
         let killer = scope.spawn(|| {
-            let asked = wait::until(ASK_LIMIT, "`up` to ask whether the mount lives", asks);
+            let probed = wait::until(QUERY_LIMIT, "`up` to probe the mount", is_probing);
             shell::signal(mount, Signal::KILL);
-            asked
+            probed
         });
         let launched = cluster.launch();
-        let asked = killer.join().map_err(|_| anyhow!("the killer panicked"))?;
-        launched.and(asked)
+        let probed = killer.join().map_err(|_| anyhow!("the killer panicked"))?;
+        launched.and(probed)
     })?;
-    ensure!(cluster.said()?.contains(TAKEN_AWAY), "over a dying mount `up` said: {}", cluster.said()?);
-    ensure!(fs::read(cluster.mount_point().join("file"))? == b"content", "another content");
+    ensure!(cluster.output()?.contains(DETACHED), "over a dying mount `up` printed: {}", cluster.output()?);
+    ensure!(fs::read(cluster.mount_point().join("file"))? == b"content", "the content differs");
     Ok(())
 }
 
@@ -88,8 +88,8 @@ fn second_up(cluster: &Cluster) -> Result<()> {
     let data = cluster.data().with_file_name("second");
     let words = ["up", "--masters", "1", "--chunkservers", "1", "--mount"];
     let output = cluster.mooseng_elsewhere(&data, &words).arg(cluster.mount_point()).output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(!output.status.success() && said.contains("is in use"), "a second `up` said: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(!output.status.success() && stderr.contains("is in use"), "a second `up` printed: {stderr}");
     Ok(())
 }
 
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_options_of_a_mount_are_found() {
+    fn mount_options_are_parsed() {
         let table = "proc /proc proc rw 0 0\nmooseng /a/mnt fuse.mooseng ro,noexec,user_id=0 0 0\n";
         assert_eq!(flags(table, "/a/mnt"), ["ro", "noexec", "user_id=0"]);
         assert_eq!(flags(table, "/b"), [""]);

@@ -2,32 +2,33 @@
 //! and every acknowledged operation must take effect exactly once.
 //!
 //! The three masters run in separate network namespaces, so that one can be partitioned like a real machine, without a
-//! connection reset.
+//! connection reset. The default run injects each fault into the leader and kills a follower; `--full` and `--rounds`
+//! add the other faults of a follower.
 
+mod deployment;
 mod fault;
 mod load;
 mod net;
-mod spread;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 
+use self::deployment::Deployment;
 use self::fault::{Fault, KINDS, Victim};
-use self::load::{Load, Promises};
+use self::load::{Acknowledged, Load};
 use self::net::Net;
 pub(crate) use self::net::sweep_leftovers;
-use self::spread::Spread;
-use super::shared::Shared;
+use super::shared::{KernelLeases, Shared};
 use super::{Context, Outcome};
-use crate::extra_mount::EXACT;
+use crate::extra_mount::NO_KERNEL_LEASES;
 use crate::{shell, status, wait};
 
 const WORKERS: usize = 8;
 const MOUNTS: usize = 4;
 /// Uncached mounts that use the same files concurrently; each must see what the other has seen.
-const EXACT_MOUNTS: usize = 2;
+const UNCACHED_MOUNTS: usize = 2;
 const MASTERS: u8 = 3;
 /// Load before the fault, and after its end.
 const BEFORE: Duration = Duration::from_millis(700);
@@ -47,7 +48,7 @@ pub(super) fn limit(context: &Context) -> Duration {
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     if !rustix::process::geteuid().is_root() {
-        return Ok(Outcome::Skipped("network namespaces are made, which only root may".to_owned()));
+        return Ok(Outcome::Skipped("creating network namespaces needs root".to_owned()));
     }
     let options = context.options();
     let net = match Net::make(MASTERS, &options.data, &options.mount) {
@@ -55,26 +56,30 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         Err(error) => return Ok(Outcome::Skipped(format!("no network namespaces here: {error:#}"))),
     };
     let seed = context.seed();
-    let mut spread = Spread::start(options, net, seed)?;
-    let mounts = (0..MOUNTS).map(|number| spread.mount(&format!("mount-{number}"), ""));
+    let mut deployment = Deployment::start(options, net, seed)?;
+    let mounts = (0..MOUNTS).map(|number| deployment.mount(&format!("mount-{number}"), ""));
     let mounts: Vec<PathBuf> = mounts.collect::<Result<_>>()?;
-    let exact = (0..EXACT_MOUNTS).map(|number| spread.mount(&format!("mount-exact-{number}"), EXACT));
+    let exact = (0..UNCACHED_MOUNTS)
+        .map(|number| deployment.mount(&format!("mount-exact-{number}"), NO_KERNEL_LEASES));
     let exact: Vec<PathBuf> = exact.collect::<Result<_>>()?;
-    let places = Places { mounts, exact, seed };
+    let directories = Places { mounts, exact, seed };
     let mut shared = 0;
     let rounds = context.rounds.unwrap_or(1);
-    let can_transfer = status::can_transfer(spread.mooseng());
+    let can_transfer = status::can_transfer(deployment.mooseng());
     if !can_transfer {
-        println!("failover: this build has no `mooseng cluster transfer-leader`: no round of it");
+        println!("failover: this build has no `mooseng cluster transfer-leader`; skipping that fault");
     }
-    let kinds: Vec<(Fault, Victim)> =
-        KINDS.into_iter().filter(|(fault, _)| can_transfer || *fault != Fault::Transfer).collect();
+    let mut kinds = KINDS.to_vec();
+    kinds.retain(|(fault, _)| can_transfer || *fault != Fault::Transfer);
+    if !context.full && context.rounds.is_none() {
+        kinds.retain(|(fault, victim)| *victim == Victim::Leader || *fault == Fault::Kill);
+    }
     let mut stalls: Vec<Vec<Duration>> = vec![Vec::new(); kinds.len()];
     for number in 1..=rounds {
         for ((fault, victim), stalls) in kinds.iter().copied().zip(&mut stalls) {
             let round = Round { number, fault, victim };
             let (stall, operations) = round
-                .run(&mut spread, &places)
+                .run(&mut deployment, &directories)
                 .with_context(|| format!("round {number}, {fault:?} of a {victim:?}, seed {seed}"))?;
             stalls.push(stall);
             shared += operations;
@@ -92,7 +97,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
             stalls.len()
         );
     }
-    println!("failover: {shared} operations of two mounts on the same files fit one order");
+    println!("failover: {shared} operations of three mounts on shared files are linearizable");
     Ok(Outcome::Passed)
 }
 
@@ -112,71 +117,80 @@ struct Round {
 
 impl Round {
     /// Returns the longest stall and the number of operations on shared objects.
-    fn run(&self, spread: &mut Spread, on: &Places) -> Result<(Duration, u64)> {
-        let status = spread.wait_in_sync(SYNC_LIMIT)?;
+    fn run(&self, deployment: &mut Deployment, on: &Places) -> Result<(Duration, u64)> {
+        let status = deployment.wait_in_sync(SYNC_LIMIT)?;
         let victim = self.victim.choose(&status, self.number as usize)?;
-        let places = self.places(&on.mounts);
-        let load = Load::start(&places)?;
+        let directories = self.directories(&on.mounts);
+        let load = Load::start(&directories)?;
         let mut shared = Shared::new(on.seed);
-        on.exact.iter().try_for_each(|mount| shared.join(mount, &self.place(WORKERS)))?;
-        let begun = Instant::now();
-        wait::let_run(BEFORE)?;
-        ensure!(load.done() > 0, "nothing was done before the fault\n{}", spread.last_words());
-        self.fault.begin(spread, &victim)?;
-        wait::let_run(self.fault.lasts())?;
-        let said = self.fault.end(spread, &victim)?;
-        wait::let_run(AFTER)?;
+        on.exact
+            .iter()
+            .try_for_each(|mount| shared.join(mount, &self.directory(WORKERS), KernelLeases::Off))?;
+        shared.join(&on.mounts[0], &self.directory(WORKERS), KernelLeases::On)?;
+        let started = Instant::now();
+        wait::sleep(BEFORE)?;
+        wait::until(SYNC_LIMIT, "the first operation", || Ok(load.done() > 0))
+            .with_context(|| deployment.log_tails())?;
+        let fault_start = shared.now();
+        self.fault.begin(deployment, &victim)?;
+        wait::sleep(self.fault.lasts())?;
+        let output = self.fault.end(deployment, &victim)?;
+        if self.victim == Victim::Leader {
+            shared.record_leader_change(fault_start);
+        }
+        wait::sleep(AFTER)?;
         // The master may have hit the full disk just before space was freed.
-        self.fault.start_again(spread, &victim)?;
-        let promises = load.stop().map_err(|error| error.context(spread.last_words()))?;
-        let shared = shared.stop().map_err(|error| error.context(spread.last_words()))?;
-        let loaded = begun.elapsed();
-        spread.wait_in_sync(SYNC_LIMIT).map_err(|error| error.context(spread.last_words()))?;
-        spread.check_alive()?;
-        self.audit(spread, &promises)?;
-        let (stall, what) = promises.iter().map(|promises| promises.stall.clone()).max().unwrap_or_default();
-        let operations: u64 = promises.iter().map(|promises| promises.operations).sum();
+        self.fault.start_again(deployment, &victim)?;
+        let acknowledged = load.stop().map_err(|error| error.context(deployment.log_tails()))?;
+        let shared = shared.stop().map_err(|error| error.context(deployment.log_tails()))?;
+        let loaded = started.elapsed();
+        deployment.wait_in_sync(SYNC_LIMIT).map_err(|error| error.context(deployment.log_tails()))?;
+        deployment.check_alive()?;
+        self.audit(deployment, &acknowledged)?;
+        let (stall, what) =
+            acknowledged.iter().map(|acknowledged| acknowledged.stall.clone()).max().unwrap_or_default();
+        let operations: u64 = acknowledged.iter().map(|acknowledged| acknowledged.operations).sum();
         println!(
-            "failover: round {}: {:?} of the {:?} {victim}{said}: {operations} operations in {} ms, none lost; longest stall {} ms ({what}); {} s",
+            "failover: round {}: {:?} of the {:?} {victim}{output}: {operations} operations in {} ms, none lost; longest stall {} ms ({what}); {} s",
             self.number,
             self.fault,
             self.victim,
             loaded.as_millis(),
             stall.as_millis(),
-            begun.elapsed().as_secs(),
+            started.elapsed().as_secs(),
         );
         ensure!(
             stall < self.fault.lasts().min(STALL_MAX),
-            "a client stood still for {} ms\n{}",
+            "a client stalled for {} ms\n{}",
             stall.as_millis(),
-            spread.last_words()
+            deployment.log_tails()
         );
         Ok((stall, shared))
     }
 
     /// A directory for each worker, on the mounts in turn.
-    fn places(&self, mounts: &[PathBuf]) -> Vec<PathBuf> {
-        let place = |worker: usize| Some(mounts.get(worker % mounts.len())?.join(self.place(worker)));
-        (0..WORKERS).filter_map(place).collect()
+    fn directories(&self, mounts: &[PathBuf]) -> Vec<PathBuf> {
+        let directory = |worker: usize| Some(mounts.get(worker % mounts.len())?.join(self.directory(worker)));
+        (0..WORKERS).filter_map(directory).collect()
     }
 
-    fn place(&self, worker: usize) -> String {
+    fn directory(&self, worker: usize) -> String {
         format!("round-{}-{:?}-{:?}/worker-{worker}", self.number, self.fault, self.victim)
     }
 
     /// Verifies everything through a fresh mount.
-    fn audit(&self, spread: &mut Spread, promises: &[Promises]) -> Result<()> {
-        let point = spread.mount(AUDIT, "")?;
-        let mut wrong = Vec::new();
-        for (worker, promises) in promises.iter().enumerate() {
-            wrong.extend(promises.audit(&point.join(self.place(worker)))?);
+    fn audit(&self, deployment: &mut Deployment, acknowledged: &[Acknowledged]) -> Result<()> {
+        let point = deployment.mount(AUDIT, "")?;
+        let mut violations = Vec::new();
+        for (worker, acknowledged) in acknowledged.iter().enumerate() {
+            violations.extend(acknowledged.audit(&point.join(self.directory(worker)))?);
         }
-        spread.unmount(AUDIT)?;
-        if !wrong.is_empty() {
-            let shown = wrong.get(..SHOWN_MAX.min(wrong.len())).unwrap_or_default().join("\n");
-            bail!("{} wrong:\n{shown}\n{}", wrong.len(), spread.last_words());
+        deployment.unmount(AUDIT)?;
+        if !violations.is_empty() {
+            let shown = violations.get(..SHOWN_MAX.min(violations.len())).unwrap_or_default().join("\n");
+            bail!("{} wrong:\n{shown}\n{}", violations.len(), deployment.log_tails());
         }
-        let mut fsck = spread.mooseng();
+        let mut fsck = deployment.mooseng();
         fsck.arg("fsck");
         shell::stdout_within(&mut fsck, FSCK_LIMIT).map(drop)
     }

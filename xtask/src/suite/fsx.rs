@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use rustix::process::Signal;
 
-use super::{Context, Outcome, parts, tools};
+use super::{Context, Outcome, erasure_coding, tools};
 use crate::cluster::{Cluster, Options};
 use crate::extra_mount::{EXCLUSIVE, ExtraMount};
 use crate::{shell, wait};
@@ -20,10 +20,7 @@ const SEED_EXCLUSIVE: u32 = 5;
 /// Four operations in nine wait for disks (those of three masters for a truncation, of two copies for an `msync`): about 1 ms
 /// for each operation on a quiet machine, and several where disks are slow.
 const OPERATIONS: u32 = 10_000;
-const SEED_IN_PARTS: u32 = 4;
-/// fsx is paused until its file has been encoded this many times. A chunk that a write decoded is re-encoded half a
-/// minute later.
-const CUTS: u32 = 2;
+const SEED_ENCODED: u32 = 4;
 /// A chunk with little data before a hole stays in full copies, which wastes the pause.
 const PAUSES_MAX: u32 = 6;
 const PAUSE_MAX: Duration = Duration::from_secs(50);
@@ -33,8 +30,8 @@ const AT_WORK: Duration = Duration::from_secs(2);
 const SEED_LIMIT: Duration = Duration::from_secs(480);
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
-    let program = tools::installed(context, "fsx", "0.3.2")?;
-    let operations = if context.quick { OPERATIONS / 5 } else { OPERATIONS };
+    let program = tools::FSX.install(&context.root)?;
+    let operations = context.scale(OPERATIONS / 5, OPERATIONS);
     let cluster = Cluster::start(&Options { chunkservers: 6, ..context.options() })?;
     let exclusive = ExtraMount::start(&cluster, "mount-exclusive", EXCLUSIVE)?;
     let fsx = |seed: u32, operations: u32, file: &Path| {
@@ -44,13 +41,19 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         fsx
     };
     thread::scope(|scope| {
-        // This run is paused most of the time.
-        let paused = scope.spawn(|| in_parts(&cluster, |file| fsx(SEED_IN_PARTS, operations, file)));
+        // This run is paused until its file has been encoded, and must have operations left then. A chunk that a write
+        // decoded is re-encoded only half a minute later.
+        let (encodings, count) = context.scale((1, OPERATIONS / 2), (2, OPERATIONS));
+        let (cluster, fsx) = (&cluster, &fsx);
+        let paused =
+            scope.spawn(move || run_encoded(cluster, encodings, |file| fsx(SEED_ENCODED, count, file)));
         let usual = SEEDS.map(|seed| (seed, cluster.mount_point()));
-        for (seed, point) in usual.into_iter().chain([(SEED_EXCLUSIVE, exclusive.point())]) {
+        for (seed, point) in
+            usual.into_iter().take(context.scale(1, SEEDS.len())).chain([(SEED_EXCLUSIVE, exclusive.point())])
+        {
             let file = point.join(format!("fsx-{seed}"));
             let done = shell::finish(&mut fsx(seed, operations, &file), SEED_LIMIT)
-                .with_context(|| cluster.last_words())?;
+                .with_context(|| cluster.log_tails())?;
             if !done.status.success() {
                 bail!(
                     "fsx with seed {seed}: {}\n{}{}",
@@ -62,44 +65,44 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
             println!("fsx: seed {seed}, {operations} operations, clean");
             fs::remove_file(&file)?;
         }
-        paused.join().map_err(|_| anyhow!("the thread of fsx in parts has panicked"))?
+        paused.join().map_err(|_| anyhow!("the thread of the erasure-coded fsx run panicked"))?
     })?;
     Ok(Outcome::Passed)
 }
 
 /// Pauses fsx a few times until its file is erasure-coded. Its next operations then read the shards or have the chunk
 /// decoded.
-fn in_parts(cluster: &Cluster, fsx: impl Fn(&Path) -> Command) -> Result<()> {
+fn run_encoded(cluster: &Cluster, encodings: u32, fsx: impl Fn(&Path) -> Command) -> Result<()> {
     let dir = cluster.mount_point().join("coded");
     fs::create_dir(&dir)?;
-    parts::keep_in_parts(cluster, &dir)?;
-    let (file, said) = (dir.join("fsx"), cluster.data().with_extension("fsx.log"));
-    let log = File::create(&said)?;
+    erasure_coding::enable_erasure_coding(cluster, &dir)?;
+    let (file, output) = (dir.join("fsx"), cluster.data().with_extension("fsx.log"));
+    let log = File::create(&output)?;
     let mut command = fsx(&file);
     let mut child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
-    let paused = pause(cluster, &file, &mut child);
+    let paused = pause(cluster, &file, &mut child, encodings);
     if paused.is_err() {
         // It would keep the mount in use.
         child.kill().and_then(|()| child.wait()).ok();
     }
-    let (ended, cut) = paused?;
-    ensure!(ended.success(), "fsx in parts: {ended}\n{}", fs::read_to_string(&said)?);
-    ensure!(cut > 0, "the file was never in parts");
-    println!("fsx: its file was in parts {cut} times meanwhile, clean");
+    let (ended, encoded) = paused?;
+    ensure!(ended.success(), "fsx on an erasure-coded file: {ended}\n{}", fs::read_to_string(&output)?);
+    ensure!(encoded > 0, "the file was never erasure-coded");
+    println!("fsx: its file was erasure-coded {encoded} times during the run, clean");
     Ok(())
 }
 
 /// Waits for fsx to exit. Returns its status and how often its file was erasure-coded.
-fn pause(cluster: &Cluster, file: &Path, child: &mut Child) -> Result<(ExitStatus, u32)> {
-    let mut cut = 0;
+fn pause(cluster: &Cluster, file: &Path, child: &mut Child, encodings: u32) -> Result<(ExitStatus, u32)> {
+    let mut encoded = 0;
     for _ in 0..PAUSES_MAX {
-        if cut == CUTS {
+        if encoded == encodings {
             break;
         }
-        wait::let_run(AT_WORK)?;
+        wait::sleep(AT_WORK)?;
         shell::signal(child.id(), Signal::STOP);
-        let is_cut = || parts::info(cluster, file).is_ok_and(|file| file.is_in_parts());
-        cut += u32::from(wait::quietly(PAUSE_MAX, is_cut));
+        let is_encoded = || erasure_coding::info(cluster, file).is_ok_and(|file| file.is_encoded());
+        encoded += u32::from(wait::quietly(PAUSE_MAX, is_encoded));
         shell::signal(child.id(), Signal::CONT);
     }
     let mut status = None;
@@ -107,5 +110,5 @@ fn pause(cluster: &Cluster, file: &Path, child: &mut Child) -> Result<(ExitStatu
         status = child.try_wait()?;
         Ok(status.is_some())
     })?;
-    Ok((status.context("fsx has not ended")?, cut))
+    Ok((status.context("fsx has not ended")?, encoded))
 }

@@ -10,9 +10,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 
 use super::stream::MIB;
-use super::{Context, Outcome, tree};
+use super::{Context, Outcome};
 use crate::cluster::Cluster;
 use crate::random::Random;
+use crate::tree;
 use crate::{shell, wait};
 
 /// The size of each of the three disks; their sum bounds what the writer can fill.
@@ -27,11 +28,11 @@ const SMALL_FILES: usize = DISKS * DISK_MIB * MIB / SMALL_BYTES + 1;
 /// From the first byte to ENOSPC.
 const FILL_LIMIT: Duration = Duration::from_secs(120);
 /// From unlink to the first write that works.
-const ROOM_LIMIT: Duration = Duration::from_secs(30);
+const FREE_SPACE_LIMIT: Duration = Duration::from_secs(30);
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     if !rustix::process::geteuid().is_root() {
-        return Ok(Outcome::Skipped("small disks are mounted, which only root may".to_owned()));
+        return Ok(Outcome::Skipped("mounting small disks needs root".to_owned()));
     }
     let options = context.options();
     for number in 1..=DISKS {
@@ -48,7 +49,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let before = tree::digest(&earlier)?;
 
     let big = cluster.mount_point().join("big");
-    let (written, error) = fill(&big).with_context(|| cluster.last_words())?;
+    let (written, error) = fill(&big).with_context(|| cluster.log_tails())?;
     println!("full_disk: after {written} MiB on {DISKS} disks of {DISK_MIB} MiB: {error}");
     if !matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) {
         bail!("a full disk must be ENOSPC, not: {error}");
@@ -67,19 +68,19 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
             found.len()
         );
     }
-    ensure!(closed.len() < SMALL_FILES, "there was room for all small files");
-    println!("full_disk: {} small files had room, then {REFUSALS} were refused", closed.len());
-    tree::expect_equal("files that were there before", &before, &tree::digest(&earlier)?)?;
+    ensure!(closed.len() < SMALL_FILES, "all small files fit");
+    println!("full_disk: {} small files fit, then {REFUSALS} were refused", closed.len());
+    tree::expect_equal("pre-existing files", &before, &tree::digest(&earlier)?)?;
 
     fs::remove_file(&big).context("delete on full disks")?;
     let small = cluster.mount_point().join("small");
     let mut last = None;
-    let room = wait::until(ROOM_LIMIT, "room after the delete", || {
+    let has_space = wait::until(FREE_SPACE_LIMIT, "free space after the deletion", || {
         last = write_synced(&small, 4).err();
         Ok(last.is_none())
     });
-    room.with_context(|| format!("the last attempt: {last:?}\n{}", cluster.last_words()))?;
-    tree::expect_equal("files that were there before", &before, &tree::digest(&earlier)?)?;
+    has_space.with_context(|| format!("the last attempt: {last:?}\n{}", cluster.log_tails()))?;
+    tree::expect_equal("pre-existing files", &before, &tree::digest(&earlier)?)?;
     Ok(Outcome::Passed)
 }
 
@@ -91,7 +92,7 @@ fn copies(small: &Path, mount: &Path) -> Result<Vec<PathBuf>> {
     let (mut closed, mut refused) = (Vec::new(), 0);
     for number in 0..SMALL_FILES + REFUSALS {
         let path = directory.join(number.to_string());
-        if shell::finish(Command::new("cp").arg(small).arg(&path), ROOM_LIMIT)?.status.success() {
+        if shell::finish(Command::new("cp").arg(small).arg(&path), FREE_SPACE_LIMIT)?.status.success() {
             closed.push(path);
         } else {
             refused += 1;
@@ -129,7 +130,7 @@ fn fill(path: &Path) -> Result<(usize, io::Error)> {
         Ok((written, Ok(()))) => {
             bail!("{written} MiB were acknowledged by fsync on {} MiB of disk", DISKS * DISK_MIB)
         }
-        Err(_) => bail!("no answer after {} s on a full disk", FILL_LIMIT.as_secs()),
+        Err(_) => bail!("a write to a full disk hung for {} s", FILL_LIMIT.as_secs()),
     }
 }
 

@@ -21,7 +21,7 @@ const VALUE_BYTES: usize = 60_000;
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     if !rustix::process::geteuid().is_root() {
-        return Ok(Outcome::Skipped("only root can mount small disks".to_owned()));
+        return Ok(Outcome::Skipped("mounting small disks needs root".to_owned()));
     }
     let options = context.options();
     for master in MASTERS {
@@ -31,7 +31,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     }
     let mut cluster = Cluster::start(&options)?;
     let survived = fill_and_free(&mut cluster);
-    survived.with_context(|| cluster.last_words())?;
+    survived.with_context(|| cluster.log_tails())?;
     cluster.stop()?;
     Ok(Outcome::Passed)
 }
@@ -69,7 +69,10 @@ fn fill_and_free(cluster: &mut Cluster) -> Result<()> {
     let mut value = vec![0; VALUE_BYTES];
     for number in 0..3 * FILES {
         getxattr(mount.join(number.to_string()), "user.value", &mut value[..])?;
-        ensure!(value == Random::seeded(number).bytes(VALUE_BYTES), "file {number} has another value");
+        ensure!(
+            value == Random::seeded(number).bytes(VALUE_BYTES),
+            "file {number} has a wrong attribute value"
+        );
     }
     shell::stdout(&mut cluster.mooseng(&["fsck"])).map(drop)
 }

@@ -13,10 +13,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use serde::Deserialize;
 
-use super::{Context, Outcome, tree};
+use super::{Context, Outcome};
 use crate::chunks::Chunks;
 use crate::cluster::Cluster;
 use crate::random::Random;
+use crate::tree;
 use crate::{shell, wait};
 
 const SERVERS: u32 = 6;
@@ -26,10 +27,10 @@ const HEAL_LIMIT: Duration = Duration::from_secs(180);
 const DRAINED: &str = "chunkserver-2";
 /// The server that has a disk replaced while it runs.
 const REPLACED: &str = "chunkserver-3";
-const ASK_LIMIT: Duration = Duration::from_secs(30);
+const QUERY_LIMIT: Duration = Duration::from_secs(30);
 /// Files that are written without a pause.
-const RESTLESS: usize = 12;
-const RESTLESS_WRITES_MAX: usize = 100_000;
+const HOT_FILES: usize = 12;
+const HOT_WRITES_MAX: usize = 100_000;
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     let mut options = context.options();
@@ -37,31 +38,31 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let mut cluster = Cluster::start(&options)?;
     let files = cluster.mount_point().join("files");
     fs::create_dir(&files)?;
-    tree::generate(&files, if context.quick { 150 } else { 1500 }, 4)?;
+    tree::generate(&files, context.scale(150, 1500), 4)?;
     shell::stdout(Command::new("sync").arg("-f").arg(&files))?;
     let written = tree::digest(&files)?;
     // Leases end with the mount, which quiesces every chunk.
     cluster.remount()?;
-    let chunks = wait_until(&cluster, "all chunks to have their copies", Chunks::is_healed)?.total();
+    let chunks = wait_until(&cluster, "all chunks to meet their goal", Chunks::is_healed)?.total();
     ensure!(chunks > 0, "the files have no chunks");
 
-    let rounds = if context.quick { 2 } else { SERVERS };
+    let rounds = context.scale(2, SERVERS);
     for number in 1..=rounds {
         let server = format!("chunkserver-{number}");
-        let begun = Instant::now();
+        let started = Instant::now();
         cluster.kill(&server)?;
         fs::remove_dir_all(disk(&cluster, &server))?;
-        let seen = wait_until(&cluster, "the loss to be seen", |now| now.count("endangered") > 0)?;
+        let seen = wait_until(&cluster, "the loss to be detected", |now| now.count("endangered") > 0)?;
         let endangered = seen.count("endangered");
         name_files(&cluster)?;
-        wait_until(&cluster, "the lost copies to be made again", Chunks::is_at_goal)?;
+        wait_until(&cluster, "re-replication", Chunks::is_at_goal)?;
         println!(
             "heal: {server} lost its disk; {endangered} of {chunks} chunks had one copy left and have two again after {:.1} s",
-            begun.elapsed().as_secs_f64()
+            started.elapsed().as_secs_f64()
         );
         cluster.restart(&server)?;
     }
-    let healed = wait_until(&cluster, "everything to be at rest", Chunks::is_healed)?;
+    let healed = wait_until(&cluster, "repair to finish", Chunks::is_healed)?;
     ensure!(healed.total() == chunks, "{} chunks of {chunks} are left", healed.total());
     cluster.remount()?;
     tree::expect_equal("files whose copies were all lost once", &written, &tree::digest(&files)?)?;
@@ -69,28 +70,30 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     // A server declared lost returns with all its data. The first server has received much of what the others lost.
     let server = "chunkserver-1".to_owned();
     cluster.kill(&server)?;
-    wait_until(&cluster, "the loss to be seen", |now| now.count("endangered") > 0)?;
-    wait_until(&cluster, "the lost copies to be made again", Chunks::is_at_goal)?;
+    wait_until(&cluster, "the loss to be detected", |now| now.count("endangered") > 0)?;
+    wait_until(&cluster, "re-replication", Chunks::is_at_goal)?;
     cluster.restart(&server)?;
-    wait_until(&cluster, "what is too much to be set aside", |now| now.is_healed() && aside(&cluster) > 0)?;
-    println!("heal: {server} came back; {} files of surplus copies are in quarantine", aside(&cluster));
-    let restless = cluster.mount_point().join("restless");
+    wait_until(&cluster, "surplus copies to be quarantined", |now| {
+        now.is_healed() && quarantined(&cluster) > 0
+    })?;
+    println!("heal: {server} came back; {} files of surplus copies are in quarantine", quarantined(&cluster));
+    let hot = cluster.mount_point().join("restless");
     give_second_disk(&mut cluster)?;
-    let content = while_written(&restless, || drain_both(&cluster))?;
-    forget(&mut cluster)?;
-    let healthy = shell::finish(&mut cluster.mooseng(&["health"]), ASK_LIMIT)?;
+    let content = while_written(&hot, || drain_both(&cluster))?;
+    remove_server(&mut cluster)?;
+    let healthy = shell::finish(&mut cluster.mooseng(&["health"]), QUERY_LIMIT)?;
     if !healthy.status.success() {
-        bail!("`mooseng health` does not say that all is well: {}", healthy.stdout);
+        bail!("`mooseng health` reports problems: {}", healthy.stdout);
     }
     cluster.remount()?;
-    let (file, restless_file) = (first_file(&files)?, restless.join("0"));
-    let paths = [file.display().to_string(), restless_file.display().to_string()];
+    let (file, hot_file) = (first_file(&files)?, hot.join("0"));
+    let paths = [file.display().to_string(), hot_file.display().to_string()];
     let checked = shell::stdout(&mut cluster.mooseng(&["file", "check", &paths[0], &paths[1]]))?;
-    ensure!(checked.matches(", well").count() == 2, "not all files are well: {checked}");
-    tree::expect_equal("files after all that", &written, &tree::digest(&files)?)?;
+    ensure!(checked.matches(", healthy").count() == 2, "not all files are healthy: {checked}");
+    tree::expect_equal("files after all repairs", &written, &tree::digest(&files)?)?;
     for (number, content) in content.iter().enumerate() {
-        let found = fs::read(restless.join(number.to_string()))?;
-        ensure!(found == *content, "file {number} that was written without a pause has other content");
+        let found = fs::read(hot.join(number.to_string()))?;
+        ensure!(found == *content, "file {number} has wrong content after continuous writes");
     }
     shell::stdout(&mut cluster.mooseng(&["fsck"]))?;
     Ok(Outcome::Passed)
@@ -103,31 +106,28 @@ fn disk(cluster: &Cluster, server: &str) -> PathBuf {
 /// Runs `act` while files are continuously written and synced. Returns their final content.
 fn while_written(dir: &Path, act: impl FnOnce() -> Result<()>) -> Result<Vec<Vec<u8>>> {
     let over = AtomicBool::new(false);
-    let (begun, has_begun) = mpsc::sync_channel(1);
+    let (started, has_begun) = mpsc::sync_channel(1);
     let write = || -> Result<Vec<Vec<u8>>> {
         fs::create_dir(dir)?;
         let mut files = Vec::new();
-        for number in 0..RESTLESS {
+        for number in 0..HOT_FILES {
             files.push((File::create(dir.join(number.to_string()))?, Vec::new()));
         }
         let mut random = Random::seeded(9);
         let (mut longest, mut writes) = (Duration::ZERO, 0);
-        while !over.load(Ordering::Relaxed) && writes < RESTLESS_WRITES_MAX {
+        while !over.load(Ordering::Relaxed) && writes < HOT_WRITES_MAX {
             for (file, content) in &mut files {
-                let begun = Instant::now();
+                let started = Instant::now();
                 let block = random.bytes(8192);
                 file.write_all(&block)?;
                 file.sync_data()?;
                 content.extend_from_slice(&block);
-                longest = longest.max(begun.elapsed());
+                longest = longest.max(started.elapsed());
                 writes += 1;
             }
-            begun.try_send(()).ok();
+            started.try_send(()).ok();
         }
-        println!(
-            "heal: {writes} writes without a pause meanwhile, the longest took {:.1} s",
-            longest.as_secs_f64()
-        );
+        println!("heal: {writes} concurrent writes, the longest took {:.1} s", longest.as_secs_f64());
         Ok(files.into_iter().map(|(_, content)| content).collect())
     };
     thread::scope(|scope| {
@@ -135,7 +135,7 @@ fn while_written(dir: &Path, act: impl FnOnce() -> Result<()>) -> Result<Vec<Vec
         let acted = has_begun.recv().context("the writer has ended").and_then(|()| act());
         over.store(true, Ordering::Relaxed);
         let content = writer.join().unwrap_or_else(|_| Err(anyhow!("the writer has panicked")));
-        acted.and(content.context("write without a pause"))
+        acted.and(content.context("write continuously"))
     })
 }
 
@@ -187,60 +187,60 @@ fn give_second_disk(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Runs a disk command on the server that has two disks.
-fn say_of_disk(cluster: &Cluster, verb: &str, more: &[&str]) -> Result<String> {
+fn disk_command(cluster: &Cluster, verb: &str, more: &[&str]) -> Result<String> {
     let root = disk(cluster, REPLACED).display().to_string();
-    let words = [&["disk", verb, REPLACED, &root], more].concat();
-    shell::stdout_within(&mut cluster.mooseng(&words), HEAL_LIMIT)
+    let args = [&["disk", verb, REPLACED, &root], more].concat();
+    shell::stdout_within(&mut cluster.mooseng(&args), HEAL_LIMIT)
 }
 
 /// Drains, removes and replaces a disk while a server is being drained, without any restart.
 fn drain_both(cluster: &Cluster) -> Result<()> {
-    let begun = Instant::now();
-    ensure!(say_of_disk(cluster, "remove", &[]).is_err(), "a disk that has copies was removed");
-    say_of_disk(cluster, "drain", &[])?;
+    let started = Instant::now();
+    ensure!(disk_command(cluster, "remove", &[]).is_err(), "a disk that has copies was removed");
+    disk_command(cluster, "drain", &[])?;
     drain(cluster)?;
-    say_of_disk(cluster, "drain", &["--wait"])?;
-    say_of_disk(cluster, "remove", &[])?;
+    disk_command(cluster, "drain", &["--wait"])?;
+    disk_command(cluster, "remove", &[])?;
     let directory = disk(cluster, REPLACED);
     fs::remove_dir_all(&directory)?;
     fs::create_dir(&directory)?;
-    say_of_disk(cluster, "enable", &[])?;
+    disk_command(cluster, "enable", &[])?;
     let listed = shell::stdout(&mut cluster.mooseng(&["disk", "list", REPLACED]))?;
-    ensure!(listed.matches("read-write").count() == 2, "both disks are in use, but the list says: {listed}");
+    ensure!(listed.matches("read-write").count() == 2, "both disks are in use, but the list shows: {listed}");
     println!(
         "heal: a disk of {REPLACED} was drained and replaced after {:.1} s",
-        begun.elapsed().as_secs_f64()
+        started.elapsed().as_secs_f64()
     );
     Ok(())
 }
 
 /// Drains a server.
 fn drain(cluster: &Cluster) -> Result<()> {
-    let begun = Instant::now();
-    let command = |words: &[&str]| cluster.mooseng(words);
+    let started = Instant::now();
+    let command = |args: &[&str]| cluster.mooseng(args);
     shell::stdout_within(&mut command(&["server", "drain", DRAINED, "--wait"]), HEAL_LIMIT)?;
     let listed = shell::stdout(&mut command(&["server", "list"]))?;
     let line = listed.lines().find(|line| line.contains(DRAINED)).unwrap_or_default();
-    ensure!(line.contains("safe to pull now"), "{DRAINED} is drained, but the list says: {line}");
-    println!("heal: {DRAINED} was drained after {:.1} s", begun.elapsed().as_secs_f64());
+    ensure!(line.contains("safe to pull now"), "{DRAINED} is drained, but the list shows: {line}");
+    println!("heal: {DRAINED} was drained after {:.1} s", started.elapsed().as_secs_f64());
     Ok(())
 }
 
 /// Stops the drained server and unregisters it.
-fn forget(cluster: &mut Cluster) -> Result<()> {
+fn remove_server(cluster: &mut Cluster) -> Result<()> {
     cluster.kill(DRAINED)?;
     fs::remove_dir_all(disk(cluster, DRAINED))?;
     // The server counts as up until it has been silent for a while.
-    wait::until(ASK_LIMIT, "the drained server to be forgotten", || {
-        let done = shell::finish(&mut cluster.mooseng(&["server", "forget", DRAINED]), ASK_LIMIT)?;
+    wait::until(QUERY_LIMIT, "the drained server to be removed", || {
+        let done = shell::finish(&mut cluster.mooseng(&["server", "remove", DRAINED]), QUERY_LIMIT)?;
         Ok(done.status.success())
     })?;
-    wait_until(cluster, "nothing to be missed", Chunks::is_healed)?;
+    wait_until(cluster, "all chunks to be healthy", Chunks::is_healed)?;
     Ok(())
 }
 
 /// Files in quarantine, on all servers.
-fn aside(cluster: &Cluster) -> usize {
+fn quarantined(cluster: &Cluster) -> usize {
     let of = |number: u32| fs::read_dir(disk(cluster, &format!("chunkserver-{number}")).join("quarantine"));
     (1..=SERVERS).map(|number| of(number).map_or(0, Iterator::count)).sum()
 }
@@ -249,11 +249,11 @@ fn aside(cluster: &Cluster) -> usize {
 fn wait_until(cluster: &Cluster, what: &str, done: impl Fn(&Chunks) -> bool) -> Result<Chunks> {
     let mut last = None;
     let waited = wait::until(HEAL_LIMIT, what, || {
-        let now = Chunks::ask(cluster)?;
+        let now = Chunks::query(cluster)?;
         let done = done(&now);
         last = Some(now);
         Ok(done)
     });
-    waited.with_context(|| format!("the last word: {last:?}\n{}", cluster.last_words()))?;
-    last.context("nothing was said")
+    waited.with_context(|| format!("last status: {last:?}\n{}", cluster.log_tails()))?;
+    last.context("no status was received")
 }

@@ -24,9 +24,9 @@ pub(super) enum Operation {
     Rename { from: String, to: String },
 }
 
-/// What a thread did in a directory of its own.
+/// One thread's operations in its private directory.
 pub(super) struct Journal {
-    pub(super) place: PathBuf,
+    pub(super) directory: PathBuf,
     /// Names and contents that were acknowledged.
     pub(super) known: BTreeMap<String, Vec<u8>>,
     /// Begun, and not acknowledged.
@@ -38,12 +38,12 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    pub(super) fn new(place: PathBuf, log: &Path, seed: u64) -> io::Result<Journal> {
-        fs::create_dir_all(&place)?;
+    pub(super) fn new(directory: PathBuf, log: &Path, seed: u64) -> io::Result<Journal> {
+        fs::create_dir_all(&directory)?;
         let log = File::create(log)?;
         let random = Random::seeded(seed);
         Ok(Journal {
-            place,
+            directory,
             known: BTreeMap::new(),
             in_flight: None,
             acknowledged: 0,
@@ -58,7 +58,7 @@ impl Journal {
         let operation = self.choose();
         writeln!(self.log, "begin {}", summary(&operation))?;
         self.in_flight = Some(operation.clone());
-        perform(&self.place, &operation)?;
+        perform(&self.directory, &operation)?;
         self.acknowledge(&operation);
         self.in_flight = None;
         self.acknowledged += 1;
@@ -120,19 +120,19 @@ impl Journal {
     /// Compares the directory with what was acknowledged and returns the differences. Then removes the in-flight file
     /// from both, so that the journal can continue.
     pub(super) fn audit(&mut self) -> io::Result<Vec<String>> {
-        let mut wrong = Vec::new();
+        let mut violations = Vec::new();
         let mut found = BTreeMap::new();
-        for entry in fs::read_dir(&self.place)? {
+        for entry in fs::read_dir(&self.directory)? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
             match fs::read(entry.path()) {
                 Ok(bytes) => {
                     found.insert(name, bytes);
                 }
-                Err(error) => wrong.push(format!("{name}: {error}")),
+                Err(error) => violations.push(format!("{name}: {error}")),
             }
         }
-        wrong.extend(self.compare(&found));
+        violations.extend(self.compare(&found));
         if let Some(operation) = self.in_flight.take() {
             let names = match operation {
                 Operation::Create { name, .. }
@@ -143,15 +143,15 @@ impl Journal {
             for name in names {
                 self.known.remove(&name);
                 if found.contains_key(&name) {
-                    fs::remove_file(self.place.join(&name))?;
+                    fs::remove_file(self.directory.join(&name))?;
                 }
             }
         }
-        Ok(wrong)
+        Ok(violations)
     }
 
     fn compare(&self, found: &BTreeMap<String, Vec<u8>>) -> Vec<String> {
-        let mut wrong = Vec::new();
+        let mut violations = Vec::new();
         let touched = |name: &str| match &self.in_flight {
             Some(
                 Operation::Create { name: n, .. }
@@ -163,15 +163,17 @@ impl Journal {
         };
         for (name, bytes) in self.known.iter().filter(|(name, _)| !touched(name)) {
             match found.get(name) {
-                None => wrong.push(format!("{name}: acknowledged, {} bytes, and gone", bytes.len())),
-                Some(have) => wrong.extend(difference(bytes, have).map(|text| format!("{name}: {text}"))),
+                None => violations.push(format!("{name}: acknowledged, {} bytes, but missing", bytes.len())),
+                Some(have) => {
+                    violations.extend(difference(bytes, have).map(|text| format!("{name}: {text}")))
+                }
             }
         }
         for name in found.keys().filter(|name| !touched(name) && !self.known.contains_key(*name)) {
-            wrong.push(format!("{name}: nobody made it, or it was renamed away"));
+            violations.push(format!("{name}: unexpected name: never created, or renamed"));
         }
-        wrong.extend(self.compare_in_flight(found));
-        wrong
+        violations.extend(self.compare_in_flight(found));
+        violations
     }
 
     /// Checks the unacknowledged operation, which may have taken effect fully, partly or not at all, but must not have
@@ -209,27 +211,27 @@ impl Journal {
     }
 }
 
-fn perform(place: &Path, operation: &Operation) -> io::Result<()> {
+fn perform(directory: &Path, operation: &Operation) -> io::Result<()> {
     match operation {
         Operation::Create { name, bytes } => {
-            let mut file = File::options().create_new(true).write(true).open(place.join(name))?;
+            let mut file = File::options().create_new(true).write(true).open(directory.join(name))?;
             file.write_all(bytes)?;
             file.sync_all()
         }
         Operation::Append { name, bytes } => {
-            let mut file = File::options().append(true).open(place.join(name))?;
+            let mut file = File::options().append(true).open(directory.join(name))?;
             file.write_all(bytes)?;
             file.sync_all()
         }
         Operation::Overwrite { name, offset, bytes } => {
-            let mut file = File::options().write(true).open(place.join(name))?;
+            let mut file = File::options().write(true).open(directory.join(name))?;
             file.seek(SeekFrom::Start(*offset as u64))?;
             file.write_all(bytes)?;
             file.sync_data()
         }
         Operation::Rename { from, to } => {
-            fs::rename(place.join(from), place.join(to))?;
-            File::open(place)?.sync_all()
+            fs::rename(directory.join(from), directory.join(to))?;
+            File::open(directory)?.sync_all()
         }
     }
 }
@@ -257,11 +259,11 @@ fn mixture(old: &[u8], new: &[u8], have: &[u8]) -> Option<String> {
     if have.len() < old.len() || have.len() > new.len() {
         return Some(format!("{} bytes, neither {} nor {}", have.len(), old.len(), new.len()));
     }
-    let wrong = have.iter().enumerate().find(|(at, byte)| {
+    let violations = have.iter().enumerate().find(|(at, byte)| {
         let before = old.get(*at).copied().unwrap_or(0);
         **byte != before && Some(*byte) != new.get(*at)
     });
-    wrong.map(|(at, _)| format!("byte {at} is neither old nor new"))
+    violations.map(|(at, _)| format!("byte {at} is neither old nor new"))
 }
 
 #[cfg(test)]
@@ -278,14 +280,14 @@ mod tests {
     }
 
     #[test]
-    fn a_faithful_file_system_passes_the_audit() {
+    fn local_file_system_passes() {
         let (_scratch, mut journal) = loaded(300);
         assert_eq!(journal.audit().unwrap(), Vec::<String>::new());
         assert!(journal.known.len() > 10 && journal.known.len() <= NAMES_MAX + 1);
     }
 
     #[test]
-    fn each_kind_of_loss_is_seen() {
+    fn audit_detects_losses() {
         let harms: [fn(&Path); 4] = [
             |path| fs::remove_file(path).unwrap(),
             |path| fs::write(path, "").unwrap(),
@@ -299,13 +301,13 @@ mod tests {
         for harm in harms {
             let (_scratch, mut journal) = loaded(50);
             let victim = journal.known.iter().find(|(_, bytes)| !bytes.is_empty()).unwrap().0.clone();
-            harm(&journal.place.join(victim));
+            harm(&journal.directory.join(victim));
             assert!(!journal.audit().unwrap().is_empty());
         }
     }
 
     #[test]
-    fn an_operation_in_flight_may_be_old_or_new_but_not_something_else() {
+    fn in_flight_write_is_old_or_new() {
         let (_scratch, mut journal) = loaded(50);
         let (name, old) = journal
             .known
@@ -313,7 +315,7 @@ mod tests {
             .find(|(_, bytes)| bytes.len() > 10)
             .map(|(n, b)| (n.clone(), b.clone()))
             .unwrap();
-        let path = journal.place.join(&name);
+        let path = journal.directory.join(&name);
         for (content, fine) in
             [(vec![], true), (b"NEW".to_vec(), true), (b"\0EW".to_vec(), true), (b"BAD".to_vec(), false)]
         {
@@ -325,11 +327,11 @@ mod tests {
     }
 
     #[test]
-    fn a_rename_in_flight_has_exactly_one_of_its_names() {
+    fn in_flight_rename_leaves_one_name() {
         let (_scratch, mut journal) = loaded(50);
         let from = journal.known.keys().next().unwrap().clone();
         journal.in_flight = Some(Operation::Rename { from: from.clone(), to: "to".to_owned() });
-        fs::copy(journal.place.join(&from), journal.place.join("to")).unwrap();
+        fs::copy(journal.directory.join(&from), journal.directory.join("to")).unwrap();
         assert_eq!(journal.audit().unwrap().len(), 1);
     }
 }

@@ -1,11 +1,11 @@
-//! Every process dies at once, at a random instant, under load; after the restart everything acknowledged is there.
+//! Kills all daemons at a random instant under load. Every acknowledged operation must survive the restart.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 
 use super::journal::Journal;
 use super::{Context, Outcome};
@@ -17,15 +17,13 @@ const THREADS: u64 = 6;
 /// The instant of the cut, after the load began.
 const CUT_MS_MIN: u64 = 500;
 const CUT_MS_MAX: u64 = 4000;
+const PROGRESS_LIMIT: Duration = Duration::from_secs(30);
 const FSCK_LIMIT: Duration = Duration::from_secs(60);
-/// What is shown of a failed audit.
+/// The number of violations shown for a failed audit.
 const SHOWN_MAX: usize = 20;
 
-/// How often the power is cut, unless the caller says otherwise.
-const ROUNDS: u32 = 3;
-
 pub(super) fn rounds(context: &Context) -> u32 {
-    context.rounds.unwrap_or(ROUNDS)
+    context.rounds.unwrap_or(context.scale(1, 3))
 }
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
@@ -45,15 +43,15 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         let time = Duration::from_millis(CUT_MS_MIN + random.below(CUT_MS_MAX - CUT_MS_MIN));
         load_and_cut(&mut cluster, &journals, time).with_context(|| format!("round {round}"))?;
         cluster.launch().with_context(|| format!("restart of round {round}"))?;
-        let wrong =
-            audit(&journals).with_context(|| format!("audit of round {round}\n{}", cluster.last_words()))?;
+        let violations =
+            audit(&journals).with_context(|| format!("audit of round {round}\n{}", cluster.log_tails()))?;
         let total: u64 = journals.iter().map(|journal| wait::lock(journal).acknowledged).sum();
-        if !wrong.is_empty() {
-            let shown = wrong.get(..SHOWN_MAX.min(wrong.len())).unwrap_or_default().join("\n");
+        if !violations.is_empty() {
+            let shown = violations.get(..SHOWN_MAX.min(violations.len())).unwrap_or_default().join("\n");
             bail!(
                 "round {round}, seed {seed}, {total} operations acknowledged, {} wrong:\n{shown}\n{}",
-                wrong.len(),
-                cluster.last_words()
+                violations.len(),
+                cluster.log_tails()
             );
         }
         shell::stdout_within(&mut cluster.mooseng(&["fsck"]), FSCK_LIMIT)
@@ -69,11 +67,12 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
 /// Runs the load until the cut; an error before the cut is a failure, one after it is the cut itself.
 fn load_and_cut(cluster: &mut Cluster, journals: &[Arc<Mutex<Journal>>], time: Duration) -> Result<()> {
     let cut = Arc::new(AtomicBool::new(false));
-    let before: u64 = journals.iter().map(|journal| wait::lock(journal).acknowledged).sum();
+    let has_progress = Arc::new(AtomicBool::new(false));
     let threads: Vec<JoinHandle<Result<()>>> = journals
         .iter()
         .map(|journal| {
-            let (journal, cut) = (Arc::clone(journal), Arc::clone(&cut));
+            let (journal, cut, has_progress) =
+                (Arc::clone(journal), Arc::clone(&cut), Arc::clone(&has_progress));
             std::thread::spawn(move || {
                 let mut journal = wait::lock(&journal);
                 while !cut.load(Ordering::SeqCst) {
@@ -85,30 +84,30 @@ fn load_and_cut(cluster: &mut Cluster, journals: &[Arc<Mutex<Journal>>], time: D
                             journal.in_flight.as_ref().map(std::mem::discriminant)
                         );
                     }
+                    has_progress.store(true, Ordering::SeqCst);
                 }
                 Ok(())
             })
         })
         .collect();
-    let ran = wait::let_run(time);
+    let started =
+        wait::until(PROGRESS_LIMIT, "the first operation", || Ok(has_progress.load(Ordering::SeqCst)));
+    let result = started.and_then(|()| wait::sleep(time));
     cut.store(true, Ordering::SeqCst);
     cluster.kill_all();
     for thread in threads {
-        thread.join().map_err(|_| anyhow::anyhow!("a thread of the load panicked"))??;
+        thread.join().map_err(|_| anyhow::anyhow!("a load thread panicked"))??;
     }
-    ran?;
-    let after: u64 = journals.iter().map(|journal| wait::lock(journal).acknowledged).sum();
-    ensure!(after > before, "nothing was acknowledged in {} ms", time.as_millis());
-    Ok(())
+    result
 }
 
 fn audit(journals: &[Arc<Mutex<Journal>>]) -> Result<Vec<String>> {
-    let mut wrong = Vec::new();
+    let mut violations = Vec::new();
     for journal in journals {
         let mut journal = wait::lock(journal);
-        let place = journal.place.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let found = journal.audit().with_context(|| format!("list {place}"))?;
-        wrong.extend(found.into_iter().map(|text| format!("{place}/{text}")));
+        let directory = journal.directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let found = journal.audit().with_context(|| format!("list {directory}"))?;
+        violations.extend(found.into_iter().map(|text| format!("{directory}/{text}")));
     }
-    Ok(wrong)
+    Ok(violations)
 }

@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 
-use super::stream::{self, Streamed};
+use super::stream::{self, StreamResult};
 use super::{Context, Outcome};
 
 /// The limit for any call. Calls usually take a fraction of a second, but the machine may be busy; timeouts are longer.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
-    let mib = if context.quick { 256 } else { 1024 };
+    let mib = context.scale(256, 1024);
     let mut cluster = context.cluster()?;
     let first = cluster.mount_point().join("written-while-one-dies");
     let written = stream::write(&first, mib, 1, || cluster.kill("chunkserver-1"))
-        .with_context(|| cluster.last_words())?;
+        .with_context(|| cluster.log_tails())?;
     expect_no_stall("write", &written)?;
     cluster.remount()?;
-    let back = stream::read(&first, mib, || Ok(())).with_context(|| cluster.last_words())?;
+    let back = stream::read(&first, mib, || Ok(())).with_context(|| cluster.log_tails())?;
     expect_hash("the file written while a chunkserver died", &written, &back)?;
     // With all three servers back, a second file has all its copies when the next one dies. The first file may have
     // fewer, so it is deleted.
@@ -30,24 +30,24 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let written = stream::write(&second, mib, 2, || Ok(()))?;
     cluster.remount()?;
     let back =
-        stream::read(&second, mib, || cluster.kill("chunkserver-2")).with_context(|| cluster.last_words())?;
+        stream::read(&second, mib, || cluster.kill("chunkserver-2")).with_context(|| cluster.log_tails())?;
     expect_no_stall("read", &back)?;
     expect_hash("the file read while a chunkserver died", &written, &back)?;
     Ok(Outcome::Passed)
 }
 
-fn expect_no_stall(what: &str, streamed: &Streamed) -> Result<()> {
+fn expect_no_stall(what: &str, streamed: &StreamResult) -> Result<()> {
     let (stall, sync) = (streamed.stall.as_millis(), streamed.sync.as_millis());
     println!(
         "kill_chunkserver: longest stall of one call in the {what}: {stall} ms; the sync after it: {sync} ms"
     );
     if streamed.stall > STALL_MAX {
-        bail!("a {what} stood still for {stall} ms when a chunkserver died");
+        bail!("a {what} stalled for {stall} ms when a chunkserver died");
     }
     Ok(())
 }
 
-fn expect_hash(what: &str, written: &Streamed, back: &Streamed) -> Result<()> {
+fn expect_hash(what: &str, written: &StreamResult, back: &StreamResult) -> Result<()> {
     if written.hash != back.hash {
         bail!("{what}: written as {}, read as {}", written.hash, back.hash);
     }

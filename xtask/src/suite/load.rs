@@ -26,26 +26,26 @@ pub(super) struct Load {
 
 impl Load {
     /// Starts a thread for each of these directories, which it makes.
-    pub(super) fn start(context: &Context, places: Vec<PathBuf>, random: &mut Random) -> Result<Self> {
+    pub(super) fn start(context: &Context, directories: Vec<PathBuf>, random: &mut Random) -> Result<Self> {
         let mut load =
             Self { stop: Arc::default(), longest: Arc::default(), journals: Vec::new(), threads: Vec::new() };
-        for (thread, place) in places.into_iter().enumerate() {
+        for (thread, directory) in directories.into_iter().enumerate() {
             let log = context.scratch.join(format!("journal-{thread}.log"));
-            let journal = Journal::new(place, &log, random.next())?;
+            let journal = Journal::new(directory, &log, random.next())?;
             let journal = Arc::new(Mutex::new(journal));
             load.journals.push(Arc::clone(&journal));
             let (stop, longest) = (Arc::clone(&load.stop), Arc::clone(&load.longest));
             load.threads.push(std::thread::spawn(move || {
                 while !stop.load(Ordering::SeqCst) {
                     let mut journal = wait::lock(&journal);
-                    let begun = Instant::now();
+                    let started = Instant::now();
                     journal.step().context("an operation failed")?;
-                    let took = begun.elapsed();
+                    let took = started.elapsed();
                     drop(journal);
                     let mut longest = wait::lock(&longest);
                     *longest = took.max(*longest);
                     drop(longest);
-                    wait::let_run(PAUSE)?;
+                    wait::sleep(PAUSE)?;
                 }
                 Ok(())
             }));
@@ -68,7 +68,7 @@ impl Load {
 
     /// Runs `act` while no operation is in progress below `point`; the load continues elsewhere.
     pub(super) fn without<T>(&self, point: &Path, act: impl FnOnce() -> Result<T>) -> Result<T> {
-        let here = |journal: &MutexGuard<'_, Journal>| journal.place.starts_with(point);
+        let here = |journal: &MutexGuard<'_, Journal>| journal.directory.starts_with(point);
         let _held: Vec<_> = self.journals.iter().map(|it| wait::lock(it)).filter(here).collect();
         act()
     }
@@ -78,21 +78,21 @@ impl Load {
         match self.threads.iter().position(JoinHandle::is_finished) {
             Some(ended) => {
                 let thread = self.threads.swap_remove(ended);
-                thread.join().map_err(|_| anyhow::anyhow!("a thread of the load panicked"))?
+                thread.join().map_err(|_| anyhow::anyhow!("a load thread panicked"))?
             }
             None => Ok(()),
         }
     }
 
-    /// Ends the load and compares what is there with what was acknowledged.
+    /// Stops the load and compares the files with the acknowledged operations.
     pub(super) fn finish(self) -> Result<Vec<Arc<Mutex<Journal>>>> {
         self.stop.store(true, Ordering::SeqCst);
         for thread in self.threads {
-            thread.join().map_err(|_| anyhow::anyhow!("a thread of the load panicked"))??;
+            thread.join().map_err(|_| anyhow::anyhow!("a load thread panicked"))??;
         }
         for journal in &self.journals {
-            let wrong = wait::lock(journal).audit()?;
-            ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+            let violations = wait::lock(journal).audit()?;
+            ensure!(violations.is_empty(), "{}", violations.join("\n"));
         }
         Ok(self.journals)
     }

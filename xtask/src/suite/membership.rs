@@ -28,10 +28,10 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let options = Options { masters: 1, chunkservers: CHUNKSERVERS, ..context.options() };
     let mut cluster = Cluster::start(&options)?;
     let mut masters = Masters { options, children: Vec::new() };
-    masters.tell_mount()?;
+    masters.configure_mount()?;
     cluster.remount()?;
-    let result = story(context, &cluster, &mut masters);
-    result.with_context(|| cluster.last_words())?;
+    let result = scenario(context, &cluster, &mut masters);
+    result.with_context(|| cluster.log_tails())?;
     // The mount ends its session while there are masters.
     let mount = cluster.pid("mount")?;
     mounts::unmount(cluster.mount_point());
@@ -43,25 +43,25 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-fn story(context: &Context, cluster: &Cluster, masters: &mut Masters) -> Result<()> {
+fn scenario(context: &Context, cluster: &Cluster, masters: &mut Masters) -> Result<()> {
     let top = cluster.mount_point().join("membership");
-    let places = (0..THREADS).map(|thread| top.join(format!("t{thread}"))).collect();
+    let directories = (0..THREADS).map(|thread| top.join(format!("t{thread}"))).collect();
     let seed = context.seed();
     println!("membership: seed {seed}");
-    let mut load = Load::start(context, places, &mut Random::seeded(seed))?;
+    let mut load = Load::start(context, directories, &mut Random::seeded(seed))?;
     step("one master grows to three", &mut load, || {
-        masters.let_in(2, &[])?;
-        masters.let_in(3, &[])?;
+        masters.add(2, &[])?;
+        masters.add(3, &[])?;
         // From its next start, the first master knows the others' addresses.
         masters.write_config(1)
     })?;
     step("a learner joins and leaves", &mut load, || {
-        masters.let_in(4, &["--learner"])?;
+        masters.add(4, &["--learner"])?;
         masters.wait_for_role(4, "learner")?;
         masters.mooseng(&["cluster", "remove-master", "master-4"])?;
         masters.stop(4)
     })?;
-    step("a master that lost its disk comes back", &mut load, || {
+    step("a master that lost its disk rejoins", &mut load, || {
         masters.stop(2)?;
         masters.wipe(2)?;
         masters.start(2)?;
@@ -85,8 +85,8 @@ fn story(context: &Context, cluster: &Cluster, masters: &mut Masters) -> Result<
         masters.wait_until_all_vote(1)
     })?;
     step("and grow to three again", &mut load, || {
-        masters.let_in(2, &[])?;
-        masters.let_in(3, &[])?;
+        masters.add(2, &[])?;
+        masters.add(3, &[])?;
         masters.wait_until_all_vote(3)
     })?;
     let journals = load.finish()?;
@@ -97,7 +97,7 @@ fn story(context: &Context, cluster: &Cluster, masters: &mut Masters) -> Result<
 
 /// Destroys two of three masters and force-recovers the group from the third.
 fn recover(masters: &mut Masters, journals: &[Arc<Mutex<Journal>>]) -> Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     masters.wait_until_all_vote(3)?;
     let config = masters.config(1).display().to_string();
     let plan = ["cluster", "recover", "--config", &config];
@@ -106,10 +106,10 @@ fn recover(masters: &mut Masters, journals: &[Arc<Mutex<Journal>>]) -> Result<()
     masters.kill(3)?;
     masters.wipe(2)?;
     masters.stop(1)?;
-    let told = masters.mooseng(&plan)?;
-    ensure!(told.contains("left out: master-2") && told.contains("nothing was changed"), "{told}");
+    let output = masters.mooseng(&plan)?;
+    ensure!(output.contains("excluded: master-2") && output.contains("nothing was changed"), "{output}");
     let wrong = ["--unsafe", "--cluster", "00112233445566778899aabbccddeeff"];
-    masters.refused(&[&plan[..], &wrong].concat(), 2, "not the cluster's id")?;
+    masters.refused(&[&plan[..], &wrong].concat(), 2, "wrong cluster id")?;
     let text = fs::read_to_string(masters.config(1))?;
     let id = text.lines().find_map(|line| line.strip_prefix("cluster_id = ")).context("no cluster id")?;
     let id = id.trim_matches('"').to_owned();
@@ -123,21 +123,21 @@ fn recover(masters: &mut Masters, journals: &[Arc<Mutex<Journal>>]) -> Result<()
     // A former member learns that it was removed; a new one is admitted.
     masters.start(3)?;
     masters.wait_for_role(3, "removed")?;
-    masters.let_in(2, &[])?;
+    masters.add(2, &[])?;
     masters.wait_until_all_vote(2)?;
     masters.mooseng(&["fsck"])?;
-    println!("membership: two of three destroyed, recovered: {:.1} s", begun.elapsed().as_secs_f64());
+    println!("membership: two of three destroyed, recovered: {:.1} s", started.elapsed().as_secs_f64());
     Ok(())
 }
 
 fn step(what: &str, load: &mut Load, act: impl FnOnce() -> Result<()>) -> Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     load.reset_stall();
     act().with_context(|| what.to_owned())?;
     load.check().with_context(|| what.to_owned())?;
     println!(
         "membership: {what}: {:.1} s, longest operation {} ms",
-        begun.elapsed().as_secs_f64(),
+        started.elapsed().as_secs_f64(),
         load.stall().as_millis()
     );
     Ok(())
@@ -172,7 +172,7 @@ impl Masters {
     }
 
     /// Lists the addresses of all future masters in the mount's configuration.
-    fn tell_mount(&self) -> Result<()> {
+    fn configure_mount(&self) -> Result<()> {
         let path = self.options.data.join("mount/config.toml");
         let text = fs::read_to_string(&path)?;
         let others = text.lines().filter(|line| !line.starts_with("masters = "));
@@ -267,7 +267,7 @@ impl Masters {
     }
 
     /// Starts a new master and admits it.
-    fn let_in(&mut self, number: u64, flags: &[&str]) -> Result<()> {
+    fn add(&mut self, number: u64, flags: &[&str]) -> Result<()> {
         self.write_config(number)?;
         self.start(number)?;
         let name = Self::name(number);
@@ -275,21 +275,21 @@ impl Masters {
         Ok(())
     }
 
-    fn command(&self, words: &[&str]) -> Command {
+    fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(&self.options.binary);
         command.arg("--key-file").arg(self.options.data.join("admin.key"));
-        command.arg("--master").arg(self.addresses().join(",")).args(words);
+        command.arg("--master").arg(self.addresses().join(",")).args(args);
         command
     }
 
-    fn mooseng(&self, words: &[&str]) -> Result<String> {
-        shell::stdout_within(&mut self.command(words), COMMAND_LIMIT)
+    fn mooseng(&self, args: &[&str]) -> Result<String> {
+        shell::stdout_within(&mut self.command(args), COMMAND_LIMIT)
     }
 
-    fn refused(&self, words: &[&str], code: i32, why: &str) -> Result<()> {
-        let done = shell::finish(&mut self.command(words), COMMAND_LIMIT)?;
+    fn refused(&self, args: &[&str], code: i32, why: &str) -> Result<()> {
+        let done = shell::finish(&mut self.command(args), COMMAND_LIMIT)?;
         if done.status.code() != Some(code) || !done.stderr.contains(why) {
-            bail!("{words:?}: {}, and not {code} with {why:?}:\n{}", done.status, shell::tail(&done.stderr));
+            bail!("{args:?}: {}, and not {code} with {why:?}:\n{}", done.status, shell::tail(&done.stderr));
         }
         Ok(())
     }
@@ -304,15 +304,16 @@ impl Masters {
         };
         // A leader that does not see them cannot place new chunks and reports no space.
         let voter = |master: &serde_json::Value| {
-            let hears = master.get("servers_up").and_then(|up| up.as_u64()) == Some(CHUNKSERVERS.into());
-            hears && master.get("voter").and_then(|voter| voter.as_bool()).unwrap_or(false)
+            let sees_all_servers =
+                master.get("servers_up").and_then(|up| up.as_u64()) == Some(CHUNKSERVERS.into());
+            sees_all_servers && master.get("voter").and_then(|voter| voter.as_bool()).unwrap_or(false)
         };
         Ok(masters.map(|it| (text(it, "name"), text(it, "role"), voter(it))).collect())
     }
 
     fn leader(&self) -> Result<u64> {
         let status = self.status()?;
-        let leader = status.iter().find(|(_, role, _)| role == "leader").context("nobody leads")?;
+        let leader = status.iter().find(|(_, role, _)| role == "leader").context("no leader")?;
         Ok(leader.0.trim_start_matches("master-").parse()?)
     }
 

@@ -16,7 +16,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let (first, second) = std::thread::scope(|scope| {
         let outage = scope.spawn(|| {
             let mut cluster = context.cluster()?;
-            servers::run(&cluster, &context.scratch).with_context(|| cluster.last_words())?;
+            servers::run(&cluster, &context.scratch).with_context(|| cluster.log_tails())?;
             cluster.stop()
         });
         let rest = pauses_and_space(context);
@@ -31,9 +31,9 @@ fn pauses_and_space(context: &Context) -> Result<()> {
     let options = context.options_for(1);
     let has_small_disk = space::prepare(&options)?;
     let mut cluster = Cluster::start(&options)?;
-    pauses::run(&cluster).with_context(|| format!("paused client\n{}", cluster.last_words()))?;
+    pauses::run(&cluster).with_context(|| format!("paused client\n{}", cluster.log_tails()))?;
     if has_small_disk {
-        space::run(&mut cluster).with_context(|| format!("full class\n{}", cluster.last_words()))?;
+        space::run(&mut cluster).with_context(|| format!("full class\n{}", cluster.log_tails()))?;
     }
     cluster.stop()
 }

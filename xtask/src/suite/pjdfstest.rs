@@ -36,9 +36,9 @@ struct Score {
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     if !rustix::process::geteuid().is_root() {
-        return Ok(Outcome::Skipped("pjdfstest changes users, which only root may".to_owned()));
+        return Ok(Outcome::Skipped("switching users needs root".to_owned()));
     }
-    let program = tools::installed(context, "pjdfstest", "0.2.2")?;
+    let program = tools::PJDFSTEST.install(&context.root)?;
     let wanted = fs::read_to_string(context.root.join("xtask/pjdfstest-score.txt"))?;
     let wanted: u32 = wanted.trim().parse().context("pjdfstest-score.txt holds one number")?;
     let config = context.scratch.join("pjdfstest.toml");
@@ -46,14 +46,14 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let cluster = context.cluster()?;
     // The dummy users need search permission. The name is short because a socket path is limited to 107 bytes, most of
     // which the test names take.
-    let place = cluster.mount_point().join("p");
-    fs::create_dir(&place)?;
+    let directory = cluster.mount_point().join("p");
+    fs::create_dir(&directory)?;
     fs::set_permissions(cluster.mount_point(), fs::Permissions::from_mode(0o755))?;
     let mut test = Command::new(program);
     test.arg("-c")
         .arg(&config)
         .arg("-p")
-        .arg(&place)
+        .arg(&directory)
         .env("RUST_BACKTRACE", "0")
         .current_dir(&context.scratch);
     let done = shell::finish(&mut test, LIMIT)?;
@@ -75,10 +75,10 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
 
 /// `Summary: 6 failed, 15 skipped, 377 passed, 0 expected failures, 398 total`
 fn parse(line: &str) -> Option<Score> {
-    let parts = line.strip_prefix("Summary: ")?.split(", ");
+    let fields = line.strip_prefix("Summary: ")?.split(", ");
     let mut score = Score { failed: 0, skipped: 0, passed: 0 };
-    for part in parts {
-        let (count, word) = part.split_once(' ')?;
+    for field in fields {
+        let (count, word) = field.split_once(' ')?;
         let count: u32 = count.parse().ok()?;
         match word {
             "failed" => score.failed = count,
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_summary_is_read_and_nothing_else_is() {
+    fn only_summary_line_is_parsed() {
         let line = "Summary: 6 failed, 15 skipped, 377 passed, 0 expected failures, 398 total";
         assert_eq!(parse(line), Some(Score { failed: 6, skipped: 15, passed: 377 }));
         assert_eq!(parse("unlink::enoent ok"), None);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 
 use super::load::Load;
-use super::{Context, Outcome, released, upgrade};
+use super::{Context, Outcome, release_data, upgrade};
 use crate::chunks::Chunks;
 use crate::cluster::{Cluster, Options};
 use crate::extra_mount::ExtraMount;
@@ -24,7 +24,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let binary = release::binary(&context.root, release::PREVIOUS)?;
     let mut cluster = Cluster::start(&Options { binary, ..context.options() })?;
     let upgraded = upgrade_all(context, &mut cluster);
-    upgraded.with_context(|| cluster.last_words())?;
+    upgraded.with_context(|| cluster.log_tails())?;
     cluster.stop()?;
     Ok(Outcome::Passed)
 }
@@ -37,9 +37,9 @@ fn upgrade_all(context: &Context, cluster: &mut Cluster) -> Result<()> {
     let seed = context.seed();
     println!("rolling_upgrade: seed {seed}");
     let mut random = Random::seeded(seed);
-    upgrade::wait_until_all_hear(cluster)?;
-    let places = (0..4).map(|thread| points[thread % 2].join(format!("load-{thread}")));
-    let mut load = Load::start(context, places.collect::<Vec<PathBuf>>(), &mut random)?;
+    upgrade::wait_until_servers_registered(cluster)?;
+    let directories = (0..4).map(|thread| points[thread % 2].join(format!("load-{thread}")));
+    let mut load = Load::start(context, directories.collect::<Vec<PathBuf>>(), &mut random)?;
     serve(&mut load)?;
 
     cluster.use_binary(&context.binary);
@@ -58,9 +58,9 @@ fn upgrade_all(context: &Context, cluster: &mut Cluster) -> Result<()> {
             }
             server => {
                 cluster.replace(server, |_| Ok(()))?;
-                upgrade::wait_until_all_hear(cluster)?;
-                wait::until(LIMIT, "all chunks to have their copies", || {
-                    Ok(Chunks::ask(cluster).is_ok_and(|chunks| chunks.lacking() == Some(0)))
+                upgrade::wait_until_servers_registered(cluster)?;
+                wait::until(LIMIT, "all chunks to meet their goal", || {
+                    Ok(Chunks::query(cluster).is_ok_and(|chunks| chunks.undergoal() == Some(0)))
                 })?;
             }
         }
@@ -71,7 +71,7 @@ fn upgrade_all(context: &Context, cluster: &mut Cluster) -> Result<()> {
         let program = std::fs::read_link(format!("/proc/{pid}/exe"))?;
         ensure!(!program.to_string_lossy().contains(release::PREVIOUS), "{name} still runs the old release");
     }
-    released::raise_level(cluster)?;
+    release_data::raise_level(cluster)?;
     serve(&mut load)?;
     upgrade::audit(cluster, load, &points)?;
     ensure!(fixture::listing(&points[0].join("before"))? == before, "files of the old release have changed");

@@ -4,93 +4,174 @@
 //! During a change, one mount may show it before another. Each read is therefore checked on its own against all
 //! changes. So is each failed change, because the kernel does a lookup before it requests a change.
 
+mod lag;
+mod recording;
+
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
-use mooseng_history::{DirAnswer, DirOp, Directory, History, Name, NameOp, Object, Register, RegisterOp};
+use mooseng_history::{DirAnswer, DirOp, Directory, Name, NameOp, Register, RegisterOp};
 use mooseng_types::FsError;
 
+use self::lag::{Call, Interval, Lag};
+use self::recording::{Cached, Recording};
 use super::syscall;
+use crate::extra_mount::NO_KERNEL_LEASES;
 use crate::random::Random;
 use crate::wait;
 
 /// Threads per mount that is not killed.
 const THREADS: u64 = 2;
 /// The errors that a program gets when its mount was killed.
-const GONE: [i32; 2] = [libc::ENOTCONN, libc::ECONNABORTED];
+const KILLED_MOUNT_ERRORS: [i32; 2] = [libc::ENOTCONN, libc::ECONNABORTED];
 /// The pause between a thread's operations, which leaves time for the other load.
 const PAUSE: Duration = Duration::from_millis(1);
 /// Longer than a client's retry limit.
 const END_LIMIT: Duration = Duration::from_secs(90);
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// The history of each kind of object.
-#[derive(Debug, Default)]
-struct Seen {
-    name: Mutex<History<Name>>,
-    directory: Mutex<History<Directory>>,
-    content: Mutex<History<Register>>,
+/// The `kernel_leases` setting of a mount.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum KernelLeases {
+    /// Every observation must be current.
+    Off,
+    /// The default: lookups may lag as [`lag`] describes.
+    On,
+}
+
+impl KernelLeases {
+    /// Returns the lines for a mount's configuration.
+    pub(super) fn settings(self) -> &'static str {
+        if self == Self::Off { NO_KERNEL_LEASES } else { "" }
+    }
+}
+
+/// The calls on each kind of object.
+#[derive(Default)]
+struct Recordings {
+    name: Mutex<Recording<Name>>,
+    directory: Mutex<Recording<Directory>>,
+    content: Mutex<Recording<Register>>,
+}
+
+impl Recordings {
+    fn calls(&self) -> Vec<Call> {
+        let mut calls = wait::lock(&self.name).calls().to_vec();
+        calls.extend(wait::lock(&self.directory).calls());
+        calls.extend(wait::lock(&self.content).calls());
+        calls
+    }
+}
+
+struct Mount {
+    point: PathBuf,
+    leases: KernelLeases,
+    lag: Lag,
 }
 
 /// The running threads.
 pub(super) struct Shared {
     stop: Arc<AtomicBool>,
-    seen: Arc<Seen>,
-    begun: Instant,
+    recordings: Arc<Recordings>,
+    started: Instant,
     random: Random,
+    mounts: Vec<Mount>,
     threads: Vec<JoinHandle<Result<u64>>>,
 }
 
 impl Shared {
     /// Creates the load without any threads.
     pub(super) fn new(seed: u64) -> Shared {
-        let (stop, seen) = (Arc::new(AtomicBool::new(false)), Arc::new(Seen::default()));
-        Shared { stop, seen, begun: Instant::now(), random: Random::seeded(seed), threads: Vec::new() }
+        let (stop, recordings, random) = (Arc::default(), Arc::default(), Random::seeded(seed));
+        Shared { stop, recordings, started: Instant::now(), random, mounts: Vec::new(), threads: Vec::new() }
     }
 
-    /// Starts threads on `place` through a mount that is not killed.
-    pub(super) fn join(&mut self, mount: &Path, place: &str) -> Result<()> {
-        (0..THREADS).try_for_each(|_| self.start(mount, place, false))
+    /// Starts threads on `directory` through a mount that is not killed.
+    pub(super) fn join(&mut self, point: &Path, directory: &str, leases: KernelLeases) -> Result<()> {
+        self.mounts.push(Mount { point: point.to_owned(), leases, lag: Lag::default() });
+        (0..THREADS).try_for_each(|_| self.start(point.join(directory), false))
     }
 
     /// Starts one thread through a mount that may be killed. It relies only on synced changes; a second thread would
     /// see changes that may be lost.
-    pub(super) fn join_mortal(&mut self, mount: &Path, place: &str) -> Result<()> {
-        self.start(mount, place, true)
+    pub(super) fn join_killable(
+        &mut self,
+        point: &Path,
+        directory: &str,
+        leases: KernelLeases,
+    ) -> Result<()> {
+        self.mounts.push(Mount { point: point.to_owned(), leases, lag: Lag::default() });
+        self.start(point.join(directory), true)
     }
 
-    fn start(&mut self, mount: &Path, place: &str, is_mortal: bool) -> Result<()> {
-        let place = mount.join(place);
-        fs::create_dir_all(&place).with_context(|| format!("make {}", place.display()))?;
-        let number = self.threads.len() as u64;
-        let (seen, begun, random) = (Arc::clone(&self.seen), self.begun, Random::seeded(self.random.next()));
-        let mut player = Player { place, seen, begun, random, number, is_mortal };
+    /// Starts a thread on the mount that joined last.
+    fn start(&mut self, directory: PathBuf, is_killable: bool) -> Result<()> {
+        fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+        let (number, mount) = (self.threads.len() as u64, self.mounts.len() - 1);
+        let (recordings, started, random) =
+            (Arc::clone(&self.recordings), self.started, Random::seeded(self.random.next()));
+        let mut worker = Worker { directory, recordings, started, random, number, mount, is_killable };
         let stop = Arc::clone(&self.stop);
-        self.threads.push(std::thread::spawn(move || player.play(&stop)));
+        self.threads.push(std::thread::spawn(move || worker.run(&stop)));
         Ok(())
+    }
+
+    /// Returns the time on the clock of the recorded calls.
+    pub(super) fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// Records that the mount at `point` was frozen from `start` until now.
+    pub(super) fn record_freeze(&mut self, point: &Path, start: Duration) {
+        let outage = Interval { start, end: self.now() };
+        self.mounts
+            .iter_mut()
+            .filter(|mount| mount.point == point)
+            .for_each(|mount| mount.lag.add_outage(outage));
+    }
+
+    /// Records that the leader changed between `start` and now.
+    pub(super) fn record_leader_change(&mut self, start: Duration) {
+        let outage = Interval { start, end: self.now() };
+        self.mounts.iter_mut().for_each(|mount| mount.lag.add_outage(outage));
+    }
+
+    /// Waits until this many operations have started, or until all threads have failed.
+    pub(super) fn wait_for_operations(&self, count: usize) -> Result<()> {
+        wait::until(END_LIMIT, &format!("{count} operations on shared objects"), || {
+            Ok(self.recordings.calls().len() >= count || self.threads.iter().all(JoinHandle::is_finished))
+        })
     }
 
     /// Waits for operations in progress, checks all histories, and returns the number of operations.
     pub(super) fn stop(mut self) -> Result<u64> {
         self.stop.store(true, Ordering::SeqCst);
-        wait::until(END_LIMIT, "the last operations on what all share", || {
+        wait::until(END_LIMIT, "the last operations on shared objects", || {
             Ok(self.threads.iter().all(JoinHandle::is_finished))
         })?;
         let mut operations = 0;
         for thread in std::mem::take(&mut self.threads) {
             operations += thread.join().map_err(|_| anyhow!("a thread panicked"))??;
         }
-        let problems =
-            [problems(&self.seen.name), problems(&self.seen.directory), problems(&self.seen.content)];
-        let first = problems.concat().into_iter().next();
-        first.map_or(Ok(operations), |problem| Err(anyhow!("{problem}")))
+        for call in self.recordings.calls() {
+            self.mounts[call.mount].lag.add_call(call.interval);
+        }
+        let lags: Vec<_> = self
+            .mounts
+            .iter()
+            .map(|mount| (mount.leases == KernelLeases::On).then_some(&mount.lag))
+            .collect();
+        let violation = wait::lock(&self.recordings.name).violation(&lags);
+        let violation = violation.or_else(|| wait::lock(&self.recordings.directory).violation(&lags));
+        let violation = violation.or_else(|| wait::lock(&self.recordings.content).violation(&lags));
+        violation.map_or(Ok(operations), |violation| Err(anyhow!("{violation}")))
     }
 }
 
@@ -100,67 +181,63 @@ impl Drop for Shared {
     }
 }
 
-fn problems<O: Object>(history: &Mutex<History<O>>) -> Vec<String> {
-    history.lock().unwrap_or_else(PoisonError::into_inner).problems()
-}
-
 /// One thread.
-struct Player {
-    place: PathBuf,
-    seen: Arc<Seen>,
-    begun: Instant,
+struct Worker {
+    directory: PathBuf,
+    recordings: Arc<Recordings>,
+    started: Instant,
     random: Random,
     number: u64,
+    /// The index of its mount.
+    mount: usize,
     /// Its mount may be killed, which ends it.
-    is_mortal: bool,
+    is_killable: bool,
 }
 
-impl Player {
-    fn play(&mut self, stop: &AtomicBool) -> Result<u64> {
+impl Worker {
+    fn run(&mut self, stop: &AtomicBool) -> Result<u64> {
         let mut done = 0;
         while !stop.load(Ordering::SeqCst) {
-            let lives = match self.random.below(3) {
+            let is_alive = match self.random.below(3) {
                 0 => self.name()?,
                 1 => self.directory()?,
                 _ => self.content(done)?,
             };
-            if !lives {
+            if !is_alive {
                 break;
             }
             done += 1;
-            wait::let_run(PAUSE)?;
+            wait::sleep(PAUSE)?;
         }
         Ok(done)
     }
 
     /// Runs an operation on the current object and records the result. Returns `false` if the mount was killed, leaving
     /// the outcome unknown.
-    fn note<O: Object>(
+    fn record<O: Cached>(
         &self,
-        history: &Mutex<History<O>>,
+        recording: &Mutex<Recording<O>>,
         op: &O::Op,
         operate: impl FnOnce(usize) -> io::Result<O::Answer>,
     ) -> Result<bool> {
-        let enter = || history.lock().unwrap_or_else(PoisonError::into_inner);
-        let (generation, ticket) = {
-            let mut history = enter();
-            let generation = history.generation();
-            (generation, history.begin(generation, self.begun.elapsed(), op.clone()))
-        };
-        let answer = match operate(generation) {
-            Err(error) if self.is_mortal && error.raw_os_error().is_some_and(|code| GONE.contains(&code)) => {
+        // The clock is read under the lock, so the calls are recorded in the order of their start.
+        let (index, generation) = wait::lock(recording).begin(self.mount, self.started.elapsed(), op);
+        let reply = match operate(generation) {
+            Err(error)
+                if self.is_killable
+                    && error.raw_os_error().is_some_and(|code| KILLED_MOUNT_ERRORS.contains(&code)) =>
+            {
                 return Ok(false);
             }
-            answer => answer.with_context(|| format!("{op:?} in {}", self.place.display()))?,
+            reply => reply.with_context(|| format!("{op:?} in {}", self.directory.display()))?,
         };
-        let is_look = O::only_looks(op) || O::is_refusal(&answer);
-        enter().end(ticket, self.begun.elapsed(), answer, is_look);
+        wait::lock(recording).end(index, self.started.elapsed(), reply);
         Ok(true)
     }
 
     /// Syncs a namespace change before it is relied on, if the mount may be killed.
-    fn settle<T>(&self, directory: &Path, changed: T) -> io::Result<T> {
-        if self.is_mortal {
+    fn sync_if_killable<T>(&self, directory: &Path, changed: T) -> io::Result<T> {
+        if self.is_killable {
             File::open(directory)?.sync_all()?;
         }
         Ok(changed)
@@ -172,22 +249,24 @@ impl Player {
             1 => NameOp::Unlink,
             _ => NameOp::Lookup,
         };
-        self.note(&self.seen.name, &op, |generation| {
-            let path = self.place.join(format!("name-{generation}"));
-            let (seen, refusal) = match op {
+        self.record(&self.recordings.name, &op, |generation| {
+            let path = self.directory.join(format!("name-{generation}"));
+            let (result, refusal) = match op {
                 NameOp::Create => {
-                    let made = create(&path).and_then(|inode| self.settle(&self.place, inode));
-                    (made, io::ErrorKind::AlreadyExists)
+                    let created =
+                        create(&path).and_then(|inode| self.sync_if_killable(&self.directory, inode));
+                    (created, io::ErrorKind::AlreadyExists)
                 }
                 NameOp::Unlink => {
-                    let gone = fs::remove_file(&path).and_then(|()| self.settle(&self.place, 0));
+                    let gone =
+                        fs::remove_file(&path).and_then(|()| self.sync_if_killable(&self.directory, 0));
                     (gone, io::ErrorKind::NotFound)
                 }
                 NameOp::Lookup => (inode(&path), io::ErrorKind::NotFound),
             };
-            match seen {
+            match result {
                 Err(error) if error.kind() == refusal => Ok(None),
-                seen => seen.map(Some),
+                result => result.map(Some),
             }
         })
     }
@@ -204,33 +283,31 @@ impl Player {
             // No listings: one takes several requests, and POSIX does not define which concurrent changes it shows.
             _ => DirOp::Lookup(one),
         };
-        self.note(&self.seen.directory, &op, |generation| {
-            let place = self.place.join(format!("directory-{generation}"));
-            match fs::create_dir(&place) {
+        self.record(&self.recordings.directory, &op, |generation| {
+            let directory = self.directory.join(format!("directory-{generation}"));
+            match fs::create_dir(&directory) {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
                 _ => {}
             }
-            let answer = match op {
-                DirOp::Create(name) => {
-                    create(&place.join(name)).and_then(|inode| self.settle(&place, DirAnswer::Inode(inode)))
-                }
-                DirOp::Unlink(name) => {
-                    fs::remove_file(place.join(name)).and_then(|()| self.settle(&place, DirAnswer::Done))
-                }
+            let reply = match op {
+                DirOp::Create(name) => create(&directory.join(name))
+                    .and_then(|inode| self.sync_if_killable(&directory, DirAnswer::Inode(inode))),
+                DirOp::Unlink(name) => fs::remove_file(directory.join(name))
+                    .and_then(|()| self.sync_if_killable(&directory, DirAnswer::Done)),
                 DirOp::Rename(from, to) => {
-                    fs::rename(place.join(from), place.join(to)).map(|()| DirAnswer::Done)
+                    fs::rename(directory.join(from), directory.join(to)).map(|()| DirAnswer::Done)
                 }
-                DirOp::Lookup(name) => inode(&place.join(name)).map(DirAnswer::Inode),
+                DirOp::Lookup(name) => inode(&directory.join(name)).map(DirAnswer::Inode),
                 DirOp::List => Err(io::ErrorKind::Unsupported.into()),
             };
-            match answer {
+            match reply {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     Ok(DirAnswer::Refused(FsError::NotFound))
                 }
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                     Ok(DirAnswer::Refused(FsError::Exists))
                 }
-                answer => answer,
+                reply => reply,
             }
         })
     }
@@ -239,13 +316,13 @@ impl Player {
         // Each value is written once.
         let value = (done + 1) << 16 | self.number;
         let op = if self.random.below(2) == 0 { RegisterOp::Set(value) } else { RegisterOp::Get };
-        self.note(&self.seen.content, &op, |generation| {
-            let path = self.place.join(format!("content-{generation}"));
+        self.record(&self.recordings.content, &op, |generation| {
+            let path = self.directory.join(format!("content-{generation}"));
             match op {
                 RegisterOp::Set(value) => {
                     let file = File::options().write(true).create(true).truncate(false).open(&path)?;
                     file.write_all_at(&value.to_le_bytes(), 0)?;
-                    if self.is_mortal {
+                    if self.is_killable {
                         file.sync_all()?;
                     }
                     syscall::close(file)?;
@@ -256,7 +333,7 @@ impl Player {
                     Ok(bytes) => bytes
                         .try_into()
                         .map(u64::from_le_bytes)
-                        .map_err(|bytes| io::Error::other(format!("nobody has written {bytes:?}"))),
+                        .map_err(|bytes| io::Error::other(format!("{bytes:?} was never written"))),
                     Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
                     Err(error) => Err(error),
                 },
@@ -278,21 +355,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_programs_see_of_an_ordinary_file_system_fits_one_order() {
+    fn local_file_system_is_linearizable() {
         let scratch = tempfile::tempdir().unwrap();
         let mut shared = Shared::new(7);
-        shared.join(scratch.path(), "shared").unwrap();
-        shared.join_mortal(scratch.path(), "shared").unwrap();
-        wait::let_run(Duration::from_secs(1)).unwrap();
+        shared.join(scratch.path(), "shared", KernelLeases::Off).unwrap();
+        shared.join_killable(scratch.path(), "shared", KernelLeases::Off).unwrap();
+        shared.wait_for_operations(500).unwrap();
         assert!(shared.stop().unwrap() > 100);
     }
 
     #[test]
-    fn mounts_that_do_not_show_what_others_have_changed_are_found() {
-        let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let mut shared = Shared::new(7);
-        [one, other].iter().for_each(|mount| shared.join(mount.path(), "shared").unwrap());
-        wait::let_run(Duration::from_secs(1)).unwrap();
-        assert!(shared.stop().is_err());
+    fn incoherent_mounts_are_detected() {
+        for leases in [KernelLeases::Off, KernelLeases::On] {
+            let mounts = [(); 2].map(|()| tempfile::tempdir().unwrap());
+            let mut shared = Shared::new(7);
+            mounts.iter().for_each(|mount| shared.join(mount.path(), "shared", leases).unwrap());
+            shared.wait_for_operations(2000).unwrap();
+            assert!(shared.stop().unwrap_err().to_string().contains("linearizable"));
+        }
     }
 }

@@ -28,7 +28,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         .and_then(|()| commands::run(&cluster))
         .and_then(|()| stop::run(&cluster))
         .and_then(|()| interrupts::run(&cluster));
-    checked.with_context(|| cluster.last_words())?;
+    checked.with_context(|| cluster.log_tails())?;
     cluster.stop()?;
     Ok(Outcome::Passed)
 }

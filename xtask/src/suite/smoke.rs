@@ -12,8 +12,9 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use super::{Context, Outcome, tree};
-use crate::{shell, verify};
+use super::{Context, Outcome};
+use crate::tree;
+use crate::{cargo, shell};
 
 type Step = fn(&Context, &Path) -> Result<()>;
 
@@ -21,7 +22,7 @@ const STEPS: [(&str, Step); 9] = [
     ("copy a tree", copy_tree),
     ("names and links", names_and_links),
     ("unlinked but open", unlinked_but_open),
-    ("a writer past the cache", writer_past_the_cache),
+    ("a writer that bypasses the page cache", writer_bypassing_cache),
     ("git", git),
     ("sqlite", sqlite),
     ("rsync", rsync),
@@ -35,7 +36,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     fs::create_dir(&top)?;
     for (name, step) in STEPS {
         let start = Instant::now();
-        step(context, &top).with_context(|| format!("{name}\n{}", cluster.last_words()))?;
+        step(context, &top).with_context(|| format!("{name}\n{}", cluster.log_tails()))?;
         println!("smoke: {name}: {:.1} s", start.elapsed().as_secs_f64());
     }
     directories::run(&cluster, &top).context("directories after changes of names")?;
@@ -54,7 +55,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
 }
 
 fn copy_tree(context: &Context, top: &Path) -> Result<()> {
-    let files = if context.quick { 1000 } else { 3000 };
+    let files = context.scale(1000, 3000);
     let source = context.scratch.join("source");
     tree::generate(&source, files, 42)?;
     let copy = top.join("copy");
@@ -63,9 +64,10 @@ fn copy_tree(context: &Context, top: &Path) -> Result<()> {
 }
 
 fn names_and_links(_: &Context, top: &Path) -> Result<()> {
-    let place = top.join("names");
-    fs::create_dir(&place)?;
-    let (a, b, link, soft) = (place.join("a"), place.join("b"), place.join("hard"), place.join("soft"));
+    let directory = top.join("names");
+    fs::create_dir(&directory)?;
+    let (a, b, link, soft) =
+        (directory.join("a"), directory.join("b"), directory.join("hard"), directory.join("soft"));
     fs::write(&a, "first")?;
     fs::write(&b, "second")?;
     fs::hard_link(&a, &link)?;
@@ -78,13 +80,13 @@ fn names_and_links(_: &Context, top: &Path) -> Result<()> {
         "rename over a file"
     );
     ensure!(fs::metadata(&link)?.nlink() == 1, "the replaced name still counts as a link");
-    fs::create_dir_all(place.join("d1/d2"))?;
-    let into_itself = fs::rename(place.join("d1"), place.join("d1/d2/d3"));
+    fs::create_dir_all(directory.join("d1/d2"))?;
+    let into_itself = fs::rename(directory.join("d1"), directory.join("d1/d2/d3"));
     ensure!(
         into_itself.is_err_and(|e| e.raw_os_error() == Some(libc::EINVAL)),
         "a directory moved into itself"
     );
-    let not_empty = fs::remove_dir(place.join("d1"));
+    let not_empty = fs::remove_dir(directory.join("d1"));
     ensure!(not_empty.is_err_and(|e| e.raw_os_error() == Some(libc::ENOTEMPTY)), "rmdir of a full directory");
     xattrs(&a)
 }
@@ -96,7 +98,7 @@ fn xattrs(file: &Path) -> Result<()> {
     ensure!(again == Err(rustix::io::Errno::EXIST), "XATTR_CREATE over an attribute: {again:?}");
     let mut value = [0_u8; 64];
     let length = getxattr(file, "user.colour", &mut value)?;
-    ensure!(value.get(..length) == Some(b"blue".as_slice()), "another value came back");
+    ensure!(value.get(..length) == Some(b"blue".as_slice()), "getxattr returned a wrong value");
     let length = listxattr(file, &mut value)?;
     let list = String::from_utf8_lossy(value.get(..length).unwrap_or_default()).into_owned();
     ensure!(list.split('\0').any(|name| name == "user.colour"), "listxattr: {list:?}");
@@ -110,12 +112,12 @@ fn xattrs(file: &Path) -> Result<()> {
 pub(super) const CAPABLE: [u8; 20] = *b"\0\0\0\x02\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
 
 /// A write-only handle bypasses the kernel's pages: readers before and beside it see what it writes, and the file loses its capabilities.
-fn writer_past_the_cache(_: &Context, top: &Path) -> Result<()> {
+fn writer_bypassing_cache(_: &Context, top: &Path) -> Result<()> {
     use rustix::fs::{XattrFlags, getxattr, setxattr};
     let path = top.join("past the cache");
     let mut content = vec![0; 100_000];
     fs::write(&path, &content)?;
-    ensure!(fs::read(&path)? == content, "other bytes than were written");
+    ensure!(fs::read(&path)? == content, "data differs from what was written");
     let mut writer = File::options().write(true).open(&path)?;
     for at in [0, 30_000] {
         let is_root = rustix::process::geteuid().is_root();
@@ -156,17 +158,17 @@ fn unlinked_but_open(_: &Context, top: &Path) -> Result<()> {
 
 fn git(context: &Context, top: &Path) -> Result<()> {
     let repository = top.join("repository");
-    let git = |directory: &Path, words: &[&str]| {
+    let git = |directory: &Path, args: &[&str]| {
         let mut command = Command::new("git");
         command.args(["-c", "user.name=test", "-c", "user.email=test@localhost", "-c", "safe.directory=*"]);
         command
-            .args(words)
+            .args(args)
             .current_dir(directory)
             .env("GIT_CONFIG_GLOBAL", "/dev/null")
             .env("GIT_CONFIG_NOSYSTEM", "1");
         shell::stdout(&mut command)
     };
-    tree::generate(&repository, if context.quick { 100 } else { 300 }, 5)?;
+    tree::generate(&repository, context.scale(100, 300), 5)?;
     git(&repository, &["init", "-q"])?;
     git(&repository, &["add", "-A"])?;
     git(&repository, &["commit", "-qm", "all"])?;
@@ -179,10 +181,10 @@ fn git(context: &Context, top: &Path) -> Result<()> {
 
 fn sqlite(context: &Context, top: &Path) -> Result<()> {
     if !shell::has_program("sqlite3") {
-        println!("smoke: sqlite3 is not installed, left out");
+        println!("smoke: sqlite3 is not installed; skipped");
         return Ok(());
     }
-    let transactions = if context.quick { 50 } else { 300 };
+    let transactions = context.scale(50, 300);
     for mode in ["DELETE", "WAL"] {
         let database = top.join(format!("{mode}.db"));
         let mut script = format!(
@@ -195,17 +197,17 @@ fn sqlite(context: &Context, top: &Path) -> Result<()> {
         script.push_str("BEGIN; DELETE FROM t; ROLLBACK;\n");
         let file = context.scratch.join(format!("{mode}.sql"));
         fs::write(&file, script)?;
-        let ask = |words: &str| shell::stdout(Command::new("sqlite3").arg(&database).arg(words));
-        ask(&format!(".read {}", file.display()))?;
-        let answer = ask("PRAGMA integrity_check; SELECT count(*) FROM t;")?;
-        ensure!(answer.split_whitespace().eq(["ok", &transactions.to_string()]), "{mode}: {answer}");
+        let query = |args: &str| shell::stdout(Command::new("sqlite3").arg(&database).arg(args));
+        query(&format!(".read {}", file.display()))?;
+        let reply = query("PRAGMA integrity_check; SELECT count(*) FROM t;")?;
+        ensure!(reply.split_whitespace().eq(["ok", &transactions.to_string()]), "{mode}: {reply}");
     }
     Ok(())
 }
 
 fn rsync(context: &Context, top: &Path) -> Result<()> {
     if !shell::has_program("rsync") {
-        println!("smoke: rsync is not installed, left out");
+        println!("smoke: rsync is not installed; skipped");
         return Ok(());
     }
     let source = context.scratch.join("rsync-source");
@@ -226,10 +228,10 @@ fn rsync(context: &Context, top: &Path) -> Result<()> {
 
 fn fio(context: &Context, top: &Path) -> Result<()> {
     if !shell::has_program("fio") {
-        println!("smoke: fio is not installed, left out");
+        println!("smoke: fio is not installed; skipped");
         return Ok(());
     }
-    let size = if context.quick { "--size=16m" } else { "--size=64m" };
+    let size = context.scale("--size=16m", "--size=64m");
     for pattern in ["--rw=write", "--rw=randwrite"] {
         let mut command = Command::new("fio");
         command.args([
@@ -276,12 +278,12 @@ fn cargo_build(context: &Context, top: &Path) -> Result<()> {
     main.push_str(&format!("fn main() {{ println!(\"{{}}\", {}); }}\n", sum.join(" + ")));
     fs::write(project.join("src/main.rs"), main)?;
     let target = top.join("target");
-    let mut build = verify::command(&project, &["build", "--offline", "--quiet"]);
+    let mut build = cargo::command(&project, &["build", "--offline", "--quiet"]);
     build.env("CARGO_TARGET_DIR", &target);
     shell::stdout(&mut build)?;
-    let answer = shell::stdout(&mut Command::new(target.join("debug/tiny")))?;
-    if answer.trim() != "190" {
-        bail!("the program built on the mount says {answer:?}");
+    let reply = shell::stdout(&mut Command::new(target.join("debug/tiny")))?;
+    if reply.trim() != "190" {
+        bail!("the program built on the mount printed {reply:?}");
     }
     Ok(())
 }

@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::{Context, Outcome, tree};
+use super::{Context, Outcome};
 use crate::bench::usage::{Memory, each_mib, processor_time};
 use crate::cluster::Cluster;
+use crate::tree;
 use crate::{shell, wait};
 
 /// Rounds after which caches, pools and logs are as large as they get. The heaps of the mount's threads need some twenty.
@@ -38,13 +39,13 @@ const WRITE_LIMIT: Duration = Duration::from_secs(180);
 
 /// A process's resource usage.
 #[derive(Debug, Clone, Copy, Default)]
-struct Has {
+struct ResourceUsage {
     memory_mib: f64,
     descriptors: usize,
     threads: usize,
 }
 
-impl Has {
+impl ResourceUsage {
     /// Whether usage is within the allowed growth over `before`.
     fn is_like(&self, before: &Self) -> bool {
         self.memory_mib <= before.memory_mib * 1.25 + GROWTH_MIB
@@ -55,40 +56,40 @@ impl Has {
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     let cluster = context.cluster()?;
-    let rounds = context.rounds.unwrap_or(if context.quick { 12 } else { 80 });
-    let (mut before, begun) = (BTreeMap::new(), Instant::now());
+    let rounds = context.rounds.unwrap_or(context.scale(12, 80));
+    let (mut before, started) = (BTreeMap::new(), Instant::now());
     for round in 0..WARM_UP + rounds {
         work(cluster.mount_point(), round)?;
         if round < WARM_UP {
-            for (name, has) in all(&cluster)? {
-                let most: &mut Has = before.entry(name).or_default();
-                most.memory_mib = most.memory_mib.max(has.memory_mib);
-                most.threads = most.threads.max(has.threads);
+            for (name, usage) in all(&cluster)? {
+                let most: &mut ResourceUsage = before.entry(name).or_default();
+                most.memory_mib = most.memory_mib.max(usage.memory_mib);
+                most.threads = most.threads.max(usage.threads);
                 if round < WARM_UP_OPEN {
-                    most.descriptors = most.descriptors.max(has.descriptors);
+                    most.descriptors = most.descriptors.max(usage.descriptors);
                 }
             }
         }
     }
-    let seconds = begun.elapsed().as_secs();
+    let seconds = started.elapsed().as_secs();
     println!("soak: {rounds} rounds with {FILES} files each after {WARM_UP} to warm up, {seconds} s");
     // The last deletions are still in progress.
     let mut now = BTreeMap::new();
-    let grown = wait::until(IDLE_LIMIT, "all processes to need no more than before", || {
+    let grown = wait::until(IDLE_LIMIT, "resource usage to return to its baseline", || {
         now = all(&cluster)?;
-        Ok(now.iter().all(|(name, has)| before.get(name).is_some_and(|before| has.is_like(before))))
+        Ok(now.iter().all(|(name, usage)| before.get(name).is_some_and(|before| usage.is_like(before))))
     });
     grown.with_context(|| format!("before: {before:?}\nnow: {now:?}"))?;
-    for (name, has) in now {
+    for (name, usage) in now {
         println!(
             "soak: {name}: {:.0} MiB, {} descriptors, {} threads",
-            has.memory_mib, has.descriptors, has.threads
+            usage.memory_mib, usage.descriptors, usage.threads
         );
     }
     is_idle(&cluster)?;
     match Group::new(SHARED_MIB)? {
         Some(group) => share(&cluster, &group)?,
-        None => println!("soak: no control groups for memory here: little memory was not tried"),
+        None => println!("soak: no memory cgroups; skipping the memory pressure test"),
     }
     Ok(Outcome::Passed)
 }
@@ -104,26 +105,26 @@ fn work(mount: &Path, round: u32) -> Result<()> {
     Ok(fs::remove_dir_all(&renamed)?)
 }
 
-fn all(cluster: &Cluster) -> Result<BTreeMap<String, Has>> {
+fn all(cluster: &Cluster) -> Result<BTreeMap<String, ResourceUsage>> {
     let count = |pid: u32, what: &str| -> Result<usize> {
         let directory = format!("/proc/{pid}/{what}");
         Ok(fs::read_dir(&directory).with_context(|| directory.clone())?.count())
     };
-    let has = |(name, pid): (String, u32)| {
+    let usage = |(name, pid): (String, u32)| {
         let memory_mib = each_mib(&[pid], Memory::Now).first().map_or(0.0, |(_, mib)| *mib);
         let (descriptors, threads) = (count(pid, "fd")?, count(pid, "task")?);
-        Ok((name, Has { memory_mib, descriptors, threads }))
+        Ok((name, ResourceUsage { memory_mib, descriptors, threads }))
     };
-    cluster.pids().into_iter().map(has).collect()
+    cluster.pids().into_iter().map(usage).collect()
 }
 
 /// Checks that all processes become idle once copies have been verified and made clean.
 fn is_idle(cluster: &Cluster) -> Result<()> {
     let pids = cluster.pids();
     let mut busy = Vec::new();
-    let idle = wait::until(IDLE_LIMIT, "all processes to have nothing to do", || {
+    let idle = wait::until(IDLE_LIMIT, "all processes to be idle", || {
         let before: Vec<_> = pids.values().map(|pid| processor_time(*pid)).collect();
-        wait::let_run(QUIET)?;
+        wait::sleep(QUIET)?;
         let used = pids.iter().zip(before).map(|((name, pid), before)| (name, processor_time(*pid) - before));
         busy = used.filter(|(_, used)| *used > IDLE_PART_MAX * QUIET.as_secs_f64()).collect();
         Ok(busy.is_empty())
@@ -135,20 +136,20 @@ fn is_idle(cluster: &Cluster) -> Result<()> {
 fn share(cluster: &Cluster, group: &Group) -> Result<()> {
     let pids = cluster.pids();
     pids.values().try_for_each(|pid| group.take(*pid))?;
-    let (file, begun) = (cluster.mount_point().join("much"), Instant::now());
+    let (file, started) = (cluster.mount_point().join("much"), Instant::now());
     let write = format!(
         "echo $$ > '{}' && exec dd if=/dev/urandom of='{}' bs=1M count={WRITTEN_MIB} conv=fsync",
         group.members().display(),
         file.display()
     );
     let written = shell::stdout_within(Command::new("sh").args(["-c", &write]), WRITE_LIMIT);
-    written.with_context(|| format!("write with {SHARED_MIB} MiB for all\n{}", cluster.last_words()))?;
+    written.with_context(|| format!("write with {SHARED_MIB} MiB for all\n{}", cluster.log_tails()))?;
     ensure!(cluster.pids() == pids, "a process has died: {:?} are left of {pids:?}", cluster.pids());
     ensure!(fs::metadata(&file)?.len() == WRITTEN_MIB << 20, "the file is not as long as it was written");
     tree::file_hash(&file)?;
     println!(
         "soak: {WRITTEN_MIB} MiB written and read in {:.0} s with {SHARED_MIB} MiB of memory for all processes",
-        begun.elapsed().as_secs_f64()
+        started.elapsed().as_secs_f64()
     );
     Ok(())
 }

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use sha2::{Digest as _, Sha256};
 
-use super::tree::hex;
 use crate::random::Random;
+use crate::tree::hex;
 use crate::wait;
 
 pub(super) const MIB: usize = 1 << 20;
@@ -31,7 +31,7 @@ pub(super) fn read_window(file: &File, start: u64, most: usize) -> io::Result<Ve
 }
 
 /// The result of a stream.
-pub(super) struct Streamed {
+pub(super) struct StreamResult {
     /// SHA-256 in hexadecimal.
     pub(super) hash: String,
     /// The longest single read or write.
@@ -46,7 +46,7 @@ pub(super) fn write(
     mib: usize,
     seed: u64,
     midway: impl FnOnce() -> Result<()>,
-) -> Result<Streamed> {
+) -> Result<StreamResult> {
     let mut file = File::create(path).with_context(|| format!("create {}", path.display()))?;
     let (mut random, mut hash, mut stall) = (Random::seeded(seed), Sha256::new(), Duration::ZERO);
     let mut midway = Some(midway);
@@ -65,11 +65,11 @@ pub(super) fn write(
     }
     let start = Instant::now();
     file.sync_all().with_context(|| format!("fsync {}", path.display()))?;
-    Ok(Streamed { hash: hex(&hash.finalize()), stall, sync: start.elapsed() })
+    Ok(StreamResult { hash: hex(&hash.finalize()), stall, sync: start.elapsed() })
 }
 
 /// Reads the whole file; `midway` is called after a third of `mib` MiB.
-pub(super) fn read(path: &Path, mib: usize, midway: impl FnOnce() -> Result<()>) -> Result<Streamed> {
+pub(super) fn read(path: &Path, mib: usize, midway: impl FnOnce() -> Result<()>) -> Result<StreamResult> {
     let mut file = File::open(path).with_context(|| format!("open {}", path.display()))?;
     let (mut hash, mut stall, mut done) = (Sha256::new(), Duration::ZERO, 0_usize);
     let (mut midway, mut buffer) = (Some(midway), vec![0; MIB]);
@@ -90,7 +90,7 @@ pub(super) fn read(path: &Path, mib: usize, midway: impl FnOnce() -> Result<()>)
     if done != mib * MIB {
         bail!("{}: {done} bytes read, {} written", path.display(), mib * MIB);
     }
-    Ok(Streamed { hash: hex(&hash.finalize()), stall, sync: Duration::ZERO })
+    Ok(StreamResult { hash: hex(&hash.finalize()), stall, sync: Duration::ZERO })
 }
 
 #[cfg(test)]
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_is_read_with_the_same_hash_and_midway_is_called_once() {
+    fn stream_round_trips_and_calls_midway_once() {
         let scratch = tempfile::tempdir().unwrap();
         let path = scratch.path().join("f");
         let mut calls = 0;

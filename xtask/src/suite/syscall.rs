@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 pub(super) fn close(file: File) -> io::Result<()> {
     let descriptor = file.into_raw_fd();
     // SAFETY: `into_raw_fd` has made us the only owner, and the number is not used again.
-    answer(unsafe { libc::close(descriptor) })
+    check(unsafe { libc::close(descriptor) })
 }
 
 /// A shared mapping of a file range.
@@ -52,7 +52,7 @@ impl Mapping {
     /// `msync(2)`: returns when the stored data is in the file.
     pub(super) fn sync(&self) -> io::Result<()> {
         // SAFETY: start and length are those of a mapping of ours.
-        answer(unsafe { libc::msync(self.start, self.length, libc::MS_SYNC) })
+        check(unsafe { libc::msync(self.start, self.length, libc::MS_SYNC) })
     }
 }
 
@@ -74,7 +74,7 @@ impl Drop for Mapping {
 pub(super) fn spawn_with_own_descriptors(work: impl FnOnce() + Send + 'static) -> JoinHandle<io::Result<()>> {
     std::thread::spawn(|| {
         // SAFETY: the call touches no memory; the thread has just started, and neither captures nor hands out files.
-        answer(unsafe { libc::unshare(libc::CLONE_FILES) })?;
+        check(unsafe { libc::unshare(libc::CLONE_FILES) })?;
         work();
         Ok(())
     })
@@ -83,10 +83,10 @@ pub(super) fn spawn_with_own_descriptors(work: impl FnOnce() + Send + 'static) -
 /// Moves this thread, and the processes that it starts, into a new network namespace. Needs root.
 pub(super) fn enter_own_network() -> io::Result<()> {
     // SAFETY: the call touches no memory.
-    answer(unsafe { libc::unshare(libc::CLONE_NEWNET) })
+    check(unsafe { libc::unshare(libc::CLONE_NEWNET) })
 }
 
-fn answer(result: libc::c_int) -> io::Result<()> {
+fn check(result: libc::c_int) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
@@ -97,7 +97,7 @@ mod tests {
     use std::os::unix::fs::MetadataExt as _;
 
     #[test]
-    fn what_is_stored_in_a_mapping_is_in_the_file() {
+    fn mapped_store_reaches_file() {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(&[7; 5000]).unwrap();
         let mut mapping = Mapping::shared(&file, 4096, 904).unwrap();
@@ -111,17 +111,17 @@ mod tests {
     }
 
     #[test]
-    fn what_a_thread_with_its_own_descriptors_opens_is_in_nobody_elses_table() {
-        let (say, heard) = std::sync::mpsc::sync_channel(1);
+    fn unshared_descriptors_are_private() {
+        let (sender, receiver) = std::sync::mpsc::sync_channel(1);
         let (release, released) = std::sync::mpsc::sync_channel::<()>(1);
         let thread = spawn_with_own_descriptors(move || {
             let file = tempfile::tempfile().unwrap();
             let metadata = file.metadata().unwrap();
-            say.send((file.as_raw_fd(), (metadata.dev(), metadata.ino()))).unwrap();
+            sender.send((file.as_raw_fd(), (metadata.dev(), metadata.ino()))).unwrap();
             released.recv().unwrap();
             drop(file);
         });
-        let (descriptor, theirs) = heard.recv().unwrap();
+        let (descriptor, theirs) = receiver.recv().unwrap();
         let ours = std::fs::metadata(format!("/proc/self/fd/{descriptor}"));
         release.send(()).unwrap();
         thread.join().unwrap().unwrap();

@@ -1,24 +1,69 @@
-//! Test programs from crates.io, installed once into `target/tools`.
+//! The external programs that suites run: system packages, and test tools from crates.io.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
-use super::Context;
-use crate::{shell, verify};
+use crate::{cargo, shell};
 
 const INSTALL_LIMIT: Duration = Duration::from_secs(15 * 60);
 
-/// The program of a crate of the same name at exactly that version.
-pub(super) fn installed(context: &Context, name: &str, version: &str) -> Result<PathBuf> {
-    let place = context.root.join("target/tools");
-    let program = place.join("bin").join(name);
-    if !program.is_file() {
-        let mut install =
-            verify::command(&context.root, &["install", name, "--version", version, "--locked", "--root"]);
-        install.arg(&place);
-        shell::stdout_within(&mut install, INSTALL_LIMIT).with_context(|| format!("install {name}"))?;
+/// A program from a system package.
+#[derive(Debug)]
+pub(crate) struct Program {
+    pub(crate) name: &'static str,
+    /// Its Debian package.
+    pub(crate) package: &'static str,
+    /// The suites that are skipped without it.
+    pub(crate) required_by: &'static [&'static str],
+    /// The suites that run with fewer checks without it.
+    pub(crate) optional_for: &'static [&'static str],
+}
+
+pub(crate) const PROGRAMS: [Program; 9] = [
+    Program { name: "fio", package: "fio", required_by: &[], optional_for: &["smoke"] },
+    Program { name: "git", package: "git", required_by: &["smoke", "rolling_upgrade"], optional_for: &[] },
+    Program { name: "ip", package: "iproute2", required_by: &["failover"], optional_for: &["release_data"] },
+    Program { name: "mkfs.ext4", package: "e2fsprogs", required_by: &["power_cuts"], optional_for: &[] },
+    Program {
+        name: "mount",
+        package: "mount",
+        required_by: &["failover", "full_disk", "full_masters", "outages", "power_cuts"],
+        optional_for: &[],
+    },
+    Program { name: "nsenter", package: "util-linux", required_by: &["failover"], optional_for: &[] },
+    Program { name: "rsync", package: "rsync", required_by: &[], optional_for: &["smoke"] },
+    Program { name: "sqlite3", package: "sqlite3", required_by: &["outages"], optional_for: &["smoke"] },
+    Program { name: "tar", package: "tar", required_by: &["counts", "release_data"], optional_for: &[] },
+];
+
+/// Every suite needs this program. As root, `mooseng up` installs it.
+pub(crate) const FUSERMOUNT: Program =
+    Program { name: "fusermount3", package: "fuse3", required_by: &[], optional_for: &[] };
+
+/// A test tool from crates.io. The crate, its program and the suite that runs it have the same name.
+#[derive(Debug)]
+pub(crate) struct Tool {
+    pub(crate) name: &'static str,
+    version: &'static str,
+}
+
+pub(crate) const FSX: Tool = Tool { name: "fsx", version: "0.3.2" };
+pub(crate) const PJDFSTEST: Tool = Tool { name: "pjdfstest", version: "0.2.2" };
+
+impl Tool {
+    /// Installs the tool into `target/tools` on first use, and returns its path.
+    pub(crate) fn install(&self, root: &Path) -> Result<PathBuf> {
+        let (Self { name, version }, directory) = (self, root.join("target/tools"));
+        let program = directory.join("bin").join(name);
+        if !program.is_file() {
+            println!("installing {name} {version} into {}", directory.display());
+            let mut install =
+                cargo::command(root, &["install", name, "--version", version, "--locked", "--root"]);
+            shell::stdout_within(install.arg(&directory), INSTALL_LIMIT)
+                .with_context(|| format!("install {name}"))?;
+        }
+        Ok(program)
     }
-    Ok(program)
 }

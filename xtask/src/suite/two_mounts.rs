@@ -4,41 +4,44 @@
 //! first: writers and readers of neighbouring blocks on one mount, appends through both, stores through mappings of
 //! closed files, and files changed or replaced while the other mount has them cached or open.
 
-mod closed;
+mod concurrent;
 mod content;
+mod driver;
 mod exclusive;
-mod first;
-mod listed;
+mod first_write;
+mod kernel_cache;
+mod listings;
 mod model;
-mod player;
-mod polled;
+mod open_files;
 mod reopened;
 mod replaced;
-mod shown;
 mod storm;
-mod together;
+mod write_back;
 
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use self::player::Player;
-use super::{Context, Outcome, parts};
+use self::driver::Driver;
+use super::shared::{KernelLeases, Shared};
+use super::{Context, Outcome, erasure_coding};
 use crate::chunks::Chunks;
 use crate::cluster::{Cluster, Options};
-use crate::extra_mount::{EXACT, ExtraMount};
+use crate::extra_mount::{ExtraMount, NO_KERNEL_LEASES};
 use crate::{shell, wait};
 
 /// Sequential operations per round.
 const OPERATIONS: u32 = 1000;
+/// Concurrent operations on shared objects per round.
+const SHARED_OPERATIONS: usize = 4000;
 /// Deadline for idle content to be encoded.
-const PARTS_LIMIT: Duration = Duration::from_secs(180);
+const ENCODE_LIMIT: Duration = Duration::from_secs(180);
 /// Settings for mounts that cache entries without a read lease for one second.
-const BELIEVING: &str = "attr_timeout_ms = 1000\nentry_timeout_ms = 1000";
+const CACHE_TIMEOUTS: &str = "attr_timeout_ms = 1000\nentry_timeout_ms = 1000";
 
 pub(super) fn rounds(context: &Context) -> u32 {
-    context.rounds.unwrap_or(1)
+    context.rounds.unwrap_or(context.scale(1, 2))
 }
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
@@ -48,46 +51,65 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let a = ExtraMount::start(&cluster, "mount-a", "")?;
     let b = ExtraMount::start(&cluster, "mount-b", "")?;
     let points = [a.point(), b.point()];
-    let mut wrong = Vec::new();
-    let parts: [(&str, &dyn Fn() -> Result<()>); 18] = [
-        ("closed", &|| closed::closed(&cluster, rounds(context))),
-        ("first", &|| first::first(points, rounds(context))),
-        ("blocks", &|| together::blocks(points, rounds(context))),
-        ("appends", &|| together::appends(points, rounds(context))),
-        ("mapped", &|| together::mapped(points, rounds(context))),
-        ("polled", &|| polled::polled(&cluster, points)),
-        ("frozen reader", &|| polled::frozen(&a, &b)),
-        ("shown", &|| shown::shown(&a, &b)),
+    let mut failed = Vec::new();
+    let cases: [(&str, &dyn Fn() -> Result<()>); 19] = [
+        ("write-back", &|| write_back_variants(context, &cluster)),
+        ("linearizable", &|| linearizable(points, rounds(context), seed)),
+        ("first write", &|| first_write::first_write(points, rounds(context))),
+        ("blocks", &|| concurrent::blocks(points, rounds(context))),
+        ("appends", &|| concurrent::appends(points, rounds(context))),
+        ("mapped", &|| concurrent::mapped(points, rounds(context))),
+        ("open files", &|| open_files::polled(&cluster, points)),
+        ("frozen reader", &|| open_files::frozen(&a, &b)),
+        ("kernel cache", &|| kernel_cache::kernel_cache(&a, &b)),
         ("contested", &|| replaced::contested(points)),
         ("storm", &|| storm::storm(points)),
-        ("awaited", &|| storm::awaited(points)),
-        ("listed", &|| listed::listed(points, rounds(context), seed)),
-        ("long lists", &|| listed::long(points)),
-        ("reopened", &|| on_believing_mounts(&cluster, rounds(context))),
-        ("exact", &|| on_exact_mounts(&cluster)),
-        ("capable", &|| polled::capable(points)),
+        ("negative entries", &|| storm::negative_entries(points)),
+        ("listings", &|| listings::listed(points, rounds(context), seed)),
+        ("long listings", &|| listings::long(points)),
+        ("reopened", &|| with_cache_timeouts(&cluster, rounds(context))),
+        ("no kernel leases", &|| without_kernel_leases(&cluster)),
+        ("capabilities", &|| open_files::capabilities(points)),
         ("exclusive", &|| exclusive::exclusive(&cluster, points[0])),
-        ("in turn", &|| in_turn(context, &cluster, points, seed)),
+        ("sequential", &|| sequential(context, &cluster, points, seed)),
     ];
     // Each case covers something different, so all run even after a failure.
-    for (name, part) in parts {
+    for (name, case) in cases {
         wait::check_interrupt()?;
-        if let Err(error) = part() {
+        if let Err(error) = case() {
             println!("two_mounts: {name}: FAILED: {error:#}");
-            wrong.push(name);
+            failed.push(name);
         }
     }
-    ensure!(wrong.is_empty(), "seed {seed}: failed: {}", wrong.join(", "));
+    ensure!(failed.is_empty(), "seed {seed}: failed: {}", failed.join(", "));
     a.stop()?;
     b.stop()?;
-    shell::stdout(&mut cluster.mooseng(&["fsck"])).context("after all")?;
+    shell::stdout(&mut cluster.mooseng(&["fsck"])).context("final fsck")?;
     Ok(Outcome::Passed)
 }
 
+/// Checks delayed write-back with the default kernel leases and, with `--full`, also without them.
+fn write_back_variants(context: &Context, cluster: &Cluster) -> Result<()> {
+    let variants: &[KernelLeases] =
+        context.scale(&[KernelLeases::On], &[KernelLeases::On, KernelLeases::Off]);
+    variants.iter().try_for_each(|leases| write_back::write_back(cluster, rounds(context), *leases))
+}
+
+/// Checks that concurrent operations of two default mounts are linearizable, up to the documented kernel lag.
+fn linearizable(points: [&Path; 2], rounds: u32, seed: u64) -> Result<()> {
+    let mut shared = Shared::new(seed);
+    points.iter().try_for_each(|point| shared.join(point, "linearizable", KernelLeases::On))?;
+    for round in 1..=rounds as usize {
+        shared.wait_for_operations(round * SHARED_OPERATIONS)?;
+    }
+    println!("two_mounts: linearizable: {} operations with kernel leases", shared.stop()?);
+    Ok(())
+}
+
 /// Runs on mounts that also cache names without a read lease, so that no request precedes an open.
-fn on_believing_mounts(cluster: &Cluster, rounds: u32) -> Result<()> {
-    let a = ExtraMount::start(cluster, "mount-c", BELIEVING)?;
-    let b = ExtraMount::start(cluster, "mount-d", BELIEVING)?;
+fn with_cache_timeouts(cluster: &Cluster, rounds: u32) -> Result<()> {
+    let a = ExtraMount::start(cluster, "mount-c", CACHE_TIMEOUTS)?;
+    let b = ExtraMount::start(cluster, "mount-d", CACHE_TIMEOUTS)?;
     reopened::reopened([a.point(), b.point()], rounds)?;
     replaced::replaced([a.point(), b.point()], rounds)?;
     replaced::contested([a.point(), b.point()])?;
@@ -96,30 +118,30 @@ fn on_believing_mounts(cluster: &Cluster, rounds: u32) -> Result<()> {
 }
 
 /// Runs on mounts without kernel caching.
-fn on_exact_mounts(cluster: &Cluster) -> Result<()> {
-    let a = ExtraMount::start(cluster, "mount-g", EXACT)?;
-    let b = ExtraMount::start(cluster, "mount-h", EXACT)?;
+fn without_kernel_leases(cluster: &Cluster) -> Result<()> {
+    let a = ExtraMount::start(cluster, "mount-g", NO_KERNEL_LEASES)?;
+    let b = ExtraMount::start(cluster, "mount-h", NO_KERNEL_LEASES)?;
     replaced::contested([a.point(), b.point()])?;
     a.stop()?;
     b.stop()
 }
 
 /// Runs the sequential operations. Briefly idle files are erasure-coded meanwhile, and decoded when written.
-fn in_turn(context: &Context, cluster: &Cluster, points: [&Path; 2], seed: u64) -> Result<()> {
-    parts::keep_in_parts(cluster, cluster.mount_point())?;
+fn sequential(context: &Context, cluster: &Cluster, points: [&Path; 2], seed: u64) -> Result<()> {
+    erasure_coding::enable_erasure_coding(cluster, cluster.mount_point())?;
     let log = context.scratch.join("operations.log");
-    let mut player = Player::new(points, &log, seed)?;
+    let mut driver = Driver::new(points, &log, seed)?;
     let operations = OPERATIONS.saturating_mul(rounds(context));
     for number in 1..=operations {
         wait::check_interrupt()?;
         if number == operations / 2 {
-            wait::until(PARTS_LIMIT, "files to be in parts", || Ok(Chunks::ask(cluster)?.wanted(6) > 0))?;
+            wait::until(ENCODE_LIMIT, "files to be encoded", || Ok(Chunks::query(cluster)?.wanted(6) > 0))?;
         }
-        player.step().map_err(|error| {
-            error.context(format!("operation {number}, seed {seed}:\n{}", player.history()))
+        driver.step().map_err(|error| {
+            error.context(format!("operation {number}, seed {seed}:\n{}", driver.history()))
         })?;
     }
-    player.check_everything().with_context(|| format!("at the end, seed {seed}"))?;
-    println!("two_mounts: in turn: {operations} operations, all as the model has it");
+    driver.check_everything().with_context(|| format!("at the end, seed {seed}"))?;
+    println!("two_mounts: sequential: {operations} operations, all matching the model");
     Ok(())
 }

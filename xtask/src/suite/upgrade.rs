@@ -35,17 +35,17 @@ fn rises() -> String {
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     let mut cluster = context.cluster()?;
-    found_anew(&mut cluster)?;
-    let result = story(context, &mut cluster);
-    result.with_context(|| cluster.last_words())?;
+    bootstrap_old_release(&mut cluster)?;
+    let result = scenario(context, &mut cluster);
+    result.with_context(|| cluster.log_tails())?;
     cluster.stop()?;
     Ok(Outcome::Passed)
 }
 
 /// Bootstraps the cluster again from only its configuration, with old-release daemons; a new cluster would have the new
 /// level.
-fn found_anew(cluster: &mut Cluster) -> Result<()> {
-    let fresh = Status::ask(cluster.mooseng(&[]))?.level;
+fn bootstrap_old_release(cluster: &mut Cluster) -> Result<()> {
+    let fresh = Status::query(cluster.mooseng(&[]))?.level;
     ensure!(fresh == NEW_LEVEL, "a new cluster has level {fresh}");
     cluster.stop()?;
     for name in servers().chain(["mount".to_owned()]) {
@@ -53,7 +53,7 @@ fn found_anew(cluster: &mut Cluster) -> Result<()> {
         fs::remove_dir_all(cluster.data().join(&name))?;
         fs::create_dir_all(cluster.data().join(&name))?;
         fs::write(cluster.config(&name), text)?;
-        hold_back(cluster, &name)?;
+        emulate_old_release(cluster, &name)?;
     }
     cluster.launch()
 }
@@ -64,82 +64,82 @@ pub(super) fn servers() -> impl Iterator<Item = String> {
         .flat_map(|kind| (1..=3).map(move |number| format!("{kind}-{number}")))
 }
 
-fn story(context: &Context, cluster: &mut Cluster) -> Result<()> {
+fn scenario(context: &Context, cluster: &mut Cluster) -> Result<()> {
     let mut second = ExtraMount::start(cluster, SECOND, "")?;
     let points = [cluster.mount_point().to_path_buf(), second.point().to_path_buf()];
-    let place = |thread: u32, point: &PathBuf| point.join("upgrade").join(format!("t{thread}"));
-    let places = points
+    let directory = |thread: u32, point: &PathBuf| point.join("upgrade").join(format!("t{thread}"));
+    let directories = points
         .iter()
         .zip([0, THREADS])
-        .flat_map(|(point, first)| (first..first + THREADS).map(move |thread| place(thread, point)));
+        .flat_map(|(point, first)| (first..first + THREADS).map(move |thread| directory(thread, point)));
     let seed = context.seed();
     println!("upgrade: seed {seed}");
     let mut random = Random::seeded(seed);
-    wait_until_all_hear(cluster)?;
-    let mut load = Load::start(context, places.collect(), &mut random)?;
-    let mut left: Vec<String> = servers().chain(["mount".to_owned(), SECOND.to_owned()]).collect();
-    expect_left(cluster, &left)?;
-    while !left.is_empty() {
-        let name = left.swap_remove(random.index(left.len()));
-        let begun = Instant::now();
+    wait_until_servers_registered(cluster)?;
+    let mut load = Load::start(context, directories.collect(), &mut random)?;
+    let mut outdated: Vec<String> = servers().chain(["mount".to_owned(), SECOND.to_owned()]).collect();
+    expect_outdated(cluster, &outdated)?;
+    while !outdated.is_empty() {
+        let name = outdated.swap_remove(random.index(outdated.len()));
+        let started = Instant::now();
         load.reset_stall();
         match name.as_str() {
             "mount" => load.without(&points[0], || {
-                renew(cluster, "mount")?;
+                emulate_new_release(cluster, "mount")?;
                 cluster.remount()
             })?,
-            // It has the settings of the cluster's own mount, which goes on with the old ones until it is started anew.
+            // It has the settings of the cluster's own mount, which keeps the old ones until it restarts.
             SECOND => {
                 second = load.without(&points[1], || {
                     second.stop()?;
-                    renew(cluster, "mount")?;
+                    emulate_new_release(cluster, "mount")?;
                     ExtraMount::start(cluster, SECOND, "")
                 })?;
             }
             server => {
-                cluster.replace(server, |cluster| renew(cluster, server))?;
-                wait_until_all_hear(cluster)?;
+                cluster.replace(server, |cluster| emulate_new_release(cluster, server))?;
+                wait_until_servers_registered(cluster)?;
             }
         }
-        expect_left(cluster, &left)?;
-        load.check().with_context(|| format!("{name} was started anew"))?;
+        expect_outdated(cluster, &outdated)?;
+        load.check().with_context(|| format!("{name} was restarted"))?;
         println!(
             "upgrade: {name}: {:.1} s, longest operation {} ms",
-            begun.elapsed().as_secs_f64(),
+            started.elapsed().as_secs_f64(),
             load.stall().as_millis()
         );
     }
-    let done = ask(cluster, &[])?;
+    let done = query(cluster, &[])?;
     ensure!(
         done.status.success() && done.stdout.contains(&rises()),
         "the level does not rise: {}{}",
         done.stdout,
         shell::tail(&done.stderr)
     );
-    wait::let_run(AFTER)?;
+    wait::sleep(AFTER)?;
     load.check()?;
     audit(cluster, load, &points)?;
-    latecomers(cluster)?;
+    reject_old_daemons(cluster)?;
     second.stop()?;
     // The mount ends its session while there are masters.
     cluster.stop_one("mount")
 }
 
 /// Waits until all masters are in sync and see all chunkservers; a leader without them finds no space for new chunks.
-pub(super) fn wait_until_all_hear(cluster: &Cluster) -> Result<()> {
-    let hears = |master: &Master| master.servers_up == Some(cluster.chunkservers().into());
-    wait::until(STATE_LIMIT, "all masters to hear all chunkservers", || {
-        let status = Status::ask(cluster.mooseng(&[])).ok();
-        Ok(status.is_some_and(|status| status.in_sync() && status.masters.iter().all(hears)))
+pub(super) fn wait_until_servers_registered(cluster: &Cluster) -> Result<()> {
+    let sees_all_servers = |master: &Master| master.servers_up == Some(cluster.chunkservers().into());
+    wait::until(STATE_LIMIT, "all masters to see all chunkservers", || {
+        let status = Status::query(cluster.mooseng(&[])).ok();
+        Ok(status.is_some_and(|status| status.in_sync() && status.masters.iter().all(sees_all_servers)))
     })
 }
 
-fn ask(cluster: &Cluster, words: &[&str]) -> Result<Finished> {
-    shell::finish(&mut cluster.mooseng(&[&["cluster", "upgrade"], words].concat()), COMMAND_LIMIT)
+fn query(cluster: &Cluster, args: &[&str]) -> Result<Finished> {
+    shell::finish(&mut cluster.mooseng(&[&["cluster", "upgrade"], args].concat()), COMMAND_LIMIT)
 }
 
 /// Makes a daemon behave like the new release from its next start.
-fn renew(cluster: &Cluster, name: &str) -> Result<()> {
+fn emulate_new_release(cluster: &Cluster, name: &str) -> Result<()> {
     let config = cluster.config(name);
     let text = fs::read_to_string(&config)?;
     let kept: Vec<&str> = text.lines().filter(|line| *line != OLD).collect();
@@ -147,7 +147,7 @@ fn renew(cluster: &Cluster, name: &str) -> Result<()> {
 }
 
 /// Makes a daemon behave like the old release from its next start.
-fn hold_back(cluster: &Cluster, name: &str) -> Result<()> {
+fn emulate_old_release(cluster: &Cluster, name: &str) -> Result<()> {
     let config = cluster.config(name);
     let text = fs::read_to_string(&config)?;
     // Before the first table.
@@ -155,26 +155,28 @@ fn hold_back(cluster: &Cluster, name: &str) -> Result<()> {
 }
 
 /// Waits until a dry run lists exactly these daemons as outdated or, if there are none, reports that all are ready.
-fn expect_left(cluster: &Cluster, left: &[String]) -> Result<()> {
-    let mut said = String::new();
-    let mounts = left.iter().filter(|name| name.starts_with("mount")).count();
-    let are_named = |said: &str| {
-        servers().all(|name| said.contains(&format!("{name} (")) == left.contains(&name))
-            && said.matches("(client, session").count() == mounts
+fn expect_outdated(cluster: &Cluster, outdated: &[String]) -> Result<()> {
+    let mut output = String::new();
+    let mounts = outdated.iter().filter(|name| name.starts_with("mount")).count();
+    let are_named = |output: &str| {
+        servers().all(|name| output.contains(&format!("{name} (")) == outdated.contains(&name))
+            && output.matches("(client, session").count() == mounts
     };
-    let waited = wait::until(STATE_LIMIT, "the dry run to name those that are behind", || {
-        let done = ask(cluster, &["--dry-run"])?;
-        said = format!("{}{}", done.stdout, done.stderr);
-        let leader = Status::ask(cluster.mooseng(&[])).ok().and_then(|it| it.leader).unwrap_or_default();
+    let waited = wait::until(STATE_LIMIT, "the dry run to list the outdated daemons", || {
+        let done = query(cluster, &["--dry-run"])?;
+        output = format!("{}{}", done.stdout, done.stderr);
+        let leader = Status::query(cluster.mooseng(&[])).ok().and_then(|it| it.leader).unwrap_or_default();
         let refused = !done.status.success();
         Ok(match () {
-            () if left.is_empty() => !refused && said.contains(&rises()),
+            () if outdated.is_empty() => !refused && output.contains(&rises()),
             // An old leader does not know of a higher level.
-            () if left.contains(&leader) => refused && said.contains("the highest that this release knows"),
-            () => refused && said.contains("upgrade ") && are_named(&said),
+            () if outdated.contains(&leader) => {
+                refused && output.contains("the highest that this release knows")
+            }
+            () => refused && output.contains("upgrade ") && are_named(&output),
         })
     });
-    waited.with_context(|| format!("left are {left:?}, and it says: {said}"))
+    waited.with_context(|| format!("outdated: {outdated:?}; output: {output}"))
 }
 
 /// Stops the load and verifies its data through the writing mounts and the others.
@@ -184,10 +186,11 @@ pub(super) fn audit(cluster: &Cluster, load: Load, points: &[PathBuf; 2]) -> Res
     for journal in load.finish()? {
         let mut journal = wait::lock(&journal);
         operations += journal.acknowledged;
-        let (here, there) = if journal.place.starts_with(first) { (first, second) } else { (second, first) };
-        journal.place = there.join(journal.place.strip_prefix(here)?);
-        let wrong = journal.audit()?;
-        ensure!(wrong.is_empty(), "through the other mount: {}", wrong.join("\n"));
+        let (here, there) =
+            if journal.directory.starts_with(first) { (first, second) } else { (second, first) };
+        journal.directory = there.join(journal.directory.strip_prefix(here)?);
+        let violations = journal.audit()?;
+        ensure!(violations.is_empty(), "through the other mount: {}", violations.join("\n"));
     }
     println!("upgrade: {operations} operations, none failed, all are there on both mounts");
     let level = status::wait_in_sync(STATE_LIMIT, || cluster.mooseng(&[]))?.level;
@@ -196,40 +199,43 @@ pub(super) fn audit(cluster: &Cluster, load: Load, points: &[PathBuf; 2]) -> Res
 }
 
 /// Checks old-release daemons that connect after the level has risen.
-fn latecomers(cluster: &mut Cluster) -> Result<()> {
-    let status = Status::ask(cluster.mooseng(&[]))?;
+fn reject_old_daemons(cluster: &mut Cluster) -> Result<()> {
+    let status = Status::query(cluster.mooseng(&[]))?;
     let master = status.follower(0).context("there is no follower")?.to_owned();
     cluster.stop_one(&master)?;
-    hold_back(cluster, &master)?;
+    emulate_old_release(cluster, &master)?;
     let done = shell::finish(&mut cluster.daemon("master", &cluster.config(&master)), STATE_LIMIT)?;
-    let said = done
+    let output = done
         .stderr
         .contains(&format!("has level {NEW_LEVEL}, this master knows level 1: run a release that knows it"));
-    ensure!(!done.status.success() && said, "{master}: {}, {}", done.status, shell::tail(&done.stderr));
-    renew(cluster, &master)?;
+    ensure!(!done.status.success() && output, "{master}: {}, {}", done.status, shell::tail(&done.stderr));
+    emulate_new_release(cluster, &master)?;
     cluster.restart(&master)?;
-    wait_until_all_hear(cluster)?;
+    wait_until_servers_registered(cluster)?;
 
     let server = "chunkserver-1";
     cluster.stop_one(server)?;
-    hold_back(cluster, server)?;
+    emulate_old_release(cluster, server)?;
     cluster.restart(server)?;
-    wait::until(STATE_LIMIT, "a chunkserver to be refused", || is_told(cluster, server, server))?;
+    wait::until(STATE_LIMIT, "a chunkserver to be refused", || logged_rejection(cluster, server, server))?;
     cluster.stop_one(server)?;
-    renew(cluster, server)?;
+    emulate_new_release(cluster, server)?;
     cluster.restart(server)?;
 
     let late = "mount-late";
     if ExtraMount::start(cluster, late, OLD).is_ok() {
-        bail!("a mount of the old release was let in");
+        bail!("a mount of the old release was admitted");
     }
-    ensure!(is_told(cluster, late, late)?, "a mount is not told why it is refused");
+    ensure!(
+        logged_rejection(cluster, late, late)?,
+        "the mount's log does not give the reason for its rejection"
+    );
     println!("upgrade: a master, a chunkserver and a mount of the old release were refused");
     Ok(())
 }
 
 /// Whether a daemon's log records that it was refused, by whom and why.
-fn is_told(cluster: &Cluster, part: &str, name: &str) -> Result<bool> {
-    let log = fs::read_to_string(cluster.data().join("log").join(format!("{part}.log")))?;
+fn logged_rejection(cluster: &Cluster, daemon: &str, name: &str) -> Result<bool> {
+    let log = fs::read_to_string(cluster.data().join("log").join(format!("{daemon}.log")))?;
     Ok(log.contains(&format!("the cluster has level {NEW_LEVEL}, and {name} knows level 1: upgrade {name}")))
 }

@@ -5,28 +5,28 @@ use super::Finding;
 use super::source::{Tree, is_test_file};
 
 /// An ordered set of sibling modules.
-struct Territory {
+struct Layers {
     /// Where their files are.
     directory: &'static str,
     /// The path prefixes by which they refer to each other.
     beside: &'static [&'static str],
     /// The advice for an unlisted module.
-    add_it: &'static str,
+    advice: &'static str,
     /// The modules from the lowest layer up, each with its allowed imports.
     borders: &'static [(&'static str, &'static [&'static str])],
 }
 
-const TERRITORIES: [Territory; 2] = [
-    Territory {
+const LAYERS: [Layers; 2] = [
+    Layers {
         directory: "mooseng-master/src/",
         beside: &["crate::"],
-        add_it: "add it to xtask/src/tidy/borders.rs and to the RFC",
+        advice: "add it to xtask/src/tidy/borders.rs and to docs/design/masters.md",
         borders: MASTER,
     },
-    Territory {
+    Layers {
         directory: "mooseng-chunkserver/src/store/",
         beside: &["super::", "crate::store::"],
-        add_it: "add it to xtask/src/tidy/borders.rs",
+        advice: "add it to xtask/src/tidy/borders.rs",
         borders: CHUNK_STORE,
     },
 ];
@@ -106,10 +106,10 @@ const CHUNK_STORE: &[(&str, &[&str])] = &[
 ];
 
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
-    TERRITORIES.iter().flat_map(|territory| territory.check(tree)).collect()
+    LAYERS.iter().flat_map(|layers| layers.check(tree)).collect()
 }
 
-impl Territory {
+impl Layers {
     fn check(&self, tree: &Tree) -> Vec<Finding> {
         let mut findings = Vec::new();
         let sources =
@@ -120,7 +120,7 @@ impl Territory {
                 continue;
             }
             let Some((_, allowed)) = self.borders.iter().find(|(known, _)| *known == module) else {
-                findings.push(Finding::whole(path, format!("a module without a place: {}", self.add_it)));
+                findings.push(Finding::whole(path, format!("unlisted module: {}", self.advice)));
                 continue;
             };
             for (index, line) in text.lines().take_while(|line| *line != "mod tests {").enumerate() {
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn an_import_upwards_is_found_in_every_spelling() {
+    fn upward_import_is_rejected_in_every_form() {
         for line in [
             "use crate::desk::Desk;",
             "use crate::{raft, server};",
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_of_the_chunk_store_knows_nothing_of_the_copies_on_it() {
+    fn store_disk_must_not_import_chunk() {
         let disk = "mooseng-chunkserver/src/store/disk.rs";
         for line in ["use super::chunk::Chunk;", "use super::Chunk;", "fn f(c: &crate::store::Chunk) {}"] {
             assert_eq!(found(disk, line), 1, "{line}");
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn tests_and_comments_may_name_what_is_above() {
+    fn tests_and_comments_are_exempt() {
         let text = "// crate::desk\n#[cfg(test)]\nmod tests {\n    use crate::core::testing::Leader;\n}\n";
         assert_eq!(found("mooseng-master/src/group/x.rs", text), 0);
         assert_eq!(found("mooseng-master/src/worker/tests.rs", "use crate::core::testing::Leader;"), 0);
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_module_that_is_placed_nowhere_is_found() {
+    fn unlisted_module_is_rejected() {
         assert_eq!(found("mooseng-master/src/elsewhere.rs", ""), 1);
         assert_eq!(found("mooseng-chunkserver/src/store/elsewhere.rs", ""), 1);
     }

@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_late_or_empty_header_is_found() {
+    fn missing_late_or_empty_header_is_rejected() {
         let files = [
             ("a.rs", "use std::fs;\n"),
             ("b.rs", "\n//! Says enough about itself.\n"),
@@ -34,7 +34,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_on_the_first_line_passes() {
+    fn first_line_header_passes() {
         assert!(check(&Tree::of(&[("a.rs", "//! Clock, entropy, disk.\n")])).is_empty());
     }
 }

@@ -36,10 +36,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
             continue;
         }
         let Some((_, allowed)) = LAYERS.iter().find(|(known, _)| *known == krate) else {
-            findings.push(Finding::whole(
-                path,
-                "a crate that ARCHITECTURE.md does not place: add it there and here",
-            ));
+            findings.push(Finding::whole(path, "unlisted crate in ARCHITECTURE.md: add it there and here"));
             continue;
         };
         for (line, name, for_tests) in imports(text) {
@@ -77,36 +74,39 @@ fn imports(manifest: &str) -> Vec<(usize, &str, bool)> {
 mod tests {
     use super::*;
 
-    fn bites(krate: &str, manifest: &str) -> bool {
+    fn is_rejected(krate: &str, manifest: &str) -> bool {
         !check(&Tree::of(&[(&format!("{krate}/Cargo.toml"), manifest)])).is_empty()
     }
 
     #[test]
-    fn an_import_upwards_is_found_in_every_spelling() {
-        assert!(bites("mooseng-client", "[dependencies]\nmooseng-master.workspace = true\n"));
-        assert!(bites("mooseng-meta", "[dependencies]\nmooseng-env = { path = \"../mooseng-env\" }\n"));
-        assert!(bites("mooseng-types", "[dependencies.mooseng-env]\nworkspace = true\n"));
-        assert!(bites("mooseng-env", "[build-dependencies]\nmooseng-protocol.workspace = true\n"));
-        assert!(bites("mooseng-meta", "[target.'cfg(unix)'.dependencies]\nmooseng-env.workspace = true\n"));
+    fn upward_import_is_rejected_in_every_form() {
+        assert!(is_rejected("mooseng-client", "[dependencies]\nmooseng-master.workspace = true\n"));
+        assert!(is_rejected("mooseng-meta", "[dependencies]\nmooseng-env = { path = \"../mooseng-env\" }\n"));
+        assert!(is_rejected("mooseng-types", "[dependencies.mooseng-env]\nworkspace = true\n"));
+        assert!(is_rejected("mooseng-env", "[build-dependencies]\nmooseng-protocol.workspace = true\n"));
+        assert!(is_rejected(
+            "mooseng-meta",
+            "[target.'cfg(unix)'.dependencies]\nmooseng-env.workspace = true\n"
+        ));
     }
 
     #[test]
-    fn nobody_imports_the_simulator_even_for_tests() {
-        assert!(bites("mooseng-cli", "[dev-dependencies]\nmooseng-sim.workspace = true\n"));
+    fn simulator_import_is_rejected_even_for_tests() {
+        assert!(is_rejected("mooseng-cli", "[dev-dependencies]\nmooseng-sim.workspace = true\n"));
     }
 
     #[test]
-    fn what_the_design_allows_passes() {
-        assert!(!bites(
+    fn allowed_dependencies_pass() {
+        assert!(!is_rejected(
             "mooseng-master",
             "[dependencies]\nmooseng-meta.workspace = true\nmooseng-env.workspace = true\n"
         ));
-        assert!(!bites("mooseng-client", "[dev-dependencies]\nmooseng-master.workspace = true\n"));
+        assert!(!is_rejected("mooseng-client", "[dev-dependencies]\nmooseng-master.workspace = true\n"));
     }
 
     #[test]
-    fn an_unknown_crate_is_found() {
-        assert!(bites("mooseng-extra", "[dependencies]\n"));
-        assert!(!bites("mooseng-protocol/fuzz", "[dependencies]\nmooseng-protocol.workspace = true\n"));
+    fn unknown_crate_is_rejected() {
+        assert!(is_rejected("mooseng-extra", "[dependencies]\n"));
+        assert!(!is_rejected("mooseng-protocol/fuzz", "[dependencies]\nmooseng-protocol.workspace = true\n"));
     }
 }

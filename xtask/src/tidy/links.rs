@@ -8,7 +8,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
     for (path, text) in tree.ending(".md") {
         for (line, target) in targets(text) {
             if !resolves(tree, path, target) {
-                findings.push(Finding::at(path, line, format!("the link to {target} leads nowhere")));
+                findings.push(Finding::at(path, line, format!("broken link to {target}")));
             }
         }
     }
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_leads_nowhere_is_found() {
+    fn broken_link_is_rejected() {
         assert_eq!(dead("see [x](c.md) and [`y`](../gone/)"), 2);
         assert_eq!(dead("[out](../../etc)"), 1);
     }
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn code_is_not_looked_at() {
+    fn code_is_ignored() {
         assert_eq!(dead("```\n[x](c.md)\n```\nand `[x](c.md)`"), 0);
     }
 }

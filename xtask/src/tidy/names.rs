@@ -22,7 +22,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
             {
                 findings.push(Finding::whole(
                     path,
-                    format!("a name that ends in `{suffix}` tells history, not purpose"),
+                    format!("a name that ends in `{suffix}` describes history, not purpose"),
                 ));
             }
         }
@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn the_one_exception_and_ordinary_names_pass() {
+    fn exception_and_ordinary_names_pass() {
         assert!(
             check(&Tree::of(&[
                 ("mooseng-master/src/cache_enhanced.rs", ""),

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_no_mod_names_is_found() {
+    fn undeclared_file_is_rejected() {
         let files = [
             ("a/Cargo.toml", ""),
             ("a/src/lib.rs", "mod used;\n// mod lost;\n"),
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nested_file_is_named_by_the_file_beside_its_directory_only() {
+    fn nested_file_needs_declaration_in_parent() {
         let files = [
             ("a/Cargo.toml", ""),
             ("a/src/lib.rs", "pub mod x;\nmod y;"),
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn roots_and_included_files_are_no_orphans() {
+    fn roots_and_included_files_pass() {
         let files = [
             ("a/Cargo.toml", "[[bin]]\npath = \"odd/place.rs\""),
             ("a/build.rs", ""),
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_longer_module_name_with_the_same_end_does_not_count() {
+    fn module_name_suffix_does_not_match() {
         let files = [
             ("a/Cargo.toml", ""),
             ("a/src/lib.rs", "mod big_x;"),

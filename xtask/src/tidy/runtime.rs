@@ -8,11 +8,11 @@ const FORBIDDEN: [&str; 5] = ["tokio", "std::fs", "std::net", "Instant::now", "S
 
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let looked_at = |path: &str| {
+    let checked = |path: &str| {
         PURE.iter().any(|krate| path.starts_with(krate))
             && (path.ends_with(".rs") || path.ends_with("Cargo.toml"))
     };
-    for (path, text) in tree.all().filter(|(path, _)| looked_at(path)) {
+    for (path, text) in tree.all().filter(|(path, _)| checked(path)) {
         for (index, line) in text.lines().enumerate() {
             let code = line.split_once("//").map_or(line, |(code, _)| code);
             if let Some(word) = FORBIDDEN.iter().find(|word| has_word(code, word)) {
@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_runtime_or_a_clock_in_a_pure_crate_is_found() {
+    fn io_in_pure_crate_is_rejected() {
         for line in ["use tokio::sync::Mutex;", "let now = std::time::Instant::now();", "std::fs::read(path)"]
         {
             assert_eq!(check(&Tree::of(&[("mooseng-meta/src/x.rs", line)])).len(), 1, "{line}");

@@ -31,7 +31,11 @@ pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
         for (index, line) in text.lines().enumerate() {
             let code = line.split_once("//").map_or(line, |(code, _)| code);
             if code.contains("pb::") && has_word(code, "pb") {
-                findings.push(Finding::at(path, index + 1, "`pb::` outside an edge: convert at the border"));
+                findings.push(Finding::at(
+                    path,
+                    index + 1,
+                    "`pb::` outside the runtime layer: convert to the project's own types",
+                ));
             }
         }
     }
@@ -43,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_schema_in_a_core_is_found() {
+    fn schema_in_core_is_rejected() {
         let files = [
             ("mooseng-meta/src/apply.rs", "use mooseng_protocol::pb::Attr;"),
             ("mooseng-client/src/cache.rs", "let x = pb::Attr::default();"),
@@ -53,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn edges_comments_and_other_words_pass() {
+    fn runtime_layers_and_comments_pass() {
         let files = [
             ("mooseng-master/src/desk/metadata.rs", "use pb::Attr;"),
             ("mooseng-client/src/edge/masters/call.rs", "pb::Attr"),

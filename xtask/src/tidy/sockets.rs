@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_raw_stream_is_found_in_every_spelling() {
+    fn raw_stream_is_rejected_in_every_form() {
         for line in [
             "use std::net::{Shutdown, TcpStream};",
             "use mio::net::TcpStream;",
@@ -38,7 +38,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sockets_own_file_tests_comments_and_other_words_pass() {
+    fn socket_file_tests_and_comments_pass() {
         let files = [
             (SOCKET, "pub struct Socket(TcpStream);"),
             ("mooseng-client/tests/it/fake.rs", "use std::net::TcpStream;"),

@@ -27,7 +27,7 @@ impl Tree {
         let mut tree = Tree::default();
         for path in listing.split('\0').filter(|path| !path.is_empty()) {
             let full = root.join(path);
-            // Deleted in the working tree, but still in the index; or a link, whose target is looked at on its own.
+            // The file may be deleted but still in the index. A link's target is checked separately.
             let Ok(meta) = full.symlink_metadata() else { continue };
             tree.add_path(path);
             if meta.is_file() && meta.len() <= TEXT_BYTES_MAX {

@@ -58,7 +58,7 @@ fn is_pictograph(c: char) -> bool {
 mod tests {
     use super::*;
 
-    fn bites(path: &str, line: &str) -> bool {
+    fn is_rejected(path: &str, line: &str) -> bool {
         !check(&Tree::of(&[(path, line)])).is_empty()
     }
 
@@ -75,21 +75,21 @@ mod tests {
             "let s = \"\u{1F680}\";",
             "// \u{2705} done",
         ] {
-            assert!(bites("a/src/b.rs", line), "{line}");
+            assert!(is_rejected("a/src/b.rs", line), "{line}");
         }
     }
 
     #[test]
-    fn an_issue_number_and_plain_words_pass() {
+    fn issue_numbers_and_plain_words_pass() {
         for line in ["// TODO(#12): a second region", "let for_now = for_nowhere;", "// a → b, 3 × 4 ≤ 12"]
         {
-            assert!(!bites("a/src/b.rs", line), "{line}");
+            assert!(!is_rejected("a/src/b.rs", line), "{line}");
         }
     }
 
     #[test]
-    fn only_pictures_are_looked_for_outside_code() {
-        assert!(!bites("README.md", "The TODO list"));
-        assert!(bites("README.md", "\u{1F389}"));
+    fn only_emoji_are_rejected_outside_code() {
+        assert!(!is_rejected("README.md", "The TODO list"));
+        assert!(is_rejected("README.md", "\u{1F389}"));
     }
 }

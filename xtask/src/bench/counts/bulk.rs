@@ -9,7 +9,7 @@ use std::io::Write as _;
 use anyhow::Result;
 
 use super::costs::Costs;
-use super::{AT_REST, Table};
+use super::{IDLE, Table};
 use crate::bench::{drop_caches, stream};
 use crate::cluster::Cluster;
 use crate::wait;
@@ -37,10 +37,10 @@ pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster, mib: u64) -> R
                   (fills_max, copies_max): (f64, f64)| {
         let fills = costs.cached_mib.max(0.0);
         let copies = always + fills + 2.0 * costs.looped_mib;
-        println!("{:<18} {copies:>6.2} copies in memory, {fills:.2} fills of the page cache", "");
+        println!("{:<18} {copies:>6.2} memory copies, {fills:.2} page cache fills", "");
         if is_exact {
-            table.limit(name, "fills of the page cache", fills, fills_max + OTHERS);
-            table.limit(name, "copies in memory", copies, copies_max + OTHERS);
+            table.limit(name, "page cache fills", fills, fills_max + OTHERS);
+            table.limit(name, "memory copies", copies, copies_max + OTHERS);
         }
     };
     let mut small = File::create(top.join("small writes"))?;
@@ -55,7 +55,7 @@ pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster, mib: u64) -> R
     let costs = table.count("write 1 MiB", cluster, || Ok(stream::write(&paths[1], bytes)?.operations))?;
     copies(table, "write 1 MiB", &costs, 2.0, (0.0, 6.0));
     // Recently written data takes a different read path.
-    wait::let_run(AT_REST)?;
+    wait::sleep(IDLE)?;
     for ((name, local_reads, copies_max), path) in COLD.into_iter().zip(&paths) {
         cluster.remount_with("local_reads", local_reads)?;
         rustix::fs::sync();
@@ -67,7 +67,7 @@ pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster, mib: u64) -> R
         let costs = table.count(name, cluster, || Ok(stream::read(path, bytes)?.operations))?;
         copies(table, name, &costs, 1.0, (1.0, copies_max));
         if table.is_full {
-            let [client, _, _, servers] = costs.parts;
+            let [client, _, _, servers] = costs.components;
             table.limit(name, "futex calls", client.futexes.max(servers.futexes), FUTEXES_MAX);
         }
     }

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 
-use super::perf::{self, Event, Of, Perf};
+use super::perf::{self, Event, Perf, Scope};
 use super::proc;
 use crate::cluster::Cluster;
 use crate::status::{Master, Status};
 
 /// The components of a cluster.
-pub(super) const PARTS: [&str; 4] = ["client", "leader", "followers", "chunkservers"];
+pub(super) const COMPONENTS: [&str; 4] = ["client", "leader", "followers", "chunkservers"];
 
 /// FUSE requests by their opcodes in `fuse.h`.
 const FUSE: [(u32, &str); 24] = [
@@ -44,7 +44,7 @@ const FUSE: [(u32, &str); 24] = [
 /// Excludes requests that need no reply and that the kernel sends at arbitrary times.
 const NOT_COUNTED: &str = "opcode != 2 && opcode != 42";
 /// Requests to the masters that no operation causes.
-const BY_THEMSELVES: [&str; 8] = [
+const BACKGROUND: [&str; 8] = [
     "Hello",
     "Proof",
     "HeartbeatRequest",
@@ -56,7 +56,7 @@ const BY_THEMSELVES: [&str; 8] = [
 ];
 
 /// Timer-driven client requests. No operation waits for them, and a slow machine sees more of them.
-const SENT_LATER: [&str; 2] = ["ReleaseRequest", "ReleaseLeaseRequest"];
+const DEFERRED: [&str; 2] = ["ReleaseRequest", "ReleaseLeaseRequest"];
 
 /// The resource usage of some processes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -81,8 +81,8 @@ pub(super) struct Costs {
     /// MiB that entered the page cache, and that passed through a socket, machine-wide.
     pub(super) cached_mib: f64,
     pub(super) looped_mib: f64,
-    /// The cost of each of [`PARTS`]. Without kernel events, only context switches and CPU time.
-    pub(super) parts: [Cost; 4],
+    /// The cost of each of [`COMPONENTS`]. Without kernel events, only context switches and CPU time.
+    pub(super) components: [Cost; 4],
 }
 
 impl Cost {
@@ -113,15 +113,15 @@ impl Cost {
 
 impl Costs {
     /// Returns the cost per operation, minus background activity.
-    pub(super) fn of_each(mut self, operations: u64, at_rest: &Costs) -> Costs {
+    pub(super) fn per_operation(mut self, operations: u64, idle: &Costs) -> Costs {
         let count = operations.max(1) as f64;
-        let part = self.time.as_secs_f64() / at_rest.time.as_secs_f64().max(0.001);
+        let part = self.time.as_secs_f64() / idle.time.as_secs_f64().max(0.001);
         self.fuse.iter_mut().flat_map(BTreeMap::values_mut).for_each(|it| *it /= count);
         self.round_trips.values_mut().for_each(|it| *it /= count);
         [&mut self.records, &mut self.cached_mib, &mut self.looped_mib]
             .into_iter()
             .for_each(|it| *it /= count);
-        for (cost, rest) in self.parts.iter_mut().zip(at_rest.parts) {
+        for (cost, rest) in self.components.iter_mut().zip(idle.components) {
             *cost = cost.each(rest, |all, rest| (all - rest * part).max(0.0) / count);
         }
         self
@@ -139,22 +139,22 @@ impl Costs {
 
     /// Returns the round trips that an operation waits for.
     pub(super) fn awaited_round_trips(&self) -> f64 {
-        let awaited = self.round_trips.iter().filter(|(name, _)| !SENT_LATER.contains(&name.as_str()));
+        let awaited = self.round_trips.iter().filter(|(name, _)| !DEFERRED.contains(&name.as_str()));
         awaited.fold(0.0, |sum, (_, part)| sum + part)
     }
 }
 
-/// Counts a cluster's activity, keeping its files in `place`.
+/// Counts a cluster's activity, keeping its files in `directory`.
 pub(super) struct Counter<'a> {
-    place: &'a Path,
+    directory: &'a Path,
     /// Whether the kernel's events can be counted.
     has_events: bool,
 }
 
 impl<'a> Counter<'a> {
-    pub(super) fn new(place: &'a Path) -> Self {
+    pub(super) fn new(directory: &'a Path) -> Self {
         let has_events = perf::can_count("fuse:fuse_request_send");
-        Self { place, has_events }
+        Self { directory, has_events }
     }
 
     pub(super) fn has_events(&self) -> bool {
@@ -167,25 +167,25 @@ impl<'a> Counter<'a> {
         cluster: &Cluster,
         work: impl FnOnce() -> Result<T>,
     ) -> Result<(T, Costs)> {
-        let status = || Status::ask(cluster.mooseng(&[]));
+        let status = || Status::query(cluster.mooseng(&[]));
         let before = status()?;
-        let pids = pids_of_parts(cluster, &before)?;
+        let pids = component_pids(cluster, &before)?;
         let mut counting = if self.has_events { self.counting(cluster, &pids)? } else { Vec::new() };
         counting.iter_mut().try_for_each(Perf::begin)?;
         let scheduled = pids.each_ref().map(|pids| proc::scheduled(pids));
-        let (cached, looped, begun) = (proc::cached_mib()?, proc::looped_mib()?, Instant::now());
+        let (cached, looped, started) = (proc::cached_mib()?, proc::looped_mib()?, Instant::now());
         let done = work();
         let (time, cached_mib, looped_mib) =
-            (begun.elapsed(), proc::cached_mib()? - cached, proc::looped_mib()? - looped);
-        let parts = std::array::from_fn(|at| {
+            (started.elapsed(), proc::cached_mib()? - cached, proc::looped_mib()? - looped);
+        let components = std::array::from_fn(|at| {
             let (cpu_us, switches) = proc::scheduled(&pids[at]);
             Cost { cpu_us: cpu_us - scheduled[at].0, switches: switches - scheduled[at].1, ..Cost::default() }
         });
         counting.iter_mut().try_for_each(Perf::end)?;
         let after = status()?;
         let (round_trips, records) =
-            (passed_since(&before, &after), after.applied().saturating_sub(before.applied()) as f64);
-        let mut costs = Costs { time, round_trips, records, cached_mib, looped_mib, parts, fuse: None };
+            (requests_since(&before, &after), after.applied().saturating_sub(before.applied()) as f64);
+        let mut costs = Costs { time, round_trips, records, cached_mib, looped_mib, components, fuse: None };
         let mut counted = counting.into_iter().map(Perf::counts);
         if let Some(requests) = counted.next() {
             let (named, requests) = (FUSE.iter().map(|(_, name)| *name), requests?);
@@ -193,48 +193,50 @@ impl<'a> Counter<'a> {
             let other = requests.first().map(|all| ("other", all - known));
             let by_name = named.zip(requests.iter().skip(1).copied()).chain(other);
             costs.fuse = Some(by_name.filter(|(_, count)| *count > 0.0).collect());
-            for (cost, counts) in costs.parts.iter_mut().zip(counted) {
+            for (cost, counts) in costs.components.iter_mut().zip(counted) {
                 *cost = cost.with_events(&counts?)?;
             }
         }
         Ok((done?, costs))
     }
 
-    /// Starts counters for FUSE requests, then for each of [`PARTS`].
+    /// Starts counters for FUSE requests, then for each of [`COMPONENTS`].
     fn counting(&self, cluster: &Cluster, pids: &[Vec<u32>; 4]) -> Result<Vec<Perf>> {
         let connection = rustix::fs::minor(rustix::fs::stat(cluster.mount_point())?.st_dev);
         let ours =
             |filter: String| ("fuse:fuse_request_send", format!("connection == {connection} && {filter}"));
         let by_kind = FUSE.iter().map(|(opcode, _)| ours(format!("opcode == {opcode}")));
         let requests: Vec<Event> = std::iter::once(ours(NOT_COUNTED.into())).chain(by_kind).collect();
-        let mut all = vec![Perf::start(self.place, "fuse", &requests, Of::Everybody)?];
+        let mut all = vec![Perf::start(self.directory, "fuse", &requests, Scope::AllProcesses)?];
         let events = Cost::EVENTS.map(|event| (event, String::new()));
-        for (part, pids) in PARTS.iter().zip(pids) {
-            all.push(Perf::start(self.place, part, &events, Of::Processes(pids))?);
+        for (part, pids) in COMPONENTS.iter().zip(pids) {
+            all.push(Perf::start(self.directory, part, &events, Scope::Processes(pids))?);
         }
         Ok(all)
     }
 }
 
-/// Returns the pids of each of [`PARTS`].
-fn pids_of_parts(cluster: &Cluster, status: &Status) -> Result<[Vec<u32>; 4]> {
+/// Returns the pids of each of [`COMPONENTS`].
+fn component_pids(cluster: &Cluster, status: &Status) -> Result<[Vec<u32>; 4]> {
     let pids = cluster.pids();
-    let leader = status.leader.as_deref().context("nobody leads")?;
-    let part_of = |name: &str| match name {
+    let leader = status.leader.as_deref().context("no leader")?;
+    let component_of = |name: &str| match name {
         "mount" => "client",
         name if name == leader => "leader",
         name if name.starts_with("master") => "followers",
         _ => "chunkservers",
     };
-    Ok(PARTS.map(|part| pids.iter().filter(|(name, _)| part_of(name) == part).map(|(_, pid)| *pid).collect()))
+    Ok(COMPONENTS.map(|part| {
+        pids.iter().filter(|(name, _)| component_of(name) == part).map(|(_, pid)| *pid).collect()
+    }))
 }
 
 /// Returns the requests that the masters' RPC metrics recorded between two statuses.
-fn passed_since(before: &Status, now: &Status) -> BTreeMap<String, f64> {
+fn requests_since(before: &Status, now: &Status) -> BTreeMap<String, f64> {
     let sum = |masters: &[Master]| {
         let mut sum: BTreeMap<String, u64> = BTreeMap::new();
         for (name, passed) in
-            masters.iter().filter_map(|master| master.door.as_ref()).flat_map(|it| &it.requests)
+            masters.iter().filter_map(|master| master.rpc_metrics.as_ref()).flat_map(|it| &it.requests)
         {
             *sum.entry(name.clone()).or_default() += passed.requests;
         }
@@ -245,5 +247,5 @@ fn passed_since(before: &Status, now: &Status) -> BTreeMap<String, f64> {
         let since = requests.saturating_sub(before.get(&name).copied().unwrap_or(0));
         (name, since as f64)
     });
-    since.filter(|(name, count)| *count > 0.0 && !BY_THEMSELVES.contains(&name.as_str())).collect()
+    since.filter(|(name, count)| *count > 0.0 && !BACKGROUND.contains(&name.as_str())).collect()
 }

@@ -14,23 +14,23 @@ use rustix::process::Signal;
 
 use crate::{shell, wait};
 
-const ANSWER_LIMIT: Duration = Duration::from_secs(20);
+const REPLY_LIMIT: Duration = Duration::from_secs(20);
 
 /// An event and its filter; an empty filter counts all occurrences.
 pub(super) type Event = (&'static str, String);
 
 /// The processes to count.
 #[derive(Clone, Copy)]
-pub(super) enum Of<'a> {
-    Everybody,
+pub(super) enum Scope<'a> {
+    AllProcesses,
     Processes(&'a [u32]),
 }
 
 /// A `perf stat` process that waits for commands.
 pub(super) struct Perf {
     child: Child,
-    orders: File,
-    answers: File,
+    commands: File,
+    replies: File,
     output: PathBuf,
 }
 
@@ -38,14 +38,14 @@ pub(super) struct Perf {
 pub(super) fn can_count(event: &str) -> bool {
     let mut perf = Command::new("perf");
     perf.args(["stat", "-a", "-e", event, "true"]);
-    shell::has_program("perf") && shell::clean_up(&mut perf, ANSWER_LIMIT).is_some()
+    shell::has_program("perf") && shell::clean_up(&mut perf, REPLY_LIMIT).is_some()
 }
 
 impl Perf {
-    /// Prepares counting, with files under `name` in `place`.
-    pub(super) fn start(place: &Path, name: &str, events: &[Event], of: Of<'_>) -> Result<Perf> {
-        let file = |end: &str| place.join(format!("{name}.{end}"));
-        let [orders, answers, output] = ["orders", "answers", "counts"].map(file);
+    /// Prepares counting, with files under `name` in `directory`.
+    pub(super) fn start(directory: &Path, name: &str, events: &[Event], scope: Scope<'_>) -> Result<Perf> {
+        let file = |end: &str| directory.join(format!("{name}.{end}"));
+        let [commands, replies, output] = ["orders", "answers", "counts"].map(file);
         let pipe = |path: &Path| {
             fs::remove_file(path).or_else(super::super::ignore_missing)?;
             mknodat(CWD, path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)?;
@@ -55,13 +55,13 @@ impl Perf {
         let mut perf = Command::new("perf");
         perf.args(["stat", "-x", ";", "--delay", "-1", "-o"]).arg(&output);
         let mut control = OsString::from("fifo:");
-        control.push(&orders);
+        control.push(&commands);
         control.push(",");
-        control.push(&answers);
+        control.push(&replies);
         perf.arg("--control").arg(control);
-        match of {
-            Of::Everybody => perf.arg("-a"),
-            Of::Processes(pids) => {
+        match scope {
+            Scope::AllProcesses => perf.arg("-a"),
+            Scope::Processes(pids) => {
                 let pids: Vec<String> = pids.iter().map(u32::to_string).collect();
                 perf.arg("-p").arg(pids.join(","))
             }
@@ -72,36 +72,36 @@ impl Perf {
                 perf.args(["--filter", filter]);
             }
         }
-        let (orders, answers) = (pipe(&orders)?, pipe(&answers)?);
+        let (commands, replies) = (pipe(&commands)?, pipe(&replies)?);
         perf.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(file("log"))?);
         let child = perf.spawn().with_context(|| format!("start {}", shell::describe(&perf)))?;
-        Ok(Perf { child, orders, answers, output })
+        Ok(Perf { child, commands, replies, output })
     }
 
     /// Starts counting.
     pub(super) fn begin(&mut self) -> Result<()> {
-        self.order("enable\n")
+        self.send("enable\n")
     }
 
     /// Stops counting.
     pub(super) fn end(&mut self) -> Result<()> {
-        self.order("disable\n")
+        self.send("disable\n")
     }
 
-    fn order(&mut self, word: &str) -> Result<()> {
-        self.orders.write_all(word.as_bytes())?;
-        let (child, answers) = (&mut self.child, &mut self.answers);
-        wait::until(ANSWER_LIMIT, "perf to answer", || {
+    fn send(&mut self, word: &str) -> Result<()> {
+        self.commands.write_all(word.as_bytes())?;
+        let (child, replies) = (&mut self.child, &mut self.replies);
+        wait::until(REPLY_LIMIT, "perf to answer", || {
             ensure!(child.try_wait()?.is_none(), "perf has ended");
             // Reading an empty pipe returns an error.
-            Ok(answers.read(&mut [0; 64]).is_ok_and(|read| read > 0))
+            Ok(replies.read(&mut [0; 64]).is_ok_and(|read| read > 0))
         })
     }
 
     /// Returns the count of each event, in the order requested.
     pub(super) fn counts(mut self) -> Result<Vec<f64>> {
         shell::signal(self.child.id(), Signal::INT);
-        wait::until(ANSWER_LIMIT, "perf to end", || Ok(self.child.try_wait()?.is_some()))?;
+        wait::until(REPLY_LIMIT, "perf to end", || Ok(self.child.try_wait()?.is_some()))?;
         parse(&fs::read_to_string(&self.output)?)
     }
 }
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_count_is_read_from_each_line_and_what_cannot_be_counted_is_an_error() {
+    fn parse_reads_counts_and_rejects_unsupported_events() {
         let text = "# started on Mon\n\n30;;raw_syscalls:sys_enter;1000;100.00;;\n0.52;msec;task-clock;5;100.00;;\n\
             <not counted>;;context-switches;0;100.00;;";
         assert_eq!(parse(text).unwrap(), [30.0, 0.52, 0.0]);

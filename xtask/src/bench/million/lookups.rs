@@ -23,16 +23,16 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// Measures lookups over `objects` objects, of which `first` is among the first.
 pub(super) fn measure(masters: &Masters, load: &Path, first: u64, objects: u64) -> Result<()> {
     shell::stdout_within(masters.mooseng().args(["config", "set", "cache_bytes", CACHE]), LIMIT)?;
-    println!("questions for attributes, {CACHE} of cache:");
+    println!("attribute lookups, {CACHE} of cache:");
     for (what, count) in [("working set", WORKING_SET.min(objects)), ("all objects", objects)] {
-        ask(masters, load, CALLERS[1], (first, count), SECONDS[0])?;
+        query(masters, load, CALLERS[1], (first, count), SECONDS[0])?;
         for callers in CALLERS {
             let before = attributes(masters)?;
-            let said = ask(masters, load, callers, (first, count), SECONDS[1])?;
+            let output = query(masters, load, callers, (first, count), SECONDS[1])?;
             let after = attributes(masters)?;
             let (hits, misses) = (after.hits - before.hits, after.misses - before.misses);
             let [operations, seconds, p50, p99] =
-                ["operations=", "seconds=", "p50_us=", "p99_us="].map(|key| wire::value(&said, key));
+                ["operations=", "seconds=", "p50_us=", "p99_us="].map(|key| wire::value(&output, key));
             println!(
                 "  {what}, {count}: {callers} callers {:.0}/s, p50 {:.0} us, p99 {:.0} us; {:.1} % from the cache, {:.1} us for each of the others",
                 operations? / seconds?,
@@ -46,7 +46,7 @@ pub(super) fn measure(masters: &Masters, load: &Path, first: u64, objects: u64) 
     Ok(())
 }
 
-fn ask(
+fn query(
     masters: &Masters,
     load: &Path,
     callers: u32,
@@ -56,12 +56,16 @@ fn ask(
     let mut command = Command::new(load);
     command.arg(masters.client_key()).arg(masters.addresses());
     command.args([callers.into(), first, count, seconds.into()].map(|number: u64| number.to_string()));
-    shell::stdout_within(&mut command, LIMIT).with_context(|| masters.last_words())
+    shell::stdout_within(&mut command, LIMIT).with_context(|| masters.log_tails())
 }
 
 /// Returns the leader's attribute cache statistics.
 fn attributes(masters: &Masters) -> Result<CachedTable> {
-    let status = Status::ask(masters.mooseng())?;
-    let leader = status.masters.into_iter().find(|master| master.role == "leader").context("nobody leads")?;
-    leader.cache.into_iter().find(|table| table.table == "inodes").context("it does not tell of its cache")
+    let status = Status::query(masters.mooseng())?;
+    let leader = status.masters.into_iter().find(|master| master.role == "leader").context("no leader")?;
+    leader
+        .cache
+        .into_iter()
+        .find(|table| table.table == "inodes")
+        .context("the leader reports no inode cache")
 }

@@ -15,7 +15,7 @@ use crate::{shell, wait};
 
 pub(super) const COUNT: usize = 3;
 const STOP_LIMIT: Duration = Duration::from_secs(60);
-const BETWEEN_QUESTIONS: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Not secret: the cluster lives for one run on 127.0.0.1.
 const KEY: &str = "5ca1ab1e5ca1ab1e5ca1ab1e5ca1ab1e5ca1ab1e5ca1ab1e5ca1ab1e5ca1ab1e";
 const CLUSTER: &str = "00c0ffee00c0ffee00c0ffee00c0ffee";
@@ -37,13 +37,13 @@ impl Masters {
         fs::write(scratch.join("cluster.key"), KEY)?;
         shell::make_keys(&masters.binary, scratch)?;
         for number in 0..COUNT {
-            fs::create_dir_all(masters.place(number))?;
+            fs::create_dir_all(masters.directory(number))?;
             masters.configure(number)?;
         }
         Ok(masters)
     }
 
-    fn place(&self, number: usize) -> PathBuf {
+    fn directory(&self, number: usize) -> PathBuf {
         self.scratch.join(name(number))
     }
 
@@ -71,7 +71,7 @@ impl Masters {
             let (name, address) = (name(peer), self.address(peer));
             text.push_str(&format!("[[peers]]\nid = {}\nname = {name:?}\naddress = {address:?}\n", peer + 1));
         }
-        fs::write(self.place(number).join("config.toml"), text).context("write a configuration")
+        fs::write(self.directory(number).join("config.toml"), text).context("write a configuration")
     }
 
     /// All addresses with commas between them.
@@ -93,14 +93,14 @@ impl Masters {
     pub(super) fn start(&mut self, number: usize) -> Result<SystemTime> {
         let log = File::options().create(true).append(true).open(self.log(number))?;
         let mut command = Command::new(&self.binary);
-        command.args(["daemon", "master", "--config"]).arg(self.place(number).join("config.toml"));
+        command.args(["daemon", "master", "--config"]).arg(self.directory(number).join("config.toml"));
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
-        let begun = SystemTime::now();
+        let started = SystemTime::now();
         let child = command.spawn().with_context(|| format!("start {}", name(number)))?;
         if let Some(slot) = self.running.get_mut(number) {
             *slot = Some(child);
         }
-        Ok(begun)
+        Ok(started)
     }
 
     pub(super) fn pids(&self) -> Vec<u32> {
@@ -133,19 +133,20 @@ impl Masters {
         let mut synced = None;
         let waited = wait::until(limit, "all masters to be in sync", || {
             // A group that is bootstrapping, or has removed a member, has fewer.
-            synced = Status::ask(self.mooseng()).ok().filter(|it| it.masters.len() == COUNT && it.in_sync());
+            synced =
+                Status::query(self.mooseng()).ok().filter(|it| it.masters.len() == COUNT && it.in_sync());
             if synced.is_none() {
                 // Each poll takes CPU time from the masters.
-                wait::let_run(BETWEEN_QUESTIONS)?;
+                wait::sleep(POLL_INTERVAL)?;
             }
             Ok(synced.is_some())
         });
-        waited.with_context(|| self.last_words())?;
+        waited.with_context(|| self.log_tails())?;
         synced.context("no status")
     }
 
     fn log(&self, number: usize) -> PathBuf {
-        self.place(number).join("master.log")
+        self.directory(number).join("master.log")
     }
 
     /// Returns all masters' logs.
@@ -153,7 +154,7 @@ impl Masters {
         std::array::from_fn(|number| fs::read_to_string(self.log(number)).unwrap_or_default())
     }
 
-    pub(super) fn last_words(&self) -> String {
+    pub(super) fn log_tails(&self) -> String {
         let logs = self.logs();
         let words =
             logs.iter().enumerate().map(|(at, log)| format!("--- {}\n{}", name(at), shell::tail(log)));

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_create_counts_in_every_part_that_it_was_under_way_in() {
+    fn create_counts_in_every_overlapping_interval() {
         let creates = parse("1000000 500\n1999000 60000\n2100000 700\n").unwrap();
         assert_eq!(creates[1], Create { start_us: 1_999_000, took_us: 60_000 });
         let before = summary(&creates, 1_000_000, 2_000_000);

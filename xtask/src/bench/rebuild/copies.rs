@@ -26,7 +26,7 @@ pub(super) struct Copies {
 
 impl Copies {
     pub(super) fn of(disks: Vec<PathBuf>) -> Result<Copies> {
-        let before = look(&disks)?;
+        let before = scan(&disks)?;
         Ok(Copies { disks, before })
     }
 
@@ -36,18 +36,18 @@ impl Copies {
 
     /// Whether a disk has gained, or is receiving, a new copy.
     pub(super) fn has_more(&self) -> Result<bool> {
-        Ok(look(&self.disks)?.keys().any(|copy| !self.before.contains_key(copy)))
+        Ok(scan(&self.disks)?.keys().any(|copy| !self.before.contains_key(copy)))
     }
 
     /// Returns the total length of the new copies.
     pub(super) fn more(&self) -> Result<u64> {
-        let now = look(&self.disks)?;
+        let now = scan(&self.disks)?;
         Ok(now.iter().filter(|(copy, _)| !self.before.contains_key(*copy)).map(|(_, bytes)| bytes).sum())
     }
 }
 
 /// Scans the disks. A file may be renamed or removed during the scan.
-fn look(disks: &[PathBuf]) -> Result<Lengths> {
+fn scan(disks: &[PathBuf]) -> Result<Lengths> {
     let mut lengths = Lengths::new();
     for (disk, root) in disks.iter().enumerate() {
         for path in files(root)? {
@@ -90,7 +90,7 @@ fn chunk(path: &Path) -> Option<String> {
 pub(super) fn copy_plainly(from: &Path, to: &Path, bytes: u64) -> Result<Duration> {
     fs::create_dir(to).with_context(|| to.display().to_string())?;
     let sources: Vec<PathBuf> = files(from)?.into_iter().filter(|path| chunk(path).is_some()).collect();
-    let begun = Instant::now();
+    let started = Instant::now();
     let (mut left, mut buffer) = (bytes, vec![0; CALL_BYTES]);
     let mut number = 0_u32;
     while left > 0 {
@@ -117,7 +117,7 @@ pub(super) fn copy_plainly(from: &Path, to: &Path, bytes: u64) -> Result<Duratio
             bail!("{} has no copies of chunks", from.display());
         }
     }
-    let time = begun.elapsed();
+    let time = started.elapsed();
     fs::remove_dir_all(to)?;
     Ok(time)
 }
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copies_are_known_by_the_names_of_their_files() {
+    fn chunk_id_is_parsed_from_file_name() {
         let name = |name: &str| chunk(Path::new(name));
         let number = || Some("00000000000000af".to_owned());
         assert_eq!(name("00000000000000af.data"), number());
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_to_a_disk_is_counted_and_can_be_copied() {
+    fn new_copies_are_counted_and_copied() {
         let scratch = tempfile::tempdir().unwrap();
         let disk = scratch.path().join("disk");
         fs::create_dir_all(disk.join("01")).unwrap();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use rustix::process::Signal;
 
-use super::spread::{Spread, host};
+use super::deployment::{Deployment, host};
 use crate::status::{self, Status};
 
 /// One kind of fault.
@@ -62,44 +62,48 @@ impl Fault {
         }
     }
 
-    pub(super) fn begin(self, spread: &mut Spread, victim: &str) -> Result<()> {
+    pub(super) fn begin(self, deployment: &mut Deployment, victim: &str) -> Result<()> {
         match self {
             Self::Kill => {
-                spread.signal(victim, Signal::KILL)?;
-                spread.wait_ended(victim)
+                deployment.signal(victim, Signal::KILL)?;
+                deployment.wait_ended(victim)
             }
             Self::Stop => {
-                spread.signal(victim, Signal::TERM)?;
-                spread.wait_ended(victim)
+                deployment.signal(victim, Signal::TERM)?;
+                deployment.wait_ended(victim)
             }
-            Self::Transfer => status::transfer(spread.mooseng()),
-            Self::Freeze => spread.signal(victim, Signal::STOP),
-            Self::Cut => spread.net.set_link(host(victim).context("no master")?, false),
-            Self::FullDisk => fill(&spread.disk(victim).join(BALLAST)),
+            Self::Transfer => status::transfer(deployment.mooseng()),
+            Self::Freeze => deployment.signal(victim, Signal::STOP),
+            Self::Cut => deployment.net.set_link(host(victim).context("no master")?, false),
+            Self::FullDisk => fill(&deployment.disk(victim).join(BALLAST)),
         }
     }
 
     /// Ends the fault and returns a remark about the victim.
-    pub(super) fn end(self, spread: &mut Spread, victim: &str) -> Result<&'static str> {
+    pub(super) fn end(self, deployment: &mut Deployment, victim: &str) -> Result<&'static str> {
         match self {
-            Self::Kill | Self::Stop => spread.launch(victim)?,
+            Self::Kill | Self::Stop => deployment.launch(victim)?,
             Self::Transfer => {}
-            Self::Freeze => spread.signal(victim, Signal::CONT)?,
-            Self::Cut => spread.net.set_link(host(victim).context("no master")?, true)?,
+            Self::Freeze => deployment.signal(victim, Signal::CONT)?,
+            Self::Cut => deployment.net.set_link(host(victim).context("no master")?, true)?,
             Self::FullDisk => {
-                std::fs::remove_file(spread.disk(victim).join(BALLAST)).context("make room")?;
-                let restarted = self.start_again(spread, victim)?;
-                return Ok(if restarted { ", which ended and was started again" } else { ", which went on" });
+                std::fs::remove_file(deployment.disk(victim).join(BALLAST)).context("free disk space")?;
+                let restarted = self.start_again(deployment, victim)?;
+                return Ok(if restarted {
+                    ", which exited and was restarted"
+                } else {
+                    ", which kept running"
+                });
             }
         }
         Ok("")
     }
 
     /// Restarts a victim that exited on its own, as it may on a full disk.
-    pub(super) fn start_again(self, spread: &mut Spread, victim: &str) -> Result<bool> {
-        let ended = self == Self::FullDisk && !spread.is_running(victim);
+    pub(super) fn start_again(self, deployment: &mut Deployment, victim: &str) -> Result<bool> {
+        let ended = self == Self::FullDisk && !deployment.is_running(victim);
         if ended {
-            spread.launch(victim)?;
+            deployment.launch(victim)?;
         }
         Ok(ended)
     }

@@ -27,7 +27,7 @@ const LINES: &str = "lines";
 
 /// A worker's acknowledged operations.
 #[derive(Debug, Default)]
-pub(super) struct Promises {
+pub(super) struct Acknowledged {
     names: BTreeSet<String>,
     lines: u64,
     pub(super) operations: u64,
@@ -39,19 +39,19 @@ pub(super) struct Promises {
 pub(super) struct Load {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicU64>,
-    workers: Vec<JoinHandle<Result<Promises>>>,
+    workers: Vec<JoinHandle<Result<Acknowledged>>>,
 }
 
 impl Load {
-    /// Creates each of `places` and starts a worker in it.
-    pub(super) fn start(places: &[PathBuf]) -> Result<Load> {
+    /// Creates each of `directories` and starts a worker in it.
+    pub(super) fn start(directories: &[PathBuf]) -> Result<Load> {
         let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        places.iter().try_for_each(fs::create_dir_all).context("make the workers' directories")?;
-        let worker = |place: &PathBuf| {
-            let (place, stop, done) = (place.clone(), Arc::clone(&stop), Arc::clone(&done));
-            std::thread::spawn(move || work(&place, &stop, &done))
+        directories.iter().try_for_each(fs::create_dir_all).context("make the workers' directories")?;
+        let worker = |directory: &PathBuf| {
+            let (directory, stop, done) = (directory.clone(), Arc::clone(&stop), Arc::clone(&done));
+            std::thread::spawn(move || work(&directory, &stop, &done))
         };
-        let workers = places.iter().map(worker).collect();
+        let workers = directories.iter().map(worker).collect();
         Ok(Load { stop, done, workers })
     }
 
@@ -61,7 +61,7 @@ impl Load {
     }
 
     /// Waits for operations in progress and returns the first worker error, if any.
-    pub(super) fn stop(mut self) -> Result<Vec<Promises>> {
+    pub(super) fn stop(mut self) -> Result<Vec<Acknowledged>> {
         self.stop.store(true, Ordering::SeqCst);
         wait::until(END_LIMIT, "the workers' last operations", || {
             Ok(self.workers.iter().all(JoinHandle::is_finished))
@@ -81,31 +81,31 @@ impl Drop for Load {
     }
 }
 
-fn work(place: &Path, stop: &AtomicBool, done: &AtomicU64) -> Result<Promises> {
-    let mut promises = Promises::default();
+fn work(directory: &Path, stop: &AtomicBool, done: &AtomicU64) -> Result<Acknowledged> {
+    let mut acknowledged = Acknowledged::default();
     let mut number = 0;
     while !stop.load(Ordering::SeqCst) {
         let (made, moved) = (format!("made-{number:06}"), format!("moved-{number:06}"));
-        promises.timed("create", || {
-            File::options().write(true).create_new(true).open(place.join(&made)).map(drop)
+        acknowledged.timed("create", || {
+            File::options().write(true).create_new(true).open(directory.join(&made)).map(drop)
         })?;
-        promises.names.insert(made.clone());
+        acknowledged.names.insert(made.clone());
         if number % UNMOVED_EVERY != 0 {
-            promises.timed("rename", || fs::rename(place.join(&made), place.join(&moved)))?;
-            promises.names.remove(&made);
-            promises.names.insert(moved);
+            acknowledged.timed("rename", || fs::rename(directory.join(&made), directory.join(&moved)))?;
+            acknowledged.names.remove(&made);
+            acknowledged.names.insert(moved);
         }
-        promises.timed("append", || append(place, number))?;
-        promises.lines += 1;
+        acknowledged.timed("append", || append(directory, number))?;
+        acknowledged.lines += 1;
         number += 1;
         done.fetch_add(1, Ordering::Relaxed);
-        wait::let_run(PAUSE)?;
+        wait::sleep(PAUSE)?;
     }
-    Ok(promises)
+    Ok(acknowledged)
 }
 
-fn append(place: &Path, number: u64) -> io::Result<()> {
-    let mut file = File::options().create(true).append(true).open(place.join(LINES))?;
+fn append(directory: &Path, number: u64) -> io::Result<()> {
+    let mut file = File::options().create(true).append(true).open(directory.join(LINES))?;
     file.write_all(line(number).as_bytes())?;
     file.sync_all()
 }
@@ -114,7 +114,7 @@ fn line(number: u64) -> String {
     format!("line {number:06}\n")
 }
 
-impl Promises {
+impl Acknowledged {
     fn timed(&mut self, what: &str, operation: impl FnOnce() -> io::Result<()>) -> Result<()> {
         let start = Instant::now();
         let outcome = operation();
@@ -123,43 +123,42 @@ impl Promises {
         if took > self.stall.0 {
             self.stall = (took, format!("{what} {}", self.lines));
         }
-        outcome.with_context(|| {
-            format!("{what} {} was answered with an error after {} ms", self.lines, took.as_millis())
-        })
+        outcome.with_context(|| format!("{what} {} failed after {} ms", self.lines, took.as_millis()))
     }
 
-    /// Returns the differences between `place`, seen through another mount, and the record.
-    pub(super) fn audit(&self, place: &Path) -> Result<Vec<String>> {
-        let mut wrong = Vec::new();
+    /// Returns the differences between `directory`, seen through another mount, and the record.
+    pub(super) fn audit(&self, directory: &Path) -> Result<Vec<String>> {
+        let mut violations = Vec::new();
         let mut found = BTreeSet::new();
-        for entry in fs::read_dir(place).with_context(|| format!("list {}", place.display()))? {
+        for entry in fs::read_dir(directory).with_context(|| format!("list {}", directory.display()))? {
             let name = entry?.file_name().to_string_lossy().into_owned();
             if !found.insert(name.clone()) {
-                wrong.push(format!("{name}: listed twice"));
+                violations.push(format!("{name}: listed twice"));
             }
         }
         if self.lines > 0 && !found.remove(LINES) {
-            wrong.push(format!("{LINES}: gone"));
+            violations.push(format!("{LINES}: gone"));
         }
-        wrong.extend(self.names.difference(&found).map(|name| format!("{name}: acknowledged, and gone")));
-        wrong.extend(
+        violations
+            .extend(self.names.difference(&found).map(|name| format!("{name}: acknowledged but missing")));
+        violations.extend(
             found
                 .difference(&self.names)
-                .map(|name| format!("{name}: nobody made it, or it was renamed away")),
+                .map(|name| format!("{name}: unexpected name: never created, or renamed")),
         );
         if self.lines > 0 {
-            let have = fs::read_to_string(place.join(LINES)).unwrap_or_else(|error| error.to_string());
+            let have = fs::read_to_string(directory.join(LINES)).unwrap_or_else(|error| error.to_string());
             let want: String = (0..self.lines).map(line).collect();
             if have != want {
                 let same = have.lines().zip(want.lines()).take_while(|(have, want)| have == want).count();
                 let next = have.lines().nth(same).unwrap_or("the end");
-                wrong.push(format!(
+                violations.push(format!(
                     "{LINES}: {} lines acknowledged; after {same} right ones comes {next:?}",
                     self.lines
                 ));
             }
         }
-        Ok(wrong.into_iter().map(|text| format!("{}/{text}", place.display())).collect())
+        Ok(violations.into_iter().map(|text| format!("{}/{text}", directory.display())).collect())
     }
 }
 
@@ -167,35 +166,35 @@ impl Promises {
 mod tests {
     use super::*;
 
-    fn worked() -> (tempfile::TempDir, PathBuf, Promises) {
+    fn worked() -> (tempfile::TempDir, PathBuf, Acknowledged) {
         let scratch = tempfile::tempdir().unwrap();
-        let place = scratch.path().join("w");
-        let load = Load::start(std::slice::from_ref(&place)).unwrap();
+        let directory = scratch.path().join("w");
+        let load = Load::start(std::slice::from_ref(&directory)).unwrap();
         wait::until(Duration::from_secs(20), "six files", || Ok(load.done() >= 6)).unwrap();
-        let promises = load.stop().unwrap().pop().unwrap();
-        (scratch, place, promises)
+        let acknowledged = load.stop().unwrap().pop().unwrap();
+        (scratch, directory, acknowledged)
     }
 
     #[test]
-    fn a_faithful_file_system_passes() {
-        let (_scratch, place, promises) = worked();
-        assert_eq!(promises.audit(&place).unwrap(), Vec::<String>::new());
-        assert!(promises.names.len() >= 6 && promises.operations >= 16);
+    fn local_file_system_passes() {
+        let (_scratch, directory, acknowledged) = worked();
+        assert_eq!(acknowledged.audit(&directory).unwrap(), Vec::<String>::new());
+        assert!(acknowledged.names.len() >= 6 && acknowledged.operations >= 16);
     }
 
     #[test]
-    fn each_kind_of_loss_and_of_doubling_is_seen() {
+    fn audit_detects_losses_and_duplicates() {
         let harms: [fn(&Path); 5] = [
-            |place| fs::remove_file(place.join("made-000000")).unwrap(),
-            |place| fs::write(place.join("made-000001"), "").unwrap(),
-            |place| fs::rename(place.join("moved-000001"), place.join("made-000001")).unwrap(),
-            |place| fs::write(place.join(LINES), "line 000000\n").unwrap(),
-            |place| append(place, 3).unwrap(),
+            |directory| fs::remove_file(directory.join("made-000000")).unwrap(),
+            |directory| fs::write(directory.join("made-000001"), "").unwrap(),
+            |directory| fs::rename(directory.join("moved-000001"), directory.join("made-000001")).unwrap(),
+            |directory| fs::write(directory.join(LINES), "line 000000\n").unwrap(),
+            |directory| append(directory, 3).unwrap(),
         ];
         for harm in harms {
-            let (_scratch, place, promises) = worked();
-            harm(&place);
-            assert!(!promises.audit(&place).unwrap().is_empty());
+            let (_scratch, directory, acknowledged) = worked();
+            harm(&directory);
+            assert!(!acknowledged.audit(&directory).unwrap().is_empty());
         }
     }
 }

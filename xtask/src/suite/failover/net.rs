@@ -105,12 +105,12 @@ impl Drop for Net {
     }
 }
 
-fn ip(words: &[&str]) -> Result<String> {
-    shell::stdout_within(Command::new("ip").args(words), IP_LIMIT)
+fn ip(args: &[&str]) -> Result<String> {
+    shell::stdout_within(Command::new("ip").args(args), IP_LIMIT)
 }
 
-fn undo(words: &[&str]) -> Option<String> {
-    shell::clean_up(Command::new("ip").args(words), IP_LIMIT)
+fn undo(args: &[&str]) -> Option<String> {
+    shell::clean_up(Command::new("ip").args(args), IP_LIMIT)
 }
 
 fn lock_path(number: u8) -> PathBuf {
@@ -129,7 +129,7 @@ fn take_lock(number: u8) -> Result<Option<File>> {
     }
 }
 
-/// Takes down the networks of runs that are gone.
+/// Removes the networks of killed runs.
 pub(crate) fn sweep_leftovers() {
     for number in numbers(&names()) {
         // A network whose lock cannot be taken belongs to another run.
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_of_this_suite_count_and_each_network_once() {
+    fn network_numbers_are_parsed_and_deduplicated() {
         let names = ["mngfo41-1", "mngfo41v2", "mngfo7", "eth0", "mngfo", "mngfox", "mngfo999"];
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         assert_eq!(numbers(&names), [7, 41]);

@@ -33,7 +33,7 @@ pub(super) fn run(cluster: &Cluster) -> Result<()> {
     let paused = ExtraMount::start(cluster, "mount-frozen", LONGEST_DELAYS)?;
     rejected_create(&paused, b)?;
     let health = shell::finish(&mut cluster.mooseng(&["health"]), LIMIT)?.stdout;
-    ensure!(health.contains("LOST_AND_FOUND"), "health says: {health}");
+    ensure!(health.contains("LOST_AND_FOUND"), "health printed: {health}");
     fs::remove_dir_all(b.join("lost+found"))?;
     paused.stop()
 }
@@ -54,7 +54,7 @@ fn small_and_large_writer(a: &Path, b: &Path) -> Result<()> {
     small.line()?;
     let large = File::options().write(true).open(b.join("both"))?;
     large.write_all_at(&vec![7; 2 << 20], 100)?;
-    wait::let_run(Duration::from_millis(300))?;
+    wait::sleep(Duration::from_millis(300))?;
     small.send("go")?;
     ensure!(small.finish()?, "the small write failed");
     drop(large);
@@ -77,7 +77,7 @@ fn long_pause(paused: &ExtraMount, b: &Path) -> Result<()> {
         start("exec 3> tiny; printf stale >&3", "! sync tiny 2>/dev/null")?,
     ];
     paused.signal(Signal::STOP);
-    let overwritten = wait::let_run(PAUSE).and_then(|()| {
+    let overwritten = wait::sleep(PAUSE).and_then(|()| {
         ["contested", "tiny"].into_iter().try_for_each(|name| {
             let mut file = File::create(b.join(name))?;
             file.write_all(b"newer")?;
@@ -109,7 +109,7 @@ fn rejected_create(paused: &ExtraMount, b: &Path) -> Result<()> {
         );
         let mut program = Program::start(paused.point(), &format!("{{ {script}; }} 2>/dev/null"))?;
         program.line()?;
-        wait::let_run(Duration::from_millis(300))?;
+        wait::sleep(Duration::from_millis(300))?;
         program.send("go")?;
         program.line()?;
         paused.signal(Signal::STOP);

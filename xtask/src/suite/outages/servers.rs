@@ -41,12 +41,12 @@ pub(super) fn run(cluster: &Cluster, scratch: &Path) -> Result<()> {
         database.send(
             "insert into t values (randomblob(50000)); select count(*) from t; pragma integrity_check;",
         )?;
-        wait::let_run(OUTAGE / 2)?;
+        wait::sleep(OUTAGE / 2)?;
         // The other mount waits for the closed file, and its other changes go on all the same.
         let reader = Program::start(other.point(), &format!("cmp {source:?} copy/file"))?;
-        wait::let_run(Duration::from_secs(1))?;
+        wait::sleep(Duration::from_secs(1))?;
         shell::stdout_within(Command::new("mkdir").arg(other.point().join("names/made")), LIMIT)?;
-        wait::let_run(OUTAGE / 2)?;
+        wait::sleep(OUTAGE / 2)?;
         ensure!(replace.is_running()?, "a rename replaced a file with one that is not stored");
         Ok([copy, replace, reader])
     };
@@ -57,7 +57,7 @@ pub(super) fn run(cluster: &Cluster, scratch: &Path) -> Result<()> {
         ensure!(program.finish()?, "a program failed after the outage");
     }
     let rows = [database.line()?, database.line()?];
-    ensure!(rows == ["2", "ok"] && database.finish()?, "SQLite says {rows:?}");
+    ensure!(rows == ["2", "ok"] && database.finish()?, "SQLite returned {rows:?}");
     for name in ["copy/file", "replace/file"] {
         ensure!(fs::read(other.point().join(name))? == new, "{name} lacks what was copied");
     }

@@ -19,7 +19,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// Gives one server a small disk. Returns `false` if this user may not mount one.
 pub(super) fn prepare(options: &Options) -> Result<bool> {
     if !rustix::process::geteuid().is_root() {
-        println!("outages: the full class is left out: only root may mount a small disk");
+        println!("outages: skipping the full class: mounting a small disk needs root");
         return Ok(false);
     }
     let disk = options.data.join(SERVER).join("disk");
@@ -58,7 +58,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
         &directory,
         "yes 'a line of text' | head -n 7000 | dd of=conf conv=fsync status=none",
     )?;
-    wait::let_run(Duration::from_secs(4))?;
+    wait::sleep(Duration::from_secs(4))?;
     let has_waited = writer.is_running()?;
     cluster.restart(SERVER)?;
     ensure!(writer.finish()? && has_waited, "a write did not wait for the only server of its class");

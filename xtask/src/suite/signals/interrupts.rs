@@ -70,7 +70,7 @@ fn shell_in(directory: &Path, script: &str) -> Command {
 fn are_killable(commands: impl IntoIterator<Item = Command>) -> Result<()> {
     let mut programs =
         commands.into_iter().map(|mut it| Program::start(&mut it)).collect::<Result<Vec<_>>>()?;
-    wait::let_run(STALL)?;
+    wait::sleep(STALL)?;
     for program in &mut programs {
         ensure!(program.0.try_wait()?.is_none(), "{} did not wait for the servers", program.1);
         program.0.kill()?;
@@ -223,7 +223,7 @@ impl Signalled {
     fn signal_for(&self, time: Duration) -> Result<()> {
         (0..20).try_for_each(|_| {
             self.signal();
-            wait::let_run(time / 20)
+            wait::sleep(time / 20)
         })
     }
 

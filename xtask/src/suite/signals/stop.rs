@@ -24,7 +24,7 @@ pub(super) fn run(cluster: &Cluster) -> Result<()> {
         let _unsynced = Unsynced::write(&mount.point().join(name))?;
         let outage = Outage::begin(cluster, "chunkserver");
         terminate(&mount)?;
-        wait::let_run(Duration::from_secs(2))?;
+        wait::sleep(Duration::from_secs(2))?;
         drop(outage);
         let status = mount.wait()?;
         ensure!(status.success(), "{name}: after an outage: {status}");
@@ -82,7 +82,7 @@ fn gives_up(cluster: &Cluster) -> Result<()> {
     let _outage = (Outage::begin(cluster, "chunkserver"), Outage::begin(cluster, "master"));
     terminate(&clean)?;
     terminate(&dirty)?;
-    wait::let_run(Duration::from_millis(1500))?;
+    wait::sleep(Duration::from_millis(1500))?;
     dirty.signal(Signal::TERM);
     let (clean, dirty) = (clean.wait()?, dirty.wait()?);
     ensure!(clean.success(), "a mount without dirty data: {clean}");

@@ -27,11 +27,12 @@ struct Status {
 
 #[derive(Deserialize)]
 struct Master {
-    door: Door,
+    #[serde(rename = "door")]
+    rpc_metrics: RpcMetrics,
 }
 
 #[derive(Deserialize)]
-struct Door {
+struct RpcMetrics {
     requests: BTreeMap<String, Count>,
 }
 
@@ -41,17 +42,18 @@ struct Count {
 }
 
 /// Returns how many requests of this kind the masters have served.
-fn asked(cluster: &Cluster, kind: &str) -> Result<u64> {
+fn request_count(cluster: &Cluster, kind: &str) -> Result<u64> {
     let text = shell::stdout(&mut cluster.mooseng(&["cluster", "status", "--json"]))?;
     let status: Status = serde_json::from_str(&text)?;
-    let of = |master: &Master| master.door.requests.get(kind).map_or(0, |count| count.requests);
+    let of = |master: &Master| master.rpc_metrics.requests.get(kind).map_or(0, |count| count.requests);
     Ok(status.masters.iter().map(of).sum())
 }
 
 pub(super) fn run(cluster: &Cluster, top: &Path) -> Result<()> {
     let dir = top.join("directories");
     fs::create_dir(&dir)?;
-    let (before, lookups) = (asked(cluster, "GetAttrRequest")?, asked(cluster, "LookupRequest")?);
+    let (before, lookups) =
+        (request_count(cluster, "GetAttrRequest")?, request_count(cluster, "LookupRequest")?);
     for number in 0..NAMES {
         let (file, sub) = (dir.join(format!("f{number}")), dir.join(format!("d{number}")));
         File::create(&file)?;
@@ -60,20 +62,20 @@ pub(super) fn run(cluster: &Cluster, top: &Path) -> Result<()> {
         fs::remove_file(sub.join("f"))?;
         fs::remove_dir(&sub)?;
     }
-    let more = asked(cluster, "GetAttrRequest")? - before;
+    let more = request_count(cluster, "GetAttrRequest")? - before;
     println!(
-        "smoke: {} changes of names cost {more} questions for attributes and {} for names",
+        "smoke: {} namespace changes cost {more} attribute requests and {} lookups",
         5 * NAMES,
-        asked(cluster, "LookupRequest")? - lookups
+        request_count(cluster, "LookupRequest")? - lookups
     );
-    ensure!(more <= OTHERS_MAX, "{} changes of names cost {more} questions for attributes", 5 * NAMES);
-    seen_at_once(&dir)?;
-    not_brought_back(cluster, &dir)
+    ensure!(more <= OTHERS_MAX, "{} namespace changes cost {more} attribute requests", 5 * NAMES);
+    own_changes_are_visible(&dir)?;
+    listing_keeps_newer_attributes(cluster, &dir)
 }
 
 /// Checks that a change made during a listing is not overwritten by the listing's older attributes. Uses a fresh mount,
 /// whose kernel has none of the files cached.
-fn not_brought_back(cluster: &Cluster, dir: &Path) -> Result<()> {
+fn listing_keeps_newer_attributes(cluster: &Cluster, dir: &Path) -> Result<()> {
     let listed = dir.join("listed");
     fs::create_dir(&listed)?;
     (0..LISTED).try_for_each(|number| File::create(listed.join(number.to_string())).map(drop))?;
@@ -89,13 +91,13 @@ fn not_brought_back(cluster: &Cluster, dir: &Path) -> Result<()> {
     entries.try_for_each(|entry| entry.map(drop))?;
     for path in &changed {
         let found = fs::metadata(path)?.permissions().mode() & 0o777;
-        ensure!(found == 0o600, "{}: a listing brought mode {found:o} back", path.display());
+        ensure!(found == 0o600, "{}: a listing restored the stale mode {found:o}", path.display());
     }
     mount.stop()
 }
 
 /// Checks that a program sees its own changes to a directory immediately, despite concurrent namespace changes.
-fn seen_at_once(dir: &Path) -> Result<()> {
+fn own_changes_are_visible(dir: &Path) -> Result<()> {
     thread::scope(|scope| {
         let names = scope.spawn(|| -> Result<()> {
             for number in 0..3 * NAMES {
@@ -115,10 +117,10 @@ fn seen_at_once(dir: &Path) -> Result<()> {
                 let before = fs::metadata(&sub)?.ctime_nsec();
                 fs::rename(&sub, &moved)?;
                 let now = fs::metadata(&moved)?;
-                ensure!(now.ctime_nsec() != before, "a directory that was moved has the time of before");
+                ensure!(now.ctime_nsec() != before, "a rename did not update the directory's ctime");
                 let open = File::open(&moved)?;
                 fs::remove_dir(&moved)?;
-                ensure!(open.metadata()?.nlink() == 0, "a directory that is gone has links");
+                ensure!(open.metadata()?.nlink() == 0, "a removed directory has links");
             }
             Ok(())
         });
@@ -133,5 +135,5 @@ fn seen_at_once(dir: &Path) -> Result<()> {
         }
         Ok(())
     })
-    .context("while others change names")
+    .context("during concurrent namespace changes")
 }

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use crate::cluster::Cluster;
 use crate::shell;
-use crate::suite::tree;
+use crate::tree;
 
 const FILES: usize = 300;
 
@@ -27,7 +27,7 @@ fn listed(cluster: &Cluster, path: &str) -> Result<Vec<Listed>> {
 pub(super) fn run(cluster: &Cluster, top: &Path) -> Result<()> {
     let dir = top.join("kept");
     let path = dir.to_str().context("a path")?;
-    let mooseng = |words: &[&str]| shell::stdout(&mut cluster.mooseng(words));
+    let mooseng = |args: &[&str]| shell::stdout(&mut cluster.mooseng(args));
     fs::create_dir(&dir)?;
     mooseng(&["class", "create", "kept", "--keep", "2", "--trash-retention", "1h"])?;
     mooseng(&["file", "class", "--set", "kept", path])?;
@@ -47,11 +47,11 @@ pub(super) fn run(cluster: &Cluster, top: &Path) -> Result<()> {
     ensure!(gone.iter().any(|it| it.is_directory && it.path.ends_with("kept/tree")), "the tree is not there");
     mooseng(&["trash", "restore", tree.to_str().context("a path")?])?;
     tree::expect_equal("the restored tree", &before, &tree::digest(&tree)?)?;
-    ensure!(listed(cluster, path)?.is_empty(), "what is back is still in the trash");
+    ensure!(listed(cluster, path)?.is_empty(), "restored entries are still in the trash");
 
     fs::remove_dir_all(&tree)?;
     mooseng(&["trash", "purge", path])?;
-    ensure!(listed(cluster, path)?.is_empty(), "what was let go is still in the trash");
-    ensure!(mooseng(&["trash", "restore", path]).is_err(), "what was let go came back");
+    ensure!(listed(cluster, path)?.is_empty(), "purged entries are still in the trash");
+    ensure!(mooseng(&["trash", "restore", path]).is_err(), "purged entries were restored");
     Ok(())
 }

@@ -114,7 +114,7 @@ mod tests {
     use crate::random::Random;
 
     #[test]
-    fn it_is_what_a_vector_would_be() {
+    fn content_matches_vector_model() {
         let (mut content, mut plain) = (Content::default(), Vec::new());
         let mut random = Random::seeded(4);
         for _ in 0..2000 {
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn windows_hold_everything_written_and_the_borders_of_chunks() {
+    fn windows_cover_writes_and_chunk_boundaries() {
         let mut content = Content::default();
         content.write(10, b"x");
         content.write(2 * CHUNK + 4 * PAGE, b"y");
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_names_the_first_wrong_byte() {
+    fn difference_names_first_wrong_byte() {
         assert_eq!(difference(5, b"abc", b"abc"), None);
         assert!(difference(5, b"abc", b"a\0c").unwrap().contains("from 6 on: 00"));
         assert!(difference(5, b"abc", b"ab").unwrap().contains("2 bytes read at 5"));

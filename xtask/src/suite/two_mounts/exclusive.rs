@@ -25,23 +25,20 @@ pub(super) fn exclusive(cluster: &Cluster, other: &Path) -> Result<()> {
     let mut appender = File::options().append(true).open(&ours)?;
     content[200_001..].chunks(100).try_for_each(|record| appender.write_all(record))?;
     drop(appender);
-    ensure!(fs::read(&theirs)? == content, "other bytes after a close");
-    ensure!(
-        fs::metadata(&theirs)?.modified()? == writer.metadata()?.modified()?,
-        "another time after a close"
-    );
+    ensure!(fs::read(&theirs)? == content, "wrong content after close");
+    ensure!(fs::metadata(&theirs)?.modified()? == writer.metadata()?.modified()?, "wrong mtime after close");
 
     content[5] ^= 1;
     writer.write_all_at(&content[..10], 0)?;
     mount.stop()?;
-    ensure!(fs::read(&theirs)? == content, "a stop has lost what was written to an open file");
+    ensure!(fs::read(&theirs)? == content, "a stop lost data written to an open file");
     drop(writer);
 
     let mount = ExtraMount::start(cluster, "mount-exclusive", EXCLUSIVE)?;
     let mut appender = File::options().append(true).open(&ours)?;
     appender.write_all(&content).and_then(|()| appender.sync_data())?;
     mount.signal(Signal::KILL);
-    ensure!(fs::read(&theirs)? == content.repeat(2), "kill -9 has lost what was synced");
-    println!("two_mounts: exclusive: close, stop and fdatasync save what the kernel has gathered");
+    ensure!(fs::read(&theirs)? == content.repeat(2), "kill -9 lost synced data");
+    println!("two_mounts: exclusive: close, stop and fdatasync save the kernel's dirty pages");
     Ok(fs::remove_file(theirs)?)
 }

@@ -16,7 +16,7 @@ pub(super) fn other(side: Side) -> Side {
 }
 
 /// How long a `stat` without an open may return an old size; the kernel caches attributes for one second.
-const BELIEVED: Duration = Duration::from_millis(1500);
+const CACHE_TIMEOUT: Duration = Duration::from_millis(1500);
 const SIZES_MAX: usize = 64;
 
 /// A file, with or without a name.
@@ -25,7 +25,7 @@ pub(super) struct Node {
     pub(super) content: Content,
     /// Whether each mount has opened the file since the other changed it, which makes reads through its handles
     /// current.
-    pub(super) knows: [bool; 2],
+    pub(super) is_current: [bool; 2],
     /// The handle with writes that no close or sync has covered yet.
     pub(super) unsaved: Option<u64>,
     sizes: VecDeque<(Instant, u64)>,
@@ -34,8 +34,8 @@ pub(super) struct Node {
 impl Node {
     /// Notes that `side` changes it now: to be called before the change.
     pub(super) fn changing(&mut self, side: Side) {
-        if let Some(knows) = self.knows.get_mut(other(side)) {
-            *knows = false;
+        if let Some(is_current) = self.is_current.get_mut(other(side)) {
+            *is_current = false;
         }
         self.sizes.push_back((Instant::now(), self.content.size()));
         if self.sizes.len() > SIZES_MAX {
@@ -46,7 +46,7 @@ impl Node {
     /// Whether a `stat` may return this size.
     pub(super) fn may_have_size(&self, size: u64) -> bool {
         size == self.content.size()
-            || self.sizes.iter().any(|(until, old)| *old == size && until.elapsed() < BELIEVED)
+            || self.sizes.iter().any(|(until, old)| *old == size && until.elapsed() < CACHE_TIMEOUT)
     }
 }
 
@@ -71,7 +71,7 @@ pub(super) struct Model {
 
 impl Model {
     /// Drops files that have neither a name nor a handle.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn prune(&mut self) {
         let (names, handles) = (&self.names, &self.handles);
         self.files.retain(|number, _| {
             names.values().any(|named| named == number) || handles.iter().any(|handle| handle.file == *number)

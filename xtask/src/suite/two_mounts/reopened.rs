@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::super::stream::read_window;
 use super::super::syscall;
-use super::together::joined;
+use super::concurrent::joined;
 use crate::random::Random;
 use crate::wait;
 
@@ -27,32 +27,33 @@ pub(super) fn reopened(points: [&Path; 2], rounds: u32) -> Result<()> {
     let changes = CHANGES.saturating_mul(rounds.min(4));
     let names: Vec<_> = (0..PAIRS).map(|_| Mutex::default()).collect();
     let done = AtomicBool::new(false);
-    let wrong = std::thread::scope(|scope| {
-        let lookers: Vec<_> = points.iter().map(|point| scope.spawn(|| look(point, &names, &done))).collect();
+    let violations = std::thread::scope(|scope| {
+        let stat_threads: Vec<_> =
+            points.iter().map(|point| scope.spawn(|| stat_continuously(point, &names, &done))).collect();
         let pairs = names.iter().enumerate().map(|(number, name)| {
             let [one, other] = points;
             let (writes, reads) = if number % 2 == 0 { (one, other) } else { (other, one) };
             let pair = Pair { number, writes, reads, random: Random::seeded(number as u64), name };
             scope.spawn(move || pair.run(changes))
         });
-        let wrong = joined(pairs.collect());
+        let violations = joined(pairs.collect());
         done.store(true, Ordering::Relaxed);
-        joined(lookers)?;
-        wrong
+        joined(stat_threads)?;
+        violations
     })?
     .concat();
     ensure!(
-        wrong.is_empty(),
-        "{} opens showed less than what was closed before:\n{}",
-        wrong.len(),
-        wrong.get(..SHOWN_MAX.min(wrong.len())).unwrap_or_default().join("\n")
+        violations.is_empty(),
+        "{} opens returned stale data:\n{}",
+        violations.len(),
+        violations.get(..SHOWN_MAX.min(violations.len())).unwrap_or_default().join("\n")
     );
     println!("two_mounts: reopened: {} changes, each seen by the next open", changes as usize * PAIRS);
     Ok(())
 }
 
 /// Stats the files continuously, so that replies are in flight while a file changes.
-fn look(point: &Path, names: &[Mutex<Option<String>>], done: &AtomicBool) -> Result<()> {
+fn stat_continuously(point: &Path, names: &[Mutex<Option<String>>], done: &AtomicBool) -> Result<()> {
     while !done.load(Ordering::Relaxed) {
         wait::check_interrupt()?;
         for name in names {
@@ -78,7 +79,7 @@ struct Pair<'a> {
 impl Pair<'_> {
     fn run(mut self, changes: u32) -> Result<Vec<String>> {
         let mut expected = Vec::new();
-        let mut wrong = Vec::new();
+        let mut violations = Vec::new();
         let mut name = String::new();
         let mut kept = None;
         for number in 1..=changes {
@@ -114,21 +115,21 @@ impl Pair<'_> {
             };
             let file = File::open(self.reads.join(&name))?;
             let read = |file| read_window(file, 0, BYTES_MAX + 1);
-            for (handle, file) in [("anew", Some(&file)), ("of before", kept.as_ref())] {
+            for (handle, file) in [("after the change", Some(&file)), ("before the change", kept.as_ref())] {
                 let Some(file) = file else { continue };
                 let have = read(file).with_context(|| format!("after change {number} ({what})"))?;
                 if have != expected {
                     let right = read(file)? == expected;
                     let again = if right { "right when read again" } else { "still wrong" };
                     let (have, expected) = (have.len(), expected.len());
-                    wrong.push(format!(
+                    violations.push(format!(
                         "{name} ({what}, opened {handle}): {have} bytes, expected {expected}; {again}"
                     ));
                 }
             }
             kept = kept.or(Some(file));
         }
-        Ok(wrong)
+        Ok(violations)
     }
 
     /// Writes from the start without truncating.
@@ -144,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ordinary_file_system_shows_every_change() {
+    fn local_file_system_passes() {
         let scratch = tempfile::tempdir().unwrap();
         reopened([scratch.path(); 2], 1).unwrap();
     }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::together::joined;
+use super::concurrent::joined;
 use crate::wait;
 
 /// Replacements in one round, of a file that the other mount has read, and of one that it has only looked at.
@@ -21,15 +21,15 @@ pub(super) fn replaced([writes, reads]: [&Path; 2], rounds: u32) -> Result<()> {
     replace(writes, "read", 0)?;
     for number in 1..=replacements {
         wait::check_interrupt()?;
-        let looked_at = format!("looked-at-{number}");
-        replace(writes, &looked_at, 0)?;
-        fs::metadata(reads.join(&looked_at))?;
+        let statted = format!("looked-at-{number}");
+        replace(writes, &statted, 0)?;
+        fs::metadata(reads.join(&statted))?;
         // A deleted file must leave nothing cached for the next open.
         let gone = format!("gone-{number}");
         replace(writes, &gone, 0)?;
         fs::metadata(reads.join(&gone))?;
         fs::remove_file(writes.join(&gone))?;
-        for name in ["read", &looked_at] {
+        for name in ["read", &statted] {
             replace(writes, name, number)?;
             let found = File::open(reads.join(&gone)).map_err(|error| error.kind());
             ensure!(
@@ -44,14 +44,14 @@ pub(super) fn replaced([writes, reads]: [&Path; 2], rounds: u32) -> Result<()> {
     Ok(())
 }
 
-fn replace(place: &Path, name: &str, content: u32) -> Result<()> {
-    let next = place.join(format!("next-{name}"));
+fn replace(directory: &Path, name: &str, content: u32) -> Result<()> {
+    let next = directory.join(format!("next-{name}"));
     fs::write(&next, content.to_string())?;
-    Ok(fs::rename(&next, place.join(name))?)
+    Ok(fs::rename(&next, directory.join(name))?)
 }
 
-fn open(place: &Path, name: &str) -> Result<u32> {
-    let content = fs::read_to_string(place.join(name)).with_context(|| format!("open {name}"))?;
+fn open(directory: &Path, name: &str) -> Result<u32> {
+    let content = fs::read_to_string(directory.join(name)).with_context(|| format!("open {name}"))?;
     content.parse().with_context(|| format!("{name} holds {content:?}"))
 }
 
@@ -66,7 +66,7 @@ pub(super) fn contested([writes, reads]: [&Path; 2]) -> Result<()> {
                 while last.load(Ordering::SeqCst) < CONTESTED {
                     wait::check_interrupt()?;
                     let before = last.load(Ordering::SeqCst);
-                    fs::metadata(reads.join(name)).context("look at a file that is replaced")?;
+                    fs::metadata(reads.join(name)).context("stat a file that is being replaced")?;
                     let found = open(reads, name)?;
                     ensure!(found >= before, "{name}: {found} after it was replaced by {before}");
                 }
@@ -85,7 +85,7 @@ pub(super) fn contested([writes, reads]: [&Path; 2]) -> Result<()> {
         read.map(drop)
     })?;
     println!(
-        "two_mounts: contested: {CONTESTED} times replaced, there at each look and current at each open"
+        "two_mounts: contested: {CONTESTED} replacements; every stat succeeded and every open was current"
     );
     Ok(())
 }
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ordinary_file_system_shows_every_new_file() {
+    fn local_file_system_passes() {
         let scratch = tempfile::tempdir().unwrap();
         replaced([scratch.path(); 2], 1).unwrap();
         contested([scratch.path(); 2]).unwrap();

@@ -16,15 +16,15 @@ const CREATORS: usize = 6;
 const DEADLOCK: Duration = Duration::from_secs(1);
 
 pub(super) fn storm(points: [&Path; 2]) -> Result<()> {
-    let places = points.map(|point| point.join("storm"));
-    fs::create_dir(&places[0])?;
+    let directories = points.map(|point| point.join("storm"));
+    fs::create_dir(&directories[0])?;
     let create = |mount: usize| -> Result<Vec<Duration>> {
         let timed = |number: usize| {
             // Gives this kernel entries to invalidate.
-            places[mount].join(format!("{}-{}", 1 - mount, number + 1)).try_exists()?;
-            let begun = Instant::now();
-            File::create_new(places[mount].join(format!("{mount}-{number}")))?;
-            Ok(begun.elapsed())
+            directories[mount].join(format!("{}-{}", 1 - mount, number + 1)).try_exists()?;
+            let started = Instant::now();
+            File::create_new(directories[mount].join(format!("{mount}-{number}")))?;
+            Ok(started.elapsed())
         };
         (0..FILES).map(timed).collect()
     };
@@ -40,20 +40,20 @@ pub(super) fn storm(points: [&Path; 2]) -> Result<()> {
     );
     // One create per mount may have been slowed by a busy disk.
     ensure!(times[times.len() - 3] < DEADLOCK, "creates have waited for each other");
-    for place in &places {
-        ensure!(fs::read_dir(place)?.count() == 2 * FILES, "{} lacks names", place.display());
+    for directory in &directories {
+        ensure!(fs::read_dir(directory)?.count() == 2 * FILES, "{} lacks names", directory.display());
     }
     Ok(())
 }
 
 /// Both mounts look up files in a new directory before creating them. Each file must be visible through the other mount
 /// as soon as it is closed.
-pub(super) fn awaited(points: [&Path; 2]) -> Result<()> {
+pub(super) fn negative_entries(points: [&Path; 2]) -> Result<()> {
     for number in 0..PLACES {
-        let places = points.map(|point| point.join(format!("awaited-{number}")));
-        fs::create_dir(&places[0])?;
+        let directories = points.map(|point| point.join(format!("awaited-{number}")));
+        fs::create_dir(&directories[0])?;
         let paths =
-            |creator: usize| [0, 1].map(|side| places[(creator + side) % 2].join(creator.to_string()));
+            |creator: usize| [0, 1].map(|side| directories[(creator + side) % 2].join(creator.to_string()));
         for path in (0..CREATORS).flat_map(paths) {
             ensure!(!path.try_exists()?, "{} is there too soon", path.display());
         }
@@ -69,6 +69,6 @@ pub(super) fn awaited(points: [&Path; 2]) -> Result<()> {
             creators.into_iter().try_for_each(|it| it.join().map_err(|_| anyhow!("a thread panicked"))?)
         })?;
     }
-    println!("two_mounts: awaited: {} files, found by the next look", PLACES * CREATORS);
+    println!("two_mounts: negative entries: {} files, found by the next lookup", PLACES * CREATORS);
     Ok(())
 }

@@ -1,0 +1,106 @@
+//! The MooseNG side of a comparison: a release-built cluster of six chunkservers.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Result;
+
+use super::FsyncMode;
+use super::target::{Pids, Target};
+use crate::cluster::{Cluster, Options};
+use crate::status::Status;
+use crate::{shell, wait};
+
+/// Ports of one cluster.
+pub(super) const PORTS: u16 = 100;
+/// The erasure code that six chunkservers can hold.
+pub(super) const CODED: &str = "EC4+2";
+/// As many servers as that code can lose.
+const SPARE: [&str; 2] = ["chunkserver-1", "chunkserver-2"];
+const LIMIT: Duration = Duration::from_secs(20);
+
+pub(crate) struct MooseNg {
+    name: &'static str,
+    cluster: Cluster,
+    setup: Setup,
+}
+
+/// How a cluster is measured.
+#[derive(Clone)]
+pub(super) struct Setup {
+    pub(super) binary: PathBuf,
+    pub(super) port_base: u16,
+    pub(super) mode: FsyncMode,
+    pub(super) masters: u32,
+    /// The storage class of all that is written, if not the default.
+    pub(super) class: Option<String>,
+    /// Whether the mount uses short-circuit reads.
+    pub(super) local_reads: bool,
+}
+
+pub(super) fn start(name: &'static str, scratch: &Path, setup: Setup) -> Result<MooseNg> {
+    let (data, mount) = (scratch.join(name).join("data"), scratch.join(name).join("mnt"));
+    let Setup { binary, port_base, masters, .. } = setup.clone();
+    let mut cluster = Cluster::start(&Options { binary, data, mount, port_base, masters, chunkservers: 6 })?;
+    if matches!(setup.mode, FsyncMode::Memory) {
+        cluster.remount_with("fsync", "'memory'")?;
+    }
+    cluster.remount_with("local_reads", &setup.local_reads.to_string())?;
+    if let Some(class) = &setup.class {
+        let mut set = cluster.mooseng(&["file", "class", "--set", class]);
+        shell::stdout_within(set.arg(cluster.mount_point()), LIMIT)?;
+    }
+    Ok(MooseNg { name, cluster, setup })
+}
+
+impl Target for MooseNg {
+    fn name(&self) -> &str {
+        self.name
+    }
+
+    fn directory(&self) -> &Path {
+        self.cluster.mount_point()
+    }
+
+    fn durability(&self) -> String {
+        let data = match self.setup.mode {
+            FsyncMode::Disk => "fsync returns when the data is on the disks of all live copies",
+            FsyncMode::Memory => "fsync returns when the data is in the memory of all live copies",
+        };
+        format!(
+            "{} masters, 6 chunkservers, {}; metadata on the disks of a majority within 20 ms and before fsync returns; {data}",
+            self.setup.masters,
+            self.setup.class.as_deref().unwrap_or("2 copies")
+        )
+    }
+
+    fn pids(&self) -> Pids {
+        let (clients, servers): (Vec<_>, Vec<_>) =
+            self.cluster.pids().into_iter().partition(|(name, _)| name == "mount");
+        let numbers = |pids: Vec<(String, u32)>| pids.into_iter().map(|(_, pid)| pid).collect();
+        Pids { servers: numbers(servers), clients: numbers(clients) }
+    }
+
+    fn remount(&mut self) -> Result<()> {
+        self.cluster.remount()
+    }
+
+    fn is_coded(&self) -> bool {
+        self.setup.class.as_deref() == Some(CODED)
+    }
+
+    fn degrade(&mut self) -> Result<()> {
+        SPARE.iter().try_for_each(|server| self.cluster.kill(server))
+    }
+
+    fn restore(&mut self) -> Result<()> {
+        SPARE.iter().try_for_each(|server| self.cluster.restart(server))?;
+        wait::until(LIMIT, "all chunkservers to be back", || {
+            let all = Some(self.cluster.chunkservers().into());
+            Ok(Status::query(self.cluster.mooseng(&[]))?
+                .masters
+                .iter()
+                .all(|master| master.servers_up == all))
+        })
+    }
+}

@@ -1,0 +1,135 @@
+//! A small file system of its own for each chunkserver, whose power can be cut.
+//!
+//! Each is an ext4 image in a host file. A power cut shuts it down (`FS_IOC_SHUTDOWN`) and remounts it: synced data and
+//! names survive, and the rest is lost unless it happened to be written back. The suite thus need not track what a
+//! server has synced, and loses exactly what a real power cut could.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use rustix::fs::Advice;
+
+use super::shutdown::{JournalFlush, shut_down};
+use crate::cluster::Options;
+use crate::random::Random;
+use crate::{shell, wait};
+
+const DISK_BYTES: u64 = 768 << 20;
+const COMMAND_LIMIT: Duration = Duration::from_secs(30);
+const UNMOUNTED_WITHIN: Duration = Duration::from_secs(60);
+
+pub(super) struct Disks {
+    images: PathBuf,
+    data: PathBuf,
+}
+
+impl Disks {
+    /// Makes and mounts a disk for each chunkserver of a cluster that is about to be made.
+    pub(super) fn make(options: &Options) -> Result<Disks> {
+        let disks = Disks { images: options.data.with_extension("disks"), data: options.data.clone() };
+        fs::create_dir_all(&disks.images)?;
+        for number in 1..=options.chunkservers {
+            let image = disks.image(number);
+            File::create(&image)?.set_len(DISK_BYTES)?;
+            let mut make = Command::new("mkfs.ext4");
+            shell::stdout_within(make.args(["-q", "-F", "-m", "0"]).arg(&image), COMMAND_LIMIT)?;
+            fs::create_dir_all(disks.point(number))?;
+            disks.mount(number)?;
+        }
+        Ok(disks)
+    }
+
+    fn image(&self, number: u32) -> PathBuf {
+        self.images.join(format!("{number}.img"))
+    }
+
+    fn point(&self, number: u32) -> PathBuf {
+        self.data.join(format!("chunkserver-{number}/disk"))
+    }
+
+    fn mount(&self, number: u32) -> Result<()> {
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "ext4", "-o", "loop"]).arg(self.image(number)).arg(self.point(number));
+        shell::stdout_within(&mut mount, COMMAND_LIMIT).map(drop)
+    }
+
+    /// Cuts power to a dead server's disk and remounts it. Returns a description of the cut.
+    pub(super) fn cut(&self, number: u32, random: &mut Random) -> Result<&'static str> {
+        let (how, flush) = match random.below(3) {
+            0 => ("some written back", JournalFlush::None),
+            1 => ("log written", JournalFlush::Log),
+            _ => ("all lost", JournalFlush::None),
+        };
+        if how == "some written back" {
+            write_back_some(&self.point(number), random)?;
+        }
+        self.lose(number, flush)?;
+        Ok(how)
+    }
+
+    fn lose(&self, number: u32, flush: JournalFlush) -> Result<()> {
+        let point = self.point(number);
+        shut_down(&point, flush).with_context(|| format!("shut {} down", point.display()))?;
+        // On a busy machine the kernel is slow to release the dead server's files, and mounts may hold some for a
+        // second. After a lazy unmount, the same dead file system would be mounted again.
+        let is_unmounted = wait::quietly(UNMOUNTED_WITHIN, || {
+            shell::clean_up(Command::new("umount").arg(&point), COMMAND_LIMIT).is_some()
+        });
+        ensure!(is_unmounted, "{} is still busy", point.display());
+        self.mount(number).with_context(|| format!("mount disk {number} again"))
+    }
+
+    /// Cuts power to an unused disk and checks that it loses exactly the unsynced data; a simulation that loses nothing
+    /// would prove nothing.
+    pub(super) fn prove(&self, number: u32) -> Result<()> {
+        let names = ["synced", "not-synced"].map(|name| self.point(number).join(name));
+        let content = vec![7; 300_000];
+        for name in &names {
+            fs::write(name, &content)?;
+        }
+        let [synced, not_synced] = names;
+        File::options().write(true).open(&synced)?.sync_all()?;
+        File::options().append(true).open(&synced)?.write_all(&content)?;
+        self.lose(number, JournalFlush::None)?;
+        ensure!(fs::read(&synced)? == content, "the power cut lost synced data or kept unsynced data");
+        let left = fs::metadata(&not_synced).map_or(0, |metadata| metadata.len());
+        ensure!(left == 0, "the power cut kept {left} bytes of a file that was never synced");
+        fs::remove_file(&synced)?;
+        fs::remove_file(&not_synced).or_else(|error| match error.kind() {
+            io::ErrorKind::NotFound => Ok(()),
+            _ => Err(error),
+        })?;
+        Ok(())
+    }
+}
+
+/// Makes the kernel write back random ranges of a disk's files, as it may at any time.
+fn write_back_some(point: &Path, random: &mut Random) -> Result<()> {
+    const RANGE_BYTES: u64 = 64 << 10;
+    let directories = fs::read_dir(point)?.flatten().map(|entry| entry.path()).filter(|path| path.is_dir());
+    // Reading `lost+found` needs root, which the suite has.
+    for path in directories.filter_map(|path| fs::read_dir(path).ok()).flatten().flatten() {
+        let path = path.path();
+        if path.extension().is_none_or(|end| end != "data") {
+            continue;
+        }
+        let file = File::open(&path)?;
+        for range in 0..file.metadata()?.len().div_ceil(RANGE_BYTES) {
+            if random.below(2) == 0 {
+                // Dropping pages makes the kernel start writing the dirty ones.
+                rustix::fs::fadvise(
+                    &file,
+                    range * RANGE_BYTES,
+                    NonZeroU64::new(RANGE_BYTES),
+                    Advice::DontNeed,
+                )?;
+            }
+        }
+    }
+    Ok(())
+}

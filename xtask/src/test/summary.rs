@@ -1,0 +1,61 @@
+//! The results of a test run, and their summary.
+
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+
+use crate::suite::Outcome;
+use crate::wait;
+
+struct Entry {
+    name: &'static str,
+    result: Result<Outcome>,
+    elapsed: Duration,
+}
+
+/// The results so far, shared by all lanes.
+#[derive(Default)]
+pub(super) struct Summary(Mutex<Vec<Entry>>);
+
+impl Summary {
+    /// Runs one step, and records its result and duration.
+    pub(super) fn record(&self, name: &'static str, step: impl FnOnce() -> Result<Outcome>) {
+        let start = Instant::now();
+        let result = wait::check_interrupt().and_then(|()| step());
+        let entry = Entry { name, result, elapsed: start.elapsed() };
+        println!("=== {name}: {} ({} s)", entry.verdict(), entry.elapsed.as_secs());
+        wait::lock(&self.0).push(entry);
+    }
+
+    /// Prints the failures and a table of all steps, so that the end of a long log is enough. Fails if a step did.
+    pub(super) fn finish(&self, elapsed: Duration) -> Result<()> {
+        let mut entries = wait::lock(&self.0);
+        entries.sort_by_key(|entry| std::cmp::Reverse(entry.elapsed));
+        let mut failed = Vec::new();
+        for Entry { name, result, .. } in entries.iter() {
+            if let Err(error) = result {
+                println!("=== {name}: FAILED: {error:#}");
+                failed.push(*name);
+            }
+        }
+        for entry in entries.iter() {
+            println!("{:<18} {:>5} s  {}", entry.name, entry.elapsed.as_secs(), entry.verdict());
+        }
+        let passed = entries.iter().filter(|entry| matches!(entry.result, Ok(Outcome::Passed))).count();
+        let skipped = entries.len() - passed - failed.len();
+        println!("{passed} passed, {} failed, {skipped} skipped in {} s", failed.len(), elapsed.as_secs());
+        ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
+        Ok(())
+    }
+}
+
+impl Entry {
+    fn verdict(&self) -> String {
+        match &self.result {
+            Ok(Outcome::Passed) => "passed".to_owned(),
+            Ok(Outcome::Skipped(reason)) => format!("SKIPPED: {reason}"),
+            Err(_) => "FAILED".to_owned(),
+        }
+    }
+}
