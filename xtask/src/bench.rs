@@ -6,13 +6,14 @@
 
 pub(crate) mod counts;
 mod empty;
+mod everyday;
 mod failover;
 mod groups;
 mod load;
 mod metadata;
 mod million;
 mod moosefs;
-mod ours;
+mod mooseng;
 mod rebuild;
 mod report;
 mod servers;
@@ -29,12 +30,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use clap::{Args, ValueEnum};
 
-use self::ours::Setup;
+use self::mooseng::Setup;
 use self::report::Report;
 use self::target::{Plain, Target};
 use self::usage::{Memory, Snapshot};
 use crate::cluster::{Cluster, Options};
-use crate::{test, wait};
+use crate::{cargo, wait};
 
 /// Memory to pre-fault, as much as the largest phase needs. A VM that returns free memory to its host pays for the
 /// first touch of each page.
@@ -54,16 +55,22 @@ const SETTLE: Duration = Duration::from_secs(8);
 pub(crate) struct BenchArgs {
     /// Run a special suite instead of the file system load; most other options are then ignored.
     #[arg(long, value_enum)]
-    suite: Option<Special>,
+    suite: Option<SuiteName>,
     /// Count requests, round trips, system calls, syncs and context switches per operation instead of measuring time.
     #[arg(long, conflicts_with_all = ["suite", "dir", "peer"])]
     counts: bool,
     /// Repetitions of each fault in the `failover` and `servers` suites.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
-    /// Number of files in the `million` suite, and of chunk copies in `start`.
-    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1000..=10_000_000))]
-    files: u64,
+    /// Number of files in `everyday` [default: 4000] and `million`, and of chunk copies in `start` [default: 1000000].
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1000..=10_000_000))]
+    files: Option<u64>,
+    /// Take the files of `everyday` from this directory instead of from `cargo vendor`.
+    #[arg(long, value_name = "DIR")]
+    source: Option<PathBuf>,
+    /// Measure this `mooseng` binary instead of making a release build.
+    #[arg(long, value_name = "PATH", conflicts_with = "dir")]
+    binary: Option<PathBuf>,
     /// MiB of files in the `rebuild` suite; needs about 2.5 times as much disk space.
     #[arg(long, default_value_t = 4096, value_parser = clap::value_parser!(u64).range(64..=1_000_000))]
     stored: u64,
@@ -105,6 +112,21 @@ pub(crate) struct BenchArgs {
     port_base: u16,
 }
 
+impl BenchArgs {
+    /// Returns the binary to measure: `--binary`, or else a release build.
+    fn binary(&self, root: &Path) -> Result<PathBuf> {
+        match &self.binary {
+            Some(binary) => binary.canonicalize().with_context(|| format!("find {}", binary.display())),
+            None => cargo::build_release(root),
+        }
+    }
+
+    /// Returns the size of the `million` and `start` suites.
+    fn files(&self) -> u64 {
+        self.files.unwrap_or(1_000_000)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Group {
     Meta,
@@ -121,7 +143,9 @@ impl Group {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum Special {
+pub(crate) enum SuiteName {
+    /// tar, git, rsync, rm and SQLite on real source files; compares with MooseFS unless another peer is given.
+    Everyday,
     /// How long a mount stalls when the leader fails.
     Failover,
     /// Durable creates by many callers without a mount.
@@ -184,7 +208,7 @@ pub(crate) enum FsyncMode {
 }
 
 /// The result of a phase.
-pub(crate) struct Done {
+pub(crate) struct Measurement {
     pub(crate) operations: u64,
     pub(crate) bytes: u64,
     pub(crate) time: Duration,
@@ -203,10 +227,10 @@ pub(crate) struct Runner<'a> {
 
 impl Runner<'_> {
     /// The working directory on the target, made if needed.
-    pub(crate) fn place(&self, name: &str) -> Result<PathBuf> {
-        let place = self.target.directory().join("xtask-bench").join(name);
-        std::fs::create_dir_all(&place).with_context(|| format!("make {}", place.display()))?;
-        Ok(place)
+    pub(crate) fn directory(&self, name: &str) -> Result<PathBuf> {
+        let directory = self.target.directory().join("xtask-bench").join(name);
+        std::fs::create_dir_all(&directory).with_context(|| format!("create {}", directory.display()))?;
+        Ok(directory)
     }
 
     /// Scales a count down in a tiny run.
@@ -214,7 +238,7 @@ impl Runner<'_> {
         if self.tiny { (count / 100).max(1) } else { count }
     }
 
-    pub(crate) fn measure(&mut self, name: &str, phase: impl FnOnce() -> Result<Done>) -> Result<()> {
+    pub(crate) fn measure(&mut self, name: &str, phase: impl FnOnce() -> Result<Measurement>) -> Result<()> {
         wait::check_interrupt()?;
         let pids = self.target.pids();
         let before = Snapshot::take(&pids);
@@ -253,13 +277,13 @@ fn touch_memory() {
 
 fn drop_caches() {
     if let Err(error) = std::fs::write("/proc/sys/vm/drop_caches", "3") {
-        eprintln!("xtask: caches were not dropped ({error}): figures called cold are warm");
+        eprintln!("xtask: caches were not dropped ({error}): the cold figures use warm caches");
     }
 }
 
 pub(crate) fn run(root: &Path, args: &BenchArgs) -> Result<()> {
     if args.runs == 0 || args.runs > 100 {
-        bail!("between 1 and 100 rounds");
+        bail!("--runs must be 1 to 100");
     }
     let scratch = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
     let scratch = tempfile::Builder::new().prefix("mooseng-bench-").tempdir_in(scratch)?;
@@ -267,16 +291,17 @@ pub(crate) fn run(root: &Path, args: &BenchArgs) -> Result<()> {
         return count(root, args, scratch.path());
     }
     match args.suite {
-        Some(Special::Failover) => return failover::run(root, args, scratch.path()),
-        Some(Special::Wire) => return wire::run(root, args, scratch.path()),
-        Some(Special::Groups) => return groups::run(root, args, scratch.path()),
-        Some(Special::Million) => return million::run(root, args, scratch.path()),
-        Some(Special::Servers) => return servers::run(root, args, scratch.path()),
-        Some(Special::Rebuild) => return rebuild::run(root, args, scratch.path()),
-        Some(Special::Start) => return start::run(root, args, scratch.path()),
+        Some(SuiteName::Everyday) => return compare_everyday(root, args, scratch.path()),
+        Some(SuiteName::Failover) => return failover::run(root, args, scratch.path()),
+        Some(SuiteName::Wire) => return wire::run(root, args, scratch.path()),
+        Some(SuiteName::Groups) => return groups::run(root, args, scratch.path()),
+        Some(SuiteName::Million) => return million::run(root, args, scratch.path()),
+        Some(SuiteName::Servers) => return servers::run(root, args, scratch.path()),
+        Some(SuiteName::Rebuild) => return rebuild::run(root, args, scratch.path()),
+        Some(SuiteName::Start) => return start::run(root, args, scratch.path()),
         None => {}
     }
-    let mut targets = targets(root, args, scratch.path())?;
+    let mut targets = targets(root, args, &args.peer, scratch.path())?;
     for target in &targets {
         println!("{}: {}", target.name(), target.durability());
     }
@@ -284,13 +309,13 @@ pub(crate) fn run(root: &Path, args: &BenchArgs) -> Result<()> {
         Report::new(targets.iter().map(|target| (target.name().to_owned(), target.durability())).collect());
     let measured = rounds(args, scratch.path(), &mut targets, &mut report);
     if measured.is_ok() {
-        wait::let_run(IDLE)?;
+        wait::sleep(IDLE)?;
     }
     for target in &targets {
         let pids = target.pids();
         report.memory(target.name(), usage::rss_mib(&pids.servers), usage::rss_mib(&pids.clients));
         let all: Vec<u32> = pids.servers.iter().chain(&pids.clients).copied().collect();
-        report.peaks(target.name(), usage::each_mib(&all, Memory::Most));
+        report.peaks(target.name(), usage::each_mib(&all, Memory::Peak));
         report.idle(target.name(), usage::each_mib(&all, Memory::Now));
     }
     report.print();
@@ -298,29 +323,41 @@ pub(crate) fn run(root: &Path, args: &BenchArgs) -> Result<()> {
     measured
 }
 
+fn compare_everyday(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
+    let source = everyday::Source::prepare(root, args, scratch)?;
+    let has_peer = !args.peer.is_empty() || args.against.is_some();
+    let mut targets = targets(root, args, if has_peer { &args.peer } else { &[Peer::Moosefs] }, scratch)?;
+    let mut report =
+        Report::new(targets.iter().map(|target| (target.name().to_owned(), target.durability())).collect());
+    let measured = everyday::rounds(args, &source, &mut targets, &mut report);
+    report.print();
+    println!("A ratio below 1 means that the first target is slower.\n{}", source.summary());
+    measured
+}
+
 fn count(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     let binary = match &args.against {
         Some(binary) => binary.clone(),
-        None => test::build(root, true)?,
+        None => args.binary(root)?,
     };
     let (data, mount) = (scratch.join("data"), scratch.join("mnt"));
     let options = Options { binary, data, mount, port_base: args.port_base, masters: 3, chunkservers: 3 };
-    let amount = if args.tiny { counts::LITTLE } else { counts::MUCH };
-    counts::run(&mut Cluster::start(&options)?, scratch, amount)
+    let workload = if args.tiny { counts::SMALL } else { counts::LARGE };
+    counts::run(&mut Cluster::start(&options)?, scratch, workload)
 }
 
 /// The targets, all running at once, in the order in which each round takes them.
-fn targets(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<Vec<Box<dyn Target>>> {
+fn targets(root: &Path, args: &BenchArgs, peers: &[Peer], scratch: &Path) -> Result<Vec<Box<dyn Target>>> {
     let mut targets: Vec<Box<dyn Target>> = Vec::new();
     let mut port_base = args.port_base;
     let mut usual = |binary: PathBuf| {
         let setup =
             Setup { binary, port_base, mode: args.fsync_mode, masters: 3, class: None, local_reads: true };
-        port_base += ours::PORTS;
+        port_base += mooseng::PORTS;
         setup
     };
-    let built = || test::build(root, true);
-    let start = |name, setup| ours::start(name, scratch, setup).map(Box::new);
+    let built = || args.binary(root);
+    let start = |name, setup| mooseng::start(name, scratch, setup).map(Box::new);
     match &args.dir {
         Some(directory) => targets.push(Box::new(Plain::new(directory)?)),
         None if args.peer_only => {}
@@ -330,10 +367,10 @@ fn targets(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<Vec<Box<dyn 
         let binary = binary.canonicalize().with_context(|| format!("find {}", binary.display()))?;
         targets.push(start("other", usual(binary))?);
     }
-    for peer in &args.peer {
+    for peer in peers {
         let (name, base) = (peer.name(), scratch.join(peer.name()));
         if targets.iter().any(|target| target.name() == name) {
-            bail!("a run can have only one peer that is {name}");
+            bail!("the peer {name} is given twice");
         }
         targets.push(match peer {
             Peer::Moosefs | Peer::MoosefsDurable => {
@@ -342,7 +379,7 @@ fn targets(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<Vec<Box<dyn 
             Peer::Empty => Box::new(empty::start(root, &base)?),
             Peer::Local => Box::new(Plain::create(name, base)?),
             Peer::OneMaster => start(name, Setup { masters: 1, ..usual(built()?) })?,
-            Peer::Coded => start(name, Setup { class: Some(ours::CODED.into()), ..usual(built()?) })?,
+            Peer::Coded => start(name, Setup { class: Some(mooseng::CODED.into()), ..usual(built()?) })?,
             Peer::Remote => start(name, Setup { local_reads: false, ..usual(built()?) })?,
         });
     }
@@ -367,8 +404,10 @@ fn rounds(
                     Group::Rand => stream::random(&mut runner),
                     Group::Tree => tree::trees(&mut runner),
                 };
-                let place = target.directory().join("xtask-bench");
-                std::fs::remove_dir_all(&place).or_else(ignore_missing).context("clean up between phases")?;
+                let directory = target.directory().join("xtask-bench");
+                std::fs::remove_dir_all(&directory)
+                    .or_else(ignore_missing)
+                    .context("clean up between phases")?;
                 result?;
             }
         }

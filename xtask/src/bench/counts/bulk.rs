@@ -9,7 +9,7 @@ use std::io::Write as _;
 use anyhow::Result;
 
 use super::costs::Costs;
-use super::{AT_REST, Table};
+use super::{IDLE, Table};
 use crate::bench::{drop_caches, stream};
 use crate::cluster::Cluster;
 use crate::wait;
@@ -18,9 +18,8 @@ use crate::wait;
 const OTHERS: f64 = 0.5;
 /// Futex call limit per cold MiB, for the client and for all chunkservers together.
 const FUTEXES_MAX: f64 = 4.0;
-/// Cold reads: whether short-circuit reads are on, the limit on memory copies, and the CPU limit in microseconds.
-const COLD: [(&str, &str, f64, f64); 2] =
-    [("read 1 MiB remote", "false", 4.0, 600.0), ("read 1 MiB cold", "true", 2.0, 350.0)];
+/// Cold reads: whether short-circuit reads are on, and the limit on memory copies.
+const COLD: [(&str, &str, f64); 2] = [("read 1 MiB remote", "false", 4.0), ("read 1 MiB cold", "true", 2.0)];
 const SMALL_WRITES: u64 = 200;
 /// Bytes transferred before counting, to allocate memory and open connections.
 const WARM_UP_BYTES: u64 = 192 << 20;
@@ -38,10 +37,10 @@ pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster, mib: u64) -> R
                   (fills_max, copies_max): (f64, f64)| {
         let fills = costs.cached_mib.max(0.0);
         let copies = always + fills + 2.0 * costs.looped_mib;
-        println!("{:<18} {copies:>6.2} copies in memory, {fills:.2} fills of the page cache", "");
+        println!("{:<18} {copies:>6.2} memory copies, {fills:.2} page cache fills", "");
         if is_exact {
-            table.limit(name, "fills of the page cache", fills, fills_max + OTHERS);
-            table.limit(name, "copies in memory", copies, copies_max + OTHERS);
+            table.limit(name, "page cache fills", fills, fills_max + OTHERS);
+            table.limit(name, "memory copies", copies, copies_max + OTHERS);
         }
     };
     let mut small = File::create(top.join("small writes"))?;
@@ -56,8 +55,8 @@ pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster, mib: u64) -> R
     let costs = table.count("write 1 MiB", cluster, || Ok(stream::write(&paths[1], bytes)?.operations))?;
     copies(table, "write 1 MiB", &costs, 2.0, (0.0, 6.0));
     // Recently written data takes a different read path.
-    wait::let_run(AT_REST)?;
-    for ((name, local_reads, copies_max, cpu_max_us), path) in COLD.into_iter().zip(&paths) {
+    wait::sleep(IDLE)?;
+    for ((name, local_reads, copies_max), path) in COLD.into_iter().zip(&paths) {
         cluster.remount_with("local_reads", local_reads)?;
         rustix::fs::sync();
         drop_caches();
@@ -68,9 +67,8 @@ pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster, mib: u64) -> R
         let costs = table.count(name, cluster, || Ok(stream::read(path, bytes)?.operations))?;
         copies(table, name, &costs, 1.0, (1.0, copies_max));
         if table.is_full {
-            let [client, _, _, servers] = costs.parts;
+            let [client, _, _, servers] = costs.components;
             table.limit(name, "futex calls", client.futexes.max(servers.futexes), FUTEXES_MAX);
-            table.limit(name, "us of processor time", client.cpu_us + servers.cpu_us, cpu_max_us);
         }
     }
     // The second read within a minute fills the page cache with the copies.

@@ -1,0 +1,221 @@
+//! The child processes of `up`.
+
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader};
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use mooseng_env::{Clock as _, SystemClock};
+use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+
+use super::system;
+use crate::layout::{Layout, config_path};
+
+/// How long a daemon may take to stop before it is killed.
+const STOP_MAX: Duration = Duration::from_secs(15);
+/// The same for a mount that has detached, and so is not stuck. It tries for 60 s to save its dirty data.
+const MOUNT_STOP_MAX: Duration = Duration::from_secs(70);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Debug)]
+struct Daemon {
+    name: String,
+    kind: &'static str,
+    child: Option<Child>,
+}
+
+/// All daemons in start order: masters, chunkservers, mount. They stop in reverse order.
+#[derive(Debug)]
+pub(crate) struct Daemons {
+    data: PathBuf,
+    daemons: Vec<Daemon>,
+}
+
+impl Daemons {
+    /// Lists the daemons of `layout` without starting them. Fails if any still run from an earlier start.
+    pub(crate) fn new(data: &Path, layout: &Layout) -> anyhow::Result<Self> {
+        for dir in ["run", "log"] {
+            fs::create_dir_all(data.join(dir))
+                .with_context(|| format!("create {}", data.join(dir).display()))?;
+        }
+        let daemon = |name: &str, kind| Daemon { name: name.to_owned(), kind, child: None };
+        let masters = layout.masters.iter().map(|p| daemon(&p.name, "master"));
+        let servers = layout.chunkservers.iter().map(|p| daemon(&p.name, "chunkserver"));
+        let daemons = Self {
+            data: data.to_owned(),
+            daemons: masters.chain(servers).chain([daemon("mount", "mount")]).collect(),
+        };
+        let running: Vec<String> =
+            daemons.daemons.iter().filter_map(|p| daemons.leftover_pid(&p.name)).collect();
+        ensure!(
+            running.is_empty(),
+            "daemons of this cluster are still running: stop them with kill {}",
+            running.join(" ")
+        );
+        Ok(daemons)
+    }
+
+    /// Returns the pid of a daemon that an earlier `up` left running.
+    fn leftover_pid(&self, name: &str) -> Option<String> {
+        let pid: i32 = fs::read_to_string(self.pid_file(name)).ok()?.trim().parse().ok()?;
+        test_kill_process(Pid::from_raw(pid)?).ok()?;
+        // The pid may have been reused.
+        let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+        let config = config_path(&self.data, name);
+        let ours = command.split(|byte| *byte == 0).any(|arg| arg == config.as_os_str().as_encoded_bytes());
+        ours.then(|| pid.to_string())
+    }
+
+    fn pid_file(&self, name: &str) -> PathBuf {
+        self.data.join("run").join(format!("{name}.pid"))
+    }
+
+    fn log_file(&self, name: &str) -> PathBuf {
+        self.data.join("log").join(format!("{name}.log"))
+    }
+
+    /// The cluster's directory.
+    pub(crate) fn data(&self) -> &Path {
+        &self.data
+    }
+
+    /// Where the logs are, for messages.
+    pub(crate) fn logs(&self) -> String {
+        self.data.join("log").display().to_string()
+    }
+
+    /// Starts masters and chunkservers.
+    pub(crate) fn start_servers(&mut self) -> anyhow::Result<()> {
+        let names: Vec<String> =
+            self.daemons.iter().filter(|p| p.kind != "mount").map(|p| p.name.clone()).collect();
+        names.iter().try_for_each(|name| self.start(name))
+    }
+
+    /// Starts the mount.
+    pub(crate) fn start_mount(&mut self) -> anyhow::Result<()> {
+        self.start("mount")
+    }
+
+    /// Starts one daemon.
+    pub(crate) fn start(&mut self, name: &str) -> anyhow::Result<()> {
+        let (pid_file, log_file) = (self.pid_file(name), self.log_file(name));
+        let log = File::options().create(true).append(true).open(&log_file);
+        let log = log.with_context(|| format!("open {}", log_file.display()))?;
+        let daemon = self.daemons.iter_mut().find(|daemon| daemon.name == name).context("no such daemon")?;
+        let child = Command::new(std::env::current_exe().context("locate the mooseng executable")?)
+            .args(["daemon", daemon.kind, "--config"])
+            .arg(config_path(&self.data, name))
+            // A separate process group keeps Ctrl-C from the daemons, so that `up` stops them in order.
+            .process_group(0)
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()
+            .with_context(|| format!("start {name}"))?;
+        fs::write(&pid_file, format!("{}\n", child.id()))
+            .with_context(|| format!("write {}", pid_file.display()))?;
+        daemon.child = Some(child);
+        Ok(())
+    }
+
+    /// Fails with the last log line of a daemon that has died.
+    pub(crate) fn ensure_all_alive(&mut self) -> anyhow::Result<()> {
+        if let Some(name) = self.reap()?.first() {
+            let last = last_line(&self.log_file(name)).unwrap_or_default();
+            bail!("{name} did not start: {last}");
+        }
+        Ok(())
+    }
+
+    /// Returns the daemons that have died since the last call.
+    pub(crate) fn reap(&mut self) -> anyhow::Result<Vec<String>> {
+        let mut dead = Vec::new();
+        for daemon in &mut self.daemons {
+            let Some(child) = &mut daemon.child else { continue };
+            if let Some(status) = child.try_wait()? {
+                tracing::debug!(
+                    "part.name" = daemon.name,
+                    signal = status.signal(),
+                    code = status.code(),
+                    "daemon exited"
+                );
+                daemon.child = None;
+                dead.push(daemon.name.clone());
+            }
+        }
+        Ok(dead)
+    }
+
+    /// Stops all daemons in order: the mount, so that everything is flushed, then chunkservers, then masters.
+    pub(crate) fn stop(&mut self, mount: &Path) -> anyhow::Result<()> {
+        let mut failures = Vec::new();
+        for kind in ["mount", "chunkserver", "master"] {
+            failures.extend(self.stop_kind(kind, mount)?);
+        }
+        for daemon in &self.daemons {
+            // The file may already be gone.
+            drop(fs::remove_file(self.pid_file(&daemon.name)));
+        }
+        ensure!(failures.is_empty(), "{}", failures.join("; "));
+        Ok(())
+    }
+
+    /// Stops the daemons of one kind. Returns a message for each that had to be killed, and for a mount that lost data.
+    fn stop_kind(&mut self, kind: &str, mount: &Path) -> anyhow::Result<Vec<String>> {
+        let clock = SystemClock::default();
+        let is_mount = kind == "mount";
+        let is_saving = || {
+            is_mount && clock.monotonic() < MOUNT_STOP_MAX && matches!(system::is_mounted(mount), Ok(false))
+        };
+        let mut failures = Vec::new();
+        let mut signalled = false;
+        loop {
+            let mut running = self
+                .daemons
+                .iter_mut()
+                .filter(|daemon| daemon.kind == kind && daemon.child.is_some())
+                .peekable();
+            if running.peek().is_none() {
+                return Ok(failures);
+            }
+            for daemon in running {
+                let Some(child) = &mut daemon.child else { continue };
+                if let Some(status) = child.try_wait()? {
+                    if is_mount && signalled && status.code().is_some_and(|code| code != 0) {
+                        let log = self.data.join("log").join(format!("{}.log", daemon.name));
+                        failures.push(format!("the mount exited with unsaved data; see {}", log.display()));
+                    }
+                    daemon.child = None;
+                } else if !signalled {
+                    signal(child, Signal::TERM);
+                } else if clock.monotonic() > STOP_MAX && !is_saving() {
+                    signal(child, Signal::KILL);
+                    child.wait()?;
+                    failures.push(format!("{} did not stop and had to be killed", daemon.name));
+                    daemon.child = None;
+                }
+            }
+            signalled = true;
+            clock.sleep(POLL_INTERVAL);
+        }
+    }
+}
+
+fn signal(child: &Child, signal: Signal) {
+    let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
+    if let Some(Err(error)) = pid.map(|pid| kill_process(pid, signal)) {
+        // It has exited meanwhile and is reaped next.
+        tracing::debug!(%error, "failed to signal a daemon");
+    }
+}
+
+fn last_line(path: &Path) -> Option<String> {
+    BufReader::new(File::open(path).ok()?)
+        .lines()
+        .map_while(Result::ok)
+        .filter(|line| !line.trim().is_empty())
+        .last()
+}
