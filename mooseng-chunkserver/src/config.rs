@@ -50,6 +50,7 @@ pub struct Config {
     /// The server's rack within its region; empty for none.
     pub rack: String,
     /// The highest format level to support; unset for the highest this release knows.
+    #[serde(rename = "format_version_max", alias = "level_max")]
     pub level_max: Option<u16>,
 }
 

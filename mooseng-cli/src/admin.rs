@@ -18,7 +18,7 @@ use mooseng_protocol::principal::PrincipalKey;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::FrameStream;
-use mooseng_types::level::SUPPORTED;
+use mooseng_types::format_version::SUPPORTED;
 
 use crate::Target;
 use crate::layout::{ADMIN_KEY, Layout};

@@ -96,6 +96,7 @@ pub struct ClientConfig {
     /// Kernel mount flags.
     pub options: Vec<MountFlag>,
     /// The highest format level to support; unset for the highest this release knows.
+    #[serde(rename = "format_version_max", alias = "level_max")]
     pub level_max: Option<u16>,
     /// Logs as JSON.
     pub json_logs: bool,

@@ -105,7 +105,7 @@ pub fn format_versions(level_max: Option<u16>) -> Result<FormatVersions, ConfigE
     let Some(highest) = level_max else { return Ok(SUPPORTED) };
     SUPPORTED
         .up_to(FormatVersion::from_raw(highest))
-        .ok_or_else(|| ConfigError::value("level_max", format!("this release supports {SUPPORTED}")))
+        .ok_or_else(|| ConfigError::value("format_version_max", format!("this release supports {SUPPORTED}")))
 }
 
 #[cfg(test)]
@@ -167,6 +167,6 @@ mod tests {
         assert_eq!(format_versions(None), Ok(SUPPORTED));
         assert_eq!(format_versions(Some(1)).unwrap().highest(), FormatVersion::FIRST);
         assert_eq!(format_versions(Some(SUPPORTED.highest().raw())), Ok(SUPPORTED));
-        assert!(format_versions(Some(0)).unwrap_err().to_string().contains("level_max"));
+        assert!(format_versions(Some(0)).unwrap_err().to_string().contains("format_version_max"));
     }
 }

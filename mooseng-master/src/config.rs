@@ -50,6 +50,7 @@ pub struct ConfigFile {
     /// Bytes of the Raft log kept, in memory and on disk, for masters that lag behind.
     pub log_keep_bytes: usize,
     /// The highest format level that this master accepts. Defaults to the highest it supports.
+    #[serde(rename = "format_version_max", alias = "level_max")]
     pub level_max: Option<u16>,
     /// The number of groups that this master hosts: the root's, and unreferenced ones for benchmarking.
     pub cells: u16,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mooseng_protocol::door::{Requests, Snapshot};
+use mooseng_protocol::rpc_metrics::{RequestStats, Snapshot};
 use mooseng_protocol::pb;
 use serde::Serialize;
 
@@ -59,8 +59,8 @@ impl From<pb::DoorStatus> for RpcMetrics {
     }
 }
 
-impl From<&Requests> for RequestMetrics {
-    fn from(row: &Requests) -> Self {
+impl From<&RequestStats> for RequestMetrics {
+    fn from(row: &RequestStats) -> Self {
         Self {
             requests: row.requests,
             errors: row.errors(),
@@ -76,7 +76,7 @@ impl From<&Requests> for RequestMetrics {
 }
 
 /// Names a request kind. Kinds from a later release include their number so that they stay distinct.
-fn name(row: &Requests) -> String {
+fn name(row: &RequestStats) -> String {
     match row.name() {
         "unknown" if row.kind != 0 => format!("unknown {:#06x}", row.kind),
         name => name.to_owned(),

@@ -64,6 +64,18 @@ pub(super) struct Setting {
     meaning: String,
 }
 
+impl Setting {
+    /// Returns the name for people. JSON and the protocol keep the released spelling of a renamed setting.
+    fn display_name(&self) -> String {
+        mooseng_types::Setting::named(&self.name).map_or(self.name.as_str(), |it| it.display_name()).to_owned()
+    }
+}
+
+/// Returns the spelling that masters of every release accept. The leader judges names that this release lacks.
+fn wire_name(name: &str) -> String {
+    mooseng_types::Setting::named(name).map_or(name, |it| it.name()).to_owned()
+}
+
 impl From<pb::SettingStatus> for Setting {
     fn from(it: pb::SettingStatus) -> Self {
         let pb::SettingStatus { name, value, default_value, unit, meaning } = it;
@@ -86,7 +98,7 @@ pub(crate) fn run(target: &Target, command: &ConfigCommand) -> anyhow::Result<Ex
                 return json(vec![setting]);
             }
             let of_default = if setting.value == setting.default { ", the default" } else { "" };
-            output::line(&format!("{} is {}{of_default}", setting.name, setting.value));
+            output::line(&format!("{} is {}{of_default}", setting.display_name(), setting.value));
         }
         ConfigCommand::Diff(args) => {
             let mut settings = fetch_settings(target, "")?;
@@ -97,7 +109,7 @@ pub(crate) fn run(target: &Target, command: &ConfigCommand) -> anyhow::Result<Ex
             if settings.is_empty() {
                 output::line("all settings have their defaults");
             } else {
-                let row = |it: Setting| vec![it.name, it.value, it.default];
+                let row = |it: Setting| vec![it.display_name(), it.value, it.default];
                 output::table(
                     &["SETTING", "VALUE", "DEFAULT"],
                     &settings.into_iter().map(row).collect::<Vec<_>>(),
@@ -109,7 +121,7 @@ pub(crate) fn run(target: &Target, command: &ConfigCommand) -> anyhow::Result<Ex
             if args.json {
                 return json(settings);
             }
-            let row = |it: Setting| vec![it.name, it.value, it.default, it.unit, it.meaning];
+            let row = |it: Setting| vec![it.display_name(), it.value, it.default, it.unit, it.meaning];
             let rows: Vec<Vec<String>> = settings.into_iter().map(row).collect();
             output::table(&["SETTING", "VALUE", "DEFAULT", "UNIT", "DESCRIPTION"], &rows);
         }
@@ -119,7 +131,7 @@ pub(crate) fn run(target: &Target, command: &ConfigCommand) -> anyhow::Result<Ex
 
 /// Returns the named setting, or all for an empty name.
 fn fetch_settings(target: &Target, name: &str) -> anyhow::Result<Vec<Setting>> {
-    let request = pb::ListSettingsRequest { name: name.to_owned() };
+    let request = pb::ListSettingsRequest { name: wire_name(name) };
     let reply = admin::call_leader(&admin::masters(target)?, &request)?;
     Ok(reply.settings.into_iter().map(Setting::from).collect())
 }
@@ -127,7 +139,7 @@ fn fetch_settings(target: &Target, name: &str) -> anyhow::Result<Vec<Setting>> {
 /// Changes a setting and returns its new state.
 pub(super) fn change(target: &Target, name: &str, value: &str) -> anyhow::Result<Setting> {
     let value = Some(value.to_owned()).filter(|value| value != "default");
-    let request = pb::ChangeSettingRequest { name: name.to_owned(), value };
+    let request = pb::ChangeSettingRequest { name: wire_name(name), value };
     Ok(admin::call_leader(&admin::masters(target)?, &request)?.into())
 }
 

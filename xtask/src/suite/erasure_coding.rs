@@ -20,7 +20,7 @@ use crate::{shell, wait};
 const LIMIT: Duration = Duration::from_secs(60);
 const SERVERS: u32 = 6;
 /// The setting that delays the encoding of idle files.
-pub(super) const ENCODE_DELAY: &str = "parts_delay";
+pub(super) const ENCODE_DELAY: &str = "encode_delay";
 const CHUNK: usize = 64 << 20;
 /// Each is longer than one row of four blocks and ends mid-row.
 const LENGTHS: [usize; 3] = [300_000, 1_234_567, 5_000_001];

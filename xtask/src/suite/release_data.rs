@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use mooseng_types::level::SUPPORTED;
+use mooseng_types::format_version::SUPPORTED;
 
 use super::{Context, Outcome, syscall};
 use crate::chunks::Chunks;

@@ -17,7 +17,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
-use mooseng_history::{DirAnswer, DirOp, Directory, Name, NameOp, Register, RegisterOp};
+use mooseng_history::{DirReply, DirOp, Directory, Name, NameOp, Register, RegisterOp};
 use mooseng_types::FsError;
 
 use self::lag::{Call, Interval, Lag};
@@ -218,7 +218,7 @@ impl Worker {
         &self,
         recording: &Mutex<Recording<O>>,
         op: &O::Op,
-        operate: impl FnOnce(usize) -> io::Result<O::Answer>,
+        operate: impl FnOnce(usize) -> io::Result<O::Reply>,
     ) -> Result<bool> {
         // The clock is read under the lock, so the calls are recorded in the order of their start.
         let (index, generation) = wait::lock(recording).begin(self.mount, self.started.elapsed(), op);
@@ -291,21 +291,21 @@ impl Worker {
             }
             let reply = match op {
                 DirOp::Create(name) => create(&directory.join(name))
-                    .and_then(|inode| self.sync_if_killable(&directory, DirAnswer::Inode(inode))),
+                    .and_then(|inode| self.sync_if_killable(&directory, DirReply::Inode(inode))),
                 DirOp::Unlink(name) => fs::remove_file(directory.join(name))
-                    .and_then(|()| self.sync_if_killable(&directory, DirAnswer::Done)),
+                    .and_then(|()| self.sync_if_killable(&directory, DirReply::Done)),
                 DirOp::Rename(from, to) => {
-                    fs::rename(directory.join(from), directory.join(to)).map(|()| DirAnswer::Done)
+                    fs::rename(directory.join(from), directory.join(to)).map(|()| DirReply::Done)
                 }
-                DirOp::Lookup(name) => inode(&directory.join(name)).map(DirAnswer::Inode),
+                DirOp::Lookup(name) => inode(&directory.join(name)).map(DirReply::Inode),
                 DirOp::List => Err(io::ErrorKind::Unsupported.into()),
             };
             match reply {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    Ok(DirAnswer::Refused(FsError::NotFound))
+                    Ok(DirReply::Refused(FsError::NotFound))
                 }
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                    Ok(DirAnswer::Refused(FsError::Exists))
+                    Ok(DirReply::Refused(FsError::Exists))
                 }
                 reply => reply,
             }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use mooseng_types::level::SUPPORTED;
+use mooseng_types::format_version::SUPPORTED;
 
 use super::load::Load;
 use super::{Context, Outcome};
@@ -237,5 +237,5 @@ fn reject_old_daemons(cluster: &mut Cluster) -> Result<()> {
 /// Whether a daemon's log records that it was refused, by whom and why.
 fn logged_rejection(cluster: &Cluster, daemon: &str, name: &str) -> Result<bool> {
     let log = fs::read_to_string(cluster.data().join("log").join(format!("{daemon}.log")))?;
-    Ok(log.contains(&format!("the cluster has level {NEW_LEVEL}, and {name} knows level 1: upgrade {name}")))
+    Ok(log.contains(&format!("the cluster has level {NEW_LEVEL}, and {name} supports level 1: upgrade {name}")))
 }

@@ -1,5 +1,5 @@
 //! Checks that imports run one way between the master's modules (`docs/design/masters.md`) and between the files of the
-//! chunk store. Tests are exempt, since they drive the whole.
+//! chunk store. Tests and the deprecated names in `compat` are exempt.
 
 use super::Finding;
 use super::source::{Tree, is_test_file};
@@ -38,71 +38,38 @@ const MASTER: &[(&str, &[&str])] = &[
     ("store", &[]),
     ("snapshot", &["raft", "store"]),
     ("group", &["raft"]),
+    ("wire", &["group", "raft", "snapshot"]),
     ("conn", &[]),
     ("multiregion", &[]),
-    ("registry", &["conn", "multiregion"]),
-    ("sessions", &["conn"]),
+    ("registry", &["conn", "group", "multiregion"]),
+    ("lease", &["conn", "group"]),
     ("repair", &["multiregion", "registry"]),
-    ("callers", &["conn", "group", "registry", "sessions"]),
-    ("worker", &["callers", "group", "multiregion", "registry", "repair", "sessions"]),
-    ("wire", &["group", "raft", "snapshot"]),
-    (
-        "desk",
-        &[
-            "callers",
-            "conn",
-            "group",
-            "multiregion",
-            "raft",
-            "registry",
-            "repair",
-            "sessions",
-            "wire",
-            "worker",
-        ],
-    ),
-    ("core", &["conn", "desk", "group", "raft"]),
+    ("write_lease", &["conn", "group", "repair"]),
+    ("worker", &["group", "multiregion", "registry", "repair"]),
+    ("service", &["conn", "group", "lease", "multiregion", "raft", "registry", "repair", "wire", "worker", "write_lease"]),
+    ("core", &["conn", "group", "lease", "raft", "service"]),
     ("config", &["cache_config", "core", "group"]),
-    ("open", &["cache_enhanced", "config", "group", "raft", "store"]),
-    ("recover", &["config", "daemon", "group", "open", "raft"]),
-    (
-        "server",
-        &["cache_enhanced", "config", "core", "desk", "group", "open", "raft", "snapshot", "store", "wire"],
-    ),
+    ("data_dir", &["cache_enhanced", "config", "group", "raft", "store"]),
+    ("server", &["cache_enhanced", "config", "core", "data_dir", "group", "raft", "service", "snapshot", "store", "wire"]),
     ("daemon", &["config", "server", "store"]),
+    ("recover", &["config", "daemon", "data_dir", "group", "raft"]),
 ];
 
-/// `balance`, `relocate`, `salvage` and `take_away` are about several disks at once, so they are operations of the store itself.
+/// `balance`, `hotplug`, `relocate` and `salvage` span several disks, so they are operations of the store itself.
 const CHUNK_STORE: &[(&str, &[&str])] = &[
     ("error", &[]),
     ("name", &[]),
     ("sidecar", &[]),
     ("open_copies", &[]),
-    ("past_cache", &[]),
     ("quarantine", &["name", "sidecar"]),
-    ("births", &[]),
-    ("changes", &[]),
-    ("anchor", &[]),
-    ("damaged", &["name", "quarantine", "sidecar"]),
-    ("disk", &["anchor", "births", "changes", "damaged", "error", "name", "quarantine", "sidecar"]),
-    ("newborn", &["disk", "sidecar"]),
-    ("mount_note", &["disk"]),
-    ("catalogue", &["changes", "disk"]),
-    ("found", &["anchor", "catalogue", "disk", "name", "sidecar"]),
-    ("chunk", &["disk", "error", "found", "open_copies", "past_cache"]),
-    ("running_notes", &["chunk", "sidecar"]),
-    ("open", &["anchor", "chunk", "error", "past_cache", "running_notes", "sidecar"]),
-    ("read", &["chunk", "error", "past_cache"]),
-    ("condemn", &["chunk", "error", "found", "quarantine", "sidecar"]),
-    ("receive", &["chunk", "error", "sidecar"]),
+    ("disk", &["error", "name", "quarantine", "sidecar"]),
+    ("recovery", &["disk", "name", "sidecar"]),
+    ("chunk", &["disk", "error", "name", "open_copies", "quarantine", "recovery", "sidecar"]),
+    ("deliveries", &["chunk", "disk", "error"]),
     ("balance", &["Store", "chunk"]),
-    ("arrivals", &["chunk", "disk", "error", "receive"]),
-    ("relocate", &["Store", "chunk", "error", "receive"]),
-    ("salvage", &["Store", "chunk", "damaged", "disk", "error", "read", "sidecar"]),
-    ("settle", &["chunk", "error", "sidecar"]),
-    ("take_away", &["Store", "add_found", "anchor", "chunk", "disk", "error"]),
-    ("verify", &["chunk", "error", "open_copies"]),
-    ("write", &["chunk", "error"]),
+    ("relocate", &["Store", "chunk", "error"]),
+    ("salvage", &["Store", "chunk", "disk", "error", "name", "sidecar"]),
+    ("hotplug", &["Store", "chunk", "disk", "error", "index_disk"]),
 ];
 
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
@@ -110,13 +77,19 @@ pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
 }
 
 impl Layers {
+    /// Returns the prefixes that name a sibling in the file at `below`: `super::` repeats once per folder.
+    fn prefixes(&self, below: &str) -> impl Iterator<Item = String> {
+        let depth = below.split('/').count();
+        self.beside.iter().map(move |prefix| prefix.repeat(if *prefix == "super::" { depth } else { 1 }))
+    }
+
     fn check(&self, tree: &Tree) -> Vec<Finding> {
         let mut findings = Vec::new();
         let sources =
             tree.all().filter_map(|(path, text)| Some((path, path.strip_prefix(self.directory)?, text)));
         for (path, below, text) in sources.filter(|(path, ..)| path.ends_with(".rs")) {
             let module = below.split(['/', '.']).next().unwrap_or_default();
-            if is_test_file(path) || ["lib", "main"].contains(&module) {
+            if is_test_file(path) || ["lib", "main", "compat"].contains(&module) {
                 continue;
             }
             let Some((_, allowed)) = self.borders.iter().find(|(known, _)| *known == module) else {
@@ -125,8 +98,8 @@ impl Layers {
             };
             for (index, line) in text.lines().take_while(|line| *line != "mod tests {").enumerate() {
                 let code = line.split_once("//").map_or(line, |(code, _)| code);
-                let names = self.beside.iter().flat_map(|beside| imports(code, beside));
-                for name in names.filter(|name| *name != module && !allowed.contains(name)) {
+                let names = self.prefixes(below).flat_map(|prefix| imports(code, &prefix));
+                for name in names.filter(|name| ![module, "compat"].contains(name) && !allowed.contains(name)) {
                     findings.push(Finding::at(
                         path,
                         index + 1,
@@ -164,15 +137,15 @@ mod tests {
     #[test]
     fn upward_import_is_rejected_in_every_form() {
         for line in [
-            "use crate::desk::Desk;",
+            "use crate::service::Service;",
             "use crate::{raft, server};",
             "pub(crate) use crate::core::Now;",
-            "fn f(d: &crate::desk::Desk) {}",
+            "fn f(d: &crate::service::Service) {}",
         ] {
             assert_eq!(found("mooseng-master/src/group/x.rs", line), 1, "{line}");
         }
         assert_eq!(
-            found("mooseng-master/src/desk.rs", "use crate::group::Group;\nuse crate::raft::Change;"),
+            found("mooseng-master/src/service.rs", "use crate::group::Group;\nuse crate::raft::Change;"),
             0
         );
     }
@@ -185,14 +158,16 @@ mod tests {
         }
         assert_eq!(found(disk, "use super::error::StoreError;\nuse crate::changes::Changes;"), 0);
         assert_eq!(found("mooseng-chunkserver/src/store/chunk.rs", "use super::disk::ChunkDisk;"), 0);
+        let nested = "mooseng-chunkserver/src/store/disk/unsynced.rs";
+        assert_eq!((found(nested, "use super::ChunkDisk;"), found(nested, "use super::super::chunk;")), (0, 1));
     }
 
     #[test]
     fn tests_and_comments_are_exempt() {
-        let text = "// crate::desk\n#[cfg(test)]\nmod tests {\n    use crate::core::testing::Leader;\n}\n";
+        let text = "// crate::service\n#[cfg(test)]\nmod tests {\n    use crate::core::testing::Leader;\n}\n";
         assert_eq!(found("mooseng-master/src/group/x.rs", text), 0);
         assert_eq!(found("mooseng-master/src/worker/tests.rs", "use crate::core::testing::Leader;"), 0);
-        assert_eq!(found("mooseng-client/src/x.rs", "use crate::desk;"), 0);
+        assert_eq!(found("mooseng-client/src/x.rs", "use crate::service;"), 0);
     }
 
     #[test]

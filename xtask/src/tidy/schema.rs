@@ -5,15 +5,16 @@ use super::Finding;
 use super::source::{Tree, has_word, is_test_file};
 
 /// Where the schema may be named: the protocol crate, and the files that speak to the wire.
-const EDGES: [&str; 12] = [
+const EDGES: [&str; 13] = [
     "mooseng-protocol/",
     "mooseng-master/src/server",
     // Requests are decoded and answered here; nothing below the service layer is exempt.
-    "mooseng-master/src/desk",
+    "mooseng-master/src/service",
     "mooseng-master/src/core",
     "mooseng-master/src/wire",
     "mooseng-chunkserver/",
-    "mooseng-client/src/edge",
+    "mooseng-client/src/runtime",
+    "mooseng-client/src/fs/keepalive.rs",
     // A load that speaks to the masters as any client may.
     "mooseng-client/examples/wire.rs",
     "mooseng-client/examples/lookups.rs",
@@ -59,8 +60,8 @@ mod tests {
     #[test]
     fn runtime_layers_and_comments_pass() {
         let files = [
-            ("mooseng-master/src/desk/metadata.rs", "use pb::Attr;"),
-            ("mooseng-client/src/edge/masters/call.rs", "pb::Attr"),
+            ("mooseng-master/src/service/metadata.rs", "use pb::Attr;"),
+            ("mooseng-client/src/runtime/master/call.rs", "pb::Attr"),
             ("mooseng-meta/src/apply.rs", "httpb::x // pb::y"),
         ];
         assert!(check(&Tree::of(&files)).is_empty());

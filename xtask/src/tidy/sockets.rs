@@ -42,7 +42,7 @@ mod tests {
         let files = [
             (SOCKET, "pub struct Socket(TcpStream);"),
             ("mooseng-client/tests/it/fake.rs", "use std::net::TcpStream;"),
-            ("mooseng-client/src/edge/masters/tests.rs", "use std::net::TcpStream;"),
+            ("mooseng-client/src/runtime/master/tests.rs", "use std::net::TcpStream;"),
             ("mooseng-client/src/x.rs", "#[cfg(test)]\nmod tests {\n    use std::net::TcpStream;\n}\n"),
             ("mooseng-master/src/server/grpc.rs", "TcpListenerStream::new(listener) // TcpStream"),
         ];

@@ -2,7 +2,7 @@
 
 use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::pb;
-use mooseng_types::Level;
+use mooseng_types::FormatVersion;
 
 use super::{Finding, Severity};
 use crate::admin::{self, ClusterStatus, Masters, Server};
@@ -13,7 +13,7 @@ pub(in crate::command) fn persistent_findings(
     status: &ClusterStatus,
 ) -> anyhow::Result<Vec<Finding>> {
     let mut findings = Vec::new();
-    if status.level >= u32::from(Level::CLASSES.raw()) {
+    if status.level >= u32::from(FormatVersion::CLASSES.raw()) {
         let reply = admin::call_leader(masters, &pb::ListClassesRequest::default())?;
         findings.extend(reply.classes.iter().flat_map(check_class));
     }

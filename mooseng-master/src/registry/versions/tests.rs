@@ -220,7 +220,7 @@ fn hello_without_cluster_version_is_refused() {
     upgrade(&mut leader, false).unwrap();
     let hello = pb::Hello::new(pb::Role::Client, "laptop", None, range(OLD));
     let said = leader.core.welcome(framed(7), &hello).unwrap_err().to_string();
-    assert!(said.contains("level 2, and laptop knows level 1: upgrade laptop"), "{said}");
+    assert!(said.contains("level 2, and laptop supports level 1: upgrade laptop"), "{said}");
     let hello = pb::Hello::new(pb::Role::Client, "laptop", None, range(NEW));
     assert_eq!(leader.core.welcome(framed(8), &hello).unwrap().level, 2);
 }

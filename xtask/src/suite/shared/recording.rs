@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_history::{DirAnswer, DirOp, Directory, History, Name, NameOp, Object, Register, RegisterOp};
+use mooseng_history::{DirReply, DirOp, Directory, History, Name, NameOp, Object, Register, RegisterOp};
 use mooseng_types::FsError;
 
 use super::lag::{Call, Effect, Interval, Lag};
@@ -16,7 +16,7 @@ pub(super) trait Cached: Object {
         [""; 2]
     }
 
-    fn effect(op: &Self::Op, reply: &Self::Answer) -> Effect;
+    fn effect(op: &Self::Op, reply: &Self::Reply) -> Effect;
 }
 
 impl Cached for Name {
@@ -38,12 +38,12 @@ impl Cached for Directory {
         }
     }
 
-    fn effect(op: &DirOp, reply: &DirAnswer) -> Effect {
+    fn effect(op: &DirOp, reply: &DirReply) -> Effect {
         match (op, reply) {
-            (DirOp::Lookup(_), DirAnswer::Inode(_)) | (_, DirAnswer::Refused(FsError::Exists)) => {
+            (DirOp::Lookup(_), DirReply::Inode(_)) | (_, DirReply::Refused(FsError::Exists)) => {
                 Effect::Found
             }
-            (DirOp::Lookup(_) | DirOp::List, _) | (_, DirAnswer::Refused(_)) => Effect::None,
+            (DirOp::Lookup(_) | DirOp::List, _) | (_, DirReply::Refused(_)) => Effect::None,
             (DirOp::Rename(..), _) => Effect::Renamed,
             (DirOp::Create(_) | DirOp::Unlink(_), _) => Effect::Changed,
         }
@@ -59,7 +59,7 @@ impl Cached for Register {
 /// The calls in the order of their start, each with its operation and its reply, if any.
 pub(super) struct Recording<O: Object> {
     calls: Vec<Call>,
-    results: Vec<(O::Op, Option<O::Answer>)>,
+    results: Vec<(O::Op, Option<O::Reply>)>,
 }
 
 impl<O: Object> Default for Recording<O> {
@@ -77,7 +77,7 @@ impl<O: Cached> Recording<O> {
         (index, index / CALLS_PER_GENERATION)
     }
 
-    pub(super) fn end(&mut self, index: usize, end: Duration, reply: O::Answer) {
+    pub(super) fn end(&mut self, index: usize, end: Duration, reply: O::Reply) {
         let (call, result) = (&mut self.calls[index], &mut self.results[index]);
         (call.interval.end, call.effect) = (end, O::effect(&result.0, &reply));
         result.1 = Some(reply);
@@ -98,11 +98,11 @@ impl<O: Cached> Recording<O> {
                     lags[call.mount].map_or(call.interval.start, |lag| lag.earliest_view(call, calls));
                 let ticket = history.begin(0, start, op.clone());
                 if let Some(reply) = reply {
-                    let is_read = O::only_looks(op) || O::is_refusal(reply);
+                    let is_read = O::is_read_only(op) || O::is_refusal(reply);
                     history.end(ticket, call.interval.end, reply.clone(), is_read);
                 }
             }
-            history.problems().into_iter().next()
+            history.violations().into_iter().next()
         })
     }
 }
