@@ -49,7 +49,7 @@ pub struct Config {
     pub region: String,
     /// The server's rack within its region; empty for none.
     pub rack: String,
-    /// The highest format level to support; unset for the highest this release knows.
+    /// The highest format version to support; unset for the highest this release knows.
     #[serde(rename = "format_version_max", alias = "level_max")]
     pub level_max: Option<u16>,
 }
@@ -148,7 +148,7 @@ impl Config {
         self.levels().map(|_| ())
     }
 
-    /// Returns the supported format levels.
+    /// Returns the supported format versions.
     pub(crate) fn levels(&self) -> Result<FormatVersions, ConfigError> {
         config::format_versions(self.level_max)
     }

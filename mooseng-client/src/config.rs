@@ -95,7 +95,7 @@ pub struct ClientConfig {
     pub read_only: bool,
     /// Kernel mount flags.
     pub options: Vec<MountFlag>,
-    /// The highest format level to support; unset for the highest this release knows.
+    /// The highest format version to support; unset for the highest this release knows.
     #[serde(rename = "format_version_max", alias = "level_max")]
     pub level_max: Option<u16>,
     /// Logs as JSON.
@@ -211,8 +211,8 @@ impl ClientConfig {
         Ok(PrincipalKey::new(Secret::load(&self.client_key_file, REMEDY)?.bytes()))
     }
 
-    /// Returns the supported format levels. For a configuration that was not [checked](ClientConfig::check), these may
-    /// exceed `level_max`.
+    /// Returns the supported format versions. For a configuration that was not [checked](ClientConfig::check), these may
+    /// exceed `format_version_max`.
     pub(crate) fn format_versions(&self) -> FormatVersions {
         config::format_versions(self.level_max).unwrap_or(SUPPORTED)
     }

@@ -100,7 +100,7 @@ pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, ConfigError> {
     })
 }
 
-/// Returns this release's format levels up to `level_max`, which a configuration may set to delay an upgrade.
+/// Returns this release's format versions up to `format_version_max`, which a configuration may set to delay an upgrade.
 pub fn format_versions(level_max: Option<u16>) -> Result<FormatVersions, ConfigError> {
     let Some(highest) = level_max else { return Ok(SUPPORTED) };
     SUPPORTED

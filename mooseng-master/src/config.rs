@@ -49,7 +49,7 @@ pub struct ConfigFile {
     pub cache_bytes: u64,
     /// Bytes of the Raft log kept, in memory and on disk, for masters that lag behind.
     pub log_keep_bytes: usize,
-    /// The highest format level that this master accepts. Defaults to the highest it supports.
+    /// The highest format version that this master accepts. Defaults to the highest it supports.
     #[serde(rename = "format_version_max", alias = "level_max")]
     pub level_max: Option<u16>,
     /// The number of groups that this master hosts: the root's, and unreferenced ones for benchmarking.
@@ -113,7 +113,7 @@ pub struct Config {
     pub cache: CacheConfig,
     /// Bytes of the log kept for masters that lag behind.
     pub log_keep_bytes: usize,
-    /// The format levels that this master accepts.
+    /// The format versions that this master accepts.
     pub levels: FormatVersions,
     /// The number of cell groups that this master hosts.
     pub cells: u16,

@@ -232,7 +232,7 @@ fn reconcile_log(
     let level = required_version(&state, &recovered.entries);
     ensure!(
         levels.has(level),
-        "{} has level {level}, this master knows {levels}: run a release that knows it, or raise level_max",
+        "{} has format version {level}, this master knows {levels}: run a release that knows it, or raise format_version_max",
         data.display()
     );
     segments

@@ -77,7 +77,7 @@ pub struct GroupConfig {
     pub election: Duration,
     /// Bytes of the log kept for masters that lag behind.
     pub log_keep_bytes: usize,
-    /// The format levels that this master accepts.
+    /// The format versions that this master accepts.
     pub levels: FormatVersions,
     /// Whether this master was in a group and its data is damaged. It then never bootstraps another.
     pub lost_group: bool,
@@ -276,7 +276,7 @@ impl Group {
         &self.config
     }
 
-    /// Simulates a restart with a release that supports these levels.
+    /// Simulates a restart with a release that supports these format versions.
     #[cfg(test)]
     pub(crate) fn upgrade(&mut self, levels: FormatVersions) {
         self.config.levels = levels;

@@ -223,7 +223,7 @@ impl Service {
         }
         let leader_address = root.leader_address().unwrap_or_default();
         let id = MasterId::from_raw(hello.node_id);
-        // Invalid levels were refused above.
+        // Invalid format versions were refused above.
         if let Some(levels) = FormatVersions::from_wire(hello.level_lowest, hello.level_highest) {
             self.versions.connected(conn, &hello.name, is_master.then_some(id), levels);
         }
@@ -335,7 +335,7 @@ impl Service {
     ) {
         let deadline = proposer.deadline();
         let ticket = self.pending.enter(proposer);
-        // Masters of an earlier release could not decode a command above the cluster's level.
+        // Masters of an earlier release could not decode a command above the cluster's format version.
         let known = command.format_version() <= group.state().format_version();
         if let Err(error) = command.check().and(known.then_some(()).ok_or(FsError::NotSupported)) {
             return self.fail(ticket, &error.into());
@@ -391,7 +391,7 @@ impl Service {
         Some(RepairProgress { busy, todo: ledger.todo_len(), first, away: ledger.availabilities.away() })
     }
 
-    /// Surveys the format levels that all nodes support.
+    /// Surveys the format versions that all nodes support.
     pub(crate) fn survey(&self, group: &Group, now: Duration) -> Survey {
         let sessions = self.cells.get(&group.cell()).map(|cell| &cell.sessions);
         self.versions.survey(group, &self.registry, sessions, now)

@@ -85,14 +85,14 @@ pub enum Flaw {
     /// A row that describes the store cannot be decoded.
     #[error("a store metadata row is invalid: {0}")]
     Landmark(#[from] CodecError),
-    /// This master does not support the snapshot's format level.
+    /// This master does not support the snapshot's format version.
     #[error(
-        "it has level {level}, this master knows {levels}: run a release that knows it, or raise level_max"
+        "it has format version {level}, this master knows {levels}: run a release that knows it, or raise format_version_max"
     )]
     Level {
-        /// The snapshot's format level.
+        /// The snapshot's format version.
         level: FormatVersion,
-        /// The format levels this master supports.
+        /// The format versions this master supports.
         levels: FormatVersions,
     },
     /// A required row is missing.

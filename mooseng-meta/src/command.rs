@@ -172,7 +172,7 @@ impl Command {
         }
     }
 
-    /// Returns the lowest format level that allows the command in the log.
+    /// Returns the lowest format version that allows the command in the log.
     #[must_use]
     pub fn format_version(&self) -> FormatVersion {
         match self {

@@ -25,7 +25,7 @@ pub(crate) struct InodeRow {
     pub(crate) xattr_names: u32,
     /// The storage class of its content, or of new objects in a directory. 0 below [`FormatVersion::IDENTITY`].
     ///
-    /// [`FormatVersion::IDENTITY`]: mooseng_types::Level::IDENTITY
+    /// [`FormatVersion::IDENTITY`]: mooseng_types::FormatVersion::IDENTITY
     pub(crate) class: ClassId,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! m  property                store format (f), applied index (a), counters (c), bootstrap settings (s), membership (m),
-//!                            base entry (b), rolling hash (d), format level (l), build progress of table h (h),
+//!                            base entry (b), rolling hash (d), format version (l), build progress of table h (h),
 //!                            runtime settings (v), topology (t)
 //! i  inode                   inode
 //! d  parent hash name        directory entry; hash is the readdir cookie

@@ -1,4 +1,4 @@
-//! The legacy format: rows and log entries of release 113c388, which predates format levels.
+//! The legacy format: rows and log entries of release 113c388, which predates format versions.
 //!
 //! That release also writes format number 1, but its inodes, chunks, stored replies and two commands lack fields, and some of
 //! its commands have other effects. Each master converts its own store ([`RowConverter`]) and log ([`convert_entry`]) once.

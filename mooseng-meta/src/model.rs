@@ -57,7 +57,7 @@ pub(crate) struct Node {
 pub(crate) struct Model {
     pub(crate) nodes: BTreeMap<u64, Node>,
     pub(crate) created: u64,
-    /// The format level: 2 adds the server-to-chunk index, and 3 adds classes.
+    /// The format version: 2 adds the server-to-chunk index, and 3 adds classes.
     pub(crate) format_version: u16,
     pub(crate) classes: BTreeMap<u16, &'static str>,
     pub(crate) indexed: bool,

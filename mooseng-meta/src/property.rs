@@ -20,7 +20,7 @@ pub enum StoreProperty {
     AppliedIndex(u64),
     /// The master group as of that entry.
     Membership(Membership),
-    /// The cluster's format level as of that entry. A store without this row is at the first level.
+    /// The cluster's format version as of that entry. A store without this row is at the first format version.
     Level(FormatVersion),
     /// The store's base entry.
     Base {

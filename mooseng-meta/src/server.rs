@@ -13,9 +13,9 @@ pub struct ServerRow {
     pub name: String,
     /// The address at which it serves chunks.
     pub address: String,
-    /// Its location. Empty below [`FormatVersion::CLASSES`](mooseng_types::Level::CLASSES).
+    /// Its location. Empty below [`FormatVersion::CLASSES`](mooseng_types::FormatVersion::CLASSES).
     pub place: ServerPlace,
-    /// Its mode. [`ServerMode::Normal`] below [`FormatVersion::CLASSES`](mooseng_types::Level::CLASSES).
+    /// Its mode. [`ServerMode::Normal`] below [`FormatVersion::CLASSES`](mooseng_types::FormatVersion::CLASSES).
     pub mode: ServerMode,
 }
 

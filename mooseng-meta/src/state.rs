@@ -43,10 +43,10 @@ pub enum FormatError {
         /// The store's format.
         found: u64,
     },
-    /// The store has a later format level.
-    #[error("the store has level {found}, this release supports {SUPPORTED}: upgrade it")]
+    /// The store has a later format version.
+    #[error("the store has format version {found}, this release supports {SUPPORTED}: upgrade it")]
     Level {
-        /// The store's format level.
+        /// The store's format version.
         found: u64,
     },
     /// The store belongs to another cell.
@@ -90,7 +90,7 @@ fn needed<T: RowValue>(rows: &Overlay, key: &[u8]) -> Result<T, FormatError> {
     stored(rows, key)?.ok_or_else(|| FormatError::Missing(key.escape_ascii().to_string()))
 }
 
-/// Returns a store's format level; the first level if the row is absent.
+/// Returns a store's format version; the first format version if the row is absent.
 fn format_version_of(row: Option<Number>) -> Result<FormatVersion, FormatError> {
     let Some(Number(found)) = row else { return Ok(FormatVersion::FIRST) };
     let format_version = u16::try_from(found)

@@ -35,7 +35,7 @@ pub(crate) struct Tables {
     pub(crate) settings: Option<Settings>,
     /// The cell whose ids are issued.
     pub(crate) cell: CellId,
-    /// The format level of written rows.
+    /// The format version of written rows.
     pub(crate) format_version: FormatVersion,
     /// Changes since they were last [taken](crate::MetaState::take_touched).
     pub(crate) touched: ChangeSet,

@@ -14,7 +14,7 @@
 //! ```
 //!
 //! Lengths are little-endian. The MACs cover the wire bytes of Hello and HelloReply, which protects every field: role,
-//! name, number, cluster, format levels, the caller's nonce, and fields of later releases. The labels prevent reusing a
+//! name, number, cluster, format versions, the caller's nonce, and fields of later releases. The labels prevent reusing a
 //! proof in the other direction.
 //!
 //! This module only processes frames; its user provides sockets, clocks and random numbers. [`Caller`] starts the

@@ -1,16 +1,16 @@
-//! Format levels: the formats that a cluster may write, which enable rolling upgrades (docs/design/masters.md).
+//! Format versions: the formats that a cluster may write, which enable rolling upgrades (docs/design/masters.md).
 //!
-//! A cluster has one level, which only rises. Each release supports a range of levels. Its output depends on the
-//! cluster's level, so different releases write the same bytes.
+//! A cluster has one format version, which only rises. Each release supports a range of format versions. Its output depends on the
+//! cluster's format version, so different releases write the same bytes.
 
 use std::fmt;
 
-/// A format level, from 1.
+/// A format version, from 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FormatVersion(u16);
 
 impl FormatVersion {
-    /// The format of releases without format levels.
+    /// The format of releases without format versions.
     pub const FIRST: Self = Self(1);
     /// Per-object storage classes, chunk layouts, and the chunks on each server.
     pub const IDENTITY: Self = Self(2);
@@ -38,13 +38,13 @@ impl FormatVersion {
     /// A session that times out lapses instead of ending, and its client may reclaim it. Rejected changes go to `lost+found`.
     pub const RECLAIM: Self = Self(13);
 
-    /// The level with this number; for codecs.
+    /// The format version with this number; for codecs.
     #[must_use]
     pub const fn from_raw(raw: u16) -> Self {
         Self(raw)
     }
 
-    /// The number of the level; for codecs.
+    /// The number of the format version; for codecs.
     #[must_use]
     pub const fn raw(self) -> u16 {
         self.0
@@ -59,29 +59,29 @@ impl fmt::Display for FormatVersion {
 
 impl fmt::Debug for FormatVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "level {}", self.0)
+        write!(f, "format version {}", self.0)
     }
 }
 
-/// The inclusive range of format levels that a node can read and write.
+/// The inclusive range of format versions that a node can read and write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FormatVersions {
     lowest: FormatVersion,
     highest: FormatVersion,
 }
 
-/// The levels of this release.
+/// The format versions of this release.
 pub const SUPPORTED: FormatVersions =
     FormatVersions { lowest: FormatVersion::FIRST, highest: FormatVersion::RECLAIM };
 
 impl FormatVersions {
-    /// A range; `None` if it is empty or holds the level 0.
+    /// A range; `None` if it is empty or holds the format version 0.
     #[must_use]
     pub const fn new(lowest: FormatVersion, highest: FormatVersion) -> Option<Self> {
         if lowest.0 == 0 || lowest.0 > highest.0 { None } else { Some(Self { lowest, highest }) }
     }
 
-    /// Decodes the range in a Hello. Releases without format levels send (0, 0), which means level 1. Returns `None`
+    /// Decodes the range in a Hello. Releases without format versions send (0, 0), which means format version 1. Returns `None`
     /// for an invalid range.
     #[must_use]
     pub const fn from_wire(lowest: u32, highest: u32) -> Option<Self> {
@@ -94,31 +94,31 @@ impl FormatVersions {
         }
     }
 
-    /// The lowest level.
+    /// The lowest format version.
     #[must_use]
     pub const fn lowest(self) -> FormatVersion {
         self.lowest
     }
 
-    /// The highest level.
+    /// The highest format version.
     #[must_use]
     pub const fn highest(self) -> FormatVersion {
         self.highest
     }
 
-    /// Whether the level is one of these.
+    /// Whether the format version is one of these.
     #[must_use]
     pub fn has(self, version: FormatVersion) -> bool {
         (self.lowest..=self.highest).contains(&version)
     }
 
-    /// Whether some level is in both ranges.
+    /// Whether some format version is in both ranges.
     #[must_use]
     pub fn overlap(self, other: Self) -> bool {
         self.lowest <= other.highest && other.lowest <= self.highest
     }
 
-    /// These levels without those above `highest`; `None` if none is left.
+    /// These format versions without those above `highest`; `None` if none is left.
     #[must_use]
     pub fn up_to(self, highest: FormatVersion) -> Option<Self> {
         Self::new(self.lowest, self.highest.min(highest))
@@ -128,9 +128,9 @@ impl FormatVersions {
 impl fmt::Display for FormatVersions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.lowest == self.highest {
-            write!(f, "level {}", self.lowest)
+            write!(f, "format version {}", self.lowest)
         } else {
-            write!(f, "levels {} to {}", self.lowest, self.highest)
+            write!(f, "format versions {} to {}", self.lowest, self.highest)
         }
     }
 }
@@ -160,6 +160,9 @@ mod tests {
         assert_eq!(versions(2, 4).up_to(FormatVersion(3)), Some(versions(2, 3)));
         assert_eq!(versions(2, 4).up_to(FormatVersion(9)), Some(versions(2, 4)));
         assert_eq!(versions(2, 4).up_to(FormatVersion(1)), None);
-        assert_eq!(versions(1, 1).to_string() + ", " + &versions(1, 2).to_string(), "level 1, levels 1 to 2");
+        assert_eq!(
+            versions(1, 1).to_string() + ", " + &versions(1, 2).to_string(),
+            "format version 1, format versions 1 to 2"
+        );
     }
 }

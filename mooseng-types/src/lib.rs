@@ -1,4 +1,4 @@
-//! The basic types of MooseNG, in reading order: ids, copies and shards, codes, format levels, geometry, names,
+//! The basic types of MooseNG, in reading order: ids, copies and shards, codes, format versions, geometry, names,
 //! attributes, labels, goals, storage classes, settings, topology, errors, faults.
 //!
 //! Everything here is a value. Nothing reads a clock, a file or a socket, and nothing is serialised from here:

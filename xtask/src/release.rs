@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::{cargo, shell};
 
-/// The commit of the first release. It has no format levels, and its wire protocol is refused.
+/// The commit of the first release. It has no format versions, and its wire protocol is refused.
 pub(crate) const FIRST: &str = "113c388";
 /// The commit of the release before this one.
 pub(crate) const PREVIOUS: &str = "7debab5";

@@ -18,7 +18,7 @@ const LAG_MAX: u64 = 200;
 #[derive(Debug, Deserialize)]
 pub(crate) struct Status {
     pub(crate) leader: Option<String>,
-    /// The format level; builds without format levels omit it.
+    /// The format version; builds without format versions omit it.
     #[serde(default)]
     pub(crate) level: u32,
     pub(crate) masters: Vec<Master>,

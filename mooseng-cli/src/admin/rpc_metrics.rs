@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use mooseng_protocol::rpc_metrics::{RequestStats, Snapshot};
 use mooseng_protocol::pb;
+use mooseng_protocol::rpc_metrics::{RequestStats, Snapshot};
 use serde::Serialize;
 
 /// RPC metrics since the process started.

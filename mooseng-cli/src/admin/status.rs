@@ -23,7 +23,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct ClusterStatus {
     pub(crate) cluster_id: String,
     pub(crate) epoch: u64,
-    /// The format level in use.
+    /// The format version in use.
     pub(crate) level: u32,
     pub(crate) masters: Vec<Master>,
     pub(crate) joining: Vec<Joining>,

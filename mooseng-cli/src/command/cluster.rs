@@ -23,7 +23,7 @@ pub(crate) enum ClusterCommand {
     RemoveMaster(members::RemoveArgs),
     /// Transfer leadership to another master
     TransferLeader(members::TransferArgs),
-    /// Raise the format level after upgrading all nodes, or list the nodes that do not support it yet
+    /// Raise the format version after upgrading all nodes, or list the nodes that do not support it yet
     Upgrade(upgrade::UpgradeArgs),
     /// Map addresses to regions and racks, for rack-aware placement and nearest-copy reads
     #[command(subcommand)]

@@ -67,7 +67,9 @@ pub(super) struct Setting {
 impl Setting {
     /// Returns the name for people. JSON and the protocol keep the released spelling of a renamed setting.
     fn display_name(&self) -> String {
-        mooseng_types::Setting::named(&self.name).map_or(self.name.as_str(), |it| it.display_name()).to_owned()
+        mooseng_types::Setting::named(&self.name)
+            .map_or(self.name.as_str(), |it| it.display_name())
+            .to_owned()
     }
 }
 

@@ -149,7 +149,7 @@ impl MasterClient {
         self.is_closing.store(true, Ordering::Release);
     }
 
-    /// Whether the cluster's format level is known to support deferred changes. Never reverts to `false`.
+    /// Whether the cluster's format version is known to support deferred changes. Never reverts to `false`.
     pub(crate) fn supports_deferred_changes(&self) -> bool {
         self.supports_deferred.load(Ordering::Relaxed)
     }

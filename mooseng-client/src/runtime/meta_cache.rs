@@ -187,7 +187,7 @@ impl SharedCache {
         self.enter().renewed(MetaCache::FIRST_EPOCH, requested_at, read_lease, stamp);
     }
 
-    /// Whether the masters grant read leases, which requires format level 7.
+    /// Whether the masters grant read leases, which requires format version 7.
     pub(crate) fn are_leased(&self) -> bool {
         let now = self.now();
         self.enter().are_leased(now)

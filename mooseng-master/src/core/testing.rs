@@ -68,7 +68,7 @@ impl Leader {
         Self::with(core(config(1), Recovered::default()))
     }
 
-    /// Creates a leader whose cluster was bootstrapped by a master with these levels.
+    /// Creates a leader whose cluster was bootstrapped by a master with these format versions.
     pub(crate) fn bootstrapped_by(levels: FormatVersions) -> Self {
         Self::with(core(GroupConfig { levels, ..config(1) }, Recovered::default()))
     }

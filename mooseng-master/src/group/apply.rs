@@ -23,7 +23,7 @@ pub(super) fn is_readable(logged: &LogEntry, levels: FormatVersions) -> bool {
     }
 }
 
-/// Returns the format level to which an entry raises the cluster, if any.
+/// Returns the format version to which an entry raises the cluster, if any.
 fn raises_to(logged: &LogEntry) -> Option<FormatVersion> {
     if logged.kind != COMMAND || logged.data.is_empty() {
         return None;
@@ -38,8 +38,8 @@ fn raised_by(entry: &Entry) -> Option<FormatVersion> {
     }
 }
 
-/// Returns the format level needed to continue with this store and log, which may hold an unapplied entry that raises
-/// the level.
+/// Returns the format version needed to continue with this store and log, which may hold an unapplied entry that raises
+/// the format version.
 #[must_use]
 pub fn required_version(state: &MetaState, log: &[LogEntry]) -> FormatVersion {
     let waiting = log.iter().filter(|entry| entry.index > state.applied_index());

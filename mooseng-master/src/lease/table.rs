@@ -21,7 +21,7 @@ const RECALL_BACKOFF_MS: u64 = 200;
 /// How long a directory is not delegated after another client accessed it, since that client may return soon.
 const ACCESS_BACKOFF_MS: u64 = 1500;
 
-/// Returns the lease epoch of a session that requests epoch `requested` at this cluster level; 0 means no read leases. A
+/// Returns the lease epoch of a session that requests epoch `requested` at this cluster format version; 0 means no read leases. A
 /// later leader of an earlier release would not wait for them to expire.
 pub(crate) fn epoch_at(level: FormatVersion, requested: u64) -> u64 {
     if level >= FormatVersion::LEASES { requested } else { 0 }

@@ -33,7 +33,7 @@ pub struct KnownServer {
     pub place: ServerPlace,
     /// Its administrative mode.
     pub mode: ServerMode,
-    /// Whether it has reported its location since the format level allows storing it.
+    /// Whether it has reported its location since the format version allows storing it.
     pub has_placed: bool,
     /// The connection it keeps to this master.
     pub conn: Option<ConnId>,

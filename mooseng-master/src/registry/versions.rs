@@ -1,4 +1,4 @@
-//! Tracks the connected nodes and the format levels they support. Decides when the cluster's level may rise, and which
+//! Tracks the connected nodes and the format versions they support. Decides when the cluster's format version may rise, and which
 //! nodes are disconnected when it does (see `docs/design/masters.md`).
 
 use std::collections::BTreeMap;
@@ -32,26 +32,26 @@ struct Node {
 #[derive(Debug, Default)]
 pub(crate) struct NodeVersions(BTreeMap<ConnId, Node>);
 
-/// How far the format level can be raised.
+/// How far the format version can be raised.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Survey {
-    /// The cluster's level.
+    /// The cluster's format version.
     pub(crate) level: FormatVersion,
-    /// The highest level that all connected nodes support.
+    /// The highest format version that all connected nodes support.
     pub(crate) highest: FormatVersion,
-    /// Nodes that are not connected. The level cannot rise without them.
+    /// Nodes that are not connected. The format version cannot rise without them.
     pub(crate) missing: Vec<String>,
-    /// Connected nodes whose highest level is below this master's.
+    /// Connected nodes whose highest format version is below this master's.
     pub(crate) behind: Vec<String>,
 }
 
 impl Survey {
-    /// Returns the level to which the cluster can be raised now.
+    /// Returns the format version to which the cluster can be raised now.
     pub(crate) fn target(&self) -> Option<FormatVersion> {
         (self.missing.is_empty() && self.highest > self.level).then_some(self.highest)
     }
 
-    /// Returns the command that raises the level to the highest that all nodes support.
+    /// Returns the command that raises the format version to the highest that all nodes support.
     pub(crate) fn raise_level(&self) -> Result<ClusterCommand, CallError> {
         let refuse = |message| Err(CallError::Rejected { message });
         if let Some(level) = self.target() {
@@ -61,13 +61,15 @@ impl Survey {
         if !self.missing.is_empty() {
             let missing = listed(&self.missing);
             return refuse(format!(
-                "the level stays {level}: not connected to the leader: {missing}. Start them, remove them, or wait until their sessions end"
+                "the format version stays {level}: not connected to the leader: {missing}. Start them, remove them, or wait until their sessions end"
             ));
         }
         if self.behind.is_empty() {
-            return refuse(format!("the level is {level} already, the highest that this release knows"));
+            return refuse(format!(
+                "the format version is {level} already, the highest that this release knows"
+            ));
         }
-        refuse(format!("the level stays {level}: upgrade {}", listed(&self.behind)))
+        refuse(format!("the format version stays {level}: upgrade {}", listed(&self.behind)))
     }
 }
 
@@ -99,7 +101,7 @@ impl NodeVersions {
         Some(self.0.get(&conn?)?.levels)
     }
 
-    /// Returns the levels that a master reported over its newest connection.
+    /// Returns the format versions that a master reported over its newest connection.
     fn versions_of_master(&self, id: MasterId) -> Option<FormatVersions> {
         self.0.values().rev().find(|node| node.master == Some(id)).map(|node| node.levels)
     }
@@ -109,7 +111,7 @@ impl NodeVersions {
         self.0.remove(&conn);
     }
 
-    /// Surveys the levels supported by the masters of a group.
+    /// Surveys the format versions supported by the masters of a group.
     fn survey_masters(&self, group: &Group) -> Survey {
         let (own, id) = (group.config().levels, group.config().id);
         let mut survey = Survey {
@@ -125,7 +127,7 @@ impl NodeVersions {
         survey
     }
 
-    /// Surveys the levels supported by a group's masters, all registered chunkservers and the group's sessions.
+    /// Surveys the format versions supported by a group's masters, all registered chunkservers and the group's sessions.
     pub(crate) fn survey(
         &self,
         group: &Group,
@@ -148,15 +150,15 @@ impl NodeVersions {
         survey
     }
 
-    /// Returns the highest level at which a new cluster can start, or `None` until all bootstrapping masters have
-    /// connected, since only an explicit command raises the level later. Chunkservers may have registered before that.
-    /// One that has not reconnected, or supports less, keeps the cluster at its first level.
+    /// Returns the highest format version at which a new cluster can start, or `None` until all bootstrapping masters have
+    /// connected, since only an explicit command raises the format version later. Chunkservers may have registered before that.
+    /// One that has not reconnected, or supports less, keeps the cluster at its first format version.
     pub(crate) fn initial_version(&self, survey: &Survey, group: &Group) -> Option<FormatVersion> {
         let initial_masters = self.survey_masters(group);
         initial_masters.missing.is_empty().then(|| survey.target().unwrap_or(survey.level))
     }
 
-    /// Removes and returns the connections of nodes that connected after the survey and do not support the new level.
+    /// Removes and returns the connections of nodes that connected after the survey and do not support the new format version.
     /// When they reconnect, the refusal gives the reason.
     pub(crate) fn take_below(&mut self, level: FormatVersion) -> Vec<ConnId> {
         let behind = |(conn, node): (&ConnId, &Node)| {
@@ -164,7 +166,7 @@ impl NodeVersions {
         };
         let behind: Vec<_> = self.0.iter().filter_map(behind).collect();
         for (conn, name, levels) in &behind {
-            tracing::warn!(name, %levels, %level, "disconnecting a node that does not support the cluster's new format level");
+            tracing::warn!(name, %levels, %level, "disconnecting a node that does not support the cluster's new format version");
             self.0.remove(conn);
         }
         behind.into_iter().map(|(conn, ..)| conn).collect()
@@ -172,7 +174,7 @@ impl NodeVersions {
 }
 
 impl Survey {
-    /// Records a node's levels; `levels` is `None` if the node is not connected.
+    /// Records a node's format versions; `levels` is `None` if the node is not connected.
     fn note(&mut self, own: FormatVersions, levels: Option<FormatVersions>, name: impl FnOnce() -> String) {
         match levels {
             None => self.missing.push(name()),

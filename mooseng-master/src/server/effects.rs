@@ -67,7 +67,7 @@ impl Server {
                     connection.close_when_sent();
                 }
             }
-            // Facade requests have no format levels.
+            // Facade requests have no format versions.
             service::Effect::Cut(ConnId::Facade(_)) => {}
             service::Effect::Announce(bytes) => self.connections.announce(&bytes),
             service::Effect::Scan(store, scan) => {

@@ -260,7 +260,7 @@ pub(super) fn transfer_leader(
     respond(&pb::TransferLeaderReply { to: member.name })
 }
 
-/// Raises the cluster's format level to the highest that all nodes support.
+/// Raises the cluster's format version to the highest that all nodes support.
 pub(super) fn upgrade(
     service: &Service,
     group: &Group,

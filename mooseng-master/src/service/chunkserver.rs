@@ -33,7 +33,7 @@ pub(super) fn register(
     at_most(it.address.len(), TEXT_MAX, "address")?;
     at_most(it.disks.len(), DISKS_MAX, "disks")?;
     let place = place(&it)?;
-    // The location cannot be stored below the format level of storage classes.
+    // The location cannot be stored below the format version of storage classes.
     let place = (group.state().format_version() >= FormatVersion::CLASSES).then_some(place);
     let known = group.state().servers().into_iter().find(|row| row.uuid == uuid);
     if let Some(row) = known

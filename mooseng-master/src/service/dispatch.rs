@@ -86,7 +86,7 @@ pub(crate) enum Context {
     Setting(&'static Setting),
     /// The topology was changed.
     Topology,
-    /// The cluster's format level was raised.
+    /// The cluster's format version was raised.
     Upgraded(pb::UpgradeReply),
     /// The context of each change in a batch.
     Batch(Vec<Context>),
@@ -108,13 +108,15 @@ pub(super) fn rejected<T>(message: String) -> Result<T, CallError> {
     Err(CallError::Rejected { message })
 }
 
-/// Refuses a feature that needs a higher format level; the error explains how to upgrade.
+/// Refuses a feature that needs a higher format version; the error explains how to upgrade.
 pub(super) fn require_version(state: &MetaState, needed: FormatVersion, what: &str) -> Result<(), CallError> {
     let level = state.format_version();
     if level >= needed {
         return Ok(());
     }
-    rejected(format!("the cluster is at level {level}, {what} need level {needed}: mooseng cluster upgrade"))
+    rejected(format!(
+        "the cluster is at format version {level}, {what} need format version {needed}: mooseng cluster upgrade"
+    ))
 }
 
 pub(super) fn respond(reply: &impl Message) -> Result<Action, CallError> {

@@ -37,7 +37,7 @@ impl Service {
             // Only the root group stores the chunkservers and is scanned.
             Event::Installed if is_root => {
                 self.registry = Registry::of_state(group.state());
-                // The snapshot may cover the entry that raised the level.
+                // The snapshot may cover the entry that raised the format version.
                 self.disconnect_below(group.state().format_version());
             }
             Event::Flushed if is_root => self.scans.begin(group, now.mono, &mut self.out),
@@ -78,7 +78,7 @@ impl Service {
             }
             Command::Cluster(ClusterCommand::RaiseLevel { level }) => {
                 self.disconnect_below(*level);
-                // The new level may enable more repair actions.
+                // The new format version may enable more repair actions.
                 self.cell(group.cell()).ledger.sweep_rows();
             }
             // Only a successful command counts. If it was refused, a writer may have taken the version meanwhile.
@@ -175,7 +175,7 @@ impl Service {
         }
     }
 
-    /// Disconnects the nodes that do not support this level.
+    /// Disconnects the nodes that do not support this format version.
     fn disconnect_below(&mut self, level: FormatVersion) {
         self.versions.take_below(level).into_iter().for_each(|conn| self.out.cut(conn));
     }

@@ -1,4 +1,4 @@
-//! Bootstraps a new cluster once all initial masters are voters, at the highest format level that all of them support.
+//! Bootstraps a new cluster once all initial masters are voters, at the highest format version that all of them support.
 
 use mooseng_meta::ClusterCommand;
 use mooseng_types::ClusterId;

@@ -158,7 +158,7 @@ fn upgrade_builds_server_to_chunk_index() {
     let rows = (1000..1000 + u64::from(INDEX_MAX)).map(row).collect();
     leader.core.state().store().write(&Batch { applied_index: 0, rows });
     pass(&mut leader, Duration::from_secs(1));
-    assert_eq!(leader.core.state().next_to_index(), None, "not at this level");
+    assert_eq!(leader.core.state().next_to_index(), None, "not at this format version");
     let command = ClusterCommand::RaiseLevel { level: FormatVersion::IDENTITY }.into();
     let proposal = Proposal { request: None, command, ticket: Ticket(u64::MAX) };
     leader.core.groups.root_mut().enqueue(proposal);

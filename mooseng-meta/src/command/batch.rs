@@ -59,7 +59,7 @@ impl CommandBatch {
     }
 
     /// Executes the changes individually. A refused change has no effect, and earlier ones remain applied. Nothing runs
-    /// at a format level without batches.
+    /// at a format version without batches.
     pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
         if t.format_version < FormatVersion::IDENTITY {
             return Err(FsError::NotSupported);

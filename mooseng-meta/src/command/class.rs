@@ -56,7 +56,7 @@ impl ClassCommand {
         if fits { Ok(()) } else { Err(FsError::Invalid) }
     }
 
-    /// Returns the required format level.
+    /// Returns the required format version.
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {
             Self::Create { class } | Self::Change { class, .. } if class.is_coded() => FormatVersion::CODES,

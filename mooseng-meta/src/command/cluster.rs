@@ -57,9 +57,9 @@ pub enum ClusterCommand {
         /// Its location; `None` below [`FormatVersion::CLASSES`].
         place: Option<ServerPlace>,
     },
-    /// Raises the cluster's format level, allowing that level's formats to be written. Never lowers it.
+    /// Raises the cluster's format version, allowing that format version's formats to be written. Never lowers it.
     RaiseLevel {
-        /// The level.
+        /// The format version.
         level: FormatVersion,
     },
     /// Adds chunks that predate the server-to-chunk index to it.
@@ -103,14 +103,14 @@ impl From<ClusterCommand> for Command {
     }
 }
 
-/// Decodes a format level that this release supports. It must not apply an entry that raises the cluster beyond those.
+/// Decodes a format version that this release supports. It must not apply an entry that raises the cluster beyond those.
 fn known_format_version(r: &mut Reader<'_>) -> Result<FormatVersion, CodecError> {
     let format_version = FormatVersion::from_raw(r.narrow()?);
     if SUPPORTED.has(format_version) { Ok(format_version) } else { Err(CodecError::Value("level")) }
 }
 
 impl ClusterCommand {
-    /// Returns the lowest format level that allows the command in the log.
+    /// Returns the lowest format version that allows the command in the log.
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {
             Self::RegisterServer { place: Some(_), .. }

@@ -94,7 +94,7 @@ impl From<ContentCommand> for Command {
 }
 
 impl ContentCommand {
-    /// Returns the required format level.
+    /// Returns the required format version.
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {
             Self::GrantParts { .. } => FormatVersion::DIRECT,

@@ -82,7 +82,7 @@ impl From<RepairCommand> for Command {
 }
 
 impl RepairCommand {
-    /// Returns the required format level.
+    /// Returns the required format version.
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {
             Self::BeginSettle { .. } | Self::EndSettle { .. } => FormatVersion::CLASSES,

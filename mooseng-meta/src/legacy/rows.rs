@@ -24,7 +24,7 @@ pub fn is_legacy_store(store: &dyn MetaStore) -> Option<bool> {
     store.get(&key::inode(InodeId::ROOT)).map(|root| root.len() == INODE_SIZE && root[0] == FORMAT)
 }
 
-/// Converts the rows of one legacy store to level 1.
+/// Converts the rows of one legacy store to format version 1.
 #[derive(Debug)]
 pub struct RowConverter {
     /// The length of the xattr name list of each inode that has xattrs.

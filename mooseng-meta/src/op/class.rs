@@ -14,11 +14,11 @@ pub(crate) const DEFAULT: ClassId = ClassId::from_raw(0);
 
 /// The predefined classes that follow the default one, as in MooseFS.
 const PREDEFINED: [(&str, u8); 2] = [("2CP", 2), ("3CP", 3)];
-/// The predefined erasure-coded classes, added at the format level that supports them.
+/// The predefined erasure-coded classes, added at the format version that supports them.
 const CODED: [(&str, &str); 4] =
     [("EC4+2", "@4+2"), ("EC8+3", "@8+3"), ("EC8+4", "@8+4"), ("EC16+4", "@16+4")];
 
-/// Creates the predefined classes once the format level supports classes and the default copy count is known.
+/// Creates the predefined classes once the format version supports classes and the default copy count is known.
 pub(crate) fn create_predefined(t: &mut Tables) {
     let Some(settings) = t.settings.filter(|_| t.format_version >= FormatVersion::CLASSES) else { return };
     if t.rows.contains(&key::class(DEFAULT)) {
@@ -118,7 +118,7 @@ pub(crate) fn set(
     Ok(Response::Changed(changed))
 }
 
-/// Whether the format level supports the trash and erasure coding, if the class uses them.
+/// Whether the format version supports the trash and erasure coding, if the class uses them.
 fn is_supported(t: &Tables, class: &StorageClass) -> bool {
     (class.trash_retention_s == 0 || t.format_version >= FormatVersion::ADMINISTRATION)
         && (!class.is_coded() || t.format_version >= FormatVersion::CODES)

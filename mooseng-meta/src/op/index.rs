@@ -11,7 +11,7 @@ use crate::tables::Tables;
 /// Maximum chunks per command, which bounds the delay of other commands.
 pub const INDEX_MAX: u32 = 1024;
 
-/// Indexes `count` chunks starting at `from`. Returns `EINVAL` at a format level without the index, and `ESTALE` if
+/// Indexes `count` chunks starting at `from`. Returns `EINVAL` at a format version without the index, and `ESTALE` if
 /// indexing does not resume at `from`, since an earlier leader may have proposed the same range.
 pub(crate) fn chunks(t: &mut Tables, from: ChunkId, count: u32) -> Result<Response, FsError> {
     if t.format_version < FormatVersion::IDENTITY || !(1..=INDEX_MAX).contains(&count) {

@@ -141,7 +141,7 @@ pub(crate) fn set_topology(t: &mut Tables, topology: &Topology) -> Response {
     Response::Done
 }
 
-/// Raises the format level, enabling that level's formats. The current or a lower level has no effect.
+/// Raises the format version, enabling that format version's formats. The current or a lower format version has no effect.
 pub(crate) fn raise_format_version(t: &mut Tables, format_version: FormatVersion) -> Response {
     if format_version > t.format_version {
         let had_codes = t.format_version >= FormatVersion::CODES;

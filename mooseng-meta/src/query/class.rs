@@ -10,7 +10,7 @@ use crate::key;
 use crate::state::MetaState;
 
 impl MetaState {
-    /// Returns all classes in id order; empty at format levels without classes.
+    /// Returns all classes in id order; empty at format versions without classes.
     #[must_use]
     pub fn classes(&self) -> Vec<(ClassId, StorageClass)> {
         self.tables.classes()
@@ -39,7 +39,7 @@ impl MetaState {
         self.tables.need(inode).map(|row| row.class)
     }
 
-    /// Returns the class whose goals apply to an object. For a missing object, or at format levels without classes,
+    /// Returns the class whose goals apply to an object. For a missing object, or at format versions without classes,
     /// this is the default from the settings. Returns `None` before settings exist.
     #[must_use]
     pub fn class_for(&self, inode: InodeId) -> Option<StorageClass> {

@@ -84,7 +84,7 @@ impl MetaState {
         self.tables.rows.store().cache()
     }
 
-    /// Returns the cluster's format level. No higher format is written.
+    /// Returns the cluster's format version. No higher format is written.
     #[must_use]
     pub fn format_version(&self) -> FormatVersion {
         self.tables.format_version

@@ -7,7 +7,7 @@ use crate::state::MetaState;
 
 impl MetaState {
     /// Returns the chunk at which building the server-to-chunk index resumes, or `None` if the index is complete or the
-    /// format level lacks it.
+    /// format version lacks it.
     #[must_use]
     pub fn next_to_index(&self) -> Option<ChunkId> {
         if self.format_version() < FormatVersion::IDENTITY { None } else { self.tables.indexed_to() }

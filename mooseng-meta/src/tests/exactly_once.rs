@@ -42,7 +42,11 @@ fn resent_batch_executes_once() {
         let create = |name| World::create(ROOT, name, FileKind::File).into();
         CommandBatch::new(names.map(create).to_vec()).unwrap()
     };
-    assert_eq!(world.numbered(1, 0, batch()), Response::Refused(FsError::NotSupported), "at the first level");
+    assert_eq!(
+        world.numbered(1, 0, batch()),
+        Response::Refused(FsError::NotSupported),
+        "at the first format version"
+    );
     world.done(ClusterCommand::RaiseLevel { level: FormatVersion::IDENTITY });
     let first = world.numbered(2, 0, batch());
     let Response::Batch(replies) = &first else { panic!("{first:?}") };

@@ -1,4 +1,4 @@
-//! Tests that no format is written before the cluster reaches its level, and that older rows remain readable.
+//! Tests that no format is written before the cluster reaches its format version, and that older rows remain readable.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::store::{Batch, MetaStore};
 use crate::testing::World;
 
 const RAISE: ClusterCommand = ClusterCommand::RaiseLevel { level: FormatVersion::IDENTITY };
-/// A level that only a later release knows.
+/// A format version that only a later release knows.
 const BEYOND: u8 = SUPPORTED.highest().raw() as u8 + 1;
 
 fn format_of(world: &World, inode: InodeId) -> u8 {
@@ -76,7 +76,8 @@ fn reopen_keeps_version_and_rejects_newer_store() {
     store.write(&Batch { applied_index: world.state.applied_index(), rows: [row].into() });
     let refused = MetaState::open(store, CellId::ROOT).unwrap_err();
     assert_eq!(refused, FormatError::Level { found: BEYOND.into() });
-    let expected = format!("the store has level {BEYOND}, this release supports {SUPPORTED}: upgrade it");
+    let expected =
+        format!("the store has format version {BEYOND}, this release supports {SUPPORTED}: upgrade it");
     assert_eq!(refused.to_string(), expected);
 }
 

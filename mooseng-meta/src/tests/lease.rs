@@ -279,7 +279,7 @@ fn uncommitted_chunk_is_deleted_when_lease_ends() {
     let indexes = vec![ChunkIndex::from_raw(0)];
     let release = ContentCommand::ReleaseLease { session: world.session, inode: file, indexes };
     world.done(release.clone());
-    // Releases without the higher level keep the chunk, and all masters must produce the same rows.
+    // Releases without the higher format version keep the chunk, and all masters must produce the same rows.
     assert!(world.state.chunk(lost.chunk).is_some());
     world.done(ClusterCommand::RaiseLevel { level: FormatVersion::DIRECT });
     assert_eq!(world.grant(file, 0).chunk, lost.chunk);

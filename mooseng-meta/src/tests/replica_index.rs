@@ -84,7 +84,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
         1 => Just(Op::Restart),
     ];
     let index = (1u32..4).prop_map(|count| Op::Index { count });
-    // The format level is raised midway, and the index is built during further operations.
+    // The format version is raised midway, and the index is built during further operations.
     let later = vec(prop_oneof![5 => op.clone(), 1 => index], 0..40);
     (vec(op, 0..40), later).prop_map(|(before, after)| [before, vec![Op::Raise], after].concat())
 }

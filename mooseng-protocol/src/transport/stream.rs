@@ -277,7 +277,7 @@ fn check_format_versions(hello: &pb::Hello, local: &pb::HelloReply) -> Result<()
     );
     let Some(remote) = FormatVersions::from_wire(hello.level_lowest, hello.level_highest) else {
         let (lowest, highest) = (hello.level_lowest, hello.level_highest);
-        return reject(format!("{name} reports an invalid range of format levels, {lowest} to {highest}"));
+        return reject(format!("{name} reports an invalid range of format versions, {lowest} to {highest}"));
     };
     if !remote.overlap(local_versions) {
         let older = if remote.highest() < local_versions.lowest() { name } else { &local.name };
@@ -290,10 +290,10 @@ fn check_format_versions(hello: &pb::Hello, local: &pb::HelloReply) -> Result<()
         u16::try_from(local.level).map(FormatVersion::from_raw).ok().filter(|version| version.raw() > 0);
     match cluster_version {
         Some(cluster_version) if cluster_version > remote.highest() => reject(format!(
-            "the cluster has level {cluster_version}, and {name} supports {remote}: upgrade {name}"
+            "the cluster has format version {cluster_version}, and {name} supports {remote}: upgrade {name}"
         )),
         Some(cluster_version) if cluster_version < remote.lowest() => reject(format!(
-            "the cluster has level {cluster_version}, and {name} supports {remote}: raise the cluster first (mooseng cluster upgrade)"
+            "the cluster has format version {cluster_version}, and {name} supports {remote}: raise the cluster first (mooseng cluster upgrade)"
         )),
         _ => Ok(()),
     }

@@ -161,14 +161,16 @@ fn disjoint_versions_are_rejected_with_upgrade_hint() {
         ..hello()
     };
     let refused = |hello: &pb::Hello, local: &pb::HelloReply| greet(hello, local).unwrap_err().to_string();
-    assert!(greet(&remote(0, 0), &local((0, 0), 0)).is_ok(), "two nodes that predate format levels");
+    assert!(greet(&remote(0, 0), &local((0, 0), 0)).is_ok(), "two nodes that predate format versions");
     assert!(greet(&remote(0, 0), &local((1, 2), 1)).is_ok());
     assert!(greet(&remote(1, 2), &local((2, 3), 2)).is_ok());
-    assert!(refused(&remote(0, 0), &local((2, 3), 2)).ends_with("supports levels 2 to 3: upgrade mount"));
+    assert!(
+        refused(&remote(0, 0), &local((2, 3), 2)).ends_with("supports format versions 2 to 3: upgrade mount")
+    );
     assert!(refused(&remote(4, 5), &local((2, 3), 2)).ends_with("upgrade master-1"));
     assert!(
         refused(&remote(1, 2), &local((2, 3), 3))
-            .contains("the cluster has level 3, and mount supports levels 1 to 2")
+            .contains("the cluster has format version 3, and mount supports format versions 1 to 2")
     );
     assert!(refused(&remote(2, 2), &local((1, 2), 1)).contains("raise the cluster first"));
     assert!(refused(&remote(2, 1), &local((1, 2), 1)).contains("invalid range"));

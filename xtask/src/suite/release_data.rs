@@ -1,5 +1,5 @@
 //! Checks that the data of every earlier release opens intact, accepts changes, and upgrades to the current format
-//! level ([`crate::fixture`]).
+//! format version ([`crate::fixture`]).
 
 use std::fs;
 use std::path::Path;
@@ -91,7 +91,7 @@ fn check(cluster: &mut Cluster, commit: &str, listing: &str) -> Result<()> {
 /// Runs `cluster upgrade` until it succeeds: it is refused while a daemon has yet to connect.
 pub(super) fn raise_level(cluster: &Cluster) -> Result<()> {
     let mut output = String::new();
-    let raised = wait::until(LIMIT, "the format level to rise", || {
+    let raised = wait::until(LIMIT, "the format version to rise", || {
         let done = shell::finish(&mut cluster.mooseng(&["cluster", "upgrade"]), LIMIT)?;
         output = done.stdout + &done.stderr;
         let status = status::Status::query(cluster.mooseng(&[]));

@@ -17,7 +17,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
-use mooseng_history::{DirReply, DirOp, Directory, Name, NameOp, Register, RegisterOp};
+use mooseng_history::{DirOp, DirReply, Directory, Name, NameOp, Register, RegisterOp};
 use mooseng_types::FsError;
 
 use self::lag::{Call, Interval, Lag};

@@ -1,5 +1,5 @@
-//! Upgrades a cluster from an older format level under load, as `docs/upgrading.md` describes: daemon by daemon, then
-//! the level. Outdated daemons must be listed until none remains, and a late one must learn what to upgrade.
+//! Upgrades a cluster from an older format version under load, as `docs/upgrading.md` describes: daemon by daemon, then
+//! the format version. Outdated daemons must be listed until none remains, and a late one must learn what to upgrade.
 
 use std::fs;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use crate::{shell, wait};
 
 const COMMAND_LIMIT: Duration = Duration::from_secs(30);
 const STATE_LIMIT: Duration = Duration::from_secs(30);
-/// Load after the level has risen.
+/// Load after the format version has risen.
 const AFTER: Duration = Duration::from_secs(1);
 const THREADS: u32 = 2;
 /// The mount beside the cluster's own.
@@ -28,7 +28,7 @@ const SECOND: &str = "mount-b";
 const OLD: &str = "level_max = 1";
 const NEW_LEVEL: u32 = SUPPORTED.highest().raw() as u32;
 
-/// Returns the text about the level change that `cluster upgrade` prints before and after it.
+/// Returns the text about the format version change that `cluster upgrade` prints before and after it.
 fn rises() -> String {
     format!("from 1 to {NEW_LEVEL}")
 }
@@ -43,10 +43,10 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
 }
 
 /// Bootstraps the cluster again from only its configuration, with old-release daemons; a new cluster would have the new
-/// level.
+/// format version.
 fn bootstrap_old_release(cluster: &mut Cluster) -> Result<()> {
     let fresh = Status::query(cluster.mooseng(&[]))?.level;
-    ensure!(fresh == NEW_LEVEL, "a new cluster has level {fresh}");
+    ensure!(fresh == NEW_LEVEL, "a new cluster has format version {fresh}");
     cluster.stop()?;
     for name in servers().chain(["mount".to_owned()]) {
         let text = fs::read_to_string(cluster.config(&name))?;
@@ -112,7 +112,7 @@ fn scenario(context: &Context, cluster: &mut Cluster) -> Result<()> {
     let done = query(cluster, &[])?;
     ensure!(
         done.status.success() && done.stdout.contains(&rises()),
-        "the level does not rise: {}{}",
+        "the format version does not rise: {}{}",
         done.stdout,
         shell::tail(&done.stderr)
     );
@@ -169,7 +169,7 @@ fn expect_outdated(cluster: &Cluster, outdated: &[String]) -> Result<()> {
         let refused = !done.status.success();
         Ok(match () {
             () if outdated.is_empty() => !refused && output.contains(&rises()),
-            // An old leader does not know of a higher level.
+            // An old leader does not know of a higher format version.
             () if outdated.contains(&leader) => {
                 refused && output.contains("the highest that this release knows")
             }
@@ -194,20 +194,20 @@ pub(super) fn audit(cluster: &Cluster, load: Load, points: &[PathBuf; 2]) -> Res
     }
     println!("upgrade: {operations} operations, none failed, all are there on both mounts");
     let level = status::wait_in_sync(STATE_LIMIT, || cluster.mooseng(&[]))?.level;
-    ensure!(level == NEW_LEVEL, "the level is {level}");
+    ensure!(level == NEW_LEVEL, "the format version is {level}");
     shell::stdout_within(&mut cluster.mooseng(&["fsck"]), COMMAND_LIMIT).map(drop)
 }
 
-/// Checks old-release daemons that connect after the level has risen.
+/// Checks old-release daemons that connect after the format version has risen.
 fn reject_old_daemons(cluster: &mut Cluster) -> Result<()> {
     let status = Status::query(cluster.mooseng(&[]))?;
     let master = status.follower(0).context("there is no follower")?.to_owned();
     cluster.stop_one(&master)?;
     emulate_old_release(cluster, &master)?;
     let done = shell::finish(&mut cluster.daemon("master", &cluster.config(&master)), STATE_LIMIT)?;
-    let output = done
-        .stderr
-        .contains(&format!("has level {NEW_LEVEL}, this master knows level 1: run a release that knows it"));
+    let output = done.stderr.contains(&format!(
+        "has format version {NEW_LEVEL}, this master knows format version 1: run a release that knows it"
+    ));
     ensure!(!done.status.success() && output, "{master}: {}, {}", done.status, shell::tail(&done.stderr));
     emulate_new_release(cluster, &master)?;
     cluster.restart(&master)?;
@@ -237,5 +237,7 @@ fn reject_old_daemons(cluster: &mut Cluster) -> Result<()> {
 /// Whether a daemon's log records that it was refused, by whom and why.
 fn logged_rejection(cluster: &Cluster, daemon: &str, name: &str) -> Result<bool> {
     let log = fs::read_to_string(cluster.data().join("log").join(format!("{daemon}.log")))?;
-    Ok(log.contains(&format!("the cluster has level {NEW_LEVEL}, and {name} supports level 1: upgrade {name}")))
+    Ok(log.contains(&format!(
+        "the cluster has format version {NEW_LEVEL}, and {name} supports format version 1: upgrade {name}"
+    )))
 }

@@ -46,11 +46,39 @@ const MASTER: &[(&str, &[&str])] = &[
     ("repair", &["multiregion", "registry"]),
     ("write_lease", &["conn", "group", "repair"]),
     ("worker", &["group", "multiregion", "registry", "repair"]),
-    ("service", &["conn", "group", "lease", "multiregion", "raft", "registry", "repair", "wire", "worker", "write_lease"]),
+    (
+        "service",
+        &[
+            "conn",
+            "group",
+            "lease",
+            "multiregion",
+            "raft",
+            "registry",
+            "repair",
+            "wire",
+            "worker",
+            "write_lease",
+        ],
+    ),
     ("core", &["conn", "group", "lease", "raft", "service"]),
     ("config", &["cache_config", "core", "group"]),
     ("data_dir", &["cache_enhanced", "config", "group", "raft", "store"]),
-    ("server", &["cache_enhanced", "config", "core", "data_dir", "group", "raft", "service", "snapshot", "store", "wire"]),
+    (
+        "server",
+        &[
+            "cache_enhanced",
+            "config",
+            "core",
+            "data_dir",
+            "group",
+            "raft",
+            "service",
+            "snapshot",
+            "store",
+            "wire",
+        ],
+    ),
     ("daemon", &["config", "server", "store"]),
     ("recover", &["config", "daemon", "data_dir", "group", "raft"]),
 ];
@@ -99,7 +127,8 @@ impl Layers {
             for (index, line) in text.lines().take_while(|line| *line != "mod tests {").enumerate() {
                 let code = line.split_once("//").map_or(line, |(code, _)| code);
                 let names = self.prefixes(below).flat_map(|prefix| imports(code, &prefix));
-                for name in names.filter(|name| ![module, "compat"].contains(name) && !allowed.contains(name)) {
+                for name in names.filter(|name| ![module, "compat"].contains(name) && !allowed.contains(name))
+                {
                     findings.push(Finding::at(
                         path,
                         index + 1,
@@ -159,7 +188,10 @@ mod tests {
         assert_eq!(found(disk, "use super::error::StoreError;\nuse crate::changes::Changes;"), 0);
         assert_eq!(found("mooseng-chunkserver/src/store/chunk.rs", "use super::disk::ChunkDisk;"), 0);
         let nested = "mooseng-chunkserver/src/store/disk/unsynced.rs";
-        assert_eq!((found(nested, "use super::ChunkDisk;"), found(nested, "use super::super::chunk;")), (0, 1));
+        assert_eq!(
+            (found(nested, "use super::ChunkDisk;"), found(nested, "use super::super::chunk;")),
+            (0, 1)
+        );
     }
 
     #[test]

@@ -5,7 +5,7 @@ use super::Finding;
 use super::source::{Tree, has_word, is_test_file};
 
 /// Where the schema may be named: the protocol crate, and the files that speak to the wire.
-const EDGES: [&str; 13] = [
+const RUNTIMES: [&str; 13] = [
     "mooseng-protocol/",
     "mooseng-master/src/server",
     // Requests are decoded and answered here; nothing below the service layer is exempt.
@@ -26,7 +26,7 @@ const EDGES: [&str; 13] = [
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (path, text) in tree.rust().filter(|(path, _)| path.starts_with("mooseng-") && !is_test_file(path)) {
-        if EDGES.iter().any(|edge| path.starts_with(edge)) {
+        if RUNTIMES.iter().any(|prefix| path.starts_with(prefix)) {
             continue;
         }
         for (index, line) in text.lines().enumerate() {

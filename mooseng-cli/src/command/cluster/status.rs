@@ -47,7 +47,7 @@ pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<ExitCode
 
 fn print(status: &ClusterStatus) {
     let ClusterStatus { cluster_id, epoch, level, .. } = status;
-    output::line(&format!("cluster {cluster_id}, epoch {epoch}, format level {level}"));
+    output::line(&format!("cluster {cluster_id}, epoch {epoch}, format version {level}"));
     output::line("");
     print_masters(status);
     output::line("");

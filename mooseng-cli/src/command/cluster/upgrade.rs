@@ -1,4 +1,4 @@
-//! `mooseng cluster upgrade`: raises the format level once every node supports it.
+//! `mooseng cluster upgrade`: raises the format version once every node supports it.
 
 use std::process::ExitCode;
 
@@ -35,10 +35,12 @@ pub(super) fn run(target: &Target, args: &UpgradeArgs) -> anyhow::Result<ExitCod
     if args.json {
         output::json(&Upgraded { level_before, level, dry_run })?;
     } else if dry_run {
-        output::line(&format!("dry run: raise the format level from {level_before} to {level}"));
+        output::line(&format!("dry run: raise the format version from {level_before} to {level}"));
     } else {
-        output::line(&format!("raised the format level from {level_before} to {level}"));
-        output::note("releases that do not support this level are now rejected; the level cannot be lowered");
+        output::line(&format!("raised the format version from {level_before} to {level}"));
+        output::note(
+            "releases that do not support this format version are now rejected; the format version cannot be lowered",
+        );
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,4 +1,4 @@
-//! Tests of format levels: which nodes block an upgrade, how the level rises, and the initial level.
+//! Tests of format versions: which nodes block an upgrade, how the format version rises, and the initial format version.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ fn send_hello(leader: &mut Leader, conn: u64, role: pb::Role, levels: (u16, u16)
     leader.core.welcome(framed(conn), &hello).unwrap();
 }
 
-/// Returns the leader of a cluster at an old level, with a chunkserver and a session that support the given levels.
+/// Returns the leader of a cluster at an old format version, with a chunkserver and a session that support the given format versions.
 fn cluster(server: (u16, u16), client: (u16, u16)) -> Leader {
     let mut leader = Leader::bootstrapped_by(range(OLD));
     leader.core.groups.root_mut().upgrade(range(NEW));
@@ -50,7 +50,7 @@ fn cluster_bootstraps_at_highest_supported_version() {
     assert_eq!(Leader::bootstrapped_by(range(OLD)).core.state().format_version(), FormatVersion::FIRST);
 }
 
-/// Masters with given levels that bootstrap a cluster together.
+/// Masters with given format versions that bootstrap a cluster together.
 struct InitialMasters {
     masters: Vec<MasterCore>,
     now: Now,
@@ -134,7 +134,7 @@ impl InitialMasters {
         !idle
     }
 
-    /// Returns the level of each master that has bootstrapped.
+    /// Returns the format version of each master that has bootstrapped.
     fn levels(&self) -> Vec<Option<u16>> {
         let level = |core: &MasterCore| core.state().settings().map(|_| core.state().format_version().raw());
         self.masters.iter().map(level).collect()
@@ -188,14 +188,14 @@ fn upgrade_raises_version_unless_dry_run() {
     assert_eq!(upgrade(&mut leader, false), Ok((1, 2)));
     assert_eq!(leader.core.state().format_version(), FormatVersion::IDENTITY);
     assert!(leader.cut.is_empty());
-    assert!(upgrade(&mut leader, false).unwrap_err().contains("the level is 2 already"));
+    assert!(upgrade(&mut leader, false).unwrap_err().contains("the format version is 2 already"));
 }
 
 #[test]
 fn outdated_node_blocks_upgrade() {
     for (server, client, says) in [
-        (OLD, NEW, "upgrade  (chunkserver s1 at s1:1), which knows level 1"),
-        (NEW, OLD, "(client, session n1), which knows level 1"),
+        (OLD, NEW, "upgrade  (chunkserver s1 at s1:1), which knows format version 1"),
+        (NEW, OLD, "(client, session n1), which knows format version 1"),
     ] {
         let mut leader = cluster(server, client);
         let said = upgrade(&mut leader, false).unwrap_err();
@@ -220,7 +220,10 @@ fn hello_without_cluster_version_is_refused() {
     upgrade(&mut leader, false).unwrap();
     let hello = pb::Hello::new(pb::Role::Client, "laptop", None, range(OLD));
     let said = leader.core.welcome(framed(7), &hello).unwrap_err().to_string();
-    assert!(said.contains("level 2, and laptop supports level 1: upgrade laptop"), "{said}");
+    assert!(
+        said.contains("format version 2, and laptop supports format version 1: upgrade laptop"),
+        "{said}"
+    );
     let hello = pb::Hello::new(pb::Role::Client, "laptop", None, range(NEW));
     assert_eq!(leader.core.welcome(framed(8), &hello).unwrap().level, 2);
 }

@@ -54,7 +54,7 @@ fn put<const N: usize>(row: &mut [u8; INODE_WITH_CLASS_SIZE], at: usize, bytes: 
 }
 
 impl InodeRow {
-    /// Encodes the row for a cluster at this format level.
+    /// Encodes the row for a cluster at this format version.
     pub(crate) fn encode(&self, format_version: FormatVersion) -> Bytes {
         let mut row = [0; INODE_WITH_CLASS_SIZE];
         let has_class = format_version >= FormatVersion::IDENTITY;
@@ -185,7 +185,7 @@ impl RowValue for Reserved {
 }
 
 impl ServerRow {
-    /// Encodes the row for a cluster at this format level.
+    /// Encodes the row for a cluster at this format version.
     pub(crate) fn encode(&self, format_version: FormatVersion) -> Vec<u8> {
         let has_place = format_version >= FormatVersion::CLASSES;
         let format = if has_place { SERVER_WITH_PLACE } else { FORMAT };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_history::{DirReply, DirOp, Directory, History, Name, NameOp, Object, Register, RegisterOp};
+use mooseng_history::{DirOp, DirReply, Directory, History, Name, NameOp, Object, Register, RegisterOp};
 use mooseng_types::FsError;
 
 use super::lag::{Call, Effect, Interval, Lag};
@@ -40,9 +40,7 @@ impl Cached for Directory {
 
     fn effect(op: &DirOp, reply: &DirReply) -> Effect {
         match (op, reply) {
-            (DirOp::Lookup(_), DirReply::Inode(_)) | (_, DirReply::Refused(FsError::Exists)) => {
-                Effect::Found
-            }
+            (DirOp::Lookup(_), DirReply::Inode(_)) | (_, DirReply::Refused(FsError::Exists)) => Effect::Found,
             (DirOp::Lookup(_) | DirOp::List, _) | (_, DirReply::Refused(_)) => Effect::None,
             (DirOp::Rename(..), _) => Effect::Renamed,
             (DirOp::Create(_) | DirOp::Unlink(_), _) => Effect::Changed,

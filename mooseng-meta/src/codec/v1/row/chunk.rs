@@ -50,7 +50,7 @@ impl Reader<'_> {
 }
 
 impl ChunkRow {
-    /// Encodes the row for a cluster at this format level. Levels that predate layouts have only copies; a stripe still
+    /// Encodes the row for a cluster at this format version. Format versions that predate layouts have only copies; a stripe still
     /// uses the later format, because the first cannot represent it. Only patches use the patch format.
     pub(crate) fn encode(&self, format_version: FormatVersion) -> Vec<u8> {
         let plain = match &self.layout {
@@ -116,7 +116,7 @@ impl RowValue for ChunkRow {
 pub(crate) struct DeadChunk(pub(crate) Vec<(ServerId, u8)>);
 
 impl DeadChunk {
-    /// Encodes the row for a cluster at this format level. Levels that predate shards have only full copies; a shard
+    /// Encodes the row for a cluster at this format version. Format versions that predate shards have only full copies; a shard
     /// still uses the later format, because the first would record it as a copy.
     pub(crate) fn encode(&self, format_version: FormatVersion) -> Vec<u8> {
         let with_shards =

@@ -1,7 +1,7 @@
 //! Encoding of storage class rows, and of the server fields in rows and commands.
 //!
 //! Goals are stored as their canonical display text, whose grammar is only ever extended. A class with a trash
-//! retention starts with that time. A class without one omits the field, as at format levels below 4.
+//! retention starts with that time. A class without one omits the field, as at format versions below 4.
 
 use bytes::Bytes;
 use mooseng_types::{ClassName, DESCRIPTION_MAX, Goal, Label, Labels, StorageClass, Strictness, Topology};

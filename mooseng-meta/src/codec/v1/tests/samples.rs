@@ -76,7 +76,7 @@ pub(crate) fn sample_topology() -> Topology {
     Topology::parse("* r1\n10.0.0.0/8 eu|r2\n").unwrap()
 }
 
-/// Commands introduced at format level 3.
+/// Commands introduced at format version 3.
 fn commands_of_level_3() -> [Command; 12] {
     let (inode, class) = (InodeId::from_raw(300), ClassId::from_raw(300));
     let (chunk, version, server) = (ChunkId::from_raw(5), ChunkVersion::from_raw(6), ServerId::from_raw(7));
@@ -106,7 +106,7 @@ fn commands_of_level_3() -> [Command; 12] {
     ]
 }
 
-/// Commands introduced at format level 4.
+/// Commands introduced at format version 4.
 fn commands_of_level_4() -> [Command; 8] {
     let inode = InodeId::from_raw(300);
     let class = Box::new(StorageClass { trash_retention_s: 3600, ..sample_class() });
@@ -123,7 +123,7 @@ fn commands_of_level_4() -> [Command; 8] {
     ]
 }
 
-/// Commands introduced at format level 5.
+/// Commands introduced at format version 5.
 fn commands_of_level_5() -> [Command; 2] {
     let (chunk, version, server) = (ChunkId::from_raw(5), ChunkVersion::from_raw(6), ServerId::from_raw(7));
     [
