@@ -2,18 +2,20 @@
 
 mod audit;
 mod background;
-mod beliefs;
+mod cache;
 mod call;
 mod data;
-mod edge;
+mod delegated;
+mod files;
 mod journal;
-mod letter;
 mod names;
-mod own;
 mod process;
 mod recording;
-mod shared;
-mod slate;
+mod rpc;
+mod runtime;
+mod shared_data;
+mod shared_metadata;
+mod small_files;
 mod unlinked;
 
 use std::cell::RefCell;
@@ -26,15 +28,15 @@ use mooseng_history::NameOp;
 use mooseng_types::{CellId, FsError};
 
 pub(crate) use audit::audit;
-use background::Together;
+use background::Race;
 use call::Caller;
-pub(crate) use data::Content;
+
 use data::Written;
 use process::Process;
 
-use crate::invariants::same_answer;
+use crate::bug::Bug;
+use crate::invariants::same_reply;
 use crate::oracle::{Model, NodeId, Op, Oracle, Private};
-use crate::plant::Plant;
 use crate::task::Port;
 
 /// Maximum number of nodes that a client creates in its directory.
@@ -53,12 +55,12 @@ pub(crate) struct Client {
     oracle: Rc<RefCell<Oracle>>,
     /// The client number, and the index of its private directory.
     number: usize,
-    life: usize,
+    incarnation: usize,
     /// The shared directory and file, as last found.
-    directory: shared::Found,
-    file: shared::Found,
+    directory: shared_metadata::Found,
+    file: shared_metadata::Found,
     /// A directory for its delegated creates, and its path.
-    drawer: Option<(u64, Vec<String>)>,
+    small_file_dir: Option<(u64, Vec<String>)>,
 }
 
 /// Runs a client until the simulation ends it or its session expires.
@@ -68,15 +70,15 @@ pub(crate) async fn run(
     number: usize,
     cell: CellId,
     masters: u64,
-    plant: Option<Plant>,
+    bug: Option<Bug>,
 ) {
-    let life = {
+    let incarnation = {
         let mut oracle = oracle.borrow_mut();
-        let life = oracle.private.len();
-        let name = format!("life{life}");
+        let incarnation = oracle.private.len();
+        let name = format!("client{incarnation}");
         oracle.private.push(Private {
             name,
-            founded: false,
+            is_created: false,
             model: Model::new(),
             earlier: Vec::new(),
             pending: None,
@@ -84,40 +86,40 @@ pub(crate) async fn run(
         if oracle.progress.len() <= number {
             oracle.progress.resize(number + 1, 0);
         }
-        life
+        incarnation
     };
-    let process = Process::new(port, Rc::clone(&oracle), cell, masters, plant);
+    let process = Process::new(port, Rc::clone(&oracle), cell, masters, bug);
     let mut client = Client {
         call: Caller::new(process.clone()),
         oracle,
         number,
-        life,
-        directory: shared::Found::default(),
-        file: shared::Found::default(),
-        drawer: None,
+        incarnation,
+        directory: shared_metadata::Found::default(),
+        file: shared_metadata::Found::default(),
+        small_file_dir: None,
     };
     // An unknown outcome ends this incarnation; the simulation starts another.
     let program = async move {
-        let Expired = client.live().await;
+        let Expired = client.run_until_expired().await;
     };
-    let parts: Vec<std::pin::Pin<Box<dyn Future<Output = ()>>>> = vec![
+    let tasks: Vec<std::pin::Pin<Box<dyn Future<Output = ()>>>> = vec![
         Box::pin(program),
-        Box::pin(process.clone().keep_session()),
-        Box::pin(process.clone().hear_recalls()),
+        Box::pin(process.clone().keep_alive()),
+        Box::pin(process.clone().receive_recalls()),
         Box::pin(process.clone().serve_recalls()),
         Box::pin(process.clone().serve_recalls()),
-        Box::pin(process.clone().save_held_back()),
-        Box::pin(process.clone().keep_telling()),
+        Box::pin(process.clone().write_back_closed()),
+        Box::pin(process.clone().flush_delegated_loop()),
         Box::pin(process.clone().write_back()),
-        Box::pin(process.tidy()),
+        Box::pin(process.release_idle()),
     ];
-    Together::new(parts).await;
+    Race::new(tasks).await;
 }
 
 impl Drop for Client {
     fn drop(&mut self) {
         if let Ok(mut oracle) = self.oracle.try_borrow_mut() {
-            oracle.life_ended(self.life, self.call.port.now());
+            oracle.incarnation_ended(self.incarnation, self.call.port.now());
             oracle.idlers.remove(&self.number);
             oracle.at_risk.remove(&self.number);
         }
@@ -125,34 +127,34 @@ impl Drop for Client {
 }
 
 impl Client {
-    async fn live(&mut self) -> Expired {
-        match self.try_to_live().await {
+    async fn run_until_expired(&mut self) -> Expired {
+        match self.run_workload().await {
             Err(expired) => expired,
             Ok(never) => match never {},
         }
     }
 
-    async fn try_to_live(&mut self) -> Result<Infallible, Expired> {
+    async fn run_workload(&mut self) -> Result<Infallible, Expired> {
         self.call.open_session().await?;
-        let name = self.oracle.borrow().private[self.life].name.clone();
+        let name = self.oracle.borrow().private[self.incarnation].name.clone();
         let inode = match self.call.create(self.call.root(), &name, true).await? {
             Ok(attr) => attr.inode,
             Err(error) => {
-                self.accuse(format!("applied_once: mkdir of a fresh name was refused: {error}"));
+                self.report_violation(format!("applied_once: mkdir of a fresh name was refused: {error}"));
                 return Err(Expired);
             }
         };
         {
             let mut oracle = self.oracle.borrow_mut();
-            oracle.private[self.life].founded = true;
-            oracle.private[self.life].model.set_inode(0, inode);
+            oracle.private[self.incarnation].is_created = true;
+            oracle.private[self.incarnation].model.set_inode(0, inode);
         }
         // Some clients mostly read, so they stay with a master as long as it replies.
-        let looks = self.call.port.rng(|rng| rng.chance(350));
+        let read_only = self.call.port.rng(|rng| rng.chance(350));
         // Some clients keep creating files that are deleted on close.
         let opens = self.call.port.rng(|rng| rng.chance(150));
         loop {
-            let draw = self.call.port.rng(|rng| match (opens && rng.chance(800), looks) {
+            let draw = self.call.port.rng(|rng| match (opens && rng.chance(800), read_only) {
                 (true, _) => 28,
                 (_, true) => rng.below(140),
                 (_, false) => rng.below(38),
@@ -162,20 +164,20 @@ impl Client {
                 _ if records && self.call.port.rng(|rng| rng.chance(150)) => self.record().await?,
                 9..=10 if overwrites => self.overwrite().await?,
                 80.. => self.shared_name(NameOp::Lookup).await?,
-                70..=79 => self.read_letter().await?,
+                70..=79 => self.read_small_file().await?,
                 65..=69 => self.shared_file(true).await?,
                 48..=64 => self.shared_directory(true).await?,
-                38..=47 => self.peek().await?,
-                35..=37 => self.read_letter().await?,
-                33..=34 => self.write_letters().await?,
-                32 => self.slate().await?,
+                38..=47 => self.read_shared_data().await?,
+                35..=37 => self.read_small_file().await?,
+                33..=34 => self.write_small_files().await?,
+                32 => self.shared_data().await?,
                 30..=31 => self.append().await?,
                 28..=29 => self.unlinked().await?,
                 24..=27 => self.shared_directory(false).await?,
                 21..=23 => self.shared_file(false).await?,
                 0..=3 => self.any_shared_name().await?,
                 4 => self.list().await?,
-                5 => self.slate().await?,
+                5 => self.shared_data().await?,
                 6..=8 => self.read_back().await?,
                 _ => self.change().await?,
             }
@@ -189,12 +191,14 @@ impl Client {
         }
     }
 
-    fn accuse(&self, what: String) {
-        self.oracle.borrow_mut().accuse(format!("client {} life {}: {what}", self.number, self.life));
+    fn report_violation(&self, what: String) {
+        self.oracle
+            .borrow_mut()
+            .report_violation(format!("client {} incarnation {}: {what}", self.number, self.incarnation));
     }
 
     fn model(&self) -> Model {
-        self.oracle.borrow().private[self.life].model.clone()
+        self.oracle.borrow().private[self.incarnation].model.clone()
     }
 
     /// Makes a random change in the client's own directory.
@@ -220,16 +224,18 @@ impl Client {
     /// Makes one change in the client's own directory; the reply must match the model.
     async fn change_by(&mut self, op: Op) -> Result<(), Expired> {
         let mut model = self.model();
-        self.oracle.borrow_mut().private[self.life].pending = Some(op.clone());
-        self.call.port.note(|| format!("life {}: {op:?}", self.life));
+        self.oracle.borrow_mut().private[self.incarnation].pending = Some(op.clone());
+        self.call.port.note(|| format!("incarnation {}: {op:?}", self.incarnation));
         let (before, count) = (model.clone(), self.call.process.changes());
         let answer = match &op {
             Op::Write { node, offset, data } => {
                 match self.call.write_synced(model.inode(*node), *offset, data).await? {
                     Written::Yes(attr) => Ok(Some(attr)),
                     Written::Lost => {
-                        self.call.port.note(|| format!("life {}: {op:?} is told lost", self.life));
-                        return self.start_over(model, *node).await;
+                        self.call
+                            .port
+                            .note(|| format!("incarnation {}: {op:?} was reported lost", self.incarnation));
+                        return self.reset_file(model, *node).await;
                     }
                 }
             }
@@ -240,33 +246,33 @@ impl Client {
                 answer?
             }
         };
-        self.call.port.note(|| format!("life {}: {op:?} is answered", self.life));
+        self.call.port.note(|| format!("incarnation {}: {op:?} completed", self.incarnation));
         let expected = model.apply(&op);
         if let (Ok(Some(attr)), Ok(Some(node))) = (&answer, &expected) {
             model.set_inode(*node, attr.inode);
         }
-        if let Some(problem) = same_answer(&op, &answer, &expected, &model) {
-            self.accuse(problem);
+        if let Some(problem) = same_reply(&op, &answer, &expected, &model) {
+            self.report_violation(problem);
         }
-        let private = &mut self.oracle.borrow_mut().private[self.life];
+        let private = &mut self.oracle.borrow_mut().private[self.incarnation];
         (private.model, private.pending) = (model, None);
         if self.call.process.changes() > count {
             private.earlier.push((count + 1, before));
         }
-        private.earlier.retain(|(change, _)| !self.call.process.is_told(*change));
+        private.earlier.retain(|(change, _)| !self.call.process.is_sent(*change));
         Ok(())
     }
 
     /// Handles a write reported as lost: the file's content is unknown until it is truncated to zero.
-    async fn start_over(&mut self, mut model: Model, node: NodeId) -> Result<(), Expired> {
+    async fn reset_file(&mut self, mut model: Model, node: NodeId) -> Result<(), Expired> {
         model.lose(node);
         {
-            let private = &mut self.oracle.borrow_mut().private[self.life];
+            let private = &mut self.oracle.borrow_mut().private[self.incarnation];
             (private.model, private.pending) = (model.clone(), None);
         }
         let cut = self.call.truncate(model.inode(node), 0).await?;
         if cut.is_ok() && model.apply(&Op::Truncate { node, size: 0 }).is_ok() {
-            self.oracle.borrow_mut().private[self.life].model = model;
+            self.oracle.borrow_mut().private[self.incarnation].model = model;
         }
         Ok(())
     }

@@ -11,20 +11,20 @@ use mooseng_chunkserver::sidecar::{HEADER_SIZE, Header};
 use mooseng_env::disk::OpenMode;
 use mooseng_env::{Disk, DiskFile, MemoryDisk};
 
+use crate::config::ROOTS;
 use crate::entropy::Rng;
-use crate::server::ROOTS;
 
 /// Where a chunkserver keeps copies that it has found damaged, below its root.
 const DAMAGED: &str = "damaged";
 /// The quarantine directory.
 const QUARANTINE: &str = "quarantine";
 /// The create-intent log.
-const BIRTHS: &str = "incoming/births";
+const CREATE_INTENTS: &str = "incoming/births";
 /// The value of a disarmed fuse.
-const HOLDS: i64 = i64::MAX;
+const DISARMED: i64 = i64::MAX;
 
 /// A copy's non-zero content, as offsets and bytes. Everything else, also beyond its end, reads as zero.
-pub(crate) type Held = Vec<(usize, Vec<u8>)>;
+pub(crate) type SparseData = Vec<(usize, Vec<u8>)>;
 
 /// In-memory disks that stop mid-operation when the machine's fuse blows. Clones share the disks.
 #[derive(Clone, Debug)]
@@ -42,7 +42,7 @@ pub(crate) struct FusedDisk {
 
 impl FusedDisk {
     pub(crate) fn new(capacity: u64) -> Self {
-        let fuse = Arc::new(AtomicI64::new(HOLDS));
+        let fuse = Arc::new(AtomicI64::new(DISARMED));
         let (full, hides_losses) = (Arc::default(), Arc::default());
         Self { memory: MemoryDisk::new(capacity), second: None, fuse, full, capacity, hides_losses }
     }
@@ -71,7 +71,7 @@ impl FusedDisk {
     /// Allows `operations` more changes. A blown fuse stays blown, even if not yet noticed.
     pub(crate) fn arm(&self, operations: u64) {
         if !self.blown() {
-            self.fuse.store(i64::try_from(operations).unwrap_or(HOLDS), Ordering::Relaxed);
+            self.fuse.store(i64::try_from(operations).unwrap_or(DISARMED), Ordering::Relaxed);
         }
     }
 
@@ -82,7 +82,7 @@ impl FusedDisk {
     /// Simulates a power cut: at most `permille` of the unsynced sectors survive.
     pub(crate) fn power_cut(&self, rng: &mut Rng, permille: u64) {
         self.all().for_each(|disk| disk.power_cut(|| rng.chance(permille)));
-        self.mend();
+        self.disarm();
     }
 
     /// Write-backs fail while the machine runs on: of what was not synced, at most `permille` of the sectors survive.
@@ -95,8 +95,8 @@ impl FusedDisk {
         self.hides_losses.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn mend(&self) {
-        self.fuse.store(HOLDS, Ordering::Relaxed);
+    pub(crate) fn disarm(&self) {
+        self.fuse.store(DISARMED, Ordering::Relaxed);
     }
 
     /// Makes the disks full, or restores their capacity.
@@ -125,7 +125,7 @@ impl FusedDisk {
     }
 
     /// Returns the clean copies with their content.
-    pub(crate) fn contents(&self) -> Vec<(Header, Held)> {
+    pub(crate) fn contents(&self) -> Vec<(Header, SparseData)> {
         let content = |sidecar: &PathBuf| {
             let (_, header) = self.header(sidecar).filter(|(_, header)| !header.dirty)?;
             let data = sidecar.with_extension("data");
@@ -145,7 +145,7 @@ impl FusedDisk {
     }
 
     /// For an injected bug: removes the records of copies that were moved aside.
-    pub(crate) fn forget_damage(&self) {
+    pub(crate) fn remove_damage_records(&self) {
         let damaged = self.roots().iter().map(|root| Path::new(root).join(DAMAGED));
         for path in damaged.flat_map(|directory| self.list(&directory).unwrap_or_default()) {
             self.of(&path).remove(&path).unwrap_or_default();
@@ -153,15 +153,15 @@ impl FusedDisk {
     }
 
     /// For an injected bug: removes the create-intent log.
-    pub(crate) fn forget_births(&self) {
-        for path in self.roots().iter().map(|root| Path::new(root).join(BIRTHS)) {
+    pub(crate) fn remove_create_intents(&self) {
+        for path in self.roots().iter().map(|root| Path::new(root).join(CREATE_INTENTS)) {
             self.of(&path).remove(&path).unwrap_or_default();
         }
     }
 
     /// Permanently flips a bit in the data or sidecar of a clean copy. Returns its location, or `None` if the chosen
     /// copy is being written or there is no copy.
-    pub(crate) fn rot(&self, rng: &mut Rng) -> Option<String> {
+    pub(crate) fn corrupt_copies(&self, rng: &mut Rng) -> Option<String> {
         let sidecars = self.sidecars();
         let sidecar = rng.pick(&sidecars)?;
         let (_, header) = self.header(sidecar).filter(|(_, header)| !header.dirty)?;
@@ -180,14 +180,14 @@ impl FusedDisk {
     }
 
     fn pass(&self) -> io::Result<()> {
-        if self.fuse.load(Ordering::Relaxed) == HOLDS {
+        if self.fuse.load(Ordering::Relaxed) == DISARMED {
             return Ok(());
         }
         if self.fuse.fetch_sub(1, Ordering::Relaxed) > 0 {
             return Ok(());
         }
         self.fuse.store(-1, Ordering::Relaxed);
-        Err(io::Error::other("the power is gone"))
+        Err(io::Error::other("power failure"))
     }
 }
 

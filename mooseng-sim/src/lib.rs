@@ -3,10 +3,13 @@
 //!
 //! In reading order: [`world`] is the event loop and owns everything; `master` and `server` are machines that can
 //! crash; `link` connects them; `client` is the workload; [`oracle`] tracks what each reply implies; [`invariants`] has
-//! one invariant per file; [`plant`] injects bugs to show that violations are detected.
+//! one invariant per file; [`bug`] injects bugs to show that violations are detected.
 
+pub mod bug;
 mod client;
 mod clock;
+mod config;
+mod counts;
 mod disk;
 mod entropy;
 pub mod invariants;
@@ -14,11 +17,11 @@ mod link;
 mod master;
 mod net;
 pub mod oracle;
-pub mod plant;
 mod rows;
 mod server;
 mod task;
 pub mod world;
 
-pub use plant::Plant;
-pub use world::{Counts, Happening, Outcome, Shape, run, run_in_detail};
+pub use bug::Bug;
+pub use counts::{CountedEvent, Counts};
+pub use world::{Outcome, Shape, run, run_in_detail};

@@ -1,7 +1,7 @@
 //! A chunkserver's link to a master: sends the messages that the production [`Talk`] produces and executes the master's
 //! commands. It also reports its actions on copies to the simulator, which checks them against the repair invariants.
 
-mod mischief;
+mod bugs;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,9 +16,9 @@ use mooseng_protocol::{checksum, pb};
 use mooseng_types::{ChunkId, ChunkVersion, Part, ServerId};
 use prost::Message as _;
 
+use crate::bug::Bug;
 use crate::clock::MachineClock;
-use crate::invariants::{Deed, PutAway};
-use crate::plant::Plant;
+use crate::invariants::{CopyEvent, Quarantined};
 use crate::server::now;
 use crate::task::{ChunkRequest, Port};
 
@@ -32,55 +32,58 @@ pub(crate) struct Link {
     pub(crate) engine: Rc<ChunkEngine>,
     pub(crate) clock: Rc<RefCell<MachineClock>>,
     pub(crate) master: u64,
-    pub(crate) plant: Option<Plant>,
+    pub(crate) bug: Option<Bug>,
     /// For an injected bug: the first master that requested a copy of each chunk. Shared by all servers.
-    pub(crate) ordered: Rc<RefCell<BTreeMap<ChunkId, u64>>>,
+    pub(crate) first_requester: Rc<RefCell<BTreeMap<ChunkId, u64>>>,
     /// Shards that a server has encoded incorrectly, each at most once. Shared by all servers.
-    pub(crate) miscut: Rc<RefCell<BTreeSet<Part>>>,
+    pub(crate) misencoded: Rc<RefCell<BTreeSet<Part>>>,
 }
 
 impl Link {
     /// Sends pending messages and executes commands, forever.
     pub(crate) async fn run(self) {
-        let mut talk = Talk::default();
+        let mut heartbeat = Talk::default();
         let mut server = ServerId::from_raw(0);
         loop {
-            if let Err(error) = self.say(&mut talk, &mut server).await {
+            if let Err(error) = self.send_pending(&mut heartbeat, &mut server).await {
                 if matches!(error, CallError::Transport(_)) {
                     self.port.hang_up(self.master);
                 }
-                talk = Talk::default();
+                heartbeat = Talk::default();
             }
             self.port.sleep(HEARTBEAT).await;
-            talk.woken();
+            heartbeat.woken();
         }
     }
 
-    async fn say(&self, talk: &mut Talk, server: &mut ServerId) -> Result<(), CallError> {
-        let (port, teller) = (&self.port, self.engine.teller());
+    async fn send_pending(&self, heartbeat: &mut Talk, server: &mut ServerId) -> Result<(), CallError> {
+        let (port, reporter) = (&self.port, self.engine.teller());
         loop {
             while let Some((_, kind, body)) = port.next_push() {
-                if let Some(fetch) = self.obey(*server, kind, &body) {
+                if let Some(fetch) = self.execute(*server, kind, &body) {
                     self.fetch(fetch).await;
                 }
             }
-            match talk.next(teller) {
+            match heartbeat.next(reporter) {
                 Say::Register(request) => {
-                    let reply = port.ask_master(self.master, &request, CALL_TIMEOUT).await;
+                    let reply = port.call_master(self.master, &request, CALL_TIMEOUT).await;
                     if let Ok(reply) = &reply {
                         *server = ServerId::from_raw(reply.server);
                     }
-                    talk.registered(teller, reply)?;
+                    heartbeat.registered(reporter, reply)?;
                 }
                 Say::Beat(request) => {
-                    talk.beaten(teller, &port.ask_master(self.master, &request, CALL_TIMEOUT).await?);
+                    heartbeat.beaten(reporter, &port.call_master(self.master, &request, CALL_TIMEOUT).await?);
                 }
                 Say::Report(mut request) => {
                     self.hide_sketches(&mut request);
-                    port.tell_deed(Deed::Verified(ServerId::from_raw(request.server), verified(&request)));
-                    let told = port.ask_master(self.master, &request, CALL_TIMEOUT).await;
-                    talk.reported(told.is_ok());
-                    told?;
+                    port.report_copy_event(CopyEvent::Verified(
+                        ServerId::from_raw(request.server),
+                        verified(&request),
+                    ));
+                    let reported = port.call_master(self.master, &request, CALL_TIMEOUT).await;
+                    heartbeat.reported(reported.is_ok());
+                    reported?;
                 }
                 Say::Wait => return Ok(()),
             }
@@ -88,26 +91,31 @@ impl Link {
     }
 
     /// Executes a command from a master.
-    fn obey(&self, server: ServerId, kind: u16, body: &Bytes) -> Option<Fetch> {
+    fn execute(&self, server: ServerId, kind: u16, body: &Bytes) -> Option<Fetch> {
         let time = now(&self.clock, self.port.now());
         let quarantine = (kind == pb::QuarantineChunks::KIND)
             .then(|| pb::QuarantineChunks::decode(body.clone()).ok())
             .flatten();
         let before = quarantine.as_ref().map(|_| self.engine.copies());
-        let (kind, body) = self.misunderstand(server, kind, body)?;
+        let (kind, body) = self.distort_command(server, kind, body)?;
         let in_doubt = || self.engine.copies().iter().filter(|(.., in_doubt)| *in_doubt).count();
         let doubted = if kind == pb::SettleChunk::KIND { in_doubt() } else { 0 };
         let fetch = self.engine.obey(time, kind, &body);
         if doubted > 0 && in_doubt() < doubted {
-            self.port.tell_deed(Deed::SettledInDoubt);
+            self.port.report_copy_event(CopyEvent::ReconciledInDoubt);
         }
-        if let (Some(order), Some(before)) = (quarantine, before) {
+        if let (Some(command), Some(before)) = (quarantine, before) {
             let after = self.engine.copies();
             let gone = before.into_iter().filter(|(part, ..)| after.iter().all(|(left, ..)| left != part));
             let copies: Vec<_> = gone.map(|(part, version, _)| (part, version)).collect();
             if !copies.is_empty() {
-                let kept = self.in_quarantine(time.unix_s + order.keep_s);
-                self.port.tell_deed(Deed::PutAway(PutAway { server, copies, keep_s: order.keep_s, kept }));
+                let kept = self.in_quarantine(time.unix_s + command.keep_s);
+                self.port.report_copy_event(CopyEvent::Quarantined(Quarantined {
+                    server,
+                    copies,
+                    keep_s: command.keep_s,
+                    kept,
+                }));
             }
         }
         fetch
@@ -140,7 +148,7 @@ impl Link {
     /// Fetches a copy. If the fetch fails, the master requests it again.
     async fn fetch(&self, mut fetch: Fetch) {
         let stale = self.find_stale_source(&fetch).await;
-        let is_miscut = self.miscuts(&fetch);
+        let is_misencoded = self.misencodes(&fetch);
         loop {
             let mut request = fetch.request();
             let mut source = fetch.source().to_owned();
@@ -148,18 +156,18 @@ impl Link {
                 (request.token, request.version, request.whole) = (token.clone(), 0, false);
                 source.clone_from(address);
             }
-            if is_miscut {
+            if is_misencoded {
                 request.made_length = request.made_length.min(1 << 20);
             }
             // The shard that the fetched one is mistaken for.
             let taken_for =
-                (self.plant == Some(Plant::OtherIndex) && request.data_parts > 0 && request.part == 1)
+                (self.bug == Some(Bug::WrongShard) && request.data_parts > 0 && request.part == 1)
                     .then(|| Part::new(ChunkId::from_raw(request.chunk), 1))
                     .flatten();
             request.part += u32::from(taken_for.is_some());
             let wanted = fetch.request().version;
             let request = ChunkRequest::new(Request::Read(request));
-            let answer = self.port.ask_server(&source, request, CALL_TIMEOUT).await;
+            let answer = self.port.call_server(&source, request, CALL_TIMEOUT).await;
             let read = match answer {
                 Ok(Some(read)) => read,
                 Ok(None) => return,
@@ -193,7 +201,7 @@ impl Link {
                 what: Request::Deliver(delivery.request.clone()),
                 payload: delivery.bytes.clone(),
             };
-            if let Err(error) = self.port.ask_server(&delivery.address, request, CALL_TIMEOUT).await {
+            if let Err(error) = self.port.call_server(&delivery.address, request, CALL_TIMEOUT).await {
                 deliveries.failed(&delivery, &error);
             }
         }

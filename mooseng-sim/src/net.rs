@@ -8,13 +8,13 @@ use crate::entropy::Rng;
 
 /// A machine.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Place {
+pub(crate) enum NodeAddr {
     Master(u64),
     Server(u32),
     Client(u64),
 }
 
-impl Place {
+impl NodeAddr {
     /// Returns a unique number, for the run's hash.
     pub(crate) fn number(self) -> u64 {
         match self {
@@ -29,20 +29,20 @@ impl Place {
 #[derive(Debug)]
 pub(crate) struct Net {
     rng: Rng,
-    cut: BTreeSet<(Place, Place)>,
+    cut: BTreeSet<(NodeAddr, NodeAddr)>,
     /// Messages lost, and messages duplicated, per thousand.
     pub(crate) loss: u64,
-    pub(crate) doubling: u64,
+    pub(crate) duplication: u64,
     /// Messages per thousand that are delayed behind many later ones.
-    pub(crate) straying: u64,
+    pub(crate) delayed: u64,
     /// The maximum latency of a message.
     pub(crate) slowest: Duration,
-    last_arrival: BTreeMap<(Place, Place), Duration>,
+    last_arrival: BTreeMap<(NodeAddr, NodeAddr), Duration>,
 }
 
 const FASTEST: Duration = Duration::from_micros(100);
 /// The maximum latency of a delayed message.
-const STRAYS: Duration = Duration::from_secs(2);
+const DELAY_MAX: Duration = Duration::from_secs(2);
 
 impl Net {
     pub(crate) fn new(rng: Rng) -> Self {
@@ -51,15 +51,15 @@ impl Net {
             rng,
             cut: BTreeSet::new(),
             loss: 0,
-            doubling: 0,
-            straying: 0,
+            duplication: 0,
+            delayed: 0,
             slowest,
             last_arrival: BTreeMap::new(),
         }
     }
 
     /// Blocks all traffic from `from` to `to`.
-    pub(crate) fn cut(&mut self, from: Place, to: Place) {
+    pub(crate) fn cut(&mut self, from: NodeAddr, to: NodeAddr) {
         self.cut.insert((from, to));
     }
 
@@ -72,20 +72,20 @@ impl Net {
     pub(crate) fn heal(&mut self) {
         self.cut.clear();
         self.loss = 0;
-        self.doubling = 0;
-        self.straying = 0;
+        self.duplication = 0;
+        self.delayed = 0;
         self.slowest = Duration::from_millis(3);
     }
 
     /// Returns the arrival times of a message sent at `now`: none, one or two.
-    pub(crate) fn message(&mut self, now: Duration, from: Place, to: Place) -> Vec<Duration> {
+    pub(crate) fn message(&mut self, now: Duration, from: NodeAddr, to: NodeAddr) -> Vec<Duration> {
         if self.cut.contains(&(from, to)) || self.rng.chance(self.loss) {
             return Vec::new();
         }
-        let copies = 1 + usize::from(self.rng.chance(self.doubling));
+        let copies = 1 + usize::from(self.rng.chance(self.duplication));
         let mut arrivals = Vec::with_capacity(copies);
         for _ in 0..copies {
-            let slowest = if self.rng.chance(self.straying) { STRAYS } else { self.slowest };
+            let slowest = if self.rng.chance(self.delayed) { DELAY_MAX } else { self.slowest };
             arrivals.push(now + self.rng.between(FASTEST, slowest));
         }
         arrivals
@@ -93,7 +93,7 @@ impl Net {
 
     /// Returns when bytes sent over the connection at `now` arrive, after all earlier bytes, or `None` if the
     /// connection breaks.
-    pub(crate) fn stream(&mut self, now: Duration, from: Place, to: Place) -> Option<Duration> {
+    pub(crate) fn stream(&mut self, now: Duration, from: NodeAddr, to: NodeAddr) -> Option<Duration> {
         if self.cut.contains(&(from, to)) || self.rng.chance(self.loss / 4) {
             return None;
         }

@@ -2,20 +2,22 @@
 //! from the replies it received. All clients share some names, a directory and a file, whose histories must be
 //! linearizable. A client that dies during an operation leaves two possible states: with and without that operation.
 
+mod content;
 mod journal;
-mod letters;
 mod model;
-mod slates;
+mod shared_data;
+mod small_files;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mooseng_history::{Directory, File, History, Name};
 
+pub(crate) use content::Content;
 pub(crate) use journal::{Journal, RECORD};
-pub(crate) use letters::Letters;
 pub(crate) use model::{Model, NodeId, Op};
-pub(crate) use slates::{CELL, CELLS, Look, Made, SLATES, Slates};
+pub(crate) use shared_data::{CELL, CELLS, Completion, ReadWindow, SHARED_FILES, SharedFiles};
+pub(crate) use small_files::SmallFiles;
 
 /// A client's operations in its private directory.
 #[derive(Clone, Debug)]
@@ -23,7 +25,7 @@ pub(crate) struct Private {
     /// The directory's name, below the root.
     pub(crate) name: String,
     /// Whether the creation of the directory was acknowledged.
-    pub(crate) founded: bool,
+    pub(crate) is_created: bool,
     /// The state after all acknowledged operations.
     pub(crate) model: Model,
     /// The state before each change that may not have reached the masters, by change number. If such a change is lost,
@@ -55,24 +57,24 @@ pub struct Oracle {
     /// The history of the successive files whose attributes all clients set.
     pub(crate) file: History<File>,
     /// The writes to the files that all clients write.
-    pub(crate) slates: Slates,
+    pub(crate) shared_files: SharedFiles,
     /// Small files that were closed before the masters had their content.
-    pub(crate) letters: Letters,
+    pub(crate) small_files: SmallFiles,
     /// The file that all clients append to.
     pub(crate) journal: Journal,
     /// When a server last lost power, or zero if none has.
     pub(crate) power_lost: Duration,
     /// The last power loss of a server before a copy in doubt was reconciled. Data closed but not synced by then may be
     /// missing from all copies.
-    pub(crate) settled_in_doubt: Option<Duration>,
+    pub(crate) reconciled_in_doubt: Option<Duration>,
     /// The address of a server with bit rot. Its copies may be damaged and reported as such.
     pub(crate) damaged: Option<String>,
     /// Whether that server has crashed since. Bit rot in a copy that was being written may then pass as valid data.
-    pub(crate) rot_may_pass: bool,
+    pub(crate) corruption_may_pass: bool,
     /// Whether a server has lost its disk and its copies are not all re-replicated yet.
     pub(crate) copies_may_be_missing: bool,
     /// Whether a server was full at a format level too low for rows to record that this left copies unequal.
-    pub(crate) uneven_unsaid: bool,
+    pub(crate) uneven_unrecorded: bool,
     /// Addresses of servers affected by a fault, which a client may exclude. It must not blame any other server.
     pub(crate) touched: BTreeSet<String>,
     /// Clients that idle for a while with unsent or unsynced data.
@@ -109,19 +111,19 @@ impl Oracle {
     }
 
     /// Whether a reader may see bit rot: in a copy in doubt, or in a reconciled one.
-    pub(crate) fn rot_may_show(&self, in_doubt: bool) -> bool {
-        self.rot_may_pass && (in_doubt || self.settled_in_doubt.is_some())
+    pub(crate) fn corruption_may_show(&self, in_doubt: bool) -> bool {
+        self.corruption_may_pass && (in_doubt || self.reconciled_in_doubt.is_some())
     }
 
     /// Records that a client died or its session ended. No close or sync will cover its outstanding writes.
-    pub(crate) fn life_ended(&mut self, life: usize, now: Duration) {
-        self.slates.life_ended(life, now);
-        self.letters.life_ended(life);
-        self.journal.made(life, now, now, Made::Lost);
+    pub(crate) fn incarnation_ended(&mut self, incarnation: usize, now: Duration) {
+        self.shared_files.incarnation_ended(incarnation, now);
+        self.small_files.incarnation_ended(incarnation);
+        self.journal.complete(incarnation, now, now, Completion::Lost);
     }
 
     /// Records an invariant violation.
-    pub(crate) fn accuse(&mut self, what: String) {
+    pub(crate) fn report_violation(&mut self, what: String) {
         self.violations.push(what);
     }
 }

@@ -12,8 +12,8 @@ use mooseng_types::{CellId, MasterId};
 /// and stored replies.
 const APPLIED: &[u8] = b"ma";
 const GROUP: &[u8] = b"mm";
-const ABOUT: &[u8] = b"m";
-const ANSWERS: &[u8] = b"r";
+const METADATA: &[u8] = b"m";
+const REPLIES: &[u8] = b"r";
 /// The group size at which two of the first three masters, and the last two plus one more, form disjoint majorities.
 const LARGE: usize = 5;
 
@@ -64,14 +64,14 @@ impl Rows {
 
     /// Injected bug: returns the saved rows with the index, hash and membership of `view`.
     pub(crate) fn older(&self, view: &dyn StoreView) -> Option<MemoryStore> {
-        let older = copy(&*self.older.as_ref()?.view(), |key| !key.starts_with(ABOUT));
-        add(&older, view, |key| key.starts_with(ABOUT));
+        let older = copy(&*self.older.as_ref()?.view(), |key| !key.starts_with(METADATA));
+        add(&older, view, |key| key.starts_with(METADATA));
         Some(older)
     }
 
     /// Injected bug: returns the rows of `view` without the stored replies.
-    pub(crate) fn without_answers(view: &dyn StoreView) -> MemoryStore {
-        copy(view, |key| !key.starts_with(ANSWERS))
+    pub(crate) fn without_replies(view: &dyn StoreView) -> MemoryStore {
+        copy(view, |key| !key.starts_with(REPLIES))
     }
 
     /// Injected bug: opens the store with the last two members of a large group removed at once, unless `own` is one of
@@ -97,9 +97,9 @@ impl Rows {
     }
 
     /// Injected bug: deletes the stored replies.
-    pub(crate) fn forget_answers(&self) {
+    pub(crate) fn remove_replies(&self) {
         let mut rows = BTreeMap::new();
-        self.store.scan(ANSWERS, &[], &mut |key, _| {
+        self.store.scan(REPLIES, &[], &mut |key, _| {
             rows.insert(key.to_vec(), None);
             true
         });
@@ -108,7 +108,7 @@ impl Rows {
 
     /// Injected bug: rolls the store's applied index back, within the range of the log, and strips the request numbers
     /// from the entries that will be applied again.
-    pub(crate) fn go_back(&self, recovered: &mut Recovered) {
+    pub(crate) fn roll_back(&self, recovered: &mut Recovered) {
         let applied = self.open().map_or(0, |state| state.applied_index());
         let Some((&back, mark)) = self.marks.range(recovered.purged.0..applied).next_back() else { return };
         let rows = BTreeMap::from([(APPLIED.to_vec(), Some(mark.clone()))]);

@@ -14,24 +14,22 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::TokenKey;
 use mooseng_types::ChunkCause;
 
+use crate::bug::Bug;
 use crate::clock::MachineClock;
+use crate::config::{CLUSTER, SECRET};
 use crate::disk::FusedDisk;
 use crate::entropy::{Rng, SeededEntropy};
-use crate::invariants::{CopyOnDisk, outlives};
-use crate::master::{CLUSTER, SECRET};
-use crate::plant::Plant;
+use crate::invariants::{CopyOnDisk, kill_keeps_copies};
 use crate::task::ChunkRequest;
 
 /// Capacity of a server's disk, unless a fault fills it.
 const CAPACITY: u64 = 4 << 30;
-/// The data directories, one per disk.
-pub(crate) const ROOTS: [&str; 2] = ["/chunks", "/more"];
 /// Idle time after which a dirty copy is made clean.
 const IDLE: Duration = Duration::from_millis(700);
 
 /// The recipient of a reply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Asker {
+pub(crate) enum Requester {
     Task { task: u64, call: u64 },
     Server { index: u32, incarnation: u64, call: u64 },
 }
@@ -39,7 +37,7 @@ pub(crate) enum Asker {
 /// A request that was forwarded to the next server in the chain.
 #[derive(Debug)]
 pub(crate) struct Forwarded {
-    pub(crate) asker: Asker,
+    pub(crate) requester: Requester,
     pub(crate) completion: Completion,
     pub(crate) next: u32,
 }
@@ -65,10 +63,10 @@ pub(crate) struct Server {
     /// The copies that it held when it was killed, as long as no other fault has hit the machine.
     had: Option<Vec<CopyOnDisk>>,
     /// Whether its disk has bit rot.
-    pub(crate) is_rotten: bool,
+    pub(crate) is_corrupt: bool,
     /// Whether its disk had space for a note when the process started.
-    had_room: bool,
-    plant: Option<Plant>,
+    had_space: bool,
+    bug: Option<Bug>,
 }
 
 pub(crate) fn address(index: u32) -> String {
@@ -86,7 +84,7 @@ pub(crate) fn now(clock: &RefCell<MachineClock>, time: Duration) -> Now {
 }
 
 impl Server {
-    pub(crate) fn new(index: u32, two_disks: bool, rng: &mut Rng, plant: Option<Plant>) -> Self {
+    pub(crate) fn new(index: u32, two_disks: bool, rng: &mut Rng, bug: Option<Bug>) -> Self {
         let disk = FusedDisk::new(CAPACITY);
         Self {
             index,
@@ -101,9 +99,9 @@ impl Server {
             busy_until: Duration::ZERO,
             tokens: RefCell::new(Tokens::new(TokenKey::new(&SECRET))),
             had: None,
-            is_rotten: false,
-            had_room: false,
-            plant,
+            is_corrupt: false,
+            had_space: false,
+            bug,
         }
     }
 
@@ -114,17 +112,17 @@ impl Server {
         let disks: Vec<_> =
             self.disk.roots().iter().map(|root| (Arc::clone(&disk), PathBuf::from(root))).collect();
         let uuid = [u8::try_from(self.index).unwrap_or(0) + 1; 16];
-        let entropy = SeededEntropy::door(self.rng.fork());
-        match self.plant {
-            Some(Plant::TrustDamage) => self.disk.make_all_dirty(),
-            Some(Plant::ForgetBirths) => self.disk.forget_births(),
-            Some(Plant::HideLosses) => self.disk.hide_losses(),
+        let entropy = SeededEntropy::shared(self.rng.fork());
+        match self.bug {
+            Some(Bug::TrustDamage) => self.disk.make_all_dirty(),
+            Some(Bug::LoseCreateIntents) => self.disk.remove_create_intents(),
+            Some(Bug::HideLosses) => self.disk.hide_losses(),
             _ => {}
         }
         let open = || ChunkEngine::open(disks.clone(), CLUSTER, &*entropy, uuid, address(self.index));
         let mut opened = open();
-        if self.plant == Some(Plant::CreateAgain) && opened.is_ok() {
-            self.disk.forget_damage();
+        if self.bug == Some(Bug::RecreateDamagedCopy) && opened.is_ok() {
+            self.disk.remove_damage_records();
             opened = open();
         }
         match opened {
@@ -133,7 +131,7 @@ impl Server {
                 Ok(false)
             }
             Ok(engine) => {
-                self.had_room = !self.disk.is_full();
+                self.had_space = !self.disk.is_full();
                 if self.drains_disk {
                     engine.drain_disk(1, true);
                 }
@@ -162,7 +160,7 @@ impl Server {
     }
 
     /// Returns the number of copies on a draining disk.
-    pub(crate) fn left_to_drain(&self) -> u64 {
+    pub(crate) fn copies_to_drain(&self) -> u64 {
         let engine = self.engine.as_ref().filter(|_| self.drains_disk);
         engine.map_or(0, |engine| engine.copies_on_disk(1))
     }
@@ -178,19 +176,19 @@ impl Server {
     pub(crate) fn stop(&mut self, all_is_kept: bool) -> bool {
         self.forwarded.clear();
         let Some(engine) = self.engine.take() else { return false };
-        self.had = (all_is_kept && self.had_room).then(|| engine.copies());
+        self.had = (all_is_kept && self.had_space).then(|| engine.copies());
         true
     }
 
     /// Returns the losses caused by the last kill.
     pub(crate) fn losses(&mut self) -> Vec<String> {
         // Bit rot may have damaged copies since the kill.
-        let (had, engine) = (self.had.take().filter(|_| !self.is_rotten), self.engine.as_ref());
-        had.zip(engine).map(|(had, engine)| outlives(&had, &engine.copies())).unwrap_or_default()
+        let (had, engine) = (self.had.take().filter(|_| !self.is_corrupt), self.engine.as_ref());
+        had.zip(engine).map(|(had, engine)| kill_keeps_copies(&had, &engine.copies())).unwrap_or_default()
     }
 
     /// Runs disk housekeeping and makes idle copies clean.
-    pub(crate) fn keep_house(&self, time: Duration) {
+    pub(crate) fn housekeeping(&self, time: Duration) {
         if let Some(engine) = &self.engine {
             engine.keep_house(now(&self.clock, time), IDLE);
         }
@@ -209,7 +207,7 @@ impl Server {
         }
         let now = now(&self.clock, time);
         let tokens = &mut *self.tokens.borrow_mut();
-        if self.plant != Some(Plant::SkipDataSync) {
+        if self.bug != Some(Bug::SkipDataSync) {
             return Some(engine.serve(now, tokens, &request.what, &request.payload));
         }
         match request.what.clone() {

@@ -16,7 +16,7 @@ use mooseng_protocol::status::{CallError, TransportError};
 use prost::Message as _;
 
 use crate::entropy::Rng;
-use crate::invariants::Deed;
+use crate::invariants::CopyEvent;
 
 /// A request to a chunkserver.
 #[derive(Clone, Debug)]
@@ -41,7 +41,7 @@ impl ChunkRequest {
             }
             Request::Sync(it) => format!("sync c{} v{}", it.chunk, it.version),
             Request::Truncate(it) => format!("truncate c{} v{} to {}", it.chunk, it.version, it.length),
-            Request::Deliver(it) => format!("deliver c{} part {} at {}", it.chunk, it.part, it.offset),
+            Request::Deliver(it) => format!("deliver c{} shard {} at {}", it.chunk, it.part, it.offset),
             Request::Read(it) => format!("read c{} v{}", it.chunk, it.version),
         }
     }
@@ -58,7 +58,7 @@ pub(crate) enum Answer {
 
 /// A task's request to the simulator.
 #[derive(Debug)]
-pub(crate) enum Order {
+pub(crate) enum TaskCommand {
     ToMaster {
         call: u64,
         master: u64,
@@ -75,18 +75,18 @@ pub(crate) enum Order {
     /// A line for the detailed trace of a run.
     Note(String),
     /// A chunkserver's action on copies.
-    Deed(Deed),
+    CopyEvent(CopyEvent),
 }
 
 #[derive(Debug)]
-struct Mail {
+struct Mailbox {
     now: Duration,
     rng: Rng,
     /// Whether the detailed trace is enabled.
     detail: bool,
     next_call: u64,
     answers: BTreeMap<u64, Result<Answer, CallError>>,
-    orders: Vec<Order>,
+    commands: Vec<TaskCommand>,
     /// Messages pushed by masters, each with its sender.
     pushes: VecDeque<(u64, u16, Bytes)>,
     last_failure: String,
@@ -94,17 +94,17 @@ struct Mail {
 
 /// A task's handle to the simulator. Clones share their state.
 #[derive(Clone, Debug)]
-pub(crate) struct Port(Rc<RefCell<Mail>>);
+pub(crate) struct Port(Rc<RefCell<Mailbox>>);
 
 impl Port {
     pub(crate) fn new(rng: Rng, detail: bool) -> Self {
-        Self(Rc::new(RefCell::new(Mail {
+        Self(Rc::new(RefCell::new(Mailbox {
             now: Duration::ZERO,
             rng,
             detail,
             next_call: 1,
             answers: BTreeMap::new(),
-            orders: Vec::new(),
+            commands: Vec::new(),
             pushes: VecDeque::new(),
             last_failure: String::new(),
         })))
@@ -130,12 +130,12 @@ impl Port {
         self.0.borrow_mut().pushes.pop_front()
     }
 
-    pub(crate) fn take_orders(&self) -> Vec<Order> {
-        std::mem::take(&mut self.0.borrow_mut().orders)
+    pub(crate) fn take_commands(&self) -> Vec<TaskCommand> {
+        std::mem::take(&mut self.0.borrow_mut().commands)
     }
 
-    fn order(&self, order: Order) {
-        self.0.borrow_mut().orders.push(order);
+    fn command(&self, command: TaskCommand) {
+        self.0.borrow_mut().commands.push(command);
     }
 
     /// Returns a human-readable reason for the last failed call.
@@ -152,23 +152,23 @@ impl Port {
     /// Adds a line about a client's activity to the detailed trace.
     pub(crate) fn note(&self, line: impl FnOnce() -> String) {
         if self.0.borrow().detail {
-            self.order(Order::Note(line()));
+            self.command(TaskCommand::Note(line()));
         }
     }
 
     /// Reports a chunkserver's action on copies for the simulator to check.
-    pub(crate) fn tell_deed(&self, deed: Deed) {
-        self.order(Order::Deed(deed));
+    pub(crate) fn report_copy_event(&self, event: CopyEvent) {
+        self.command(TaskCommand::CopyEvent(event));
     }
 
     /// Closes the connection to a master.
     pub(crate) fn hang_up(&self, master: u64) {
-        self.order(Order::HangUp(master));
+        self.command(TaskCommand::HangUp(master));
     }
 
     pub(crate) async fn sleep(&self, duration: Duration) {
         let until = self.now() + duration;
-        self.order(Order::WakeAt(until));
+        self.command(TaskCommand::WakeAt(until));
         std::future::poll_fn(|_| if self.now() >= until { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
@@ -180,7 +180,7 @@ impl Port {
     ) -> Option<T> {
         let until = wait.map(|wait| self.now() + wait);
         if let Some(until) = until {
-            self.order(Order::WakeAt(until));
+            self.command(TaskCommand::WakeAt(until));
         }
         std::future::poll_fn(|context| {
             for at in 0..tasks.len() {
@@ -196,7 +196,7 @@ impl Port {
 
     async fn answer(&self, call: u64, timeout: Duration) -> Result<Answer, CallError> {
         let until = self.now() + timeout;
-        self.order(Order::WakeAt(until));
+        self.command(TaskCommand::WakeAt(until));
         std::future::poll_fn(|_| {
             let mut mail = self.0.borrow_mut();
             if let Some(answer) = mail.answers.remove(&call) {
@@ -217,19 +217,19 @@ impl Port {
     }
 
     /// Sends a request to a master without waiting for the reply.
-    pub(crate) fn tell_master<R: Rpc>(&self, master: u64, request: &R) {
+    pub(crate) fn send_to_master<R: Rpc>(&self, master: u64, request: &R) {
         let call = self.new_call();
-        self.order(Order::ToMaster { call, master, kind: R::KIND, body: request.encode_to_vec() });
+        self.command(TaskCommand::ToMaster { call, master, kind: R::KIND, body: request.encode_to_vec() });
     }
 
-    pub(crate) async fn ask_master<R: Rpc>(
+    pub(crate) async fn call_master<R: Rpc>(
         &self,
         master: u64,
         request: &R,
         timeout: Duration,
     ) -> Result<R::Reply, CallError> {
         let call = self.new_call();
-        self.order(Order::ToMaster { call, master, kind: R::KIND, body: request.encode_to_vec() });
+        self.command(TaskCommand::ToMaster { call, master, kind: R::KIND, body: request.encode_to_vec() });
         match self.answer(call, timeout).await? {
             Answer::Master(body) => R::Reply::decode(body)
                 .map_err(|error| CallError::Rejected { message: format!("reply to {}: {error}", R::NAME) }),
@@ -237,14 +237,14 @@ impl Port {
         }
     }
 
-    pub(crate) async fn ask_server(
+    pub(crate) async fn call_server(
         &self,
         address: &str,
         request: ChunkRequest,
         timeout: Duration,
     ) -> Result<Option<BytesRead>, CallError> {
         let call = self.new_call();
-        self.order(Order::ToServer { call, address: address.to_owned(), request });
+        self.command(TaskCommand::ToServer { call, address: address.to_owned(), request });
         match self.answer(call, timeout).await? {
             Answer::Server(piece) => Ok(piece),
             Answer::Master(_) => Err(CallError::Rejected { message: "a reply of the wrong kind".into() }),

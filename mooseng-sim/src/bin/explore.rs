@@ -11,13 +11,13 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Parser;
 use mooseng_env::{Clock as _, Entropy as _, SystemClock, SystemEntropy, Threads};
-use mooseng_sim::{Happening, Outcome, Plant, Shape, run, run_in_detail};
+use mooseng_sim::{Bug, CountedEvent, Outcome, Shape, run, run_in_detail};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 /// Interval between progress reports.
 const MINUTE: Duration = Duration::from_secs(60);
 /// Maximum delay in noticing a stop request.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs simulated clusters with faults and checks invariants. Exits with 1 on a violation.
 #[derive(Debug, Parser)]
@@ -34,12 +34,12 @@ struct Arguments {
     /// Concurrent simulations; one per processor by default
     #[arg(long)]
     jobs: Option<usize>,
-    /// "one", "three" or "five" masters; all in turn by default
+    /// The cluster shape, such as "one", "three" or "erasure"; all in turn by default
     #[arg(long, value_parser = parse_shape)]
     world: Option<Shape>,
     /// Inject a bug to check that it is detected
-    #[arg(long, value_parser = parse_plant)]
-    plant: Option<Plant>,
+    #[arg(long, alias = "plant", value_parser = parse_bug)]
+    bug: Option<Bug>,
     /// Stop at the first failure
     #[arg(long)]
     first: bool,
@@ -60,34 +60,39 @@ fn parse_time(text: &str) -> Result<Duration, String> {
         "s" => 1,
         "m" => 60,
         "h" => 3600,
-        other => return Err(format!("{other} is no unit of time: s, m or h")),
+        other => return Err(format!("{other} is not a time unit; use s, m or h")),
     };
-    let number: u64 = number.parse().map_err(|_| format!("{text} is no time: 300s, 10m or 2h"))?;
+    let number: u64 =
+        number.parse().map_err(|_| format!("{text} is not a duration such as 300s, 10m or 2h"))?;
     Ok(Duration::from_secs(number.saturating_mul(unit)))
 }
 
 fn parse_shape(text: &str) -> Result<Shape, String> {
+    let text = if text == "parts" { Shape::Erasure.name() } else { text };
     let known = Shape::ALL.map(Shape::name);
     Shape::ALL.into_iter().find(|shape| shape.name() == text).ok_or_else(|| format!("one of {known:?}"))
 }
 
-fn parse_plant(text: &str) -> Result<Plant, String> {
-    let known = Plant::ALL.map(Plant::name);
-    Plant::ALL.into_iter().find(|plant| plant.name() == text).ok_or_else(|| format!("one of {known:?}"))
+fn parse_bug(text: &str) -> Result<Bug, String> {
+    let known = Bug::ALL.map(Bug::name);
+    Bug::ALL
+        .into_iter()
+        .find(|bug| bug.name() == text || bug.alias() == text)
+        .ok_or_else(|| format!("one of {known:?}"))
 }
 
 /// Totals of a run.
 #[derive(Debug, Default)]
-struct Sum {
+struct Totals {
     worlds: u64,
     failed: u64,
     simulated: Duration,
     answered: u64,
     /// Per event: its count, and the number of simulations in which it occurred.
-    happened: [(u64, u64); Happening::ALL.len()],
+    happened: [(u64, u64); CountedEvent::ALL.len()],
 }
 
-impl std::fmt::Display for Sum {
+impl std::fmt::Display for Totals {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { worlds, failed, simulated, answered, .. } = self;
         let hours = simulated.as_secs_f64() / 3600.0;
@@ -95,9 +100,9 @@ impl std::fmt::Display for Sum {
     }
 }
 
-impl Sum {
-    fn tell_happenings(&self, out: &mut impl std::io::Write) -> std::io::Result<()> {
-        for (what, (times, worlds)) in Happening::ALL.iter().zip(&self.happened) {
+impl Totals {
+    fn print_counts(&self, out: &mut impl std::io::Write) -> std::io::Result<()> {
+        for (what, (times, worlds)) in CountedEvent::ALL.iter().zip(&self.happened) {
             let percent = 100 * worlds / self.worlds.max(1);
             writeln!(out, "{:<32} {times:>7} times, in {worlds:>6} worlds, {percent:>3} %", what.name())?;
         }
@@ -111,14 +116,14 @@ struct Seeds {
     next: AtomicU64,
     end: u64,
     stop: AtomicBool,
-    told_to_stop: Arc<AtomicBool>,
+    interrupted: Arc<AtomicBool>,
     limit: Duration,
     clock: SystemClock,
 }
 
 impl Seeds {
     fn next(&self) -> Option<u64> {
-        let stopped = self.stop.load(Ordering::Relaxed) || self.told_to_stop.load(Ordering::Relaxed);
+        let stopped = self.stop.load(Ordering::Relaxed) || self.interrupted.load(Ordering::Relaxed);
         if stopped || self.clock.monotonic() >= self.limit {
             return None;
         }
@@ -135,13 +140,13 @@ fn main() -> ExitCode {
     }
     let mut out = std::io::stdout();
     match explore(&arguments, &mut out) {
-        Ok(sum) => {
+        Ok(totals) => {
             // A write error means that the output has no reader.
-            drop(writeln!(out, "{sum}"));
+            drop(writeln!(out, "{totals}"));
             if arguments.stats {
-                drop(sum.tell_happenings(&mut out));
+                drop(totals.print_counts(&mut out));
             }
-            if sum.failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+            if totals.failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(error) => {
             drop(writeln!(std::io::stderr(), "explore: {error:#}"));
@@ -150,34 +155,34 @@ fn main() -> ExitCode {
     }
 }
 
-fn explore(arguments: &Arguments, out: &mut impl std::io::Write) -> anyhow::Result<Sum> {
+fn explore(arguments: &Arguments, out: &mut impl std::io::Write) -> anyhow::Result<Totals> {
     let (first, end) = range(arguments)?;
-    let told_to_stop = Arc::new(AtomicBool::new(false));
+    let interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         // The first signal ends the run with a summary; a second exits immediately.
-        signal_hook::flag::register_conditional_default(signal, Arc::clone(&told_to_stop))?;
-        signal_hook::flag::register(signal, Arc::clone(&told_to_stop))?;
+        signal_hook::flag::register_conditional_default(signal, Arc::clone(&interrupted))?;
+        signal_hook::flag::register(signal, Arc::clone(&interrupted))?;
     }
     if arguments.seed.is_none() {
         // A panic in a core is reported as an invariant violation, with its seed.
         std::panic::set_hook(Box::new(|_| {}));
     }
-    writeln!(out, "seeds from {first} on")?;
+    writeln!(out, "starting at seed {first}")?;
     out.flush()?;
     let limit = arguments.limit.unwrap_or(Duration::MAX);
     let (next, stop, clock) = (AtomicU64::new(first), AtomicBool::new(false), SystemClock::default());
-    let seeds = Arc::new(Seeds { next, end, stop, told_to_stop, limit, clock });
+    let seeds = Arc::new(Seeds { next, end, stop, interrupted, limit, clock });
     let jobs = arguments.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, Into::into));
     let shapes = arguments.world.map_or_else(|| Shape::ALL.to_vec(), |shape| vec![shape]);
     let threads = Threads::default();
     let (sender, outcomes) = sync_channel(jobs.max(1) * 4);
     for job in 0..jobs.max(1) {
         let (seeds, sender, shapes) = (Arc::clone(&seeds), SyncSender::clone(&sender), shapes.clone());
-        let (plant, detail) = (arguments.plant, arguments.seed.is_some());
+        let (bug, detail) = (arguments.bug, arguments.seed.is_some());
         threads.spawn(&format!("world-{job}"), move || {
-            let look = if detail { run_in_detail } else { run };
+            let simulate = if detail { run_in_detail } else { run };
             while let Some(seed) = seeds.next() {
-                let mut outcomes = shapes.iter().map(|shape| (seed, *shape, look(seed, *shape, plant)));
+                let mut outcomes = shapes.iter().map(|shape| (seed, *shape, simulate(seed, *shape, bug)));
                 if outcomes.any(|outcome| sender.send(outcome).is_err()) {
                     return;
                 }
@@ -211,16 +216,16 @@ fn collect(
     out: &mut impl std::io::Write,
     seeds: &Seeds,
     outcomes: &Receiver<Ran>,
-) -> anyhow::Result<Sum> {
-    let mut sum = Sum::default();
-    let mut told = Duration::ZERO;
+) -> anyhow::Result<Totals> {
+    let mut totals = Totals::default();
+    let mut reported_at = Duration::ZERO;
     loop {
-        match outcomes.recv_timeout(LOOK) {
+        match outcomes.recv_timeout(POLL_INTERVAL) {
             Ok((seed, shape, outcome)) => {
-                sum.worlds += 1;
-                sum.simulated += outcome.simulated;
-                sum.answered += outcome.answered;
-                for (what, (times, worlds)) in Happening::ALL.iter().zip(&mut sum.happened) {
+                totals.worlds += 1;
+                totals.simulated += outcome.simulated;
+                totals.answered += outcome.answered;
+                for (what, (times, worlds)) in CountedEvent::ALL.iter().zip(&mut totals.happened) {
                     let here = outcome.counts.of(*what);
                     *times += here;
                     *worlds += u64::from(here > 0);
@@ -230,35 +235,35 @@ fn collect(
                     writeln!(out, "trace {:016x}, {} operations", outcome.trace, outcome.answered)?;
                 }
                 if !outcome.violations.is_empty() {
-                    sum.failed += 1;
-                    tell(out, seed, shape, arguments.plant, &outcome)?;
+                    totals.failed += 1;
+                    print_failure(out, seed, shape, arguments.bug, &outcome)?;
                     if arguments.first {
-                        return Ok(sum);
+                        return Ok(totals);
                     }
                 }
             }
             Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => return Ok(sum),
+            Err(RecvTimeoutError::Disconnected) => return Ok(totals),
         }
         let now = seeds.clock.monotonic();
-        if !arguments.quiet && now.saturating_sub(told) >= MINUTE {
-            told = now;
-            writeln!(out, "{:>6} s: {sum}", now.as_secs())?;
+        if !arguments.quiet && now.saturating_sub(reported_at) >= MINUTE {
+            reported_at = now;
+            writeln!(out, "{:>6} s: {totals}", now.as_secs())?;
             out.flush()?;
         }
     }
 }
 
-fn tell(
+fn print_failure(
     out: &mut impl std::io::Write,
     seed: u64,
     shape: Shape,
-    plant: Option<Plant>,
+    bug: Option<Bug>,
     outcome: &Outcome,
 ) -> anyhow::Result<()> {
     let world = shape.name();
-    let plant = plant.map_or_else(String::new, |plant| format!(" --plant {}", plant.name()));
-    writeln!(out, "FAILED: cargo run -p mooseng-sim --bin explore -- --seed {seed} --world {world}{plant}")?;
+    let bug = bug.map_or_else(String::new, |bug| format!(" --bug {}", bug.name()));
+    writeln!(out, "FAILED: cargo run -p mooseng-sim --bin explore -- --seed {seed} --world {world}{bug}")?;
     for violation in &outcome.violations {
         writeln!(out, "    {violation:.600}")?;
     }

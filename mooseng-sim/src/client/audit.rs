@@ -8,12 +8,12 @@ use mooseng_protocol::pb;
 use mooseng_types::{CellId, FileKind, FsError, InodeId};
 
 use super::call::Caller;
-use super::data::Content;
+
 use super::journal::{JOURNAL, records_of};
 use super::process::Process;
-use super::slate::cells_of;
-use crate::invariants::judge;
-use crate::oracle::{Oracle, SLATES};
+use super::shared_data::cells_of;
+use crate::invariants::check_tree;
+use crate::oracle::{Content, Oracle, SHARED_FILES};
 use crate::task::Port;
 
 /// The contents found, by path; `None` for a directory.
@@ -24,15 +24,17 @@ pub(crate) async fn audit(port: Port, oracle: Rc<RefCell<Oracle>>, cell: CellId,
     let process = Process::new(port, Rc::clone(&oracle), cell, masters, None);
     let mut call = Caller::new(process.clone());
     if call.open_session().await.is_err() {
-        oracle.borrow_mut().accuse("heals: no session could be opened".into());
+        oracle.borrow_mut().report_violation("heals: no session could be opened".into());
         return;
     }
-    let lives = oracle.borrow().private.clone();
+    let incarnations = oracle.borrow().private.clone();
     let root = call.list(call.root()).await.unwrap_or_default();
-    for life in lives {
-        let Some(inode) = root.get(&life.name) else {
-            if life.founded {
-                oracle.borrow_mut().accuse(format!("no_lost_name: the directory {} is gone", life.name));
+    for incarnation in incarnations {
+        let Some(inode) = root.get(&incarnation.name) else {
+            if incarnation.is_created {
+                oracle
+                    .borrow_mut()
+                    .report_violation(format!("no_lost_name: the directory {} is gone", incarnation.name));
             }
             continue;
         };
@@ -40,16 +42,20 @@ pub(crate) async fn audit(port: Port, oracle: Rc<RefCell<Oracle>>, cell: CellId,
             Ok(tree) => {
                 let excused = |content: Content| content.excuse(&oracle.borrow());
                 let tree = tree.into_iter().map(|(path, content)| (path, content.map(excused))).collect();
-                for problem in judge(&life, &tree) {
-                    oracle.borrow_mut().accuse(format!("acked_is_durable: {}: {problem}", life.name));
+                for problem in check_tree(&incarnation, &tree) {
+                    oracle
+                        .borrow_mut()
+                        .report_violation(format!("acked_is_durable: {}: {problem}", incarnation.name));
                 }
             }
-            Err(error) => oracle.borrow_mut().accuse(format!("no_lost_name: walk of {}: {error}", life.name)),
+            Err(error) => oracle
+                .borrow_mut()
+                .report_violation(format!("no_lost_name: walk of {}: {error}", incarnation.name)),
         }
     }
-    for which in 0..SLATES {
-        let Some(inode) = root.get(&format!("slate{which}")) else { continue };
-        audit_slate(&process, &oracle, which, InodeId::from_raw(*inode)).await;
+    for which in 0..SHARED_FILES {
+        let Some(inode) = root.get(&format!("data{which}")) else { continue };
+        audit_shared_file(&process, &oracle, which, InodeId::from_raw(*inode)).await;
     }
     if let Some(inode) = root.get(JOURNAL) {
         audit_journal(&process, &oracle, InodeId::from_raw(*inode)).await;
@@ -65,29 +71,31 @@ async fn audit_journal(process: &Process, oracle: &RefCell<Oracle>, inode: Inode
         None if oracle.damaged.is_some() => return,
         None => vec!["it cannot be read".into()],
     };
-    problems.into_iter().for_each(|problem| oracle.accuse(format!("appends_are_whole: {problem}")));
+    problems.into_iter().for_each(|problem| oracle.report_violation(format!("appends_are_whole: {problem}")));
 }
 
 /// Checks the final contents of a shared file.
-async fn audit_slate(process: &Process, oracle: &RefCell<Oracle>, which: usize, inode: InodeId) {
-    let accuse = |what: String| {
-        oracle.borrow_mut().accuse(format!("content_is_current: slate {which} at the end: {what}"));
+async fn audit_shared_file(process: &Process, oracle: &RefCell<Oracle>, which: usize, inode: InodeId) {
+    let report_violation = |what: String| {
+        oracle
+            .borrow_mut()
+            .report_violation(format!("content_is_current: shared file {which} at the end: {what}"));
     };
     let from = process.port.now();
     if let Err(error) = process.open(inode).await {
-        return accuse(format!("it cannot be opened: {error}"));
+        return report_violation(format!("it cannot be opened: {error}"));
     }
-    let Some((seen, look)) = cells_of(process, inode, from).await else {
+    let Some((seen, window)) = cells_of(process, inode, from).await else {
         // The only copy of a chunk may be corrupted.
         if oracle.borrow().damaged.is_none() {
-            accuse("it cannot be read".into());
+            report_violation("it cannot be read".into());
         }
         return;
     };
     for (cell, number) in seen.iter().enumerate().flat_map(|(cell, all)| all.iter().map(move |n| (cell, *n)))
     {
-        let problem = oracle.borrow().slates.check(which, cell, number, None, look);
-        problem.into_iter().for_each(&accuse);
+        let problem = oracle.borrow().shared_files.check(which, cell, number, None, window);
+        problem.into_iter().for_each(&report_violation);
     }
 }
 
@@ -106,7 +114,7 @@ impl Caller {
     ) -> Result<BTreeMap<String, u64>, FsError> {
         let request =
             move |_| pb::ReaddirRequest { inode, cookie: 0, entries_max, plus: false, ..Default::default() };
-        let reply = self.ask(request).await?;
+        let reply = self.query(request).await?;
         if !reply.end {
             return Err(FsError::Io);
         }
@@ -125,7 +133,7 @@ impl Caller {
         loop {
             let request =
                 move |_| pb::ReaddirRequest { inode, cookie, entries_max, plus: false, ..Default::default() };
-            let reply = self.ask(request).await?;
+            let reply = self.query(request).await?;
             for entry in &reply.entries {
                 let is_dir = entry.kind == u32::from(FileKind::Directory.raw());
                 entries.push((name_of(entry), entry.inode, is_dir));

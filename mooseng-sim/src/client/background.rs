@@ -15,22 +15,22 @@ use mooseng_types::FsError;
 use prost::Message as _;
 
 use super::process::Process;
-use crate::plant::Plant;
+use crate::bug::Bug;
 
 const KEEP: Duration = Duration::from_millis(60);
-const LOOK: Duration = Duration::from_millis(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
 const RESUME_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Several futures as one, which ends with the first.
-pub(super) struct Together(Vec<Pin<Box<dyn Future<Output = ()>>>>);
+pub(super) struct Race(Vec<Pin<Box<dyn Future<Output = ()>>>>);
 
-impl Together {
+impl Race {
     pub(super) fn new(parts: Vec<Pin<Box<dyn Future<Output = ()>>>>) -> Self {
         Self(parts)
     }
 }
 
-impl Future for Together {
+impl Future for Race {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
@@ -45,7 +45,7 @@ impl Future for Together {
 
 impl Process {
     /// Sends keep-alives and the open-file list to the leader, indefinitely.
-    pub(super) async fn keep_session(self) {
+    pub(super) async fn keep_alive(self) {
         loop {
             self.port.sleep(KEEP).await;
             let session = self.session();
@@ -53,11 +53,11 @@ impl Process {
             if session == 0 {
                 continue;
             }
-            let believed = self.memory().belief.now();
+            let hint = self.memory().leader_hint.now();
             let (list, read_epoch, sent) = {
                 let mut memory = self.memory();
-                let now = Some((believed.term, session, memory.cache.epoch()));
-                let due = memory.told != now || !memory.opens.list_holds();
+                let now = Some((hint.term, session, memory.cache.epoch()));
+                let due = memory.listed_under != now || !memory.opens.list_holds();
                 (due.then(|| memory.opens.list()), memory.cache.epoch(), self.port.now())
             };
             let read_epoch = if self.oracle.borrow().read_leases { read_epoch } else { 0 };
@@ -69,31 +69,30 @@ impl Process {
                     .flat_map(|list| list.inodes.iter().map(|inode| inode.raw()))
                     .collect(),
                 list_follows: list.is_some(),
-                as_of: list.as_ref().map_or(0, |list| match self.plant {
-                    Some(Plant::ListTooMuch) => u64::MAX,
+                as_of: list.as_ref().map_or(0, |list| match self.bug {
+                    Some(Bug::OverstateOpenList) => u64::MAX,
                     _ => list.as_of,
                 }),
                 read_epoch,
                 recent_losses: 0,
                 delegated: if is_listed {
-                    [self.held_back(), self.untold_directories()].concat()
+                    [self.dirty_files(), self.dirty_directories()].concat()
                 } else {
                     Vec::new()
                 },
             };
-            let master =
-                believed.leader.strip_prefix('m').and_then(|digits| digits.parse().ok()).unwrap_or(1);
+            let master = hint.leader.strip_prefix('m').and_then(|digits| digits.parse().ok()).unwrap_or(1);
             self.port.note(|| format!("to master {master}: {request:?}"));
-            match self.port.ask_master(master, &request, RESUME_TIMEOUT).await {
+            match self.port.call_master(master, &request, RESUME_TIMEOUT).await {
                 Ok(reply) => {
                     self.resumed(read_epoch, sent, &reply);
                     let mut memory = self.memory();
-                    if memory.belief.term() == believed.term {
-                        memory.belief.claimed(&believed.leader);
+                    if memory.leader_hint.term() == hint.term {
+                        memory.leader_hint.claimed(&hint.leader);
                     }
-                    let term = memory.belief.term();
+                    let term = memory.leader_hint.term();
                     if list.is_some() {
-                        memory.told = Some((term, session, read_epoch));
+                        memory.listed_under = Some((term, session, read_epoch));
                     }
                 }
                 Err(CallError::Refused(FsError::SessionExpired)) => {
@@ -101,22 +100,22 @@ impl Process {
                     drop(self.renew(session, renewals).await);
                 }
                 Err(CallError::NotLeader { leader: Some(address) }) => {
-                    self.memory().belief.hinted(believed.term, &address, self.port.now());
+                    self.memory().leader_hint.hinted(hint.term, &address, self.port.now());
                 }
-                Err(_) => self.memory().told = None,
+                Err(_) => self.memory().listed_under = None,
             }
         }
     }
 
     /// Receives and acknowledges recalls and invalidations, indefinitely.
-    pub(super) async fn hear_recalls(self) {
+    pub(super) async fn receive_recalls(self) {
         loop {
-            self.port.sleep(LOOK).await;
+            self.port.sleep(POLL_INTERVAL).await;
             while let Some((master, kind, body)) = self.port.next_push() {
                 if kind == pb::Forget::KIND
                     && let Ok(forget) = pb::Forget::decode(body.clone())
                 {
-                    self.forget(master, &forget);
+                    self.invalidate(master, &forget);
                 }
                 if kind == pb::Recall::KIND
                     && let Ok(recall) = pb::Recall::decode(body)
@@ -125,7 +124,7 @@ impl Process {
                 {
                     let Recall { session, number, .. } = recall;
                     let request = pb::AcknowledgeRecallRequest { session: session.raw(), number };
-                    self.port.tell_master(master, &request);
+                    self.port.send_to_master(master, &request);
                 }
             }
         }
@@ -135,7 +134,7 @@ impl Process {
     /// other work.
     pub(super) async fn serve_recalls(self) {
         loop {
-            self.port.sleep(LOOK).await;
+            self.port.sleep(POLL_INTERVAL).await;
             while let Some(what) = self.next_recall() {
                 let served = self.recalled(what).await;
                 let mut memory = self.memory();
@@ -153,16 +152,16 @@ impl Process {
     }
 
     /// Periodically releases idle leases and files that no program has open.
-    pub(super) async fn tidy(self) {
+    pub(super) async fn release_idle(self) {
         let mut until_idle = self.port.rng(|rng| rng.ms(300, 2500));
         loop {
-            self.port.sleep(LOOK).await;
+            self.port.sleep(POLL_INTERVAL).await;
             // Errors are reported to the programs that wrote.
-            drop(self.tell_closed().await);
-            until_idle = until_idle.saturating_sub(LOOK);
+            drop(self.release_closed().await);
+            until_idle = until_idle.saturating_sub(POLL_INTERVAL);
             if until_idle.is_zero() {
                 until_idle = self.port.rng(|rng| rng.ms(300, 2500));
-                self.give_back_some().await;
+                self.release_random_leases().await;
             }
         }
     }
@@ -199,7 +198,7 @@ impl Process {
         true
     }
 
-    async fn give_back_some(&self) {
+    async fn release_random_leases(&self) {
         let known = self.known();
         let Some(inode) = self.port.rng(|rng| rng.pick(&known).copied()) else { return };
         let now = self.port.now();

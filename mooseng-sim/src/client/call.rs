@@ -12,7 +12,7 @@ use mooseng_protocol::rpc::Rpc;
 use mooseng_types::{FileKind, FsError, InodeId, SetAttr, SetTime, TimeNs};
 
 use super::Expired;
-use super::beliefs::Believed;
+use super::cache::Cached;
 use super::process::{Process, Result};
 use crate::task::Port;
 
@@ -28,7 +28,7 @@ pub(crate) struct Caller {
 }
 
 /// Treats a refusal as a reply. Any other error leaves the outcome unknown and ends the incarnation.
-pub(super) fn answered<T>(
+pub(super) fn as_reply<T>(
     result: Result<T>,
 ) -> std::result::Result<std::result::Result<T, FsError>, Expired> {
     match result {
@@ -38,7 +38,7 @@ pub(super) fn answered<T>(
     }
 }
 
-type Answered<T> = std::result::Result<std::result::Result<T, FsError>, Expired>;
+type Replied<T> = std::result::Result<std::result::Result<T, FsError>, Expired>;
 
 impl Caller {
     pub(crate) fn new(process: Process) -> Self {
@@ -55,7 +55,7 @@ impl Caller {
     }
 
     /// Retries a query until a master replies.
-    pub(crate) async fn ask<R: Rpc>(
+    pub(crate) async fn query<R: Rpc>(
         &self,
         request: impl Fn(u64) -> R,
     ) -> std::result::Result<R::Reply, FsError> {
@@ -65,8 +65,8 @@ impl Caller {
         })
     }
 
-    async fn once<R: Rpc>(&self, request: impl Fn(pb::RequestMeta) -> R) -> Answered<R::Reply> {
-        answered(self.process.change(Kind::Change, "change", request).await)
+    async fn once<R: Rpc>(&self, request: impl Fn(pb::RequestMeta) -> R) -> Replied<R::Reply> {
+        as_reply(self.process.change(Kind::Change, "change", request).await)
     }
 
     /// Sends a request that creates a name.
@@ -74,8 +74,8 @@ impl Caller {
         &self,
         (parent, name): (u64, &str),
         request: impl Fn(pb::RequestMeta) -> R,
-    ) -> Answered<Attr> {
-        let begun = self.process.ask();
+    ) -> Replied<Attr> {
+        let begun = self.process.timestamp();
         let answer = self.once(request).await?;
         let reply = answer.as_ref().ok();
         let inode = reply.and_then(|reply| reply.attr).map(|attr| attr.inode);
@@ -90,8 +90,8 @@ impl Caller {
         &self,
         inode: u64,
         request: impl Fn(pb::RequestMeta) -> R,
-    ) -> Answered<Attr> {
-        let begun = self.process.ask();
+    ) -> Replied<Attr> {
+        let begun = self.process.timestamp();
         let answer = self.once(request).await?;
         self.process.changed(inode, answer.as_ref().ok(), begun);
         Ok(answer.map(|reply| reply.attr.unwrap_or_default()))
@@ -102,8 +102,8 @@ impl Caller {
         &self,
         names: &[(u64, &str, Option<u64>)],
         request: impl Fn(pb::RequestMeta) -> R,
-    ) -> Answered<()> {
-        let begun = self.process.ask();
+    ) -> Replied<()> {
+        let begun = self.process.timestamp();
         let answer = self.once(request).await?;
         let directories = answer.as_ref().ok().and_then(|reply| reply.directories.clone());
         let directories = directories.filter(|left| !left.others.is_empty());
@@ -113,22 +113,22 @@ impl Caller {
     }
 
     /// Completes a delegated operation, sending it immediately unless it may be lost.
-    async fn changed_late<T>(&self, answer: T) -> Answered<T> {
+    async fn finish_delegated<T>(&self, answer: T) -> Replied<T> {
         if !self.may_lose.get() {
-            self.process.tell_changes().await.map_err(|_| Expired)?;
+            self.process.flush_delegated().await.map_err(|_| Expired)?;
         }
         Ok(Ok(answer))
     }
 
-    pub(crate) async fn create(&self, parent: u64, name: &str, dir: bool) -> Answered<Attr> {
+    pub(crate) async fn create(&self, parent: u64, name: &str, dir: bool) -> Replied<Attr> {
         self.create_with(parent, name, dir, 0o755).await
     }
 
-    pub(crate) async fn create_with(&self, parent: u64, name: &str, dir: bool, mode: u32) -> Answered<Attr> {
+    pub(crate) async fn create_with(&self, parent: u64, name: &str, dir: bool, mode: u32) -> Replied<Attr> {
         let place = (parent, name);
         let kind = if dir { FileKind::Directory } else { FileKind::File };
-        if let Some(attr) = self.process.make_late(place, (kind, mode), None) {
-            return self.changed_late(attr).await;
+        if let Some(attr) = self.process.create_delegated(place, (kind, mode), None) {
+            return self.finish_delegated(attr).await;
         }
         let name = Bytes::copy_from_slice(name.as_bytes());
         let kind = u32::from(if dir { FileKind::Directory.raw() } else { FileKind::File.raw() });
@@ -144,13 +144,13 @@ impl Caller {
             })
             .await?;
         if let (true, Ok(attr)) = (dir, &made) {
-            self.process.made_empty(attr.inode);
+            self.process.cache_empty_directory(attr.inode);
         }
         Ok(made)
     }
 
     /// Creates a file and opens it for the session.
-    pub(crate) async fn create_open(&self, parent: u64, name: &str, number: u64) -> Answered<Attr> {
+    pub(crate) async fn create_open(&self, parent: u64, name: &str, number: u64) -> Replied<Attr> {
         let place = (parent, name);
         let name = Bytes::copy_from_slice(name.as_bytes());
         self.make(place, |meta| pb::CreateRequest {
@@ -169,25 +169,27 @@ impl Caller {
     }
 
     /// Returns a name's cached target.
-    fn leads_to(&self, parent: u64, name: &str) -> Option<u64> {
-        Some(self.process.known_name(parent, name)?.ok()?.inode)
+    fn cached_target(&self, parent: u64, name: &str) -> Option<u64> {
+        Some(self.process.cached_name(parent, name)?.ok()?.inode)
     }
 
-    pub(crate) async fn unlink(&self, parent: u64, name: &str) -> Answered<()> {
-        self.process.begin_removal(self.leads_to(parent, name)).await;
-        let mut removed = self.process.remove_late((parent, name), false);
-        if removed.is_none() && matches!(self.process.ask_to_own(InodeId::from_raw(parent)).await, Ok(true)) {
-            removed = self.process.remove_late((parent, name), false);
+    pub(crate) async fn unlink(&self, parent: u64, name: &str) -> Replied<()> {
+        self.process.begin_removal(self.cached_target(parent, name)).await;
+        let mut removed = self.process.remove_delegated((parent, name), false);
+        if removed.is_none()
+            && matches!(self.process.request_delegation(InodeId::from_raw(parent)).await, Ok(true))
+        {
+            removed = self.process.remove_delegated((parent, name), false);
         }
         let answer = match removed {
-            Some(()) => self.changed_late(()).await,
+            Some(()) => self.finish_delegated(()).await,
             None => self.unlink_now(parent, name).await,
         };
         self.process.end_removal();
         answer
     }
 
-    async fn unlink_now(&self, parent: u64, name: &str) -> Answered<()> {
+    async fn unlink_now(&self, parent: u64, name: &str) -> Replied<()> {
         let gone = [(parent, name, None)];
         let name = Bytes::copy_from_slice(name.as_bytes());
         let (name, delegate_names) = (&name, true);
@@ -198,9 +200,9 @@ impl Caller {
         .await
     }
 
-    pub(crate) async fn rmdir(&self, parent: u64, name: &str) -> Answered<()> {
-        if self.process.remove_late((parent, name), true).is_some() {
-            return self.changed_late(()).await;
+    pub(crate) async fn rmdir(&self, parent: u64, name: &str) -> Replied<()> {
+        if self.process.remove_delegated((parent, name), true).is_some() {
+            return self.finish_delegated(()).await;
         }
         let gone = [(parent, name, None)];
         let name = Bytes::copy_from_slice(name.as_bytes());
@@ -212,19 +214,19 @@ impl Caller {
         .await
     }
 
-    pub(crate) async fn link(&self, inode: u64, new_parent: u64, name: &str) -> Answered<Attr> {
+    pub(crate) async fn link(&self, inode: u64, new_parent: u64, name: &str) -> Replied<Attr> {
         let new_name = Bytes::copy_from_slice(name.as_bytes());
         let request =
             |meta| pb::LinkRequest { meta: Some(meta), inode, new_parent, new_name: new_name.clone() };
         self.make((new_parent, name), request).await
     }
 
-    pub(crate) async fn rename(&self, old: (u64, &str), new: (u64, &str)) -> Answered<()> {
-        let moved = self.leads_to(old.0, old.1);
-        self.process.begin_removal(self.leads_to(new.0, new.1)).await;
-        if self.process.move_late(old, new).is_some() {
+    pub(crate) async fn rename(&self, old: (u64, &str), new: (u64, &str)) -> Replied<()> {
+        let moved = self.cached_target(old.0, old.1);
+        self.process.begin_removal(self.cached_target(new.0, new.1)).await;
+        if self.process.rename_delegated(old, new).is_some() {
             self.process.end_removal();
-            return self.changed_late(()).await;
+            return self.finish_delegated(()).await;
         }
         let bytes = |name: &str| Bytes::copy_from_slice(name.as_bytes());
         let (name, new_name) = (bytes(old.1), bytes(new.1));
@@ -237,7 +239,7 @@ impl Caller {
             delegate_names: true,
             ..Default::default()
         };
-        let begun = self.process.ask();
+        let begun = self.process.timestamp();
         let answer = self.once(request).await;
         if let Ok(answer) = &answer {
             let left = answer.as_ref().ok().and_then(|reply| reply.directories.clone());
@@ -250,7 +252,7 @@ impl Caller {
         Ok(answer?.map(drop))
     }
 
-    pub(crate) async fn write_inline(&self, inode: u64, offset: usize, data: &[u8]) -> Answered<Attr> {
+    pub(crate) async fn write_inline(&self, inode: u64, offset: usize, data: &[u8]) -> Replied<Attr> {
         let offset = u32::try_from(offset).unwrap_or(u32::MAX);
         let data = Bytes::copy_from_slice(data);
         self.change(inode, |meta| pb::WriteInlineRequest {
@@ -263,7 +265,7 @@ impl Caller {
         .await
     }
 
-    pub(super) async fn set_attr(&self, inode: u64, op: FileOp) -> Answered<Attr> {
+    pub(super) async fn set_attr(&self, inode: u64, op: FileOp) -> Replied<Attr> {
         let none = SetAttr::default();
         let change = match op {
             FileOp::SetMode(mode) => SetAttr { mode: u16::try_from(mode).ok(), ..none },
@@ -273,47 +275,47 @@ impl Caller {
         };
         let file = InodeId::from_raw(inode);
         if change.size.is_none() {
-            let mut attr = self.process.set_late(file, change);
-            if attr.is_none() && self.process.ask_to_own(file).await.map_err(|_| Expired)? {
-                attr = self.process.set_late(file, change);
+            let mut attr = self.process.setattr_delegated(file, change);
+            if attr.is_none() && self.process.request_delegation(file).await.map_err(|_| Expired)? {
+                attr = self.process.setattr_delegated(file, change);
             }
             if let Some(attr) = attr {
-                return self.changed_late(attr).await;
+                return self.finish_delegated(attr).await;
             }
         }
         self.change(inode, |meta| pb::SetAttrRequest::new(meta, file, change)).await
     }
 
     pub(super) async fn getattr(&self, inode: u64) -> std::result::Result<Attr, FsError> {
-        let asked = self.process.ask();
-        let reply = self.ask(|session| pb::GetAttrRequest { inode, session, delegate: false }).await?;
-        self.process.learn(&reply, asked);
+        let asked = self.process.timestamp();
+        let reply = self.query(|session| pb::GetAttrRequest { inode, session, delegate: false }).await?;
+        self.process.cache_attr(&reply, asked);
         Ok(reply.attr.unwrap_or_default())
     }
 
     /// Like `getattr`, served from the cache if a read lease allows it.
-    pub(super) async fn believed_attr(&self, inode: u64) -> Believed<Attr> {
-        match self.process.known_attr(inode) {
+    pub(super) async fn cached_getattr(&self, inode: u64) -> Cached<Attr> {
+        match self.process.cached_attr(inode) {
             Some(attr) => (Ok(attr), true),
             None => (self.getattr(inode).await, false),
         }
     }
 
     pub(super) async fn lookup(&self, parent: u64, name: &str) -> std::result::Result<Attr, FsError> {
-        let asked = self.process.ask();
+        let asked = self.process.timestamp();
         let wanted = Bytes::copy_from_slice(name.as_bytes());
         let answer = self
-            .ask(|session| pb::LookupRequest { parent, name: wanted.clone(), session, content: false })
+            .query(|session| pb::LookupRequest { parent, name: wanted.clone(), session, content: false })
             .await;
-        self.process.learn_name(parent, name, &answer, asked);
+        self.process.cache_lookup(parent, name, &answer, asked);
         let reply = answer?;
-        self.process.learn(&reply, asked);
+        self.process.cache_attr(&reply, asked);
         Ok(reply.attr.unwrap_or_default())
     }
 
     /// Like `lookup`, served from the cache if read leases allow it.
-    pub(super) async fn believed_lookup(&self, parent: u64, name: &str) -> Believed<Attr> {
-        match self.process.known_name(parent, name) {
+    pub(super) async fn cached_lookup(&self, parent: u64, name: &str) -> Cached<Attr> {
+        match self.process.cached_name(parent, name) {
             Some(answer) => (answer, true),
             None => (self.lookup(parent, name).await, false),
         }

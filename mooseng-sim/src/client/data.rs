@@ -11,7 +11,7 @@ use mooseng_types::{ChunkCause, ChunkId, FsError, InodeId, Part, SetAttr, TimeNs
 
 use super::call::{Attr, Caller};
 use super::{Expired, RETRY};
-use crate::oracle::Oracle;
+use crate::oracle::Content;
 use crate::task::ChunkRequest;
 
 const TIMEOUT: Duration = Duration::from_millis(1600);
@@ -24,28 +24,6 @@ pub(crate) enum Written {
     Lost,
 }
 
-/// What a file held when it was read.
-#[derive(Clone, Debug)]
-pub(crate) struct Content {
-    pub(crate) size: u64,
-    pub(crate) links: u32,
-    /// The bytes of each copy. Inline data or a hole is a single entry without a server name.
-    pub(crate) copies: Vec<(String, Vec<u8>)>,
-    /// Expected copies that are missing although their server replies.
-    pub(crate) missing: Vec<String>,
-}
-
-impl Content {
-    /// Tolerates copies that a server with bit rot reports as missing, and copies of a lost disk until they are
-    /// re-replicated.
-    pub(crate) fn excuse(mut self, oracle: &Oracle) -> Self {
-        let damaged = oracle.damaged.as_ref();
-        self.missing.retain(|missing| damaged.is_none_or(|server| !missing.starts_with(server.as_str())));
-        self.missing.retain(|_| !oracle.copies_may_be_missing);
-        self
-    }
-}
-
 impl Caller {
     /// Writes, syncs every copy, commits: as a program does with `pwrite` and `fsync`.
     pub(crate) async fn write_synced(
@@ -55,8 +33,8 @@ impl Caller {
         data: &[u8],
     ) -> Result<Written, Expired> {
         let (process, inode) = (&self.process, InodeId::from_raw(inode));
-        let mut told = match process.open(inode).await {
-            Ok(told) => told,
+        let mut errors = match process.open(inode).await {
+            Ok(errors) => errors,
             Err(_) => return Err(Expired),
         };
         let now = self.port.now();
@@ -66,9 +44,9 @@ impl Caller {
             Flush::new(file, true, now)
         });
         let outcome = process.run(inode, flush).await;
-        let told = process.with(inode, |file| file.tell(&mut told, Occasion::Sync));
+        let reported = process.with(inode, |file| file.tell(&mut errors, Occasion::Sync));
         process.close(inode);
-        match told.and(outcome) {
+        match reported.and(outcome) {
             Ok(()) => {
                 let seen = process.with(inode, |file| file.seen());
                 Ok(Written::Yes(seen.map(Attr::from).unwrap_or_default()))
@@ -102,7 +80,7 @@ impl Caller {
     pub(crate) async fn read_file(&self, inode: u64) -> Option<Content> {
         loop {
             let request = move |session| pb::LocateRequest { session, inode, first_index: 0, count: 1 };
-            let located = self.ask(request).await.ok()?;
+            let located = self.query(request).await.ok()?;
             let attr = located.attr.unwrap_or_default();
             let mut content =
                 Content { size: attr.size, links: attr.nlink, copies: Vec::new(), missing: Vec::new() };
@@ -115,7 +93,7 @@ impl Caller {
             };
             if location.data_parts > 0 || location.below.is_some() {
                 // No single server has all the data.
-                match self.as_a_program_reads(InodeId::from_raw(inode), attr.size).await {
+                match self.read_through_core(InodeId::from_raw(inode), attr.size).await {
                     Ok(bytes) => content.copies.push((String::new(), bytes)),
                     Err(error) => content.missing.push(format!("{}: {error}", location.chunk)),
                 }
@@ -135,7 +113,7 @@ impl Caller {
             }
             // The masters may have dropped that copy while the client waited for another server.
             let has_moved = !content.missing.is_empty()
-                && self.ask(request).await.ok()?.chunks.first().map(|now| &now.servers)
+                && self.query(request).await.ok()?.chunks.first().map(|now| &now.servers)
                     != Some(&location.servers);
             if !has_moved && (!content.copies.is_empty() || !content.missing.is_empty()) {
                 return Some(content);
@@ -144,7 +122,7 @@ impl Caller {
         }
     }
 
-    async fn as_a_program_reads(&self, inode: InodeId, size: u64) -> Result<Vec<u8>, ClientError> {
+    async fn read_through_core(&self, inode: InodeId, size: u64) -> Result<Vec<u8>, ClientError> {
         self.process.open(inode).await?;
         let read = self.process.read(inode, 0, size).await;
         self.process.close(inode);
@@ -171,7 +149,7 @@ impl Caller {
             ..Default::default()
         };
         let piece =
-            self.port.ask_server(&server.address, ChunkRequest::new(Request::Read(read)), TIMEOUT).await?;
+            self.port.call_server(&server.address, ChunkRequest::new(Request::Read(read)), TIMEOUT).await?;
         let BytesRead { offset, checksums, bytes, .. } =
             piece.ok_or_else(|| CallError::Rejected { message: "a read without bytes".into() })?;
         if !checksum::matches(Part::whole(ChunkId::from_raw(location.chunk)), offset, &bytes, &checksums) {

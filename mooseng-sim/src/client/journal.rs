@@ -6,8 +6,8 @@ use mooseng_types::{FsError, InodeId, TimeNs};
 
 use super::process::Process;
 use super::{Client, Expired};
-use crate::oracle::{Made, RECORD};
-use crate::plant::Plant;
+use crate::bug::Bug;
+use crate::oracle::{Completion, RECORD};
 
 /// The file's name.
 pub(super) const JOURNAL: &str = "journal";
@@ -21,16 +21,16 @@ impl Client {
             other => other,
         };
         let Ok(attr) = attr else {
-            self.accuse(format!("no_lost_name: {JOURNAL}, which all share, was not found"));
+            self.report_violation(format!("no_lost_name: {JOURNAL} is shared but was not found"));
             return Ok(());
         };
         let inode = InodeId::from_raw(attr.inode);
         let process = self.call.process.clone();
         let lost = process.sessions_lost();
-        let mut told = match process.open(inode).await {
-            Ok(told) => told,
+        let mut errors = match process.open(inode).await {
+            Ok(errors) => errors,
             Err(ClientError::Refused(error)) => {
-                self.accuse(format!("no_lost_name: {JOURNAL} was not opened: {error}"));
+                self.report_violation(format!("no_lost_name: {JOURNAL} was not opened: {error}"));
                 return Ok(());
             }
             Err(_) => return Err(Expired),
@@ -43,24 +43,24 @@ impl Client {
         let (begun, synced) = (self.call.port.now(), self.call.port.rng(|rng| rng.chance(500)));
         let flush = process.with(inode, |file| Flush::new(file, synced, begun));
         let outcome = process.run(inode, flush).await;
-        let told = process.with(inode, |file| file.tell(&mut told, Occasion::Sync));
+        let reported = process.with(inode, |file| file.tell(&mut errors, Occasion::Sync));
         process.close(inode);
-        failed |= outcome.is_err() || told.is_err() || process.sessions_lost() != lost;
+        failed |= outcome.is_err() || reported.is_err() || process.sessions_lost() != lost;
         let made = match (failed, synced) {
-            (true, _) => Made::Lost,
-            (_, true) => Made::Synced,
-            (_, false) => Made::Closed,
+            (true, _) => Completion::Lost,
+            (_, true) => Completion::Synced,
+            (_, false) => Completion::Closed,
         };
-        self.oracle.borrow_mut().journal.made(self.life, begun, self.call.port.now(), made);
+        self.oracle.borrow_mut().journal.complete(self.incarnation, begun, self.call.port.now(), made);
         Ok(())
     }
 
     async fn append_record(&self, inode: InodeId) -> bool {
         let (process, now) = (&self.call.process, self.call.port.now());
-        let number = self.oracle.borrow_mut().journal.begin(self.life, now);
+        let number = self.oracle.borrow_mut().journal.begin(self.incarnation, now);
         let data = number.to_le_bytes().repeat(RECORD / 8);
         let mtime = TimeNs::from_raw(i64::try_from(now.as_nanos()).unwrap_or(0));
-        if process.plant == Some(Plant::AppendWhereItSeems) {
+        if process.bug == Some(Bug::AppendAtCachedEnd) {
             process.with(inode, |file| file.write(file.size(), &data, mtime));
             return true;
         }

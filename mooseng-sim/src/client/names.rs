@@ -16,23 +16,25 @@ impl Client {
             (generation, history.begin(generation, self.call.port.now(), op))
         };
         let (root, name) = (self.call.root(), format!("shared{which}-{generation}"));
-        let (answer, is_believed) = match op {
+        let (answer, is_cached) = match op {
             NameOp::Create => (self.call.create(root, &name, false).await?.map(|attr| attr.inode), false),
             NameOp::Unlink => (self.call.unlink(root, &name).await?.map(|()| 0), false),
             NameOp::Lookup => {
-                let (answer, is_believed) = self.call.believed_lookup(root, &name).await;
-                (answer.map(|attr| attr.inode), is_believed)
+                let (answer, is_cached) = self.call.cached_lookup(root, &name).await;
+                (answer.map(|attr| attr.inode), is_cached)
             }
         };
         match answer {
             Ok(_) | Err(FsError::Exists | FsError::NotFound) => {}
-            Err(error) => self.accuse(format!("applied_once: {op:?} of a shared name was refused: {error}")),
+            Err(error) => {
+                self.report_violation(format!("applied_once: {op:?} of a shared name was refused: {error}"))
+            }
         }
-        self.oracle.borrow_mut().names[which].end(ticket, self.call.port.now(), answer.ok(), is_believed);
+        self.oracle.borrow_mut().names[which].end(ticket, self.call.port.now(), answer.ok(), is_cached);
         if let (NameOp::Lookup, Ok(inode)) = (op, answer)
             && self.call.port.rng(|rng| rng.chance(100))
         {
-            self.open_in_silence(inode).await;
+            self.open_locally(inode).await;
         }
         Ok(())
     }
@@ -43,10 +45,10 @@ impl Client {
         let dirs = model.dirs();
         let Some(dir) = self.call.port.rng(|rng| rng.pick(&dirs).copied()) else { return Ok(()) };
         match self.call.list(model.inode(dir)).await {
-            Ok(found) => {
-                same_entries(&found, &model, dir).into_iter().for_each(|problem| self.accuse(problem))
-            }
-            Err(error) => self.accuse(format!("no_lost_name: a directory was not listed: {error}")),
+            Ok(found) => same_entries(&found, &model, dir)
+                .into_iter()
+                .for_each(|problem| self.report_violation(problem)),
+            Err(error) => self.report_violation(format!("no_lost_name: a directory was not listed: {error}")),
         }
         Ok(())
     }
@@ -60,12 +62,12 @@ impl Client {
             return Ok(());
         };
         let Some(found) = self.call.read_file(model.inode(file)).await else {
-            self.accuse(format!("no_lost_name: a file with {links} names is gone"));
+            self.report_violation(format!("no_lost_name: a file with {links} names is gone"));
             return Ok(());
         };
         let found = found.excuse(&self.oracle.borrow());
         for problem in compare(&found, expected, links, None) {
-            self.accuse(format!("acked_is_durable: {problem}"));
+            self.report_violation(format!("acked_is_durable: {problem}"));
         }
         Ok(())
     }

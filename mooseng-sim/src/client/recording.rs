@@ -12,12 +12,12 @@ impl Client {
         let (port, process) = (self.call.port.clone(), self.call.process.clone());
         let name = format!("recording{:016x}", port.rng(|rng| rng.below(u64::MAX)));
         let Ok(attr) = self.call.create(self.call.root(), &name, false).await? else {
-            self.accuse(format!("no_lost_name: {name} was not made"));
+            self.report_violation(format!("no_lost_name: {name} could not be created"));
             return Ok(());
         };
         let inode = InodeId::from_raw(attr.inode);
         let (lost, lapses) = (process.sessions_lost(), process.memory().lapses);
-        let mut heard = process.open(inode).await.map_err(|_| Expired)?;
+        let mut errors = process.open(inode).await.map_err(|_| Expired)?;
         let mut accepted = Vec::new();
         for _ in 0..1 + port.rng(|rng| rng.below(12)) {
             let length = usize::try_from(1 + port.rng(|rng| rng.below(3000))).unwrap_or(1);
@@ -31,18 +31,18 @@ impl Client {
         }
         let flush = process.with(inode, |file| Flush::new(file, false, port.now()));
         let flushed = process.run(inode, flush).await;
-        let closed = process.with(inode, |file| file.tell(&mut heard, Occasion::Close)).and(flushed);
+        let closed = process.with(inode, |file| file.tell(&mut errors, Occasion::Close)).and(flushed);
         let (has_ended, has_lapsed) = (process.sessions_lost() != lost, process.memory().lapses != lapses);
         process.close(inode);
         let stored = self.call.read_file(attr.inode).await.map(|content| content.copies).unwrap_or_default();
         let may_lose =
-            !self.oracle.borrow().losses_are_faults || (has_ended && process.was_away_beyond_reclaim());
+            !self.oracle.borrow().losses_are_faults || (has_ended && process.exceeded_reclaim_window());
         self.oracle.borrow_mut().reclaimed += u64::from(has_lapsed && closed.is_ok());
         let reported = closed.err().map(|error| error.to_string());
         if let Some(problem) =
             accepted_is_stored(&Recording { accepted: &accepted, reported, stored: &stored, may_lose })
         {
-            self.accuse(format!("{problem} ({name})"));
+            self.report_violation(format!("{problem} ({name})"));
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ impl Client {
     pub(super) async fn unlinked(&mut self) -> Result<(), Expired> {
         let root = self.call.root();
         let unique = self.call.port.rng(|rng| rng.below(u64::MAX));
-        let name = format!("gone{unique:016x}");
+        let name = format!("unlinked{unique:016x}");
         let process = self.call.process.clone();
         let lost = process.sessions_lost();
         let number = process.begin_create();
@@ -25,7 +25,7 @@ impl Client {
         let attr = match made? {
             Ok(attr) => attr,
             Err(error) => {
-                self.accuse(format!("no_lost_name: {name} was not made: {error}"));
+                self.report_violation(format!("no_lost_name: {name} could not be created: {error}"));
                 return Ok(());
             }
         };
@@ -49,10 +49,10 @@ impl Client {
     }
 
     /// Opens a file locally under a read lease, and checks that it survives an unlink by any client.
-    pub(super) async fn open_in_silence(&mut self, inode: u64) {
+    pub(super) async fn open_locally(&mut self, inode: u64) {
         let process = self.call.process.clone();
         let lost = process.sessions_lost();
-        if process.open_believed(inode) {
+        if process.open_cached(inode) {
             self.stays_open(InodeId::from_raw(inode), &[], 1500, lost).await;
             process.close(InodeId::from_raw(inode));
         }
@@ -61,18 +61,18 @@ impl Client {
     /// Reads an open file repeatedly, pausing up to `pause_max_ms`.
     async fn stays_open(&self, inode: InodeId, data: &[u8], pause_max_ms: u64, lost: u64) {
         let process = &self.call.process;
-        let looks = if data.is_empty() { 1 } else { 3 };
+        let reads = if data.is_empty() { 1 } else { 3 };
         let mut alive = self.call.port.now();
-        for _ in 0..looks {
+        for _ in 0..reads {
             let pause = self.call.port.rng(|rng| rng.ms(0, pause_max_ms));
             self.call.port.sleep(pause).await;
             let begun = self.call.port.now();
-            if let Some(problem) = self.is_not_there(inode, data).await {
+            if let Some(problem) = self.check_readable(inode, data).await {
                 let slept = self.call.port.now().saturating_sub(alive) >= NOTICED_WITHIN;
                 // The session may have ended without the client's knowing yet, as after a long sleep.
                 self.call.port.sleep(NOTICED_WITHIN).await;
                 if !slept && process.sessions_lost() == lost && !process.is_renewing() {
-                    self.accuse(format!("open_is_kept: {inode}, open and unlinked: {problem}"));
+                    self.report_violation(format!("open_is_kept: {inode}, open and unlinked: {problem}"));
                 }
                 break;
             }
@@ -80,19 +80,23 @@ impl Client {
         }
     }
 
-    async fn is_not_there(&self, inode: InodeId, data: &[u8]) -> Option<String> {
+    async fn check_readable(&self, inode: InodeId, data: &[u8]) -> Option<String> {
         // The check bypasses the client's cache.
         if let Err(error) = self.call.getattr(inode.raw()).await {
             return Some(error.to_string());
         }
         let process = &self.call.process;
-        let doubtful_reads = process.memory().doubtful_reads;
+        let in_doubt_reads = process.memory().in_doubt_reads;
         let read = process.read(inode, 0, data.len() as u64).await;
         match read {
             Ok(read) if read == data => None,
             // Corruption in a copy in doubt is indistinguishable from written data.
-            Ok(_) if self.oracle.borrow().rot_may_show(process.has_doubted_since(doubtful_reads)) => None,
-            Ok(read) => Some(format!("{} bytes that are others", read.len())),
+            Ok(_)
+                if self.oracle.borrow().corruption_may_show(process.read_in_doubt_since(in_doubt_reads)) =>
+            {
+                None
+            }
+            Ok(read) => Some(format!("{} bytes with wrong content", read.len())),
             Err(_) if self.oracle.borrow().damaged.is_some() => None,
             Err(error) => Some(error.to_string()),
         }

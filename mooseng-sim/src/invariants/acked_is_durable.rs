@@ -5,17 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::client::Content;
-use crate::oracle::{Model, Op, Private};
+use crate::oracle::{Content, Model, Op, Private};
 
 /// Returns the violations in a client's directory, given its objects by path (`None`: a directory).
-pub(crate) fn judge(life: &Private, tree: &BTreeMap<String, Option<Content>>) -> Vec<String> {
-    let without = differences(&life.model, tree, None);
-    if life.earlier.iter().any(|(_, model)| differences(model, tree, None).is_empty()) {
+pub(crate) fn check_tree(incarnation: &Private, tree: &BTreeMap<String, Option<Content>>) -> Vec<String> {
+    let without = differences(&incarnation.model, tree, None);
+    if incarnation.earlier.iter().any(|(_, model)| differences(model, tree, None).is_empty()) {
         return Vec::new();
     }
-    let Some(pending) = &life.pending else { return without };
-    let mut with = life.model.clone();
+    let Some(pending) = &incarnation.pending else { return without };
+    let mut with = incarnation.model.clone();
     if without.is_empty() || with.apply(pending).is_err() {
         return without;
     }
@@ -23,14 +22,14 @@ pub(crate) fn judge(life: &Private, tree: &BTreeMap<String, Option<Content>>) ->
     // A flush without a sync may have committed the length before the data was durable.
     let torn_is_fine = |length: &Model, other: &Model| differences(length, tree, Some(other)).is_empty();
     let torn = matches!(pending, Op::Write { .. })
-        && (torn_is_fine(&life.model, &with) || torn_is_fine(&with, &life.model));
+        && (torn_is_fine(&incarnation.model, &with) || torn_is_fine(&with, &incarnation.model));
     if with_it.is_empty() || torn { Vec::new() } else { without }
 }
 
 fn differences(model: &Model, tree: &BTreeMap<String, Option<Content>>, torn: Option<&Model>) -> Vec<String> {
     let paths = model.paths();
-    let strangers = tree.keys().filter(|path| !paths.contains_key(*path));
-    let mut problems: Vec<_> = strangers.map(|path| format!("{path} should not be there")).collect();
+    let unexpected = tree.keys().filter(|path| !paths.contains_key(*path));
+    let mut problems: Vec<_> = unexpected.map(|path| format!("{path} should not be there")).collect();
     for (path, node) in &paths {
         match (tree.get(path), model.file(*node)) {
             (None, _) => problems.push(format!("{path} is lost")),

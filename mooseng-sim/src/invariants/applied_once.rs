@@ -8,7 +8,7 @@ use mooseng_types::FsError;
 use crate::oracle::{Model, NodeId, Op};
 
 /// Compares the reply to `op` with the model's `expected` result and resulting state `after`.
-pub(crate) fn same_answer(
+pub(crate) fn same_reply(
     op: &Op,
     answer: &Result<Option<pb::Attr>, FsError>,
     expected: &Result<Option<NodeId>, FsError>,

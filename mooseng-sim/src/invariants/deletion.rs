@@ -7,18 +7,18 @@ use mooseng_types::{ChunkVersion, Part, ServerId};
 
 /// A chunkserver's action on copies.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Deed {
+pub(crate) enum CopyEvent {
     /// It verified every block of these copies.
     Verified(ServerId, Vec<(Part, ChunkVersion)>),
     /// It quarantined copies.
-    PutAway(PutAway),
+    Quarantined(Quarantined),
     /// A copy in doubt became the chunk's authoritative content.
-    SettledInDoubt,
+    ReconciledInDoubt,
 }
 
 /// Copies quarantined by a command that specifies their retention.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct PutAway {
+pub(crate) struct Quarantined {
     pub(crate) server: ServerId,
     pub(crate) copies: Vec<(Part, ChunkVersion)>,
     pub(crate) keep_s: u64,
@@ -50,14 +50,14 @@ impl Verified {
         let is_verified = self.has(part, version).any(|verified| verified == server);
         (!is_verified).then(|| {
             format!(
-                "deletion: the row of {part} counts the copy of {server}, which has not verified {version}"
+                "deletion: the row of {part} lists the copy of {server}, which has not verified {version}"
             )
         })
     }
 
     /// Checks quarantined copies. `wanted` copies must exist elsewhere; it is `None` if no row refers to them.
-    pub(crate) fn put_away(&self, deed: &PutAway, wanted: Option<usize>) -> Vec<String> {
-        let PutAway { server, copies, keep_s, kept } = deed;
+    pub(crate) fn check_quarantined(&self, event: &Quarantined, wanted: Option<usize>) -> Vec<String> {
+        let Quarantined { server, copies, keep_s, kept } = event;
         let mut problems = Vec::new();
         for &(part, version) in copies {
             if !kept.iter().any(|(of, newer)| *of == part && *newer >= version) {
@@ -66,7 +66,7 @@ impl Verified {
             let stand = self.has(part, version).filter(|other| other != server).count();
             if wanted.is_some_and(|wanted| stand < wanted) {
                 problems.push(format!(
-                    "deletion: {server} has put away {part} in {version}, and only {stand} others were verified"
+                    "deletion: {server} quarantined {part} in {version} with only {stand} other copies verified"
                 ));
             }
         }
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_goes_only_while_enough_others_are_verified_and_is_kept() {
+    fn quarantine_needs_verified_copies_and_retention() {
         let [one, two, three] = [1, 2, 3].map(ServerId::from_raw);
         let (part, version) = (Part::whole(ChunkId::from_raw(7)), ChunkVersion::from_raw);
         let mut verified = Verified::default();
@@ -93,10 +93,13 @@ mod tests {
                 && verified.counted(three, part, version(1)).is_some()
         );
         let copies = vec![(part, version(3))];
-        let deed = PutAway { server: three, copies: copies.clone(), keep_s: 2, kept: copies.clone() };
-        assert!(verified.put_away(&deed, Some(2)).is_empty());
-        assert_eq!(verified.put_away(&PutAway { server: two, ..deed.clone() }, Some(2)).len(), 1);
-        assert!(verified.put_away(&PutAway { server: two, ..deed.clone() }, None).is_empty());
-        assert_eq!(verified.put_away(&PutAway { kept: vec![], ..deed }, Some(2)).len(), 1);
+        let event = Quarantined { server: three, copies: copies.clone(), keep_s: 2, kept: copies.clone() };
+        assert!(verified.check_quarantined(&event, Some(2)).is_empty());
+        assert_eq!(
+            verified.check_quarantined(&Quarantined { server: two, ..event.clone() }, Some(2)).len(),
+            1
+        );
+        assert!(verified.check_quarantined(&Quarantined { server: two, ..event.clone() }, None).is_empty());
+        assert_eq!(verified.check_quarantined(&Quarantined { kept: vec![], ..event }, Some(2)).len(), 1);
     }
 }

@@ -12,20 +12,20 @@ use super::CopyOnDisk;
 pub(crate) type CopiesOnDisk = BTreeMap<ServerId, Vec<CopyOnDisk>>;
 
 fn copy(on_disk: &CopiesOnDisk, server: ServerId, chunk: ChunkId) -> Option<(ChunkVersion, bool)> {
-    piece(on_disk, server, Part::whole(chunk))
+    replica(on_disk, server, Part::whole(chunk))
 }
 
 /// Returns a server's copy or shard.
-fn piece(on_disk: &CopiesOnDisk, server: ServerId, wanted: Part) -> Option<(ChunkVersion, bool)> {
+fn replica(on_disk: &CopiesOnDisk, server: ServerId, wanted: Part) -> Option<(ChunkVersion, bool)> {
     let copies = on_disk.get(&server)?;
-    let (_, version, in_doubt) = copies.iter().find(|(part, ..)| *part == wanted)?;
+    let (_, version, in_doubt) = copies.iter().find(|(replica_id, ..)| *replica_id == wanted)?;
     Some((*version, *in_doubt))
 }
 
 /// Returns the servers that hold good shards of a chunk.
-fn good_parts(on_disk: &CopiesOnDisk, chunk: ChunkId, row: &ChunkRow) -> Vec<ServerId> {
-    let is_good = |(server, part): &(ServerId, Part)| {
-        piece(on_disk, *server, *part)
+fn good_shards(on_disk: &CopiesOnDisk, chunk: ChunkId, row: &ChunkRow) -> Vec<ServerId> {
+    let is_good = |(server, replica_id): &(ServerId, Part)| {
+        replica(on_disk, *server, *replica_id)
             .is_some_and(|(version, in_doubt)| version == row.committed && !in_doubt)
     };
     row.layout.parts(chunk).filter(is_good).map(|(server, _)| server).collect()
@@ -36,10 +36,10 @@ fn counted(row: &ChunkRow) -> &[ServerId] {
 }
 
 /// Whether each of a server's chunks is also available elsewhere, intact and equally new.
-pub(crate) fn can_do_without(state: &MetaState, on_disk: &CopiesOnDisk, server: ServerId) -> bool {
+pub(crate) fn is_expendable(state: &MetaState, on_disk: &CopiesOnDisk, server: ServerId) -> bool {
     state.chunks(ChunkId::from_raw(0), usize::MAX).into_iter().all(|(chunk, row)| {
         if let Some(code) = row.layout.code() {
-            let good = good_parts(on_disk, chunk, &row);
+            let good = good_shards(on_disk, chunk, &row);
             let has_one = row.layout.parts(chunk).any(|(other, _)| other == server);
             let left = good.iter().filter(|other| **other != server).count();
             return !has_one || left >= usize::from(code.data());
@@ -70,9 +70,9 @@ pub(crate) fn heals(state: &MetaState, on_disk: &CopiesOnDisk, now: TimeNs) -> V
             problems.push(format!("heals: {chunk} still has a lease"));
         }
         if let Some(code) = row.layout.code() {
-            let (good, all) = (good_parts(on_disk, chunk, &row).len(), usize::from(code.parts()));
+            let (good, all) = (good_shards(on_disk, chunk, &row).len(), usize::from(code.parts()));
             if good < all {
-                problems.push(format!("heals: {chunk} has {good} of {all} parts: {row:?}"));
+                problems.push(format!("heals: {chunk} has {good} of {all} shards: {row:?}"));
             }
             continue;
         }
@@ -82,10 +82,10 @@ pub(crate) fn heals(state: &MetaState, on_disk: &CopiesOnDisk, now: TimeNs) -> V
             counted(&row).iter().map(|server| (*server, copy(on_disk, *server, chunk))).collect();
         let is_good = |(version, in_doubt): (ChunkVersion, bool)| version >= row.committed && !in_doubt;
         let good = states.iter().filter(|(_, state)| state.is_some_and(is_good)).count();
-        let all_told = states.iter().all(|(_, state)| state.is_some());
+        let all_reported = states.iter().all(|(_, state)| state.is_some());
         if state.level() >= Level::CLASSES
             && good == 0
-            && all_told
+            && all_reported
             && !states.is_empty()
             && row.committed.raw() > 0
         {
@@ -105,9 +105,9 @@ pub(crate) fn heals(state: &MetaState, on_disk: &CopiesOnDisk, now: TimeNs) -> V
 
 /// Whether every copy listed in a row exists. Some may be missing permanently: if all copies are in doubt, or if copies
 /// may differ and the format level lacks reconciliation.
-pub(crate) fn all_are_there(state: &MetaState, on_disk: &CopiesOnDisk) -> bool {
+pub(crate) fn all_copies_exist(state: &MetaState, on_disk: &CopiesOnDisk) -> bool {
     let rows = state.chunks(ChunkId::from_raw(0), usize::MAX);
-    let is_there = |(server, part): (ServerId, Part)| piece(on_disk, server, part).is_some();
+    let is_there = |(server, replica_id): (ServerId, Part)| replica(on_disk, server, replica_id).is_some();
     rows.iter().all(|(chunk, row)| row.layout.parts(*chunk).all(is_there))
 }
 
@@ -115,20 +115,20 @@ pub(crate) fn all_are_there(state: &MetaState, on_disk: &CopiesOnDisk) -> bool {
 pub(crate) fn no_orphan_chunk(state: &MetaState, on_disk: &CopiesOnDisk) -> Vec<String> {
     let mut problems = Vec::new();
     for (server, copies) in on_disk {
-        for (part, version, in_doubt) in
-            copies.iter().filter(|(part, ..)| part.chunk().cell() == state.cell())
+        for (replica_id, version, in_doubt) in
+            copies.iter().filter(|(replica_id, ..)| replica_id.chunk().cell() == state.cell())
         {
-            let chunk = part.chunk();
+            let chunk = replica_id.chunk();
             let is_counted = match state.chunk(chunk) {
                 // Nothing is removed while too few copies exist or a write is in progress.
                 Some(row) if row.layout.code().is_some() => {
-                    row.layout.parts(chunk).any(|counted| counted == (*server, *part))
-                        || good_parts(on_disk, chunk, &row).len() < row.layout.parts(chunk).count()
+                    row.layout.parts(chunk).any(|counted| counted == (*server, *replica_id))
+                        || good_shards(on_disk, chunk, &row).len() < row.layout.parts(chunk).count()
                         // A client is waiting to write it.
                         || row.committed != row.granted
                 }
                 Some(row) => {
-                    (part.is_whole() && counted(&row).contains(server))
+                    (replica_id.is_whole() && counted(&row).contains(server))
                         || counted(&row).len() < 2
                         || row.lease.is_some()
                         || row.committed != row.granted
@@ -139,7 +139,7 @@ pub(crate) fn no_orphan_chunk(state: &MetaState, on_disk: &CopiesOnDisk) -> Vec<
             };
             if !is_counted {
                 problems.push(format!(
-                    "no_orphan_chunk: {server} has {part} in {version}, in doubt: {in_doubt}: {:?}",
+                    "no_orphan_chunk: {server} has {replica_id} in {version}, in doubt: {in_doubt}: {:?}",
                     state.chunk(chunk)
                 ));
             }

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_later_leader_has_what_was_committed_and_an_older_one_need_not() {
+    fn only_later_leaders_need_committed_entries() {
         let mut known = LeaderCompleteness::default();
         let log = |terms: &'static [u64]| {
             move |index: u64| {
@@ -72,7 +72,7 @@ mod tests {
         };
         known.committed(2, 3, log(&[1, 1, 2]));
         assert!(known.leads(1, 3, 1, log(&[1, 1, 2, 3])).is_none());
-        assert!(known.leads(2, 1, 1, log(&[1, 1])).is_none(), "a leader of before");
+        assert!(known.leads(2, 1, 1, log(&[1, 1])).is_none(), "an earlier leader");
         assert!(known.leads(3, 4, 1, log(&[1, 1])).is_some(), "it lacks the last one");
         assert!(known.leads(3, 5, 1, log(&[1, 1, 1])).is_some(), "it has another one");
         assert!(known.leads(3, 6, 3, log(&[0, 0, 2])).is_none(), "the first ones are purged");

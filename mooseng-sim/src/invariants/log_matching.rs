@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use mooseng_types::{ChunkId, ChunkVersion, ServerId};
 
-use crate::world::Happening;
+use crate::counts::CountedEvent;
 
 /// An entry appended to a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,7 +21,7 @@ pub(crate) struct Appended {
     /// The chunk whose layout the entry changes, and the version.
     pub(crate) reshapes: Option<(ChunkId, ChunkVersion)>,
     /// The event to count for it.
-    pub(crate) happening: Option<Happening>,
+    pub(crate) counted_event: Option<CountedEvent>,
 }
 
 /// Everything that was ever appended anywhere, by index and term.
@@ -36,9 +36,7 @@ impl LogMatching {
         let other_before = known.before.zip(before).is_some_and(|(known, before)| known != before);
         known.before = known.before.or(before);
         (other_before || known.checksum != checksum).then(|| {
-            format!(
-                "log_matching: master {master} appends another entry {index} of term {term} than is known"
-            )
+            format!("log_matching: master {master} appends a conflicting entry {index} of term {term}")
         })
     }
 }
@@ -48,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_index_and_term_have_one_content_and_one_past() {
+    fn index_and_term_determine_content_and_predecessor() {
         let mut matching = LogMatching::default();
         let entry = Appended {
             index: 7,
@@ -57,12 +55,15 @@ mod tests {
             checksum: 1,
             counts: None,
             reshapes: None,
-            happening: None,
+            counted_event: None,
         };
         assert!(matching.observe(1, entry).is_none());
         assert!(matching.observe(2, Appended { before: Some(2), ..entry }).is_none());
         assert!(matching.observe(3, Appended { term: 4, checksum: 2, ..entry }).is_none());
-        assert!(matching.observe(1, Appended { before: Some(1), ..entry }).is_some(), "another past");
-        assert!(matching.observe(1, Appended { checksum: 2, ..entry }).is_some(), "another content");
+        assert!(
+            matching.observe(1, Appended { before: Some(1), ..entry }).is_some(),
+            "different previous term"
+        );
+        assert!(matching.observe(1, Appended { checksum: 2, ..entry }).is_some(), "different content");
     }
 }

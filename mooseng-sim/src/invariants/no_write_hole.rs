@@ -4,14 +4,14 @@
 use mooseng_meta::MetaState;
 use mooseng_types::ChunkId;
 
-use super::alike::{Contents, committed_parts, parity_matches};
+use super::replicas_agree::{Contents, committed_shards, parity_matches};
 
 /// Returns the chunks with inconsistent shards.
 pub(crate) fn no_write_hole(state: &MetaState, contents: &Contents) -> Vec<String> {
     let torn = state.chunks(ChunkId::from_raw(0), usize::MAX).into_iter().filter(|(chunk, row)| {
         let code = row.layout.code().filter(|_| !row.is_uncommitted());
-        code.is_some_and(|code| !parity_matches(code, &committed_parts(*chunk, row, contents)))
+        code.is_some_and(|code| !parity_matches(code, &committed_shards(*chunk, row, contents)))
     });
-    torn.map(|(chunk, row)| format!("no_write_hole: the parts of {chunk} contradict each other: {row:?}"))
+    torn.map(|(chunk, row)| format!("no_write_hole: the shards of {chunk} are inconsistent: {row:?}"))
         .collect()
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::Made;
+use super::Completion;
 
 /// Size of a record in bytes. Its content is its number, repeated.
 pub(crate) const RECORD: usize = 256;
@@ -12,7 +12,7 @@ pub(crate) const RECORD: usize = 256;
 /// One record.
 #[derive(Clone, Debug)]
 struct Record {
-    life: usize,
+    incarnation: usize,
     invoked: Duration,
     /// When a close or a sync that covers it returned.
     done: Option<Duration>,
@@ -30,22 +30,22 @@ pub(crate) struct Journal {
 
 impl Journal {
     /// Begins an append and returns its number.
-    pub(crate) fn begin(&mut self, life: usize, now: Duration) -> u64 {
-        self.records.push(Record { life, invoked: now, done: None, synced: false, ended: false });
+    pub(crate) fn begin(&mut self, incarnation: usize, now: Duration) -> u64 {
+        self.records.push(Record { incarnation, invoked: now, done: None, synced: false, ended: false });
         self.records.len() as u64
     }
 
     /// Records the outcome of all appends that a client made before `begun`.
-    pub(crate) fn made(&mut self, life: usize, begun: Duration, now: Duration, what: Made) {
+    pub(crate) fn complete(&mut self, incarnation: usize, begun: Duration, now: Duration, what: Completion) {
         for record in &mut self.records {
-            if record.life != life || record.invoked > begun || record.ended || record.synced {
+            if record.incarnation != incarnation || record.invoked > begun || record.ended || record.synced {
                 continue;
             }
             match what {
-                Made::Lost | Made::Dead => record.ended = true,
-                Made::Closed | Made::Synced => {
+                Completion::Lost | Completion::Dead => record.ended = true,
+                Completion::Closed | Completion::Synced => {
                     record.done.get_or_insert(now);
-                    record.synced = what == Made::Synced;
+                    record.synced = what == Completion::Synced;
                 }
             }
         }
@@ -64,7 +64,7 @@ impl Journal {
         for (place, numbers) in seen.iter().enumerate() {
             for number in numbers.iter().filter(|number| **number != 0) {
                 match usize::try_from(*number).ok().and_then(|number| self.records.get(number - 1)) {
-                    None => problems.push(format!("place {place} shows {number}, which nobody appended")),
+                    None => problems.push(format!("place {place} shows {number}, which no client appended")),
                     Some(_) if *places.entry(*number).or_insert(place) != place => {
                         problems.push(format!("record {number} is there twice"));
                     }
@@ -109,22 +109,22 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_is_missing_doubled_torn_or_out_of_order_is_found() {
+    fn missing_duplicate_torn_or_reordered_record_is_detected() {
         let mut journal = Journal::default();
         for at in [1, 3] {
             journal.begin(1, ms(at));
-            journal.made(1, ms(at), ms(at + 1), Made::Synced);
+            journal.complete(1, ms(at), ms(at + 1), Completion::Synced);
         }
         journal.begin(2, ms(5));
         let check =
             |seen: &[&[u64]]| journal.check(&seen.iter().map(|place| place.to_vec()).collect::<Vec<_>>());
         assert!(check(&[&[1], &[2]]).is_empty(), "the third was never done");
-        assert!(check(&[&[1], &[0], &[2], &[3]]).is_empty(), "what was lost leaves a hole");
+        assert!(check(&[&[1], &[0], &[2], &[3]]).is_empty(), "a lost record leaves a hole");
         assert!(check(&[&[1], &[2], &[0, 3]]).is_empty(), "and may be torn");
         assert_eq!(check(&[&[1]]).len(), 1, "missing");
         assert_eq!(check(&[&[1], &[2], &[1]]).len(), 1, "doubled");
         assert_eq!(check(&[&[1], &[0, 2]]).len(), 1, "torn");
         assert_eq!(check(&[&[2], &[1]]).len(), 1, "out of order");
-        assert_eq!(check(&[&[1], &[2], &[9]]).len(), 1, "of nobody");
+        assert_eq!(check(&[&[1], &[2], &[9]]).len(), 1, "never appended");
     }
 }

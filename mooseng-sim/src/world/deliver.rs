@@ -14,13 +14,13 @@ use mooseng_types::{CellId, ServerId};
 use prost::Message as _;
 
 use super::group::ADMIN;
-use super::hello::principal;
-use super::{CLEAN_ROUND, Conn, Event, Happening, TICK, World};
+use super::handshake::principal;
+use super::{CLEAN_ROUND, Conn, CountedEvent, Event, TICK, World};
+use crate::bug::Bug;
 use crate::master::{Done, Performed};
-use crate::net::Place;
-use crate::plant::Plant;
-use crate::server::{self, Asker, Forwarded};
-use crate::task::{Answer, ChunkRequest, Order};
+use crate::net::NodeAddr;
+use crate::server::{self, Forwarded, Requester};
+use crate::task::{Answer, ChunkRequest, TaskCommand};
 
 /// How long a chunkserver waits for the next one of a chain.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,27 +28,27 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
 const FORWARD_TIMEOUT_BEHIND: Duration = Duration::from_millis(250);
 
 impl World {
-    /// Runs `happen` on a master's core, if its process is running, and performs the effects.
-    pub(super) fn with_core(&mut self, id: u64, happen: impl FnOnce(&mut MasterCore, Now)) {
-        if self.is_frozen(Place::Master(id)) {
+    /// Runs `dispatch` on a master's core, if its process is running, and performs the effects.
+    pub(super) fn with_core(&mut self, id: u64, dispatch: impl FnOnce(&mut MasterCore, Now)) {
+        if self.is_frozen(NodeAddr::Master(id)) {
             return;
         }
         let time = self.time;
         let Some(master) = self.masters.get_mut(&id) else { return };
         let now = master.now(time);
         let Some(running) = master.running.as_mut() else { return };
-        happen(&mut running.core, now);
+        dispatch(&mut running.core, now);
         running.core.end_turn(now);
         self.perform(id);
     }
 
     fn perform(&mut self, id: u64) {
         self.observe(id);
-        let plant = self.plant;
+        let bug = self.bug;
         let Some(master) = self.masters.get_mut(&id) else { return };
         let (incarnation, now) = (master.incarnation, master.now(self.time));
         let Some(running) = master.running.as_mut() else { return };
-        let Performed { effects, write, flush, installs } = running.perform(now, plant);
+        let Performed { effects, write, flush, installs } = running.perform(now, bug);
         let stalled = master.stalled_until > self.time;
         if installs {
             self.installs(id);
@@ -68,8 +68,8 @@ impl World {
         for effect in effects {
             match effect {
                 Effect::Group(cell, effect) => self.perform_for_group(id, cell, effect),
-                Effect::Desk(effect) => self.perform_for_desk(id, effect),
-                Effect::Send(to, said) => self.send(id, to.number(), said),
+                Effect::Desk(effect) => self.perform_for_service(id, effect),
+                Effect::Send(to, messages) => self.send(id, to.number(), messages),
                 // The simulator knows every address.
                 Effect::Link(_) => {}
             }
@@ -80,7 +80,7 @@ impl World {
         match effect {
             group::Effect::SendSnapshot(to, message) => self.send_snapshot(id, cell, to, message),
             group::Effect::OutOfService(why) => {
-                self.accuse(format!("state_machine_safety: master {id}, {cell}: {why}"));
+                self.report_violation(format!("state_machine_safety: master {id}, {cell}: {why}"));
             }
             // Disk effects are handled elsewhere, and the core has batched the messages.
             group::Effect::LeftBehind(_)
@@ -93,10 +93,12 @@ impl World {
         }
     }
 
-    fn perform_for_desk(&mut self, id: u64, effect: desk::Effect) {
+    fn perform_for_service(&mut self, id: u64, effect: desk::Effect) {
         match effect {
             desk::Effect::Frame(conn, bytes) => self.send_frame(id, conn, bytes),
-            desk::Effect::Scan(..) => self.accuse(format!("nobody has asked master {id} for a scan")),
+            desk::Effect::Scan(..) => {
+                self.report_violation(format!("master {id} started a scan without a request"))
+            }
             desk::Effect::Cut(conn) => self.cut_off(id, conn),
             // The simulated client finds a new leader by asking.
             desk::Effect::Announce(_) => {}
@@ -104,37 +106,39 @@ impl World {
     }
 
     /// Sends messages as wire frames, each of which may be lost or duplicated.
-    fn send(&mut self, from: u64, to: u64, said: Vec<PeerMessages>) {
+    fn send(&mut self, from: u64, to: u64, messages: Vec<PeerMessages>) {
         let Some((conn, open)) = self.connection_to_peer(from, to) else { return };
-        for frame in wire::frames(said) {
-            for time in self.net.message(self.time, Place::Master(from), Place::Master(to)) {
+        for frame in wire::frames(messages) {
+            for time in self.net.message(self.time, NodeAddr::Master(from), NodeAddr::Master(to)) {
                 self.at(time.max(open), Event::Raft { to, conn, frame: frame.clone() });
             }
         }
     }
 
     /// Delivers messages from another master.
-    pub(super) fn hear(&mut self, to: u64, conn: u64, frame: pb::RaftFrame) {
+    pub(super) fn receive_raft(&mut self, to: u64, conn: u64, frame: pb::RaftFrame) {
         if self.peers.is_shut(conn) {
             return;
         }
         match wire::read(frame) {
-            Ok(said) => self.with_core(to, |core, now| {
-                said.into_iter().for_each(|said| core.peer_messages(now, said));
+            Ok(messages) => self.with_core(to, |core, now| {
+                messages.into_iter().for_each(|messages| core.peer_messages(now, messages));
             }),
-            Err(error) => self.accuse(format!("a master sent what it cannot read: {error}")),
+            Err(error) => self.report_violation(format!("a master sent an undecodable message: {error}")),
         }
     }
 
     fn send_frame(&mut self, from: u64, conn: ConnId, bytes: Vec<u8>) {
         if conn == ADMIN {
-            return self.told_operator(&bytes);
+            return self.operator_reply(&bytes);
         }
-        let ConnId::Framed(conn) = conn else { return self.accuse("the facade was answered".into()) };
+        let ConnId::Framed(conn) = conn else {
+            return self.report_violation("a master replied on a non-framed connection".into());
+        };
         let conn = conn as u64;
         let Some(known) = self.conns.get(&conn).copied().filter(|known| !known.broken) else { return };
         let Some(slot) = self.tasks.get(&known.task) else { return };
-        match self.net.stream(self.time, Place::Master(from), slot.place) {
+        match self.net.stream(self.time, NodeAddr::Master(from), slot.place) {
             Some(time) => self.at(time, Event::Frame { conn, bytes: bytes.into() }),
             None => self.break_conn(conn),
         }
@@ -155,19 +159,19 @@ impl World {
     }
 
     pub(super) fn written(&mut self, id: u64, incarnation: u64) {
-        let plant = self.plant;
+        let bug = self.bug;
         let time = self.time;
         let Some(master) = self.masters.get_mut(&id).filter(|m| m.incarnation == incarnation) else { return };
         let now = master.now(time);
         let Some(running) = master.running.as_mut() else { return };
-        match running.written(now, &mut master.rows, plant) {
+        match running.written(now, &mut master.rows, bug) {
             Done::Written(entries) => {
                 self.appended(id, &entries);
                 self.with_core(id, |_, _| {});
             }
             // A full disk ends only the process; a blown fuse cuts the machine's power.
             Done::Died => {
-                let power = self.disk(Place::Master(id)).is_none_or(crate::disk::FusedDisk::blown);
+                let power = self.disk(NodeAddr::Master(id)).is_none_or(crate::disk::FusedDisk::blown);
                 self.crash_master(id, power);
             }
         }
@@ -204,7 +208,7 @@ impl World {
             }
             return self.break_conn(conn);
         }
-        if let Err(why) = self.let_in(conn) {
+        if let Err(why) = self.admit(conn) {
             return self.refuse(conn, header.request, why);
         }
         self.observe_served(conn);
@@ -215,7 +219,7 @@ impl World {
     pub(super) fn frame(&mut self, conn: u64, bytes: &[u8]) {
         let Some(known) = self.conns.get(&conn).copied().filter(|known| !known.broken) else { return };
         let Ok(Some(frame)) = frame::decode(&mut BytesMut::from(bytes)) else {
-            return self.accuse("a master sent a frame that does not decode".into());
+            return self.report_violation("a master sent a frame that does not decode".into());
         };
         if frame.header.flags & FLAG_PUSH != 0 {
             if let Some(slot) = self.tasks.get(&known.task) {
@@ -245,13 +249,13 @@ impl World {
         let time = self.time;
         let Some(slot) = self.tasks.get_mut(&task) else { return };
         let ended = slot.task.poll(time);
-        let (place, orders) = (slot.place, slot.task.port.take_orders());
-        for order in orders {
-            self.obey(task, place, order);
+        let (place, commands) = (slot.place, slot.task.port.take_commands());
+        for command in commands {
+            self.execute(task, place, command);
         }
         if ended {
             self.tasks.remove(&task);
-            if let Place::Client(number) = place
+            if let NodeAddr::Client(number) = place
                 && let Ok(number) = usize::try_from(number)
                 && self.clients.remove(&number).is_some()
             {
@@ -260,27 +264,30 @@ impl World {
         }
     }
 
-    fn obey(&mut self, task: u64, place: Place, order: Order) {
-        match order {
-            Order::WakeAt(time) => self.at(time, Event::Poll { task }),
-            Order::Note(line) => self.note(format!("{place:?} {line}")),
-            Order::Deed(deed) => self.deed(place, &deed),
-            Order::HangUp(master) => self.hang_up(task, place, master),
-            Order::ToMaster { call, master, kind, body } => {
+    fn execute(&mut self, task: u64, place: NodeAddr, command: TaskCommand) {
+        match command {
+            TaskCommand::WakeAt(time) => self.at(time, Event::Poll { task }),
+            TaskCommand::Note(line) => self.note(format!("{place:?} {line}")),
+            TaskCommand::CopyEvent(event) => self.check_copy_event(place, &event),
+            TaskCommand::HangUp(master) => self.hang_up(task, place, master),
+            TaskCommand::ToMaster { call, master, kind, body } => {
                 let Some(conn) = self.conn(task, master) else { return };
                 if self.conns.get(&conn).is_none_or(|conn| conn.broken) {
                     return;
                 }
                 let header = Header { kind, request: call, ..Header::default() };
-                match self.net.stream(self.time, place, Place::Master(master)) {
+                match self.net.stream(self.time, place, NodeAddr::Master(master)) {
                     Some(time) => self.at(time, Event::Request { conn, header, body: body.into() }),
                     None => self.break_conn(conn),
                 }
             }
-            Order::ToServer { call, address, request } => {
+            TaskCommand::ToServer { call, address, request } => {
                 let Some(index) = server::index_of(&address) else { return };
-                if let Some(time) = self.net.stream(self.time, place, Place::Server(index)) {
-                    self.at(time, Event::ToServer { index, asker: Asker::Task { task, call }, request });
+                if let Some(time) = self.net.stream(self.time, place, NodeAddr::Server(index)) {
+                    self.at(
+                        time,
+                        Event::ToServer { index, requester: Requester::Task { task, call }, request },
+                    );
                 }
             }
         }
@@ -299,19 +306,19 @@ impl World {
         Some(self.next_conn)
     }
 
-    pub(super) fn hang_up(&mut self, task: u64, place: Place, master: u64) {
+    pub(super) fn hang_up(&mut self, task: u64, place: NodeAddr, master: u64) {
         let Some(conn) = self.links.remove(&(task, master)) else { return };
         let Some(known) = self.conns.get_mut(&conn) else { return };
         // Requests in flight still arrive; replies do not.
         known.broken = true;
         if let Some(incarnation) = known.incarnation
-            && let Some(time) = self.net.stream(self.time, place, Place::Master(master))
+            && let Some(time) = self.net.stream(self.time, place, NodeAddr::Master(master))
         {
             self.at(time, Event::Closed { conn, master, incarnation });
         }
     }
 
-    pub(super) fn serve(&mut self, index: u32, asker: Asker, mut request: ChunkRequest) {
+    pub(super) fn serve(&mut self, index: u32, requester: Requester, mut request: ChunkRequest) {
         let Some(server) = self.servers.get(&index) else { return };
         let served = server.serve(self.time, &request);
         if self.detail {
@@ -322,7 +329,7 @@ impl World {
         let Some(result) = served else {
             if self.rng.chance(500) {
                 let refused = TransportError::Closed { peer: server::address(index) };
-                self.reply(index, asker, Err(refused.into()));
+                self.reply(index, requester, Err(refused.into()));
             }
             return;
         };
@@ -330,55 +337,55 @@ impl World {
             return self.crash_server(index, true);
         }
         let is_delivered = result.is_ok() && matches!(&request.what, Request::Deliver(piece) if piece.last);
-        self.counting.counts.add(Happening::Delivery, u64::from(is_delivered));
+        self.counter.counts.add(CountedEvent::Delivery, u64::from(is_delivered));
         let incarnation = server.incarnation;
         let next = match request.what.take_next() {
             Ok(Some(next)) => next,
-            Ok(None) => return self.reply(index, asker, result),
-            Err(error) => return self.reply(index, asker, Err(error)),
+            Ok(None) => return self.reply(index, requester, result),
+            Err(error) => return self.reply(index, requester, Err(error)),
         };
         self.next_conn += 1;
         let call = self.next_conn;
         let mut completion = Completion::new(true);
         // The request is not complete: the next server must reply too.
         drop(completion.here(result.map(drop)));
-        let forwarded = Forwarded { asker, completion, next: next.server };
+        let forwarded = Forwarded { requester, completion, next: next.server };
         if let Some(server) = self.servers.get_mut(&index) {
             server.forwarded.insert(call, forwarded);
         }
-        let longer = if self.plant == Some(Plant::BlameTheFirst) { 4 } else { 1 };
+        let longer = if self.bug == Some(Bug::BlameTheFirst) { 4 } else { 1 };
         let behind = u32::try_from(request.what.behind()).unwrap_or(u32::MAX);
         let timeout = FORWARD_TIMEOUT * longer + FORWARD_TIMEOUT_BEHIND * behind;
         self.after(timeout, Event::ForwardTimeout { index, incarnation, call });
         let Some(to) = server::index_of(&next.address) else { return };
-        if let Some(time) = self.net.stream(self.time, Place::Server(index), Place::Server(to)) {
-            let asker = Asker::Server { index, incarnation, call };
-            self.at(time, Event::ToServer { index: to, asker, request });
+        if let Some(time) = self.net.stream(self.time, NodeAddr::Server(index), NodeAddr::Server(to)) {
+            let requester = Requester::Server { index, incarnation, call };
+            self.at(time, Event::ToServer { index: to, requester, request });
         }
     }
 
-    fn reply(&mut self, from: u32, asker: Asker, result: Result<Option<BytesRead>, CallError>) {
-        let to = match asker {
-            Asker::Task { task, .. } => self.tasks.get(&task).map(|slot| slot.place),
-            Asker::Server { index, .. } => Some(Place::Server(index)),
+    fn reply(&mut self, from: u32, requester: Requester, result: Result<Option<BytesRead>, CallError>) {
+        let to = match requester {
+            Requester::Task { task, .. } => self.tasks.get(&task).map(|slot| slot.place),
+            Requester::Server { index, .. } => Some(NodeAddr::Server(index)),
         };
         let worked = self.rng.between(Duration::from_micros(100), self.slowest_disk);
         if let Some(to) = to
-            && let Some(time) = self.net.stream(self.time + worked, Place::Server(from), to)
+            && let Some(time) = self.net.stream(self.time + worked, NodeAddr::Server(from), to)
         {
-            self.at(time, Event::FromServer { asker, result });
+            self.at(time, Event::FromServer { requester, result });
         }
     }
 
-    pub(super) fn served(&mut self, asker: Asker, result: Result<Option<BytesRead>, CallError>) {
-        match asker {
-            Asker::Task { task, call } => self.answer(task, call, result.map(Answer::Server)),
-            Asker::Server { index, incarnation, call } => {
+    pub(super) fn served(&mut self, requester: Requester, result: Result<Option<BytesRead>, CallError>) {
+        match requester {
+            Requester::Task { task, call } => self.answer(task, call, result.map(Answer::Server)),
+            Requester::Server { index, incarnation, call } => {
                 let server = self.servers.get_mut(&index).filter(|server| server.incarnation == incarnation);
                 let Some(mut done) = server.and_then(|server| server.forwarded.remove(&call)) else { return };
                 let behind = result.map(drop).map_err(|error| blame(ServerId::from_raw(done.next), error));
                 if let Some(outcome) = done.completion.behind(behind) {
-                    self.reply(index, done.asker, outcome.map(|()| None));
+                    self.reply(index, done.requester, outcome.map(|()| None));
                 }
             }
         }
@@ -386,7 +393,7 @@ impl World {
 
     pub(super) fn clean_idle(&mut self, index: u32) {
         let Some(server) = self.servers.get(&index) else { return };
-        server.keep_house(self.time);
+        server.housekeeping(self.time);
         if server.disk.blown() {
             self.crash_server(index, true);
         }

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use mooseng_types::{CellId, Level};
 
-use super::{Event, Happening, Shape, World};
+use super::{CountedEvent, Event, Shape, World};
 use crate::disk::FusedDisk;
 use crate::invariants;
 use crate::master::Started;
-use crate::net::Place;
+use crate::net::NodeAddr;
 use crate::server;
 
 impl World {
@@ -43,34 +43,34 @@ impl World {
                 (1..=self.shape.masters()).for_each(|id| self.crash_master(id, true));
                 (0..self.shape.servers()).for_each(|index| self.crash_server(index, true));
             }
-            8..=9 => self.part_masters(),
+            8..=9 => self.partition_masters(),
             10 => self.isolate_leader(),
-            11 => self.bad_weather(),
+            11 => self.degrade_network(),
             12..=13 => self.arm_fuse(),
             14 => self.kill_client(),
             15 => self.break_connection(master),
-            16 => self.fill_disk(Place::Server(index)),
-            17 => self.part_servers(index),
+            16 => self.fill_disk(NodeAddr::Server(index)),
+            17 => self.partition_servers(index),
             18 => {
                 self.slowest_disk = self.rng.ms(5, 120);
                 self.note(format!("disks take up to {:?}", self.slowest_disk));
                 self.heal_later();
             }
-            19..=20 => self.freeze_somebody(master, index),
+            19..=20 => self.freeze_random_node(master, index),
             21 => self.jump_clock(master),
-            22 => self.fill_disk(Place::Master(master)),
+            22 => self.fill_disk(NodeAddr::Master(master)),
             23 => self.stall_disk(master),
             24 => self.lose_leader(),
-            25 => self.leave_leader_by_degrees(),
+            25 => self.isolate_leader_in_steps(),
             26..=27 => self.wipe_master(master),
             28..=29 => self.replace_master(master),
             30..=31 => self.transfer_leader(master),
-            32..=33 => self.part_minority(),
+            32..=33 => self.partition_minority(),
             36 => self.restart_servers_in_turn(),
             37 => self.busy_server(index),
-            38 => self.put_server_ahead(index),
-            39 => self.oversleep(),
-            34..=35 | 40 => self.cut_power_when_it_costs(60),
+            38 => self.advance_server_clock(index),
+            39 => self.freeze_past_session(),
+            34..=35 | 40 => self.cut_power_with_unsynced_data(60),
             _ => self.with_core(master, |core, now| core.flush(now.mono)),
         }
     }
@@ -85,7 +85,7 @@ impl World {
             let mut rng = master.rng.fork();
             master.disk.power_cut(&mut rng, survive);
         }
-        self.thaw(Place::Master(id), None);
+        self.thaw(NodeAddr::Master(id), None);
         self.note(format!("master {id} {}", if power { "loses power" } else { "is killed" }));
         let down = self.rng.ms(20, 1200);
         self.after(down, Event::StartMaster { master: id });
@@ -103,7 +103,7 @@ impl World {
     pub(super) fn start_master(&mut self, id: u64) {
         let arm = self.time < self.faults_until && self.rng.chance(100);
         let operations = self.rng.below(8);
-        let levels = self.release(Place::Master(id));
+        let levels = self.release(NodeAddr::Master(id));
         let Some(master) = self.masters.get_mut(&id) else { return };
         if master.running.is_some() {
             return;
@@ -114,28 +114,26 @@ impl World {
         match master.start(self.time, levels) {
             Ok(Started::Running) => {
                 let incarnation = master.incarnation;
-                self.promises.values_mut().for_each(|promises| promises.applied.restarted(id));
+                self.invariants.values_mut().for_each(|invariants| invariants.applied.restarted(id));
                 self.note(format!("master {id} starts"));
                 self.with_core(id, |_, _| {});
                 self.after(Duration::ZERO, Event::Tick { master: id, incarnation });
             }
-            Ok(Started::Dark) => {
+            Ok(Started::PowerLost) => {
                 let mut rng = master.rng.fork();
                 master.disk.power_cut(&mut rng, 500);
                 self.note(format!("master {id} loses power while it starts"));
                 self.after(Duration::from_millis(50), Event::StartMaster { master: id });
             }
-            Ok(Started::NoRoom) => {
-                self.note(format!("master {id} finds no room to start"));
+            Ok(Started::NoSpace) => {
+                self.note(format!("master {id} cannot start: no free space"));
                 self.after(Duration::from_millis(100), Event::StartMaster { master: id });
             }
             Ok(Started::TooOld) => {
-                self.counting.counts.add(Happening::Refusal, 1);
-                self.note(format!(
-                    "master {id} does not know the level of its directory, and does not start"
-                ));
+                self.counter.counts.add(CountedEvent::Refusal, 1);
+                self.note(format!("master {id} cannot start: unsupported format level"));
             }
-            Err(problem) => self.accuse(format!("acked_is_durable: {problem}")),
+            Err(problem) => self.report_violation(format!("acked_is_durable: {problem}")),
         }
     }
 
@@ -165,27 +163,27 @@ impl World {
             } else {
                 server.disk.fail_writebacks(&mut rng, survive);
             }
-            self.tell_oracles(|oracle, time| oracle.power_was_lost(time));
+            self.update_oracles(|oracle, time| oracle.power_was_lost(time));
         }
         if let Some(server) = self.servers.get_mut(&index) {
-            server.disk.mend();
+            server.disk.disarm();
         }
         links.into_iter().for_each(|task| self.end_task(task));
-        self.touch(Place::Server(index));
-        self.tell_oracles(|oracle, _| {
-            oracle.rot_may_pass |= oracle.damaged.as_ref() == Some(&server::address(index));
+        self.touch(NodeAddr::Server(index));
+        self.update_oracles(|oracle, _| {
+            oracle.corruption_may_pass |= oracle.damaged.as_ref() == Some(&server::address(index));
         });
-        self.thaw(Place::Server(index), None);
+        self.thaw(NodeAddr::Server(index), None);
         let how = match (power, loses) {
             (true, _) => "loses power",
-            (false, true) => "is killed, and its disk has lost something",
+            (false, true) => "is killed, and its disk fails a write-back",
             (false, false) => "is killed",
         };
         self.note(format!("server {index} {how}"));
-        if self.shape.has_parts() && !self.servers.values().any(|server| server.is_rotten) {
-            self.judge_contents(invariants::no_write_hole)
+        if self.shape.is_encoded() && !self.servers.values().any(|server| server.is_corrupt) {
+            self.check_contents(invariants::no_write_hole)
                 .into_iter()
-                .for_each(|problem| self.accuse(problem));
+                .for_each(|problem| self.report_violation(problem));
         }
         let down = down(self);
         self.after(down, Event::StartServer { index });
@@ -203,24 +201,24 @@ impl World {
         }
         match server.start() {
             Ok(true) => {
-                server.disk.mend();
-                server.losses().into_iter().for_each(|loss| self.accuse(loss));
+                server.disk.disarm();
+                server.losses().into_iter().for_each(|loss| self.report_violation(loss));
                 self.note(format!("server {index} starts"));
                 self.start_links(index);
             }
             Ok(false) => {
                 let mut rng = server.rng.fork();
                 server.disk.power_cut(&mut rng, 500);
-                self.tell_oracles(|oracle, time| oracle.power_was_lost(time));
+                self.update_oracles(|oracle, time| oracle.power_was_lost(time));
                 self.note(format!("server {index} loses power while it starts"));
                 self.after(Duration::from_millis(50), Event::StartServer { index });
             }
             // An empty disk must be marked first, which needs space.
             Err(_) if server.disk.is_full() => {
-                self.note(format!("server {index} finds no room to start"));
+                self.note(format!("server {index} cannot start: no free space"));
                 self.after(Duration::from_millis(100), Event::StartServer { index });
             }
-            Err(problem) => self.accuse(format!("heals: {problem}")),
+            Err(problem) => self.report_violation(format!("heals: {problem}")),
         }
     }
 
@@ -238,7 +236,7 @@ impl World {
             self.masters.get(&id).map(|master| &master.disk)
         } else {
             let index = u32::try_from(self.rng.below(self.shape.servers().into())).unwrap_or(0);
-            self.touch(Place::Server(index));
+            self.touch(NodeAddr::Server(index));
             self.servers.get(&index).map(|server| &server.disk)
         };
         if let Some(disk) = disk {
@@ -257,24 +255,24 @@ impl World {
         let number = usize::try_from(client).unwrap_or(0);
         let Some(task) = self.clients.remove(&number) else { return };
         self.end_task(task);
-        self.thaw(Place::Client(client), None);
+        self.thaw(NodeAddr::Client(client), None);
         self.note(format!("client {number} dies"));
         self.after(back, Event::StartClient { number });
     }
 
-    pub(super) fn disk(&self, place: Place) -> Option<&FusedDisk> {
+    pub(super) fn disk(&self, place: NodeAddr) -> Option<&FusedDisk> {
         match place {
-            Place::Master(id) => self.masters.get(&id).map(|master| &master.disk),
-            Place::Server(index) => self.servers.get(&index).map(|server| &server.disk),
-            Place::Client(_) => None,
+            NodeAddr::Master(id) => self.masters.get(&id).map(|master| &master.disk),
+            NodeAddr::Server(index) => self.servers.get(&index).map(|server| &server.disk),
+            NodeAddr::Client(_) => None,
         }
     }
 
-    fn fill_disk(&mut self, place: Place) {
+    fn fill_disk(&mut self, place: NodeAddr) {
         self.touch(place);
         self.note(format!("the disk of {place:?} is full"));
-        let is_unsaid = matches!(place, Place::Server(_)) && self.level.level() < Level::UPKEEP;
-        self.tell_oracles(|oracle, _| oracle.uneven_unsaid |= is_unsaid);
+        let is_unrecorded = matches!(place, NodeAddr::Server(_)) && self.level.level() < Level::UPKEEP;
+        self.update_oracles(|oracle, _| oracle.uneven_unrecorded |= is_unrecorded);
         self.after(Duration::ZERO, Event::DiskFull { place, full: true });
         let until = self.rng.ms(50, 800);
         self.after(until, Event::DiskFull { place, full: false });
@@ -290,33 +288,33 @@ impl World {
         }
     }
 
-    fn freeze_somebody(&mut self, master: u64, index: u32) {
+    fn freeze_random_node(&mut self, master: u64, index: u32) {
         let client = self.rng.below(self.shape.clients() as u64);
         let leader = self.leader().unwrap_or(master);
         let place = match self.rng.below(10) {
-            0..=2 => Place::Master(leader),
-            3..=4 => Place::Master(master),
-            5..=7 => Place::Client(client),
-            _ => Place::Server(index),
+            0..=2 => NodeAddr::Master(leader),
+            3..=4 => NodeAddr::Master(master),
+            5..=7 => NodeAddr::Client(client),
+            _ => NodeAddr::Server(index),
         };
         // A server may be suspended for longer than a client's timeout.
-        let longest = if matches!(place, Place::Server(_)) { 5000 } else { 3000 };
+        let longest = if matches!(place, NodeAddr::Server(_)) { 5000 } else { 3000 };
         let span = self.rng.ms(50, longest);
         self.touch(place);
         self.freeze(place, span);
     }
 
     /// Suspends a client for longer than its session timeout, preferring one with data to lose.
-    fn oversleep(&mut self) {
+    fn freeze_past_session(&mut self) {
         let any = self.rng.below(self.shape.clients() as u64);
         let idler = self.oracles.values().find_map(|oracle| oracle.borrow().idlers.first().copied());
         let client = idler.map_or(any, |number| number as u64);
         let span = self.rng.ms(2600, 4500);
-        self.freeze(Place::Client(client), span);
+        self.freeze(NodeAddr::Client(client), span);
     }
 
     /// Cuts power to all servers once they hold a client's unsynced data, if that happens soon.
-    pub(super) fn cut_power_when_it_costs(&mut self, tries: u32) {
+    pub(super) fn cut_power_with_unsynced_data(&mut self, tries: u32) {
         if self.oracles.values().any(|oracle| !oracle.borrow().at_risk.is_empty()) {
             (0..self.shape.servers()).for_each(|index| self.crash_server(index, true));
         } else if let Some(tries) = tries.checked_sub(1)
@@ -327,9 +325,9 @@ impl World {
     }
 
     /// Records that a fault affected this machine, so that a client may exclude it.
-    pub(super) fn touch(&self, place: Place) {
-        if let Place::Server(index) = place {
-            self.tell_oracles(|oracle, _| {
+    pub(super) fn touch(&self, place: NodeAddr) {
+        if let NodeAddr::Server(index) = place {
+            self.update_oracles(|oracle, _| {
                 oracle.touched.insert(server::address(index));
             });
         }
@@ -366,17 +364,17 @@ impl World {
         let until = self.time + span;
         if let Some(server) = self.servers.get_mut(&index) {
             server.busy_until = until;
-            self.touch(Place::Server(index));
+            self.touch(NodeAddr::Server(index));
             self.note(format!("server {index} is busy until {until:.3?}"));
         }
     }
 
     /// Sets a server's clock so far ahead, for a while, that every token appears expired.
-    fn put_server_ahead(&mut self, index: u32) {
+    fn advance_server_clock(&mut self, index: u32) {
         const MS: i64 = 26 * 3600 * 1000;
         if let Some(server) = self.servers.get_mut(&index).filter(|server| !server.clock.borrow().is_set()) {
             server.clock.borrow_mut().jump(MS);
-            self.touch(Place::Server(index));
+            self.touch(NodeAddr::Server(index));
             self.note(format!("the clock of server {index} is a day ahead"));
             let back = self.rng.ms(100, 2500);
             self.after(back, Event::SetClockRight { index });
@@ -385,12 +383,12 @@ impl World {
 
     /// Whether every chunk on a server also exists on another. Returns `false` without a leader, since logged entries
     /// may not be applied anywhere yet.
-    fn can_do_without(&self, index: u32) -> bool {
+    fn is_expendable(&self, index: u32) -> bool {
         let state = self.leader().and_then(|_| self.state_of(CellId::ROOT));
         state.is_some_and(|state| {
             let on_disk = self.copies_on_disk();
             let row = state.servers().into_iter().find(|row| row.address == server::address(index));
-            row.is_some_and(|row| invariants::can_do_without(state, &on_disk, row.server))
+            row.is_some_and(|row| invariants::is_expendable(state, &on_disk, row.server))
         })
     }
 
@@ -402,13 +400,13 @@ impl World {
             return;
         }
         // Wiping the only copy would be a legitimate data loss.
-        let wipe = wipe && self.can_do_without(index);
+        let wipe = wipe && self.is_expendable(index);
         self.crash_server_for(index, wipe, down);
         let only_second = self.shape == Shape::Disks && self.rng.chance(400);
         if wipe && let Some(server) = self.servers.get_mut(&index) {
             server.lose_disks(only_second);
-            self.counting.counts.add(Happening::LostDisk, 1);
-            self.tell_oracles(|oracle, _| oracle.copies_may_be_missing = true);
+            self.counter.counts.add(CountedEvent::LostDisk, 1);
+            self.update_oracles(|oracle, _| oracle.copies_may_be_missing = true);
             let lost = if only_second { "its second disk" } else { "all its disks" };
             self.note(format!("server {index} has lost {lost}"));
         }
@@ -416,21 +414,21 @@ impl World {
 
     /// Injects bit rot into idle copies on one server and restarts it. This happens late in a run, because only one of
     /// the two copies may be lost.
-    pub(super) fn rot(&mut self) {
+    pub(super) fn corrupt_copies(&mut self) {
         let index = u32::try_from(self.rng.below(self.shape.servers().into())).unwrap_or(0);
         let count = 1 + self.rng.below(3);
-        if self.shape.loses_servers() && !self.can_do_without(index) {
+        if self.shape.loses_servers() && !self.is_expendable(index) {
             return;
         }
         let Some(server) = self.servers.get_mut(&index) else { return };
-        let rotten: Vec<_> = (0..count).filter_map(|_| server.disk.rot(&mut self.rng)).collect();
-        if rotten.is_empty() {
+        let corrupt: Vec<_> = (0..count).filter_map(|_| server.disk.corrupt_copies(&mut self.rng)).collect();
+        if corrupt.is_empty() {
             return;
         }
-        server.is_rotten = true;
-        rotten.into_iter().for_each(|what| self.note(format!("bits rot on server {index}: {what}")));
+        server.is_corrupt = true;
+        corrupt.into_iter().for_each(|what| self.note(format!("bit rot on server {index}: {what}")));
         self.crash_server(index, false);
-        self.tell_oracles(|oracle, _| oracle.damaged = Some(server::address(index)));
+        self.update_oracles(|oracle, _| oracle.damaged = Some(server::address(index)));
     }
 
     /// Makes a master's wall clock jump.

@@ -10,7 +10,7 @@ use mooseng_types::{CellId, ChunkId, ChunkVersion, Level, Part};
 use super::{DISK, Event, Shape, World};
 use crate::client;
 use crate::invariants::{self, CopiesOnDisk};
-use crate::net::Place;
+use crate::net::NodeAddr;
 use crate::oracle::Oracle;
 use crate::server;
 use crate::task::Task;
@@ -29,7 +29,7 @@ const AUDIT_WITHIN: Duration = Duration::from_secs(60);
 
 impl World {
     pub(super) fn finish(&mut self) {
-        if self.broken() {
+        if self.has_violation() {
             return;
         }
         self.stop_faults();
@@ -41,22 +41,24 @@ impl World {
         };
         let damaged = self.oracles.values().any(|oracle| oracle.borrow().damaged.is_some());
         let within = if damaged { HEALS_WITH_DAMAGE } else { HEALS_WITHIN };
-        self.pass(self.time + within, &healed);
-        if self.broken() {
+        self.advance(self.time + within, &healed);
+        if self.has_violation() {
             return;
         }
         if !healed(self) {
             self.describe();
-            return self.accuse(format!("heals: no progress within {within:?} after the faults"));
+            return self.report_violation(format!("heals: no progress within {within:?} after the faults"));
         }
         if self.shape == Shape::Mixed {
-            self.pass(self.time + HEALS_WITHIN, Self::has_risen);
-            if self.broken() {
+            self.advance(self.time + HEALS_WITHIN, Self::is_upgraded);
+            if self.has_violation() {
                 return;
             }
-            if !self.has_risen() {
+            if !self.is_upgraded() {
                 self.describe();
-                return self.accuse("heals: the level does not rise though all parts can go along".into());
+                return self.report_violation(
+                    "heals: the format level does not rise although all nodes support it".into(),
+                );
             }
         }
         while let Some((_, task)) = self.clients.pop_first() {
@@ -64,13 +66,13 @@ impl World {
         }
         self.queue.retain(|_, event| !matches!(event, Event::StartClient { .. }));
         // The clients' last requests take effect before the audit, or never.
-        self.pass(self.time + DRAIN, |_| false);
+        self.advance(self.time + DRAIN, |_| false);
         self.bring_to_goal();
-        if self.broken() {
+        if self.has_violation() {
             return;
         }
         self.audit();
-        if self.broken() {
+        if self.has_violation() {
             self.describe();
         } else {
             self.compare_masters();
@@ -122,8 +124,8 @@ impl World {
             let strays: Vec<_> = copies.iter().filter(|(part, ..)| !has_row(part)).collect();
             lines.push(format!("{server} has copies without a row: {strays:?}"));
         }
-        for life in self.oracles.values().flat_map(|oracle| oracle.borrow().private.clone()) {
-            lines.push(format!("{}: {:?}", life.name, life.pending));
+        for incarnation in self.oracles.values().flat_map(|oracle| oracle.borrow().private.clone()) {
+            lines.push(format!("{}: {:?}", incarnation.name, incarnation.pending));
         }
         for (number, task) in &self.clients {
             if let Some(slot) = self.tasks.get(task) {
@@ -136,13 +138,13 @@ impl World {
     fn stop_faults(&mut self) {
         self.note("no more faults".into());
         self.faults_until = self.time;
-        self.parted_until = self.time;
+        self.partitioned_until = self.time;
         self.net.heal();
         self.slowest_disk = DISK;
         self.thaw_all();
         for master in 1..=self.shape.masters() {
             if let Some(master) = self.masters.get_mut(&master) {
-                master.disk.mend();
+                master.disk.disarm();
                 master.disk.set_full(false);
                 master.stalled_until = Duration::ZERO;
             }
@@ -154,7 +156,7 @@ impl World {
                 self.crash_server(index, true);
             }
             if let Some(server) = self.servers.get(&index) {
-                server.disk.mend();
+                server.disk.disarm();
                 server.disk.set_full(false);
             }
             if let Some(server) = self.servers.get_mut(&index) {
@@ -163,9 +165,9 @@ impl World {
             }
             self.after(Duration::ZERO, Event::StartServer { index });
         }
-        self.roll_to_the_end();
+        self.finish_upgrade();
         if self.shape != Shape::Outages && self.rng.chance(300) {
-            self.rot();
+            self.corrupt_copies();
         }
     }
 
@@ -174,40 +176,43 @@ impl World {
     fn bring_to_goal(&mut self) {
         let until = self.time + HEALS_CHUNKS_WITHIN;
         loop {
-            self.pass(until, Self::has_healed);
-            if self.broken() {
+            self.advance(until, Self::has_healed);
+            if self.has_violation() {
                 return;
             }
             let problems = self.unhealed();
             if problems.is_empty() {
-                self.judge_contents(invariants::alike).into_iter().for_each(|problem| self.accuse(problem));
+                self.check_contents(invariants::replicas_agree)
+                    .into_iter()
+                    .for_each(|problem| self.report_violation(problem));
                 let states = self.shape.cells().into_iter().filter_map(|cell| self.state_of(cell));
-                let whole =
-                    states.into_iter().all(|state| invariants::all_are_there(state, &self.copies_on_disk()));
-                return self.tell_oracles(|oracle, _| oracle.copies_may_be_missing &= !whole);
+                let whole = states
+                    .into_iter()
+                    .all(|state| invariants::all_copies_exist(state, &self.copies_on_disk()));
+                return self.update_oracles(|oracle, _| oracle.copies_may_be_missing &= !whole);
             }
             if self.time >= until {
                 self.describe();
-                return problems.into_iter().for_each(|problem| self.accuse(problem));
+                return problems.into_iter().for_each(|problem| self.report_violation(problem));
             }
-            self.pass(self.time + DRAIN, |_| false);
+            self.advance(self.time + DRAIN, |_| false);
         }
     }
 
     /// Returns the outstanding repair work.
     fn unhealed(&self) -> Vec<String> {
         if !self.has_healed() {
-            return vec!["heals: something is still to be done about chunks".into()];
+            return vec!["heals: repair work is outstanding".into()];
         }
         // Below that format level, copies without committed data are not moved.
         let drains = self.state_of(CellId::ROOT).is_some_and(|state| state.level() >= Level::DIRECT);
-        let left = self.servers.values().filter(|server| drains && server.left_to_drain() > 0);
+        let left = self.servers.values().filter(|server| drains && server.copies_to_drain() > 0);
         let left = left.map(|server| format!("heals: server {} has copies on a drained disk", server.index));
         let on_disk = self.copies_on_disk();
         let cells = self.shape.cells().into_iter().filter_map(|cell| self.state_of(cell));
         let leader = self.leader().and_then(|id| self.masters.get(&id));
         let Some(now) = leader.map(|leader| leader.clock.now(self.time).wall) else {
-            return vec!["heals: nobody leads".into()];
+            return vec!["heals: there is no leader".into()];
         };
         let problems = |state| {
             [invariants::heals(state, &on_disk, now), invariants::no_orphan_chunk(state, &on_disk)].concat()
@@ -216,12 +221,12 @@ impl World {
     }
 
     fn has_healed(&self) -> bool {
-        let told = |cell: CellId| {
+        let statuses = |cell: CellId| {
             let leaders = self.masters.values().filter_map(|master| master.running.as_ref());
-            let mut told = leaders.filter_map(|running| running.core.healing(cell));
-            told.any(|healing| !healing.busy && healing.todo == 0 && healing.away == 0)
+            let mut statuses = leaders.filter_map(|running| running.core.healing(cell));
+            statuses.any(|healing| !healing.busy && healing.todo == 0 && healing.away == 0)
         };
-        self.shape.cells().into_iter().all(told)
+        self.shape.cells().into_iter().all(statuses)
     }
 
     /// Returns the most up-to-date state of a cell that any master has applied.
@@ -243,11 +248,11 @@ impl World {
     }
 
     /// Checks an invariant against the bytes on disk. Skipped after bit rot, which persists until the data is read.
-    pub(super) fn judge_contents(
+    pub(super) fn check_contents(
         &self,
         invariant: fn(&MetaState, &invariants::Contents) -> Vec<String>,
     ) -> Vec<String> {
-        let excused = |oracle: &Oracle| oracle.damaged.is_some() || oracle.uneven_unsaid;
+        let excused = |oracle: &Oracle| oracle.damaged.is_some() || oracle.uneven_unrecorded;
         if self.oracles.values().any(|oracle| excused(&oracle.borrow())) {
             return Vec::new();
         }
@@ -264,19 +269,19 @@ impl World {
     fn audit(&mut self) {
         let masters = self.shape.masters();
         for (at, (cell, oracle)) in self.oracles.clone().into_iter().enumerate() {
-            let place = Place::Client((self.shape.clients() + at) as u64);
+            let place = NodeAddr::Client((self.shape.clients() + at) as u64);
             let looked_at = Rc::clone(&oracle);
             let task = self
                 .spawn(place, |port| Task::new(port.clone(), client::audit(port, looked_at, cell, masters)));
-            self.pass(self.time + AUDIT_WITHIN, |world| !world.tasks.contains_key(&task));
-            if self.broken() {
+            self.advance(self.time + AUDIT_WITHIN, |world| !world.tasks.contains_key(&task));
+            if self.has_violation() {
                 return;
             }
             if self.tasks.contains_key(&task) {
-                self.accuse(format!("heals: the look at everything of {cell} came to no end"));
+                self.report_violation(format!("heals: the audit of {cell} did not finish"));
             }
             let problems = oracle.borrow().histories();
-            problems.into_iter().for_each(|problem| self.accuse(problem));
+            problems.into_iter().for_each(|problem| self.report_violation(problem));
         }
     }
 
@@ -287,20 +292,20 @@ impl World {
             for id in 1..=self.shape.masters() {
                 self.with_core(id, |core, now| core.flush(now.mono));
             }
-            self.pass(self.time + Duration::from_millis(300), |_| false);
-            if self.shape.cells().into_iter().all(|cell| self.is_settled(cell)) {
+            self.advance(self.time + Duration::from_millis(300), |_| false);
+            if self.shape.cells().into_iter().all(|cell| self.has_converged(cell)) {
                 return self.compare_rows();
             }
-            if self.broken() {
+            if self.has_violation() {
                 return;
             }
         }
         self.describe();
-        self.accuse("heals: the masters do not come to the same index".into());
+        self.report_violation("heals: the masters do not converge on one index".into());
     }
 
     /// Whether a group has one leader, and all masters have applied and stored the same index.
-    fn is_settled(&self, cell: CellId) -> bool {
+    fn has_converged(&self, cell: CellId) -> bool {
         let running = self.masters.values().filter_map(|master| master.running.as_ref());
         let groups: Vec<_> = running.filter_map(|running| running.core.groups().get(cell)).collect();
         let stored: Vec<_> = self.masters.values().map(|master| master.store_index(cell)).collect();
@@ -320,7 +325,8 @@ impl World {
             }
             let level = running.core.state().level();
             if level != self.level.level() {
-                problems.push(format!("level_is_known: master {} ends with level {level}", master.number));
+                problems
+                    .push(format!("format_is_supported: master {} ends with level {level}", master.number));
             }
         }
         for cell in self.shape.cells() {
@@ -328,6 +334,6 @@ impl World {
             let stores: Vec<_> = rows.filter_map(|(number, rows)| Some((number, rows?.store()))).collect();
             problems.extend(invariants::same_rows(&stores));
         }
-        problems.into_iter().for_each(|problem| self.accuse(problem));
+        problems.into_iter().for_each(|problem| self.report_violation(problem));
     }
 }

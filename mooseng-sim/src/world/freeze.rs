@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use super::{Event, World};
-use crate::net::Place;
-use crate::server::Asker;
+use crate::net::NodeAddr;
+use crate::server::Requester;
 
 /// The events queued for a suspended process.
 #[derive(Debug, Default)]
@@ -16,12 +16,12 @@ pub(super) struct Frozen {
 }
 
 impl World {
-    pub(super) fn is_frozen(&self, place: Place) -> bool {
+    pub(super) fn is_frozen(&self, place: NodeAddr) -> bool {
         self.frozen.contains_key(&place)
     }
 
     /// Suspends the process for `span`, unless it is already suspended.
-    pub(super) fn freeze(&mut self, place: Place, span: Duration) {
+    pub(super) fn freeze(&mut self, place: NodeAddr, span: Duration) {
         if self.is_frozen(place) {
             return;
         }
@@ -33,7 +33,7 @@ impl World {
     }
 
     /// Delivers the queued events when the process resumes or ends. Without a `number`, ends any suspension.
-    pub(super) fn thaw(&mut self, place: Place, number: Option<u64>) {
+    pub(super) fn thaw(&mut self, place: NodeAddr, number: Option<u64>) {
         if number.is_some_and(|number| self.frozen.get(&place).is_none_or(|f| f.number != number)) {
             return;
         }
@@ -65,7 +65,7 @@ impl World {
     }
 
     /// Returns the process that handles the event, or `None` for machine and simulator events.
-    fn whose(&self, event: &Event) -> Option<Place> {
+    fn whose(&self, event: &Event) -> Option<NodeAddr> {
         let of_task = |task: &u64| self.tasks.get(task).map(|slot| slot.place);
         match event {
             Event::Tick { master, .. }
@@ -75,16 +75,18 @@ impl World {
             | Event::PeerLost { master, .. }
             | Event::Closed { master, .. }
             | Event::SnapshotSent { from: master, .. }
-            | Event::Raft { to: master, .. } => Some(Place::Master(*master)),
-            Event::Hello(hello) => Some(Place::Master(hello.to)),
-            Event::Request { conn, .. } => self.conns.get(conn).map(|conn| Place::Master(conn.master)),
+            | Event::Raft { to: master, .. } => Some(NodeAddr::Master(*master)),
+            Event::Hello(hello) => Some(NodeAddr::Master(hello.to)),
+            Event::Request { conn, .. } => self.conns.get(conn).map(|conn| NodeAddr::Master(conn.master)),
             Event::Frame { conn, .. } => self.conns.get(conn).and_then(|conn| of_task(&conn.task)),
             Event::Poll { task } | Event::Refused { task, .. } => of_task(task),
             Event::ToServer { index, .. }
             | Event::ForwardTimeout { index, .. }
-            | Event::CleanIdle { index } => Some(Place::Server(*index)),
-            Event::FromServer { asker: Asker::Task { task, .. }, .. } => of_task(task),
-            Event::FromServer { asker: Asker::Server { index, .. }, .. } => Some(Place::Server(*index)),
+            | Event::CleanIdle { index } => Some(NodeAddr::Server(*index)),
+            Event::FromServer { requester: Requester::Task { task, .. }, .. } => of_task(task),
+            Event::FromServer { requester: Requester::Server { index, .. }, .. } => {
+                Some(NodeAddr::Server(*index))
+            }
             Event::StartMaster { .. }
             | Event::StartServer { .. }
             | Event::RestartServer { .. }
@@ -94,7 +96,7 @@ impl World {
             | Event::Fault
             | Event::Heal
             | Event::DiskFull { .. }
-            | Event::Leave { .. }
+            | Event::IsolateStep { .. }
             | Event::Thaw { .. }
             | Event::Snapshot(_)
             | Event::Rolling(_)

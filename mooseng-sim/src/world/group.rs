@@ -14,9 +14,9 @@ use mooseng_protocol::principal::{Principal, Role};
 use mooseng_protocol::rpc::Rpc;
 use mooseng_types::{CellId, MasterId};
 
-use super::{Event, Happening, World};
-use crate::net::Place;
-use crate::plant::Plant;
+use super::{CountedEvent, Event, World};
+use crate::bug::Bug;
+use crate::net::NodeAddr;
 use crate::rows::Rows;
 
 /// The administrator's connection. Requests are repeated until they take effect; only replies about the format level
@@ -48,22 +48,24 @@ impl World {
             return;
         };
         let view = group.state().store().view();
-        let planted = match self.plant {
-            Some(Plant::StaleSnapshot) => rows.older(&*view),
-            Some(Plant::SnapshotWithoutAnswers) => Some(Rows::without_answers(&*view)),
+        let injected = match self.bug {
+            Some(Bug::StaleSnapshot) => rows.older(&*view),
+            Some(Bug::SnapshotWithoutReplies) => Some(Rows::without_replies(&*view)),
             _ => None,
         };
-        let view = planted.map_or(view, |planted| planted.view());
-        let said = message.snapshot_index();
-        if applied_index_of(&*view) != said {
+        let view = injected.map_or(view, |injected| injected.view());
+        let index = message.snapshot_index();
+        if applied_index_of(&*view) != index {
             return self.after(
                 Duration::ZERO,
                 Event::SnapshotSent { cell, from, from_incarnation, peer, arrived: false },
             );
         }
         let to = peer.number();
-        let (to_incarnation, levels) =
-            self.masters.get(&to).map_or((0, self.release(Place::Master(to))), |m| (m.incarnation, m.levels));
+        let (to_incarnation, levels) = self
+            .masters
+            .get(&to)
+            .map_or((0, self.release(NodeAddr::Master(to))), |m| (m.incarnation, m.levels));
         let mut received = None;
         let mut receiving = None;
         let sent = frames(cell, &*view, message.clone(), &mut |frame| {
@@ -83,17 +85,19 @@ impl World {
         let store = match (sent, received) {
             (Ok(_), Some(received)) => Arc::new(received.store),
             (Err(SnapshotError::Refused { flaw: Flaw::Level { .. }, .. }), _) => {
-                self.counting.counts.add(Happening::Refusal, 1);
-                self.note(format!("master {to} does not know the level of a snapshot of master {from}"));
+                self.counter.counts.add(CountedEvent::Refusal, 1);
+                self.note(format!(
+                    "master {to} does not support the format level of a snapshot from master {from}"
+                ));
                 return self.after(
                     Duration::ZERO,
                     Event::SnapshotSent { cell, from, from_incarnation, peer, arrived: false },
                 );
             }
-            (Err(error), _) => return self.accuse(format!("a snapshot cannot be sent: {error}")),
-            (Ok(_), None) => return self.accuse("a snapshot has no end".into()),
+            (Err(error), _) => return self.report_violation(format!("a snapshot cannot be sent: {error}")),
+            (Ok(_), None) => return self.report_violation("a snapshot has no end".into()),
         };
-        self.note(format!("master {from} sends master {to} a snapshot of {said}"));
+        self.note(format!("master {from} sends master {to} a snapshot of {index}"));
         let transfer = Transfer { cell, from, from_incarnation, to, to_incarnation, peer, message, store };
         let takes = self.rng.ms(5, 900);
         self.after(takes, Event::Snapshot(Box::new(transfer)));
@@ -104,8 +108,8 @@ impl World {
         let there = self.masters.get(&to).is_some_and(|master| {
             master.running.is_some() && master.incarnation == to_incarnation && master.id() == peer
         });
-        let reached = self.net.stream(self.time, Place::Master(from), Place::Master(to)).is_some();
-        let arrives = there && reached && !self.is_frozen(Place::Master(to)) && self.rng.chance(900);
+        let reached = self.net.stream(self.time, NodeAddr::Master(from), NodeAddr::Master(to)).is_some();
+        let arrives = there && reached && !self.is_frozen(NodeAddr::Master(to)) && self.rng.chance(900);
         if arrives {
             if let Some(running) = self.masters.get_mut(&to).and_then(|master| master.running.as_mut()) {
                 running.incoming.insert(cell, Arc::clone(&store));
@@ -141,17 +145,17 @@ impl World {
         {
             master.disk.arm(operations);
         }
-        let stopped = self.frozen.keys().any(|place| matches!(place, Place::Master(_)));
+        let stopped = self.frozen.keys().any(|place| matches!(place, NodeAddr::Master(_)));
         let down = self.masters.values().any(|master| master.running.is_none());
-        let counts = &mut self.counting.counts;
-        counts.add(Happening::Snapshot, 1);
-        counts.add(Happening::SnapshotAmidFaults, u64::from(stopped || down || self.net.is_cut()));
+        let counts = &mut self.counter.counts;
+        counts.add(CountedEvent::Snapshot, 1);
+        counts.add(CountedEvent::SnapshotAmidFaults, u64::from(stopped || down || self.net.is_cut()));
     }
 
     /// Whether all masters, except `one`, are voters of every group in their current incarnation, and each has stored
     /// that. One master may then be lost permanently. Until the change is stored, the others could fall back to the old
     /// membership.
-    fn vote_all_but(&self, one: Option<u64>) -> bool {
+    fn all_are_voters_except(&self, one: Option<u64>) -> bool {
         let others = || self.masters.values().filter(|master| Some(master.number) != one);
         others().all(|master| {
             let Some(cells) = master.stored_voters() else { return false };
@@ -161,7 +165,7 @@ impl World {
 
     /// Destroys a master's disk.
     pub(super) fn wipe_master(&mut self, id: u64) {
-        if self.masters.len() < 3 || !self.replacing.is_empty() || !self.vote_all_but(None) {
+        if self.masters.len() < 3 || !self.replacing.is_empty() || !self.all_are_voters_except(None) {
             return;
         }
         self.crash_master(id, true);
@@ -177,7 +181,7 @@ impl World {
         if self.masters.len() < 3 || !self.replacing.is_empty() {
             return;
         }
-        self.note(format!("master {id} is to leave the group"));
+        self.note(format!("master {id} is being removed from the group"));
         self.replacing.insert(id, old);
         self.after(Duration::ZERO, Event::Replace { master: id });
     }
@@ -194,7 +198,7 @@ impl World {
             Some(group) if group.get(old).is_some() => {
                 if self.leader() == Some(id) {
                     self.admin(&pb::TransferLeaderRequest::default());
-                } else if self.vote_all_but(Some(id)) {
+                } else if self.all_are_voters_except(Some(id)) {
                     self.admin(&pb::RemoveMasterRequest { master: id.to_string(), dry_run: false });
                 }
             }
@@ -203,11 +207,11 @@ impl World {
                 if let Some(master) = self.masters.get_mut(&id) {
                     master.wipe();
                 }
-                self.note(format!("master {id} has left and comes back with a new disk"));
+                self.note(format!("master {id} was removed and rejoins with a new disk"));
             }
             Some(group) if group.get(own).is_some() => {
                 self.replacing.remove(&id);
-                return self.counting.counts.add(Happening::Replacement, 1);
+                return self.counter.counts.add(CountedEvent::Replacement, 1);
             }
             Some(_) => self.admin(&pb::AddMasterRequest { master: id.to_string(), ..Default::default() }),
         }
@@ -215,12 +219,12 @@ impl World {
     }
 
     pub(super) fn transfer_leader(&mut self, to: u64) {
-        self.note(format!("master {to} is to lead"));
+        self.note(format!("leadership is being transferred to master {to}"));
         if let Some(leader) = self.leader()
             && self.rng.chance(200)
         {
             // The transfer request may be the last message to get through, or be lost itself.
-            self.net.cut(Place::Master(leader), Place::Master(to));
+            self.net.cut(NodeAddr::Master(leader), NodeAddr::Master(to));
             self.heal_later();
         }
         self.admin(&pb::TransferLeaderRequest { master: to.to_string(), dry_run: false });

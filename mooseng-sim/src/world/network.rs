@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use super::{DISK, Event, World};
-use crate::net::Place;
-use crate::plant::Plant;
+use crate::bug::Bug;
+use crate::net::NodeAddr;
 
 impl World {
     /// Partitions the masters: one pair, one from all, two halves, or random links.
-    pub(super) fn part_masters(&mut self) {
+    pub(super) fn partition_masters(&mut self) {
         let count = self.shape.masters();
         let (a, b) = (1 + self.rng.below(count), 1 + self.rng.below(count));
         let both = self.rng.chance(600);
@@ -26,14 +26,14 @@ impl World {
         for (from, to) in pairs(count).filter(|(from, to)| from != to) {
             let here_and_there = kind == 5 && self.rng.chance(300);
             if here_and_there || (kind < 5 && (apart(from, to) || (both && apart(to, from)))) {
-                self.net.cut(Place::Master(from), Place::Master(to));
+                self.net.cut(NodeAddr::Master(from), NodeAddr::Master(to));
             }
         }
         let what = match kind {
             0..=1 => format!("master {a} from {b}"),
             2..=3 => format!("master {a} from all"),
             4 => format!("masters, by halves {:?}", side.get(1..).unwrap_or_default()),
-            _ => "masters here and there".to_owned(),
+            _ => "random links between masters".to_owned(),
         };
         self.note(format!("cut off: {what}, both ways: {both}"));
         self.heal_later();
@@ -41,7 +41,7 @@ impl World {
 
     /// Restarts the largest minority of masters and partitions it from the rest, long enough for both sides to seek a
     /// leader.
-    pub(super) fn part_minority(&mut self) {
+    pub(super) fn partition_minority(&mut self) {
         let count = self.shape.masters();
         let first = self.rng.below(count);
         let few: Vec<u64> = (0..count / 2).map(|step| 1 + (first + step) % count).collect();
@@ -50,20 +50,20 @@ impl World {
             let back = self.rng.ms(1, 60);
             self.after(back, Event::StartMaster { master: *id });
             for other in (1..=count).filter(|other| !few.contains(other)) {
-                self.net.cut(Place::Master(*id), Place::Master(other));
-                self.net.cut(Place::Master(other), Place::Master(*id));
+                self.net.cut(NodeAddr::Master(*id), NodeAddr::Master(other));
+                self.net.cut(NodeAddr::Master(other), NodeAddr::Master(*id));
             }
         }
-        self.note(format!("masters {few:?} start anew and are cut off from the others"));
+        self.note(format!("masters {few:?} restart and are partitioned from the others"));
         let span = self.rng.ms(800, 2000);
-        self.parted_until = self.time + span;
+        self.partitioned_until = self.time + span;
         self.after(span, Event::Heal);
     }
 
     /// Heals the network, unless the partition must last longer.
     pub(super) fn heal(&mut self) {
-        if self.time < self.parted_until {
-            return self.at(self.parted_until, Event::Heal);
+        if self.time < self.partitioned_until {
+            return self.at(self.partitioned_until, Event::Heal);
         }
         self.net.heal();
         self.slowest_disk = DISK;
@@ -83,16 +83,16 @@ impl World {
     pub(super) fn isolate_leader(&mut self) {
         let Some(leader) = self.leader() else { return };
         let count = self.shape.masters();
-        if self.plant == Some(Plant::SlowClock)
+        if self.bug == Some(Bug::SlowClock)
             && let Some(master) = self.masters.get_mut(&leader)
         {
             master.clock.slow_down(self.time);
         }
         for other in (1..=count).filter(|other| *other != leader) {
-            self.net.cut(Place::Master(leader), Place::Master(other));
-            self.net.cut(Place::Master(other), Place::Master(leader));
+            self.net.cut(NodeAddr::Master(leader), NodeAddr::Master(other));
+            self.net.cut(NodeAddr::Master(other), NodeAddr::Master(leader));
         }
-        self.note(format!("master {leader}, which leads, is cut off from the others"));
+        self.note(format!("leader {leader} is partitioned from the other masters"));
         if self.rng.chance(500) {
             let other = 1 + leader % count;
             self.crash_master(other, true);
@@ -113,20 +113,20 @@ impl World {
     /// expire, a remaining follower crashes, restarts immediately and is partitioned too, so that only its refusal to
     /// vote protects the lease. Clients are suspended meanwhile; otherwise candidates would lack new entries and lose
     /// the election for that reason.
-    pub(super) fn leave_leader_by_degrees(&mut self) {
+    pub(super) fn isolate_leader_in_steps(&mut self) {
         let Some(leader) = self.leader() else { return };
         for number in 0..self.shape.clients() {
-            self.freeze(Place::Client(number as u64), Duration::from_millis(700));
+            self.freeze(NodeAddr::Client(number as u64), Duration::from_millis(700));
         }
-        self.note(format!("master {leader}, which leads, is left by one after the other"));
-        self.after(Duration::from_millis(60), Event::Leave { leader, last: false });
+        self.note(format!("leader {leader} is isolated in steps"));
+        self.after(Duration::from_millis(60), Event::IsolateStep { leader, last: false });
         let then = self.rng.ms(320, 400);
-        self.after(then, Event::Leave { leader, last: true });
+        self.after(then, Event::IsolateStep { leader, last: true });
         self.after(then + Duration::from_secs(1), Event::Heal);
     }
 
     /// Partitions the first or the last set of followers from the leader.
-    pub(super) fn leave(&mut self, leader: u64, last: bool) {
+    pub(super) fn isolate_step(&mut self, leader: u64, last: bool) {
         if self.time >= self.faults_until {
             return;
         }
@@ -134,8 +134,8 @@ impl World {
         let others: Vec<_> = (1..count).map(|step| 1 + (leader - 1 + step) % count).collect();
         let (stay, go) = others.split_at(others.len() / 2);
         for other in if last { stay } else { go } {
-            self.net.cut(Place::Master(leader), Place::Master(*other));
-            self.net.cut(Place::Master(*other), Place::Master(leader));
+            self.net.cut(NodeAddr::Master(leader), NodeAddr::Master(*other));
+            self.net.cut(NodeAddr::Master(*other), NodeAddr::Master(leader));
         }
         if last && let Some(voter) = stay.first() {
             self.crash_master(*voter, true);
@@ -160,8 +160,8 @@ impl World {
             0 => self.crash_master(leader, true),
             1 => {
                 for other in &others {
-                    self.net.cut(Place::Master(leader), Place::Master(*other));
-                    self.net.cut(Place::Master(*other), Place::Master(leader));
+                    self.net.cut(NodeAddr::Master(leader), NodeAddr::Master(*other));
+                    self.net.cut(NodeAddr::Master(*other), NodeAddr::Master(leader));
                 }
                 self.heal_later();
             }
@@ -177,24 +177,26 @@ impl World {
         }
     }
 
-    pub(super) fn bad_weather(&mut self) {
+    pub(super) fn degrade_network(&mut self) {
         self.net.loss = self.rng.below(300);
-        self.net.doubling = self.rng.below(300);
-        self.net.straying = self.rng.below(150);
+        self.net.duplication = self.rng.below(300);
+        self.net.delayed = self.rng.below(150);
         self.net.slowest = self.rng.ms(3, 150);
-        (0..self.shape.servers()).for_each(|index| self.touch(Place::Server(index)));
-        let (lost, doubled, astray) = (self.net.loss, self.net.doubling, self.net.straying);
-        self.note(format!("bad weather: {lost} lost, {doubled} doubled, {astray} astray for long"));
+        (0..self.shape.servers()).for_each(|index| self.touch(NodeAddr::Server(index)));
+        let (lost, duplicated, delayed) = (self.net.loss, self.net.duplication, self.net.delayed);
+        self.note(format!(
+            "unreliable network: {lost} lost, {duplicated} duplicated, {delayed} delayed per 1000"
+        ));
         self.heal_later();
     }
 
-    pub(super) fn part_servers(&mut self, index: u32) {
-        let client = Place::Client(self.rng.below(self.shape.clients() as u64));
+    pub(super) fn partition_servers(&mut self, index: u32) {
+        let client = NodeAddr::Client(self.rng.below(self.shape.clients() as u64));
         let (from, to) = match self.rng.below(4) {
-            0 => (Place::Server(index), Place::Server(1 - index.min(1))),
-            1 => (client, Place::Server(index)),
-            2 => (Place::Server(index), client),
-            _ => (Place::Server(index), Place::Master(1)),
+            0 => (NodeAddr::Server(index), NodeAddr::Server(1 - index.min(1))),
+            1 => (client, NodeAddr::Server(index)),
+            2 => (NodeAddr::Server(index), client),
+            _ => (NodeAddr::Server(index), NodeAddr::Master(1)),
         };
         self.net.cut(from, to);
         [from, to].into_iter().for_each(|place| self.touch(place));

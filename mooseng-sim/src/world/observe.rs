@@ -5,7 +5,7 @@ use mooseng_types::CellId;
 
 use super::World;
 use crate::invariants::{Appended, is_served, lease_is_exclusive};
-use crate::net::Place;
+use crate::net::NodeAddr;
 
 impl World {
     /// Election safety, leader completeness, state machine safety, exclusive leases, levels; for every group.
@@ -14,22 +14,22 @@ impl World {
         let mut problems = Vec::new();
         let mut elected = Vec::new();
         for group in running.core.groups().iter() {
-            let Some(promises) = self.promises.get_mut(&group.cell()) else { continue };
+            let Some(invariants) = self.invariants.get_mut(&group.cell()) else { continue };
             let node = group.node();
             let (term, commit) = (node.term(), node.commit_index());
             let term_of = |index| node.term_of(index);
-            let latest = promises.elections.latest();
-            promises.leader_completeness.committed(term, commit, term_of);
+            let latest = invariants.elections.latest();
+            invariants.leader_completeness.committed(term, commit, term_of);
             if node.role() == Role::Leader {
-                problems.extend(promises.elections.observe(term, id));
-                problems.extend(promises.leader_completeness.leads(id, term, commit, term_of));
+                problems.extend(invariants.elections.observe(term, id));
+                problems.extend(invariants.leader_completeness.leads(id, term, commit, term_of));
             }
-            problems.extend(promises.applied.observe(id, group.state().applied_index(), term_of));
-            if promises.elections.latest() > latest {
+            problems.extend(invariants.applied.observe(id, group.state().applied_index(), term_of));
+            if invariants.elections.latest() > latest {
                 elected.push(group.cell());
             }
         }
-        self.counting.observe(id, running.core.node(), running.core.state().membership());
+        self.counter.observe(id, running.core.node(), running.core.state().membership());
         problems.extend(self.observe_level(id));
         problems.extend(self.shape.cells().into_iter().filter_map(|cell| self.lease(id, cell)));
         for cell in elected {
@@ -37,17 +37,17 @@ impl World {
             let others = (1..=self.shape.masters()).filter(|other| *other != id);
             problems.extend(others.filter_map(|other| self.lease(other, cell)));
         }
-        problems.into_iter().for_each(|problem| self.accuse(problem));
+        problems.into_iter().for_each(|problem| self.report_violation(problem));
     }
 
     /// Returns any violation by a master's leader lease. A suspended master serves nothing until it has read its clock.
     fn lease(&self, id: u64, cell: CellId) -> Option<String> {
         let master = self.masters.get(&id)?;
         let node = master.running.as_ref()?.core.groups().get(cell)?.node();
-        if self.is_frozen(Place::Master(id)) || !node.may_serve_reads(master.now(self.time).mono) {
+        if self.is_frozen(NodeAddr::Master(id)) || !node.may_serve_reads(master.now(self.time).mono) {
             return None;
         }
-        let latest = self.promises.get(&cell)?.elections.latest();
+        let latest = self.invariants.get(&cell)?.elections.latest();
         let exclusive = lease_is_exclusive(id, node.term(), latest);
         exclusive.or_else(|| self.level.serves(id, master.levels))
     }
@@ -60,16 +60,16 @@ impl World {
         };
         let level = running.core.state().level();
         let problem = is_served(&format!("{:?}", known.place), known.levels, level);
-        problem.into_iter().for_each(|problem| self.accuse(problem));
+        problem.into_iter().for_each(|problem| self.report_violation(problem));
     }
 
     /// Checks log matching as a master's entries reach its disk.
     pub(super) fn appended(&mut self, id: u64, entries: &[(CellId, Appended)]) {
         self.counted(entries);
         for (cell, entry) in entries {
-            let promises = self.promises.get_mut(cell);
-            let problem = promises.and_then(|promises| promises.log_matching.observe(id, *entry));
-            problem.into_iter().for_each(|problem| self.accuse(problem));
+            let invariants = self.invariants.get_mut(cell);
+            let problem = invariants.and_then(|invariants| invariants.log_matching.observe(id, *entry));
+            problem.into_iter().for_each(|problem| self.report_violation(problem));
         }
     }
 }

@@ -2,11 +2,8 @@
 
 use std::time::Duration;
 
-use super::{Event, Happening, World};
-use crate::net::Place;
-
-/// How long a client may reclaim its session in these runs. Some pauses are longer.
-pub(crate) const SESSION_RECLAIM: Duration = Duration::from_secs(30);
+use super::{CountedEvent, Event, World};
+use crate::net::NodeAddr;
 
 impl World {
     /// Starts one outage and schedules the next for after its end. A run has outages of servers, of clients, or of both
@@ -18,23 +15,23 @@ impl World {
             _ => self.rng.chance(500),
         };
         // Repair revokes the leases of a lapsed session, so only a run with both kinds may report a loss.
-        self.tell_oracles(|oracle, _| oracle.losses_are_faults = self.seed % 3 < 2);
+        self.update_oracles(|oracle, _| oracle.losses_are_faults = self.seed % 3 < 2);
         let span = if clients { self.pause_client() } else { self.stop_servers() };
         let calm = self.rng.ms(1000, 5000);
         self.after(span + calm, Event::Fault);
     }
 
     fn pause_client(&mut self) -> Duration {
-        let client = Place::Client(self.rng.below(self.shape.clients() as u64));
+        let client = NodeAddr::Client(self.rng.below(self.shape.clients() as u64));
         let span = self.rng.ms(3000, 40_000);
-        self.counting.counts.add(Happening::LongPause, 1);
+        self.counter.counts.add(CountedEvent::LongPause, 1);
         if self.rng.chance(500) {
             self.freeze(client, span);
             return span;
         }
         for master in 1..=self.shape.masters() {
-            self.net.cut(client, Place::Master(master));
-            self.net.cut(Place::Master(master), client);
+            self.net.cut(client, NodeAddr::Master(master));
+            self.net.cut(NodeAddr::Master(master), client);
         }
         self.note(format!("{client:?} is cut off from the masters for {span:?}"));
         self.after(span, Event::Heal);
@@ -43,11 +40,11 @@ impl World {
 
     fn stop_servers(&mut self) -> Duration {
         let span = self.rng.ms(65_000, 100_000);
-        self.counting.counts.add(Happening::LongOutage, 1);
-        let chunkservers = (0..self.shape.servers()).map(Place::Server);
+        self.counter.counts.add(CountedEvent::LongOutage, 1);
+        let chunkservers = (0..self.shape.servers()).map(NodeAddr::Server);
         chunkservers.clone().for_each(|place| self.touch(place));
         match self.rng.below(3) {
-            0 => (1..=self.shape.masters()).for_each(|id| self.freeze(Place::Master(id), span)),
+            0 => (1..=self.shape.masters()).for_each(|id| self.freeze(NodeAddr::Master(id), span)),
             1 => chunkservers.for_each(|place| self.freeze(place, span)),
             _ => (0..self.shape.servers()).for_each(|index| self.shut_down_server_for(index, span)),
         }

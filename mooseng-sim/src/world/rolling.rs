@@ -14,29 +14,29 @@ use mooseng_types::level::SUPPORTED;
 use mooseng_types::{Level, Levels};
 use prost::Message as _;
 
-use super::{Event, Happening, World};
-use crate::invariants::can_go_along;
-use crate::net::Place;
+use super::{CountedEvent, Event, World};
+use crate::invariants::supports_version;
+use crate::net::NodeAddr;
 use crate::server;
 
 /// The operator's next step.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
     /// Upgrades one more node.
-    Part,
+    UpgradeNode,
     /// Asks whether the level can rise.
-    Ask,
+    Probe,
     /// Raises the level.
     Raise,
     /// Upgrades a node that was started with the old release.
-    Renew(Place),
+    Renew(NodeAddr),
 }
 
 /// The progress of the upgrade.
 #[derive(Debug, Default)]
 pub(super) struct Rolling {
     /// Nodes that still run the old release.
-    left: Vec<Place>,
+    left: Vec<NodeAddr>,
     /// Whether the leader reports that all nodes support the new level.
     ready: bool,
 }
@@ -49,10 +49,10 @@ fn old() -> Levels {
 impl World {
     /// Gives all nodes the old release and schedules their upgrade.
     pub(super) fn begin_rolling(&mut self) {
-        let masters = (1..=self.shape.masters()).map(Place::Master);
-        let servers = (0..self.shape.servers()).map(Place::Server);
-        let clients = (0..self.shape.clients() as u64).map(Place::Client);
-        let mut left: Vec<Place> = masters.chain(servers).chain(clients).collect();
+        let masters = (1..=self.shape.masters()).map(NodeAddr::Master);
+        let servers = (0..self.shape.servers()).map(NodeAddr::Server);
+        let clients = (0..self.shape.clients() as u64).map(NodeAddr::Client);
+        let mut left: Vec<NodeAddr> = masters.chain(servers).chain(clients).collect();
         self.releases = left.iter().map(|place| (*place, old())).collect();
         for at in (1..left.len()).rev() {
             let other = usize::try_from(self.rng.below(at as u64 + 1)).unwrap_or(0);
@@ -60,20 +60,20 @@ impl World {
         }
         self.rolling = Rolling { left, ready: false };
         let first = self.rng.ms(800, 2500);
-        self.after(first, Event::Rolling(Step::Part));
-        self.after(Duration::from_secs(1), Event::Rolling(Step::Ask));
+        self.after(first, Event::Rolling(Step::UpgradeNode));
+        self.after(Duration::from_secs(1), Event::Rolling(Step::Probe));
     }
 
     pub(super) fn roll(&mut self, step: Step) {
         match step {
-            Step::Part => {
+            Step::UpgradeNode => {
                 if let Some(place) = self.rolling.left.pop() {
                     self.install(place, SUPPORTED);
                     let next = self.rng.ms(50, 1500);
-                    self.after(next, Event::Rolling(Step::Part));
+                    self.after(next, Event::Rolling(Step::UpgradeNode));
                 }
             }
-            Step::Ask => self.ask_for_level(),
+            Step::Probe => self.probe_upgrade(),
             Step::Raise => self.admin(&pb::UpgradeRequest { dry_run: false }),
             // The node may have been upgraded at the end of the fault phase. Bit rot may have occurred since, and a
             // server that dies with a dirty copy would accept it as content.
@@ -83,28 +83,28 @@ impl World {
     }
 
     /// Restarts a node with another release.
-    fn install(&mut self, place: Place, levels: Levels) {
-        self.note(format!("{place:?} is started anew by a release that knows {levels}"));
+    fn install(&mut self, place: NodeAddr, levels: Levels) {
+        self.note(format!("{place:?} restarts with a release that supports {levels}"));
         self.releases.insert(place, levels);
         let soon = self.rng.ms(1, 300);
         match place {
-            Place::Master(master) => {
+            NodeAddr::Master(master) => {
                 self.crash_master(master, false);
                 // A master that refused its directory is not running.
                 self.after(soon, Event::StartMaster { master });
             }
-            Place::Server(index) => self.crash_server(index, false),
-            Place::Client(number) => self.restart_client(number, soon),
+            NodeAddr::Server(index) => self.crash_server(index, false),
+            NodeAddr::Client(number) => self.restart_client(number, soon),
         }
     }
 
     /// Returns a client that the operator does not know about.
-    fn straggler(&self) -> Place {
-        Place::Client(self.shape.clients() as u64 + 1)
+    fn straggler(&self) -> NodeAddr {
+        NodeAddr::Client(self.shape.clients() as u64 + 1)
     }
 
-    fn ask_for_level(&mut self) {
-        if !self.has_risen() {
+    fn probe_upgrade(&mut self) {
+        if !self.is_upgraded() {
             self.rolling.ready = false;
             self.admin(&pb::UpgradeRequest { dry_run: true });
             if self.rolling.ready {
@@ -119,21 +119,21 @@ impl World {
                 self.after(now, Event::Rolling(Step::Raise));
             }
         } else if self.time < self.faults_until {
-            self.make_a_mistake();
+            self.downgrade_by_mistake();
         }
         let again = self.rng.ms(50, 250);
-        self.after(again, Event::Rolling(Step::Ask));
+        self.after(again, Event::Rolling(Step::Probe));
     }
 
     /// Runs an upgraded node with the old release for a while; no master may admit it.
-    fn make_a_mistake(&mut self) {
+    fn downgrade_by_mistake(&mut self) {
         if self.rng.chance(700) {
             return;
         }
         let masters = self.shape.masters();
         let place = match self.rng.below(masters + u64::from(self.shape.servers())) {
-            number if number < masters => Place::Master(number + 1),
-            number => Place::Server(u32::try_from(number - masters).unwrap_or(0)),
+            number if number < masters => NodeAddr::Master(number + 1),
+            number => NodeAddr::Server(u32::try_from(number - masters).unwrap_or(0)),
         };
         if self.release(place) == SUPPORTED {
             self.install(place, old());
@@ -143,9 +143,9 @@ impl World {
     }
 
     /// Upgrades all remaining nodes at the end of the fault phase.
-    pub(super) fn roll_to_the_end(&mut self) {
+    pub(super) fn finish_upgrade(&mut self) {
         self.rolling.left.clear();
-        let behind: Vec<Place> = self
+        let behind: Vec<NodeAddr> = self
             .releases
             .iter()
             .filter(|(_, levels)| **levels != SUPPORTED)
@@ -155,7 +155,7 @@ impl World {
     }
 
     /// Whether all masters have the highest level.
-    pub(super) fn has_risen(&self) -> bool {
+    pub(super) fn is_upgraded(&self) -> bool {
         let level = |running: &crate::master::Running| running.core.state().level();
         self.masters.values().all(|master| {
             master.running.as_ref().is_some_and(|running| level(running) == SUPPORTED.highest())
@@ -163,7 +163,7 @@ impl World {
     }
 
     /// Handles the leader's reply to the operator.
-    pub(super) fn told_operator(&mut self, bytes: &[u8]) {
+    pub(super) fn operator_reply(&mut self, bytes: &[u8]) {
         let Ok(Some(frame)) = frame::decode(&mut BytesMut::from(bytes)) else { return };
         if frame.header.kind != pb::UpgradeRequest::KIND {
             return;
@@ -173,7 +173,7 @@ impl World {
         } else if self.detail
             && let Ok(reply) = pb::ErrorReply::decode(frame.body)
         {
-            self.note(format!("the operator is told: {}", CallError::from_reply(reply)));
+            self.note(format!("the operator gets an error: {}", CallError::from_reply(reply)));
         }
     }
 
@@ -183,7 +183,7 @@ impl World {
             return Vec::new();
         };
         let level = running.core.state().level();
-        if !self.level.rises_to(level) {
+        if !self.level.observe(level) {
             return Vec::new();
         }
         let state = running.core.state();
@@ -191,19 +191,20 @@ impl World {
         let voters = state.membership().members.iter().filter(|member| member.voter);
         let voters = voters.map(|member| member.id.number()).filter(|id| !self.replacing.contains_key(id));
         let servers = state.servers().into_iter().filter_map(|row| server::index_of(&row.address));
-        let parts: Vec<Place> = voters.map(Place::Master).chain(servers.map(Place::Server)).collect();
+        let nodes: Vec<NodeAddr> =
+            voters.map(NodeAddr::Master).chain(servers.map(NodeAddr::Server)).collect();
         if self.time < self.faults_until {
-            self.counting.counts.add(Happening::Rise, 1);
+            self.counter.counts.add(CountedEvent::Rise, 1);
         }
         self.note(format!("master {id} has level {level}"));
-        let behind = |place: Place| can_go_along(&format!("{place:?}"), self.release(place), level);
-        parts.into_iter().filter_map(behind).collect()
+        let behind = |place: NodeAddr| supports_version(&format!("{place:?}"), self.release(place), level);
+        nodes.into_iter().filter_map(behind).collect()
     }
 
     /// Handles a master's request to close a connection.
     pub(super) fn cut_off(&mut self, master: u64, conn: ConnId) {
-        self.counting.counts.add(Happening::Cut, 1);
-        if self.plant != Some(crate::plant::Plant::LeaveConnected) {
+        self.counter.counts.add(CountedEvent::Cut, 1);
+        if self.bug != Some(crate::bug::Bug::LeaveConnected) {
             let ConnId::Framed(conn) = conn else { return };
             self.cut(master, conn as u64);
         }

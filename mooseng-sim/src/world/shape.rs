@@ -26,8 +26,8 @@ pub enum Shape {
     /// Like `Healing`, with two disks per server. Single disks are lost and drained, and old content is archived.
     Disks,
     /// Like `Healing`, and old content is erasure-coded.
-    Parts,
-    /// Like `Parts`, with only the 2+2 code, and servers fail two at a time.
+    Erasure,
+    /// Like `Erasure`, with only the 2+2 code, and servers fail two at a time.
     Pairs,
     /// Three masters, two chunkservers, two clients; outages and client pauses last minutes, and no disk loses anything.
     Outages,
@@ -47,25 +47,25 @@ impl Shape {
         Self::FiveCells,
         Self::Healing,
         Self::Disks,
-        Self::Parts,
+        Self::Erasure,
         Self::Pairs,
         Self::Outages,
     ];
 
     /// Whether the shape tests server loss.
     pub(super) fn loses_servers(self) -> bool {
-        matches!(self, Self::Healing | Self::Disks | Self::Parts | Self::Pairs)
+        matches!(self, Self::Healing | Self::Disks | Self::Erasure | Self::Pairs)
     }
 
     /// Whether content is erasure coded.
-    pub(super) fn has_parts(self) -> bool {
-        matches!(self, Self::Parts | Self::Pairs)
+    pub(super) fn is_encoded(self) -> bool {
+        matches!(self, Self::Erasure | Self::Pairs)
     }
 
     /// Chunkservers.
     pub(super) fn servers(self) -> u32 {
         match self {
-            Self::Healing | Self::Disks | Self::Parts | Self::Pairs => 6,
+            Self::Healing | Self::Disks | Self::Erasure | Self::Pairs => 6,
             _ => 2,
         }
     }
@@ -74,7 +74,7 @@ impl Shape {
         match self {
             Self::One => 1,
             Self::Three | Self::Mixed | Self::ThreeCells | Self::Outages => 3,
-            Self::Healing | Self::Disks | Self::Parts | Self::Pairs => 3,
+            Self::Healing | Self::Disks | Self::Erasure | Self::Pairs => 3,
             Self::Five | Self::FiveCells => 5,
         }
     }
@@ -92,7 +92,7 @@ impl Shape {
     pub(super) fn clients(self) -> usize {
         match self {
             Self::One => 1,
-            Self::Three | Self::Mixed | Self::Healing | Self::Disks | Self::Parts | Self::Pairs => 2,
+            Self::Three | Self::Mixed | Self::Healing | Self::Disks | Self::Erasure | Self::Pairs => 2,
             Self::Outages => 2,
             Self::Five => 3,
             Self::ThreeCells => 4,
@@ -104,7 +104,7 @@ impl Shape {
     pub(super) fn faults(self, rng: &mut Rng) -> Duration {
         match self {
             Self::One | Self::Three | Self::Five | Self::ThreeCells | Self::FiveCells => rng.ms(2000, 6000),
-            Self::Healing | Self::Disks | Self::Parts => rng.ms(6000, 15_000),
+            Self::Healing | Self::Disks | Self::Erasure => rng.ms(6000, 15_000),
             Self::Pairs => rng.ms(15_000, 25_000),
             Self::Outages => rng.ms(90_000, 130_000),
             // An upgrade is slow, because a dead client's session blocks it.
@@ -141,7 +141,7 @@ impl Shape {
             Self::FiveCells => "five-cells",
             Self::Healing => "healing",
             Self::Disks => "disks",
-            Self::Parts => "parts",
+            Self::Erasure => "erasure",
             Self::Pairs => "pairs",
             Self::Outages => "outages",
         }

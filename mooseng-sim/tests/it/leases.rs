@@ -2,7 +2,7 @@
 //! read leases and delegated namespace operations.
 //!
 //! The search is exhaustive: [`explorer`] tries every possible step in every state and visits no state twice. The
-//! masters' core runs unmodified ([`master`]), as do the clients' session cores ([`client`]). After each step [`judge`]
+//! masters' core runs unmodified ([`master`]), as do the clients' session cores ([`client`]). After each step [`checker`]
 //! checks every result, and every result that a client would serve from its cache. A failure is printed step by step
 //! and is reproducible.
 //!
@@ -13,12 +13,12 @@
 //! each fault, which takes far longer and several gigabytes of memory.
 #![expect(clippy::unwrap_used, reason = "a test's panic is its verdict")]
 
+mod actor;
+mod checker;
 mod client;
 mod explorer;
-mod judge;
 mod master;
 mod operation;
-mod party;
 mod world;
 
 use std::time::Duration;
@@ -54,15 +54,15 @@ struct Bounds {
 
 /// An injected bug.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Plant {
+enum Bug {
     /// A client acknowledges an invalidation but keeps serving the entry from its cache.
-    ConfirmUnforgotten,
+    AckWithoutInvalidating,
     /// A client uses its read leases after the masters report them expired.
     KeepExpired,
     /// A client does not report the directories that it has changed to a new leader.
-    ForgetRight,
+    HideDelegation,
     /// A client sends its changes in the wrong order.
-    TellBackwards,
+    FlushBackwards,
     /// A client applies a pushed change to the wrong name.
     PushMisplaced,
 }
@@ -73,15 +73,15 @@ fn wall(now: Duration) -> TimeNs {
 }
 
 /// Explores all schedules within these bounds, for both initial cache states.
-#[expect(clippy::print_stdout, reason = "how much that was is of interest")]
-fn explore(plant: Option<Plant>, bounds: Bounds) -> Result<(), String> {
+#[expect(clippy::print_stdout, reason = "the size of the search is useful output")]
+fn explore(bug: Option<Bug>, bounds: Bounds) -> Result<(), String> {
     let is_long = std::env::var_os("MOOSENG_SCHEDULES").is_some_and(|value| value == "all");
     let scope = if is_long { Scope::All } else { bounds.scope };
-    let mut explorer = Explorer::new(plant);
+    let mut explorer = Explorer::new(bug);
     for are_both_known in [false, true] {
         let bounds = Bounds { are_both_known, scope, ..bounds };
-        let sum = explorer.run(bounds)?;
-        println!("{bounds:?}: {sum:?}");
+        let stats = explorer.run(bounds)?;
+        println!("{bounds:?}: {stats:?}");
     }
     Ok(())
 }
@@ -91,7 +91,7 @@ fn holds(bounds: Bounds) {
 }
 
 #[test]
-fn a_client_is_told_what_the_other_has_changed_whatever_both_do_at_once() {
+fn concurrent_operations_are_linearizable() {
     holds(Bounds { operations: [1, 1], ..Bounds::default() });
     for operations in [[2, 1], [1, 2]] {
         holds(Bounds { operations, scope: Scope::First, ..Bounds::default() });
@@ -99,18 +99,18 @@ fn a_client_is_told_what_the_other_has_changed_whatever_both_do_at_once() {
 }
 
 #[test]
-fn a_client_that_dies_leaves_what_was_so_before_one_of_its_last_changes() {
+fn client_crash_loses_only_a_suffix_of_its_changes() {
     holds(Bounds { operations: [1, 1], crashes: 1, ..Bounds::default() });
     holds(Bounds { operations: [2, 1], scope: Scope::Few, is_prompt: true, crashes: 1, ..Bounds::default() });
 }
 
 #[test]
-fn a_connection_that_breaks_costs_no_change_and_no_confirmation() {
+fn broken_connection_loses_no_change_or_ack() {
     holds(Bounds { operations: [1, 1], scope: Scope::First, is_prompt: true, cuts: 1, ..Bounds::default() });
 }
 
 #[test]
-fn the_next_leader_tells_nobody_what_is_not_so_any_more() {
+fn new_leader_serves_no_stale_result() {
     holds(Bounds {
         operations: [1, 1],
         scope: Scope::Few,
@@ -121,42 +121,42 @@ fn the_next_leader_tells_nobody_what_is_not_so_any_more() {
 }
 
 #[test]
-fn who_was_silent_goes_by_nothing_that_others_have_changed_meanwhile() {
+fn paused_client_serves_no_stale_entry() {
     holds(Bounds { operations: [1, 1], scope: Scope::Few, is_prompt: true, pauses: 1, ..Bounds::default() });
 }
 
 /// Asserts that an injected bug causes the expected violation.
-fn is_found(plant: Plant, bounds: Bounds, broken: &str) {
-    let found = explore(Some(plant), Bounds { scope: Scope::First, is_prompt: true, ..bounds });
-    assert!(found.as_ref().is_err_and(|found| found.contains(broken)), "{plant:?}: {found:?}");
+fn is_found(bug: Bug, bounds: Bounds, broken: &str) {
+    let found = explore(Some(bug), Bounds { scope: Scope::First, is_prompt: true, ..bounds });
+    assert!(found.as_ref().is_err_and(|found| found.contains(broken)), "{bug:?}: {found:?}");
 }
 
 #[test]
-fn a_client_that_goes_on_believing_what_it_has_confirmed_to_forget_is_found() {
+fn ack_without_invalidation_is_detected() {
     let bounds = Bounds { operations: [1, 1], ..Bounds::default() };
-    is_found(Plant::ConfirmUnforgotten, bounds, "a client goes by what is not so any more");
+    is_found(Bug::AckWithoutInvalidating, bounds, "a client would serve a stale cache entry");
 }
 
 #[test]
-fn a_read_lease_that_outlives_its_time_is_found() {
+fn use_of_expired_lease_is_detected() {
     let bounds = Bounds { operations: [1, 1], pauses: 1, ..Bounds::default() };
-    is_found(Plant::KeepExpired, bounds, "a client goes by what is not so any more");
+    is_found(Bug::KeepExpired, bounds, "a client would serve a stale cache entry");
 }
 
 #[test]
-fn a_right_that_the_next_leader_does_not_hear_of_is_found() {
+fn unreported_delegation_is_detected() {
     let bounds = Bounds { operations: [1, 1], elections: 1, ..Bounds::default() };
-    is_found(Plant::ForgetRight, bounds, "a program was told what is not so any more");
+    is_found(Bug::HideDelegation, bounds, "a program got a stale result");
 }
 
 #[test]
-fn changes_that_are_told_in_the_wrong_order_are_found() {
+fn reordered_flush_is_detected() {
     let bounds = Bounds { operations: [2, 0], ..Bounds::default() };
-    is_found(Plant::TellBackwards, bounds, "the masters have something else than was answered");
+    is_found(Bug::FlushBackwards, bounds, "the masters' state contradicts the replies");
 }
 
 #[test]
-fn a_change_that_is_pushed_to_the_wrong_place_is_found() {
+fn misapplied_push_is_detected() {
     let bounds = Bounds { operations: [1, 1], ..Bounds::default() };
-    is_found(Plant::PushMisplaced, bounds, "a client goes by what is not so any more");
+    is_found(Bug::PushMisplaced, bounds, "a client would serve a stale cache entry");
 }

@@ -1,8 +1,8 @@
 //! Simulations with fixed seeds: all invariants must hold, equal seeds must give equal runs, and every injected bug
 //! must be found.
 
+mod bugs;
+mod delegated_ops;
 mod leases;
-mod own_changes;
-mod plants;
 mod seeds;
 mod worlds;

@@ -61,19 +61,19 @@ pub(crate) const KEPT: &[(u64, Shape)] = &[
     // After the format level rose, chunks that it made reconcilable were not checked again.
     (2092, Shape::Mixed),
     // Shards left by one attempt kept their servers from receiving those of the next.
-    (916_430_664_594, Shape::Parts),
+    (916_430_664_594, Shape::Erasure),
     // The copy of a chunk without committed data stayed on a drained disk.
     (916_430_664_605, Shape::Disks),
     // The class changed during encoding, and shards of the old code were mistaken for those of the new one.
-    (1_036_458_263_419, Shape::Parts),
+    (1_036_458_263_419, Shape::Erasure),
     // Shards on restarted servers were rebuilt instead of verified, and no server was left for them.
-    (1_036_458_263_442, Shape::Parts),
+    (1_036_458_263_442, Shape::Erasure),
     // While some servers were too busy for their shards, the others were asked for theirs repeatedly, until none was
     // left.
-    (35_270_471_774, Shape::Parts),
-    (35_270_471_779, Shape::Parts),
+    (35_270_471_774, Shape::Erasure),
+    (35_270_471_779, Shape::Erasure),
     // A shard on a draining server found no destination, because counting it there seemed to be enough shards.
-    (19_324_168_677, Shape::Parts),
+    (19_324_168_677, Shape::Erasure),
     // Leftover shards occupied all free servers, so a drain found no destination, and they were not removed until it
     // did.
     (56, Shape::Pairs),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_sim::{Happening, Outcome, Shape, run};
+use mooseng_sim::{CountedEvent, Outcome, Shape, run};
 
 use crate::seeds::KEPT;
 
@@ -22,8 +22,8 @@ const SEEDS_OF_CELLS: u64 = 60;
 const SEEDS_OF_UPGRADES: u64 = 130;
 
 /// Events frequent enough to occur in a few multi-cell runs.
-const OF_CELLS: [Happening; 3] =
-    [Happening::SnapshotAmidFaults, Happening::Replacement, Happening::Promotion];
+const OF_CELLS: [CountedEvent; 3] =
+    [CountedEvent::SnapshotAmidFaults, CountedEvent::Replacement, CountedEvent::Promotion];
 
 /// Asserts that all invariants held in these runs.
 fn none_is_broken(worlds: &[(u64, Shape, Outcome)]) {
@@ -39,10 +39,10 @@ fn none_is_broken(worlds: &[(u64, Shape, Outcome)]) {
 
 /// Asserts that all invariants hold for these seeds and that each event occurs in some run; otherwise the invariants
 /// would hold vacuously. Returns the total simulated time.
-fn promises_hold_amid(happenings: &[Happening], shape: Shape, seeds: u64) -> Duration {
+fn promises_hold_amid(events: &[CountedEvent], shape: Shape, seeds: u64) -> Duration {
     let worlds: Vec<_> = (1..=seeds).map(|seed| (seed, shape, run(seed, shape, None))).collect();
     none_is_broken(&worlds);
-    for what in happenings {
+    for what in events {
         let happened = worlds.iter().any(|(.., outcome)| outcome.counts.of(*what) > 0);
         assert!(happened, "{} in no world of shape {}", what.name(), shape.name());
     }
@@ -50,17 +50,17 @@ fn promises_hold_amid(happenings: &[Happening], shape: Shape, seeds: u64) -> Dur
 }
 
 /// Returns the events expected in any shape with several masters.
-fn of_masters() -> Vec<Happening> {
+fn of_masters() -> Vec<CountedEvent> {
     let others = [
-        &Happening::OF_HEALING[..],
-        &Happening::OF_DISKS,
-        &Happening::OF_PARTS,
-        &Happening::OF_PAIRS,
-        &Happening::OF_RELEASES,
-        &Happening::OF_OUTAGES,
+        &CountedEvent::OF_HEALING[..],
+        &CountedEvent::OF_DISKS,
+        &CountedEvent::OF_ERASURE,
+        &CountedEvent::OF_PAIRS,
+        &CountedEvent::OF_RELEASES,
+        &CountedEvent::OF_OUTAGES,
     ]
     .concat();
-    Happening::ALL.into_iter().filter(|what| !others.contains(what)).collect()
+    CountedEvent::ALL.into_iter().filter(|what| !others.contains(what)).collect()
 }
 
 #[test]
@@ -90,34 +90,34 @@ fn several_groups_on_five_masters_keep_their_promises() {
 
 #[test]
 fn chunks_come_back_to_their_goals_by_themselves_whichever_servers_are_lost() {
-    promises_hold_amid(&Happening::OF_HEALING, Shape::Healing, SEEDS);
+    promises_hold_amid(&CountedEvent::OF_HEALING, Shape::Healing, SEEDS);
 }
 
 #[test]
 fn copies_leave_single_disks_and_old_content_gets_the_copies_of_its_archive() {
-    promises_hold_amid(&Happening::OF_DISKS, Shape::Disks, SEEDS_OF_DISKS);
+    promises_hold_amid(&CountedEvent::OF_DISKS, Shape::Disks, SEEDS_OF_DISKS);
 }
 
 #[test]
 fn chunks_are_cut_into_parts_and_made_whole_while_servers_are_lost_and_clients_write() {
-    promises_hold_amid(&Happening::OF_PARTS, Shape::Parts, SEEDS_OF_PARTS);
+    promises_hold_amid(&CountedEvent::OF_ERASURE, Shape::Erasure, SEEDS_OF_PARTS);
 }
 
 #[test]
 fn parts_that_are_lost_together_are_made_in_one_pass_while_clients_write() {
-    promises_hold_amid(&Happening::OF_PAIRS, Shape::Pairs, SEEDS_OF_PAIRS);
+    promises_hold_amid(&CountedEvent::OF_PAIRS, Shape::Pairs, SEEDS_OF_PAIRS);
 }
 
 #[test]
 fn a_cluster_keeps_its_promises_while_it_is_upgraded_part_by_part() {
-    let happenings = [&of_masters()[..], &Happening::OF_RELEASES].concat();
-    let passed = promises_hold_amid(&happenings, Shape::Mixed, SEEDS_OF_UPGRADES);
+    let events = [&of_masters()[..], &CountedEvent::OF_RELEASES].concat();
+    let passed = promises_hold_amid(&events, Shape::Mixed, SEEDS_OF_UPGRADES);
     assert!(passed >= Duration::from_secs(3600), "only {passed:?} passed: more seeds are needed");
 }
 
 #[test]
 fn accepted_data_is_stored_through_long_outages_and_long_client_pauses() {
-    promises_hold_amid(&Happening::OF_OUTAGES, Shape::Outages, SEEDS_OF_OUTAGES);
+    promises_hold_amid(&CountedEvent::OF_OUTAGES, Shape::Outages, SEEDS_OF_OUTAGES);
 }
 
 #[test]

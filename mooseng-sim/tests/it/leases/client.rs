@@ -19,16 +19,16 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{FsError, InodeId};
 use prost::Message as _;
 
-use super::Plant;
+use super::Bug;
+use super::actor::Actor;
 use super::operation::{Answer, Op};
-use super::party::Party;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Event {
     /// A program starts an operation.
     Begin(Op),
     /// The client sends its delegated operations.
-    Tell,
+    Flush,
     /// The client renews its session.
     Renew,
     /// A frame from the masters.
@@ -41,26 +41,26 @@ pub(super) enum Event {
 
 /// A client's output and observable state.
 #[derive(PartialEq, Default, Debug)]
-pub(super) struct Seen {
+pub(super) struct Output {
     /// Frames for the masters.
-    pub(super) said: Vec<Bytes>,
+    pub(super) messages: Vec<Bytes>,
     /// The result returned to its program. `None` means that the outcome is unknown.
     pub(super) done: Option<Option<Answer>>,
-    pub(super) wants_to_tell: bool,
+    pub(super) wants_flush: bool,
     pub(super) wants_renewal: bool,
     /// The results that it would serve from its cache.
-    pub(super) beliefs: Vec<(Op, Answer)>,
+    pub(super) cached: Vec<(Op, Answer)>,
     /// The number of its delegated operations, and how many of them the masters have.
     pub(super) made: u64,
-    pub(super) told: u64,
+    pub(super) flushed: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum What {
+pub(super) enum CallKind {
     Open,
     Resume { under: Under },
     Reserve,
-    Tell,
+    Flush,
     Op(Op),
 }
 
@@ -71,7 +71,7 @@ type Make = Rc<dyn Fn(pb::RequestMeta) -> Vec<u8>>;
 /// A request that awaits its reply.
 #[derive(Clone)]
 pub(super) struct Call {
-    pub(super) what: What,
+    pub(super) what: CallKind,
     pub(super) asked: Asked,
     kind: u16,
     make: Make,
@@ -86,13 +86,13 @@ pub(super) struct Call {
 
 pub(super) struct Client {
     number: usize,
-    pub(super) plant: Option<Plant>,
+    pub(super) bug: Option<Bug>,
     pub(super) now: Duration,
     stamp: u64,
     session: u64,
     ids: RequestIds,
     pub(super) cache: MetaCache,
-    pub(super) own: OwnChanges<pb::AcknowledgeForgetRequest>,
+    pub(super) delegated_ops: OwnChanges<pb::AcknowledgeForgetRequest>,
     calls: BTreeMap<u64, Call>,
     calls_made: u64,
     /// An operation that waits until the masters have all earlier delegated operations.
@@ -100,56 +100,56 @@ pub(super) struct Client {
     /// The inode of the file being renamed, as of the start of the rename.
     pub(super) moved: Option<InodeId>,
     /// Calls refused because the session had ended; they wait for the next session.
-    homeless: Vec<Call>,
+    awaiting_session: Vec<Call>,
     must_resume: bool,
     /// Rises with each new leader.
     term: u64,
     /// The leader, session and epoch under which the delegations were last reported.
-    told: Option<Under>,
-    seen: Seen,
+    listed_under: Option<Under>,
+    seen: Output,
 }
 
 impl Client {
-    pub(super) fn new(number: usize, plant: Option<Plant>) -> Self {
+    pub(super) fn new(number: usize, bug: Option<Bug>) -> Self {
         Self {
             number,
-            plant,
+            bug,
             now: Duration::ZERO,
             stamp: 0,
             session: 0,
             ids: RequestIds::default(),
             // Only read leases make cache entries valid.
             cache: MetaCache::new(Duration::ZERO),
-            own: OwnChanges::new(Duration::from_millis(20)),
+            delegated_ops: OwnChanges::new(Duration::from_millis(20)),
             calls: BTreeMap::new(),
             calls_made: 0,
             op: None,
             moved: None,
-            homeless: Vec::new(),
+            awaiting_session: Vec::new(),
             must_resume: false,
             term: 1,
-            told: None,
-            seen: Seen::default(),
+            listed_under: None,
+            seen: Output::default(),
         }
     }
 
-    pub(super) fn ask(&mut self) -> Asked {
+    pub(super) fn timestamp(&mut self) -> Asked {
         self.stamp += 1;
         Asked { stamp: self.stamp, at: self.now }
     }
 
     pub(super) fn send<R: Rpc>(
         &mut self,
-        (what, asked): (What, Asked),
+        (what, asked): (CallKind, Asked),
         make: impl Fn(pb::RequestMeta) -> R + 'static,
     ) {
         let make: Make = Rc::new(move |meta| make(meta).encode_to_vec());
         let (kind, session, seq) = (R::KIND, 0, 0);
-        self.send_anew(Call { what, asked, kind, make, session, seq, in_doubt: false, waits: false });
+        self.send_renumbered(Call { what, asked, kind, make, session, seq, in_doubt: false, waits: false });
     }
 
     /// Sends a call under a new number of the current session.
-    fn send_anew(&mut self, call: Call) {
+    fn send_renumbered(&mut self, call: Call) {
         self.calls_made += 1;
         let call = Call { session: self.session, seq: self.ids.begin(), in_doubt: false, ..call };
         self.calls.insert(self.calls_made, call);
@@ -162,49 +162,49 @@ impl Client {
         let acked_below = self.ids.acked_below().min(call.seq);
         let body = (call.make)(pb::RequestMeta { session: call.session, seq: call.seq, acked_below });
         let header = Header { kind: call.kind, request: number, ..Header::default() };
-        self.seen.said.push(frame::encode(header, &body, 0).unwrap().into());
+        self.seen.messages.push(frame::encode(header, &body, 0).unwrap().into());
     }
 
     /// Sends the program's request once the masters have all delegated operations.
-    fn go_on(&mut self) {
+    fn resume_op(&mut self) {
         let Some((op, begun)) = self.op else { return };
-        if self.own.is_told(self.own.count()) {
+        if self.delegated_ops.is_told(self.delegated_ops.count()) {
             self.op = None;
-            self.ask_for(op, begun);
+            self.send_op(op, begun);
         } else {
-            self.tell();
+            self.flush();
         }
     }
 
-    fn tell(&mut self) {
-        let Some(mut changes) = self.own.begin() else { return };
-        if self.plant == Some(Plant::TellBackwards) {
+    fn flush(&mut self) {
+        let Some(mut changes) = self.delegated_ops.begin() else { return };
+        if self.bug == Some(Bug::FlushBackwards) {
             changes.reverse();
         }
         let changes: Vec<pb::BatchChange> = changes.iter().map(own_change).collect();
-        let call = (What::Tell, self.ask());
+        let call = (CallKind::Flush, self.timestamp());
         self.send(call, move |meta| pb::BatchRequest { meta: Some(meta), changes: changes.clone() });
     }
 
-    fn is_under_way(&self, what: impl Fn(&What) -> bool) -> bool {
+    fn is_under_way(&self, what: impl Fn(&CallKind) -> bool) -> bool {
         self.calls.values().any(|call| what(&call.what))
     }
 
-    fn hear_frame(&mut self, bytes: &Bytes) {
+    fn handle_frame(&mut self, bytes: &Bytes) {
         let frame = frame::decode(&mut BytesMut::from(&bytes[..])).unwrap().unwrap();
         if frame.header.flags & FLAG_PUSH != 0 {
-            return self.forget(pb::Forget::decode(frame.body).unwrap());
+            return self.invalidate(pb::Forget::decode(frame.body).unwrap());
         }
         let Some(call) = self.calls.remove(&frame.header.request) else { return };
         if frame.header.flags & FLAG_ERROR == 0 {
             self.end(&call);
-            return self.answered(call, Ok(frame.body));
+            return self.on_reply(call, Ok(frame.body));
         }
         match CallError::from_reply(pb::ErrorReply::decode(frame.body).unwrap()) {
             CallError::Refused(FsError::SessionExpired) => self.expired(call),
             CallError::Refused(refusal) => {
                 self.end(&call);
-                self.answered(call, Err(refusal));
+                self.on_reply(call, Err(refusal));
             }
             error => {
                 assert!(error.is_retryable(), "{:?}: {error}", call.what);
@@ -219,70 +219,75 @@ impl Client {
         }
     }
 
-    fn answered(&mut self, call: Call, reply: Result<Bytes, FsError>) {
+    fn on_reply(&mut self, call: Call, reply: Result<Bytes, FsError>) {
         match call.what {
-            What::Open => self.opened(&call, &pb::OpenSessionReply::decode(reply.unwrap()).unwrap()),
-            What::Resume { under } => {
+            CallKind::Open => self.opened(&call, &pb::OpenSessionReply::decode(reply.unwrap()).unwrap()),
+            CallKind::Resume { under } => {
                 let reply = pb::ResumeSessionReply::decode(reply.unwrap()).unwrap();
                 self.resumed(under, call.asked.at, &reply);
             }
-            What::Reserve => {
+            CallKind::Reserve => {
                 let reply = pb::ReserveInodesReply::decode(reply.unwrap()).unwrap();
-                self.own.reserved(InodeId::from_raw(reply.first), reply.count);
+                self.delegated_ops.reserved(InodeId::from_raw(reply.first), reply.count);
             }
-            What::Tell => {
+            CallKind::Flush => {
                 let reply = pb::BatchReply::decode(reply.unwrap()).unwrap();
                 let answers: Vec<_> = reply.answers.into_iter().map(own_answer).collect();
-                let now = self.ask();
-                self.own.answered(&mut self.cache, &answers, call.asked, now);
-                self.confirm();
-                self.go_on();
+                let now = self.timestamp();
+                self.delegated_ops.answered(&mut self.cache, &answers, call.asked, now);
+                self.send_acks();
+                self.resume_op();
             }
-            What::Op(op) => self.seen.done = Some(Some(self.learn(op, call.asked, reply))),
+            CallKind::Op(op) => self.seen.done = Some(Some(self.apply_reply(op, call.asked, reply))),
         }
     }
 
     /// Handles an invalidation from the masters.
-    fn forget(&mut self, mut it: pb::Forget) {
-        if self.plant == Some(Plant::PushMisplaced) {
+    fn invalidate(&mut self, mut it: pb::Forget) {
+        if self.bug == Some(Bug::PushMisplaced) {
             it.changed.iter_mut().for_each(|changed| changed.names = vec!["another".into()]);
         }
-        if self.plant != Some(Plant::ConfirmUnforgotten) {
-            let now = self.ask();
+        if self.bug != Some(Bug::AckWithoutInvalidating) {
+            let now = self.timestamp();
             foreign_changes(&it).for_each(|change| self.cache.changed_elsewhere(change, now.stamp, now.at));
         }
         let pb::Forget { session, number, read_epoch, .. } = it;
-        self.own.confirm(pb::AcknowledgeForgetRequest { session, number, read_epoch, ..Default::default() });
-        self.confirm();
+        self.delegated_ops.confirm(pb::AcknowledgeForgetRequest {
+            session,
+            number,
+            read_epoch,
+            ..Default::default()
+        });
+        self.send_acks();
     }
 
-    fn confirm(&mut self) {
-        for request in self.own.take_confirmed() {
+    fn send_acks(&mut self) {
+        for request in self.delegated_ops.take_confirmed() {
             let kind = pb::AcknowledgeForgetRequest::KIND;
             let header = Header { kind, flags: FLAG_ONE_WAY, ..Header::default() };
-            self.seen.said.push(frame::encode(header, &request.encode_to_vec(), 0).unwrap().into());
+            self.seen.messages.push(frame::encode(header, &request.encode_to_vec(), 0).unwrap().into());
         }
     }
 }
 
-impl Party for Client {
+impl Actor for Client {
     type Event = Event;
-    type Seen = Seen;
+    type Output = Output;
 
-    fn hear(&mut self, event: &Event) -> Seen {
-        self.seen = Seen::default();
+    fn handle(&mut self, event: &Event) -> Output {
+        self.seen = Output::default();
         match event {
             Event::Begin(op) => match self.answer(*op) {
                 Some(answer) => self.seen.done = Some(Some(answer)),
                 None => {
-                    self.op = Some((*op, self.ask()));
-                    self.go_on();
+                    self.op = Some((*op, self.timestamp()));
+                    self.resume_op();
                 }
             },
-            Event::Tell => self.tell(),
+            Event::Flush => self.flush(),
             Event::Renew if self.session == 0 => self.open(self.cache.epoch()),
             Event::Renew => self.renew(),
-            Event::Frame(bytes) => self.hear_frame(bytes),
+            Event::Frame(bytes) => self.handle_frame(bytes),
             Event::Connected { is_other } => self.connected(*is_other),
             Event::Passed(ms) => {
                 self.now += Duration::from_millis((*ms).into());
@@ -292,17 +297,17 @@ impl Party for Client {
             }
         }
         let mut seen = std::mem::take(&mut self.seen);
-        seen.wants_to_tell = self.own.due().is_some() && !self.own.is_going();
-        if seen.wants_to_tell || self.own.is_going() {
+        seen.wants_flush = self.delegated_ops.due().is_some() && !self.delegated_ops.is_going();
+        if seen.wants_flush || self.delegated_ops.is_going() {
             self.cache.need_leases();
         }
-        let is_resuming = self.is_under_way(|what| matches!(what, What::Resume { .. } | What::Open));
-        let must_list = self.told != Some(self.under());
+        let is_resuming = self.is_under_way(|what| matches!(what, CallKind::Resume { .. } | CallKind::Open));
+        let must_list = self.listed_under != Some(self.under());
         let wants = self.must_resume || must_list || self.cache.wants_renewal(self.now);
         seen.wants_renewal = wants && !is_resuming;
-        seen.beliefs = Op::questions().filter_map(|op| Some((op, self.answer(op)?))).collect();
-        seen.made = self.own.count();
-        seen.told = (0..=seen.made).rev().find(|count| self.own.is_told(*count)).unwrap_or(0);
+        seen.cached = Op::queries().filter_map(|op| Some((op, self.answer(op)?))).collect();
+        seen.made = self.delegated_ops.count();
+        seen.flushed = (0..=seen.made).rev().find(|count| self.delegated_ops.is_told(*count)).unwrap_or(0);
         seen
     }
 }

@@ -3,10 +3,10 @@
 use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
-use super::judge::Claim;
+use super::checker::Claim;
 use super::operation::Op;
-use super::world::{Choice, Parties, World};
-use super::{Bounds, Plant};
+use super::world::{Actors, Choice, World};
+use super::{Bounds, Bug};
 
 /// Maximum number of idle waits while a program is blocked.
 const WAITS_MAX: usize = 12;
@@ -17,7 +17,7 @@ const PAUSES_MS: [u32; 2] = [2200, 3300];
 
 /// Search statistics.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Sum {
+pub(super) struct Stats {
     pub(super) states: usize,
     /// Complete schedules.
     pub(super) schedules: usize,
@@ -28,11 +28,11 @@ pub(super) struct Sum {
 }
 
 pub(super) struct Explorer {
-    parties: Parties,
+    actors: Actors,
     seen: HashSet<u64>,
-    judged: HashMap<u64, bool>,
+    checked: HashMap<u64, bool>,
     path: Vec<Choice>,
-    sum: Sum,
+    stats: Stats,
 }
 
 fn fingerprint(of: &impl Hash) -> u64 {
@@ -42,34 +42,34 @@ fn fingerprint(of: &impl Hash) -> u64 {
 }
 
 impl Explorer {
-    pub(super) fn new(plant: Option<Plant>) -> Self {
-        let (seen, judged) = (HashSet::new(), HashMap::new());
-        Self { parties: Parties::new(plant), seen, judged, path: Vec::new(), sum: Sum::default() }
+    pub(super) fn new(bug: Option<Bug>) -> Self {
+        let (seen, checked) = (HashSet::new(), HashMap::new());
+        Self { actors: Actors::new(bug), seen, checked, path: Vec::new(), stats: Stats::default() }
     }
 
     /// Explores every state within these bounds. An error describes a violation and the steps that led to it.
-    pub(super) fn run(&mut self, bounds: Bounds) -> Result<Sum, String> {
+    pub(super) fn run(&mut self, bounds: Bounds) -> Result<Stats, String> {
         let world = self.begin(bounds);
-        self.sum = Sum::default();
+        self.stats = Stats::default();
         self.seen.clear();
         self.path.clear();
-        let masters = self.parties.master.count();
+        let masters = self.actors.master.count();
         let result = self.explore(&world, bounds, 0);
-        self.sum.masters = self.parties.master.count() - masters;
+        self.stats.masters = self.actors.master.count() - masters;
         let path = std::mem::take(&mut self.path);
-        result.map(|()| self.sum).map_err(|broken| format!("{broken}\n{}", self.tell(bounds, &path)))
+        result.map(|()| self.stats).map_err(|broken| format!("{broken}\n{}", self.describe(bounds, &path)))
     }
 
     /// Describes the steps and messages of a path.
-    fn tell(&mut self, bounds: Bounds, path: &[Choice]) -> String {
+    fn describe(&mut self, bounds: Bounds, path: &[Choice]) -> String {
         let mut world = self.begin(bounds);
-        let mut told = format!("within {bounds:?}:\n");
+        let mut text = format!("within {bounds:?}:\n");
         for choice in path {
             let before = world.clone();
-            world.step(&mut self.parties, *choice);
-            told += &format!("  {choice:?}{}\n", world.said_since(&before));
+            world.step(&mut self.actors, *choice);
+            text += &format!("  {choice:?}{}\n", world.sent_since(&before));
         }
-        told
+        text
     }
 
     /// Builds the initial state: each client has one directory delegated to it, or both have both directories cached.
@@ -77,28 +77,28 @@ impl Explorer {
     fn begin(&mut self, bounds: Bounds) -> World {
         let mut world = World::new(bounds.is_prompt);
         for client in 0..2 {
-            self.settle(&mut world, &[Choice::Renew(client)]);
+            self.quiesce(&mut world, &[Choice::Renew(client)]);
         }
         let first =
             [(0, Op::List(0)), (1, Op::List(1)), (0, Op::Create(0)), (1, Op::Create(1)), (1, Op::Unlink(1))];
         for (client, op) in first {
-            self.settle(&mut world, &[Choice::Begin(client, op)]);
+            self.quiesce(&mut world, &[Choice::Begin(client, op)]);
         }
         for _ in 0..if bounds.are_both_known { 2 } else { 0 } {
-            self.settle(&mut world, &[Choice::Wait]);
-            for (client, op) in (0..2).flat_map(|client| Op::questions().map(move |op| (client, op))) {
-                self.settle(&mut world, &[Choice::Begin(client, op)]);
+            self.quiesce(&mut world, &[Choice::Wait]);
+            for (client, op) in (0..2).flat_map(|client| Op::queries().map(move |op| (client, op))) {
+                self.quiesce(&mut world, &[Choice::Begin(client, op)]);
             }
         }
-        world.begin_story(&self.parties);
+        world.reset_change_log(&self.actors);
         world
     }
 
     /// Applies these steps and all that follow from them.
-    fn settle(&mut self, world: &mut World, choices: &[Choice]) {
-        choices.iter().for_each(|choice| world.step(&mut self.parties, *choice));
-        while let Some(choice) = world.moves(&self.parties).first().copied() {
-            world.step(&mut self.parties, choice);
+    fn quiesce(&mut self, world: &mut World, choices: &[Choice]) {
+        choices.iter().for_each(|choice| world.step(&mut self.actors, *choice));
+        while let Some(choice) = world.moves(&self.actors).first().copied() {
+            world.step(&mut self.actors, choice);
         }
     }
 
@@ -106,20 +106,20 @@ impl Explorer {
         if !self.seen.insert(fingerprint(&(world, bounds))) {
             return Ok(());
         }
-        self.sum.states += 1;
-        self.sum.depth = self.sum.depth.max(self.path.len());
+        self.stats.states += 1;
+        self.stats.depth = self.stats.depth.max(self.path.len());
         self.check(world)?;
         if waits > WAITS_MAX {
-            return Err("an operation does not end, though time passes".to_owned());
+            return Err("an operation never completes".to_owned());
         }
         let choices = self.choices(world, bounds);
         if choices.is_empty() {
-            self.sum.schedules += 1;
+            self.stats.schedules += 1;
         }
         for (choice, bounds) in choices {
             let mut next = world.clone();
             self.path.push(choice);
-            next.step(&mut self.parties, choice);
+            next.step(&mut self.actors, choice);
             self.explore(&next, bounds, if choice == Choice::Wait { waits + 1 } else { waits })?;
             self.path.pop();
         }
@@ -128,10 +128,10 @@ impl Explorer {
 
     /// Returns the possible next steps, each with the remaining bounds.
     fn choices(&self, world: &World, bounds: Bounds) -> Vec<(Choice, Bounds)> {
-        let moves = world.moves(&self.parties);
+        let moves = world.moves(&self.actors);
         let mut choices: Vec<(Choice, Bounds)> = moves.into_iter().map(|choice| (choice, bounds)).collect();
-        let alive = || (0..2).filter(|client| !world.seats[*client].is_gone);
-        for client in alive().filter(|client| world.seats[*client].busy.is_none()) {
+        let alive = || (0..2).filter(|client| !world.slots[*client].is_dead);
+        for client in alive().filter(|client| world.slots[*client].busy.is_none()) {
             if let Some(left) = bounds.operations[client].checked_sub(1) {
                 let mut after = bounds;
                 after.operations[client] = left;
@@ -160,27 +160,28 @@ impl Explorer {
 
     /// Checks every result so far, and every result that a client would serve from its cache.
     fn check(&mut self, world: &World) -> Result<(), String> {
-        self.must_fit(world, world.told, "a program was told what is not so any more")?;
-        for client in (0..2).filter(|client| !world.seats[*client].is_gone) {
-            let seen = self.parties.clients[client].seen(world.seats[client].at);
-            for (op, answer) in &seen.beliefs {
+        self.must_fit(world, world.result, "a program got a stale result")?;
+        for client in (0..2).filter(|client| !world.slots[*client].is_dead) {
+            let seen = self.actors.clients[client].seen(world.slots[client].at);
+            for (op, answer) in &seen.cached {
                 self.must_fit(
                     world,
-                    Claim::Told(*op, *answer, world.ended()),
-                    "a client goes by what is not so any more",
+                    Claim::Query(*op, *answer, world.ended()),
+                    "a client would serve a stale cache entry",
                 )?;
             }
         }
-        if !world.is_busy() && world.moves(&self.parties).is_empty() {
-            let truth = world.truth(&self.parties);
-            self.must_fit(world, Claim::End(truth), "the masters have something else than was answered")?;
+        if !world.is_busy() && world.moves(&self.actors).is_empty() {
+            let namespace = world.namespace(&self.actors);
+            self.must_fit(world, Claim::End(namespace), "the masters' state contradicts the replies")?;
         }
         Ok(())
     }
 
     fn must_fit(&mut self, world: &World, claim: Claim, broken: &str) -> Result<(), String> {
-        let story = &world.story;
-        let fits = *self.judged.entry(fingerprint(&(story, claim))).or_insert_with(|| story.fits(claim));
-        if fits { Ok(()) } else { Err(format!("{broken}: {claim:?} in {story:?}")) }
+        let change_log = &world.change_log;
+        let fits =
+            *self.checked.entry(fingerprint(&(change_log, claim))).or_insert_with(|| change_log.fits(claim));
+        if fits { Ok(()) } else { Err(format!("{broken}: {claim:?} in {change_log:?}")) }
     }
 }

@@ -20,15 +20,15 @@ use mooseng_types::level::SUPPORTED;
 use mooseng_types::{CellId, ClusterId, FileKind, FileName, MasterId};
 use prost::Message as _;
 
-use super::judge::Truth;
-use super::party::Party;
+use super::actor::Actor;
+use super::checker::Namespace;
 use super::{DIRECTORIES, FIRST_MODE, NAME, wall};
 
 /// Silent sessions end after this time: later than read leases do.
 const SESSION: Duration = Duration::from_secs(3);
 const TICK: Duration = Duration::from_millis(100);
 /// The connection that creates the directories before there are clients.
-const FOUNDER: usize = 2;
+const SETUP_CONN: usize = 2;
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Event {
@@ -44,17 +44,17 @@ pub(super) enum Event {
 
 /// The masters' output and state.
 #[derive(PartialEq, Debug)]
-pub(super) struct Seen {
+pub(super) struct Output {
     /// Frames, each with its recipient.
-    pub(super) said: Vec<(usize, Bytes)>,
-    pub(super) truth: Truth,
+    pub(super) messages: Vec<(usize, Bytes)>,
+    pub(super) namespace: Namespace,
 }
 
 /// A constant entropy source.
 #[derive(Debug)]
-struct NoChance;
+struct ConstantEntropy;
 
-impl Entropy for NoChance {
+impl Entropy for ConstantEntropy {
     fn fill(&self, into: &mut [u8]) {
         into.fill(7);
     }
@@ -90,18 +90,18 @@ fn lead(store: &Arc<dyn MetaStore>, log: &Recovered, now: Duration) -> MasterCor
     let cluster = ClusterId::from_bytes([1; 16]);
     let desk = DeskConfig { cluster, copies: 1, session_timeout: SESSION, repair: Limits::default() };
     let state = MetaState::open(Arc::clone(store), CellId::ROOT).unwrap();
-    let entropy: Arc<dyn Entropy> = Arc::new(NoChance);
+    let entropy: Arc<dyn Entropy> = Arc::new(ConstantEntropy);
     let config = CoreConfig { group, desk };
     MasterCore::new(&config, TokenKey::new(&[0; 32]), (state, log.clone()), Vec::new(), now, &entropy)
 }
 
 /// A master's initial state: a one-member group and two empty directories.
-pub(super) struct Founded {
+pub(super) struct Bootstrap {
     store: Arc<dyn MetaStore>,
     log: Recovered,
 }
 
-impl Founded {
+impl Bootstrap {
     pub(super) fn new() -> Self {
         let store: Arc<dyn MetaStore> = Arc::new(MemoryStore::new());
         let mut state = MetaState::open(Arc::clone(&store), CellId::ROOT).unwrap();
@@ -123,11 +123,11 @@ impl Founded {
 
 impl Master {
     /// Returns a master that has led for a few seconds.
-    pub(super) fn new(Founded { store, log }: &Founded) -> Self {
+    pub(super) fn new(Bootstrap { store, log }: &Bootstrap) -> Self {
         let (core, now) = (lead(store, log, Duration::ZERO), Duration::ZERO);
         let (store, log) = (Arc::clone(store), log.clone());
-        let mut master = Self { core, store, log, now, conns: [0, 1, FOUNDER], writes_rows: false };
-        master.settle();
+        let mut master = Self { core, store, log, now, conns: [0, 1, SETUP_CONN], writes_rows: false };
+        master.quiesce();
         master.pass(Duration::from_secs(2));
         master
     }
@@ -135,7 +135,7 @@ impl Master {
     fn make_directories(&mut self) {
         self.writes_rows = true;
         let open = pb::OpenSessionRequest { client_id: vec![9; 16].into(), ..Default::default() };
-        let session = self.found(&open).session;
+        let session = self.setup_call(&open).session;
         for (seq, inode) in (1..).zip(DIRECTORIES) {
             let create = pb::CreateRequest {
                 meta: Some(pb::RequestMeta { session, seq, acked_below: seq }),
@@ -145,16 +145,18 @@ impl Master {
                 mode: FIRST_MODE.into(),
                 ..Default::default()
             };
-            assert_eq!(self.found(&create).attr.unwrap().inode, inode.raw());
+            assert_eq!(self.setup_call(&create).attr.unwrap().inode, inode.raw());
         }
         let meta = Some(pb::RequestMeta { session, seq: 3, acked_below: 3 });
-        self.found(&pb::CloseSessionRequest { meta });
+        self.setup_call(&pb::CloseSessionRequest { meta });
     }
 
-    fn found<R: Rpc>(&mut self, request: &R) -> R::Reply {
+    fn setup_call<R: Rpc>(&mut self, request: &R) -> R::Reply {
         let header = Header { kind: R::KIND, ..Header::default() };
-        let said = self.request(FOUNDER, header, request.encode_to_vec().into());
-        let [(FOUNDER, frame)] = &said[..] else { panic!("{} answers to {}", said.len(), R::NAME) };
+        let messages = self.request(SETUP_CONN, header, request.encode_to_vec().into());
+        let [(SETUP_CONN, frame)] = &messages[..] else {
+            panic!("{} answers to {}", messages.len(), R::NAME)
+        };
         let frame = frame::decode(&mut BytesMut::from(&frame[..])).unwrap().unwrap();
         assert_eq!(frame.header.flags, frame::FLAG_REPLY, "{}", R::NAME);
         R::Reply::decode(frame.body).unwrap()
@@ -171,28 +173,28 @@ impl Master {
     }
 
     /// Lets time pass until it serves.
-    fn settle(&mut self) {
+    fn quiesce(&mut self) {
         while !self.core.node().may_serve_reads(self.now) || self.core.state().settings().is_none() {
             self.pass(TICK);
-            assert!(self.now < Duration::from_secs(60), "it does not serve");
+            assert!(self.now < Duration::from_secs(60), "the master does not start serving");
         }
     }
 
     fn request(&mut self, client: usize, header: Header, body: Bytes) -> Vec<(usize, Bytes)> {
         let id = [client as u8 + 1; 16];
-        let client_id = (client != FOUNDER).then_some(id);
+        let client_id = (client != SETUP_CONN).then_some(id);
         let from = Principal { role: Role::Client, name: client.to_string(), node: 0, client: client_id };
         self.core.request(self.time(), &from, ConnId::Framed(self.conns[client]), header, body);
         self.perform()
     }
 
     fn perform(&mut self) -> Vec<(usize, Bytes)> {
-        let mut said = Vec::new();
+        let mut messages = Vec::new();
         loop {
             self.core.end_turn(self.time());
             let effects = self.core.take_effects();
             if effects.is_empty() {
-                return said;
+                return messages;
             }
             for effect in effects {
                 match effect {
@@ -204,7 +206,7 @@ impl Master {
                     Effect::Desk(desk::Effect::Frame(ConnId::Framed(conn), bytes))
                         if self.conns.contains(&conn) =>
                     {
-                        said.push((conn % CONNS, Bytes::copy_from_slice(&bytes)));
+                        messages.push((conn % CONNS, Bytes::copy_from_slice(&bytes)));
                     }
                     Effect::Group(cell, group::Effect::Flush(store, batch)) if self.writes_rows => {
                         store.write(&batch);
@@ -216,22 +218,22 @@ impl Master {
         }
     }
 
-    fn truth(&self) -> Truth {
+    fn namespace(&self) -> Namespace {
         let (state, name) = (self.core.state(), FileName::parse(NAME).unwrap());
         let name_in = |directory| state.lookup(directory, &name).ok().map(|attr| attr.inode.raw());
-        Truth {
+        Namespace {
             names: DIRECTORIES.map(name_in),
             modes: DIRECTORIES.map(|directory| state.getattr(directory).unwrap().mode),
         }
     }
 }
 
-impl Party for Master {
+impl Actor for Master {
     type Event = Event;
-    type Seen = Seen;
+    type Output = Output;
 
-    fn hear(&mut self, event: &Event) -> Seen {
-        let said = match event {
+    fn handle(&mut self, event: &Event) -> Output {
+        let messages = match event {
             Event::Request(client, frame) => {
                 let frame = frame::decode(&mut BytesMut::from(&frame[..])).unwrap().unwrap();
                 self.request(*client, frame.header, frame.body)
@@ -244,11 +246,11 @@ impl Party for Master {
             Event::Elected => {
                 self.core = lead(&self.store, &self.log, self.now);
                 self.conns = self.conns.map(|conn| conn + CONNS);
-                self.settle();
+                self.quiesce();
                 Vec::new()
             }
             Event::Passed(ms) => self.pass(Duration::from_millis((*ms).into())),
         };
-        Seen { said, truth: self.truth() }
+        Output { messages, namespace: self.namespace() }
     }
 }

@@ -6,7 +6,7 @@ use super::MODES;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub(super) enum Op {
     /// Looks up the name.
-    Look(usize),
+    Lookup(usize),
     /// Lists the directory.
     List(usize),
     /// The directory's attributes.
@@ -22,10 +22,10 @@ pub(super) enum Op {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Answer {
     /// The inode that the name refers to.
-    Leads(Option<u64>),
+    Target(Option<u64>),
     /// Mode and number of names.
     Attributes(u16, u64),
-    Made(u64),
+    Created(u64),
     Done,
     /// The name is taken, or there is none.
     Refused,
@@ -48,36 +48,36 @@ impl Scope {
         let all = |which| {
             let chmod = Op::Chmod(which, MODES[client]);
             let changes = [Op::Create(which), Op::Unlink(which), Op::Rename(which), chmod];
-            [Op::Look(which), Op::List(which), Op::Stat(which)].into_iter().chain(changes)
+            [Op::Lookup(which), Op::List(which), Op::Stat(which)].into_iter().chain(changes)
         };
         match self {
             Self::All => (0..2).flat_map(all).collect(),
             Self::First => all(0).collect(),
             Self::Few if client == 0 => vec![Op::Unlink(0), Op::Rename(0), Op::Chmod(0, MODES[0])],
-            Self::Few => vec![Op::Look(0), Op::Stat(0), Op::Create(0)],
+            Self::Few => vec![Op::Lookup(0), Op::Stat(0), Op::Create(0)],
         }
     }
 }
 
 impl Op {
-    pub(super) fn questions() -> impl Iterator<Item = Self> {
-        (0..2).flat_map(|which| [Self::Look(which), Self::List(which), Self::Stat(which)])
+    pub(super) fn queries() -> impl Iterator<Item = Self> {
+        (0..2).flat_map(|which| [Self::Lookup(which), Self::List(which), Self::Stat(which)])
     }
 
     pub(super) fn is_change(self) -> bool {
-        !matches!(self, Self::Look(_) | Self::List(_) | Self::Stat(_))
+        !matches!(self, Self::Lookup(_) | Self::List(_) | Self::Stat(_))
     }
 
     fn directories(self) -> [usize; 2] {
         match self {
-            Self::Look(which) | Self::List(which) | Self::Stat(which) => [which; 2],
+            Self::Lookup(which) | Self::List(which) | Self::Stat(which) => [which; 2],
             Self::Create(which) | Self::Unlink(which) | Self::Chmod(which, _) => [which; 2],
             Self::Rename(which) => [which, 1 - which],
         }
     }
 
     /// Whether it changes the directory that a query reads.
-    pub(super) fn touches(self, question: Self) -> bool {
-        self.directories().contains(&question.directories()[0])
+    pub(super) fn touches(self, query: Self) -> bool {
+        self.directories().contains(&query.directories()[0])
     }
 }

@@ -11,7 +11,7 @@ use prost::Message as _;
 
 use super::super::operation::{Answer, Op};
 use super::super::{DIRECTORIES, NAME, wall};
-use super::{Client, What};
+use super::{CallKind, Client};
 
 fn name() -> FileName {
     FileName::parse(NAME).unwrap()
@@ -25,17 +25,17 @@ fn attributes(attr: &Attr) -> Answer {
     Answer::Attributes(attr.mode, attr.size)
 }
 
-fn leads(page: &DirPage) -> Answer {
+fn target(page: &DirPage) -> Answer {
     let entry = page.entries.iter().find(|entry| entry.name == NAME);
-    Answer::Leads(entry.map(|entry| entry.inode.raw()))
+    Answer::Target(entry.map(|entry| entry.inode.raw()))
 }
 
-fn told(reply: &pb::AttrReply) -> ToldAttr {
+fn attr_of(reply: &pb::AttrReply) -> ToldAttr {
     let (leased, delegated) = (reply.leased, reply.delegated);
     ToldAttr { attr: convert::attr(reply.attr).unwrap(), leased, delegated }
 }
 
-fn left(directories: Option<pb::Directories>, delegated: bool) -> Option<Left> {
+fn post_op_attrs(directories: Option<pb::Directories>, delegated: bool) -> Option<Left> {
     let pb::Directories { attrs, others, .. } = directories?;
     let attrs = attrs.into_iter().map(|attr| convert::attr(Some(attr)).unwrap()).collect();
     Some(Left { attrs, others: others.into_iter().map(InodeId::from_raw).collect(), delegated })
@@ -59,12 +59,12 @@ impl Client {
     pub(super) fn answer(&mut self, op: Op) -> Option<Answer> {
         let now = self.now;
         match op {
-            Op::Look(which) => match self.cache.lookup(DIRECTORIES[which], NAME, now) {
-                Looked::Found(Known { attr, .. }) => Some(Answer::Leads(Some(attr.inode.raw()))),
-                Looked::Absent => Some(Answer::Leads(None)),
+            Op::Lookup(which) => match self.cache.lookup(DIRECTORIES[which], NAME, now) {
+                Looked::Found(Known { attr, .. }) => Some(Answer::Target(Some(attr.inode.raw()))),
+                Looked::Absent => Some(Answer::Target(None)),
                 Looked::Unknown => None,
             },
-            Op::List(which) => Some(leads(&self.cache.list(DIRECTORIES[which], 0, 9, true, now)?.0)),
+            Op::List(which) => Some(target(&self.cache.list(DIRECTORIES[which], 0, 9, true, now)?.0)),
             Op::Stat(which) => Some(attributes(&self.cache.attr(DIRECTORIES[which], now)?.attr)),
             _ => self.change(op),
         }
@@ -72,19 +72,19 @@ impl Client {
 
     /// Makes a change locally, if the directory is delegated to this client.
     fn change(&mut self, op: Op) -> Option<Answer> {
-        let when = When { asked: self.ask(), wall: wall(self.now) };
-        if !self.own.may_change(self.now) {
+        let when = When { asked: self.timestamp(), wall: wall(self.now) };
+        if !self.delegated_ops.may_change(self.now) {
             return None;
         }
         let name = name();
         let (change, answer) = match op {
             Op::Create(which) => {
-                let (place, inode) = ((DIRECTORIES[which], &name), self.own.next_inode(self.now)?);
+                let (place, inode) = ((DIRECTORIES[which], &name), self.delegated_ops.next_inode(self.now)?);
                 let NewNode { kind, mode, rdev, .. } = node();
                 let new = NewObject { kind, mode, uid: 0, gid: 0, rdev, target_bytes: 0 };
                 let made = self.cache.make(place, &new, inode, when)?.ctime;
                 let what = Change::Make { place: (place.0, name.clone()), node: node(), open: None };
-                (OwnChange { inode, made, what }, Answer::Made(inode.raw()))
+                (OwnChange { inode, made, what }, Answer::Created(inode.raw()))
             }
             Op::Unlink(which) => {
                 let directory = DIRECTORIES[which];
@@ -108,18 +108,18 @@ impl Client {
                     Answer::Done,
                 )
             }
-            Op::Look(_) | Op::List(_) | Op::Stat(_) => return None,
+            Op::Lookup(_) | Op::List(_) | Op::Stat(_) => return None,
         };
-        self.own.changed(change, self.now);
+        self.delegated_ops.changed(change, self.now);
         Some(answer)
     }
 
     /// Asks the masters.
-    pub(super) fn ask_for(&mut self, op: Op, begun: Asked) {
+    pub(super) fn send_op(&mut self, op: Op, begun: Asked) {
         let inode = |which: usize| DIRECTORIES[which].raw();
-        let (what, name) = ((What::Op(op), begun), Bytes::from_static(NAME));
+        let (what, name) = ((CallKind::Op(op), begun), Bytes::from_static(NAME));
         match op {
-            Op::Look(which) => self.send(what, move |meta| pb::LookupRequest {
+            Op::Lookup(which) => self.send(what, move |meta| pb::LookupRequest {
                 parent: inode(which),
                 name: name.clone(),
                 session: meta.session,
@@ -175,25 +175,25 @@ impl Client {
     }
 
     /// Applies the masters' reply, as the mount does.
-    pub(super) fn learn(&mut self, op: Op, begun: Asked, reply: Result<Bytes, FsError>) -> Answer {
+    pub(super) fn apply_reply(&mut self, op: Op, begun: Asked, reply: Result<Bytes, FsError>) -> Answer {
         match op {
-            Op::Look(which) => self.looked(DIRECTORIES[which], begun, reply),
+            Op::Lookup(which) => self.looked(DIRECTORIES[which], begun, reply),
             Op::List(which) => {
                 let page = page(pb::ReaddirReply::decode(reply.unwrap()).unwrap());
-                let now = self.ask();
+                let now = self.timestamp();
                 self.cache.listed(DIRECTORIES[which], 0, &page, begun, now.stamp, now.at);
-                leads(&page)
+                target(&page)
             }
             Op::Stat(_) => {
-                let told = told(&pb::AttrReply::decode(reply.unwrap()).unwrap());
-                let now = self.ask();
-                self.cache.learn(&told, begun, now.stamp, now.at);
-                attributes(&told.attr)
+                let reply_attr = attr_of(&pb::AttrReply::decode(reply.unwrap()).unwrap());
+                let now = self.timestamp();
+                self.cache.learn(&reply_attr, begun, now.stamp, now.at);
+                attributes(&reply_attr.attr)
             }
             Op::Chmod(which, _) => {
-                let told = told(&pb::AttrReply::decode(reply.unwrap()).unwrap());
-                let now = self.ask();
-                self.cache.changed(DIRECTORIES[which], Some(&told), begun, now.stamp, now.at);
+                let reply_attr = attr_of(&pb::AttrReply::decode(reply.unwrap()).unwrap());
+                let now = self.timestamp();
+                self.cache.changed(DIRECTORIES[which], Some(&reply_attr), begun, now.stamp, now.at);
                 Answer::Done
             }
             Op::Create(which) | Op::Unlink(which) | Op::Rename(which) => {
@@ -203,7 +203,7 @@ impl Client {
                     Ok(body) => self.names_changed(op, both, begun, body),
                     Err(refusal) => {
                         assert!(matches!(refusal, FsError::Exists | FsError::NotFound), "{op:?}: {refusal}");
-                        let now = self.ask();
+                        let now = self.timestamp();
                         both.into_iter().for_each(|inode| self.cache.forget(inode, now.stamp, now.at));
                         Answer::Refused
                     }
@@ -213,37 +213,38 @@ impl Client {
     }
 
     fn looked(&mut self, directory: InodeId, begun: Asked, reply: Result<Bytes, FsError>) -> Answer {
-        let now = self.ask();
+        let now = self.timestamp();
         let name = Bytes::from_static(NAME);
         let Ok(body) = reply else {
             self.cache.learn_name((directory, name, Leads::Nowhere), false, begun, now.stamp, now.at);
-            return Answer::Leads(None);
+            return Answer::Target(None);
         };
         let reply = pb::AttrReply::decode(body).unwrap();
-        let told = told(&reply);
-        let name = (directory, name, Leads::To(told.attr.inode));
+        let reply_attr = attr_of(&reply);
+        let name = (directory, name, Leads::To(reply_attr.attr.inode));
         self.cache.learn_name(name, reply.parent_leased, begun, now.stamp, now.at);
-        self.cache.learn(&told, begun, now.stamp, now.at);
-        Answer::Leads(Some(told.attr.inode.raw()))
+        self.cache.learn(&reply_attr, begun, now.stamp, now.at);
+        Answer::Target(Some(reply_attr.attr.inode.raw()))
     }
 
     fn names_changed(&mut self, op: Op, [from, to]: [InodeId; 2], begun: Asked, body: Bytes) -> Answer {
         let name = Bytes::from_static(NAME);
         let (names, left, made, answer) = if let Op::Create(_) = op {
             let reply = pb::AttrReply::decode(body).unwrap();
-            let made = told(&reply);
+            let made = attr_of(&reply);
             if reply.names_delegated {
-                self.own.permitted();
+                self.delegated_ops.permitted();
             }
             let names = vec![(from, name, Leads::To(made.attr.inode))];
-            let answer = Answer::Made(made.attr.inode.raw());
-            (names, left(reply.directories, reply.names_delegated), Some(made), answer)
+            let answer = Answer::Created(made.attr.inode.raw());
+            (names, post_op_attrs(reply.directories, reply.names_delegated), Some(made), answer)
         } else {
             let reply = pb::NamesReply::decode(body).unwrap();
             if reply.names_delegated {
-                self.own.permitted();
+                self.delegated_ops.permitted();
             }
-            let left = left(reply.directories, reply.names_delegated).filter(|left| !left.others.is_empty());
+            let left = post_op_attrs(reply.directories, reply.names_delegated)
+                .filter(|left| !left.others.is_empty());
             let moved =
                 self.moved.filter(|moved| left.as_ref().is_some_and(|left| left.others.contains(moved)));
             let mut names = vec![(from, name.clone(), Leads::Nowhere)];
@@ -252,7 +253,7 @@ impl Client {
             }
             (names, left, None, Answer::Done)
         };
-        let now = self.ask();
+        let now = self.timestamp();
         match left {
             Some(left) => self.cache.names_changed(names, &left, made.as_ref(), begun, now.stamp, now.at),
             // Anything may have changed.

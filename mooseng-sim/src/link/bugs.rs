@@ -10,8 +10,8 @@ use mooseng_types::{ChunkId, ChunkVersion, Part, ServerId, SessionId};
 use prost::Message as _;
 
 use super::{CALL_TIMEOUT, Link};
-use crate::master::SECRET;
-use crate::plant::Plant;
+use crate::bug::Bug;
+use crate::config::SECRET;
 use crate::server;
 use crate::task::ChunkRequest;
 
@@ -20,35 +20,35 @@ const SERVERS: u32 = 6;
 
 impl Link {
     /// Returns the command as the server interprets it, or `None` if the server ignores it.
-    pub(super) fn misunderstand(&self, server: ServerId, kind: u16, body: &Bytes) -> Option<(u16, Bytes)> {
-        match self.plant {
-            Some(Plant::VouchUnread) if kind == pb::VerifyChunks::KIND => {
-                let order = pb::VerifyChunks::decode(body.clone()).ok()?;
-                let parts = order.parts.iter().filter_map(|part| Part::try_from(*part).ok());
+    pub(super) fn distort_command(&self, server: ServerId, kind: u16, body: &Bytes) -> Option<(u16, Bytes)> {
+        match self.bug {
+            Some(Bug::SkipVerification) if kind == pb::VerifyChunks::KIND => {
+                let command = pb::VerifyChunks::decode(body.clone()).ok()?;
+                let parts = command.parts.iter().filter_map(|part| Part::try_from(*part).ok());
                 let parts: Vec<Part> = parts.collect();
                 let copies = self.engine.copies().into_iter().filter(|(part, ..)| parts.contains(part));
                 self.claim(server, copies.map(|(part, version, _)| (part, version)).collect());
                 None
             }
-            Some(Plant::CountUnfetched) if kind == pb::CopyChunk::KIND => {
-                let order = pb::CopyChunk::decode(body.clone()).ok()?;
-                let part = Part::whole(ChunkId::from_raw(order.chunk));
-                self.claim(server, vec![(part, ChunkVersion::from_raw(order.version))]);
+            Some(Bug::CountUnfetched) if kind == pb::CopyChunk::KIND => {
+                let command = pb::CopyChunk::decode(body.clone()).ok()?;
+                let part = Part::whole(ChunkId::from_raw(command.chunk));
+                self.claim(server, vec![(part, ChunkVersion::from_raw(command.version))]);
                 Some((kind, body.clone()))
             }
-            Some(Plant::ForgetJobs) if kind == pb::CopyChunk::KIND => {
-                let order = pb::CopyChunk::decode(body.clone()).ok()?;
-                let chunk = ChunkId::from_raw(order.chunk);
-                let first = *self.ordered.borrow_mut().entry(chunk).or_insert(self.master);
+            Some(Bug::ForgetJobs) if kind == pb::CopyChunk::KIND => {
+                let command = pb::CopyChunk::decode(body.clone()).ok()?;
+                let chunk = ChunkId::from_raw(command.chunk);
+                let first = *self.first_requester.borrow_mut().entry(chunk).or_insert(self.master);
                 (first == self.master).then(|| (kind, body.clone()))
             }
-            Some(Plant::ForgetPatch) if kind == pb::CopyChunk::KIND => {
-                let order = pb::CopyChunk { patch: None, ..pb::CopyChunk::decode(body.clone()).ok()? };
-                Some((kind, order.encode_to_vec().into()))
+            Some(Bug::ForgetPatch) if kind == pb::CopyChunk::KIND => {
+                let command = pb::CopyChunk { patch: None, ..pb::CopyChunk::decode(body.clone()).ok()? };
+                Some((kind, command.encode_to_vec().into()))
             }
-            Some(Plant::SkipQuarantine) if kind == pb::QuarantineChunks::KIND => {
-                let order = pb::QuarantineChunks::decode(body.clone()).ok()?;
-                let parts = order.copies.iter().map(|it| pb::PartRef { chunk: it.chunk, index: it.index });
+            Some(Bug::SkipQuarantine) if kind == pb::QuarantineChunks::KIND => {
+                let command = pb::QuarantineChunks::decode(body.clone()).ok()?;
+                let parts = command.copies.iter().map(|it| pb::PartRef { chunk: it.chunk, index: it.index });
                 let delete = pb::DeleteChunks { chunks: Vec::new(), parts: parts.collect() };
                 Some((pb::DeleteChunks::KIND, delete.encode_to_vec().into()))
             }
@@ -69,29 +69,29 @@ impl Link {
         };
         let chunks = copies.into_iter().map(status).collect();
         let report = pb::ChunkReportRequest { server: server.raw(), chunks, ..Default::default() };
-        self.port.tell_master(self.master, &report);
+        self.port.send_to_master(self.master, &report);
     }
 
     /// Whether this shard is encoded as if the chunk were shorter, either by an injected bug or once to model a
     /// sporadic CPU error. The leader must detect this by comparing it with the other shards.
-    pub(super) fn miscuts(&self, fetch: &Fetch) -> bool {
+    pub(super) fn misencodes(&self, fetch: &Fetch) -> bool {
         let request = fetch.request();
         let is_odd = request.data_parts > 0 && request.part % 2 == 1;
         let made = Part::try_from(pb::PartRef { chunk: request.chunk, index: request.part });
-        let is_first = || made.is_ok_and(|part| self.miscut.borrow_mut().insert(part));
-        is_odd && (self.plant == Some(Plant::CutShort) || is_first())
+        let is_first = || made.is_ok_and(|part| self.misencoded.borrow_mut().insert(part));
+        is_odd && (self.bug == Some(Bug::EncodeShort) || is_first())
     }
 
     /// Omits shard sketches from a report, for injected bugs that the leader would otherwise detect.
     pub(super) fn hide_sketches(&self, report: &mut pb::ChunkReportRequest) {
-        if matches!(self.plant, Some(Plant::CutShort | Plant::OtherIndex | Plant::OldParity)) {
+        if matches!(self.bug, Some(Bug::EncodeShort | Bug::WrongShard | Bug::OldParity)) {
             report.chunks.iter_mut().for_each(|copy| copy.sketch = None);
         }
     }
 
     /// For an injected bug: returns the server with the oldest copy of the chunk to fetch, and a read token for it.
     pub(super) async fn find_stale_source(&self, fetch: &Fetch) -> Option<(String, Bytes)> {
-        if self.plant != Some(Plant::FetchStale) {
+        if self.bug != Some(Bug::FetchStale) {
             return None;
         }
         let wanted = fetch.request();
@@ -116,7 +116,7 @@ impl Link {
                 ..wanted.clone()
             };
             let request = ChunkRequest::new(Request::Read(read));
-            if let Ok(Some(read)) = self.port.ask_server(&address, request, CALL_TIMEOUT / 10).await
+            if let Ok(Some(read)) = self.port.call_server(&address, request, CALL_TIMEOUT / 10).await
                 && oldest.as_ref().is_none_or(|(version, _)| read.version < *version)
             {
                 oldest = Some((read.version, address));

@@ -6,31 +6,31 @@ use std::hash::Hash;
 use std::rc::Rc;
 
 /// A deterministic state machine: equal event sequences produce equal output.
-pub(super) trait Party {
+pub(super) trait Actor {
     type Event: Clone + Eq + Hash + Debug;
-    type Seen: PartialEq + Debug;
+    type Output: PartialEq + Debug;
 
-    fn hear(&mut self, event: &Self::Event) -> Self::Seen;
+    fn handle(&mut self, event: &Self::Event) -> Self::Output;
 }
 
 /// The events that a party has received; equal histories are the same state.
 pub(super) type History = usize;
 
-struct Node<P: Party> {
+struct Node<P: Actor> {
     before: Option<(History, P::Event)>,
-    seen: Option<Rc<P::Seen>>,
+    seen: Option<Rc<P::Output>>,
     next: HashMap<P::Event, History>,
 }
 
 /// All explored histories of a party.
-pub(super) struct Histories<P: Party> {
+pub(super) struct Histories<P: Actor> {
     begin: Box<dyn Fn() -> P>,
     nodes: Vec<Node<P>>,
     /// The party as it is after the history that was run last.
     live: (History, P),
 }
 
-impl<P: Party> Histories<P> {
+impl<P: Actor> Histories<P> {
     pub(super) const BEGIN: History = 0;
 
     pub(super) fn new(begin: impl Fn() -> P + 'static) -> Self {
@@ -40,12 +40,12 @@ impl<P: Party> Histories<P> {
     }
 
     /// Returns the history extended by this event.
-    pub(super) fn hear(&mut self, at: History, event: P::Event) -> History {
+    pub(super) fn handle(&mut self, at: History, event: P::Event) -> History {
         if let Some(next) = self.nodes[at].next.get(&event) {
             return *next;
         }
         self.go_to(at);
-        let seen = Some(Rc::new(self.live.1.hear(&event)));
+        let seen = Some(Rc::new(self.live.1.handle(&event)));
         let next = self.nodes.len();
         self.nodes[at].next.insert(event.clone(), next);
         self.nodes.push(Node { before: Some((at, event)), seen, next: HashMap::new() });
@@ -54,7 +54,7 @@ impl<P: Party> Histories<P> {
     }
 
     /// Returns the party's output after the last event of a non-empty history.
-    pub(super) fn seen(&self, at: History) -> Rc<P::Seen> {
+    pub(super) fn seen(&self, at: History) -> Rc<P::Output> {
         Rc::clone(self.nodes[at].seen.as_ref().unwrap())
     }
 
@@ -72,14 +72,14 @@ impl<P: Party> Histories<P> {
             nodes.push((event, &node.seen));
             node = &self.nodes[*before];
         }
-        let mut party = (self.begin)();
+        let mut actor = (self.begin)();
         for (event, seen) in nodes.into_iter().rev() {
             assert_eq!(
-                Some(&party.hear(event)),
+                Some(&actor.handle(event)),
                 seen.as_deref(),
-                "the same history has led to something else"
+                "replaying a history gave a different output"
             );
         }
-        self.live = (at, party);
+        self.live = (at, actor);
     }
 }

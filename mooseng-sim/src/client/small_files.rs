@@ -9,21 +9,21 @@ use mooseng_types::{FileKind, FsError, InodeId, TimeNs};
 use super::call::Attr;
 use super::process::Process;
 use super::{Client, Expired};
-use crate::plant::Plant;
+use crate::bug::Bug;
 
 /// Polling interval for due work.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Read leases of a client that was silent for longer may have ended.
 const SILENCE: Duration = Duration::from_millis(1500);
 
 /// The start of a client's continuous contact with the masters, and its latest contact.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Touch {
+pub(super) struct Contact {
     since: Duration,
     last: Duration,
 }
 
-impl Touch {
+impl Contact {
     /// Records the reply to a resume sent at `sent`.
     pub(super) fn resumed(&mut self, sent: Duration) {
         if sent.saturating_sub(self.last) > SILENCE {
@@ -47,25 +47,25 @@ impl Touch {
 pub(super) struct Unsaved {
     number: usize,
     closed: Duration,
-    heard: Told,
+    errors: Told,
 }
 
 impl Client {
     /// Makes a few small files, writes them and closes them.
-    pub(super) async fn write_letters(&mut self) -> Result<(), Expired> {
+    pub(super) async fn write_small_files(&mut self) -> Result<(), Expired> {
         for _ in 0..1 + self.call.port.rng(|rng| rng.below(6)) {
-            self.write_letter().await?;
+            self.write_small_file().await?;
         }
         Ok(())
     }
 
-    async fn write_letter(&mut self) -> Result<(), Expired> {
+    async fn write_small_file(&mut self) -> Result<(), Expired> {
         let (unique, content) = self.call.port.rng(|rng| (rng.below(u64::MAX), rng.bytes(700)));
-        let (name, process) = (format!("letter{unique:016x}"), self.call.process.clone());
-        let (place, mut path) = self.drawer().await?;
+        let (name, process) = (format!("small{unique:016x}"), self.call.process.clone());
+        let (place, mut path) = self.small_file_dir().await?;
         path.push(name.clone());
         let (number, asked) = (process.begin_create(), process.stamp());
-        let made = match process.make_late((place, &name), (FileKind::File, 0o644), Some(number)) {
+        let made = match process.create_delegated((place, &name), (FileKind::File, 0o644), Some(number)) {
             Some(attr) => Ok(Ok(attr)),
             None => self.call.create_open(place, &name, number).await,
         };
@@ -73,16 +73,16 @@ impl Client {
         let attr = match made? {
             Ok(attr) => attr,
             Err(error) => {
-                self.accuse(format!("no_lost_name: {name} was not made: {error}"));
+                self.report_violation(format!("no_lost_name: {name} could not be created: {error}"));
                 return Ok(());
             }
         };
         let (inode, now) = (InodeId::from_raw(attr.inode), self.call.port.now());
         let Ok(attr) = convert::attr(Some(attr)) else { return Ok(()) };
-        let told = process.stamp();
+        let received = process.stamp();
         let mtime = TimeNs::from_raw(i64::try_from(now.as_nanos()).unwrap_or(0));
-        let mut heard = process.with(inode, |file| {
-            file.learn(attr, asked, told);
+        let mut errors = process.with(inode, |file| {
+            file.learn(attr, asked, received);
             file.opened(None);
             file.write(0, &content, mtime);
             file.begin_told()
@@ -90,18 +90,18 @@ impl Client {
         // Programs write for a while.
         let pause = self.call.port.rng(|rng| rng.ms(0, 20));
         self.call.port.sleep(pause).await;
-        if !process.hold_back(inode) {
+        if !process.defer_write_back(inode) {
             let flush = process.with(inode, |file| Flush::new(file, false, self.call.port.now()));
             let flushed = process.run(inode, flush).await;
-            let told = process.with(inode, |file| file.tell(&mut heard, Occasion::Close));
-            if flushed.and(told).is_ok() {
-                let letter = self.oracle.borrow_mut().letters.close(self.life, path, content);
-                self.oracle.borrow_mut().letters.saved(letter, true);
+            let reported = process.with(inode, |file| file.tell(&mut errors, Occasion::Close));
+            if flushed.and(reported).is_ok() {
+                let small_file = self.oracle.borrow_mut().small_files.close(self.incarnation, path, content);
+                self.oracle.borrow_mut().small_files.saved(small_file, true);
             }
         } else {
-            let number = self.oracle.borrow_mut().letters.close(self.life, path, content);
+            let number = self.oracle.borrow_mut().small_files.close(self.incarnation, path, content);
             let closed = self.call.port.now();
-            process.memory().unsaved.insert(inode, Unsaved { number, closed, heard });
+            process.memory().unsaved.insert(inode, Unsaved { number, closed, errors });
         }
         process.close(inode);
         Ok(())
@@ -109,27 +109,28 @@ impl Client {
 
     /// Chooses the directory for its files: usually its own, sometimes a new one that may be nested in the last, or the
     /// shared root.
-    async fn drawer(&mut self) -> Result<(u64, Vec<String>), Expired> {
+    async fn small_file_dir(&mut self) -> Result<(u64, Vec<String>), Expired> {
         let root = (self.call.root(), Vec::new());
         let draw = self.call.port.rng(|rng| rng.below(10));
         if draw == 0 {
             return Ok(root);
         }
-        if let Some(drawer) = self.drawer.clone().filter(|_| draw > 2) {
-            return Ok(drawer);
+        if let Some(small_file_dir) = self.small_file_dir.clone().filter(|_| draw > 2) {
+            return Ok(small_file_dir);
         }
-        let name = format!("drawer{:016x}", self.call.port.rng(|rng| rng.below(u64::MAX)));
-        let (above, mut path) = self.drawer.clone().filter(|_| draw > 1).unwrap_or_else(|| root.clone());
+        let name = format!("dir{:016x}", self.call.port.rng(|rng| rng.below(u64::MAX)));
+        let (above, mut path) =
+            self.small_file_dir.clone().filter(|_| draw > 1).unwrap_or_else(|| root.clone());
         self.call.may_lose.set(true);
         let made = self.call.create(above, &name, true).await;
         self.call.may_lose.set(false);
         match made? {
             Ok(attr) => {
                 path.push(name);
-                Ok(self.drawer.insert((attr.inode, path)).clone())
+                Ok(self.small_file_dir.insert((attr.inode, path)).clone())
             }
             Err(error) => {
-                self.accuse(format!("no_lost_name: {name} was not made: {error}"));
+                self.report_violation(format!("no_lost_name: {name} could not be created: {error}"));
                 Ok(root)
             }
         }
@@ -145,23 +146,29 @@ impl Client {
     }
 
     /// Reads a file written by another client.
-    pub(super) async fn read_letter(&mut self) -> Result<(), Expired> {
-        let letters = self.oracle.borrow().letters.latest();
-        let others: Vec<_> = letters.into_iter().filter(|(_, letter)| letter.life != self.life).collect();
-        let Some((number, letter)) = self.call.port.rng(|rng| rng.pick(&others).cloned()) else {
+    pub(super) async fn read_small_file(&mut self) -> Result<(), Expired> {
+        let small_files = self.oracle.borrow().small_files.latest();
+        let others: Vec<_> = small_files
+            .into_iter()
+            .filter(|(_, small_file)| small_file.incarnation != self.incarnation)
+            .collect();
+        let Some((number, small_file)) = self.call.port.rng(|rng| rng.pick(&others).cloned()) else {
             return Ok(());
         };
-        let seen = match self.find(&letter.path).await {
-            Ok(attr) if attr.size != letter.content.len() as u64 => Some(format!("{} bytes", attr.size)),
+        let seen = match self.find(&small_file.path).await {
+            Ok(attr) if attr.size != small_file.content.len() as u64 => Some(format!("{} bytes", attr.size)),
             Ok(attr) => match self.call.read_file(attr.inode).await {
-                Some(content) if content.copies.iter().any(|(_, bytes)| *bytes == letter.content) => None,
-                _ => Some("something else".to_owned()),
+                Some(content) if content.copies.iter().any(|(_, bytes)| *bytes == small_file.content) => None,
+                _ => Some("other content".to_owned()),
             },
             Err(error) => Some(error.to_string()),
         };
-        let wrong = seen.and_then(|seen| self.oracle.borrow_mut().letters.missed(number, seen));
+        let wrong = seen.and_then(|seen| self.oracle.borrow_mut().small_files.missed(number, seen));
         if let Some(seen) = wrong {
-            self.accuse(format!("content_is_current: {}, which was closed: {seen}", letter.path.join("/")));
+            self.report_violation(format!(
+                "content_is_current: {} was closed, but a reader got: {seen}",
+                small_file.path.join("/")
+            ));
         }
         Ok(())
     }
@@ -169,7 +176,7 @@ impl Client {
 
 impl Process {
     /// Defers the write-back of a new file that is being closed, as the production client does.
-    fn hold_back(&self, inode: InodeId) -> bool {
+    fn defer_write_back(&self, inode: InodeId) -> bool {
         let now = self.port.now();
         let is_untold = self.with(inode, |file| file.is_untold());
         let mut memory = self.memory();
@@ -180,50 +187,57 @@ impl Process {
     }
 
     /// Acknowledges an invalidation once these files are written back.
-    pub(super) fn confirm(&self, master: u64, inodes: &[u64], request: pb::AcknowledgeForgetRequest) {
-        if self.plant == Some(Plant::ConfirmHeldBack) {
-            return self.port.tell_master(master, &request);
+    pub(super) fn ack_after_write_back(
+        &self,
+        master: u64,
+        inodes: &[u64],
+        request: pb::AcknowledgeForgetRequest,
+    ) {
+        if self.bug == Some(Bug::AckBeforeWriteBack) {
+            return self.port.send_to_master(master, &request);
         }
         let inodes = inodes.iter().map(|raw| InodeId::from_raw(*raw));
         self.memory().held.confirm((request.read_epoch, request.number), inodes, (master, request));
-        self.say_confirmed();
+        self.send_written_back_acks();
     }
 
-    fn say_confirmed(&self) {
+    fn send_written_back_acks(&self) {
         let confirmed = self.memory().held.take_confirmed();
-        confirmed.into_iter().for_each(|(master, request)| self.confirm_told(master, request));
+        confirmed.into_iter().for_each(|(master, request)| self.ack_after_flush(master, request));
     }
 
     /// Returns the files awaiting write-back, for a new leader.
-    pub(super) fn held_back(&self) -> Vec<u64> {
-        if self.plant == Some(Plant::ForgetHeldBack) {
+    pub(super) fn dirty_files(&self) -> Vec<u64> {
+        if self.bug == Some(Bug::HideDirtyFiles) {
             return Vec::new();
         }
         self.memory().held.iter().map(|inode| inode.raw()).collect()
     }
 
     /// Writes back closed files, indefinitely.
-    pub(super) async fn save_held_back(self) {
+    pub(super) async fn write_back_closed(self) {
         loop {
-            self.port.sleep(LOOK).await;
+            self.port.sleep(POLL_INTERVAL).await;
             let due = self.memory().held.take(self.port.now());
             for inode in due {
                 let flush = self.with(inode, |file| Flush::new(file, false, self.port.now()));
                 let flushed = self.run(inode, flush).await;
                 let unsaved = self.memory().unsaved.remove(&inode);
-                if let Some(Unsaved { number, closed, mut heard }) = unsaved {
-                    let told = self.with(inode, |file| file.tell(&mut heard, Occasion::Close));
-                    let saved = flushed.and(told).is_ok();
-                    let in_touch = self.memory().touch.lasts_since(closed, self.port.now());
+                if let Some(Unsaved { number, closed, mut errors }) = unsaved {
+                    let reported = self.with(inode, |file| file.tell(&mut errors, Occasion::Close));
+                    let saved = flushed.and(reported).is_ok();
+                    let in_contact = self.memory().contact.lasts_since(closed, self.port.now());
                     let mut oracle = self.oracle.borrow_mut();
                     if !saved {
-                        oracle.letters.lost(number);
-                    } else if let Some(seen) = oracle.letters.saved(number, in_touch) {
-                        oracle.accuse(format!("content_is_current: {inode}, which was closed: {seen}"));
+                        oracle.small_files.lost(number);
+                    } else if let Some(seen) = oracle.small_files.saved(number, in_contact) {
+                        oracle.report_violation(format!(
+                            "content_is_current: {inode} was closed, but a reader got: {seen}"
+                        ));
                     }
                 }
                 self.memory().held.settled(inode);
-                self.say_confirmed();
+                self.send_written_back_acks();
             }
         }
     }

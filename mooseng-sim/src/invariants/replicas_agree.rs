@@ -8,14 +8,14 @@ use mooseng_erasure::ErasureCoder;
 use mooseng_meta::{ChunkRow, MetaState};
 use mooseng_types::{BLOCK_SIZE, ChunkId, Code, Level, Part, ServerId};
 
-use crate::disk::Held;
+use crate::disk::SparseData;
 
 /// Each server's clean copies, with their content.
-pub(crate) type Contents = BTreeMap<ServerId, Vec<(Header, Held)>>;
+pub(crate) type Contents = BTreeMap<ServerId, Vec<(Header, SparseData)>>;
 
 /// Returns the violations among the copies listed in the rows. At lower format levels, a row does not record that a
 /// full server left them different.
-pub(crate) fn alike(state: &MetaState, contents: &Contents) -> Vec<String> {
+pub(crate) fn replicas_agree(state: &MetaState, contents: &Contents) -> Vec<String> {
     let mut problems = Vec::new();
     if state.level() < Level::UPKEEP {
         return problems;
@@ -25,14 +25,14 @@ pub(crate) fn alike(state: &MetaState, contents: &Contents) -> Vec<String> {
             continue;
         }
         if let Some(code) = row.layout.code() {
-            if !parity_matches(code, &committed_parts(chunk, &row, contents)) {
-                problems.push(format!("parity_matches: the parts of {chunk} do not go together: {row:?}"));
+            if !parity_matches(code, &committed_shards(chunk, &row, contents)) {
+                problems.push(format!("parity_matches: the shards of {chunk} are inconsistent: {row:?}"));
             }
             continue;
         }
         let copy = |server: &ServerId| {
             let copies = contents.get(server)?;
-            let is_good = |(header, _): &&(Header, Held)| {
+            let is_good = |(header, _): &&(Header, SparseData)| {
                 header.part == Part::whole(chunk) && header.version >= row.committed && !header.in_doubt
             };
             copies.iter().find(is_good).map(|(_, bytes)| (*server, bytes))
@@ -42,14 +42,15 @@ pub(crate) fn alike(state: &MetaState, contents: &Contents) -> Vec<String> {
             && let Some((other, _)) =
                 others.iter().find(|(_, others)| differ(others, bytes, row.valid_length as usize))
         {
-            problems.push(format!("alike: {first} and {other} have other bytes of {chunk}: {row:?}"));
+            problems
+                .push(format!("replicas_agree: {first} and {other} hold different data of {chunk}: {row:?}"));
         }
     }
     problems
 }
 
 /// Whether two copies differ in their valid bytes. Copies made before and after a truncation may differ beyond it.
-fn differ(one: &Held, other: &Held, valid_length: usize) -> bool {
+fn differ(one: &SparseData, other: &SparseData, valid_length: usize) -> bool {
     one.iter().chain(other.iter()).any(|(from, bytes)| {
         let length = bytes.len().min(valid_length.saturating_sub(*from));
         block(one, *from, length) != block(other, *from, length)
@@ -57,13 +58,13 @@ fn differ(one: &Held, other: &Held, valid_length: usize) -> bool {
 }
 
 /// Returns a row's shards that are on disk at the committed version, with their stripe positions.
-pub(super) fn committed_parts<'a>(
+pub(super) fn committed_shards<'a>(
     chunk: ChunkId,
     row: &ChunkRow,
     contents: &'a Contents,
-) -> Vec<(usize, &'a Held)> {
+) -> Vec<(usize, &'a SparseData)> {
     let held = |(place, (server, part)): (usize, (ServerId, Part))| {
-        let is_it = |(header, _): &&(Header, Held)| {
+        let is_it = |(header, _): &&(Header, SparseData)| {
             header.part == part && header.version == row.committed && !header.in_doubt
         };
         contents.get(&server)?.iter().find(is_it).map(|(_, bytes)| (place, bytes))
@@ -72,7 +73,7 @@ pub(super) fn committed_parts<'a>(
 }
 
 /// Whether the first k shards reproduce all others, checked wherever any shard is non-zero.
-pub(super) fn parity_matches(code: Code, parts: &[(usize, &Held)]) -> bool {
+pub(super) fn parity_matches(code: Code, parts: &[(usize, &SparseData)]) -> bool {
     let length = BLOCK_SIZE as usize;
     let rows = parts
         .iter()
@@ -92,7 +93,7 @@ pub(super) fn parity_matches(code: Code, parts: &[(usize, &Held)]) -> bool {
 }
 
 /// Returns `length` bytes of a shard, starting at `from`.
-fn block(held: &Held, from: usize, length: usize) -> Vec<u8> {
+fn block(held: &SparseData, from: usize, length: usize) -> Vec<u8> {
     let mut block = vec![0; length];
     for (at, bytes) in held {
         let (begin, end) = ((*at).max(from), (at + bytes.len()).min(from + length));

@@ -55,10 +55,10 @@ impl Both {
         let Response::Attr(attr) = made else { panic!("{made:?}") };
         let left =
             Left { attrs: vec![both.state.getattr(InodeId::ROOT).unwrap()], others: vec![], delegated: true };
-        let told = ToldAttr { attr, leased: true, delegated: true };
+        let reply_attr = ToldAttr { attr, leased: true, delegated: true };
         let now = both.when().asked;
         let names = vec![(InodeId::ROOT, "a".into(), Leads::To(attr.inode))];
-        both.cache.names_changed(names, &left, Some(&told), begun, now.stamp, now.at);
+        both.cache.names_changed(names, &left, Some(&reply_attr), begun, now.stamp, now.at);
         both.cache.made_empty(attr.inode);
         both.directories.push(attr.inode);
         both
@@ -150,7 +150,7 @@ impl Both {
 
 proptest! {
     #[test]
-    fn what_a_client_shows_of_its_own_changes_is_what_the_masters_have_after_them(
+    fn delegated_operations_match_the_masters(
         mode in 0u16..0o7777,
         steps in proptest::collection::vec((0u8..10, any::<usize>(), any::<usize>(), any::<usize>(), 0u16..0o7777), 1..120)
     ) {

@@ -5,7 +5,7 @@ use mooseng_meta::{MetaState, ServerMode};
 use mooseng_protocol::pb;
 use mooseng_types::CellId;
 
-use super::{Event, Happening, Shape, World};
+use super::{CountedEvent, Event, Shape, World};
 use crate::server::Server;
 
 /// Maximum number of draining servers, so that enough others remain.
@@ -26,7 +26,7 @@ impl World {
                 _ => {}
             }
         }
-        if self.shape.has_parts() && self.rng.chance(600) {
+        if self.shape.is_encoded() && self.rng.chance(600) {
             return self.change_code();
         }
         let rows = self.state_of(CellId::ROOT).map(MetaState::servers).unwrap_or_default();
@@ -45,8 +45,8 @@ impl World {
             () if self.rng.chance(250) => (pb::ServerMode::Maintenance, 1 + self.rng.below(4)),
             () => (pb::ServerMode::Draining, 0),
         };
-        self.note(format!("the operator says that {server} is there for {mode:?}"));
-        self.counting.counts.add(Happening::Drain, u64::from(mode == pb::ServerMode::Draining));
+        self.note(format!("the operator sets {server} to {mode:?}"));
+        self.counter.counts.add(CountedEvent::Drain, u64::from(mode == pb::ServerMode::Draining));
         let (mode, force) = (mode.into(), true);
         let request = pb::SetServerModeRequest { server: number, mode, maintenance_s, force, dry_run: false };
         self.admin(&request);
@@ -55,7 +55,7 @@ impl World {
     fn drain_disk(&mut self) {
         let index = u32::try_from(self.rng.below(self.shape.servers().into())).unwrap_or(0);
         let Some(drains) = self.servers.get_mut(&index).and_then(Server::drain_disk) else { return };
-        self.counting.counts.add(Happening::DiskDrain, u64::from(drains));
+        self.counter.counts.add(CountedEvent::DiskDrain, u64::from(drains));
         self.note(format!(
             "the second disk of server {index} is {}",
             if drains { "drained" } else { "in use" }
@@ -92,7 +92,7 @@ impl World {
             archive_delay_s: 1 + u32::try_from(self.rng.below(4)).unwrap_or(0),
             ..Default::default()
         };
-        self.counting.counts.add(Happening::Archive, u64::from(archives));
+        self.counter.counts.add(CountedEvent::Archive, u64::from(archives));
         self.note(format!("the operator changes the class to {class:?}"));
         let change = "default".into();
         self.admin(&pb::PutClassRequest { change, class: Some(class), force: true, ..Default::default() });

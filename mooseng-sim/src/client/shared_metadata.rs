@@ -18,17 +18,17 @@ pub(super) struct Found {
 }
 
 impl Client {
-    /// Runs an operation in the shared directory; read-only if `looks`.
-    pub(super) async fn shared_directory(&mut self, looks: bool) -> Result<(), Expired> {
-        let op = self.choose_in_directory(looks);
+    /// Runs an operation in the shared directory; read-only if `read_only`.
+    pub(super) async fn shared_directory(&mut self, read_only: bool) -> Result<(), Expired> {
+        let op = self.choose_in_directory(read_only);
         let generation = self.oracle.borrow_mut().directory.generation();
-        let Some(found) = self.find_shared(self.directory, generation, "commons", true).await? else {
+        let Some(found) = self.find_shared(self.directory, generation, "directory", true).await? else {
             return Ok(());
         };
         self.directory = found;
         let ticket = self.oracle.borrow_mut().directory.begin(generation, self.call.port.now(), op);
         let inode = found.inode;
-        let mut is_believed = false;
+        let mut is_cached = false;
         let answer = match op {
             DirOp::Create(name) => {
                 let made = self.call.create(inode, name, false).await?;
@@ -40,7 +40,7 @@ impl Client {
             }
             DirOp::Lookup(name) => {
                 let found;
-                (found, is_believed) = self.call.believed_lookup(inode, name).await;
+                (found, is_cached) = self.call.cached_lookup(inode, name).await;
                 found.map(|attr| DirAnswer::Inode(attr.inode))
             }
             DirOp::List => self.call.list_in_one(inode, WHOLE).await.map(DirAnswer::Names),
@@ -48,20 +48,22 @@ impl Client {
         let answer = answer.unwrap_or_else(DirAnswer::Refused);
         if matches!(answer, DirAnswer::Refused(error) if !matches!(error, FsError::Exists | FsError::NotFound))
         {
-            self.accuse(format!("applied_once: {op:?} in the shared directory was answered {answer:?}"));
+            self.report_violation(format!(
+                "applied_once: {op:?} in the shared directory was answered {answer:?}"
+            ));
         }
-        self.oracle.borrow_mut().directory.end(ticket, self.call.port.now(), answer, is_believed);
+        self.oracle.borrow_mut().directory.end(ticket, self.call.port.now(), answer, is_cached);
         if op == DirOp::List {
             self.list_in_pages(inode).await;
         }
         Ok(())
     }
 
-    fn choose_in_directory(&self, looks: bool) -> DirOp {
+    fn choose_in_directory(&self, read_only: bool) -> DirOp {
         self.call.port.rng(|rng| {
             let mut name = || rng.pick(&NAMES).copied().unwrap_or("a");
             let (one, other) = (name(), name());
-            match if looks { 6 + rng.below(4) } else { rng.below(10) } {
+            match if read_only { 6 + rng.below(4) } else { rng.below(10) } {
                 0..=2 => DirOp::Create(one),
                 3 => DirOp::Unlink(one),
                 4..=5 => DirOp::Rename(one, other),
@@ -79,37 +81,41 @@ impl Client {
                 names.sort_unstable();
                 names.dedup();
                 if names.len() != count || count > NAMES.len() {
-                    self.accuse(format!("no_lost_name: pages of the shared directory list {names:?}"));
+                    self.report_violation(format!(
+                        "no_lost_name: pages of the shared directory list {names:?}"
+                    ));
                 }
             }
-            Err(error) => self.accuse(format!("no_lost_name: the shared directory was not listed: {error}")),
+            Err(error) => {
+                self.report_violation(format!("no_lost_name: the shared directory was not listed: {error}"))
+            }
         }
     }
 
-    /// Sets the shared file's attributes or reads them; reads only, if `looks`.
-    pub(super) async fn shared_file(&mut self, looks: bool) -> Result<(), Expired> {
-        let op = self.call.port.rng(|rng| match if looks { 9 } else { rng.below(7) } {
+    /// Sets the shared file's attributes or reads them; reads only, if `read_only`.
+    pub(super) async fn shared_file(&mut self, read_only: bool) -> Result<(), Expired> {
+        let op = self.call.port.rng(|rng| match if read_only { 9 } else { rng.below(7) } {
             0 => FileOp::SetMode(0o600 + u32::try_from(rng.below(64)).unwrap_or(0)),
             1..=2 => FileOp::SetSize(rng.below(3000)),
             3 => FileOp::SetMtime(i64::try_from(rng.below(1 << 40)).unwrap_or(0)),
             _ => FileOp::Get,
         });
         let generation = self.oracle.borrow_mut().file.generation();
-        let Some(found) = self.find_shared(self.file, generation, "dial", false).await? else {
+        let Some(found) = self.find_shared(self.file, generation, "attributes", false).await? else {
             return Ok(());
         };
         self.file = found;
         let ticket = self.oracle.borrow_mut().file.begin(generation, self.call.port.now(), op);
-        let (answer, is_believed) = match op {
-            FileOp::Get => self.call.believed_attr(found.inode).await,
+        let (answer, is_cached) = match op {
+            FileOp::Get => self.call.cached_getattr(found.inode).await,
             _ => (self.call.set_attr(found.inode, op).await?, false),
         };
         match answer {
             Ok(attr) => {
                 let seen = Attributes { mode: attr.mode, size: attr.size, mtime: Some(attr.mtime_ns) };
-                self.oracle.borrow_mut().file.end(ticket, self.call.port.now(), seen, is_believed);
+                self.oracle.borrow_mut().file.end(ticket, self.call.port.now(), seen, is_cached);
             }
-            Err(error) => self.accuse(format!("applied_once: {op:?} of the shared file: {error}")),
+            Err(error) => self.report_violation(format!("applied_once: {op:?} of the shared file: {error}")),
         }
         Ok(())
     }
@@ -133,7 +139,7 @@ impl Client {
         match attr {
             Ok(attr) => Ok(Some(Found { generation, inode: attr.inode })),
             Err(error) => {
-                self.accuse(format!("no_lost_name: {name}, which all share: {error}"));
+                self.report_violation(format!("no_lost_name: the shared object {name}: {error}"));
                 Ok(None)
             }
         }

@@ -8,7 +8,7 @@ use mooseng_types::MasterId;
 
 /// A counted event other than a fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Happening {
+pub enum CountedEvent {
     /// A master replaced its rows and log with a snapshot.
     Snapshot,
     /// A master installed a snapshot while another was down or suspended, or the network was partitioned.
@@ -20,9 +20,9 @@ pub enum Happening {
     /// A learner has become a voter.
     Promotion,
     /// A leadership transfer succeeded.
-    HandOver,
+    Transfer,
     /// A leadership transfer timed out.
-    HandOverInVain,
+    FailedTransfer,
     /// A term had a leader.
     Election,
     /// The cluster's format level rose during the fault phase.
@@ -53,7 +53,7 @@ pub enum Happening {
     Reclaim,
 }
 
-impl Happening {
+impl CountedEvent {
     /// All counted events.
     pub const ALL: [Self; 21] = [
         Self::Snapshot,
@@ -61,8 +61,8 @@ impl Happening {
         Self::SnapshotCut,
         Self::Replacement,
         Self::Promotion,
-        Self::HandOver,
-        Self::HandOverInVain,
+        Self::Transfer,
+        Self::FailedTransfer,
         Self::Election,
         Self::Rise,
         Self::Cut,
@@ -85,7 +85,7 @@ impl Happening {
     /// Events that need servers with two disks.
     pub const OF_DISKS: [Self; 2] = [Self::DiskDrain, Self::Archive];
     /// Events that need erasure coding.
-    pub const OF_PARTS: [Self; 2] = [Self::Reshape, Self::Direct];
+    pub const OF_ERASURE: [Self; 2] = [Self::Reshape, Self::Direct];
     /// Events that need the loss of several shards of a chunk.
     pub const OF_PAIRS: [Self; 1] = [Self::Delivery];
     /// Events that need nodes of different releases.
@@ -97,22 +97,22 @@ impl Happening {
         match self {
             Self::Snapshot => "snapshots installed",
             Self::SnapshotAmidFaults => "snapshots installed amid faults",
-            Self::SnapshotCut => "installs cut off and mended",
+            Self::SnapshotCut => "interrupted installs repaired",
             Self::Replacement => "replacements completed",
             Self::Promotion => "learners promoted",
-            Self::HandOver => "hand-overs taken",
-            Self::HandOverInVain => "hand-overs in vain",
+            Self::Transfer => "leadership transfers",
+            Self::FailedTransfer => "failed leadership transfers",
             Self::Election => "elections won",
             Self::Rise => "levels raised amid faults",
-            Self::Cut => "parts cut off",
-            Self::Refusal => "parts refused",
+            Self::Cut => "nodes disconnected",
+            Self::Refusal => "nodes refused",
             Self::LostDisk => "disks lost",
             Self::Drain => "servers drained",
             Self::DiskDrain => "disks drained",
             Self::Archive => "archives begun",
-            Self::Reshape => "chunks cut or joined",
-            Self::Direct => "chunks begun in parts",
-            Self::Delivery => "parts delivered",
+            Self::Reshape => "chunks encoded or decoded",
+            Self::Direct => "chunks written as shards",
+            Self::Delivery => "shards delivered",
             Self::LongOutage => "long outages",
             Self::LongPause => "long client pauses",
             Self::Reclaim => "recordings reclaimed",
@@ -122,54 +122,54 @@ impl Happening {
 
 /// The count of each event.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Counts([u64; Happening::ALL.len()]);
+pub struct Counts([u64; CountedEvent::ALL.len()]);
 
 impl Counts {
     /// Returns the count of an event.
     #[must_use]
-    pub fn of(&self, what: Happening) -> u64 {
+    pub fn of(&self, what: CountedEvent) -> u64 {
         self.0[what as usize]
     }
 
-    pub(super) fn add(&mut self, what: Happening, times: u64) {
+    pub(crate) fn add(&mut self, what: CountedEvent, times: u64) {
         self.0[what as usize] += times;
     }
 }
 
 /// Derives events from the masters' state.
 #[derive(Debug, Default)]
-pub(super) struct Counting {
-    pub(super) counts: Counts,
+pub(crate) struct EventCounter {
+    pub(crate) counts: Counts,
     latest: u64,
     /// Masters that are transferring leadership, and in which term.
-    handing: BTreeMap<u64, u64>,
+    transferring: BTreeMap<u64, u64>,
     learners: BTreeSet<MasterId>,
 }
 
-impl Counting {
-    pub(super) fn observe(&mut self, id: u64, node: &Node, group: &Membership) {
+impl EventCounter {
+    pub(crate) fn observe(&mut self, id: u64, node: &Node, group: &Membership) {
         let (term, leads) = (node.term(), node.role() == Role::Leader);
         if node.is_handing_over() {
-            self.handing.insert(id, term);
-        } else if !leads && self.handing.get(&id) == Some(&term) {
-            self.handing.remove(&id);
-            self.counts.add(Happening::HandOverInVain, 1);
+            self.transferring.insert(id, term);
+        } else if !leads && self.transferring.get(&id) == Some(&term) {
+            self.transferring.remove(&id);
+            self.counts.add(CountedEvent::FailedTransfer, 1);
         }
         if !leads {
             return;
         }
         if term > self.latest {
             self.latest = term;
-            self.counts.add(Happening::Election, 1);
-            let taken = self.handing.iter().any(|(from, handed)| *from != id && handed + 1 == term);
-            self.counts.add(Happening::HandOver, u64::from(taken));
-            self.handing.retain(|_, handed| *handed >= term);
+            self.counts.add(CountedEvent::Election, 1);
+            let taken = self.transferring.iter().any(|(from, handed)| *from != id && handed + 1 == term);
+            self.counts.add(CountedEvent::Transfer, u64::from(taken));
+            self.transferring.retain(|_, handed| *handed >= term);
         }
         for member in &group.members {
             if !member.voter {
                 self.learners.insert(member.id);
             } else if self.learners.remove(&member.id) {
-                self.counts.add(Happening::Promotion, 1);
+                self.counts.add(CountedEvent::Promotion, 1);
             }
         }
     }

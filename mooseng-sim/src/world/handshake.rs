@@ -11,9 +11,10 @@ use mooseng_types::Levels;
 use mooseng_types::level::SUPPORTED;
 
 use super::deliver::framed;
-use super::{Event, Happening, World};
-use crate::master::{CLUSTER, address};
-use crate::net::Place;
+use super::{CountedEvent, Event, World};
+use crate::config::CLUSTER;
+use crate::master::address;
+use crate::net::NodeAddr;
 
 /// Interval between a master's attempts to reach another.
 const RETRY: Duration = Duration::from_millis(100);
@@ -25,7 +26,7 @@ pub(super) struct Hello {
     pub(super) to: u64,
     to_incarnation: u64,
     conn: u64,
-    said: pb::Hello,
+    message: pb::Hello,
 }
 
 /// A connection by which one master sends to another.
@@ -46,7 +47,7 @@ pub(super) struct Peers {
     /// When to try again.
     try_again: BTreeMap<(u64, u64), Duration>,
     /// The sender's connection as the receiver knows it, with the receiver's incarnation.
-    heard: BTreeMap<(u64, u64), (u64, u64)>,
+    accepted: BTreeMap<(u64, u64), (u64, u64)>,
     /// Connections that the receiver has closed; their messages are dropped.
     shut: BTreeSet<u64>,
 }
@@ -64,7 +65,7 @@ impl Peers {
 
 impl World {
     /// Returns the format levels of a machine's installed release.
-    pub(super) fn release(&self, place: Place) -> Levels {
+    pub(super) fn release(&self, place: NodeAddr) -> Levels {
         self.releases.get(&place).copied().unwrap_or(SUPPORTED)
     }
 
@@ -84,36 +85,37 @@ impl World {
         }
         let core = &sender.running.as_ref()?.core;
         let levels = sender.levels;
-        let said = pb::Hello::new(pb::Role::Master, &address(from), Some(CLUSTER), levels);
-        let said = pb::Hello { epoch: core.epoch(), node_id: sender.id().raw(), ..said };
+        let message = pb::Hello::new(pb::Role::Master, &address(from), Some(CLUSTER), levels);
+        let message = pb::Hello { epoch: core.epoch(), node_id: sender.id().raw(), ..message };
         let listens = receiver.running.is_some();
         self.peers.try_again.insert((from, to), self.time + RETRY);
-        let open = listens.then(|| self.net.stream(self.time, Place::Master(from), Place::Master(to)))??;
+        let open =
+            listens.then(|| self.net.stream(self.time, NodeAddr::Master(from), NodeAddr::Master(to)))??;
         self.next_conn += 1;
         let conn = self.next_conn;
         self.peers.links.insert((from, to), Link { conn, incarnations, open });
-        self.at(open, Event::Hello(Hello { from, to, to_incarnation: incarnations.1, conn, said }));
+        self.at(open, Event::Hello(Hello { from, to, to_incarnation: incarnations.1, conn, message }));
         Some((conn, open))
     }
 
     /// Delivers a master's Hello to another.
-    pub(super) fn peer_says_hello(&mut self, hello: Hello) {
-        let Hello { from, to, to_incarnation, conn, said } = hello;
+    pub(super) fn receive_hello(&mut self, hello: Hello) {
+        let Hello { from, to, to_incarnation, conn, message } = hello;
         if self.masters.get(&to).is_none_or(|m| m.running.is_none() || m.incarnation != to_incarnation) {
             self.peers.shut.insert(conn);
             return;
         }
         // A peer that reconnects has lost its previous connection.
-        if let Some((older, incarnation)) = self.peers.heard.insert((from, to), (conn, to_incarnation)) {
+        if let Some((older, incarnation)) = self.peers.accepted.insert((from, to), (conn, to_incarnation)) {
             self.peers.shut.insert(older);
             self.after(Duration::ZERO, Event::Closed { conn: older, master: to, incarnation });
         }
         let mut refused = None;
-        self.with_core(to, |core, _| refused = core.welcome(framed(conn), &said).err());
+        self.with_core(to, |core, _| refused = core.welcome(framed(conn), &message).err());
         if let Some(why) = refused {
-            self.counting.counts.add(Happening::Refusal, 1);
+            self.counter.counts.add(CountedEvent::Refusal, 1);
             self.note(format!("master {to} refuses master {from}: {why}"));
-            self.peers.heard.remove(&(from, to));
+            self.peers.accepted.remove(&(from, to));
             self.shut_peer(conn);
         }
     }
@@ -123,7 +125,7 @@ impl World {
         self.peers.shut.insert(conn);
         let Some((from, to)) = self.peers.ends(conn) else { return };
         self.peers.links.remove(&(from, to));
-        if let Some(time) = self.net.stream(self.time, Place::Master(to), Place::Master(from)) {
+        if let Some(time) = self.net.stream(self.time, NodeAddr::Master(to), NodeAddr::Master(from)) {
             self.at(time, Event::PeerLost { master: from, peer: to });
         }
     }
@@ -132,13 +134,13 @@ impl World {
     pub(super) fn hang_up_on_peer(&mut self, from: u64, to: u64) {
         let Some(link) = self.peers.links.remove(&(from, to)) else { return };
         let (conn, incarnation) = (link.conn, link.incarnations.1);
-        if let Some(time) = self.net.stream(self.time, Place::Master(from), Place::Master(to)) {
+        if let Some(time) = self.net.stream(self.time, NodeAddr::Master(from), NodeAddr::Master(to)) {
             self.at(time, Event::Closed { conn, master: to, incarnation });
         }
     }
 
     /// Admits or refuses the node on a connection. Its Hello accompanies its first request.
-    pub(super) fn let_in(&mut self, conn: u64) -> Result<(), CallError> {
+    pub(super) fn admit(&mut self, conn: u64) -> Result<(), CallError> {
         let Some(known) = self.conns.get(&conn).copied().filter(|known| !known.greeted) else {
             return Ok(());
         };
@@ -155,16 +157,16 @@ impl World {
 
     /// Refuses the sender of a request: replies with the reason and closes the connection.
     pub(super) fn refuse(&mut self, conn: u64, call: u64, why: CallError) {
-        let Some(known) = self.forget(conn) else { return };
-        self.counting.counts.add(Happening::Refusal, 1);
+        let Some(known) = self.remove_conn(conn) else { return };
+        self.counter.counts.add(CountedEvent::Refusal, 1);
         self.note(format!("master {} refuses {:?}: {why}", known.master, known.place));
-        if let Some(time) = self.net.stream(self.time, Place::Master(known.master), known.place) {
+        if let Some(time) = self.net.stream(self.time, NodeAddr::Master(known.master), known.place) {
             self.at(time, Event::Refused { task: known.task, call, why });
         }
     }
 
     /// Removes a closed connection; its task's next request opens another.
-    fn forget(&mut self, conn: u64) -> Option<super::Conn> {
+    fn remove_conn(&mut self, conn: u64) -> Option<super::Conn> {
         let known = self.conns.remove(&conn)?;
         if self.links.get(&(known.task, known.master)) == Some(&conn) {
             self.links.remove(&(known.task, known.master));
@@ -174,8 +176,8 @@ impl World {
 
     /// Closes a connection on the master's initiative.
     pub(super) fn cut(&mut self, master: u64, conn: u64) {
-        self.note(format!("master {master} cuts off connection {conn}"));
-        if self.forget(conn).is_none() {
+        self.note(format!("master {master} closes connection {conn}"));
+        if self.remove_conn(conn).is_none() {
             self.shut_peer(conn);
         }
         let Some(incarnation) = self.masters.get(&master).map(|master| master.incarnation) else { return };
@@ -184,11 +186,11 @@ impl World {
 }
 
 /// Returns a machine's principal. The simulator has no keys and so skips authentication.
-pub(super) fn principal(place: Place) -> Principal {
+pub(super) fn principal(place: NodeAddr) -> Principal {
     let (role, name) = match place {
-        Place::Master(number) => (Role::Master, address(number)),
-        Place::Server(index) => (Role::Chunkserver, crate::server::address(index)),
-        Place::Client(number) => (Role::Client, format!("client {number}")),
+        NodeAddr::Master(number) => (Role::Master, address(number)),
+        NodeAddr::Server(index) => (Role::Chunkserver, crate::server::address(index)),
+        NodeAddr::Client(number) => (Role::Client, format!("client {number}")),
     };
     Principal { role, name, node: 0, client: None }
 }

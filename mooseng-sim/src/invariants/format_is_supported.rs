@@ -5,17 +5,17 @@ use mooseng_types::{Level, Levels};
 
 /// The highest level that any master has applied.
 #[derive(Debug)]
-pub(crate) struct LevelIsKnown(Level);
+pub(crate) struct FormatIsSupported(Level);
 
-impl Default for LevelIsKnown {
+impl Default for FormatIsSupported {
     fn default() -> Self {
         Self(Level::FIRST)
     }
 }
 
-impl LevelIsKnown {
+impl FormatIsSupported {
     /// Records a master's format level. Returns `true` if it is a new maximum.
-    pub(crate) fn rises_to(&mut self, level: Level) -> bool {
+    pub(crate) fn observe(&mut self, level: Level) -> bool {
         let rises = level > self.0;
         self.0 = self.0.max(level);
         rises
@@ -30,19 +30,21 @@ impl LevelIsKnown {
     pub(crate) fn serves(&self, master: u64, levels: Levels) -> Option<String> {
         let level = self.0;
         (!levels.has(level)).then(|| {
-            format!("level_is_known: master {master} serves and knows {levels}, while the cluster has level {level}")
+            format!("format_is_supported: master {master} serves reads and supports {levels}, while the cluster has level {level}")
         })
     }
 }
 
 /// Checks that a node supports a newly raised format level.
-pub(crate) fn can_go_along(part: &str, levels: Levels, level: Level) -> Option<String> {
-    (!levels.has(level))
-        .then(|| format!("level_is_known: the cluster rises to level {level}, and {part} knows {levels}"))
+pub(crate) fn supports_version(node: &str, levels: Levels, level: Level) -> Option<String> {
+    (!levels.has(level)).then(|| {
+        format!("format_is_supported: the cluster rises to level {level}, and {node} supports {levels}")
+    })
 }
 
 /// Checks that a node served by a master supports the master's format level.
-pub(crate) fn is_served(part: &str, levels: Levels, level: Level) -> Option<String> {
-    (!levels.has(level))
-        .then(|| format!("level_is_known: {part} knows {levels} and is served by a master of level {level}"))
+pub(crate) fn is_served(node: &str, levels: Levels, level: Level) -> Option<String> {
+    (!levels.has(level)).then(|| {
+        format!("format_is_supported: {node} supports {levels} and is served by a master of level {level}")
+    })
 }

@@ -16,7 +16,7 @@ use mooseng_protocol::{convert, pb};
 use mooseng_types::{Attr, CHUNK_SIZE, ChunkCause, ChunkIndex, InodeId, Part, ServerId};
 
 use super::process::{Process, Result};
-use crate::plant::Plant;
+use crate::bug::Bug;
 use crate::task::ChunkRequest;
 
 /// Timeout of a whole chain. The simulated cluster uses a shorter one per hop.
@@ -25,7 +25,7 @@ const READ_TIMEOUT: Duration = Duration::from_millis(800);
 const READ_PATIENCE: Duration = Duration::from_secs(120);
 
 impl Process {
-    pub(super) async fn carry_out(&self, inode: InodeId, action: Action) -> Event {
+    pub(super) async fn execute(&self, inode: InodeId, action: Action) -> Event {
         if matches!(action, Action::Write(_) | Action::WriteInline(_)) {
             *self.memory().sent.entry(inode).or_default() += 1;
         }
@@ -34,7 +34,7 @@ impl Process {
                 let granted = self.grant(inode, key.index, &wish).await;
                 Event::Granted(key, granted)
             }
-            Action::Prepare(key, grant, Prepare::Cut(_)) if self.plant == Some(Plant::SkipCut) => {
+            Action::Prepare(key, grant, Prepare::Cut(_)) if self.bug == Some(Bug::SkipTruncate) => {
                 Event::Prepared(key, grant, Ok(()))
             }
             Action::Prepare(key, grant, step) => {
@@ -50,19 +50,19 @@ impl Process {
             Action::Write(job) => {
                 let how = WriteHow { sync: false, continues: job.continues, exists: job.exists };
                 let done = self.write_chain(&job.grant, job.offset_in_chunk(), &job.piece.data, how).await;
-                if self.plant == Some(Plant::CloseUnasked) && done.is_ok() {
+                if self.bug == Some(Bug::CloseUnchecked) && done.is_ok() {
                     self.memory().written.insert((job.grant.chunk.chunk, job.grant.chunk.version));
                 }
                 Event::Wrote(job, done)
             }
-            Action::Adopt(job) if self.plant == Some(Plant::AdoptNothing) => Event::Synced(job, Ok(())),
+            Action::Adopt(job) if self.bug == Some(Bug::AdoptNothing) => Event::Synced(job, Ok(())),
             Action::Adopt(job) if self.is_written(&job) => Event::Synced(job, Ok(())),
             Action::Adopt(job) => {
                 let how = WriteHow { sync: job.durable, continues: job.continues, exists: job.exists };
                 let done = self.write_chain(&job.grant, 0, &[], how).await;
                 Event::Synced(job, done)
             }
-            Action::Sync(job) if self.plant == Some(Plant::SkipSync) => Event::Synced(job, Ok(())),
+            Action::Sync(job) if self.bug == Some(Bug::SkipSync) => Event::Synced(job, Ok(())),
             Action::Sync(job) => {
                 let done = self.sync_chain(&job.grant).await;
                 Event::Synced(job, done)
@@ -120,7 +120,7 @@ impl Process {
         let request = |meta| messages::grant(meta, inode, index, wish);
         self.check_blame(&wish.failed);
         let mut reply = self.change(Kind::Bound, "grant a write lease", request).await;
-        if self.plant == Some(Plant::OutliveSession)
+        if self.bug == Some(Bug::OutliveSession)
             && matches!(reply, Err(ClientError::Lost(Loss::SessionExpired)))
         {
             reply = self.change(Kind::Bound, "grant a write lease", request).await;
@@ -138,7 +138,9 @@ impl Process {
             failed.iter().copied().filter(|server| !self.memory().without_copy.contains(server)).collect();
         for address in blamed.iter().filter_map(|server| self.memory().addresses.get(server).cloned()) {
             if !oracle.touched.contains(&address) {
-                oracle.accuse(format!("none_is_blamed_falsely: {address} is to be left out, which is well"));
+                oracle.report_violation(format!(
+                    "no_false_blame: the client excludes the healthy server {address}"
+                ));
             }
         }
     }
@@ -151,12 +153,12 @@ impl Process {
     async fn locate(&self, inode: InodeId, job: &LocateJob) -> Result<(Opened, Vec<Located>)> {
         let reply = self.query("locate", |session| messages::locate(session, inode, job)).await?;
         let (opened, mut chunks) = messages::located(reply)?;
-        match self.plant {
-            Some(Plant::ReadBehindTheEnd) => {
+        match self.bug {
+            Some(Bug::ReadPastEnd) => {
                 chunks.iter_mut().for_each(|chunk| chunk.valid_length = CHUNK_SIZE);
             }
-            Some(Plant::InlineHidesChunks) if opened.inline.is_some() => chunks.clear(),
-            Some(Plant::OldPlaces) => {
+            Some(Bug::InlineHidesChunks) if opened.inline.is_some() => chunks.clear(),
+            Some(Bug::StaleLocations) => {
                 chunks = self.memory().places.entry((inode, job.first)).or_insert(chunks).clone();
             }
             _ => {}
@@ -171,9 +173,9 @@ impl Process {
         data: &[u8],
         how: WriteHow,
     ) -> std::result::Result<(), Fault> {
-        let continues = how.continues && self.plant != Some(Plant::CountOnNothing);
+        let continues = how.continues && self.bug != Some(Bug::OmitContinues);
         // Either of the two defences alone would do.
-        let careless = [Some(Plant::MakeCopiesAnew), Some(Plant::CreateAgain)].contains(&self.plant);
+        let careless = [Some(Bug::RecreateLostCopy), Some(Bug::RecreateDamagedCopy)].contains(&self.bug);
         let exists = how.exists && !careless;
         let how = WriteHow { continues, exists, ..how };
         let Some(code) = grant.code() else {
@@ -184,7 +186,7 @@ impl Process {
         let old = Split::new(code, &zeros);
         for (place, at) in grant.reachable() {
             let is_parity = place >= code.data().into();
-            let is_old = is_parity && self.plant == Some(Plant::OldParity);
+            let is_old = is_parity && self.bug == Some(Bug::OldParity);
             let blocks = if is_old { old.part(place) } else { split.part(place) };
             let request = Request::Write(messages::write_part(
                 grant,
@@ -193,7 +195,7 @@ impl Process {
                 &blocks,
                 WriteHow { sync: false, ..how },
             ));
-            self.ask_for_part(at, request, &blocks.concat()).await?;
+            self.call_shard_server(at, request, &blocks.concat()).await?;
         }
         if how.sync { self.sync_chain(grant).await } else { Ok(()) }
     }
@@ -203,47 +205,47 @@ impl Process {
             return self.chain(grant, Request::Sync(messages::sync_chunk(grant)), &[]).await;
         }
         for (place, at) in grant.reachable() {
-            self.ask_for_part(at, Request::Sync(messages::sync_part(grant, place)), &[]).await?;
+            self.call_shard_server(at, Request::Sync(messages::sync_part(grant, place)), &[]).await?;
         }
         Ok(())
     }
 
     /// Records servers that report having no copy.
-    fn heard(&self, fault: Fault, first: ServerId) -> Fault {
+    fn record_fault(&self, fault: Fault, first: ServerId) -> Fault {
         if fault.cause == ChunkCause::NoCopy {
             self.memory().without_copy.insert(fault.server.unwrap_or(first));
         }
         fault
     }
 
-    async fn ask_for_part(
+    async fn call_shard_server(
         &self,
         at: &Placement,
         what: Request,
         data: &[u8],
     ) -> std::result::Result<(), Fault> {
-        self.dawdle().await;
+        self.maybe_delay().await;
         let request = ChunkRequest { what, payload: Bytes::copy_from_slice(data) };
-        let done = self.port.ask_server(&at.address, request, TIMEOUT).await;
-        done.map(drop).map_err(|error| self.heard(Fault::of(&error).or_of(at.server), at.server))
+        let done = self.port.call_server(&at.address, request, TIMEOUT).await;
+        done.map(drop).map_err(|error| self.record_fault(Fault::of(&error).or_of(at.server), at.server))
     }
 
     async fn chain(&self, grant: &Grant, what: Request, data: &[u8]) -> std::result::Result<(), Fault> {
         let Some(first) = grant.servers.first() else {
             return Err(Fault { server: None, cause: ChunkCause::NoCopy });
         };
-        self.dawdle().await;
+        self.maybe_delay().await;
         let request = ChunkRequest { what, payload: Bytes::copy_from_slice(data) };
-        let done = self.port.ask_server(&first.address, request, TIMEOUT).await;
-        let fault = done.map(drop).map_err(|error| self.heard(Fault::of(&error), first.server));
-        fault.map_err(|fault| match self.plant {
-            Some(Plant::BlameTheFirst) => Fault { server: fault.server.or(Some(first.server)), ..fault },
+        let done = self.port.call_server(&first.address, request, TIMEOUT).await;
+        let fault = done.map(drop).map_err(|error| self.record_fault(Fault::of(&error), first.server));
+        fault.map_err(|fault| match self.bug {
+            Some(Bug::BlameTheFirst) => Fault { server: fault.server.or(Some(first.server)), ..fault },
             _ => fault,
         })
     }
 
     /// Occasionally delays a request, long enough for a server to go down and return.
-    async fn dawdle(&self) {
+    async fn maybe_delay(&self) {
         if self.port.rng(|rng| rng.chance(60)) {
             let pause = self.port.rng(|rng| rng.ms(0, 700));
             self.port.sleep(pause).await;
@@ -274,7 +276,7 @@ impl Process {
                     return Ok(());
                 }
                 PartStep::Ask(ask) => {
-                    self.memory().doubtful_reads += u64::from(!ask.whole);
+                    self.memory().in_doubt_reads += u64::from(!ask.whole);
                     let (this, source) = (self.clone(), source.clone());
                     let answer = async move { (ask.place, this.read_copy(&source, ask).await) };
                     asked.push(Box::pin(answer));
@@ -312,10 +314,10 @@ impl Process {
         };
         let range = (ask.offset, ask.length);
         let mut request = messages::read_chunk(source, ask, false);
-        request.intact &= self.plant != Some(Plant::CountOnNothing);
-        request.whole &= self.plant != Some(Plant::ReadInDoubt);
+        request.intact &= self.bug != Some(Bug::OmitContinues);
+        request.whole &= self.bug != Some(Bug::ReadInDoubt);
         let request = Request::Read(request);
-        match self.port.ask_server(&placement.address, ChunkRequest::new(request), READ_TIMEOUT).await {
+        match self.port.call_server(&placement.address, ChunkRequest::new(request), READ_TIMEOUT).await {
             Ok(Some(piece)) if !source.accepts(piece.version) => PartAnswer::Fault(ChunkCause::Stale),
             Ok(Some(piece)) => PartAnswer::verified(
                 Part::new(source.chunk.chunk, ask.index).unwrap_or(Part::whole(source.chunk.chunk)),

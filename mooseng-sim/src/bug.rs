@@ -3,7 +3,7 @@
 
 /// An injected bug.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Plant {
+pub enum Bug {
     /// A master's log reports a batch as durable before writing it.
     AckBeforeSync,
     /// A master's log omits the Raft hard state: term and vote.
@@ -24,17 +24,17 @@ pub enum Plant {
     /// detect that it applies entries twice.
     DoubleApply,
     /// A restarted master has lost its stored replies.
-    ForgetAnswers,
+    LoseReplies,
     /// A snapshot holds the rows from before the last store write but claims to be current.
     StaleSnapshot,
     /// A snapshot omits the stored replies.
-    SnapshotWithoutAnswers,
+    SnapshotWithoutReplies,
     /// Membership changes through a list that each master adopts at its next start: the last two of five are removed at
     /// once. Masters that have not restarted use the old membership.
     ReplaceAtOnce,
     /// A client does not notify the chunkservers that it relies on unsynced data, so a copy that has lost the data
     /// continues unnoticed.
-    CountOnNothing,
+    OmitContinues,
     /// A client completes a sync without contacting the chunkservers.
     SkipSync,
     /// A client treats every chunk of a file with inline data as a hole.
@@ -43,13 +43,13 @@ pub enum Plant {
     AdoptNothing,
     /// A starting chunkserver loses track of the copies that it moved aside, so the lease recreates them filled with
     /// zeros.
-    CreateAgain,
+    RecreateDamagedCopy,
     /// A client does not truncate data that an earlier writer left beyond the end.
-    SkipCut,
+    SkipTruncate,
     /// A client caches a file's chunk locations forever.
-    OldPlaces,
+    StaleLocations,
     /// A client that opens a file uses its previously cached attributes.
-    OldAttributes,
+    StaleAttributes,
     /// A client reports a write-back error to a write but to no sync.
     SwallowErrors,
     /// A client writes data accepted under its old session under the new one.
@@ -60,38 +60,38 @@ pub enum Plant {
     NeverReclaim,
     /// A starting chunkserver loses its create-intent log, so a copy lost entirely in a power cut is recreated without
     /// its data.
-    ForgetBirths,
+    LoseCreateIntents,
     /// A starting chunkserver treats every copy as dirty, trusting the data instead of the checksums.
     TrustDamage,
     /// A client appends at what it assumes to be the end of the file.
-    AppendWhereItSeems,
+    AppendAtCachedEnd,
     /// A client reads a copy in doubt like any other.
     ReadInDoubt,
     /// A client reads a copy beyond the committed length.
-    ReadBehindTheEnd,
+    ReadPastEnd,
     /// A client's list of open files claims to cover opens that are still in flight.
-    ListTooMuch,
+    OverstateOpenList,
     /// A client's timeout for a write chain is shorter than that between its servers, so it blames the first server.
     BlameTheFirst,
     /// A client closes a file without checking that the chunkservers still have the data it sent.
-    CloseUnasked,
+    CloseUnchecked,
     /// A client does not notify the chunkservers that their copies hold data, so a lost copy is recreated filled with
     /// zeros.
-    MakeCopiesAnew,
+    RecreateLostCopy,
     /// A client acknowledges an invalidation but keeps serving the entry from its cache.
-    ConfirmUnforgotten,
+    AckWithoutInvalidating,
     /// A client does not report a locally opened file as open when another client removes the file's name.
-    OpenInSecret,
+    HideLocalOpen,
     /// A client acknowledges the recall of a new file before the masters have the content that it closed.
-    ConfirmHeldBack,
+    AckBeforeWriteBack,
     /// A client does not report its files with dirty content to a new leader.
-    ForgetHeldBack,
+    HideDirtyFiles,
     /// A client acknowledges the recall of a directory before the masters have the entries that it created there.
-    ConfirmUntold,
+    AckBeforeDelegatedOps,
     /// A master keeps connections open to nodes that do not support its format level.
     LeaveConnected,
     /// A chunkserver reports a copy as verified without reading it, so needed copies are removed.
-    VouchUnread,
+    SkipVerification,
     /// A chunkserver reports a copy as complete and verified when it begins to fetch it.
     CountUnfetched,
     /// A chunkserver fetches the oldest available copy.
@@ -103,17 +103,17 @@ pub enum Plant {
     /// A chunkserver assumes that its machine survived every process exit, and so trusts unsynced data.
     HideLosses,
     /// A chunkserver encodes a shard as if the chunk were shorter, and the leader does not compare shards.
-    CutShort,
+    EncodeShort,
     /// A chunkserver fetches the next shard of a chunk instead of the requested one, and the leader does not compare
     /// shards.
-    OtherIndex,
+    WrongShard,
     /// A client writes new data with the parity of other data.
     OldParity,
     /// A chunkserver decodes shards into a full copy without applying the patch.
     ForgetPatch,
 }
 
-impl Plant {
+impl Bug {
     /// All injected bugs.
     pub const ALL: [Self; 50] = [
         Self::AckBeforeSync,
@@ -125,45 +125,45 @@ impl Plant {
         Self::SlowClock,
         Self::VoteAtOnce,
         Self::DoubleApply,
-        Self::ForgetAnswers,
+        Self::LoseReplies,
         Self::StaleSnapshot,
-        Self::SnapshotWithoutAnswers,
+        Self::SnapshotWithoutReplies,
         Self::ReplaceAtOnce,
-        Self::CountOnNothing,
+        Self::OmitContinues,
         Self::SkipSync,
         Self::InlineHidesChunks,
         Self::AdoptNothing,
-        Self::CreateAgain,
-        Self::SkipCut,
-        Self::OldPlaces,
-        Self::OldAttributes,
+        Self::RecreateDamagedCopy,
+        Self::SkipTruncate,
+        Self::StaleLocations,
+        Self::StaleAttributes,
         Self::SwallowErrors,
         Self::OutliveSession,
         Self::GiveUpOnTimer,
         Self::NeverReclaim,
-        Self::ForgetBirths,
+        Self::LoseCreateIntents,
         Self::TrustDamage,
-        Self::AppendWhereItSeems,
+        Self::AppendAtCachedEnd,
         Self::ReadInDoubt,
-        Self::ReadBehindTheEnd,
-        Self::ListTooMuch,
+        Self::ReadPastEnd,
+        Self::OverstateOpenList,
         Self::BlameTheFirst,
-        Self::CloseUnasked,
-        Self::MakeCopiesAnew,
-        Self::ConfirmUnforgotten,
-        Self::OpenInSecret,
-        Self::ConfirmHeldBack,
-        Self::ForgetHeldBack,
-        Self::ConfirmUntold,
+        Self::CloseUnchecked,
+        Self::RecreateLostCopy,
+        Self::AckWithoutInvalidating,
+        Self::HideLocalOpen,
+        Self::AckBeforeWriteBack,
+        Self::HideDirtyFiles,
+        Self::AckBeforeDelegatedOps,
         Self::LeaveConnected,
-        Self::VouchUnread,
+        Self::SkipVerification,
         Self::CountUnfetched,
         Self::FetchStale,
         Self::ForgetJobs,
         Self::SkipQuarantine,
         Self::HideLosses,
-        Self::CutShort,
-        Self::OtherIndex,
+        Self::EncodeShort,
+        Self::WrongShard,
         Self::OldParity,
         Self::ForgetPatch,
     ];
@@ -181,47 +181,76 @@ impl Plant {
             Self::SlowClock => "slow-clock",
             Self::VoteAtOnce => "vote-at-once",
             Self::DoubleApply => "double-apply",
-            Self::ForgetAnswers => "forget-answers",
+            Self::LoseReplies => "lose-replies",
             Self::StaleSnapshot => "stale-snapshot",
-            Self::SnapshotWithoutAnswers => "snapshot-without-answers",
+            Self::SnapshotWithoutReplies => "snapshot-without-replies",
             Self::ReplaceAtOnce => "replace-at-once",
-            Self::CountOnNothing => "count-on-nothing",
+            Self::OmitContinues => "omit-continues",
             Self::SkipSync => "skip-sync",
             Self::InlineHidesChunks => "inline-hides-chunks",
             Self::AdoptNothing => "adopt-nothing",
-            Self::CreateAgain => "create-again",
-            Self::SkipCut => "skip-cut",
-            Self::OldPlaces => "old-places",
-            Self::OldAttributes => "old-attributes",
+            Self::RecreateDamagedCopy => "recreate-damaged-copy",
+            Self::SkipTruncate => "skip-truncate",
+            Self::StaleLocations => "stale-locations",
+            Self::StaleAttributes => "stale-attributes",
             Self::SwallowErrors => "swallow-errors",
             Self::OutliveSession => "outlive-session",
             Self::GiveUpOnTimer => "give-up-on-timer",
             Self::NeverReclaim => "never-reclaim",
-            Self::ForgetBirths => "forget-births",
+            Self::LoseCreateIntents => "lose-create-intents",
             Self::TrustDamage => "trust-damage",
-            Self::AppendWhereItSeems => "append-where-it-seems",
+            Self::AppendAtCachedEnd => "append-at-cached-end",
             Self::ReadInDoubt => "read-in-doubt",
-            Self::ReadBehindTheEnd => "read-behind-the-end",
-            Self::ListTooMuch => "list-too-much",
+            Self::ReadPastEnd => "read-past-end",
+            Self::OverstateOpenList => "overstate-open-list",
             Self::BlameTheFirst => "blame-the-first",
-            Self::CloseUnasked => "close-unasked",
-            Self::MakeCopiesAnew => "make-copies-anew",
-            Self::ConfirmUnforgotten => "confirm-unforgotten",
-            Self::OpenInSecret => "open-in-secret",
-            Self::ConfirmHeldBack => "confirm-held-back",
-            Self::ForgetHeldBack => "forget-held-back",
-            Self::ConfirmUntold => "confirm-untold",
+            Self::CloseUnchecked => "close-unchecked",
+            Self::RecreateLostCopy => "recreate-lost-copy",
+            Self::AckWithoutInvalidating => "ack-without-invalidating",
+            Self::HideLocalOpen => "hide-local-open",
+            Self::AckBeforeWriteBack => "ack-before-write-back",
+            Self::HideDirtyFiles => "hide-dirty-files",
+            Self::AckBeforeDelegatedOps => "ack-before-delegated-ops",
             Self::LeaveConnected => "leave-connected",
-            Self::VouchUnread => "vouch-unread",
+            Self::SkipVerification => "skip-verification",
             Self::CountUnfetched => "count-unfetched",
             Self::FetchStale => "fetch-stale",
             Self::ForgetJobs => "forget-jobs",
             Self::SkipQuarantine => "skip-quarantine",
             Self::HideLosses => "hide-losses",
-            Self::CutShort => "cut-short",
-            Self::OtherIndex => "other-index",
+            Self::EncodeShort => "encode-short",
+            Self::WrongShard => "wrong-shard",
             Self::OldParity => "old-parity",
             Self::ForgetPatch => "forget-patch",
+        }
+    }
+
+    /// Returns the alias that the command line also accepts, or the name if there is none.
+    #[must_use]
+    pub fn alias(self) -> &'static str {
+        match self {
+            Self::LoseReplies => "forget-answers",
+            Self::SnapshotWithoutReplies => "snapshot-without-answers",
+            Self::OmitContinues => "count-on-nothing",
+            Self::RecreateDamagedCopy => "create-again",
+            Self::SkipTruncate => "skip-cut",
+            Self::StaleLocations => "old-places",
+            Self::StaleAttributes => "old-attributes",
+            Self::LoseCreateIntents => "forget-births",
+            Self::AppendAtCachedEnd => "append-where-it-seems",
+            Self::ReadPastEnd => "read-behind-the-end",
+            Self::OverstateOpenList => "list-too-much",
+            Self::CloseUnchecked => "close-unasked",
+            Self::RecreateLostCopy => "make-copies-anew",
+            Self::AckWithoutInvalidating => "confirm-unforgotten",
+            Self::HideLocalOpen => "open-in-secret",
+            Self::AckBeforeWriteBack => "confirm-held-back",
+            Self::HideDirtyFiles => "forget-held-back",
+            Self::AckBeforeDelegatedOps => "confirm-untold",
+            Self::SkipVerification => "vouch-unread",
+            Self::EncodeShort => "cut-short",
+            Self::WrongShard => "other-index",
+            _ => self.name(),
         }
     }
 }

@@ -11,12 +11,12 @@ use mooseng_types::{FsError, InodeId};
 
 use super::call::Attr;
 use super::process::Process;
-use crate::plant::Plant;
+use crate::bug::Bug;
 
 /// A result, and whether it came from the cache.
-pub(super) type Believed<T> = (Result<T, FsError>, bool);
+pub(super) type Cached<T> = (Result<T, FsError>, bool);
 
-pub(super) fn told(reply: &pb::AttrReply) -> Option<ToldAttr> {
+pub(super) fn attr_of(reply: &pb::AttrReply) -> Option<ToldAttr> {
     Some(ToldAttr { attr: convert::attr(reply.attr).ok()?, leased: reply.leased, delegated: reply.delegated })
 }
 
@@ -27,17 +27,17 @@ fn name_in(directory: u64, name: &str, inode: Option<u64>) -> Name {
 
 impl Process {
     /// Returns the timestamp to take before a query or change.
-    pub(super) fn ask(&self) -> Asked {
+    pub(super) fn timestamp(&self) -> Asked {
         Asked { stamp: self.stamp(), at: self.port.now() }
     }
 
-    pub(super) fn known_attr(&self, inode: u64) -> Option<Attr> {
+    pub(super) fn cached_attr(&self, inode: u64) -> Option<Attr> {
         let known = self.memory().cache.attr(InodeId::from_raw(inode), self.port.now())?;
-        self.port.note(|| format!("believes: {known:?}"));
+        self.port.note(|| format!("cached: {known:?}"));
         Some(known.attr.into())
     }
 
-    pub(super) fn known_name(&self, directory: u64, name: &str) -> Option<Result<Attr, FsError>> {
+    pub(super) fn cached_name(&self, directory: u64, name: &str) -> Option<Result<Attr, FsError>> {
         match self.memory().cache.lookup(InodeId::from_raw(directory), name.as_bytes(), self.port.now()) {
             Looked::Found(Known { attr, .. }) => Some(Ok(attr.into())),
             Looked::Absent => Some(Err(FsError::NotFound)),
@@ -45,15 +45,15 @@ impl Process {
         }
     }
 
-    pub(super) fn learn(&self, reply: &pb::AttrReply, asked: Asked) {
-        let now = self.ask();
-        if let Some(told) = told(reply) {
-            self.memory().cache.learn(&told, asked, now.stamp, now.at);
+    pub(super) fn cache_attr(&self, reply: &pb::AttrReply, asked: Asked) {
+        let now = self.timestamp();
+        if let Some(attr) = attr_of(reply) {
+            self.memory().cache.learn(&attr, asked, now.stamp, now.at);
         }
     }
 
     /// Caches the result of a lookup.
-    pub(super) fn learn_name(
+    pub(super) fn cache_lookup(
         &self,
         directory: u64,
         name: &str,
@@ -65,16 +65,16 @@ impl Process {
             return;
         }
         let leased = answer.as_ref().is_ok_and(|reply| reply.parent_leased);
-        let now = self.ask();
+        let now = self.timestamp();
         let name = name_in(directory, name, inode);
         self.memory().cache.learn_name(name, leased, asked, now.stamp, now.at);
     }
 
     /// Updates the cache after an attempted change to an object.
     pub(super) fn changed(&self, inode: u64, reply: Option<&pb::AttrReply>, begun: Asked) {
-        let now = self.ask();
-        let told = reply.and_then(told);
-        self.memory().cache.changed(InodeId::from_raw(inode), told.as_ref(), begun, now.stamp, now.at);
+        let now = self.timestamp();
+        let attr = reply.and_then(attr_of);
+        self.memory().cache.changed(InodeId::from_raw(inode), attr.as_ref(), begun, now.stamp, now.at);
     }
 
     /// Updates the cache after a name change, which may have created or linked an object. Unknown results are
@@ -86,10 +86,10 @@ impl Process {
         made: Option<&pb::AttrReply>,
         begun: Asked,
     ) {
-        let now = self.ask();
+        let now = self.timestamp();
         let mut memory = self.memory();
         if delegated || made.is_some_and(|made| made.delegated) {
-            memory.own.permitted();
+            memory.delegated_ops.permitted();
         }
         let Some(pb::Directories { attrs, others, .. }) = directories else {
             names.iter().for_each(|(directory, ..)| {
@@ -103,16 +103,16 @@ impl Process {
             delegated,
         };
         let names = names.iter().map(|(directory, name, inode)| name_in(*directory, name, *inode)).collect();
-        memory.cache.names_changed(names, &left, made.and_then(told).as_ref(), begun, now.stamp, now.at);
+        memory.cache.names_changed(names, &left, made.and_then(attr_of).as_ref(), begun, now.stamp, now.at);
     }
 
     /// Marks a newly created directory as fully cached.
-    pub(super) fn made_empty(&self, directory: u64) {
+    pub(super) fn cache_empty_directory(&self, directory: u64) {
         self.memory().cache.made_empty(InodeId::from_raw(directory));
     }
 
     /// Opens a file without notifying the masters, if a read lease allows it.
-    pub(super) fn open_believed(&self, inode: u64) -> bool {
+    pub(super) fn open_cached(&self, inode: u64) -> bool {
         let (inode, now) = (InodeId::from_raw(inode), self.port.now());
         let mut memory = self.memory();
         if !memory.opens.begin_untold(inode) {
@@ -126,14 +126,14 @@ impl Process {
 
     /// Reports locally opened files to the masters before removing a name that is cached as referring to this object.
     pub(super) async fn begin_removal(&self, of: Option<u64>) {
-        let untold = self.memory().opens.begin_removal(of.map(InodeId::from_raw));
-        for inode in untold {
+        let unreported = self.memory().opens.begin_removal(of.map(InodeId::from_raw));
+        for inode in unreported {
             let number = self.memory().opens.begin(inode);
             let request = |session| pb::OpenRequest { session, inode: inode.raw(), number };
-            let told = self.query("open", request).await.is_ok();
+            let reply = self.query("open", request).await.is_ok();
             let mut memory = self.memory();
-            memory.opens.end(inode, told);
-            if told {
+            memory.opens.end(inode, reply);
+            if reply {
                 memory.opens.closed(inode);
             }
         }
@@ -144,10 +144,10 @@ impl Process {
     }
 
     /// Processes an invalidation from the masters.
-    pub(super) fn forget(&self, master: u64, it: &pb::Forget) {
+    pub(super) fn invalidate(&self, master: u64, it: &pb::Forget) {
         self.port.note(|| format!("from master {master}: {it:?}"));
-        if self.plant != Some(Plant::ConfirmUnforgotten) {
-            let now = self.ask();
+        if self.bug != Some(Bug::AckWithoutInvalidating) {
+            let now = self.timestamp();
             let mut memory = self.memory();
             for change in foreign_changes(it) {
                 memory.cache.changed_elsewhere(change, now.stamp, now.at);
@@ -156,8 +156,8 @@ impl Process {
         let (session, number, read_epoch) = (it.session, it.number, it.read_epoch);
         let inodes = it.inodes.iter().map(|inode| InodeId::from_raw(*inode));
         let (open_number, open) = self.memory().opens.tell(inodes);
-        let open_inodes = match self.plant {
-            Some(Plant::OpenInSecret) => Vec::new(),
+        let open_inodes = match self.bug {
+            Some(Bug::HideLocalOpen) => Vec::new(),
             _ => open.iter().map(|inode| inode.raw()).collect(),
         };
         let request = pb::AcknowledgeForgetRequest {
@@ -168,13 +168,13 @@ impl Process {
             open_number,
             still_delegated: Vec::new(),
         };
-        self.confirm(master, &it.inodes, request);
+        self.ack_after_write_back(master, &it.inodes, request);
     }
 
     /// Processes the reply to a resume sent at `sent`. Returns whether the next epoch must be reported to the masters.
     pub(super) fn resumed(&self, epoch: u64, sent: Duration, reply: &pb::ResumeSessionReply) -> bool {
         let counts_for = reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into()));
-        self.memory().touch.resumed(sent);
+        self.memory().contact.resumed(sent);
         let stamp = self.stamp();
         self.memory().cache.renewed(epoch, sent, counts_for, stamp)
     }

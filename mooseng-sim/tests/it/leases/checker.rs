@@ -5,7 +5,7 @@ use super::operation::{Answer, Op};
 
 /// The actual namespace state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(super) struct Truth {
+pub(super) struct Namespace {
     /// The inode that the name refers to in each directory.
     pub(super) names: [Option<u64>; 2],
     pub(super) modes: [u16; 2],
@@ -27,8 +27,8 @@ pub(super) struct Change {
 
 /// The changes made by both clients' programs.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(super) struct Story {
-    pub(super) begin: Truth,
+pub(super) struct ChangeLog {
+    pub(super) begin: Namespace,
     pub(super) changes: [Vec<Change>; 2],
     /// For a dead client, the first change that may be lost. If a change is lost, so are all later ones.
     pub(super) lost_from: [Option<usize>; 2],
@@ -39,9 +39,9 @@ pub(super) struct Story {
 pub(super) enum Claim {
     Nothing,
     /// A query with its result, and the number of each client's changes completed when it began.
-    Told(Op, Answer, [usize; 2]),
+    Query(Op, Answer, [usize; 2]),
     /// The final state.
-    End(Truth),
+    End(Namespace),
 }
 
 /// An inode whose number no program received.
@@ -55,10 +55,10 @@ fn is_same(one: Option<u64>, other: Option<u64>) -> bool {
     one == other || one.is_some() && other.is_some() && (one == Some(SOME) || other == Some(SOME))
 }
 
-impl Truth {
+impl Namespace {
     fn answers(&self, op: Op, answer: Answer) -> bool {
         match (op, answer) {
-            (Op::Look(which) | Op::List(which), Answer::Leads(to)) => is_same(to, self.names[which]),
+            (Op::Lookup(which) | Op::List(which), Answer::Target(to)) => is_same(to, self.names[which]),
             (Op::Stat(which), Answer::Attributes(mode, size)) => {
                 (mode, size) == (self.modes[which], u64::from(self.names[which].is_some()))
             }
@@ -79,13 +79,13 @@ impl Truth {
         match op {
             _ if is_refused => {}
             Op::Create(which) => {
-                let made = if let Some(Answer::Made(inode)) = answer { inode } else { SOME };
+                let made = if let Some(Answer::Created(inode)) = answer { inode } else { SOME };
                 self.names[which] = Some(made);
             }
             Op::Unlink(which) => self.names[which] = None,
             Op::Rename(which) => self.names[1 - which] = self.names[which].take(),
             Op::Chmod(which, mode) => self.modes[which] = mode,
-            Op::Look(_) | Op::List(_) | Op::Stat(_) => {}
+            Op::Lookup(_) | Op::List(_) | Op::Stat(_) => {}
         }
         Some(self)
     }
@@ -95,10 +95,10 @@ impl Truth {
     }
 }
 
-impl Story {
+impl ChangeLog {
     /// Whether a valid order exists that also satisfies the claim.
     pub(super) fn fits(&self, claim: Claim) -> bool {
-        self.go_on(self.begin, &[[false; CHANGES_MAX]; 2], claim)
+        self.search(self.begin, &[[false; CHANGES_MAX]; 2], claim)
     }
 
     /// Whether a change must appear in the order.
@@ -116,16 +116,16 @@ impl Story {
         })
     }
 
-    fn go_on(&self, truth: Truth, done: &Done, claim: Claim) -> bool {
+    fn search(&self, namespace: Namespace, done: &Done, claim: Claim) -> bool {
         let is_all = self.has_all(done, [0, 1].map(|client| self.changes[client].len()), |_| true);
         let claim = match claim {
-            Claim::Told(op, answer, after) => {
+            Claim::Query(op, answer, after) => {
                 let counts =
                     |change: &Change| change.answer != Some(Answer::Refused) && change.op.touches(op);
-                let is_right = truth.answers(op, answer) && self.has_all(done, after, counts);
+                let is_right = namespace.answers(op, answer) && self.has_all(done, after, counts);
                 if is_right { Claim::Nothing } else { claim }
             }
-            Claim::End(end) if is_all && truth.is_like(&end) => return true,
+            Claim::End(end) if is_all && namespace.is_like(&end) => return true,
             claim => claim,
         };
         if is_all && claim == Claim::Nothing {
@@ -133,24 +133,29 @@ impl Story {
         }
         (0..2).any(|client| {
             (0..self.changes[client].len()).any(|at| {
-                self.go_on_with(truth, done, (client, at))
-                    .is_some_and(|(truth, done)| self.go_on(truth, &done, claim))
+                self.apply_next(namespace, done, (client, at))
+                    .is_some_and(|(namespace, done)| self.search(namespace, &done, claim))
             })
         })
     }
 
     /// Returns the state if this change comes next.
-    fn go_on_with(&self, truth: Truth, done: &Done, (client, at): (usize, usize)) -> Option<(Truth, Done)> {
+    fn apply_next(
+        &self,
+        namespace: Namespace,
+        done: &Done,
+        (client, at): (usize, usize),
+    ) -> Option<(Namespace, Done)> {
         let change = &self.changes[client][at];
         // After a crash, no change may follow a lost one.
         let may_skip = |before: &Change| before.answer.is_none() || before.is_loose;
         let is_next = !done[client][at]
             && (0..at).all(|before| done[client][before] || may_skip(&self.changes[client][before]))
             && self.has_all(done, change.after, |_| true);
-        let after = truth.after(change.op, change.answer);
-        let after = after.or_else(|| truth.after(change.op, None).filter(|_| change.is_loose));
+        let after = namespace.after(change.op, change.answer);
+        let after = after.or_else(|| namespace.after(change.op, None).filter(|_| change.is_loose));
         let mut done = *done;
         done[client][at] = true;
-        after.filter(|_| is_next).map(|truth| (truth, done))
+        after.filter(|_| is_next).map(|namespace| (namespace, done))
     }
 }

@@ -7,10 +7,12 @@ use mooseng_types::{ChunkVersion, Part};
 pub(crate) type CopyOnDisk = (Part, ChunkVersion, bool);
 
 /// Returns the copies that a kill lost or changed.
-pub(crate) fn outlives(before: &[CopyOnDisk], after: &[CopyOnDisk]) -> Vec<String> {
+pub(crate) fn kill_keeps_copies(before: &[CopyOnDisk], after: &[CopyOnDisk]) -> Vec<String> {
     let lost = before.iter().filter(|copy| !after.contains(copy));
     lost.map(|(part, version, in_doubt)| {
-        format!("outlives: {part} in {version}, in doubt: {in_doubt}, is not as it was before the kill")
+        format!(
+            "kill_keeps_copies: {part} in {version}, in doubt: {in_doubt}, was lost or changed by the kill"
+        )
     })
     .collect()
 }
