@@ -58,8 +58,8 @@ pub enum Bug {
     GiveUpOnTimer,
     /// A client opens a new session instead of reclaiming the one that has lapsed.
     NeverReclaim,
-    /// A starting chunkserver loses its create-intent log, so a copy lost entirely in a power cut is recreated without
-    /// its data.
+    /// A starting chunkserver loses its create-intent log, so a new copy that a power cut destroyed is missing
+    /// instead of in doubt.
     LoseCreateIntents,
     /// A starting chunkserver treats every copy as dirty, trusting the data instead of the checksums.
     TrustDamage,

@@ -13,6 +13,7 @@ mod process;
 mod recording;
 mod rpc;
 mod runtime;
+mod script;
 mod shared_data;
 mod shared_metadata;
 mod small_files;
@@ -33,10 +34,11 @@ use call::Caller;
 
 use data::Written;
 use process::Process;
+pub(crate) use script::{Script, Step};
 
 use crate::bug::Bug;
 use crate::invariants::same_reply;
-use crate::oracle::{Model, NodeId, Op, Oracle, Private};
+use crate::oracle::{Model, NodeId, Op, Oracle, PrivateDir};
 use crate::task::Port;
 
 /// Maximum number of nodes that a client creates in its directory.
@@ -57,13 +59,13 @@ pub(crate) struct Client {
     number: usize,
     incarnation: usize,
     /// The shared directory and file, as last found.
-    directory: shared_metadata::Found,
-    file: shared_metadata::Found,
+    directory: shared_metadata::SharedObject,
+    file: shared_metadata::SharedObject,
     /// A directory for its delegated creates, and its path.
     small_file_dir: Option<(u64, Vec<String>)>,
 }
 
-/// Runs a client until the simulation ends it or its session expires.
+/// Runs a client until the simulation ends it or its session expires. Without a script, its workload is random.
 pub(crate) async fn run(
     port: Port,
     oracle: Rc<RefCell<Oracle>>,
@@ -71,12 +73,13 @@ pub(crate) async fn run(
     cell: CellId,
     masters: u64,
     bug: Option<Bug>,
+    script: Option<Script>,
 ) {
     let incarnation = {
         let mut oracle = oracle.borrow_mut();
         let incarnation = oracle.private.len();
         let name = format!("client{incarnation}");
-        oracle.private.push(Private {
+        oracle.private.push(PrivateDir {
             name,
             is_created: false,
             model: Model::new(),
@@ -94,13 +97,13 @@ pub(crate) async fn run(
         oracle,
         number,
         incarnation,
-        directory: shared_metadata::Found::default(),
-        file: shared_metadata::Found::default(),
+        directory: shared_metadata::SharedObject::default(),
+        file: shared_metadata::SharedObject::default(),
         small_file_dir: None,
     };
     // An unknown outcome ends this incarnation; the simulation starts another.
     let program = async move {
-        let Expired = client.run_until_expired().await;
+        let Err(Expired) = client.run_workload(script).await;
     };
     let tasks: Vec<std::pin::Pin<Box<dyn Future<Output = ()>>>> = vec![
         Box::pin(program),
@@ -127,14 +130,7 @@ impl Drop for Client {
 }
 
 impl Client {
-    async fn run_until_expired(&mut self) -> Expired {
-        match self.run_workload().await {
-            Err(expired) => expired,
-            Ok(never) => match never {},
-        }
-    }
-
-    async fn run_workload(&mut self) -> Result<Infallible, Expired> {
+    async fn run_workload(&mut self, script: Option<Script>) -> Result<Infallible, Expired> {
         self.call.open_session().await?;
         let name = self.oracle.borrow().private[self.incarnation].name.clone();
         let inode = match self.call.create(self.call.root(), &name, true).await? {
@@ -149,6 +145,9 @@ impl Client {
             oracle.private[self.incarnation].is_created = true;
             oracle.private[self.incarnation].model.set_inode(0, inode);
         }
+        if let Some(script) = script {
+            return self.run_script(&script).await;
+        }
         // Some clients mostly read, so they stay with a master as long as it replies.
         let read_only = self.call.port.rng(|rng| rng.chance(350));
         // Some clients keep creating files that are deleted on close.
@@ -161,18 +160,21 @@ impl Client {
             });
             let (overwrites, records) = (self.oracle.borrow().overwrites, self.oracle.borrow().records);
             match draw {
-                _ if records && self.call.port.rng(|rng| rng.chance(150)) => self.record().await?,
+                _ if records && self.call.port.rng(|rng| rng.chance(150)) => {
+                    let writes = 1 + self.call.port.rng(|rng| rng.below(12));
+                    self.record(writes).await?;
+                }
                 9..=10 if overwrites => self.overwrite().await?,
-                80.. => self.shared_name(NameOp::Lookup).await?,
-                70..=79 => self.read_small_file().await?,
+                80.. => self.random_shared_name(NameOp::Lookup).await?,
+                70..=79 => self.read_small_file(false).await?,
                 65..=69 => self.shared_file(true).await?,
                 48..=64 => self.shared_directory(true).await?,
                 38..=47 => self.read_shared_data().await?,
-                35..=37 => self.read_small_file().await?,
+                35..=37 => self.read_small_file(false).await?,
                 33..=34 => self.write_small_files().await?,
                 32 => self.shared_data().await?,
                 30..=31 => self.append().await?,
-                28..=29 => self.unlinked().await?,
+                28..=29 => self.random_unlinked().await?,
                 24..=27 => self.shared_directory(false).await?,
                 21..=23 => self.shared_file(false).await?,
                 0..=3 => self.any_shared_name().await?,
@@ -183,7 +185,7 @@ impl Client {
             }
             {
                 let mut oracle = self.oracle.borrow_mut();
-                oracle.answered += 1;
+                oracle.completed += 1;
                 oracle.progress[self.number] += 1;
             }
             let pause = self.call.port.rng(|rng| rng.ms(0, 30));
@@ -214,8 +216,8 @@ impl Client {
             return self.change_by(Op::Create { dir: 0, name: "a".into() }).await;
         };
         self.change_by(Op::Truncate { node, size: 0 }).await?;
-        let midst = port.rng(|rng| usize::try_from(rng.below(69_000)).unwrap_or(0));
-        for (offset, length) in [(0, 70_000), (midst, 2000)] {
+        let middle = port.rng(|rng| usize::try_from(rng.below(69_000)).unwrap_or(0));
+        for (offset, length) in [(0, 70_000), (middle, 2000)] {
             self.change_by(Op::Write { node, offset, data: port.rng(|rng| rng.bytes(length)) }).await?;
         }
         Ok(())
@@ -348,7 +350,7 @@ impl Client {
             1 => NameOp::Unlink,
             _ => NameOp::Lookup,
         };
-        self.shared_name(op).await
+        self.random_shared_name(op).await
     }
 }
 

@@ -54,7 +54,7 @@ impl MachineClock {
     }
 
     /// Undoes all wall clock steps.
-    pub(crate) fn set_right(&mut self) {
+    pub(crate) fn reset_wall(&mut self) {
         self.wall_offset_ms -= std::mem::take(&mut self.set_by_ms);
     }
 

@@ -14,7 +14,7 @@ pub enum CountedEvent {
     /// A master installed a snapshot while another was down or suspended, or the network was partitioned.
     SnapshotAmidFaults,
     /// A process ended after installing a snapshot's rows but before restarting its log; the next start repaired that.
-    SnapshotCut,
+    InterruptedInstall,
     /// The administrator removed a master from the group and readmitted it.
     Replacement,
     /// A learner has become a voter.
@@ -26,7 +26,7 @@ pub enum CountedEvent {
     /// A term had a leader.
     Election,
     /// The cluster's format level rose during the fault phase.
-    Rise,
+    Upgrade,
     /// A master disconnected a node that did not support its format level.
     Cut,
     /// A node that did not support the cluster's format level was refused, or refused the data on its own disk.
@@ -58,13 +58,13 @@ impl CountedEvent {
     pub const ALL: [Self; 21] = [
         Self::Snapshot,
         Self::SnapshotAmidFaults,
-        Self::SnapshotCut,
+        Self::InterruptedInstall,
         Self::Replacement,
         Self::Promotion,
         Self::Transfer,
         Self::FailedTransfer,
         Self::Election,
-        Self::Rise,
+        Self::Upgrade,
         Self::Cut,
         Self::Refusal,
         Self::LostDisk,
@@ -89,7 +89,7 @@ impl CountedEvent {
     /// Events that need the loss of several shards of a chunk.
     pub const OF_PAIRS: [Self; 1] = [Self::Delivery];
     /// Events that need nodes of different releases.
-    pub const OF_RELEASES: [Self; 3] = [Self::Rise, Self::Cut, Self::Refusal];
+    pub const OF_RELEASES: [Self; 3] = [Self::Upgrade, Self::Cut, Self::Refusal];
 
     /// Returns the event's name for tables.
     #[must_use]
@@ -97,13 +97,13 @@ impl CountedEvent {
         match self {
             Self::Snapshot => "snapshots installed",
             Self::SnapshotAmidFaults => "snapshots installed amid faults",
-            Self::SnapshotCut => "interrupted installs repaired",
+            Self::InterruptedInstall => "interrupted installs repaired",
             Self::Replacement => "replacements completed",
             Self::Promotion => "learners promoted",
             Self::Transfer => "leadership transfers",
             Self::FailedTransfer => "failed leadership transfers",
             Self::Election => "elections won",
-            Self::Rise => "levels raised amid faults",
+            Self::Upgrade => "levels raised amid faults",
             Self::Cut => "nodes disconnected",
             Self::Refusal => "nodes refused",
             Self::LostDisk => "disks lost",

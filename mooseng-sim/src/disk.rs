@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use mooseng_chunkserver::sidecar::{HEADER_SIZE, Header};
 use mooseng_env::disk::OpenMode;
 use mooseng_env::{Disk, DiskFile, MemoryDisk};
+use mooseng_types::Part;
 
 use crate::config::ROOTS;
 use crate::entropy::Rng;
@@ -159,14 +160,13 @@ impl FusedDisk {
         }
     }
 
-    /// Permanently flips a bit in the data or sidecar of a clean copy. Returns its location, or `None` if the chosen
-    /// copy is being written or there is no copy.
-    pub(crate) fn corrupt_copies(&self, rng: &mut Rng) -> Option<String> {
+    /// Permanently flips a bit in the data or sidecar of a clean copy. Returns the copy and the position, or `None` if
+    /// the chosen copy is being written or there is no copy.
+    pub(crate) fn flip_bit(&self, rng: &mut Rng, in_data: bool) -> Option<(Part, String)> {
         let sidecars = self.sidecars();
         let sidecar = rng.pick(&sidecars)?;
         let (_, header) = self.header(sidecar).filter(|(_, header)| !header.dirty)?;
-        let in_data = rng.chance(500) && header.length > 0;
-        let (path, at) = if in_data {
+        let (path, at) = if in_data && header.length > 0 {
             (sidecar.with_extension("data"), rng.below(header.length.into()))
         } else {
             (sidecar.clone(), rng.below(HEADER_SIZE as u64))
@@ -176,10 +176,10 @@ impl FusedDisk {
         file.read_at(&mut byte, at).ok()?;
         file.write_all_at(&[byte[0] ^ (1 << rng.below(8))], at).ok()?;
         file.sync_data().ok()?;
-        Some(format!("{} at {at}", path.display()))
+        Some((header.part, format!("{} at {at}", path.display())))
     }
 
-    fn pass(&self) -> io::Result<()> {
+    fn consume_fuse(&self) -> io::Result<()> {
         if self.fuse.load(Ordering::Relaxed) == DISARMED {
             return Ok(());
         }
@@ -194,7 +194,7 @@ impl FusedDisk {
 impl Disk for FusedDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         if mode == OpenMode::CreateNew {
-            self.pass()?;
+            self.consume_fuse()?;
         }
         let file = self.of(path).open(path, mode)?;
         Ok(Arc::new(FusedFile { disk: self.clone(), file }))
@@ -205,17 +205,17 @@ impl Disk for FusedDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.pass()?;
+        self.consume_fuse()?;
         self.of(path).sync_dir(path)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.pass()?;
+        self.consume_fuse()?;
         self.of(path).remove(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.pass()?;
+        self.consume_fuse()?;
         self.of(from).rename(from, to)
     }
 
@@ -237,7 +237,7 @@ impl Disk for FusedDisk {
     }
 
     fn sync_all(&self, path: &Path) -> io::Result<()> {
-        self.pass()?;
+        self.consume_fuse()?;
         let synced = self.of(path).sync_all(path);
         if self.hides_losses.load(Ordering::Relaxed) { Ok(()) } else { synced }
     }
@@ -255,17 +255,17 @@ impl DiskFile for FusedFile {
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.disk.pass()?;
+        self.disk.consume_fuse()?;
         self.file.write_all_at(bytes, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.disk.pass()?;
+        self.disk.consume_fuse()?;
         self.file.sync_data()
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        self.disk.pass()?;
+        self.disk.consume_fuse()?;
         self.file.set_len(length)
     }
 
@@ -274,7 +274,7 @@ impl DiskFile for FusedFile {
     }
 
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
-        self.disk.pass()?;
+        self.disk.consume_fuse()?;
         self.file.allocate(offset, length)
     }
 

@@ -3,7 +3,7 @@
 //!
 //! In reading order: [`world`] is the event loop and owns everything; `master` and `server` are machines that can
 //! crash; `link` connects them; `client` is the workload; [`oracle`] tracks what each reply implies; [`invariants`] has
-//! one invariant per file; [`bug`] injects bugs to show that violations are detected.
+//! one invariant per file; [`bug`] injects bugs to show that violations are detected, each in a [`Scenario`].
 
 pub mod bug;
 mod client;
@@ -24,4 +24,4 @@ pub mod world;
 
 pub use bug::Bug;
 pub use counts::{CountedEvent, Counts};
-pub use world::{Outcome, Shape, run, run_in_detail};
+pub use world::{Outcome, Scenario, Shape, run, run_in_detail};

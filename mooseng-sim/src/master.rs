@@ -260,6 +260,12 @@ impl Master {
         true
     }
 
+    /// Cuts the power. Nothing that was unsynced or still being written survives.
+    pub(crate) fn lose_power(&mut self) {
+        self.running = None;
+        self.disk.power_cut(&mut self.rng, 0);
+    }
+
     /// Returns the index of the last entry whose rows are in a cell's store.
     pub(crate) fn store_index(&self, cell: CellId) -> u64 {
         let state = self.rows.get(&cell).and_then(|rows| rows.open().ok());

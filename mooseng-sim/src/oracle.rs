@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mooseng_history::{Directory, File, History, Name};
+use mooseng_types::InodeId;
 
 pub(crate) use content::Content;
 pub(crate) use journal::{Journal, RECORD};
@@ -21,7 +22,7 @@ pub(crate) use small_files::SmallFiles;
 
 /// A client's operations in its private directory.
 #[derive(Clone, Debug)]
-pub(crate) struct Private {
+pub(crate) struct PrivateDir {
     /// The directory's name, below the root.
     pub(crate) name: String,
     /// Whether the creation of the directory was acknowledged.
@@ -40,7 +41,9 @@ pub(crate) struct Private {
 pub struct Oracle {
     /// Whether clients take read leases. If they do, a dead client blocks the others and the run does less work.
     pub(crate) read_leases: bool,
-    pub(crate) private: Vec<Private>,
+    /// Whether a scenario directs the run. Clients then add no random delays and write back only on demand.
+    pub(crate) scripted: bool,
+    pub(crate) private: Vec<PrivateDir>,
     /// Whether clients often write a file sequentially and then overwrite its middle, which produces shards, patches
     /// and merges.
     pub(crate) overwrites: bool,
@@ -73,8 +76,8 @@ pub struct Oracle {
     pub(crate) corruption_may_pass: bool,
     /// Whether a server has lost its disk and its copies are not all re-replicated yet.
     pub(crate) copies_may_be_missing: bool,
-    /// Whether a server was full at a format level too low for rows to record that this left copies unequal.
-    pub(crate) uneven_unrecorded: bool,
+    /// Files that a client has truncated.
+    pub(crate) truncated: BTreeSet<InodeId>,
     /// Addresses of servers affected by a fault, which a client may exclude. It must not blame any other server.
     pub(crate) touched: BTreeSet<String>,
     /// Clients that idle for a while with unsent or unsynced data.
@@ -82,7 +85,7 @@ pub struct Oracle {
     /// The idle clients that have sent everything, so that servers hold unsynced data.
     pub(crate) at_risk: BTreeSet<usize>,
     /// Total completed operations.
-    pub(crate) answered: u64,
+    pub(crate) completed: u64,
     /// Completed operations by client.
     pub(crate) progress: Vec<u64>,
     /// The invariant violations found.

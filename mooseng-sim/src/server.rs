@@ -12,7 +12,7 @@ use mooseng_chunkserver::{BytesRead, ChunkEngine, Completion, Now, Request, Toke
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::TokenKey;
-use mooseng_types::ChunkCause;
+use mooseng_types::{ChunkCause, Part};
 
 use crate::bug::Bug;
 use crate::clock::MachineClock;
@@ -61,9 +61,9 @@ pub(crate) struct Server {
     pub(crate) busy_until: Duration,
     tokens: RefCell<Tokens>,
     /// The copies that it held when it was killed, as long as no other fault has hit the machine.
-    had: Option<Vec<CopyOnDisk>>,
-    /// Whether its disk has bit rot.
-    pub(crate) is_corrupt: bool,
+    copies_at_kill: Option<Vec<CopyOnDisk>>,
+    /// The replicas with bit rot.
+    pub(crate) corrupted: Vec<Part>,
     /// Whether its disk had space for a note when the process started.
     had_space: bool,
     bug: Option<Bug>,
@@ -98,8 +98,8 @@ impl Server {
             rng: rng.fork(),
             busy_until: Duration::ZERO,
             tokens: RefCell::new(Tokens::new(TokenKey::new(&SECRET))),
-            had: None,
-            is_corrupt: false,
+            copies_at_kill: None,
+            corrupted: Vec::new(),
             had_space: false,
             bug,
         }
@@ -127,7 +127,7 @@ impl Server {
         }
         match opened {
             _ if self.disk.blown() => {
-                self.had = None;
+                self.copies_at_kill = None;
                 Ok(false)
             }
             Ok(engine) => {
@@ -147,7 +147,7 @@ impl Server {
         let two = self.disk.roots().len() > 1;
         let first = if two && only_second { self.disk.clone() } else { FusedDisk::new(CAPACITY) };
         self.disk = if two { first.with_second() } else { first };
-        (self.had, self.drains_disk) = (None, false);
+        (self.copies_at_kill, self.drains_disk) = (None, false);
     }
 
     /// Starts or cancels draining the second disk, as an operator would. Returns whether it is draining, or `None` if
@@ -172,19 +172,23 @@ impl Server {
         }
     }
 
-    /// Ends the process. With `all_is_kept`, nothing that it has written is lost.
-    pub(crate) fn stop(&mut self, all_is_kept: bool) -> bool {
+    /// Ends the process. With `keeps_data`, nothing that it has written is lost.
+    pub(crate) fn stop(&mut self, keeps_data: bool) -> bool {
         self.forwarded.clear();
         let Some(engine) = self.engine.take() else { return false };
-        self.had = (all_is_kept && self.had_space).then(|| engine.copies());
+        self.copies_at_kill = (keeps_data && self.had_space).then(|| engine.copies());
         true
     }
 
     /// Returns the losses caused by the last kill.
     pub(crate) fn losses(&mut self) -> Vec<String> {
         // Bit rot may have damaged copies since the kill.
-        let (had, engine) = (self.had.take().filter(|_| !self.is_corrupt), self.engine.as_ref());
-        had.zip(engine).map(|(had, engine)| kill_keeps_copies(&had, &engine.copies())).unwrap_or_default()
+        let (copies_at_kill, engine) =
+            (self.copies_at_kill.take().filter(|_| self.corrupted.is_empty()), self.engine.as_ref());
+        copies_at_kill
+            .zip(engine)
+            .map(|(copies_at_kill, engine)| kill_keeps_copies(&copies_at_kill, &engine.copies()))
+            .unwrap_or_default()
     }
 
     /// Runs disk housekeeping and makes idle copies clean.

@@ -49,7 +49,7 @@ impl ChunkRequest {
 
 /// A reply to a task.
 #[derive(Debug)]
-pub(crate) enum Answer {
+pub(crate) enum Reply {
     /// The body of a master's reply.
     Master(Bytes),
     /// A chunkserver's reply; bytes only for a read.
@@ -85,7 +85,7 @@ struct Mailbox {
     /// Whether the detailed trace is enabled.
     detail: bool,
     next_call: u64,
-    answers: BTreeMap<u64, Result<Answer, CallError>>,
+    answers: BTreeMap<u64, Result<Reply, CallError>>,
     commands: Vec<TaskCommand>,
     /// Messages pushed by masters, each with its sender.
     pushes: VecDeque<(u64, u16, Bytes)>,
@@ -118,7 +118,7 @@ impl Port {
         draw(&mut self.0.borrow_mut().rng)
     }
 
-    pub(crate) fn deliver(&self, call: u64, answer: Result<Answer, CallError>) {
+    pub(crate) fn deliver(&self, call: u64, answer: Result<Reply, CallError>) {
         self.0.borrow_mut().answers.insert(call, answer);
     }
 
@@ -194,7 +194,7 @@ impl Port {
         .await
     }
 
-    async fn answer(&self, call: u64, timeout: Duration) -> Result<Answer, CallError> {
+    async fn answer(&self, call: u64, timeout: Duration) -> Result<Reply, CallError> {
         let until = self.now() + timeout;
         self.command(TaskCommand::WakeAt(until));
         std::future::poll_fn(|_| {
@@ -231,9 +231,9 @@ impl Port {
         let call = self.new_call();
         self.command(TaskCommand::ToMaster { call, master, kind: R::KIND, body: request.encode_to_vec() });
         match self.answer(call, timeout).await? {
-            Answer::Master(body) => R::Reply::decode(body)
+            Reply::Master(body) => R::Reply::decode(body)
                 .map_err(|error| CallError::Rejected { message: format!("reply to {}: {error}", R::NAME) }),
-            Answer::Server(_) => Err(CallError::Rejected { message: "a reply of the wrong kind".into() }),
+            Reply::Server(_) => Err(CallError::Rejected { message: "a reply of the wrong kind".into() }),
         }
     }
 
@@ -246,8 +246,8 @@ impl Port {
         let call = self.new_call();
         self.command(TaskCommand::ToServer { call, address: address.to_owned(), request });
         match self.answer(call, timeout).await? {
-            Answer::Server(piece) => Ok(piece),
-            Answer::Master(_) => Err(CallError::Rejected { message: "a reply of the wrong kind".into() }),
+            Reply::Server(piece) => Ok(piece),
+            Reply::Master(_) => Err(CallError::Rejected { message: "a reply of the wrong kind".into() }),
         }
     }
 }

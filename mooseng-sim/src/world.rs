@@ -1,6 +1,7 @@
 //! The simulated cluster: a time-ordered event queue and the machines that it drives. A run has a fault phase, in which
 //! all invariants must hold, then a fault-free phase, in which the cluster must make progress.
 
+mod contents;
 mod copy_events;
 mod deliver;
 mod event;
@@ -14,6 +15,7 @@ mod observe;
 mod operator;
 mod outages;
 mod rolling;
+mod scenario;
 mod shape;
 
 use std::cell::RefCell;
@@ -25,7 +27,7 @@ use std::time::Duration;
 use mooseng_types::{CellId, ChunkId, ChunkVersion, Levels, MasterId, Part};
 
 use crate::bug::Bug;
-use crate::client;
+use crate::client::{self, Script};
 use crate::config::SESSION_RECLAIM;
 use crate::counts::{CountedEvent, Counts, EventCounter};
 use crate::entropy::Rng;
@@ -39,6 +41,7 @@ use crate::task::{Port, Task};
 use event::Event;
 use freeze::Frozen;
 
+pub use scenario::Scenario;
 pub use shape::Shape;
 
 /// The result of a run.
@@ -51,7 +54,7 @@ pub struct Outcome {
     /// Simulated time elapsed.
     pub simulated: Duration,
     /// Completed client operations.
-    pub answered: u64,
+    pub completed: u64,
     /// Counts of events other than faults.
     pub counts: Counts,
     /// The faults, and what they hit.
@@ -70,7 +73,7 @@ struct Conn {
     master: u64,
     /// The master's incarnation when the first frame arrived.
     incarnation: Option<u64>,
-    place: NodeAddr,
+    addr: NodeAddr,
     /// The format levels of the connecting process, which it sends first.
     levels: Levels,
     /// Whether it has sent them and was admitted.
@@ -90,7 +93,7 @@ struct RaftInvariants {
 #[derive(Debug)]
 struct Slot {
     task: Task,
-    place: NodeAddr,
+    addr: NodeAddr,
     /// The format levels of the release that its process runs.
     levels: Levels,
 }
@@ -113,6 +116,10 @@ pub(crate) struct World {
     tasks: BTreeMap<u64, Slot>,
     /// The task of each live client.
     clients: BTreeMap<usize, u64>,
+    /// The steps of each scripted client.
+    scripts: BTreeMap<usize, Script>,
+    /// Events that a scenario delays.
+    delayed: Option<scenario::Delayed>,
     next_task: u64,
     conns: BTreeMap<u64, Conn>,
     links: BTreeMap<(u64, u64), u64>,
@@ -132,6 +139,7 @@ pub(crate) struct World {
     verified: Verified,
     /// The versions at which chunks changed layout.
     reshaped: Vec<(ChunkId, ChunkVersion)>,
+    writes: contents::WriteHistory,
     /// State of an injected bug.
     first_requester: Rc<RefCell<BTreeMap<ChunkId, u64>>>,
     /// Shards that a server has encoded incorrectly.
@@ -151,21 +159,21 @@ pub(crate) struct World {
 /// Runs a seed to the end, or to the first invariant violation.
 #[must_use]
 pub fn run(seed: u64, shape: Shape, bug: Option<Bug>) -> Outcome {
-    World::new(seed, shape, bug).run()
+    World::new(seed, shape, bug, false).run(World::run_random)
 }
 
 /// Like [`run`], but logs every chunkserver request.
 #[must_use]
 pub fn run_in_detail(seed: u64, shape: Shape, bug: Option<Bug>) -> Outcome {
-    let mut world = World::new(seed, shape, bug);
+    let mut world = World::new(seed, shape, bug, false);
     world.detail = true;
-    world.run()
+    world.run(World::run_random)
 }
 
 impl World {
-    fn run(mut self) -> Outcome {
+    fn run(mut self, body: impl FnOnce(&mut Self)) -> Outcome {
         let world = &mut self;
-        let ran = catch_unwind(AssertUnwindSafe(|| world.run_random()));
+        let ran = catch_unwind(AssertUnwindSafe(|| body(world)));
         if let Err(panic) = ran {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
@@ -174,45 +182,46 @@ impl World {
                 oracle.report_violation(format!("a core panicked: {}", text.unwrap_or_default()));
             }
         }
-        let (mut violations, mut answered) = (Vec::new(), 0);
+        let (mut violations, mut completed) = (Vec::new(), 0);
         for oracle in world.oracles.values() {
             match oracle.try_borrow() {
                 Ok(oracle) => {
                     violations.extend(oracle.violations.iter().cloned());
-                    answered += oracle.answered;
+                    completed += oracle.completed;
                 }
                 Err(_) => violations.push("a client panicked".into()),
             }
         }
         let mut counts = self.counter.counts;
         let repaired = self.masters.values().map(|master| master.installs_repaired).sum();
-        counts.add(CountedEvent::SnapshotCut, repaired);
+        counts.add(CountedEvent::InterruptedInstall, repaired);
         let oracles = self.oracles.values().filter_map(|oracle| oracle.try_borrow().ok());
         counts.add(CountedEvent::Reclaim, oracles.map(|oracle| oracle.reclaimed).sum());
-        Outcome { violations, trace: self.trace, simulated: self.time, answered, counts, log: self.log }
+        Outcome { violations, trace: self.trace, simulated: self.time, completed, counts, log: self.log }
     }
 
-    fn new(seed: u64, shape: Shape, bug: Option<Bug>) -> Self {
+    fn new(seed: u64, shape: Shape, bug: Option<Bug>, scripted: bool) -> Self {
         let mut rng = Rng::new(seed);
         let net = Net::new(rng.fork());
         let (count, cells) = (shape.masters(), shape.cells());
-        let bootstrapped = rng.chance(850);
+        let bootstrapped = rng.chance(850) || scripted;
         let masters =
             (1..=count).map(|id| (id, Master::new(id, count, &cells, bootstrapped, &mut rng, bug))).collect();
         let two_disks = shape == Shape::Disks;
         let server = |index| (index, Server::new(index, two_disks, &mut rng, bug));
         let servers = (0..shape.servers()).map(server).collect();
-        let faults_until = shape.faults(&mut rng);
-        let read_leases = seed.is_multiple_of(2);
+        let faults_until = if scripted { Duration::ZERO } else { shape.faults(&mut rng) };
+        let read_leases = seed.is_multiple_of(2) && !scripted;
         let oracle = || {
             Rc::new(RefCell::new(Oracle {
                 read_leases,
+                scripted,
                 overwrites: shape.is_encoded(),
                 records: shape == Shape::Outages,
                 ..Oracle::new()
             }))
         };
-        let mut world = Self {
+        Self {
             seed,
             shape,
             bug,
@@ -226,6 +235,8 @@ impl World {
             servers,
             tasks: BTreeMap::new(),
             clients: BTreeMap::new(),
+            scripts: BTreeMap::new(),
+            delayed: None,
             next_task: 0,
             conns: BTreeMap::new(),
             links: BTreeMap::new(),
@@ -239,6 +250,7 @@ impl World {
             level: FormatIsSupported::default(),
             verified: Verified::default(),
             reshaped: Vec::new(),
+            writes: contents::WriteHistory::default(),
             first_requester: Rc::default(),
             misencoded: Rc::default(),
             counter: EventCounter::default(),
@@ -248,9 +260,7 @@ impl World {
             trace: 0xcbf2_9ce4_8422_2325,
             log: Vec::new(),
             detail: false,
-        };
-        world.populate();
-        world
+        }
     }
 
     fn populate(&mut self) {
@@ -321,16 +331,17 @@ impl World {
     }
 
     fn run_random(&mut self) {
+        self.populate();
         self.advance(self.faults_until, |_| false);
         self.finish();
     }
 
-    fn spawn(&mut self, place: NodeAddr, body: impl FnOnce(Port) -> Task) -> u64 {
+    fn spawn(&mut self, addr: NodeAddr, body: impl FnOnce(Port) -> Task) -> u64 {
         self.next_task += 1;
         let task = self.next_task;
         let port = Port::new(self.rng.fork(), self.detail);
-        let levels = self.release(place);
-        self.tasks.insert(task, Slot { task: body(port), place, levels });
+        let levels = self.release(addr);
+        self.tasks.insert(task, Slot { task: body(port), addr, levels });
         self.after(Duration::ZERO, Event::Poll { task });
         task
     }
@@ -341,9 +352,9 @@ impl World {
         }
         let cell = self.shape.cell_of(number);
         let Some(oracle) = self.oracles.get(&cell).map(Rc::clone) else { return };
-        let (masters, bug) = (self.shape.masters(), self.bug);
+        let (masters, bug, script) = (self.shape.masters(), self.bug, self.scripts.get(&number).cloned());
         let task = self.spawn(NodeAddr::Client(number as u64), |port| {
-            Task::new(port.clone(), client::run(port, oracle, number, cell, masters, bug))
+            Task::new(port.clone(), client::run(port, oracle, number, cell, masters, bug, script))
         });
         self.clients.insert(number, task);
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Parser;
 use mooseng_env::{Clock as _, Entropy as _, SystemClock, SystemEntropy, Threads};
-use mooseng_sim::{Bug, CountedEvent, Outcome, Shape, run, run_in_detail};
+use mooseng_sim::{Bug, CountedEvent, Outcome, Scenario, Shape, run, run_in_detail};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 /// Interval between progress reports.
@@ -37,6 +37,9 @@ struct Arguments {
     /// The cluster shape, such as "one", "three" or "erasure"; all in turn by default
     #[arg(long, value_parser = parse_shape)]
     world: Option<Shape>,
+    /// Run this scripted scenario instead of random faults
+    #[arg(long, value_parser = parse_scenario, conflicts_with = "world")]
+    scenario: Option<Scenario>,
     /// Inject a bug to check that it is detected
     #[arg(long, alias = "plant", value_parser = parse_bug)]
     bug: Option<Bug>,
@@ -73,6 +76,11 @@ fn parse_shape(text: &str) -> Result<Shape, String> {
     Shape::ALL.into_iter().find(|shape| shape.name() == text).ok_or_else(|| format!("one of {known:?}"))
 }
 
+fn parse_scenario(text: &str) -> Result<Scenario, String> {
+    let known: Vec<_> = Scenario::all().map(Scenario::name).collect();
+    Scenario::named(text).ok_or_else(|| format!("one of {known:?}"))
+}
+
 fn parse_bug(text: &str) -> Result<Bug, String> {
     let known = Bug::ALL.map(Bug::name);
     Bug::ALL
@@ -87,16 +95,16 @@ struct Totals {
     worlds: u64,
     failed: u64,
     simulated: Duration,
-    answered: u64,
+    completed: u64,
     /// Per event: its count, and the number of simulations in which it occurred.
     happened: [(u64, u64); CountedEvent::ALL.len()],
 }
 
 impl std::fmt::Display for Totals {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { worlds, failed, simulated, answered, .. } = self;
+        let Self { worlds, failed, simulated, completed, .. } = self;
         let hours = simulated.as_secs_f64() / 3600.0;
-        write!(f, "{worlds} worlds, {failed} failed, {hours:.2} simulated hours, {answered} operations")
+        write!(f, "{worlds} worlds, {failed} failed, {hours:.2} simulated hours, {completed} operations")
     }
 }
 
@@ -173,16 +181,21 @@ fn explore(arguments: &Arguments, out: &mut impl std::io::Write) -> anyhow::Resu
     let (next, stop, clock) = (AtomicU64::new(first), AtomicBool::new(false), SystemClock::default());
     let seeds = Arc::new(Seeds { next, end, stop, interrupted, limit, clock });
     let jobs = arguments.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, Into::into));
-    let shapes = arguments.world.map_or_else(|| Shape::ALL.to_vec(), |shape| vec![shape]);
+    let shape = arguments.scenario.map(Scenario::shape).or(arguments.world);
+    let shapes = shape.map_or_else(|| Shape::ALL.to_vec(), |shape| vec![shape]);
     let threads = Threads::default();
     let (sender, outcomes) = sync_channel(jobs.max(1) * 4);
     for job in 0..jobs.max(1) {
         let (seeds, sender, shapes) = (Arc::clone(&seeds), SyncSender::clone(&sender), shapes.clone());
-        let (bug, detail) = (arguments.bug, arguments.seed.is_some());
+        let (bug, scenario, detail) = (arguments.bug, arguments.scenario, arguments.seed.is_some());
         threads.spawn(&format!("world-{job}"), move || {
-            let simulate = if detail { run_in_detail } else { run };
+            let simulate = |seed, shape| match scenario {
+                Some(scenario) => scenario.run(seed, bug, detail),
+                None if detail => run_in_detail(seed, shape, bug),
+                None => run(seed, shape, bug),
+            };
             while let Some(seed) = seeds.next() {
-                let mut outcomes = shapes.iter().map(|shape| (seed, *shape, simulate(seed, *shape, bug)));
+                let mut outcomes = shapes.iter().map(|shape| (seed, *shape, simulate(seed, *shape)));
                 if outcomes.any(|outcome| sender.send(outcome).is_err()) {
                     return;
                 }
@@ -224,7 +237,7 @@ fn collect(
             Ok((seed, shape, outcome)) => {
                 totals.worlds += 1;
                 totals.simulated += outcome.simulated;
-                totals.answered += outcome.answered;
+                totals.completed += outcome.completed;
                 for (what, (times, worlds)) in CountedEvent::ALL.iter().zip(&mut totals.happened) {
                     let here = outcome.counts.of(*what);
                     *times += here;
@@ -232,11 +245,11 @@ fn collect(
                 }
                 if arguments.seed.is_some() {
                     outcome.log.iter().try_for_each(|line| writeln!(out, "{line}"))?;
-                    writeln!(out, "trace {:016x}, {} operations", outcome.trace, outcome.answered)?;
+                    writeln!(out, "trace {:016x}, {} operations", outcome.trace, outcome.completed)?;
                 }
                 if !outcome.violations.is_empty() {
                     totals.failed += 1;
-                    print_failure(out, seed, shape, arguments.bug, &outcome)?;
+                    print_failure(out, seed, shape, arguments, &outcome)?;
                     if arguments.first {
                         return Ok(totals);
                     }
@@ -258,12 +271,15 @@ fn print_failure(
     out: &mut impl std::io::Write,
     seed: u64,
     shape: Shape,
-    bug: Option<Bug>,
+    arguments: &Arguments,
     outcome: &Outcome,
 ) -> anyhow::Result<()> {
-    let world = shape.name();
-    let bug = bug.map_or_else(String::new, |bug| format!(" --bug {}", bug.name()));
-    writeln!(out, "FAILED: cargo run -p mooseng-sim --bin explore -- --seed {seed} --world {world}{bug}")?;
+    let world = match arguments.scenario {
+        Some(scenario) => format!("--scenario {}", scenario.name()),
+        None => format!("--world {}", shape.name()),
+    };
+    let bug = arguments.bug.map_or_else(String::new, |bug| format!(" --bug {}", bug.name()));
+    writeln!(out, "FAILED: cargo run -p mooseng-sim --bin explore -- --seed {seed} {world}{bug}")?;
     for violation in &outcome.violations {
         writeln!(out, "    {violation:.600}")?;
     }

@@ -11,7 +11,7 @@ use mooseng_protocol::pb;
 use mooseng_protocol::recall::{Recall, Recalled};
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
-use mooseng_types::FsError;
+use mooseng_types::{FsError, InodeId};
 use prost::Message as _;
 
 use super::process::Process;
@@ -159,7 +159,7 @@ impl Process {
             // Errors are reported to the programs that wrote.
             drop(self.release_closed().await);
             until_idle = until_idle.saturating_sub(POLL_INTERVAL);
-            if until_idle.is_zero() {
+            if until_idle.is_zero() && !self.is_scripted() {
                 until_idle = self.port.rng(|rng| rng.ms(300, 2500));
                 self.release_random_leases().await;
             }
@@ -168,6 +168,9 @@ impl Process {
 
     /// Commits and syncs expired dirty data, for ever.
     pub(super) async fn write_back(self) {
+        if self.is_scripted() {
+            return std::future::pending().await;
+        }
         let age = self.port.rng(|rng| rng.ms(300, 5000));
         loop {
             self.port.sleep(age / 4).await;
@@ -201,6 +204,11 @@ impl Process {
     async fn release_random_leases(&self) {
         let known = self.known();
         let Some(inode) = self.port.rng(|rng| rng.pick(&known).copied()) else { return };
+        self.release_file_leases(inode).await;
+    }
+
+    /// Flushes a file and releases its write leases.
+    pub(super) async fn release_file_leases(&self, inode: InodeId) {
         let now = self.port.now();
         let flush = self.with(inode, |file| Flush::new(file, false, now));
         if self.run(inode, flush).await.is_err() {

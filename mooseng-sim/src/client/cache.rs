@@ -9,7 +9,8 @@ use mooseng_client::session::{Asked, Known, Leads, Left, Looked, Name, ToldAttr}
 use mooseng_protocol::{convert, pb};
 use mooseng_types::{FsError, InodeId};
 
-use super::call::Attr;
+use super::Expired;
+use super::call::{Attr, as_reply};
 use super::process::Process;
 use crate::bug::Bug;
 
@@ -23,6 +24,15 @@ pub(super) fn attr_of(reply: &pb::AttrReply) -> Option<ToldAttr> {
 fn name_in(directory: u64, name: &str, inode: Option<u64>) -> Name {
     let leads = inode.map_or(Leads::Nowhere, |inode| Leads::To(InodeId::from_raw(inode)));
     (InodeId::from_raw(directory), Bytes::copy_from_slice(name.as_bytes()), leads)
+}
+
+/// A guard for a removal in progress. No file is opened locally while it exists.
+pub(super) struct Removal<'a>(&'a Process);
+
+impl Drop for Removal<'_> {
+    fn drop(&mut self) {
+        self.0.memory().opens.end_removal();
+    }
 }
 
 impl Process {
@@ -124,23 +134,22 @@ impl Process {
         may
     }
 
-    /// Reports locally opened files to the masters before removing a name that is cached as referring to this object.
-    pub(super) async fn begin_removal(&self, of: Option<u64>) {
+    /// Prepares to remove a name that is cached as referring to this object, as the production client does: local
+    /// opens are reported first, and the name must stay if that fails. The removal lasts until the guard is dropped.
+    pub(super) async fn begin_removal(&self, of: Option<u64>) -> Result<Removal<'_>, Expired> {
         let unreported = self.memory().opens.begin_removal(of.map(InodeId::from_raw));
+        let removal = Removal(self);
         for inode in unreported {
             let number = self.memory().opens.begin(inode);
             let request = |session| pb::OpenRequest { session, inode: inode.raw(), number };
-            let reply = self.query("open", request).await.is_ok();
+            let opened = self.query("open", request).await;
             let mut memory = self.memory();
-            memory.opens.end(inode, reply);
-            if reply {
+            memory.opens.end(inode, opened.is_ok());
+            if as_reply(opened)?.is_ok() {
                 memory.opens.closed(inode);
             }
         }
-    }
-
-    pub(super) fn end_removal(&self) {
-        self.memory().opens.end_removal();
+        Ok(removal)
     }
 
     /// Processes an invalidation from the masters.

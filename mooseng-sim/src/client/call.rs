@@ -174,19 +174,17 @@ impl Caller {
     }
 
     pub(crate) async fn unlink(&self, parent: u64, name: &str) -> Replied<()> {
-        self.process.begin_removal(self.cached_target(parent, name)).await;
+        let _removal = self.process.begin_removal(self.cached_target(parent, name)).await?;
         let mut removed = self.process.remove_delegated((parent, name), false);
         if removed.is_none()
             && matches!(self.process.request_delegation(InodeId::from_raw(parent)).await, Ok(true))
         {
             removed = self.process.remove_delegated((parent, name), false);
         }
-        let answer = match removed {
+        match removed {
             Some(()) => self.finish_delegated(()).await,
             None => self.unlink_now(parent, name).await,
-        };
-        self.process.end_removal();
-        answer
+        }
     }
 
     async fn unlink_now(&self, parent: u64, name: &str) -> Replied<()> {
@@ -201,6 +199,7 @@ impl Caller {
     }
 
     pub(crate) async fn rmdir(&self, parent: u64, name: &str) -> Replied<()> {
+        let _removal = self.process.begin_removal(self.cached_target(parent, name)).await?;
         if self.process.remove_delegated((parent, name), true).is_some() {
             return self.finish_delegated(()).await;
         }
@@ -223,9 +222,8 @@ impl Caller {
 
     pub(crate) async fn rename(&self, old: (u64, &str), new: (u64, &str)) -> Replied<()> {
         let moved = self.cached_target(old.0, old.1);
-        self.process.begin_removal(self.cached_target(new.0, new.1)).await;
+        let _removal = self.process.begin_removal(self.cached_target(new.0, new.1)).await?;
         if self.process.rename_delegated(old, new).is_some() {
-            self.process.end_removal();
             return self.finish_delegated(()).await;
         }
         let bytes = |name: &str| Bytes::copy_from_slice(name.as_bytes());
@@ -248,7 +246,6 @@ impl Caller {
             let delegated = answer.as_ref().is_ok_and(|reply| reply.names_delegated);
             self.process.names_changed(&names, (left.filter(has_moved), delegated), None, begun);
         }
-        self.process.end_removal();
         Ok(answer?.map(drop))
     }
 

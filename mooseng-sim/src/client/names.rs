@@ -8,8 +8,19 @@ use crate::invariants::{compare, same_entries};
 use crate::oracle::SHARED_NAMES;
 
 impl Client {
-    pub(super) async fn shared_name(&mut self, op: NameOp) -> Result<(), Expired> {
+    /// Runs an operation on a random shared name, and sometimes opens the file that a lookup finds.
+    pub(super) async fn random_shared_name(&mut self, op: NameOp) -> Result<(), Expired> {
         let which = self.call.port.rng(|rng| usize::try_from(rng.below(SHARED_NAMES as u64)).unwrap_or(0));
+        if let (NameOp::Lookup, Some(inode)) = (op, self.shared_name(which, op).await?)
+            && self.call.port.rng(|rng| rng.chance(100))
+        {
+            self.open_locally(inode, (0, 1500)).await;
+        }
+        Ok(())
+    }
+
+    /// Runs an operation on a shared name. Returns the inode in the reply, unless the operation was refused.
+    pub(super) async fn shared_name(&mut self, which: usize, op: NameOp) -> Result<Option<u64>, Expired> {
         let (generation, ticket) = {
             let history = &mut self.oracle.borrow_mut().names[which];
             let generation = history.generation();
@@ -31,12 +42,7 @@ impl Client {
             }
         }
         self.oracle.borrow_mut().names[which].end(ticket, self.call.port.now(), answer.ok(), is_cached);
-        if let (NameOp::Lookup, Ok(inode)) = (op, answer)
-            && self.call.port.rng(|rng| rng.chance(100))
-        {
-            self.open_locally(inode).await;
-        }
-        Ok(())
+        Ok(answer.ok())
     }
 
     /// Lists one of its directories and checks it against the model.
@@ -58,7 +64,7 @@ impl Client {
         let model = self.model();
         let files = model.files();
         let Some(file) = self.call.port.rng(|rng| rng.pick(&files).copied()) else { return Ok(()) };
-        let Some((expected, links, _)) = model.file(file).filter(|_| !model.is_unsure(file)) else {
+        let Some((expected, links, _)) = model.file(file).filter(|_| !model.is_content_unknown(file)) else {
             return Ok(());
         };
         let Some(found) = self.call.read_file(model.inode(file)).await else {

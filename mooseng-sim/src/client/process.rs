@@ -13,13 +13,15 @@ use mooseng_client::{ClientConfig, ClientError};
 use mooseng_protocol::pb;
 use mooseng_types::{CellId, ChunkId, ChunkIndex, ChunkVersion, InodeId, ServerId};
 
-use super::small_files::{Contact, Unsaved};
+use super::small_files::{Contact, DirtyFile};
 use crate::bug::Bug;
 use crate::oracle::Oracle;
 use crate::task::Port;
 
 /// Retry limit of the injected soft-mount bug.
-const SOFT_PATIENCE: Duration = Duration::from_secs(20);
+const SOFT_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a scripted client keeps closed files and delegated operations dirty.
+const SCRIPTED_DELAY: Duration = Duration::from_secs(4);
 /// Polling interval of waiting futures that are not woken earlier.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -51,7 +53,7 @@ pub(super) struct Memory {
     pub(super) held: HeldFiles<(u64, pb::AcknowledgeForgetRequest)>,
     /// Unsent delegated operations, and pending acknowledgements with their masters.
     pub(super) delegated_ops: OwnChanges<(u64, pb::AcknowledgeForgetRequest)>,
-    pub(super) unsaved: BTreeMap<InodeId, Unsaved>,
+    pub(super) unsaved: BTreeMap<InodeId, DirtyFile>,
     pub(super) contact: Contact,
     pub(super) files: BTreeMap<InodeId, File>,
     pub(super) kept_losses: KeptLosses,
@@ -94,6 +96,8 @@ impl Process {
         let first = port.rng(|rng| rng.below(masters));
         let addresses: Vec<String> =
             (0..masters).map(|n| format!("m{}", (first + n) % masters + 1)).collect();
+        let scripted = oracle.borrow().scripted;
+        let delay = || if scripted { SCRIPTED_DELAY } else { port.rng(|rng| rng.ms(1, 1000)) };
         let memory = Memory {
             leader_hint: Belief::new(&addresses),
             ids: RequestIds::default(),
@@ -111,8 +115,8 @@ impl Process {
             // Only read leases make cache entries valid.
             cache: MetaCache::new(Duration::ZERO),
             recalls: Recalls::default(),
-            held: HeldFiles::new(port.rng(|rng| rng.ms(1, 1000))),
-            delegated_ops: OwnChanges::new(port.rng(|rng| rng.ms(1, 1000))),
+            held: HeldFiles::new(delay()),
+            delegated_ops: OwnChanges::new(delay()),
             unsaved: BTreeMap::new(),
             contact: Contact::default(),
             files: BTreeMap::new(),
@@ -132,6 +136,11 @@ impl Process {
     /// Whether a copy in doubt was read since the count was `in_doubt_reads`.
     pub(super) fn read_in_doubt_since(&self, in_doubt_reads: u64) -> bool {
         self.memory().in_doubt_reads != in_doubt_reads
+    }
+
+    /// Whether a scenario directs this client.
+    pub(super) fn is_scripted(&self) -> bool {
+        self.oracle.borrow().scripted
     }
 
     pub(super) fn memory(&self) -> RefMut<'_, Memory> {
@@ -155,7 +164,7 @@ impl Process {
     /// Returns the retry limit: unlimited, as on a default mount.
     pub(super) fn patience(&self) -> Duration {
         match self.bug {
-            Some(Bug::GiveUpOnTimer) => SOFT_PATIENCE,
+            Some(Bug::GiveUpOnTimer) => SOFT_TIMEOUT,
             _ => Duration::from_millis(ClientConfig::RETRY_FOREVER),
         }
     }

@@ -7,8 +7,8 @@ use super::{Client, Expired};
 use crate::invariants::{Recording, accepted_is_stored};
 
 impl Client {
-    /// Writes one recording and checks what the servers have of it.
-    pub(super) async fn record(&mut self) -> Result<(), Expired> {
+    /// Writes one recording in this many writes, and checks its stored copies.
+    pub(super) async fn record(&mut self, writes: u64) -> Result<(), Expired> {
         let (port, process) = (self.call.port.clone(), self.call.process.clone());
         let name = format!("recording{:016x}", port.rng(|rng| rng.below(u64::MAX)));
         let Ok(attr) = self.call.create(self.call.root(), &name, false).await? else {
@@ -19,7 +19,7 @@ impl Client {
         let (lost, lapses) = (process.sessions_lost(), process.memory().lapses);
         let mut errors = process.open(inode).await.map_err(|_| Expired)?;
         let mut accepted = Vec::new();
-        for _ in 0..1 + port.rng(|rng| rng.below(12)) {
+        for _ in 0..writes {
             let length = usize::try_from(1 + port.rng(|rng| rng.below(3000))).unwrap_or(1);
             let (data, now) = (port.rng(|rng| rng.bytes(length)), port.now());
             process.with(inode, |file| {

@@ -139,7 +139,8 @@ impl Process {
         }
     }
 
-    /// Opens the first session, reclaims one that has lapsed, or replaces one that has ended; once, however many tasks notice.
+    /// Opens the first session, reclaims one that has lapsed, or replaces one that has ended; once, however many tasks
+    /// notice.
     pub(crate) async fn renew(&self, expired: u64, renewals: u64) -> Result<()> {
         while self.memory().renewing {
             self.port.sleep(POLL_INTERVAL).await;

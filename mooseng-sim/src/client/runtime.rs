@@ -22,7 +22,7 @@ use crate::task::ChunkRequest;
 /// Timeout of a whole chain. The simulated cluster uses a shorter one per hop.
 const TIMEOUT: Duration = Duration::from_millis(2600);
 const READ_TIMEOUT: Duration = Duration::from_millis(800);
-const READ_PATIENCE: Duration = Duration::from_secs(120);
+const READ_RETRY_LIMIT: Duration = Duration::from_secs(120);
 
 impl Process {
     pub(super) async fn execute(&self, inode: InodeId, action: Action) -> Event {
@@ -86,6 +86,7 @@ impl Process {
                 Event::Located(job, found)
             }
             Action::SetSize(change) => {
+                self.oracle.borrow_mut().truncated.insert(inode);
                 let request =
                     self.change(Kind::Change, "setattr", |meta| pb::SetAttrRequest::new(meta, inode, change));
                 let done = request.await.and_then(|reply| Ok(convert::attr(reply.attr)?));
@@ -175,8 +176,8 @@ impl Process {
     ) -> std::result::Result<(), Fault> {
         let continues = how.continues && self.bug != Some(Bug::OmitContinues);
         // Either of the two defences alone would do.
-        let careless = [Some(Bug::RecreateLostCopy), Some(Bug::RecreateDamagedCopy)].contains(&self.bug);
-        let exists = how.exists && !careless;
+        let omits_exists = [Some(Bug::RecreateLostCopy), Some(Bug::RecreateDamagedCopy)].contains(&self.bug);
+        let exists = how.exists && !omits_exists;
         let how = WriteHow { continues, exists, ..how };
         let Some(code) = grant.code() else {
             let request = messages::write_chunk(grant, offset, data, how);
@@ -246,7 +247,7 @@ impl Process {
 
     /// Occasionally delays a request, long enough for a server to go down and return.
     async fn maybe_delay(&self) {
-        if self.port.rng(|rng| rng.chance(60)) {
+        if !self.is_scripted() && self.port.rng(|rng| rng.chance(60)) {
             let pause = self.port.rng(|rng| rng.ms(0, 700));
             self.port.sleep(pause).await;
         }
@@ -265,7 +266,7 @@ impl Process {
             Span::Copies(extent, source) => (extent, source),
         };
         let mut source = source.clone();
-        let mut read = PartRead::new(extent.offset, extent.length, self.port.now(), READ_PATIENCE);
+        let mut read = PartRead::new(extent.offset, extent.length, self.port.now(), READ_RETRY_LIMIT);
         read.begin(&source, &mut self.memory().pace, self.port.now());
         let mut asked = Vec::new();
         loop {

@@ -1,6 +1,7 @@
 //! Workload on files that all clients write and read concurrently through the production file cores. Cells lie on both
 //! sides of a chunk boundary and in the file's first bytes, which are initially inline.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use mooseng_client::ClientError;
@@ -43,7 +44,11 @@ impl Client {
         let steps = 1 + self.call.port.rng(|rng| rng.below(3));
         for _ in 0..steps {
             match self.call.port.rng(|rng| rng.below(10)) {
-                0 => self.truncate_shared(which, &mut handle).await?,
+                0 => {
+                    let cell =
+                        self.call.port.rng(|rng| usize::try_from(rng.below(CELLS as u64 + 1)).unwrap_or(0));
+                    self.truncate_shared(which, &mut handle, cell).await?;
+                }
                 1..=4 => self.write_shared(which, &mut handle).await?,
                 5..=6 => self.read_shared(which, &mut handle).await?,
                 7 => drop(self.flush_shared(which, &mut handle, Completion::Closed).await?),
@@ -67,7 +72,7 @@ impl Client {
         Ok(())
     }
 
-    async fn open_shared(&mut self, which: usize) -> Result<Option<SharedHandle>, Expired> {
+    pub(super) async fn open_shared(&mut self, which: usize) -> Result<Option<SharedHandle>, Expired> {
         let (root, name) = (self.call.root(), format!("data{which}"));
         let attr = match self.call.create(root, &name, false).await? {
             Err(FsError::Exists) => self.call.lookup(root, &name).await,
@@ -90,32 +95,14 @@ impl Client {
     }
 
     async fn write_shared(&mut self, which: usize, handle: &mut SharedHandle) -> Result<(), Expired> {
-        self.check_session(which, handle);
         let cells = self.call.port.rng(|rng| {
             let first = usize::try_from(rng.below(CELLS as u64)).unwrap_or(0);
             let count = 1 + usize::try_from(rng.below(5)).unwrap_or(0);
             first..(first + count).min(if first < AT_START { AT_START } else { CELLS })
         });
-        let (incarnation, now) = (self.incarnation, self.call.port.now());
-        let number = self.oracle.borrow_mut().shared_files.begin(which, incarnation, cells.clone(), now);
-        handle.written.push((number, self.call.process.sent(handle.inode)));
-        let bytes = number.to_le_bytes().repeat(cells.len() * CELL / 8);
-        let mtime = TimeNs::from_raw(i64::try_from(now.as_nanos()).unwrap_or(0));
-        self.call.process.with(handle.inode, |file| {
-            file.write(offset_of(cells.start), &bytes, mtime);
-            file.mark_dirty(offset_of(cells.start), bytes.len() as u64, now);
-        });
+        self.write_cells(which, handle, cells);
         if self.call.port.rng(|rng| rng.chance(400)) {
-            let send = self.call.process.with(handle.inode, |file| Flush::only_send(file, now));
-            // The next sync reports send failures.
-            drop(self.call.process.run(handle.inode, send).await);
-            if self.call.process.bug == Some(Bug::SwallowErrors) {
-                drop(
-                    self.call
-                        .process
-                        .with(handle.inode, |file| file.tell(&mut handle.errors, Occasion::Sync)),
-                );
-            }
+            self.send_shared(handle).await;
             if self.call.port.rng(|rng| rng.chance(500)) {
                 self.oracle.borrow_mut().at_risk.insert(self.number);
                 self.idle(1500).await;
@@ -129,6 +116,31 @@ impl Client {
         Ok(())
     }
 
+    /// Fills cells with the number of a new write, which stays dirty.
+    pub(super) fn write_cells(&mut self, which: usize, handle: &mut SharedHandle, cells: Range<usize>) {
+        self.check_session(which, handle);
+        let (incarnation, now) = (self.incarnation, self.call.port.now());
+        let number = self.oracle.borrow_mut().shared_files.begin(which, incarnation, cells.clone(), now);
+        handle.written.push((number, self.call.process.sent(handle.inode)));
+        let bytes = number.to_le_bytes().repeat(cells.len() * CELL / 8);
+        let mtime = TimeNs::from_raw(i64::try_from(now.as_nanos()).unwrap_or(0));
+        self.call.process.with(handle.inode, |file| {
+            file.write(offset_of(cells.start), &bytes, mtime);
+            file.mark_dirty(offset_of(cells.start), bytes.len() as u64, now);
+        });
+    }
+
+    /// Sends dirty data to the chunkservers without a sync or a commit.
+    pub(super) async fn send_shared(&self, handle: &mut SharedHandle) {
+        let now = self.call.port.now();
+        let send = self.call.process.with(handle.inode, |file| Flush::only_send(file, now));
+        // The next sync reports send failures.
+        drop(self.call.process.run(handle.inode, send).await);
+        if self.call.process.bug == Some(Bug::SwallowErrors) {
+            drop(self.call.process.with(handle.inode, |file| file.tell(&mut handle.errors, Occasion::Sync)));
+        }
+    }
+
     /// Idles while holding unsynced data.
     async fn idle(&self, longest_ms: u64) {
         let pause = self.call.port.rng(|rng| rng.ms(100, longest_ms));
@@ -138,9 +150,13 @@ impl Client {
     }
 
     /// Truncates or extends the file to a cell boundary.
-    async fn truncate_shared(&mut self, which: usize, handle: &mut SharedHandle) -> Result<(), Expired> {
+    pub(super) async fn truncate_shared(
+        &mut self,
+        which: usize,
+        handle: &mut SharedHandle,
+        cell: usize,
+    ) -> Result<(), Expired> {
         self.check_session(which, handle);
-        let cell = self.call.port.rng(|rng| usize::try_from(rng.below(CELLS as u64 + 1)).unwrap_or(0));
         let (incarnation, now) = (self.incarnation, self.call.port.now());
         let number = self.oracle.borrow_mut().shared_files.begin_truncation(which, incarnation, cell, now);
         let change = SetAttr { size: Some(offset_of(cell)), ..SetAttr::default() };
@@ -171,7 +187,7 @@ impl Client {
     }
 
     /// Closes or syncs. A reported error means that unsynced data may be lost.
-    async fn flush_shared(
+    pub(super) async fn flush_shared(
         &mut self,
         which: usize,
         handle: &mut SharedHandle,
@@ -189,7 +205,11 @@ impl Client {
         Ok(what != Completion::Lost)
     }
 
-    async fn read_shared(&mut self, which: usize, handle: &mut SharedHandle) -> Result<(), Expired> {
+    pub(super) async fn read_shared(
+        &mut self,
+        which: usize,
+        handle: &mut SharedHandle,
+    ) -> Result<(), Expired> {
         // Data that other clients have closed is visible after an open.
         self.call.process.close(handle.inode);
         let from = self.call.port.now();

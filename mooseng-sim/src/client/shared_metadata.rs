@@ -12,7 +12,7 @@ const WHOLE: u32 = 100;
 
 /// A shared object that this client has found.
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Found {
+pub(super) struct SharedObject {
     generation: usize,
     inode: u64,
 }
@@ -123,11 +123,11 @@ impl Client {
     /// Returns the shared object of this generation, which the first client creates.
     async fn find_shared(
         &mut self,
-        known: Found,
+        known: SharedObject,
         generation: usize,
         kind: &str,
         dir: bool,
-    ) -> Result<Option<Found>, Expired> {
+    ) -> Result<Option<SharedObject>, Expired> {
         if known.inode != 0 && known.generation == generation {
             return Ok(Some(known));
         }
@@ -137,7 +137,7 @@ impl Client {
             other => other,
         };
         match attr {
-            Ok(attr) => Ok(Some(Found { generation, inode: attr.inode })),
+            Ok(attr) => Ok(Some(SharedObject { generation, inode: attr.inode })),
             Err(error) => {
                 self.report_violation(format!("no_lost_name: the shared object {name}: {error}"));
                 Ok(None)

@@ -44,7 +44,7 @@ impl Contact {
 
 /// A closed file awaiting write-back.
 #[derive(Clone, Debug)]
-pub(super) struct Unsaved {
+pub(super) struct DirtyFile {
     number: usize,
     closed: Duration,
     errors: Told,
@@ -59,7 +59,7 @@ impl Client {
         Ok(())
     }
 
-    async fn write_small_file(&mut self) -> Result<(), Expired> {
+    pub(super) async fn write_small_file(&mut self) -> Result<(), Expired> {
         let (unique, content) = self.call.port.rng(|rng| (rng.below(u64::MAX), rng.bytes(700)));
         let (name, process) = (format!("small{unique:016x}"), self.call.process.clone());
         let (place, mut path) = self.small_file_dir().await?;
@@ -101,7 +101,7 @@ impl Client {
         } else {
             let number = self.oracle.borrow_mut().small_files.close(self.incarnation, path, content);
             let closed = self.call.port.now();
-            process.memory().unsaved.insert(inode, Unsaved { number, closed, errors });
+            process.memory().unsaved.insert(inode, DirtyFile { number, closed, errors });
         }
         process.close(inode);
         Ok(())
@@ -111,7 +111,7 @@ impl Client {
     /// shared root.
     async fn small_file_dir(&mut self) -> Result<(u64, Vec<String>), Expired> {
         let root = (self.call.root(), Vec::new());
-        let draw = self.call.port.rng(|rng| rng.below(10));
+        let draw = if self.call.process.is_scripted() { 9 } else { self.call.port.rng(|rng| rng.below(10)) };
         if draw == 0 {
             return Ok(root);
         }
@@ -145,14 +145,15 @@ impl Client {
         Ok(found)
     }
 
-    /// Reads a file written by another client.
-    pub(super) async fn read_small_file(&mut self) -> Result<(), Expired> {
+    /// Reads a recent file of another client: the `newest`, or a random one.
+    pub(super) async fn read_small_file(&mut self, newest: bool) -> Result<(), Expired> {
         let small_files = self.oracle.borrow().small_files.latest();
         let others: Vec<_> = small_files
             .into_iter()
             .filter(|(_, small_file)| small_file.incarnation != self.incarnation)
             .collect();
-        let Some((number, small_file)) = self.call.port.rng(|rng| rng.pick(&others).cloned()) else {
+        let chosen = if newest { others.first() } else { self.call.port.rng(|rng| rng.pick(&others)) };
+        let Some((number, small_file)) = chosen.cloned() else {
             return Ok(());
         };
         let seen = match self.find(&small_file.path).await {
@@ -178,9 +179,9 @@ impl Process {
     /// Defers the write-back of a new file that is being closed, as the production client does.
     fn defer_write_back(&self, inode: InodeId) -> bool {
         let now = self.port.now();
-        let is_untold = self.with(inode, |file| file.is_untold());
+        let is_unsent = self.with(inode, |file| file.is_untold());
         let mut memory = self.memory();
-        is_untold
+        is_unsent
             && memory.cache.is_delegated(inode, now)
             && memory.held.hold(inode, now)
             && memory.cache.is_delegated(inode, now)
@@ -223,7 +224,7 @@ impl Process {
                 let flush = self.with(inode, |file| Flush::new(file, false, self.port.now()));
                 let flushed = self.run(inode, flush).await;
                 let unsaved = self.memory().unsaved.remove(&inode);
-                if let Some(Unsaved { number, closed, mut errors }) = unsaved {
+                if let Some(DirtyFile { number, closed, mut errors }) = unsaved {
                     let reported = self.with(inode, |file| file.tell(&mut errors, Occasion::Close));
                     let saved = flushed.and(reported).is_ok();
                     let in_contact = self.memory().contact.lasts_since(closed, self.port.now());

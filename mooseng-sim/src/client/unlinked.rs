@@ -12,8 +12,14 @@ use super::{Client, Expired};
 const NOTICED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Client {
-    /// Makes a file, opens it, removes its name, and reads it for a while.
-    pub(super) async fn unlinked(&mut self) -> Result<(), Expired> {
+    /// Like `unlinked`, with an empty, inline or chunked file.
+    pub(super) async fn random_unlinked(&mut self) -> Result<(), Expired> {
+        let length = self.call.port.rng(|rng| rng.pick(&[0, 0, 1000, 9000]).copied().unwrap_or(0));
+        self.unlinked(length).await
+    }
+
+    /// Creates an open file of `length` bytes, removes its name, and reads it for a while.
+    pub(super) async fn unlinked(&mut self, length: usize) -> Result<(), Expired> {
         let root = self.call.root();
         let unique = self.call.port.rng(|rng| rng.below(u64::MAX));
         let name = format!("unlinked{unique:016x}");
@@ -29,11 +35,7 @@ impl Client {
                 return Ok(());
             }
         };
-        let data = self.call.port.rng(|rng| {
-            let lengths = [0, 0, 1000, 9000];
-            let length = lengths[usize::try_from(rng.below(4)).unwrap_or(0)];
-            rng.bytes(length)
-        });
+        let data = self.call.port.rng(|rng| rng.bytes(length));
         let written = match data.as_slice() {
             [] => Written::Yes(attr),
             data => self.call.write_synced(attr.inode, 0, data).await?,
@@ -42,29 +44,29 @@ impl Client {
         // A lost session closes what was open; a request of it may still remove the name.
         let refused = self.call.unlink(root, &name).await?.is_err();
         if !refused && !matches!(written, Written::Lost) {
-            self.stays_open(inode, &data, if data.is_empty() { 20 } else { 800 }, lost).await;
+            self.stays_open(inode, &data, (0, if data.is_empty() { 20 } else { 800 }), lost).await;
         }
         process.close(inode);
         Ok(())
     }
 
     /// Opens a file locally under a read lease, and checks that it survives an unlink by any client.
-    pub(super) async fn open_locally(&mut self, inode: u64) {
+    pub(super) async fn open_locally(&mut self, inode: u64, pause_ms: (u64, u64)) {
         let process = self.call.process.clone();
         let lost = process.sessions_lost();
         if process.open_cached(inode) {
-            self.stays_open(InodeId::from_raw(inode), &[], 1500, lost).await;
+            self.stays_open(InodeId::from_raw(inode), &[], pause_ms, lost).await;
             process.close(InodeId::from_raw(inode));
         }
     }
 
-    /// Reads an open file repeatedly, pausing up to `pause_max_ms`.
-    async fn stays_open(&self, inode: InodeId, data: &[u8], pause_max_ms: u64, lost: u64) {
+    /// Reads an open file repeatedly, pausing for a time in the range `pause_ms`.
+    async fn stays_open(&self, inode: InodeId, data: &[u8], pause_ms: (u64, u64), lost: u64) {
         let process = &self.call.process;
         let reads = if data.is_empty() { 1 } else { 3 };
         let mut alive = self.call.port.now();
         for _ in 0..reads {
-            let pause = self.call.port.rng(|rng| rng.ms(0, pause_max_ms));
+            let pause = self.call.port.rng(|rng| rng.ms(pause_ms.0, pause_ms.1));
             self.call.port.sleep(pause).await;
             let begun = self.call.port.now();
             if let Some(problem) = self.check_readable(inode, data).await {

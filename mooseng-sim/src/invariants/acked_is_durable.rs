@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::oracle::{Content, Model, Op, Private};
+use crate::oracle::{Content, Model, Op, PrivateDir};
 
 /// Returns the violations in a client's directory, given its objects by path (`None`: a directory).
-pub(crate) fn check_tree(incarnation: &Private, tree: &BTreeMap<String, Option<Content>>) -> Vec<String> {
+pub(crate) fn check_tree(incarnation: &PrivateDir, tree: &BTreeMap<String, Option<Content>>) -> Vec<String> {
     let without = differences(&incarnation.model, tree, None);
     if incarnation.earlier.iter().any(|(_, model)| differences(model, tree, None).is_empty()) {
         return Vec::new();
@@ -20,9 +20,9 @@ pub(crate) fn check_tree(incarnation: &Private, tree: &BTreeMap<String, Option<C
     }
     let with_it = differences(&with, tree, None);
     // A flush without a sync may have committed the length before the data was durable.
-    let torn_is_fine = |length: &Model, other: &Model| differences(length, tree, Some(other)).is_empty();
+    let matches_torn = |length: &Model, other: &Model| differences(length, tree, Some(other)).is_empty();
     let torn = matches!(pending, Op::Write { .. })
-        && (torn_is_fine(&incarnation.model, &with) || torn_is_fine(&with, &incarnation.model));
+        && (matches_torn(&incarnation.model, &with) || matches_torn(&with, &incarnation.model));
     if with_it.is_empty() || torn { Vec::new() } else { without }
 }
 
@@ -34,7 +34,7 @@ fn differences(model: &Model, tree: &BTreeMap<String, Option<Content>>, torn: Op
         match (tree.get(path), model.file(*node)) {
             (None, _) => problems.push(format!("{path} is lost")),
             (Some(None), None) => {}
-            (Some(Some(_)), Some(_)) if model.is_unsure(*node) => {}
+            (Some(Some(_)), Some(_)) if model.is_content_unknown(*node) => {}
             (Some(Some(found)), Some((content, links, _))) => {
                 let other = torn.and_then(|torn| torn.file(*node)).map(|file| file.0.as_slice());
                 let compared = compare(found, content, links, other);

@@ -17,7 +17,7 @@ pub(crate) fn same_reply(
     match (answer, expected) {
         (Ok(Some(attr)), Ok(node)) => {
             let node = node.or(op.target())?;
-            let (content, links, _) = after.file(node).filter(|_| !after.is_unsure(node))?;
+            let (content, links, _) = after.file(node).filter(|_| !after.is_content_unknown(node))?;
             let length = content.len() as u64;
             let (size, names) = (attr.size, attr.nlink);
             ((size, names) != (length, links)).then(|| {

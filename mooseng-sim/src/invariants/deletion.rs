@@ -55,7 +55,7 @@ impl Verified {
         })
     }
 
-    /// Checks quarantined copies. `wanted` copies must exist elsewhere; it is `None` if no row refers to them.
+    /// Checks quarantined copies. `wanted` copies must exist elsewhere; it is `None` if no count applies.
     pub(crate) fn check_quarantined(&self, event: &Quarantined, wanted: Option<usize>) -> Vec<String> {
         let Quarantined { server, copies, keep_s, kept } = event;
         let mut problems = Vec::new();
@@ -63,10 +63,10 @@ impl Verified {
             if !kept.iter().any(|(of, newer)| *of == part && *newer >= version) {
                 problems.push(format!("deletion: {server} does not keep its copy of {part} for {keep_s} s"));
             }
-            let stand = self.has(part, version).filter(|other| other != server).count();
-            if wanted.is_some_and(|wanted| stand < wanted) {
+            let others = self.has(part, version).filter(|other| other != server).count();
+            if wanted.is_some_and(|wanted| others < wanted) {
                 problems.push(format!(
-                    "deletion: {server} quarantined {part} in {version} with only {stand} other copies verified"
+                    "deletion: {server} quarantined {part} in {version} with only {others} other copies verified"
                 ));
             }
         }

@@ -47,10 +47,10 @@ pub(crate) fn is_expendable(state: &MetaState, on_disk: &CopiesOnDisk, server: S
         let others = counted(&row).iter().filter(|other| **other != server);
         let newest =
             copy(on_disk, server, chunk).map_or(row.committed, |(version, _)| version.max(row.committed));
-        let stands = |other: &&ServerId| {
+        let is_current = |other: &&ServerId| {
             copy(on_disk, **other, chunk).is_some_and(|(version, in_doubt)| version >= newest && !in_doubt)
         };
-        !counted(&row).contains(&server) || others.filter(stands).count() > 0
+        !counted(&row).contains(&server) || others.filter(is_current).count() > 0
     })
 }
 

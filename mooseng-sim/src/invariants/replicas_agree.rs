@@ -6,21 +6,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use mooseng_chunkserver::sidecar::Header;
 use mooseng_erasure::ErasureCoder;
 use mooseng_meta::{ChunkRow, MetaState};
-use mooseng_types::{BLOCK_SIZE, ChunkId, Code, Level, Part, ServerId};
+use mooseng_types::{BLOCK_SIZE, ChunkId, Code, Part, ServerId};
 
 use crate::disk::SparseData;
 
 /// Each server's clean copies, with their content.
 pub(crate) type Contents = BTreeMap<ServerId, Vec<(Header, SparseData)>>;
 
-/// Returns the violations among the copies listed in the rows. At lower format levels, a row does not record that a
-/// full server left them different.
+/// Returns the violations among the copies listed in the rows.
 pub(crate) fn replicas_agree(state: &MetaState, contents: &Contents) -> Vec<String> {
     let mut problems = Vec::new();
-    if state.level() < Level::UPKEEP {
-        return problems;
-    }
+
     for (chunk, row) in state.chunks(ChunkId::from_raw(0), usize::MAX) {
+        // A writer may have reached only some copies; readers then all use the same one.
         if row.lease.is_some() || row.committed != row.granted || row.differs {
             continue;
         }
@@ -39,8 +37,7 @@ pub(crate) fn replicas_agree(state: &MetaState, contents: &Contents) -> Vec<Stri
         };
         let copies: Vec<_> = row.layout.copies().unwrap_or_default().iter().filter_map(copy).collect();
         if let [(first, bytes), others @ ..] = &copies[..]
-            && let Some((other, _)) =
-                others.iter().find(|(_, others)| differ(others, bytes, row.valid_length as usize))
+            && let Some((other, _)) = others.iter().find(|(_, others)| differ(others, bytes))
         {
             problems
                 .push(format!("replicas_agree: {first} and {other} hold different data of {chunk}: {row:?}"));
@@ -49,12 +46,10 @@ pub(crate) fn replicas_agree(state: &MetaState, contents: &Contents) -> Vec<Stri
     problems
 }
 
-/// Whether two copies differ in their valid bytes. Copies made before and after a truncation may differ beyond it.
-fn differ(one: &SparseData, other: &SparseData, valid_length: usize) -> bool {
-    one.iter().chain(other.iter()).any(|(from, bytes)| {
-        let length = bytes.len().min(valid_length.saturating_sub(*from));
-        block(one, *from, length) != block(other, *from, length)
-    })
+/// Whether two copies differ in any byte.
+fn differ(one: &SparseData, other: &SparseData) -> bool {
+    let mut ranges = one.iter().chain(other.iter());
+    ranges.any(|(from, bytes)| block(one, *from, bytes.len()) != block(other, *from, bytes.len()))
 }
 
 /// Returns a row's shards that are on disk at the committed version, with their stripe positions.
@@ -64,9 +59,8 @@ pub(super) fn committed_shards<'a>(
     contents: &'a Contents,
 ) -> Vec<(usize, &'a SparseData)> {
     let held = |(place, (server, part)): (usize, (ServerId, Part))| {
-        let is_it = |(header, _): &&(Header, SparseData)| {
-            header.part == part && header.version == row.committed && !header.in_doubt
-        };
+        let is_it =
+            |(header, _): &&(Header, SparseData)| header.part == part && header.version == row.committed;
         contents.get(&server)?.iter().find(is_it).map(|(_, bytes)| (place, bytes))
     };
     row.layout.parts(chunk).enumerate().filter_map(held).collect()

@@ -30,7 +30,7 @@ pub(crate) enum Kind {
         /// Whether it may have a first chunk, so that its content may not be inline.
         chunked: bool,
         /// Whether an error was reported. The content is unknown until the file is truncated to zero.
-        unsure: bool,
+        content_unknown: bool,
     },
 }
 
@@ -123,14 +123,18 @@ impl Model {
     }
 
     /// Whether a file's content is unknown.
-    pub(crate) fn is_unsure(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|node| matches!(node.kind, Kind::File { unsure: true, .. }))
+    pub(crate) fn is_content_unknown(&self, node: NodeId) -> bool {
+        self.nodes
+            .get(&node)
+            .is_some_and(|node| matches!(node.kind, Kind::File { content_unknown: true, .. }))
     }
 
     /// Records that a write was reported lost; any part of it may be present.
     pub(crate) fn lose(&mut self, node: NodeId) {
-        if let Some(Node { kind: Kind::File { unsure, chunked, .. }, .. }) = self.nodes.get_mut(&node) {
-            (*unsure, *chunked) = (true, true);
+        if let Some(Node { kind: Kind::File { content_unknown, chunked, .. }, .. }) =
+            self.nodes.get_mut(&node)
+        {
+            (*content_unknown, *chunked) = (true, true);
         }
     }
 
@@ -163,7 +167,8 @@ impl Model {
         match op {
             Op::Mkdir { dir, name } => self.make(*dir, name, Kind::Dir(BTreeMap::new())).map(Some),
             Op::Create { dir, name } => {
-                let kind = Kind::File { content: Vec::new(), links: 1, chunked: false, unsure: false };
+                let kind =
+                    Kind::File { content: Vec::new(), links: 1, chunked: false, content_unknown: false };
                 self.make(*dir, name, kind).map(Some)
             }
             Op::Unlink { dir, name } => {
@@ -207,10 +212,10 @@ impl Model {
                 Ok(None)
             }
             Op::Truncate { node, size } => {
-                if let (0, Some(Node { kind: Kind::File { unsure, .. }, .. })) =
+                if let (0, Some(Node { kind: Kind::File { content_unknown, .. }, .. })) =
                     (*size, self.nodes.get_mut(node))
                 {
-                    *unsure = false;
+                    *content_unknown = false;
                 }
                 if let Some((content, chunked)) = self.content_mut(*node) {
                     *chunked &= *size > 0 || content.is_empty();

@@ -1,4 +1,5 @@
-//! Checks shared files: files that several clients write and read concurrently, cell by cell. Defines what a reader may see.
+//! Checks shared files: files that several clients write and read concurrently, cell by cell. Defines what a reader may
+//! see.
 //!
 //! Every write fills some cells of a file with its own number, so a cell shows the number of a write, or none. A write
 //! *must be seen* by any read that begins after a close or sync covering it has returned. The exception is a read that
@@ -240,7 +241,7 @@ impl SharedFiles {
             // Within the file length, a dead writer's uncommitted data may differ between copies (docs/consistency.md),
             // and a reader sees the second copy while the first server is down. Only data beyond the end is permanently
             // void.
-            if file.reaches_behind(cell, back) {
+            if file.extended_past(cell, back) {
                 return None;
             }
             return Some(format!(
@@ -267,7 +268,7 @@ impl SharedFile {
     }
 
     /// Whether the file extended beyond this cell when `dead` was written, and was never truncated below that.
-    fn reaches_behind(&self, cell: usize, dead: &Write) -> bool {
+    fn extended_past(&self, cell: usize, dead: &Write) -> bool {
         let over = |at: Option<Duration>| at.is_some_and(|at| at < dead.invoked);
         let longer = |write: &Write| {
             !write.is_truncation && write.cells.end > cell + 1 && (over(write.synced) || over(write.closed))

@@ -1,6 +1,6 @@
 //! Checks chunkservers' actions on copies against the repair invariants.
 
-use mooseng_types::{CellId, ChunkVersion, Part};
+use mooseng_types::{CellId, ChunkVersion, Part, ServerId};
 
 use super::World;
 use crate::invariants::{Appended, CopyEvent, Quarantined};
@@ -9,7 +9,7 @@ use crate::net::NodeAddr;
 
 impl World {
     /// Checks a chunkserver's action on its copies.
-    pub(super) fn check_copy_event(&mut self, place: NodeAddr, event: &CopyEvent) {
+    pub(super) fn check_copy_event(&mut self, addr: NodeAddr, event: &CopyEvent) {
         match event {
             CopyEvent::Verified(server, copies) => self.verified.note(*server, copies),
             CopyEvent::ReconciledInDoubt => {
@@ -20,45 +20,55 @@ impl World {
                 });
             }
             // A move interrupted by a power cut is checked after the server restarts.
-            CopyEvent::Quarantined(_) if self.disk(place).is_none_or(crate::disk::FusedDisk::blown) => {}
+            CopyEvent::Quarantined(_) if self.disk(addr).is_none_or(crate::disk::FusedDisk::blown) => {}
             CopyEvent::Quarantined(event) => {
                 // The retention time shows whether the leader had a row for the copies.
                 let has_row = event.keep_s == REPAIR.tuning.quarantine.as_secs();
-                let (encoded, whole) = self.by_layout(event);
-                let mut problems = self.verified.check_quarantined(&whole, has_row.then_some(COPIES));
-                problems.extend(encoded);
+                let (encoded, full): (Vec<_>, Vec<_>) =
+                    event.copies.iter().partition(|(replica, _)| self.involves_shards(*replica));
+                let check = |copies, wanted| {
+                    self.verified.check_quarantined(&Quarantined { copies, ..event.clone() }, wanted)
+                };
+                let mut problems = check(full, has_row.then_some(COPIES));
+                problems
+                    .extend(encoded.iter().filter_map(|removed| self.check_layout(event.server, *removed)));
+                problems.extend(check(encoded, None));
                 problems.into_iter().for_each(|problem| self.report_violation(problem));
             }
         }
     }
 
-    /// Returns the violations among quarantined copies of chunks that are or were erasure-coded, and the action without
-    /// those copies. Every replica in the row must have been verified at the same or a newer version, since a client
-    /// may have written the chunk after the command.
-    fn by_layout(&self, event: &Quarantined) -> (Vec<String>, Quarantined) {
-        let row = |part: Part| self.state_of(part.chunk().cell())?.chunk(part.chunk());
-        let (encoded, copies): (Vec<_>, Vec<_>) = event.copies.iter().partition(|(part, _)| {
-            // The file may have been deleted since the command.
-            let was_cut = || self.reshaped.iter().any(|(chunk, _)| *chunk == part.chunk());
-            !part.is_whole() || row(*part).map_or_else(was_cut, |row| row.layout.code().is_some())
-        });
-        let problem = |(part, version): (Part, ChunkVersion)| {
-            let row = row(part)?;
-            let mut pieces = row.layout.parts(part.chunk());
-            let least = row.committed.min(version);
-            let stands = pieces.all(|(server, piece)| self.verified.counted(server, piece, least).is_none());
-            let is_newer = version > row.committed;
-            // A leftover of an abandoned encoding. Shards written by a client have the first version.
-            let is_unused =
-                !part.is_whole() && version.raw() > 1 && !self.reshaped.contains(&(part.chunk(), version));
-            (!stands && !is_newer && !is_unused).then(|| {
-                format!(
-                    "deletion: {} has put away {part} in {version}, and not all of {row:?} was verified",
-                    event.server
-                )
-            })
-        };
-        (encoded.into_iter().filter_map(problem).collect(), Quarantined { copies, ..event.clone() })
+    /// Whether a replica is a shard or was replaced by shards, so that a count of copies says nothing about it.
+    fn involves_shards(&self, replica: Part) -> bool {
+        let chunk = replica.chunk();
+        let row = self.state_of(chunk.cell()).and_then(|state| state.chunk(chunk));
+        // The file may have been deleted since the command.
+        let was_converted = || self.reshaped.iter().any(|(other, _)| *other == chunk);
+        !replica.is_whole() || row.map_or_else(was_converted, |row| row.layout.code().is_some())
+    }
+
+    /// Checks that every replica in a chunk's row was verified before `server` quarantined one.
+    fn check_layout(&self, server: ServerId, (replica, version): (Part, ChunkVersion)) -> Option<String> {
+        let chunk = replica.chunk();
+        let row = self.state_of(chunk.cell())?.chunk(chunk)?;
+        // The leftover of a conversion that was never committed holds no data of the file, so it may go at any time.
+        let was_proposed = self.reshaped.contains(&(chunk, version));
+        let was_written = replica.is_whole() || self.writes.shard_versions.contains(&(chunk, version));
+        let is_leftover = version > row.committed || !(was_proposed || was_written);
+        if is_leftover && !row.layout.parts(chunk).any(|listed| listed == (server, replica)) {
+            return None;
+        }
+        // A client may have written full copies since the command, which relied on the version that replaced the shard.
+        let conversions = self.reshaped.iter().filter(|(other, later)| *other == chunk && *later > version);
+        let replaced_by = conversions.map(|(_, later)| *later).min().unwrap_or(version);
+        let needed = if row.layout.code().is_some() { row.committed } else { row.committed.min(replaced_by) };
+        let is_verified = |(holder, listed)| self.verified.counted(holder, listed, needed).is_none();
+        let all_verified = row.layout.parts(chunk).all(is_verified);
+        (!all_verified).then(|| {
+            format!(
+                "deletion: {server} quarantined {replica} in {version} before all of {row:?} was verified"
+            )
+        })
     }
 
     /// Checks log entries that add a copy to a chunk's row.

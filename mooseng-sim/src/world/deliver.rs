@@ -20,7 +20,7 @@ use crate::bug::Bug;
 use crate::master::{Done, Performed};
 use crate::net::NodeAddr;
 use crate::server::{self, Forwarded, Requester};
-use crate::task::{Answer, ChunkRequest, TaskCommand};
+use crate::task::{ChunkRequest, Reply, TaskCommand};
 
 /// How long a chunkserver waits for the next one of a chain.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
@@ -99,7 +99,7 @@ impl World {
             desk::Effect::Scan(..) => {
                 self.report_violation(format!("master {id} started a scan without a request"))
             }
-            desk::Effect::Cut(conn) => self.cut_off(id, conn),
+            desk::Effect::Cut(conn) => self.disconnect(id, conn),
             // The simulated client finds a new leader by asking.
             desk::Effect::Announce(_) => {}
         }
@@ -138,7 +138,7 @@ impl World {
         let conn = conn as u64;
         let Some(known) = self.conns.get(&conn).copied().filter(|known| !known.broken) else { return };
         let Some(slot) = self.tasks.get(&known.task) else { return };
-        match self.net.stream(self.time, NodeAddr::Master(from), slot.place) {
+        match self.net.stream(self.time, NodeAddr::Master(from), slot.addr) {
             Some(time) => self.at(time, Event::Frame { conn, bytes: bytes.into() }),
             None => self.break_conn(conn),
         }
@@ -196,7 +196,7 @@ impl World {
 
     pub(super) fn request(&mut self, conn: u64, header: Header, body: Bytes) {
         let Some(known) = self.conns.get_mut(&conn) else { return };
-        let (task, id, place) = (known.task, known.master, known.place);
+        let (task, id, addr) = (known.task, known.master, known.addr);
         let Some(master) = self.masters.get(&id) else { return };
         let here = *known.incarnation.get_or_insert(master.incarnation);
         if master.running.is_none() || here != master.incarnation {
@@ -212,7 +212,7 @@ impl World {
             return self.refuse(conn, header.request, why);
         }
         self.observe_served(conn);
-        let from = principal(place);
+        let from = principal(addr);
         self.with_core(id, |core, now| core.request(now, &from, framed(conn), header, body));
     }
 
@@ -233,12 +233,12 @@ impl World {
                 Err(error) => Err(CallError::Rejected { message: error.to_string() }),
             }
         } else {
-            Ok(Answer::Master(frame.body))
+            Ok(Reply::Master(frame.body))
         };
         self.answer(known.task, frame.header.request, answer);
     }
 
-    pub(super) fn answer(&mut self, task: u64, call: u64, answer: Result<Answer, CallError>) {
+    pub(super) fn answer(&mut self, task: u64, call: u64, answer: Result<Reply, CallError>) {
         if let Some(slot) = self.tasks.get(&task) {
             slot.task.port.deliver(call, answer);
             self.poll(task);
@@ -249,13 +249,13 @@ impl World {
         let time = self.time;
         let Some(slot) = self.tasks.get_mut(&task) else { return };
         let ended = slot.task.poll(time);
-        let (place, commands) = (slot.place, slot.task.port.take_commands());
+        let (addr, commands) = (slot.addr, slot.task.port.take_commands());
         for command in commands {
-            self.execute(task, place, command);
+            self.execute(task, addr, command);
         }
         if ended {
             self.tasks.remove(&task);
-            if let NodeAddr::Client(number) = place
+            if let NodeAddr::Client(number) = addr
                 && let Ok(number) = usize::try_from(number)
                 && self.clients.remove(&number).is_some()
             {
@@ -264,26 +264,26 @@ impl World {
         }
     }
 
-    fn execute(&mut self, task: u64, place: NodeAddr, command: TaskCommand) {
+    fn execute(&mut self, task: u64, addr: NodeAddr, command: TaskCommand) {
         match command {
             TaskCommand::WakeAt(time) => self.at(time, Event::Poll { task }),
-            TaskCommand::Note(line) => self.note(format!("{place:?} {line}")),
-            TaskCommand::CopyEvent(event) => self.check_copy_event(place, &event),
-            TaskCommand::HangUp(master) => self.hang_up(task, place, master),
+            TaskCommand::Note(line) => self.note(format!("{addr:?} {line}")),
+            TaskCommand::CopyEvent(event) => self.check_copy_event(addr, &event),
+            TaskCommand::HangUp(master) => self.hang_up(task, addr, master),
             TaskCommand::ToMaster { call, master, kind, body } => {
                 let Some(conn) = self.conn(task, master) else { return };
                 if self.conns.get(&conn).is_none_or(|conn| conn.broken) {
                     return;
                 }
                 let header = Header { kind, request: call, ..Header::default() };
-                match self.net.stream(self.time, place, NodeAddr::Master(master)) {
+                match self.net.stream(self.time, addr, NodeAddr::Master(master)) {
                     Some(time) => self.at(time, Event::Request { conn, header, body: body.into() }),
                     None => self.break_conn(conn),
                 }
             }
             TaskCommand::ToServer { call, address, request } => {
                 let Some(index) = server::index_of(&address) else { return };
-                if let Some(time) = self.net.stream(self.time, place, NodeAddr::Server(index)) {
+                if let Some(time) = self.net.stream(self.time, addr, NodeAddr::Server(index)) {
                     self.at(
                         time,
                         Event::ToServer { index, requester: Requester::Task { task, call }, request },
@@ -298,21 +298,21 @@ impl World {
             return Some(*conn);
         }
         let slot = self.tasks.get(&task)?;
-        let (place, levels) = (slot.place, slot.levels);
+        let (addr, levels) = (slot.addr, slot.levels);
         self.next_conn += 1;
-        let conn = Conn { task, master, incarnation: None, place, levels, greeted: false, broken: false };
+        let conn = Conn { task, master, incarnation: None, addr, levels, greeted: false, broken: false };
         self.conns.insert(self.next_conn, conn);
         self.links.insert((task, master), self.next_conn);
         Some(self.next_conn)
     }
 
-    pub(super) fn hang_up(&mut self, task: u64, place: NodeAddr, master: u64) {
+    pub(super) fn hang_up(&mut self, task: u64, addr: NodeAddr, master: u64) {
         let Some(conn) = self.links.remove(&(task, master)) else { return };
         let Some(known) = self.conns.get_mut(&conn) else { return };
         // Requests in flight still arrive; replies do not.
         known.broken = true;
         if let Some(incarnation) = known.incarnation
-            && let Some(time) = self.net.stream(self.time, place, NodeAddr::Master(master))
+            && let Some(time) = self.net.stream(self.time, addr, NodeAddr::Master(master))
         {
             self.at(time, Event::Closed { conn, master, incarnation });
         }
@@ -338,7 +338,8 @@ impl World {
         }
         let is_delivered = result.is_ok() && matches!(&request.what, Request::Deliver(piece) if piece.last);
         self.counter.counts.add(CountedEvent::Delivery, u64::from(is_delivered));
-        let incarnation = server.incarnation;
+        let (incarnation, was_full) = (server.incarnation, result.is_err() && server.disk.is_full());
+        self.record_write(&request.what, was_full);
         let next = match request.what.take_next() {
             Ok(Some(next)) => next,
             Ok(None) => return self.reply(index, requester, result),
@@ -366,7 +367,7 @@ impl World {
 
     fn reply(&mut self, from: u32, requester: Requester, result: Result<Option<BytesRead>, CallError>) {
         let to = match requester {
-            Requester::Task { task, .. } => self.tasks.get(&task).map(|slot| slot.place),
+            Requester::Task { task, .. } => self.tasks.get(&task).map(|slot| slot.addr),
             Requester::Server { index, .. } => Some(NodeAddr::Server(index)),
         };
         let worked = self.rng.between(Duration::from_micros(100), self.slowest_disk);
@@ -379,7 +380,7 @@ impl World {
 
     pub(super) fn served(&mut self, requester: Requester, result: Result<Option<BytesRead>, CallError>) {
         match requester {
-            Requester::Task { task, call } => self.answer(task, call, result.map(Answer::Server)),
+            Requester::Task { task, call } => self.answer(task, call, result.map(Reply::Server)),
             Requester::Server { index, incarnation, call } => {
                 let server = self.servers.get_mut(&index).filter(|server| server.incarnation == incarnation);
                 let Some(mut done) = server.and_then(|server| server.forwarded.remove(&call)) else { return };

@@ -38,12 +38,12 @@ pub(super) enum Event {
     StartServer { index: u32 },
     RestartServer { index: u32 },
     CutPower { tries: u32 },
-    SetClockRight { index: u32 },
+    ResetClock { index: u32 },
     StartClient { number: usize },
     Fault,
     Heal,
-    DiskFull { place: NodeAddr, full: bool },
-    Thaw { place: NodeAddr, number: u64 },
+    DiskFull { addr: NodeAddr, full: bool },
+    Thaw { addr: NodeAddr, number: u64 },
     Snapshot(Box<group::Transfer>),
     SnapshotSent { cell: CellId, from: u64, from_incarnation: u64, peer: MasterId, arrived: bool },
     Replace { master: u64 },
@@ -52,7 +52,9 @@ pub(super) enum Event {
 
 impl World {
     pub(super) fn dispatch(&mut self, event: Event) {
-        let Some(event) = self.unless_frozen(event) else { return };
+        let Some(event) = self.unless_delayed(event).and_then(|event| self.unless_frozen(event)) else {
+            return;
+        };
         match event {
             Event::Tick { master, incarnation } => self.tick(master, incarnation),
             Event::Written { master, incarnation } => self.written(master, incarnation),
@@ -89,20 +91,20 @@ impl World {
             Event::StartServer { index } => self.start_server(index),
             Event::RestartServer { index } => self.restart_server(index),
             Event::CutPower { tries } => self.cut_power_with_unsynced_data(tries),
-            Event::SetClockRight { index } => {
+            Event::ResetClock { index } => {
                 if let Some(server) = self.servers.get_mut(&index) {
-                    server.clock.borrow_mut().set_right();
+                    server.clock.borrow_mut().reset_wall();
                 }
             }
             Event::StartClient { number } => self.start_client(number),
             Event::Fault => self.fault(),
             Event::Heal => self.heal(),
-            Event::DiskFull { place, full } => {
-                if let Some(disk) = self.disk(place) {
+            Event::DiskFull { addr, full } => {
+                if let Some(disk) = self.disk(addr) {
                     disk.set_full(full);
                 }
             }
-            Event::Thaw { place, number } => self.thaw(place, Some(number)),
+            Event::Thaw { addr, number } => self.thaw(addr, Some(number)),
             Event::Snapshot(transfer) => self.snapshot(*transfer),
             Event::SnapshotSent { cell, from, from_incarnation, peer, arrived } => {
                 self.snapshot_sent(cell, from, from_incarnation, peer, arrived);
@@ -137,8 +139,8 @@ impl World {
             Event::StartClient { number } => (18, *number as u64, 0),
             Event::Fault => (19, 0, 0),
             Event::Heal => (20, 0, 0),
-            Event::DiskFull { place, full } => (21, place.number(), u64::from(*full)),
-            Event::Thaw { place, number } => (22, place.number(), *number),
+            Event::DiskFull { addr, full } => (21, addr.number(), u64::from(*full)),
+            Event::Thaw { addr, number } => (22, addr.number(), *number),
             Event::Snapshot(_) => (23, 0, 0),
             Event::Replace { master } => (24, *master, 0),
             Event::SnapshotSent { from, peer, arrived, .. } => {
@@ -146,7 +148,7 @@ impl World {
             }
             Event::IsolateStep { leader, last } => (26, *leader, u64::from(*last)),
             Event::RestartServer { index } => (27, u64::from(*index), 0),
-            Event::SetClockRight { index } => (28, u64::from(*index), 0),
+            Event::ResetClock { index } => (28, u64::from(*index), 0),
             Event::Rolling(_) => (30, 0, 0),
             Event::Drain => (31, 0, 0),
             Event::CutPower { tries } => (32, u64::from(*tries), 0),

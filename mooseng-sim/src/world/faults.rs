@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use mooseng_types::{CellId, Level};
+use mooseng_types::CellId;
 
 use super::{CountedEvent, Event, Shape, World};
 use crate::disk::FusedDisk;
@@ -11,6 +11,17 @@ use crate::invariants;
 use crate::master::Started;
 use crate::net::NodeAddr;
 use crate::server;
+
+/// How a chunkserver's process ends. At most `survive` per thousand unsynced sectors remain.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Crash {
+    /// The machine keeps running and loses nothing.
+    Kill,
+    /// The process is killed, and its disk fails a write-back unnoticed.
+    FailedWriteBack { survive: u64 },
+    /// The machine loses power.
+    PowerCut { survive: u64 },
+}
 
 impl World {
     /// Injects a random fault and schedules the next.
@@ -149,44 +160,44 @@ impl World {
 
     fn crash_server_until(&mut self, index: u32, power: bool, down: impl FnOnce(&mut Self) -> Duration) {
         let Some(server) = self.servers.get_mut(&index) else { return };
-        // The disk of a killed server may fail its write-back unnoticed.
-        let loses = power || server.rng.chance(100);
-        if !server.stop(!loses) {
-            return;
+        let survive = server.rng.pick(&[0, 300, 900, 1000]).copied().unwrap_or(0);
+        let crash = match power {
+            true => Crash::PowerCut { survive },
+            false if server.rng.chance(100) => Crash::FailedWriteBack { survive },
+            false => Crash::Kill,
+        };
+        if self.stop_server(index, crash) {
+            let down = down(self);
+            self.after(down, Event::StartServer { index });
         }
-        let links = std::mem::take(&mut server.links);
-        if loses {
-            let survive = [0, 300, 900, 1000][usize::try_from(server.rng.below(4)).unwrap_or(0)];
-            let mut rng = server.rng.fork();
-            if power {
-                server.disk.power_cut(&mut rng, survive);
-            } else {
-                server.disk.fail_writebacks(&mut rng, survive);
-            }
-            self.update_oracles(|oracle, time| oracle.power_was_lost(time));
+    }
+
+    /// Ends a server's process without scheduling a restart. Returns whether it was running.
+    pub(super) fn stop_server(&mut self, index: u32, crash: Crash) -> bool {
+        let Some(server) = self.servers.get_mut(&index) else { return false };
+        if !server.stop(crash == Crash::Kill) {
+            return false;
         }
-        if let Some(server) = self.servers.get_mut(&index) {
-            server.disk.disarm();
+        match crash {
+            Crash::Kill => {}
+            Crash::PowerCut { survive } => server.disk.power_cut(&mut server.rng, survive),
+            Crash::FailedWriteBack { survive } => server.disk.fail_writebacks(&mut server.rng, survive),
         }
-        links.into_iter().for_each(|task| self.end_task(task));
+        server.disk.disarm();
+        std::mem::take(&mut server.links).into_iter().for_each(|task| self.end_task(task));
         self.touch(NodeAddr::Server(index));
-        self.update_oracles(|oracle, _| {
+        self.update_oracles(|oracle, time| {
+            if crash != Crash::Kill {
+                oracle.power_was_lost(time);
+            }
             oracle.corruption_may_pass |= oracle.damaged.as_ref() == Some(&server::address(index));
         });
         self.thaw(NodeAddr::Server(index), None);
-        let how = match (power, loses) {
-            (true, _) => "loses power",
-            (false, true) => "is killed, and its disk fails a write-back",
-            (false, false) => "is killed",
-        };
-        self.note(format!("server {index} {how}"));
-        if self.shape.is_encoded() && !self.servers.values().any(|server| server.is_corrupt) {
-            self.check_contents(invariants::no_write_hole)
-                .into_iter()
-                .for_each(|problem| self.report_violation(problem));
+        self.note(format!("server {index} stops: {crash:?}"));
+        if self.shape.is_encoded() {
+            self.check_contents(invariants::no_write_hole);
         }
-        let down = down(self);
-        self.after(down, Event::StartServer { index });
+        true
     }
 
     pub(super) fn start_server(&mut self, index: u32) {
@@ -225,7 +236,7 @@ impl World {
     pub(super) fn end_task(&mut self, task: u64) {
         let Some(slot) = self.tasks.remove(&task) else { return };
         for master in 1..=self.shape.masters() {
-            self.hang_up(task, slot.place, master);
+            self.hang_up(task, slot.addr, master);
         }
     }
 
@@ -260,22 +271,20 @@ impl World {
         self.after(back, Event::StartClient { number });
     }
 
-    pub(super) fn disk(&self, place: NodeAddr) -> Option<&FusedDisk> {
-        match place {
+    pub(super) fn disk(&self, addr: NodeAddr) -> Option<&FusedDisk> {
+        match addr {
             NodeAddr::Master(id) => self.masters.get(&id).map(|master| &master.disk),
             NodeAddr::Server(index) => self.servers.get(&index).map(|server| &server.disk),
             NodeAddr::Client(_) => None,
         }
     }
 
-    fn fill_disk(&mut self, place: NodeAddr) {
-        self.touch(place);
-        self.note(format!("the disk of {place:?} is full"));
-        let is_unrecorded = matches!(place, NodeAddr::Server(_)) && self.level.level() < Level::UPKEEP;
-        self.update_oracles(|oracle, _| oracle.uneven_unrecorded |= is_unrecorded);
-        self.after(Duration::ZERO, Event::DiskFull { place, full: true });
+    fn fill_disk(&mut self, addr: NodeAddr) {
+        self.touch(addr);
+        self.note(format!("the disk of {addr:?} is full"));
+        self.after(Duration::ZERO, Event::DiskFull { addr, full: true });
         let until = self.rng.ms(50, 800);
-        self.after(until, Event::DiskFull { place, full: false });
+        self.after(until, Event::DiskFull { addr, full: false });
     }
 
     /// Makes a master's next log writes slow but successful.
@@ -291,17 +300,17 @@ impl World {
     fn freeze_random_node(&mut self, master: u64, index: u32) {
         let client = self.rng.below(self.shape.clients() as u64);
         let leader = self.leader().unwrap_or(master);
-        let place = match self.rng.below(10) {
+        let addr = match self.rng.below(10) {
             0..=2 => NodeAddr::Master(leader),
             3..=4 => NodeAddr::Master(master),
             5..=7 => NodeAddr::Client(client),
             _ => NodeAddr::Server(index),
         };
         // A server may be suspended for longer than a client's timeout.
-        let longest = if matches!(place, NodeAddr::Server(_)) { 5000 } else { 3000 };
+        let longest = if matches!(addr, NodeAddr::Server(_)) { 5000 } else { 3000 };
         let span = self.rng.ms(50, longest);
-        self.touch(place);
-        self.freeze(place, span);
+        self.touch(addr);
+        self.freeze(addr, span);
     }
 
     /// Suspends a client for longer than its session timeout, preferring one with data to lose.
@@ -325,8 +334,8 @@ impl World {
     }
 
     /// Records that a fault affected this machine, so that a client may exclude it.
-    pub(super) fn touch(&self, place: NodeAddr) {
-        if let NodeAddr::Server(index) = place {
+    pub(super) fn touch(&self, addr: NodeAddr) {
+        if let NodeAddr::Server(index) = addr {
             self.update_oracles(|oracle, _| {
                 oracle.touched.insert(server::address(index));
             });
@@ -377,7 +386,7 @@ impl World {
             self.touch(NodeAddr::Server(index));
             self.note(format!("the clock of server {index} is a day ahead"));
             let back = self.rng.ms(100, 2500);
-            self.after(back, Event::SetClockRight { index });
+            self.after(back, Event::ResetClock { index });
         }
     }
 
@@ -420,15 +429,24 @@ impl World {
         if self.shape.loses_servers() && !self.is_expendable(index) {
             return;
         }
-        let Some(server) = self.servers.get_mut(&index) else { return };
-        let corrupt: Vec<_> = (0..count).filter_map(|_| server.disk.corrupt_copies(&mut self.rng)).collect();
-        if corrupt.is_empty() {
-            return;
+        let mut is_corrupt = false;
+        for _ in 0..count {
+            let in_data = self.rng.chance(500);
+            is_corrupt |= self.flip_bit(index, in_data);
         }
-        server.is_corrupt = true;
-        corrupt.into_iter().for_each(|what| self.note(format!("bit rot on server {index}: {what}")));
-        self.crash_server(index, false);
-        self.update_oracles(|oracle, _| oracle.damaged = Some(server::address(index)));
+        if is_corrupt {
+            self.crash_server(index, false);
+            self.update_oracles(|oracle, _| oracle.damaged = Some(server::address(index)));
+        }
+    }
+
+    /// Corrupts the data or the sidecar of one of a server's clean copies. Returns whether it found one.
+    pub(super) fn flip_bit(&mut self, index: u32, in_data: bool) -> bool {
+        let Some(server) = self.servers.get_mut(&index) else { return false };
+        let Some((replica, position)) = server.disk.flip_bit(&mut self.rng, in_data) else { return false };
+        server.corrupted.push(replica);
+        self.note(format!("bit rot on server {index}: {position}"));
+        true
     }
 
     /// Makes a master's wall clock jump.

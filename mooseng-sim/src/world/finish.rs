@@ -11,7 +11,7 @@ use super::{DISK, Event, Shape, World};
 use crate::client;
 use crate::invariants::{self, CopiesOnDisk};
 use crate::net::NodeAddr;
-use crate::oracle::Oracle;
+
 use crate::server;
 use crate::task::Task;
 
@@ -33,6 +33,9 @@ impl World {
             return;
         }
         self.stop_faults();
+        if self.shape != Shape::Outages && self.rng.chance(300) {
+            self.corrupt_copies();
+        }
         let clients = self.shape.clients();
         let before: Vec<u64> = (0..clients).map(|number| self.progress(number)).collect();
         let healed = move |world: &Self| {
@@ -61,6 +64,11 @@ impl World {
                 );
             }
         }
+        self.check_final_state();
+    }
+
+    /// Ends the clients, waits for repair, and checks the files, the disks and the masters' rows.
+    pub(super) fn check_final_state(&mut self) {
         while let Some((_, task)) = self.clients.pop_first() {
             self.end_task(task);
         }
@@ -86,7 +94,7 @@ impl World {
     }
 
     /// Logs the state of every node.
-    fn describe(&mut self) {
+    pub(super) fn describe(&mut self) {
         let mut lines = Vec::new();
         for (id, master) in &self.masters {
             for cell in self.shape.cells() {
@@ -135,7 +143,7 @@ impl World {
         lines.into_iter().for_each(|line| self.note(line));
     }
 
-    fn stop_faults(&mut self) {
+    pub(super) fn stop_faults(&mut self) {
         self.note("no more faults".into());
         self.faults_until = self.time;
         self.partitioned_until = self.time;
@@ -161,14 +169,11 @@ impl World {
             }
             if let Some(server) = self.servers.get_mut(&index) {
                 server.busy_until = Duration::ZERO;
-                server.clock.borrow_mut().set_right();
+                server.clock.borrow_mut().reset_wall();
             }
             self.after(Duration::ZERO, Event::StartServer { index });
         }
         self.finish_upgrade();
-        if self.shape != Shape::Outages && self.rng.chance(300) {
-            self.corrupt_copies();
-        }
     }
 
     /// Waits until every chunk meets its goal and no orphans remain. The leader learns of recent server actions with a
@@ -182,9 +187,7 @@ impl World {
             }
             let problems = self.unhealed();
             if problems.is_empty() {
-                self.check_contents(invariants::replicas_agree)
-                    .into_iter()
-                    .for_each(|problem| self.report_violation(problem));
+                self.check_contents(invariants::replicas_agree);
                 let states = self.shape.cells().into_iter().filter_map(|cell| self.state_of(cell));
                 let whole = states
                     .into_iter()
@@ -247,32 +250,13 @@ impl World {
         known.collect()
     }
 
-    /// Checks an invariant against the bytes on disk. Skipped after bit rot, which persists until the data is read.
-    pub(super) fn check_contents(
-        &self,
-        invariant: fn(&MetaState, &invariants::Contents) -> Vec<String>,
-    ) -> Vec<String> {
-        let excused = |oracle: &Oracle| oracle.damaged.is_some() || oracle.uneven_unrecorded;
-        if self.oracles.values().any(|oracle| excused(&oracle.borrow())) {
-            return Vec::new();
-        }
-        let servers = self.state_of(CellId::ROOT).map(MetaState::servers).unwrap_or_default();
-        let contents = servers.into_iter().filter_map(|row| {
-            let server = self.servers.get(&server::index_of(&row.address)?)?;
-            Some((row.server, server.disk.contents()))
-        });
-        let contents = contents.collect();
-        let cells = self.shape.cells().into_iter().filter_map(|cell| self.state_of(cell));
-        cells.flat_map(|state| invariant(state, &contents)).collect()
-    }
-
     fn audit(&mut self) {
         let masters = self.shape.masters();
         for (at, (cell, oracle)) in self.oracles.clone().into_iter().enumerate() {
-            let place = NodeAddr::Client((self.shape.clients() + at) as u64);
+            let addr = NodeAddr::Client((self.shape.clients() + at) as u64);
             let looked_at = Rc::clone(&oracle);
             let task = self
-                .spawn(place, |port| Task::new(port.clone(), client::audit(port, looked_at, cell, masters)));
+                .spawn(addr, |port| Task::new(port.clone(), client::audit(port, looked_at, cell, masters)));
             self.advance(self.time + AUDIT_WITHIN, |world| !world.tasks.contains_key(&task));
             if self.has_violation() {
                 return;
@@ -286,7 +270,7 @@ impl World {
     }
 
     /// Waits until all masters have applied the same entries, then compares their rows.
-    fn compare_masters(&mut self) {
+    pub(super) fn compare_masters(&mut self) {
         const ROUNDS: u32 = 40;
         for _ in 0..ROUNDS {
             for id in 1..=self.shape.masters() {

@@ -16,28 +16,28 @@ pub(super) struct Frozen {
 }
 
 impl World {
-    pub(super) fn is_frozen(&self, place: NodeAddr) -> bool {
-        self.frozen.contains_key(&place)
+    pub(super) fn is_frozen(&self, addr: NodeAddr) -> bool {
+        self.frozen.contains_key(&addr)
     }
 
     /// Suspends the process for `span`, unless it is already suspended.
-    pub(super) fn freeze(&mut self, place: NodeAddr, span: Duration) {
-        if self.is_frozen(place) {
+    pub(super) fn freeze(&mut self, addr: NodeAddr, span: Duration) {
+        if self.is_frozen(addr) {
             return;
         }
         self.next_event += 1;
         let number = self.next_event;
-        self.frozen.insert(place, Frozen { number, waiting: Vec::new() });
-        self.note(format!("{place:?} is stopped for {span:?}"));
-        self.after(span, Event::Thaw { place, number });
+        self.frozen.insert(addr, Frozen { number, waiting: Vec::new() });
+        self.note(format!("{addr:?} is stopped for {span:?}"));
+        self.after(span, Event::Thaw { addr, number });
     }
 
     /// Delivers the queued events when the process resumes or ends. Without a `number`, ends any suspension.
-    pub(super) fn thaw(&mut self, place: NodeAddr, number: Option<u64>) {
-        if number.is_some_and(|number| self.frozen.get(&place).is_none_or(|f| f.number != number)) {
+    pub(super) fn thaw(&mut self, addr: NodeAddr, number: Option<u64>) {
+        if number.is_some_and(|number| self.frozen.get(&addr).is_none_or(|f| f.number != number)) {
             return;
         }
-        let Some(frozen) = self.frozen.remove(&place) else { return };
+        let Some(frozen) = self.frozen.remove(&addr) else { return };
         for event in frozen.waiting {
             self.after(Duration::ZERO, event);
         }
@@ -45,8 +45,8 @@ impl World {
 
     /// Resumes all processes.
     pub(super) fn thaw_all(&mut self) {
-        let places: Vec<_> = self.frozen.keys().copied().collect();
-        places.into_iter().for_each(|place| self.thaw(place, None));
+        let addrs: Vec<_> = self.frozen.keys().copied().collect();
+        addrs.into_iter().for_each(|addr| self.thaw(addr, None));
     }
 
     /// Returns the event, or queues it if its process is suspended.
@@ -54,8 +54,8 @@ impl World {
         if self.frozen.is_empty() {
             return Some(event);
         }
-        let Some(place) = self.whose(&event) else { return Some(event) };
-        match self.frozen.get_mut(&place) {
+        let Some(addr) = self.process_of(&event) else { return Some(event) };
+        match self.frozen.get_mut(&addr) {
             Some(frozen) => {
                 frozen.waiting.push(event);
                 None
@@ -65,8 +65,8 @@ impl World {
     }
 
     /// Returns the process that handles the event, or `None` for machine and simulator events.
-    fn whose(&self, event: &Event) -> Option<NodeAddr> {
-        let of_task = |task: &u64| self.tasks.get(task).map(|slot| slot.place);
+    fn process_of(&self, event: &Event) -> Option<NodeAddr> {
+        let of_task = |task: &u64| self.tasks.get(task).map(|slot| slot.addr);
         match event {
             Event::Tick { master, .. }
             | Event::Written { master, .. }
@@ -91,7 +91,7 @@ impl World {
             | Event::StartServer { .. }
             | Event::RestartServer { .. }
             | Event::CutPower { .. }
-            | Event::SetClockRight { .. }
+            | Event::ResetClock { .. }
             | Event::StartClient { .. }
             | Event::Fault
             | Event::Heal

@@ -22,7 +22,7 @@ use crate::rows::Rows;
 /// The administrator's connection. Requests are repeated until they take effect; only replies about the format level
 /// are read.
 pub(super) const ADMIN: ConnId = ConnId::Framed(1 << 60);
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A snapshot in flight.
 #[derive(Debug)]
@@ -145,7 +145,7 @@ impl World {
         {
             master.disk.arm(operations);
         }
-        let stopped = self.frozen.keys().any(|place| matches!(place, NodeAddr::Master(_)));
+        let stopped = self.frozen.keys().any(|addr| matches!(addr, NodeAddr::Master(_)));
         let down = self.masters.values().any(|master| master.running.is_none());
         let counts = &mut self.counter.counts;
         counts.add(CountedEvent::Snapshot, 1);
@@ -215,7 +215,7 @@ impl World {
             }
             Some(_) => self.admin(&pb::AddMasterRequest { master: id.to_string(), ..Default::default() }),
         }
-        self.after(ASK_AGAIN, Event::Replace { master: id });
+        self.after(RETRY_INTERVAL, Event::Replace { master: id });
     }
 
     pub(super) fn transfer_leader(&mut self, to: u64) {

@@ -65,8 +65,8 @@ impl Peers {
 
 impl World {
     /// Returns the format levels of a machine's installed release.
-    pub(super) fn release(&self, place: NodeAddr) -> Levels {
-        self.releases.get(&place).copied().unwrap_or(SUPPORTED)
+    pub(super) fn release(&self, addr: NodeAddr) -> Levels {
+        self.releases.get(&addr).copied().unwrap_or(SUPPORTED)
     }
 
     /// Returns the connection from `from` to `to` and the time it opens, creating it if needed. Returns `None` if `to`
@@ -144,7 +144,7 @@ impl World {
         let Some(known) = self.conns.get(&conn).copied().filter(|known| !known.greeted) else {
             return Ok(());
         };
-        let Principal { role, name, .. } = principal(known.place);
+        let Principal { role, name, .. } = principal(known.addr);
         let hello = pb::Hello::new(role.into(), &name, Some(CLUSTER), known.levels);
         let mut welcome = Ok(());
         self.with_core(known.master, |core, _| welcome = core.welcome(framed(conn), &hello).map(drop));
@@ -159,8 +159,8 @@ impl World {
     pub(super) fn refuse(&mut self, conn: u64, call: u64, why: CallError) {
         let Some(known) = self.remove_conn(conn) else { return };
         self.counter.counts.add(CountedEvent::Refusal, 1);
-        self.note(format!("master {} refuses {:?}: {why}", known.master, known.place));
-        if let Some(time) = self.net.stream(self.time, NodeAddr::Master(known.master), known.place) {
+        self.note(format!("master {} refuses {:?}: {why}", known.master, known.addr));
+        if let Some(time) = self.net.stream(self.time, NodeAddr::Master(known.master), known.addr) {
             self.at(time, Event::Refused { task: known.task, call, why });
         }
     }
@@ -186,8 +186,8 @@ impl World {
 }
 
 /// Returns a machine's principal. The simulator has no keys and so skips authentication.
-pub(super) fn principal(place: NodeAddr) -> Principal {
-    let (role, name) = match place {
+pub(super) fn principal(addr: NodeAddr) -> Principal {
+    let (role, name) = match addr {
         NodeAddr::Master(number) => (Role::Master, address(number)),
         NodeAddr::Server(index) => (Role::Chunkserver, crate::server::address(index)),
         NodeAddr::Client(number) => (Role::Client, format!("client {number}")),

@@ -24,8 +24,8 @@ impl World {
         };
         let pairs = |count: u64| (1..=count).flat_map(move |from| (1..=count).map(move |to| (from, to)));
         for (from, to) in pairs(count).filter(|(from, to)| from != to) {
-            let here_and_there = kind == 5 && self.rng.chance(300);
-            if here_and_there || (kind < 5 && (apart(from, to) || (both && apart(to, from)))) {
+            let is_random_cut = kind == 5 && self.rng.chance(300);
+            if is_random_cut || (kind < 5 && (apart(from, to) || (both && apart(to, from)))) {
                 self.net.cut(NodeAddr::Master(from), NodeAddr::Master(to));
             }
         }
@@ -78,16 +78,21 @@ impl World {
         running.is_some_and(|running| running.core.leads())
     }
 
-    /// Isolates the leader from the other masters but not from clients. A follower may crash and restart immediately,
-    /// and the others may notice the lost connection.
-    pub(super) fn isolate_leader(&mut self) {
-        let Some(leader) = self.leader() else { return };
-        let count = self.shape.masters();
+    /// For an injected bug: slows the clock of a leader that is being isolated.
+    pub(super) fn inject_slow_clock(&mut self, leader: u64) {
         if self.bug == Some(Bug::SlowClock)
             && let Some(master) = self.masters.get_mut(&leader)
         {
             master.clock.slow_down(self.time);
         }
+    }
+
+    /// Isolates the leader from the other masters but not from clients. A follower may crash and restart immediately,
+    /// and the others may notice the lost connection.
+    pub(super) fn isolate_leader(&mut self) {
+        let Some(leader) = self.leader() else { return };
+        let count = self.shape.masters();
+        self.inject_slow_clock(leader);
         for other in (1..=count).filter(|other| *other != leader) {
             self.net.cut(NodeAddr::Master(leader), NodeAddr::Master(other));
             self.net.cut(NodeAddr::Master(other), NodeAddr::Master(leader));
@@ -199,7 +204,7 @@ impl World {
             _ => (NodeAddr::Server(index), NodeAddr::Master(1)),
         };
         self.net.cut(from, to);
-        [from, to].into_iter().for_each(|place| self.touch(place));
+        [from, to].into_iter().for_each(|addr| self.touch(addr));
         self.note(format!("{from:?} does not reach {to:?}"));
         self.heal_later();
     }

@@ -59,7 +59,7 @@ impl World {
             return;
         };
         let level = running.core.state().level();
-        let problem = is_served(&format!("{:?}", known.place), known.levels, level);
+        let problem = is_served(&format!("{:?}", known.addr), known.levels, level);
         problem.into_iter().for_each(|problem| self.report_violation(problem));
     }
 

@@ -71,6 +71,12 @@ impl World {
             if self.shape == Shape::Pairs { &["@2+2"] } else { &["@2+1", "@3+2", "@2+1", "@3+1", ""] };
         let goal = goals[usize::try_from(self.rng.below(goals.len() as u64)).unwrap_or(0)];
         let keep = if goal.is_empty() { copies.to_string() } else { goal.to_owned() };
+        self.set_goal(&keep);
+    }
+
+    /// Sets the goal of the default class, and has idle content converted after a second.
+    pub(super) fn set_goal(&mut self, keep: &str) {
+        let keep = keep.to_owned();
         let class = pb::StorageClass { name: "default".into(), keep, ..Default::default() };
         self.note(format!("the operator changes the class to {class:?}"));
         let change = "default".into();

@@ -42,10 +42,10 @@ impl World {
         let span = self.rng.ms(65_000, 100_000);
         self.counter.counts.add(CountedEvent::LongOutage, 1);
         let chunkservers = (0..self.shape.servers()).map(NodeAddr::Server);
-        chunkservers.clone().for_each(|place| self.touch(place));
+        chunkservers.clone().for_each(|addr| self.touch(addr));
         match self.rng.below(3) {
             0 => (1..=self.shape.masters()).for_each(|id| self.freeze(NodeAddr::Master(id), span)),
-            1 => chunkservers.for_each(|place| self.freeze(place, span)),
+            1 => chunkservers.for_each(|addr| self.freeze(addr, span)),
             _ => (0..self.shape.servers()).for_each(|index| self.shut_down_server_for(index, span)),
         }
         span

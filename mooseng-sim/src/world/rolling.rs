@@ -38,11 +38,11 @@ pub(super) struct Rolling {
     /// Nodes that still run the old release.
     left: Vec<NodeAddr>,
     /// Whether the leader reports that all nodes support the new level.
-    ready: bool,
+    pub(super) ready: bool,
 }
 
 /// Returns the old release's levels: only the first.
-fn old() -> Levels {
+pub(super) fn old() -> Levels {
     Levels::new(Level::FIRST, Level::FIRST).unwrap_or(SUPPORTED)
 }
 
@@ -53,7 +53,7 @@ impl World {
         let servers = (0..self.shape.servers()).map(NodeAddr::Server);
         let clients = (0..self.shape.clients() as u64).map(NodeAddr::Client);
         let mut left: Vec<NodeAddr> = masters.chain(servers).chain(clients).collect();
-        self.releases = left.iter().map(|place| (*place, old())).collect();
+        self.releases = left.iter().map(|addr| (*addr, old())).collect();
         for at in (1..left.len()).rev() {
             let other = usize::try_from(self.rng.below(at as u64 + 1)).unwrap_or(0);
             left.swap(at, other);
@@ -67,8 +67,8 @@ impl World {
     pub(super) fn roll(&mut self, step: Step) {
         match step {
             Step::UpgradeNode => {
-                if let Some(place) = self.rolling.left.pop() {
-                    self.install(place, SUPPORTED);
+                if let Some(addr) = self.rolling.left.pop() {
+                    self.install(addr, SUPPORTED);
                     let next = self.rng.ms(50, 1500);
                     self.after(next, Event::Rolling(Step::UpgradeNode));
                 }
@@ -77,17 +77,17 @@ impl World {
             Step::Raise => self.admin(&pb::UpgradeRequest { dry_run: false }),
             // The node may have been upgraded at the end of the fault phase. Bit rot may have occurred since, and a
             // server that dies with a dirty copy would accept it as content.
-            Step::Renew(place) if self.release(place) == SUPPORTED => {}
-            Step::Renew(place) => self.install(place, SUPPORTED),
+            Step::Renew(addr) if self.release(addr) == SUPPORTED => {}
+            Step::Renew(addr) => self.install(addr, SUPPORTED),
         }
     }
 
     /// Restarts a node with another release.
-    fn install(&mut self, place: NodeAddr, levels: Levels) {
-        self.note(format!("{place:?} restarts with a release that supports {levels}"));
-        self.releases.insert(place, levels);
+    fn install(&mut self, addr: NodeAddr, levels: Levels) {
+        self.note(format!("{addr:?} restarts with a release that supports {levels}"));
+        self.releases.insert(addr, levels);
         let soon = self.rng.ms(1, 300);
-        match place {
+        match addr {
             NodeAddr::Master(master) => {
                 self.crash_master(master, false);
                 // A master that refused its directory is not running.
@@ -131,27 +131,23 @@ impl World {
             return;
         }
         let masters = self.shape.masters();
-        let place = match self.rng.below(masters + u64::from(self.shape.servers())) {
+        let addr = match self.rng.below(masters + u64::from(self.shape.servers())) {
             number if number < masters => NodeAddr::Master(number + 1),
             number => NodeAddr::Server(u32::try_from(number - masters).unwrap_or(0)),
         };
-        if self.release(place) == SUPPORTED {
-            self.install(place, old());
+        if self.release(addr) == SUPPORTED {
+            self.install(addr, old());
             let renewed = self.rng.ms(300, 2000);
-            self.after(renewed, Event::Rolling(Step::Renew(place)));
+            self.after(renewed, Event::Rolling(Step::Renew(addr)));
         }
     }
 
     /// Upgrades all remaining nodes at the end of the fault phase.
     pub(super) fn finish_upgrade(&mut self) {
         self.rolling.left.clear();
-        let behind: Vec<NodeAddr> = self
-            .releases
-            .iter()
-            .filter(|(_, levels)| **levels != SUPPORTED)
-            .map(|(place, _)| *place)
-            .collect();
-        behind.into_iter().for_each(|place| self.install(place, SUPPORTED));
+        let behind: Vec<NodeAddr> =
+            self.releases.iter().filter(|(_, levels)| **levels != SUPPORTED).map(|(addr, _)| *addr).collect();
+        behind.into_iter().for_each(|addr| self.install(addr, SUPPORTED));
     }
 
     /// Whether all masters have the highest level.
@@ -194,15 +190,15 @@ impl World {
         let nodes: Vec<NodeAddr> =
             voters.map(NodeAddr::Master).chain(servers.map(NodeAddr::Server)).collect();
         if self.time < self.faults_until {
-            self.counter.counts.add(CountedEvent::Rise, 1);
+            self.counter.counts.add(CountedEvent::Upgrade, 1);
         }
         self.note(format!("master {id} has level {level}"));
-        let behind = |place: NodeAddr| supports_version(&format!("{place:?}"), self.release(place), level);
+        let behind = |addr: NodeAddr| supports_version(&format!("{addr:?}"), self.release(addr), level);
         nodes.into_iter().filter_map(behind).collect()
     }
 
     /// Handles a master's request to close a connection.
-    pub(super) fn cut_off(&mut self, master: u64, conn: ConnId) {
+    pub(super) fn disconnect(&mut self, master: u64, conn: ConnId) {
         self.counter.counts.add(CountedEvent::Cut, 1);
         if self.bug != Some(crate::bug::Bug::LeaveConnected) {
             let ConnId::Framed(conn) = conn else { return };

@@ -29,7 +29,8 @@ pub enum Shape {
     Erasure,
     /// Like `Erasure`, with only the 2+2 code, and servers fail two at a time.
     Pairs,
-    /// Three masters, two chunkservers, two clients; outages and client pauses last minutes, and no disk loses anything.
+    /// Three masters, two chunkservers, two clients; outages and client pauses last minutes, and no disk loses
+    /// anything.
     Outages,
 }
 

@@ -18,7 +18,7 @@ const TERM: Duration = Duration::from_secs(2);
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
 /// The masters' state and the cache of a client that holds a directory delegation.
-struct Both {
+struct Fixture {
     state: MetaState,
     cache: MetaCache,
     count: u64,
@@ -40,28 +40,32 @@ fn new(kind: FileKind, mode: u16) -> NewObject {
     NewObject { kind, mode, uid: 5, gid: 6, rdev: 0, target_bytes: 0 }
 }
 
-impl Both {
+impl Fixture {
     fn new(mode: u16) -> Self {
         let state = MetaState::open(Arc::new(MemoryStore::new()), CellId::ROOT).unwrap();
-        let mut both = Self { state, cache: MetaCache::new(TERM), count: 0, next: 0, directories: vec![] };
-        both.apply(ClusterCommand::Bootstrap { cluster: ClusterId::from_bytes([7; 16]), copies: 2 }.into());
-        both.apply(ClusterCommand::RaiseLevel { level: Level::OWN_CHANGES }.into());
-        let Response::Inodes(first) = both.apply(ClusterCommand::ReserveInodes.into()) else { panic!() };
-        both.next = first.raw();
-        let begun = both.when().asked;
-        assert!(!both.cache.renewed(both.cache.epoch(), Duration::ZERO, Some(TERM), begun.stamp));
-        let begun = both.when().asked;
-        let made = both.apply(create(InodeId::ROOT, &name(0), &new(FileKind::Directory, mode)));
+        let mut fixture = Self { state, cache: MetaCache::new(TERM), count: 0, next: 0, directories: vec![] };
+        fixture
+            .apply(ClusterCommand::Bootstrap { cluster: ClusterId::from_bytes([7; 16]), copies: 2 }.into());
+        fixture.apply(ClusterCommand::RaiseLevel { level: Level::OWN_CHANGES }.into());
+        let Response::Inodes(first) = fixture.apply(ClusterCommand::ReserveInodes.into()) else { panic!() };
+        fixture.next = first.raw();
+        let begun = fixture.when().asked;
+        assert!(!fixture.cache.renewed(fixture.cache.epoch(), Duration::ZERO, Some(TERM), begun.stamp));
+        let begun = fixture.when().asked;
+        let made = fixture.apply(create(InodeId::ROOT, &name(0), &new(FileKind::Directory, mode)));
         let Response::Attr(attr) = made else { panic!("{made:?}") };
-        let left =
-            Left { attrs: vec![both.state.getattr(InodeId::ROOT).unwrap()], others: vec![], delegated: true };
+        let left = Left {
+            attrs: vec![fixture.state.getattr(InodeId::ROOT).unwrap()],
+            others: vec![],
+            delegated: true,
+        };
         let reply_attr = ToldAttr { attr, leased: true, delegated: true };
-        let now = both.when().asked;
+        let now = fixture.when().asked;
         let names = vec![(InodeId::ROOT, "a".into(), Leads::To(attr.inode))];
-        both.cache.names_changed(names, &left, Some(&reply_attr), begun, now.stamp, now.at);
-        both.cache.made_empty(attr.inode);
-        both.directories.push(attr.inode);
-        both
+        fixture.cache.names_changed(names, &left, Some(&reply_attr), begun, now.stamp, now.at);
+        fixture.cache.made_empty(attr.inode);
+        fixture.directories.push(attr.inode);
+        fixture
     }
 
     fn when(&mut self) -> When {
@@ -154,9 +158,9 @@ proptest! {
         mode in 0u16..0o7777,
         steps in proptest::collection::vec((0u8..10, any::<usize>(), any::<usize>(), any::<usize>(), 0u16..0o7777), 1..120)
     ) {
-        let mut both = Both::new(mode);
-        let made = steps.into_iter().filter(|step| both.step(*step)).count();
-        both.compare();
-        prop_assert!(made > 0 || both.directories.len() == 1);
+        let mut fixture = Fixture::new(mode);
+        let made = steps.into_iter().filter(|step| fixture.step(*step)).count();
+        fixture.compare();
+        prop_assert!(made > 0 || fixture.directories.len() == 1);
     }
 }

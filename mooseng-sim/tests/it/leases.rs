@@ -2,9 +2,9 @@
 //! read leases and delegated namespace operations.
 //!
 //! The search is exhaustive: [`explorer`] tries every possible step in every state and visits no state twice. The
-//! masters' core runs unmodified ([`master`]), as do the clients' session cores ([`client`]). After each step [`checker`]
-//! checks every result, and every result that a client would serve from its cache. A failure is printed step by step
-//! and is reproducible.
+//! masters' core runs unmodified ([`master`]), as do the clients' session cores ([`client`]). After each step
+//! [`checker`] checks every result, and every result that a client would serve from its cache. A failure is printed
+//! step by step and is reproducible.
 //!
 //! Not covered: content and open files, hard links, nested directories, the kernel's cache, and a deposed leader that
 //! still acts as leader. Replies reach a client in order; invalidations may arrive earlier or later.

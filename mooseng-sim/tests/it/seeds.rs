@@ -2,8 +2,8 @@
 
 use mooseng_sim::Shape;
 
-/// Run by every test run.
-pub(crate) const KEPT: &[(u64, Shape)] = &[
+/// A full run has all of them, and the default run the first of each shape.
+pub(crate) const REGRESSION_SEEDS: &[(u64, Shape)] = &[
     // A chunkserver that started on a full disk hid the copies it had found dirty.
     (101, Shape::One),
     (70, Shape::Three),

@@ -4,14 +4,17 @@ use std::time::Duration;
 
 use mooseng_sim::{CountedEvent, Outcome, Shape, run};
 
-use crate::seeds::KEPT;
+use crate::is_full_run;
+use crate::seeds::REGRESSION_SEEDS;
 
+/// The default run takes this fraction of the seeds below, and more only until every expected event has occurred.
+const DEFAULT_DIVISOR: u64 = 12;
 /// Seeds for runs of a few seconds.
 const SEEDS: u64 = 200;
 /// Seeds for runs with two disks per server.
 const SEEDS_OF_DISKS: u64 = 100;
 /// Seeds for runs with erasure coding.
-const SEEDS_OF_PARTS: u64 = 60;
+const SEEDS_OF_ERASURE: u64 = 60;
 /// Seeds for runs in which servers fail in pairs.
 const SEEDS_OF_PAIRS: u64 = 25;
 /// Seeds for runs with outages of minutes.
@@ -26,26 +29,32 @@ const OF_CELLS: [CountedEvent; 3] =
     [CountedEvent::SnapshotAmidFaults, CountedEvent::Replacement, CountedEvent::Promotion];
 
 /// Asserts that all invariants held in these runs.
-fn none_is_broken(worlds: &[(u64, Shape, Outcome)]) {
+fn assert_no_violation(worlds: &[(u64, Shape, Outcome)]) {
     let mut failures = Vec::new();
     for (seed, shape, outcome) in worlds.iter().filter(|(.., outcome)| !outcome.violations.is_empty()) {
         let name = shape.name();
         failures.push(format!("cargo run -p mooseng-sim --bin explore -- --seed {seed} --world {name}"));
         failures.extend(outcome.violations.iter().cloned());
     }
-    assert!(failures.is_empty(), "promises were broken:\n{}", failures.join("\n"));
-    assert!(worlds.iter().any(|(.., outcome)| outcome.answered > 0), "nothing happened in these worlds");
+    assert!(failures.is_empty(), "invariants were violated:\n{}", failures.join("\n"));
+    assert!(worlds.iter().any(|(.., outcome)| outcome.completed > 0), "no operation completed");
 }
 
 /// Asserts that all invariants hold for these seeds and that each event occurs in some run; otherwise the invariants
 /// would hold vacuously. Returns the total simulated time.
-fn promises_hold_amid(events: &[CountedEvent], shape: Shape, seeds: u64) -> Duration {
-    let worlds: Vec<_> = (1..=seeds).map(|seed| (seed, shape, run(seed, shape, None))).collect();
-    none_is_broken(&worlds);
-    for what in events {
-        let happened = worlds.iter().any(|(.., outcome)| outcome.counts.of(*what) > 0);
-        assert!(happened, "{} in no world of shape {}", what.name(), shape.name());
+fn check_shape(events: &[CountedEvent], shape: Shape, seeds: u64) -> Duration {
+    let least = if is_full_run() { seeds } else { seeds.div_ceil(DEFAULT_DIVISOR) };
+    let (mut worlds, mut missing) = (Vec::new(), events.to_vec());
+    for seed in 1..=seeds {
+        let outcome = run(seed, shape, None);
+        missing.retain(|event| outcome.counts.of(*event) == 0);
+        worlds.push((seed, shape, outcome));
+        if seed >= least && missing.is_empty() {
+            break;
+        }
     }
+    assert_no_violation(&worlds);
+    assert!(missing.is_empty(), "{missing:?} occurred in no run of shape {}", shape.name());
     worlds.iter().map(|(.., outcome)| outcome.simulated).sum()
 }
 
@@ -64,77 +73,83 @@ fn of_masters() -> Vec<CountedEvent> {
 }
 
 #[test]
-fn one_master_keeps_its_promises_through_crashes() {
-    promises_hold_amid(&[], Shape::One, SEEDS);
+fn one_master_survives_crashes() {
+    check_shape(&[], Shape::One, SEEDS);
 }
 
 #[test]
-fn three_masters_keep_their_promises_through_crashes_and_partitions() {
-    promises_hold_amid(&of_masters(), Shape::Three, SEEDS);
+fn three_masters_survive_crashes_and_partitions() {
+    check_shape(&of_masters(), Shape::Three, SEEDS);
 }
 
 #[test]
-fn five_masters_keep_their_promises_through_crashes_and_partitions() {
-    promises_hold_amid(&of_masters(), Shape::Five, SEEDS);
+fn five_masters_survive_crashes_and_partitions() {
+    check_shape(&of_masters(), Shape::Five, SEEDS);
 }
 
 #[test]
-fn several_groups_on_three_masters_keep_their_promises() {
-    promises_hold_amid(&OF_CELLS, Shape::ThreeCells, SEEDS_OF_CELLS);
+fn cells_on_three_masters_survive_faults() {
+    check_shape(&OF_CELLS, Shape::ThreeCells, SEEDS_OF_CELLS);
 }
 
 #[test]
-fn several_groups_on_five_masters_keep_their_promises() {
-    promises_hold_amid(&OF_CELLS, Shape::FiveCells, SEEDS_OF_CELLS);
+fn cells_on_five_masters_survive_faults() {
+    check_shape(&OF_CELLS, Shape::FiveCells, SEEDS_OF_CELLS);
 }
 
 #[test]
-fn chunks_come_back_to_their_goals_by_themselves_whichever_servers_are_lost() {
-    promises_hold_amid(&CountedEvent::OF_HEALING, Shape::Healing, SEEDS);
+fn repair_restores_goals_after_server_loss() {
+    check_shape(&CountedEvent::OF_HEALING, Shape::Healing, SEEDS);
 }
 
 #[test]
-fn copies_leave_single_disks_and_old_content_gets_the_copies_of_its_archive() {
-    promises_hold_amid(&CountedEvent::OF_DISKS, Shape::Disks, SEEDS_OF_DISKS);
+fn disk_drains_and_archiving_survive_faults() {
+    check_shape(&CountedEvent::OF_DISKS, Shape::Disks, SEEDS_OF_DISKS);
 }
 
 #[test]
-fn chunks_are_cut_into_parts_and_made_whole_while_servers_are_lost_and_clients_write() {
-    promises_hold_amid(&CountedEvent::OF_ERASURE, Shape::Erasure, SEEDS_OF_PARTS);
+fn encoding_and_decoding_survive_faults() {
+    check_shape(&CountedEvent::OF_ERASURE, Shape::Erasure, SEEDS_OF_ERASURE);
 }
 
 #[test]
-fn parts_that_are_lost_together_are_made_in_one_pass_while_clients_write() {
-    promises_hold_amid(&CountedEvent::OF_PAIRS, Shape::Pairs, SEEDS_OF_PAIRS);
+fn shards_lost_together_are_rebuilt_in_one_pass() {
+    check_shape(&CountedEvent::OF_PAIRS, Shape::Pairs, SEEDS_OF_PAIRS);
 }
 
 #[test]
-fn a_cluster_keeps_its_promises_while_it_is_upgraded_part_by_part() {
+fn rolling_upgrade_survives_faults() {
     let events = [&of_masters()[..], &CountedEvent::OF_RELEASES].concat();
-    let passed = promises_hold_amid(&events, Shape::Mixed, SEEDS_OF_UPGRADES);
-    assert!(passed >= Duration::from_secs(3600), "only {passed:?} passed: more seeds are needed");
+    let passed = check_shape(&events, Shape::Mixed, SEEDS_OF_UPGRADES);
+    assert!(
+        !is_full_run() || passed >= Duration::from_secs(3600),
+        "only {passed:?} passed: more seeds are needed"
+    );
 }
 
 #[test]
-fn accepted_data_is_stored_through_long_outages_and_long_client_pauses() {
-    promises_hold_amid(&CountedEvent::OF_OUTAGES, Shape::Outages, SEEDS_OF_OUTAGES);
+fn accepted_data_survives_long_outages_and_pauses() {
+    check_shape(&CountedEvent::OF_OUTAGES, Shape::Outages, SEEDS_OF_OUTAGES);
 }
 
 #[test]
-fn seeds_that_once_failed_do_not_fail_again() {
-    let worlds: Vec<_> = KEPT.iter().map(|(seed, shape)| (*seed, *shape, run(*seed, *shape, None))).collect();
-    none_is_broken(&worlds);
+fn regression_seeds_pass() {
+    let first_of_shape = |shape| REGRESSION_SEEDS.iter().find(|(_, other)| *other == shape);
+    let kept = REGRESSION_SEEDS.iter().filter(|kept| is_full_run() || first_of_shape(kept.1) == Some(kept));
+    let worlds: Vec<_> = kept.map(|(seed, shape)| (*seed, *shape, run(*seed, *shape, None))).collect();
+    assert_no_violation(&worlds);
 }
 
 #[test]
-fn equal_seeds_run_alike_and_others_do_not() {
+fn seed_determines_the_trace() {
+    let seeds = if is_full_run() { 5 } else { 2 };
     for shape in Shape::ALL {
-        let traces: Vec<_> = (1..=5).map(|seed| run(seed, shape, None).trace).collect();
-        let again: Vec<_> = (1..=5).map(|seed| run(seed, shape, None).trace).collect();
+        let traces: Vec<_> = (1..=seeds).map(|seed| run(seed, shape, None).trace).collect();
+        let again: Vec<_> = (1..=seeds).map(|seed| run(seed, shape, None).trace).collect();
         assert_eq!(traces, again);
         let mut different = traces.clone();
         different.sort_unstable();
         different.dedup();
-        assert_eq!(different.len(), traces.len(), "two seeds ran alike");
+        assert_eq!(different.len(), traces.len(), "two seeds gave the same trace");
     }
 }

@@ -22,7 +22,7 @@ pub(super) struct Change {
     /// The client's count of delegated operations when the change completed.
     pub(super) made: u64,
     /// Whether it may be lost or applied late, because its client was then silent for too long.
-    pub(super) is_loose: bool,
+    pub(super) is_unordered: bool,
 }
 
 /// The changes made by both clients' programs.
@@ -105,7 +105,7 @@ impl ChangeLog {
     fn must(&self, client: usize, at: usize) -> bool {
         let change = &self.changes[client][at];
         let is_lost = self.lost_from[client].is_some_and(|from| at >= from);
-        change.answer.is_some() && !change.is_loose && !is_lost
+        change.answer.is_some() && !change.is_unordered && !is_lost
     }
 
     /// Whether each client's first relevant changes are already ordered.
@@ -148,12 +148,12 @@ impl ChangeLog {
     ) -> Option<(Namespace, Done)> {
         let change = &self.changes[client][at];
         // After a crash, no change may follow a lost one.
-        let may_skip = |before: &Change| before.answer.is_none() || before.is_loose;
+        let may_skip = |before: &Change| before.answer.is_none() || before.is_unordered;
         let is_next = !done[client][at]
             && (0..at).all(|before| done[client][before] || may_skip(&self.changes[client][before]))
             && self.has_all(done, change.after, |_| true);
         let after = namespace.after(change.op, change.answer);
-        let after = after.or_else(|| namespace.after(change.op, None).filter(|_| change.is_loose));
+        let after = after.or_else(|| namespace.after(change.op, None).filter(|_| change.is_unordered));
         let mut done = *done;
         done[client][at] = true;
         after.filter(|_| is_next).map(|namespace| (namespace, done))

@@ -58,14 +58,14 @@ pub(super) struct Output {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum CallKind {
     Open,
-    Resume { under: Under },
+    Resume { under: LeaseScope },
     Reserve,
     Flush,
     Op(Op),
 }
 
 /// The leader by count, the session, and the epoch of its read leases.
-type Under = (u64, u64, u64);
+type LeaseScope = (u64, u64, u64);
 type Make = Rc<dyn Fn(pb::RequestMeta) -> Vec<u8>>;
 
 /// A request that awaits its reply.
@@ -105,7 +105,7 @@ pub(super) struct Client {
     /// Rises with each new leader.
     term: u64,
     /// The leader, session and epoch under which the delegations were last reported.
-    listed_under: Option<Under>,
+    listed_under: Option<LeaseScope>,
     seen: Output,
 }
 
@@ -186,7 +186,7 @@ impl Client {
         self.send(call, move |meta| pb::BatchRequest { meta: Some(meta), changes: changes.clone() });
     }
 
-    fn is_under_way(&self, what: impl Fn(&CallKind) -> bool) -> bool {
+    fn is_in_flight(&self, what: impl Fn(&CallKind) -> bool) -> bool {
         self.calls.values().any(|call| what(&call.what))
     }
 
@@ -301,7 +301,7 @@ impl Actor for Client {
         if seen.wants_flush || self.delegated_ops.is_going() {
             self.cache.need_leases();
         }
-        let is_resuming = self.is_under_way(|what| matches!(what, CallKind::Resume { .. } | CallKind::Open));
+        let is_resuming = self.is_in_flight(|what| matches!(what, CallKind::Resume { .. } | CallKind::Open));
         let must_list = self.listed_under != Some(self.under());
         let wants = self.must_resume || must_list || self.cache.wants_renewal(self.now);
         seen.wants_renewal = wants && !is_resuming;

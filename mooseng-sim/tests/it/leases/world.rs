@@ -158,7 +158,7 @@ impl World {
             Choice::Begin(client, op) => {
                 let after = self.ended();
                 if op.is_change() {
-                    let change = Change { op, answer: None, after, made: 0, is_loose: false };
+                    let change = Change { op, answer: None, after, made: 0, is_unordered: false };
                     self.change_log.changes[client].push(change);
                 }
                 self.slots[client].busy = Some((op, after));
@@ -235,7 +235,7 @@ impl World {
             if !slot.is_dead && self.time >= slot.renewed_at + SILENT_MS {
                 let flushed = actors.clients[client].seen(slot.at).flushed;
                 let unflushed = self.change_log.changes[client].iter_mut().filter(|it| it.made > flushed);
-                unflushed.for_each(|record| record.is_loose = true);
+                unflushed.for_each(|record| record.is_unordered = true);
             }
         }
     }

@@ -8,10 +8,10 @@ use mooseng_protocol::pb;
 use mooseng_types::InodeId;
 
 use super::super::{Bug, TERM};
-use super::{Call, CallKind, Client, Under};
+use super::{Call, CallKind, Client, LeaseScope};
 
 impl Client {
-    pub(super) fn under(&self) -> Under {
+    pub(super) fn under(&self) -> LeaseScope {
         (self.term, self.session, self.cache.epoch())
     }
 
@@ -50,7 +50,7 @@ impl Client {
             _ if is_current => self.awaiting_session.push(call),
             _ => self.send_renumbered(call),
         }
-        if is_current && !self.is_under_way(|what| *what == CallKind::Open) {
+        if is_current && !self.is_in_flight(|what| *what == CallKind::Open) {
             self.open(0);
         }
     }
@@ -77,7 +77,7 @@ impl Client {
     }
 
     /// Handles the reply to a renewal sent under this leader, session and epoch.
-    pub(super) fn resumed(&mut self, under: Under, sent: Duration, reply: &pb::ResumeSessionReply) {
+    pub(super) fn resumed(&mut self, under: LeaseScope, sent: Duration, reply: &pb::ResumeSessionReply) {
         let mut term = reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into()));
         if self.bug == Some(Bug::KeepExpired) {
             term = Some(TERM);

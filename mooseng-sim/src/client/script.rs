@@ -1,0 +1,143 @@
+//! A scripted client: performs the steps of a scenario, with the same operations and checks as the random workload.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::ops::Range;
+use std::rc::Rc;
+use std::task::Poll;
+
+use mooseng_history::NameOp;
+
+use super::shared_data::SharedHandle;
+use super::{Client, Expired};
+use crate::oracle::{Completion, Op};
+
+/// A client's outstanding steps. The first stays in the queue until it has completed.
+pub(crate) type Script = Rc<RefCell<VecDeque<Step>>>;
+
+/// The index of the shared file and of the shared name that scripts use.
+const SHARED: usize = 0;
+
+/// An operation of a scripted client.
+#[derive(Clone, Debug)]
+pub(crate) enum Step {
+    /// Changes the private directory.
+    Change(Op),
+    /// Lists a private directory.
+    List,
+    /// Reads every copy of a private file.
+    ReadBack,
+    /// Opens the shared file and keeps it open. The next six steps open it if necessary.
+    Open,
+    /// Writes these cells of the shared file, leaving them dirty.
+    Write(Range<usize>),
+    /// Sends its dirty data without a sync or a commit.
+    Send,
+    /// Flushes it as `close` does.
+    Close,
+    /// Syncs it.
+    Sync,
+    /// Truncates or extends it to the start of this cell.
+    Truncate(usize),
+    /// Reopens and reads it.
+    Read,
+    /// Releases all write leases.
+    ReleaseLeases,
+    /// Appends to the journal.
+    Append,
+    /// Writes a new file for a few seconds without a sync, closes it and checks its copies.
+    Record,
+    /// Runs an operation on the shared name.
+    Name(NameOp),
+    /// Opens the file with the shared name under a read lease, and uses it a second later.
+    OpenLocally,
+    /// Creates an open file, unlinks it and uses it.
+    CreateAndUnlink,
+    /// Sends the list of open files with the next keep-alive, as after a leader change.
+    ResendOpenFiles,
+    /// Puts the next small files into a new directory.
+    NewDirectory,
+    /// Creates, writes and closes a small file.
+    WriteSmallFile,
+    /// Reads the newest small file of another client.
+    ReadSmallFile,
+}
+
+impl Client {
+    /// Performs steps as they are queued.
+    pub(super) async fn run_script(&mut self, script: &Script) -> Result<Infallible, Expired> {
+        let mut handle = None;
+        loop {
+            let next = || script.borrow().front().cloned().map_or(Poll::Pending, Poll::Ready);
+            let step = std::future::poll_fn(|_| next()).await;
+            self.perform_step(step, &mut handle).await?;
+            script.borrow_mut().pop_front();
+            self.oracle.borrow_mut().completed += 1;
+        }
+    }
+
+    async fn perform_step(&mut self, step: Step, handle: &mut Option<SharedHandle>) -> Result<(), Expired> {
+        match step {
+            Step::Change(op) => self.change_by(op).await?,
+            Step::List => self.list().await?,
+            Step::ReadBack => self.read_back().await?,
+            Step::Open => {
+                self.opened(handle).await?;
+            }
+            Step::Write(cells) => {
+                let handle = self.opened(handle).await?;
+                self.write_cells(SHARED, handle, cells);
+            }
+            Step::Send => {
+                let handle = self.opened(handle).await?;
+                self.send_shared(handle).await;
+            }
+            Step::Close | Step::Sync => {
+                let how = if matches!(step, Step::Sync) { Completion::Synced } else { Completion::Closed };
+                let handle = self.opened(handle).await?;
+                self.flush_shared(SHARED, handle, how).await?;
+            }
+            Step::Truncate(cell) => {
+                let handle = self.opened(handle).await?;
+                self.truncate_shared(SHARED, handle, cell).await?;
+            }
+            Step::Read => {
+                let handle = self.opened(handle).await?;
+                self.read_shared(SHARED, handle).await?;
+            }
+            Step::ReleaseLeases => {
+                for inode in self.call.process.known() {
+                    self.call.process.release_file_leases(inode).await;
+                }
+            }
+            Step::Append => self.append().await?,
+            Step::Record => self.record(12).await?,
+            Step::Name(op) => {
+                self.shared_name(SHARED, op).await?;
+            }
+            Step::OpenLocally => {
+                if let Some(inode) = self.shared_name(SHARED, NameOp::Lookup).await? {
+                    self.open_locally(inode, (1000, 1000)).await;
+                }
+            }
+            Step::CreateAndUnlink => self.unlinked(0).await?,
+            Step::ResendOpenFiles => self.call.process.memory().listed_under = None,
+            Step::NewDirectory => self.small_file_dir = None,
+            Step::WriteSmallFile => self.write_small_file().await?,
+            Step::ReadSmallFile => self.read_small_file(true).await?,
+        }
+        Ok(())
+    }
+
+    /// Returns the handle of the shared file, which it opens on first use.
+    async fn opened<'a>(
+        &mut self,
+        handle: &'a mut Option<SharedHandle>,
+    ) -> Result<&'a mut SharedHandle, Expired> {
+        if handle.is_none() {
+            *handle = self.open_shared(SHARED).await?;
+        }
+        handle.as_mut().ok_or(Expired)
+    }
+}

@@ -1,0 +1,85 @@
+//! Directed scenarios: scripted workloads with faults that are triggered by conditions instead of by chance.
+//!
+//! A scenario drives the same cores and checks the same invariants as a random run, and ends with the same audit. The
+//! seed decides only latencies, clocks and placement, so an injected bug shows by construction. `driver` has the
+//! commands that scripts use; the other modules have the scripts, by subject.
+
+mod data;
+mod driver;
+mod leases;
+mod masters;
+mod repair;
+
+use super::{Event, Outcome, Shape, World};
+use crate::bug::Bug;
+use driver::Driver;
+
+/// A named script for a cluster of some shape.
+#[derive(Clone, Copy, Debug)]
+pub struct Scenario {
+    name: &'static str,
+    shape: Shape,
+    script: fn(&mut Driver<'_>),
+}
+
+impl Scenario {
+    const fn new(name: &'static str, shape: Shape, script: fn(&mut Driver<'_>)) -> Self {
+        Self { name, shape, script }
+    }
+
+    /// Returns all scenarios.
+    pub fn all() -> impl Iterator<Item = Self> {
+        [masters::ALL, data::ALL, leases::ALL, repair::ALL].into_iter().flatten().copied()
+    }
+
+    /// Returns the scenario with this name.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        Self::all().find(|scenario| scenario.name == name)
+    }
+
+    /// Returns its command-line name.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        self.name
+    }
+
+    /// Returns the shape that determines its masters and chunkservers.
+    #[must_use]
+    pub fn shape(self) -> Shape {
+        self.shape
+    }
+
+    /// Runs the scenario to the end, or to the first violation. A condition that never occurs is reported as a
+    /// violation of `scenario`. With `detail`, the log has every request.
+    #[must_use]
+    pub fn run(self, seed: u64, bug: Option<Bug>, detail: bool) -> Outcome {
+        let mut world = World::new(seed, self.shape, bug, true);
+        world.detail = detail;
+        world.run(|world| {
+            let mut driver = Driver { world };
+            (self.script)(&mut driver);
+            driver.finish();
+        })
+    }
+}
+
+/// The events that a scenario delays, and the filter that selects them.
+#[derive(Debug)]
+pub(super) struct Delayed {
+    filter: fn(&Event) -> bool,
+    events: Vec<Event>,
+}
+
+impl World {
+    /// Returns the event, unless a scenario delays it.
+    pub(super) fn unless_delayed(&mut self, event: Event) -> Option<Event> {
+        match &mut self.delayed {
+            Some(delayed) if (delayed.filter)(&event) => {
+                delayed.events.push(event);
+                None
+            }
+            _ => Some(event),
+        }
+    }
+}
