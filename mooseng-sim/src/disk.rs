@@ -10,21 +10,22 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use mooseng_chunkserver::sidecar::{HEADER_SIZE, Header};
 use mooseng_env::disk::OpenMode;
 use mooseng_env::{Disk, DiskFile, MemoryDisk};
+use mooseng_types::Part;
 
+use crate::config::ROOTS;
 use crate::entropy::Rng;
-use crate::server::ROOTS;
 
 /// Where a chunkserver keeps copies that it has found damaged, below its root.
 const DAMAGED: &str = "damaged";
 /// The quarantine directory.
 const QUARANTINE: &str = "quarantine";
 /// The create-intent log.
-const BIRTHS: &str = "incoming/births";
+const CREATE_INTENTS: &str = "incoming/births";
 /// The value of a disarmed fuse.
-const HOLDS: i64 = i64::MAX;
+const DISARMED: i64 = i64::MAX;
 
 /// A copy's non-zero content, as offsets and bytes. Everything else, also beyond its end, reads as zero.
-pub(crate) type Held = Vec<(usize, Vec<u8>)>;
+pub(crate) type SparseData = Vec<(usize, Vec<u8>)>;
 
 /// In-memory disks that stop mid-operation when the machine's fuse blows. Clones share the disks.
 #[derive(Clone, Debug)]
@@ -42,7 +43,7 @@ pub(crate) struct FusedDisk {
 
 impl FusedDisk {
     pub(crate) fn new(capacity: u64) -> Self {
-        let fuse = Arc::new(AtomicI64::new(HOLDS));
+        let fuse = Arc::new(AtomicI64::new(DISARMED));
         let (full, hides_losses) = (Arc::default(), Arc::default());
         Self { memory: MemoryDisk::new(capacity), second: None, fuse, full, capacity, hides_losses }
     }
@@ -71,7 +72,7 @@ impl FusedDisk {
     /// Allows `operations` more changes. A blown fuse stays blown, even if not yet noticed.
     pub(crate) fn arm(&self, operations: u64) {
         if !self.blown() {
-            self.fuse.store(i64::try_from(operations).unwrap_or(HOLDS), Ordering::Relaxed);
+            self.fuse.store(i64::try_from(operations).unwrap_or(DISARMED), Ordering::Relaxed);
         }
     }
 
@@ -82,7 +83,7 @@ impl FusedDisk {
     /// Simulates a power cut: at most `permille` of the unsynced sectors survive.
     pub(crate) fn power_cut(&self, rng: &mut Rng, permille: u64) {
         self.all().for_each(|disk| disk.power_cut(|| rng.chance(permille)));
-        self.mend();
+        self.disarm();
     }
 
     /// Write-backs fail while the machine runs on: of what was not synced, at most `permille` of the sectors survive.
@@ -95,8 +96,8 @@ impl FusedDisk {
         self.hides_losses.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn mend(&self) {
-        self.fuse.store(HOLDS, Ordering::Relaxed);
+    pub(crate) fn disarm(&self) {
+        self.fuse.store(DISARMED, Ordering::Relaxed);
     }
 
     /// Makes the disks full, or restores their capacity.
@@ -125,7 +126,7 @@ impl FusedDisk {
     }
 
     /// Returns the clean copies with their content.
-    pub(crate) fn contents(&self) -> Vec<(Header, Held)> {
+    pub(crate) fn contents(&self) -> Vec<(Header, SparseData)> {
         let content = |sidecar: &PathBuf| {
             let (_, header) = self.header(sidecar).filter(|(_, header)| !header.dirty)?;
             let data = sidecar.with_extension("data");
@@ -145,7 +146,7 @@ impl FusedDisk {
     }
 
     /// For an injected bug: removes the records of copies that were moved aside.
-    pub(crate) fn forget_damage(&self) {
+    pub(crate) fn remove_damage_records(&self) {
         let damaged = self.roots().iter().map(|root| Path::new(root).join(DAMAGED));
         for path in damaged.flat_map(|directory| self.list(&directory).unwrap_or_default()) {
             self.of(&path).remove(&path).unwrap_or_default();
@@ -153,20 +154,19 @@ impl FusedDisk {
     }
 
     /// For an injected bug: removes the create-intent log.
-    pub(crate) fn forget_births(&self) {
-        for path in self.roots().iter().map(|root| Path::new(root).join(BIRTHS)) {
+    pub(crate) fn remove_create_intents(&self) {
+        for path in self.roots().iter().map(|root| Path::new(root).join(CREATE_INTENTS)) {
             self.of(&path).remove(&path).unwrap_or_default();
         }
     }
 
-    /// Permanently flips a bit in the data or sidecar of a clean copy. Returns its location, or `None` if the chosen
-    /// copy is being written or there is no copy.
-    pub(crate) fn rot(&self, rng: &mut Rng) -> Option<String> {
+    /// Permanently flips a bit in the data or sidecar of a clean copy. Returns the copy and the position, or `None` if
+    /// the chosen copy is being written or there is no copy.
+    pub(crate) fn flip_bit(&self, rng: &mut Rng, in_data: bool) -> Option<(Part, String)> {
         let sidecars = self.sidecars();
         let sidecar = rng.pick(&sidecars)?;
         let (_, header) = self.header(sidecar).filter(|(_, header)| !header.dirty)?;
-        let in_data = rng.chance(500) && header.length > 0;
-        let (path, at) = if in_data {
+        let (path, at) = if in_data && header.length > 0 {
             (sidecar.with_extension("data"), rng.below(header.length.into()))
         } else {
             (sidecar.clone(), rng.below(HEADER_SIZE as u64))
@@ -176,25 +176,25 @@ impl FusedDisk {
         file.read_at(&mut byte, at).ok()?;
         file.write_all_at(&[byte[0] ^ (1 << rng.below(8))], at).ok()?;
         file.sync_data().ok()?;
-        Some(format!("{} at {at}", path.display()))
+        Some((header.part, format!("{} at {at}", path.display())))
     }
 
-    fn pass(&self) -> io::Result<()> {
-        if self.fuse.load(Ordering::Relaxed) == HOLDS {
+    fn consume_fuse(&self) -> io::Result<()> {
+        if self.fuse.load(Ordering::Relaxed) == DISARMED {
             return Ok(());
         }
         if self.fuse.fetch_sub(1, Ordering::Relaxed) > 0 {
             return Ok(());
         }
         self.fuse.store(-1, Ordering::Relaxed);
-        Err(io::Error::other("the power is gone"))
+        Err(io::Error::other("power failure"))
     }
 }
 
 impl Disk for FusedDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         if mode == OpenMode::CreateNew {
-            self.pass()?;
+            self.consume_fuse()?;
         }
         let file = self.of(path).open(path, mode)?;
         Ok(Arc::new(FusedFile { disk: self.clone(), file }))
@@ -205,17 +205,17 @@ impl Disk for FusedDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.pass()?;
+        self.consume_fuse()?;
         self.of(path).sync_dir(path)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.pass()?;
+        self.consume_fuse()?;
         self.of(path).remove(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.pass()?;
+        self.consume_fuse()?;
         self.of(from).rename(from, to)
     }
 
@@ -237,7 +237,7 @@ impl Disk for FusedDisk {
     }
 
     fn sync_all(&self, path: &Path) -> io::Result<()> {
-        self.pass()?;
+        self.consume_fuse()?;
         let synced = self.of(path).sync_all(path);
         if self.hides_losses.load(Ordering::Relaxed) { Ok(()) } else { synced }
     }
@@ -255,17 +255,17 @@ impl DiskFile for FusedFile {
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.disk.pass()?;
+        self.disk.consume_fuse()?;
         self.file.write_all_at(bytes, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.disk.pass()?;
+        self.disk.consume_fuse()?;
         self.file.sync_data()
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        self.disk.pass()?;
+        self.disk.consume_fuse()?;
         self.file.set_len(length)
     }
 
@@ -274,7 +274,7 @@ impl DiskFile for FusedFile {
     }
 
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
-        self.disk.pass()?;
+        self.disk.consume_fuse()?;
         self.file.allocate(offset, length)
     }
 

@@ -8,7 +8,7 @@ use mooseng_types::FsError;
 use crate::oracle::{Model, NodeId, Op};
 
 /// Compares the reply to `op` with the model's `expected` result and resulting state `after`.
-pub(crate) fn same_answer(
+pub(crate) fn same_reply(
     op: &Op,
     answer: &Result<Option<pb::Attr>, FsError>,
     expected: &Result<Option<NodeId>, FsError>,
@@ -17,7 +17,7 @@ pub(crate) fn same_answer(
     match (answer, expected) {
         (Ok(Some(attr)), Ok(node)) => {
             let node = node.or(op.target())?;
-            let (content, links, _) = after.file(node).filter(|_| !after.is_unsure(node))?;
+            let (content, links, _) = after.file(node).filter(|_| !after.is_content_unknown(node))?;
             let length = content.len() as u64;
             let (size, names) = (attr.size, attr.nlink);
             ((size, names) != (length, links)).then(|| {

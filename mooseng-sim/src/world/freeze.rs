@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use super::{Event, World};
-use crate::net::Place;
-use crate::server::Asker;
+use crate::net::NodeAddr;
+use crate::server::Requester;
 
 /// The events queued for a suspended process.
 #[derive(Debug, Default)]
@@ -16,28 +16,28 @@ pub(super) struct Frozen {
 }
 
 impl World {
-    pub(super) fn is_frozen(&self, place: Place) -> bool {
-        self.frozen.contains_key(&place)
+    pub(super) fn is_frozen(&self, addr: NodeAddr) -> bool {
+        self.frozen.contains_key(&addr)
     }
 
     /// Suspends the process for `span`, unless it is already suspended.
-    pub(super) fn freeze(&mut self, place: Place, span: Duration) {
-        if self.is_frozen(place) {
+    pub(super) fn freeze(&mut self, addr: NodeAddr, span: Duration) {
+        if self.is_frozen(addr) {
             return;
         }
         self.next_event += 1;
         let number = self.next_event;
-        self.frozen.insert(place, Frozen { number, waiting: Vec::new() });
-        self.note(format!("{place:?} is stopped for {span:?}"));
-        self.after(span, Event::Thaw { place, number });
+        self.frozen.insert(addr, Frozen { number, waiting: Vec::new() });
+        self.note(format!("{addr:?} is stopped for {span:?}"));
+        self.after(span, Event::Thaw { addr, number });
     }
 
     /// Delivers the queued events when the process resumes or ends. Without a `number`, ends any suspension.
-    pub(super) fn thaw(&mut self, place: Place, number: Option<u64>) {
-        if number.is_some_and(|number| self.frozen.get(&place).is_none_or(|f| f.number != number)) {
+    pub(super) fn thaw(&mut self, addr: NodeAddr, number: Option<u64>) {
+        if number.is_some_and(|number| self.frozen.get(&addr).is_none_or(|f| f.number != number)) {
             return;
         }
-        let Some(frozen) = self.frozen.remove(&place) else { return };
+        let Some(frozen) = self.frozen.remove(&addr) else { return };
         for event in frozen.waiting {
             self.after(Duration::ZERO, event);
         }
@@ -45,8 +45,8 @@ impl World {
 
     /// Resumes all processes.
     pub(super) fn thaw_all(&mut self) {
-        let places: Vec<_> = self.frozen.keys().copied().collect();
-        places.into_iter().for_each(|place| self.thaw(place, None));
+        let addrs: Vec<_> = self.frozen.keys().copied().collect();
+        addrs.into_iter().for_each(|addr| self.thaw(addr, None));
     }
 
     /// Returns the event, or queues it if its process is suspended.
@@ -54,8 +54,8 @@ impl World {
         if self.frozen.is_empty() {
             return Some(event);
         }
-        let Some(place) = self.whose(&event) else { return Some(event) };
-        match self.frozen.get_mut(&place) {
+        let Some(addr) = self.process_of(&event) else { return Some(event) };
+        match self.frozen.get_mut(&addr) {
             Some(frozen) => {
                 frozen.waiting.push(event);
                 None
@@ -65,8 +65,8 @@ impl World {
     }
 
     /// Returns the process that handles the event, or `None` for machine and simulator events.
-    fn whose(&self, event: &Event) -> Option<Place> {
-        let of_task = |task: &u64| self.tasks.get(task).map(|slot| slot.place);
+    fn process_of(&self, event: &Event) -> Option<NodeAddr> {
+        let of_task = |task: &u64| self.tasks.get(task).map(|slot| slot.addr);
         match event {
             Event::Tick { master, .. }
             | Event::Written { master, .. }
@@ -75,26 +75,28 @@ impl World {
             | Event::PeerLost { master, .. }
             | Event::Closed { master, .. }
             | Event::SnapshotSent { from: master, .. }
-            | Event::Raft { to: master, .. } => Some(Place::Master(*master)),
-            Event::Hello(hello) => Some(Place::Master(hello.to)),
-            Event::Request { conn, .. } => self.conns.get(conn).map(|conn| Place::Master(conn.master)),
+            | Event::Raft { to: master, .. } => Some(NodeAddr::Master(*master)),
+            Event::Hello(hello) => Some(NodeAddr::Master(hello.to)),
+            Event::Request { conn, .. } => self.conns.get(conn).map(|conn| NodeAddr::Master(conn.master)),
             Event::Frame { conn, .. } => self.conns.get(conn).and_then(|conn| of_task(&conn.task)),
             Event::Poll { task } | Event::Refused { task, .. } => of_task(task),
             Event::ToServer { index, .. }
             | Event::ForwardTimeout { index, .. }
-            | Event::CleanIdle { index } => Some(Place::Server(*index)),
-            Event::FromServer { asker: Asker::Task { task, .. }, .. } => of_task(task),
-            Event::FromServer { asker: Asker::Server { index, .. }, .. } => Some(Place::Server(*index)),
+            | Event::CleanIdle { index } => Some(NodeAddr::Server(*index)),
+            Event::FromServer { requester: Requester::Task { task, .. }, .. } => of_task(task),
+            Event::FromServer { requester: Requester::Server { index, .. }, .. } => {
+                Some(NodeAddr::Server(*index))
+            }
             Event::StartMaster { .. }
             | Event::StartServer { .. }
             | Event::RestartServer { .. }
             | Event::CutPower { .. }
-            | Event::SetClockRight { .. }
+            | Event::ResetClock { .. }
             | Event::StartClient { .. }
             | Event::Fault
             | Event::Heal
             | Event::DiskFull { .. }
-            | Event::Leave { .. }
+            | Event::IsolateStep { .. }
             | Event::Thaw { .. }
             | Event::Snapshot(_)
             | Event::Rolling(_)

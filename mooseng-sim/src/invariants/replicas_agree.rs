@@ -6,73 +6,68 @@ use std::collections::{BTreeMap, BTreeSet};
 use mooseng_chunkserver::sidecar::Header;
 use mooseng_erasure::ErasureCoder;
 use mooseng_meta::{ChunkRow, MetaState};
-use mooseng_types::{BLOCK_SIZE, ChunkId, Code, Level, Part, ServerId};
+use mooseng_types::{BLOCK_SIZE, ChunkId, Code, Part, ServerId};
 
-use crate::disk::Held;
+use crate::disk::SparseData;
 
 /// Each server's clean copies, with their content.
-pub(crate) type Contents = BTreeMap<ServerId, Vec<(Header, Held)>>;
+pub(crate) type Contents = BTreeMap<ServerId, Vec<(Header, SparseData)>>;
 
-/// Returns the violations among the copies listed in the rows. At lower format levels, a row does not record that a
-/// full server left them different.
-pub(crate) fn alike(state: &MetaState, contents: &Contents) -> Vec<String> {
+/// Returns the violations among the copies listed in the rows.
+pub(crate) fn replicas_agree(state: &MetaState, contents: &Contents) -> Vec<String> {
     let mut problems = Vec::new();
-    if state.level() < Level::UPKEEP {
-        return problems;
-    }
+
     for (chunk, row) in state.chunks(ChunkId::from_raw(0), usize::MAX) {
+        // A writer may have reached only some copies; readers then all use the same one.
         if row.lease.is_some() || row.committed != row.granted || row.differs {
             continue;
         }
         if let Some(code) = row.layout.code() {
-            if !parity_matches(code, &committed_parts(chunk, &row, contents)) {
-                problems.push(format!("parity_matches: the parts of {chunk} do not go together: {row:?}"));
+            if !parity_matches(code, &committed_shards(chunk, &row, contents)) {
+                problems.push(format!("parity_matches: the shards of {chunk} are inconsistent: {row:?}"));
             }
             continue;
         }
         let copy = |server: &ServerId| {
             let copies = contents.get(server)?;
-            let is_good = |(header, _): &&(Header, Held)| {
+            let is_good = |(header, _): &&(Header, SparseData)| {
                 header.part == Part::whole(chunk) && header.version >= row.committed && !header.in_doubt
             };
             copies.iter().find(is_good).map(|(_, bytes)| (*server, bytes))
         };
         let copies: Vec<_> = row.layout.copies().unwrap_or_default().iter().filter_map(copy).collect();
         if let [(first, bytes), others @ ..] = &copies[..]
-            && let Some((other, _)) =
-                others.iter().find(|(_, others)| differ(others, bytes, row.valid_length as usize))
+            && let Some((other, _)) = others.iter().find(|(_, others)| differ(others, bytes))
         {
-            problems.push(format!("alike: {first} and {other} have other bytes of {chunk}: {row:?}"));
+            problems
+                .push(format!("replicas_agree: {first} and {other} hold different data of {chunk}: {row:?}"));
         }
     }
     problems
 }
 
-/// Whether two copies differ in their valid bytes. Copies made before and after a truncation may differ beyond it.
-fn differ(one: &Held, other: &Held, valid_length: usize) -> bool {
-    one.iter().chain(other.iter()).any(|(from, bytes)| {
-        let length = bytes.len().min(valid_length.saturating_sub(*from));
-        block(one, *from, length) != block(other, *from, length)
-    })
+/// Whether two copies differ in any byte.
+fn differ(one: &SparseData, other: &SparseData) -> bool {
+    let mut ranges = one.iter().chain(other.iter());
+    ranges.any(|(from, bytes)| block(one, *from, bytes.len()) != block(other, *from, bytes.len()))
 }
 
 /// Returns a row's shards that are on disk at the committed version, with their stripe positions.
-pub(super) fn committed_parts<'a>(
+pub(super) fn committed_shards<'a>(
     chunk: ChunkId,
     row: &ChunkRow,
     contents: &'a Contents,
-) -> Vec<(usize, &'a Held)> {
+) -> Vec<(usize, &'a SparseData)> {
     let held = |(place, (server, part)): (usize, (ServerId, Part))| {
-        let is_it = |(header, _): &&(Header, Held)| {
-            header.part == part && header.version == row.committed && !header.in_doubt
-        };
+        let is_it =
+            |(header, _): &&(Header, SparseData)| header.part == part && header.version == row.committed;
         contents.get(&server)?.iter().find(is_it).map(|(_, bytes)| (place, bytes))
     };
     row.layout.parts(chunk).enumerate().filter_map(held).collect()
 }
 
 /// Whether the first k shards reproduce all others, checked wherever any shard is non-zero.
-pub(super) fn parity_matches(code: Code, parts: &[(usize, &Held)]) -> bool {
+pub(super) fn parity_matches(code: Code, parts: &[(usize, &SparseData)]) -> bool {
     let length = BLOCK_SIZE as usize;
     let rows = parts
         .iter()
@@ -92,7 +87,7 @@ pub(super) fn parity_matches(code: Code, parts: &[(usize, &Held)]) -> bool {
 }
 
 /// Returns `length` bytes of a shard, starting at `from`.
-fn block(held: &Held, from: usize, length: usize) -> Vec<u8> {
+fn block(held: &SparseData, from: usize, length: usize) -> Vec<u8> {
     let mut block = vec![0; length];
     for (at, bytes) in held {
         let (begin, end) = ((*at).max(from), (at + bytes.len()).min(from + length));

@@ -1,0 +1,93 @@
+//! Injected bugs: each must violate a named invariant in a directed scenario that passes without the bug.
+
+use mooseng_sim::{Bug, Scenario};
+
+/// Seeds per scenario, by default and in a full run. Every one of them must expose the bug.
+const SEEDS: (u64, u64) = (1, 10);
+
+fn assert_detected(bug: Bug, scenario: &str, invariant: &str) {
+    let Some(script) = Scenario::named(scenario) else { panic!("no scenario is named {scenario}") };
+    for seed in 1..=if crate::is_full_run() { SEEDS.1 } else { SEEDS.0 } {
+        let command =
+            format!("cargo run -p mooseng-sim --bin explore -- --seed {seed} --scenario {scenario}");
+        let violations = script.run(seed, None, false).violations;
+        assert!(violations.is_empty(), "the scenario fails without a bug: {command}\n{violations:#?}");
+        let violations = script.run(seed, Some(bug), false).violations;
+        let is_detected = violations.iter().any(|violation| violation.contains(&format!("{invariant}:")));
+        assert!(is_detected, "{invariant} missed the bug: {command} --bug {}\n{violations:#?}", bug.name());
+    }
+}
+
+/// Defines one test per line: its name, the bug, the scenario, and the invariant that must fail.
+macro_rules! detected {
+    ($($test:ident: $bug:ident, $scenario:literal, $invariant:literal;)*) => {
+        const COVERED: &[Bug] = &[$(Bug::$bug),*];
+        $(
+            #[test]
+            fn $test() {
+                assert_detected(Bug::$bug, $scenario, $invariant);
+            }
+        )*
+    };
+}
+
+detected! {
+    ack_before_sync: AckBeforeSync, "power-cut-after-ack", "leader_completeness";
+    truncate_tail: TruncateTail, "power-cut-after-ack", "leader_completeness";
+    forget_vote: ForgetVote, "power-cut-after-election", "lease_is_exclusive";
+    // The Raft node asserts at startup that its log reaches back to the store.
+    flush_before_write: FlushBeforeWrite, "power-cut-with-stalled-store", "a core panicked";
+    fresh_numbers: FreshNumbers, "retry-after-restart", "applied_once";
+    lose_replies: LoseReplies, "retry-after-restart", "applied_once";
+    double_apply: DoubleApply, "retry-after-restart", "no_lost_name";
+    slow_clock: SlowClock, "isolated-leader", "lease_is_exclusive";
+    vote_at_once: VoteAtOnce, "isolated-leader", "lease_is_exclusive";
+    stale_snapshot: StaleSnapshot, "lagging-follower", "state_machine_safety";
+    snapshot_without_replies: SnapshotWithoutReplies, "lagging-follower", "state_machine_safety";
+    replace_at_once: ReplaceAtOnce, "restarted-minority", "leader_completeness";
+    leave_connected: LeaveConnected, "old-client-during-upgrade", "format_is_supported";
+    skip_data_sync: SkipDataSync, "power-cut-after-sync", "content_is_current";
+    skip_sync: SkipSync, "power-cut-after-sync", "content_is_current";
+    read_in_doubt: ReadInDoubt, "power-cut-after-close", "content_is_current";
+    close_unchecked: CloseUnchecked, "power-cut-before-close", "content_is_current";
+    adopt_nothing: AdoptNothing, "power-cut-before-close", "content_is_current";
+    omit_continues: OmitContinues, "power-cut-before-sync", "content_is_current";
+    hide_losses: HideLosses, "power-cut-before-sync", "content_is_current";
+    swallow_errors: SwallowErrors, "power-cut-between-writes", "content_is_current";
+    lose_create_intents: LoseCreateIntents, "power-cut-after-create", "content_is_current";
+    recreate_lost_copy: RecreateLostCopy, "disk-lost-under-first-lease", "content_is_current";
+    recreate_damaged_copy: RecreateDamagedCopy, "sidecar-damaged-under-first-lease", "content_is_current";
+    trust_damage: TrustDamage, "bit-rot-before-restart", "acked_is_durable";
+    inline_hides_chunks: InlineHidesChunks, "alternating-clients", "content_is_current";
+    stale_locations: StaleLocations, "alternating-clients", "content_is_current";
+    stale_attributes: StaleAttributes, "alternating-clients", "content_is_current";
+    skip_truncate: SkipTruncate, "truncate-and-extend", "content_is_current";
+    read_past_end: ReadPastEnd, "truncate-and-extend", "content_is_current";
+    append_at_cached_end: AppendAtCachedEnd, "concurrent-appends", "appends_are_whole";
+    blame_the_first: BlameTheFirst, "frozen-chain-tail", "no_false_blame";
+    outlive_session: OutliveSession, "session-ends-with-dirty-data", "content_is_current";
+    never_reclaim: NeverReclaim, "session-lapses-with-dirty-data", "accepted_is_stored";
+    give_up_on_timer: GiveUpOnTimer, "long-server-outage", "accepted_is_stored";
+    ack_without_invalidating: AckWithoutInvalidating, "unlink-of-cached-name", "linearizable";
+    hide_local_open: HideLocalOpen, "unlink-of-cached-name", "open_is_kept";
+    overstate_open_list: OverstateOpenList, "open-list-during-create", "open_is_kept";
+    ack_before_write_back: AckBeforeWriteBack, "read-of-dirty-file", "content_is_current";
+    ack_before_delegated_ops: AckBeforeDelegatedOps, "read-of-dirty-file", "content_is_current";
+    hide_dirty_files: HideDirtyFiles, "read-of-dirty-file-after-failover", "content_is_current";
+    skip_verification: SkipVerification, "server-away-and-back", "deletion";
+    count_unfetched: CountUnfetched, "server-away-and-back", "deletion";
+    skip_quarantine: SkipQuarantine, "server-away-and-back", "deletion";
+    fetch_stale: FetchStale, "stale-copy-during-repair", "replicas_agree";
+    forget_jobs: ForgetJobs, "failover-during-repair", "heals";
+    encode_short: EncodeShort, "encode-idle-chunk", "parity_matches";
+    wrong_shard: WrongShard, "encode-idle-chunk", "parity_matches";
+    old_parity: OldParity, "overwrite-encoded-chunk", "no_write_hole";
+    forget_patch: ForgetPatch, "overwrite-encoded-chunk", "acked_is_durable";
+    count_unfetched_in_merge: CountUnfetched, "overwrite-encoded-chunk", "acked_is_durable";
+}
+
+#[test]
+fn every_bug_has_a_scenario() {
+    let missing: Vec<_> = Bug::ALL.into_iter().filter(|bug| !COVERED.contains(bug)).collect();
+    assert!(missing.is_empty(), "{missing:?}");
+}
