@@ -88,7 +88,7 @@ pub enum Bug {
     HideDirtyFiles,
     /// A client acknowledges the recall of a directory before the masters have the entries that it created there.
     AckBeforeDelegatedOps,
-    /// A master keeps connections open to nodes that do not support its format level.
+    /// A master keeps connections open to nodes that do not support its format version.
     LeaveConnected,
     /// A chunkserver reports a copy as verified without reading it, so needed copies are removed.
     SkipVerification,

@@ -25,11 +25,11 @@ pub enum CountedEvent {
     FailedTransfer,
     /// A term had a leader.
     Election,
-    /// The cluster's format level rose during the fault phase.
+    /// The cluster's format version rose during the fault phase.
     Upgrade,
-    /// A master disconnected a node that did not support its format level.
+    /// A master disconnected a node that did not support its format version.
     Cut,
-    /// A node that did not support the cluster's format level was refused, or refused the data on its own disk.
+    /// A node that did not support the cluster's format version was refused, or refused the data on its own disk.
     Refusal,
     /// A server came back with an empty disk.
     LostDisk,
@@ -103,7 +103,7 @@ impl CountedEvent {
             Self::Transfer => "leadership transfers",
             Self::FailedTransfer => "failed leadership transfers",
             Self::Election => "elections won",
-            Self::Upgrade => "levels raised amid faults",
+            Self::Upgrade => "format versions raised amid faults",
             Self::Cut => "nodes disconnected",
             Self::Refusal => "nodes refused",
             Self::LostDisk => "disks lost",

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use mooseng_chunkserver::sidecar::{HEADER_SIZE, Header};
 use mooseng_env::disk::OpenMode;
 use mooseng_env::{Disk, DiskFile, MemoryDisk};
-use mooseng_types::Part;
+use mooseng_types::ReplicaId;
 
 use crate::config::ROOTS;
 use crate::entropy::Rng;
@@ -162,7 +162,7 @@ impl FusedDisk {
 
     /// Permanently flips a bit in the data or sidecar of a clean copy. Returns the copy and the position, or `None` if
     /// the chosen copy is being written or there is no copy.
-    pub(crate) fn flip_bit(&self, rng: &mut Rng, in_data: bool) -> Option<(Part, String)> {
+    pub(crate) fn flip_bit(&self, rng: &mut Rng, in_data: bool) -> Option<(ReplicaId, String)> {
         let sidecars = self.sidecars();
         let sidecar = rng.pick(&sidecars)?;
         let (_, header) = self.header(sidecar).filter(|(_, header)| !header.dirty)?;

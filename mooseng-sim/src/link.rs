@@ -1,4 +1,4 @@
-//! A chunkserver's link to a master: sends the messages that the production [`Talk`] produces and executes the master's
+//! A chunkserver's link to a master: sends the messages that the production [`HeartbeatState`] produces and executes the master's
 //! commands. It also reports its actions on copies to the simulator, which checks them against the repair invariants.
 
 mod bugs;
@@ -9,11 +9,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_chunkserver::{ChunkEngine, Deliveries, Fetch, Request, Say, Talk};
+use mooseng_chunkserver::{ChunkEngine, Deliveries, Fetch, HeartbeatState, MasterMessage, Request};
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{checksum, pb};
-use mooseng_types::{ChunkId, ChunkVersion, Part, ServerId};
+use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, ServerId};
 use prost::Message as _;
 
 use crate::bug::Bug;
@@ -36,28 +36,32 @@ pub(crate) struct Link {
     /// For an injected bug: the first master that requested a copy of each chunk. Shared by all servers.
     pub(crate) first_requester: Rc<RefCell<BTreeMap<ChunkId, u64>>>,
     /// Shards that a server has encoded incorrectly, each at most once. Shared by all servers.
-    pub(crate) misencoded: Rc<RefCell<BTreeSet<Part>>>,
+    pub(crate) misencoded: Rc<RefCell<BTreeSet<ReplicaId>>>,
 }
 
 impl Link {
     /// Sends pending messages and executes commands, forever.
     pub(crate) async fn run(self) {
-        let mut heartbeat = Talk::default();
+        let mut heartbeat = HeartbeatState::default();
         let mut server = ServerId::from_raw(0);
         loop {
             if let Err(error) = self.send_pending(&mut heartbeat, &mut server).await {
                 if matches!(error, CallError::Transport(_)) {
                     self.port.hang_up(self.master);
                 }
-                heartbeat = Talk::default();
+                heartbeat = HeartbeatState::default();
             }
             self.port.sleep(HEARTBEAT).await;
-            heartbeat.woken();
+            heartbeat.start_round();
         }
     }
 
-    async fn send_pending(&self, heartbeat: &mut Talk, server: &mut ServerId) -> Result<(), CallError> {
-        let (port, reporter) = (&self.port, self.engine.teller());
+    async fn send_pending(
+        &self,
+        heartbeat: &mut HeartbeatState,
+        server: &mut ServerId,
+    ) -> Result<(), CallError> {
+        let (port, reporter) = (&self.port, self.engine.reporter());
         loop {
             while let Some((_, kind, body)) = port.next_push() {
                 if let Some(fetch) = self.execute(*server, kind, &body) {
@@ -65,27 +69,30 @@ impl Link {
                 }
             }
             match heartbeat.next(reporter) {
-                Say::Register(request) => {
+                MasterMessage::Register(request) => {
                     let reply = port.call_master(self.master, &request, CALL_TIMEOUT).await;
                     if let Ok(reply) = &reply {
                         *server = ServerId::from_raw(reply.server);
                     }
-                    heartbeat.registered(reporter, reply)?;
+                    heartbeat.on_register_reply(reporter, reply)?;
                 }
-                Say::Beat(request) => {
-                    heartbeat.beaten(reporter, &port.call_master(self.master, &request, CALL_TIMEOUT).await?);
+                MasterMessage::Beat(request) => {
+                    heartbeat.on_heartbeat_reply(
+                        reporter,
+                        &port.call_master(self.master, &request, CALL_TIMEOUT).await?,
+                    );
                 }
-                Say::Report(mut request) => {
+                MasterMessage::Report(mut request) => {
                     self.hide_sketches(&mut request);
                     port.report_copy_event(CopyEvent::Verified(
                         ServerId::from_raw(request.server),
                         verified(&request),
                     ));
                     let reported = port.call_master(self.master, &request, CALL_TIMEOUT).await;
-                    heartbeat.reported(reported.is_ok());
+                    heartbeat.on_report_result(reported.is_ok());
                     reported?;
                 }
-                Say::Wait => return Ok(()),
+                MasterMessage::Wait => return Ok(()),
             }
         }
     }
@@ -100,7 +107,7 @@ impl Link {
         let (kind, body) = self.distort_command(server, kind, body)?;
         let in_doubt = || self.engine.copies().iter().filter(|(.., in_doubt)| *in_doubt).count();
         let doubted = if kind == pb::SettleChunk::KIND { in_doubt() } else { 0 };
-        let fetch = self.engine.obey(time, kind, &body);
+        let fetch = self.engine.execute_command(time, kind, &body);
         if doubted > 0 && in_doubt() < doubted {
             self.port.report_copy_event(CopyEvent::ReconciledInDoubt);
         }
@@ -122,7 +129,7 @@ impl Link {
     }
 
     /// Returns the copies that stay in quarantine at least until this second.
-    fn in_quarantine(&self, until_unix_s: u64) -> Vec<(Part, ChunkVersion)> {
+    fn in_quarantine(&self, until_unix_s: u64) -> Vec<(ReplicaId, ChunkVersion)> {
         let time = now(&self.clock, self.port.now());
         let mut request = pb::ListQuarantineRequest::default();
         let mut kept = Vec::new();
@@ -135,7 +142,7 @@ impl Link {
             let long = reply.copies.iter().filter(|copy| copy.until_unix_s >= until_unix_s);
             kept.extend(long.filter_map(|copy| {
                 let index = u8::try_from(copy.index).ok()?;
-                let part = Part::new(ChunkId::from_raw(copy.chunk), index)?;
+                let part = ReplicaId::new(ChunkId::from_raw(copy.chunk), index)?;
                 Some((part, ChunkVersion::from_raw(copy.version)))
             }));
             request.after = reply.copies.last().cloned();
@@ -162,7 +169,7 @@ impl Link {
             // The shard that the fetched one is mistaken for.
             let taken_for =
                 (self.bug == Some(Bug::WrongShard) && request.data_parts > 0 && request.part == 1)
-                    .then(|| Part::new(ChunkId::from_raw(request.chunk), 1))
+                    .then(|| ReplicaId::new(ChunkId::from_raw(request.chunk), 1))
                     .flatten();
             request.part += u32::from(taken_for.is_some());
             let wanted = fetch.request().version;
@@ -209,10 +216,10 @@ impl Link {
 }
 
 /// Returns the copies that a report marks as verified.
-fn verified(report: &pb::ChunkReportRequest) -> Vec<(Part, ChunkVersion)> {
+fn verified(report: &pb::ChunkReportRequest) -> Vec<(ReplicaId, ChunkVersion)> {
     let verified = report.chunks.iter().filter(|copy| copy.verified);
     let copy = |copy: &pb::CopyStatus| {
-        let part = Part::new(ChunkId::from_raw(copy.chunk), u8::try_from(copy.part).ok()?)?;
+        let part = ReplicaId::new(ChunkId::from_raw(copy.chunk), u8::try_from(copy.part).ok()?)?;
         Some((part, ChunkVersion::from_raw(copy.version)))
     };
     verified.filter_map(copy).collect()

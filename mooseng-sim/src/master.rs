@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_env::Entropy;
-use mooseng_master::core::{CoreConfig, DeskConfig, GroupConfig, Limits, MasterCore, Now};
-use mooseng_master::group::{Peer, level_needed};
+use mooseng_master::core::{CoreConfig, GroupConfig, Limits, MasterCore, Now, ServiceConfig};
+use mooseng_master::group::{Peer, required_version};
 use mooseng_master::raft::log::{LogOpenError, LogOptions, Segments};
 use mooseng_meta::{Member, Membership, MetaStore as _};
 use mooseng_protocol::token::TokenKey;
-use mooseng_types::level::SUPPORTED;
-use mooseng_types::{CellId, Levels, MasterId, Tuning};
+use mooseng_types::format_version::SUPPORTED;
+use mooseng_types::{CellId, FormatVersions, MasterId, Tuning};
 
 use crate::bug::Bug;
 use crate::clock::MachineClock;
@@ -64,8 +64,8 @@ pub(crate) struct Master {
     pub(crate) incarnation: u64,
     pub(crate) running: Option<Running>,
     pub(crate) rng: Rng,
-    /// The format levels of the running release; the next process may have others.
-    pub(crate) levels: Levels,
+    /// The format versions of the running release; the next process may have others.
+    pub(crate) levels: FormatVersions,
     /// Log writes that begin before this time are slow.
     pub(crate) stalled_until: Duration,
     /// How long a lapsed session is kept.
@@ -86,7 +86,7 @@ pub(crate) enum Started {
     PowerLost,
     /// The disk is full; the start must be retried.
     NoSpace,
-    /// The disk has a format level that this release does not support.
+    /// The disk has a format version that this release does not support.
     TooOld,
 }
 
@@ -155,7 +155,7 @@ impl Master {
                 levels: self.levels,
                 lost_group: false,
             },
-            desk: DeskConfig {
+            desk: ServiceConfig {
                 cluster: CLUSTER,
                 copies: COPIES as _,
                 session_timeout: Duration::from_millis(2500),
@@ -167,9 +167,9 @@ impl Master {
         }
     }
 
-    /// Starts a process of a release that supports these format levels. An error is an invariant violation: a power cut
+    /// Starts a process of a release that supports these format versions. An error is an invariant violation: a power cut
     /// made the log unreadable.
-    pub(crate) fn start(&mut self, time: Duration, levels: Levels) -> Result<Started, String> {
+    pub(crate) fn start(&mut self, time: Duration, levels: FormatVersions) -> Result<Started, String> {
         self.incarnation += 1;
         self.levels = levels;
         let options = LogOptions {
@@ -195,7 +195,7 @@ impl Master {
             let mut recovered = recovered.remove(cell).unwrap_or_default();
             let begins = recovered.purged;
             let base = rows.open().map_err(failed)?.base();
-            if let Err(error) = segments.begin_behind(*cell, base, &mut recovered) {
+            if let Err(error) = segments.align_with_store(*cell, base, &mut recovered) {
                 let full = error.kind() == ErrorKind::StorageFull;
                 return Ok(if full && !self.disk.blown() { Started::NoSpace } else { Started::PowerLost });
             }
@@ -211,7 +211,7 @@ impl Master {
                 _ => rows.open(),
             };
             let state = state.map_err(failed)?;
-            if !levels.has(level_needed(&state, &recovered.entries)) {
+            if !levels.has(required_version(&state, &recovered.entries)) {
                 return Ok(Started::TooOld);
             }
             groups.push((state, recovered));
@@ -322,7 +322,7 @@ fn bootstrap(rows: &Rows, masters: u64) {
         voter: true,
         wants_vote: true,
     };
-    state.found(1, 1, Membership { epoch: 1, members: (1..=masters).map(member).collect() });
+    state.bootstrap(1, 1, Membership { epoch: 1, members: (1..=masters).map(member).collect() });
     if let Some(batch) = state.freeze() {
         rows.store().write(&batch);
     }

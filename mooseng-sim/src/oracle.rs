@@ -103,8 +103,8 @@ impl Oracle {
 
     /// Returns the violations in the histories of shared objects.
     pub(crate) fn histories(&self) -> Vec<String> {
-        let names = self.names.iter().flat_map(History::problems);
-        names.chain(self.directory.problems()).chain(self.file.problems()).collect()
+        let names = self.names.iter().flat_map(History::violations);
+        names.chain(self.directory.violations()).chain(self.file.violations()).collect()
     }
 
     /// Records that a server lost power.

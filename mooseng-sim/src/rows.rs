@@ -126,7 +126,7 @@ impl Rows {
 /// Returns the membership row for `group`, encoded by a scratch store.
 fn group_row(cell: CellId, group: Membership) -> Option<Bytes> {
     let mut state = MetaState::open(Arc::new(MemoryStore::new()), cell).ok()?;
-    state.found(1, 1, group);
+    state.bootstrap(1, 1, group);
     state.freeze()?.rows.get(GROUP).cloned().flatten()
 }
 

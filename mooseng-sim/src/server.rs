@@ -12,7 +12,7 @@ use mooseng_chunkserver::{BytesRead, ChunkEngine, Completion, Now, Request, Toke
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::TokenKey;
-use mooseng_types::{ChunkCause, Part};
+use mooseng_types::{ChunkCause, ReplicaId};
 
 use crate::bug::Bug;
 use crate::clock::MachineClock;
@@ -63,7 +63,7 @@ pub(crate) struct Server {
     /// The copies that it held when it was killed, as long as no other fault has hit the machine.
     copies_at_kill: Option<Vec<CopyOnDisk>>,
     /// The replicas with bit rot.
-    pub(crate) corrupted: Vec<Part>,
+    pub(crate) corrupted: Vec<ReplicaId>,
     /// Whether its disk had space for a note when the process started.
     had_space: bool,
     bug: Option<Bug>,
@@ -194,7 +194,7 @@ impl Server {
     /// Runs disk housekeeping and makes idle copies clean.
     pub(crate) fn housekeeping(&self, time: Duration) {
         if let Some(engine) = &self.engine {
-            engine.keep_house(now(&self.clock, time), IDLE);
+            engine.run_housekeeping(now(&self.clock, time), IDLE);
         }
     }
 

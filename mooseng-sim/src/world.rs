@@ -24,7 +24,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::time::Duration;
 
-use mooseng_types::{CellId, ChunkId, ChunkVersion, Levels, MasterId, Part};
+use mooseng_types::{CellId, ChunkId, ChunkVersion, FormatVersions, MasterId, ReplicaId};
 
 use crate::bug::Bug;
 use crate::client::{self, Script};
@@ -74,8 +74,8 @@ struct Conn {
     /// The master's incarnation when the first frame arrived.
     incarnation: Option<u64>,
     addr: NodeAddr,
-    /// The format levels of the connecting process, which it sends first.
-    levels: Levels,
+    /// The format versions of the connecting process, which it sends first.
+    levels: FormatVersions,
     /// Whether it has sent them and was admitted.
     greeted: bool,
     broken: bool,
@@ -94,8 +94,8 @@ struct RaftInvariants {
 struct Slot {
     task: Task,
     addr: NodeAddr,
-    /// The format levels of the release that its process runs.
-    levels: Levels,
+    /// The format versions of the release that its process runs.
+    levels: FormatVersions,
 }
 
 /// The state of the simulated cluster.
@@ -125,8 +125,8 @@ pub(crate) struct World {
     links: BTreeMap<(u64, u64), u64>,
     next_conn: u64,
     peers: handshake::Peers,
-    /// The format levels of each machine's installed release. A process keeps those that it started with.
-    releases: BTreeMap<NodeAddr, Levels>,
+    /// The format versions of each machine's installed release. A process keeps those that it started with.
+    releases: BTreeMap<NodeAddr, FormatVersions>,
     rolling: rolling::Rolling,
     /// Suspended processes and their queued events.
     frozen: BTreeMap<NodeAddr, Frozen>,
@@ -143,7 +143,7 @@ pub(crate) struct World {
     /// State of an injected bug.
     first_requester: Rc<RefCell<BTreeMap<ChunkId, u64>>>,
     /// Shards that a server has encoded incorrectly.
-    misencoded: Rc<RefCell<BTreeSet<Part>>>,
+    misencoded: Rc<RefCell<BTreeSet<ReplicaId>>>,
     counter: EventCounter,
     faults_until: Duration,
     /// The network stays partitioned until this time.

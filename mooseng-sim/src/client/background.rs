@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use mooseng_client::file::{Flush, GiveBack, WriteBack};
+use mooseng_client::file::{Flush, LeaseRelease, WriteBack};
 use mooseng_protocol::pb;
 use mooseng_protocol::recall::{Recall, Recalled};
 use mooseng_protocol::rpc::Rpc as _;
@@ -120,7 +120,7 @@ impl Process {
                 if kind == pb::Recall::KIND
                     && let Ok(recall) = pb::Recall::decode(body)
                     && let Ok(recall) = Recall::try_from(recall)
-                    && self.memory().recalls.take_in(recall)
+                    && self.memory().recalls.accept(recall)
                 {
                     let Recall { session, number, .. } = recall;
                     let request = pb::AcknowledgeRecallRequest { session: session.raw(), number };
@@ -141,7 +141,7 @@ impl Process {
                 if served {
                     memory.recalls.served(what);
                 } else {
-                    memory.recalls.put_off(what, self.port.now());
+                    memory.recalls.defer(what, self.port.now());
                 }
             }
         }
@@ -195,7 +195,7 @@ impl Process {
             drop(self.release_leases(inode, &[index]).await);
             return true;
         }
-        let give_back = self.with(inode, |file| GiveBack::recalled(file, index, now));
+        let give_back = self.with(inode, |file| LeaseRelease::recalled(file, index, now));
         let Some(give_back) = give_back else { return false };
         drop(self.run(inode, give_back).await);
         true
@@ -214,7 +214,7 @@ impl Process {
         if self.run(inode, flush).await.is_err() {
             return;
         }
-        let give_back = self.with(inode, |file| GiveBack::new(file, None, now));
+        let give_back = self.with(inode, |file| LeaseRelease::new(file, None, now));
         drop(self.run(inode, give_back).await);
     }
 }

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_client::messages::names::foreign_changes;
-use mooseng_client::session::{Asked, Known, Leads, Left, Looked, Name, ToldAttr};
+use mooseng_client::cache::{AttrReply, CachedAttr, Dentry, LookupResult, PostOpAttrs, RequestStamp, Target};
+use mooseng_client::messages::names::invalidations;
 use mooseng_protocol::{convert, pb};
 use mooseng_types::{FsError, InodeId};
 
@@ -17,12 +17,16 @@ use crate::bug::Bug;
 /// A result, and whether it came from the cache.
 pub(super) type Cached<T> = (Result<T, FsError>, bool);
 
-pub(super) fn attr_of(reply: &pb::AttrReply) -> Option<ToldAttr> {
-    Some(ToldAttr { attr: convert::attr(reply.attr).ok()?, leased: reply.leased, delegated: reply.delegated })
+pub(super) fn attr_of(reply: &pb::AttrReply) -> Option<AttrReply> {
+    Some(AttrReply {
+        attr: convert::attr(reply.attr).ok()?,
+        leased: reply.leased,
+        delegated: reply.delegated,
+    })
 }
 
-fn name_in(directory: u64, name: &str, inode: Option<u64>) -> Name {
-    let leads = inode.map_or(Leads::Nowhere, |inode| Leads::To(InodeId::from_raw(inode)));
+fn name_in(directory: u64, name: &str, inode: Option<u64>) -> Dentry {
+    let leads = inode.map_or(Target::Nowhere, |inode| Target::To(InodeId::from_raw(inode)));
     (InodeId::from_raw(directory), Bytes::copy_from_slice(name.as_bytes()), leads)
 }
 
@@ -37,8 +41,8 @@ impl Drop for Removal<'_> {
 
 impl Process {
     /// Returns the timestamp to take before a query or change.
-    pub(super) fn timestamp(&self) -> Asked {
-        Asked { stamp: self.stamp(), at: self.port.now() }
+    pub(super) fn timestamp(&self) -> RequestStamp {
+        RequestStamp { stamp: self.stamp(), at: self.port.now() }
     }
 
     pub(super) fn cached_attr(&self, inode: u64) -> Option<Attr> {
@@ -49,16 +53,16 @@ impl Process {
 
     pub(super) fn cached_name(&self, directory: u64, name: &str) -> Option<Result<Attr, FsError>> {
         match self.memory().cache.lookup(InodeId::from_raw(directory), name.as_bytes(), self.port.now()) {
-            Looked::Found(Known { attr, .. }) => Some(Ok(attr.into())),
-            Looked::Absent => Some(Err(FsError::NotFound)),
-            Looked::Unknown => None,
+            LookupResult::Found(CachedAttr { attr, .. }) => Some(Ok(attr.into())),
+            LookupResult::Absent => Some(Err(FsError::NotFound)),
+            LookupResult::Unknown => None,
         }
     }
 
-    pub(super) fn cache_attr(&self, reply: &pb::AttrReply, asked: Asked) {
+    pub(super) fn cache_attr(&self, reply: &pb::AttrReply, asked: RequestStamp) {
         let now = self.timestamp();
         if let Some(attr) = attr_of(reply) {
-            self.memory().cache.learn(&attr, asked, now.stamp, now.at);
+            self.memory().cache.insert_attr(&attr, asked, now.stamp, now.at);
         }
     }
 
@@ -68,7 +72,7 @@ impl Process {
         directory: u64,
         name: &str,
         answer: &Result<pb::AttrReply, FsError>,
-        asked: Asked,
+        asked: RequestStamp,
     ) {
         let inode = answer.as_ref().ok().and_then(|reply| reply.attr).map(|attr| attr.inode);
         if inode.is_none() && !matches!(answer, Err(FsError::NotFound)) {
@@ -77,11 +81,11 @@ impl Process {
         let leased = answer.as_ref().is_ok_and(|reply| reply.parent_leased);
         let now = self.timestamp();
         let name = name_in(directory, name, inode);
-        self.memory().cache.learn_name(name, leased, asked, now.stamp, now.at);
+        self.memory().cache.insert_name(name, leased, asked, now.stamp, now.at);
     }
 
     /// Updates the cache after an attempted change to an object.
-    pub(super) fn changed(&self, inode: u64, reply: Option<&pb::AttrReply>, begun: Asked) {
+    pub(super) fn changed(&self, inode: u64, reply: Option<&pb::AttrReply>, begun: RequestStamp) {
         let now = self.timestamp();
         let attr = reply.and_then(attr_of);
         self.memory().cache.changed(InodeId::from_raw(inode), attr.as_ref(), begun, now.stamp, now.at);
@@ -94,7 +98,7 @@ impl Process {
         names: &[(u64, &str, Option<u64>)],
         (directories, delegated): (Option<pb::Directories>, bool),
         made: Option<&pb::AttrReply>,
-        begun: Asked,
+        begun: RequestStamp,
     ) {
         let now = self.timestamp();
         let mut memory = self.memory();
@@ -103,11 +107,11 @@ impl Process {
         }
         let Some(pb::Directories { attrs, others, .. }) = directories else {
             names.iter().for_each(|(directory, ..)| {
-                memory.cache.forget(InodeId::from_raw(*directory), now.stamp, now.at);
+                memory.cache.invalidate(InodeId::from_raw(*directory), now.stamp, now.at);
             });
             return;
         };
-        let left = Left {
+        let left = PostOpAttrs {
             attrs: attrs.into_iter().filter_map(|attr| convert::attr(Some(attr)).ok()).collect(),
             others: others.into_iter().map(InodeId::from_raw).collect(),
             delegated,
@@ -118,19 +122,19 @@ impl Process {
 
     /// Marks a newly created directory as fully cached.
     pub(super) fn cache_empty_directory(&self, directory: u64) {
-        self.memory().cache.made_empty(InodeId::from_raw(directory));
+        self.memory().cache.mark_empty(InodeId::from_raw(directory));
     }
 
     /// Opens a file without notifying the masters, if a read lease allows it.
     pub(super) fn open_cached(&self, inode: u64) -> bool {
         let (inode, now) = (InodeId::from_raw(inode), self.port.now());
         let mut memory = self.memory();
-        if !memory.opens.begin_untold(inode) {
+        if !memory.opens.begin_local(inode) {
             return false;
         }
         let known = memory.cache.attr(inode, now);
         let may = known.is_some_and(|known| known.is_leased() && known.attr.nlink > 0);
-        memory.opens.end_untold(inode, may);
+        memory.opens.end_local(inode, may);
         may
     }
 
@@ -158,13 +162,13 @@ impl Process {
         if self.bug != Some(Bug::AckWithoutInvalidating) {
             let now = self.timestamp();
             let mut memory = self.memory();
-            for change in foreign_changes(it) {
-                memory.cache.changed_elsewhere(change, now.stamp, now.at);
+            for change in invalidations(it) {
+                memory.cache.apply_invalidation(change, now.stamp, now.at);
             }
         }
         let (session, number, read_epoch) = (it.session, it.number, it.read_epoch);
         let inodes = it.inodes.iter().map(|inode| InodeId::from_raw(*inode));
-        let (open_number, open) = self.memory().opens.tell(inodes);
+        let (open_number, open) = self.memory().opens.recalled(inodes);
         let open_inodes = match self.bug {
             Some(Bug::HideLocalOpen) => Vec::new(),
             _ => open.iter().map(|inode| inode.raw()).collect(),

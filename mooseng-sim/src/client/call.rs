@@ -5,7 +5,7 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use mooseng_client::ClientError;
-use mooseng_client::session::Kind;
+use mooseng_client::rpc::Kind;
 use mooseng_history::FileOp;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;

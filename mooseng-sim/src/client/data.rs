@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use mooseng_chunkserver::{BytesRead, Request};
 use mooseng_client::ClientError;
-use mooseng_client::file::{Flush, Occasion, Truncate};
+use mooseng_client::file::{Flush, Syscall, Truncate};
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{checksum, pb};
-use mooseng_types::{ChunkCause, ChunkId, FsError, InodeId, Part, SetAttr, TimeNs};
+use mooseng_types::{ChunkCause, ChunkId, FsError, InodeId, ReplicaId, SetAttr, TimeNs};
 
 use super::call::{Attr, Caller};
 use super::{Expired, RETRY};
@@ -44,11 +44,11 @@ impl Caller {
             Flush::new(file, true, now)
         });
         let outcome = process.run(inode, flush).await;
-        let reported = process.with(inode, |file| file.tell(&mut errors, Occasion::Sync));
+        let reported = process.with(inode, |file| file.report_error(&mut errors, Syscall::Sync));
         process.close(inode);
         match reported.and(outcome) {
             Ok(()) => {
-                let seen = process.with(inode, |file| file.seen());
+                let seen = process.with(inode, |file| file.visible());
                 Ok(Written::Yes(seen.map(Attr::from).unwrap_or_default()))
             }
             Err(_) => Ok(Written::Lost),
@@ -68,7 +68,7 @@ impl Caller {
         process.close(inode);
         match outcome {
             Ok(()) => {
-                let seen = process.with(inode, |file| file.seen());
+                let seen = process.with(inode, |file| file.visible());
                 Ok(Ok(seen.map(Attr::from).unwrap_or_default()))
             }
             Err(ClientError::Refused(refusal)) => Ok(Err(refusal)),
@@ -152,7 +152,12 @@ impl Caller {
             self.port.call_server(&server.address, ChunkRequest::new(Request::Read(read)), TIMEOUT).await?;
         let BytesRead { offset, checksums, bytes, .. } =
             piece.ok_or_else(|| CallError::Rejected { message: "a read without bytes".into() })?;
-        if !checksum::matches(Part::whole(ChunkId::from_raw(location.chunk)), offset, &bytes, &checksums) {
+        if !checksum::matches(
+            ReplicaId::full_copy(ChunkId::from_raw(location.chunk)),
+            offset,
+            &bytes,
+            &checksums,
+        ) {
             let message = format!("{} sent bytes that do not match their checksums", server.address);
             return Err(CallError::Rejected { message });
         }

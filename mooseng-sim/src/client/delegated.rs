@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use mooseng_client::messages::names::{own_answer, own_change};
-use mooseng_client::session::{
-    Asked, Done, Kind, MetaCache, OwnAnswer, OwnChange, OwnChanges, Place, RefusedChange, What, When,
-};
+use mooseng_client::cache::{AppliedOp, MetaCache, OpTime, RequestStamp};
+use mooseng_client::messages::names::{delegated_op, op_result};
+use mooseng_client::rpc::Kind;
+use mooseng_client::writeback::{DelegatedOp, EntryName, OpKind, OpQueue, OpResult, RejectedOp};
 use mooseng_client::{Caller, NewNode};
 use mooseng_protocol::pb;
 use mooseng_types::{FileKind, FileName, InodeId, NewObject, SetAttr, TimeNs};
@@ -22,7 +22,7 @@ type Confirm = (u64, pb::AcknowledgeForgetRequest);
 /// Polling interval for due work.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-fn place_of((directory, name): (u64, &str)) -> Option<Place> {
+fn place_of((directory, name): (u64, &str)) -> Option<EntryName> {
     Some((InodeId::from_raw(directory), FileName::parse(name.as_bytes()).ok()?))
 }
 
@@ -40,8 +40,8 @@ impl Process {
             let new = NewObject { kind, mode, uid: 0, gid: 0, rdev: 0, target_bytes: 0 };
             let attr = cache.make((place.0, &place.1), &new, inode, when)?;
             let node = NewNode { kind, mode, rdev: 0, target: Vec::new(), caller: Caller::default() };
-            let what = What::Make { place, node, open };
-            Some((OwnChange { inode, made: attr.ctime, what }, attr.into()))
+            let what = OpKind::Make { place, node, open };
+            Some((DelegatedOp { inode, made: attr.ctime, what }, attr.into()))
         })
     }
 
@@ -49,8 +49,8 @@ impl Process {
     pub(super) fn remove_delegated(&self, place: (u64, &str), is_directory: bool) -> Option<()> {
         let place = place_of(place)?;
         self.change_delegated(|cache, _, when| {
-            let Done { inode, made, .. } = cache.remove_name((place.0, &place.1), is_directory, when)?;
-            Some((OwnChange { inode, made, what: What::Remove { place, is_directory } }, ()))
+            let AppliedOp { inode, made, .. } = cache.remove_name((place.0, &place.1), is_directory, when)?;
+            Some((DelegatedOp { inode, made, what: OpKind::Remove { place, is_directory } }, ()))
         })
     }
 
@@ -59,8 +59,8 @@ impl Process {
         let (from, to) = (place_of(from)?, place_of(to)?);
         self.change_delegated(|cache, _, when| {
             let done = cache.move_name((from.0, &from.1), (to.0, &to.1), true, when)?;
-            let Done { inode, replaced, made } = done;
-            Some((OwnChange { inode, made, what: What::Move { from, to, replaced } }, ()))
+            let AppliedOp { inode, replaced, made } = done;
+            Some((DelegatedOp { inode, made, what: OpKind::Move { from, to, replaced } }, ()))
         })
     }
 
@@ -68,8 +68,8 @@ impl Process {
     pub(super) fn setattr_delegated(&self, object: InodeId, change: SetAttr) -> Option<Attr> {
         self.change_delegated(|cache, _, when| {
             let (attr, takes_rights_away) = cache.set_attributes(object, &change, when)?;
-            let what = What::Set { change, takes_rights_away };
-            Some((OwnChange { inode: object, made: attr.ctime, what }, attr.into()))
+            let what = OpKind::Set { change, takes_rights_away };
+            Some((DelegatedOp { inode: object, made: attr.ctime, what }, attr.into()))
         })
     }
 
@@ -78,22 +78,22 @@ impl Process {
         let asked = self.timestamp();
         {
             let memory = &mut *self.memory();
-            if !memory.delegated_ops.want_to_own(&mut memory.cache, object, asked.at) {
+            if !memory.delegated_ops.wants_delegation(&mut memory.cache, object, asked.at) {
                 return Ok(false);
             }
         }
         let ask = |session| pb::GetAttrRequest { inode: object.raw(), session, delegate: true };
         let Some(reply) = attr_of(&self.query_now("getattr", ask).await?) else { return Ok(false) };
         let now = self.timestamp();
-        self.memory().cache.left_object(&reply, asked, now.stamp, now.at);
+        self.memory().cache.apply_delegation(&reply, asked, now.stamp, now.at);
         Ok(reply.delegated)
     }
 
     fn change_delegated<T>(
         &self,
-        change: impl FnOnce(&mut MetaCache, &OwnChanges<Confirm>, When) -> Option<(OwnChange, T)>,
+        change: impl FnOnce(&mut MetaCache, &OpQueue<Confirm>, OpTime) -> Option<(DelegatedOp, T)>,
     ) -> Option<T> {
-        let when = When { asked: self.timestamp(), wall: self.wall() };
+        let when = OpTime { asked: self.timestamp(), wall: self.wall() };
         let memory = &mut *self.memory();
         if !memory.delegated_ops.may_change(when.asked.at) {
             return None;
@@ -110,7 +110,7 @@ impl Process {
 
     /// Whether the masters have the first `count` operations.
     pub(super) fn is_sent(&self, count: u64) -> bool {
-        self.memory().delegated_ops.is_told(count)
+        self.memory().delegated_ops.is_sent(count)
     }
 
     /// The time of day.
@@ -122,17 +122,17 @@ impl Process {
     /// Sends all earlier delegated operations to the masters and waits for completion.
     pub(super) async fn flush_delegated(&self) -> Result<()> {
         let count = self.memory().delegated_ops.count();
-        while !self.memory().delegated_ops.is_told(count) {
+        while !self.memory().delegated_ops.is_sent(count) {
             let Some(changes) = self.memory().delegated_ops.begin() else {
                 self.port.sleep(POLL_INTERVAL).await;
                 continue;
             };
             let begun = self.timestamp();
-            let changes: Vec<pb::BatchChange> = changes.iter().map(own_change).collect();
+            let changes: Vec<pb::BatchChange> = changes.iter().map(delegated_op).collect();
             let request = |meta| pb::BatchRequest { meta: Some(meta), changes: changes.clone() };
-            let answers: Vec<OwnAnswer> =
+            let answers: Vec<OpResult> =
                 match Box::pin(self.numbered(Kind::Query, "flush delegated operations", request)).await {
-                    Ok(reply) => reply.answers.into_iter().map(own_answer).collect(),
+                    Ok(reply) => reply.answers.into_iter().map(op_result).collect(),
                     Err(error) => {
                         let now = self.port.now();
                         self.memory().delegated_ops.failed(now);
@@ -144,13 +144,13 @@ impl Process {
         Ok(())
     }
 
-    fn batch_replied(&self, answers: &[OwnAnswer], begun: Asked) {
+    fn batch_replied(&self, answers: &[OpResult], begun: RequestStamp) {
         let now = self.timestamp();
         let refused = {
             let memory = &mut *self.memory();
-            memory.delegated_ops.answered(&mut memory.cache, answers, begun, now)
+            memory.delegated_ops.on_reply(&mut memory.cache, answers, begun, now)
         };
-        if let Some(RefusedChange { change, error, .. }) = refused {
+        if let Some(RejectedOp { change, error, .. }) = refused {
             // Only a client that lost contact can conflict with another client's change.
             self.port.note(|| format!("{change:?} was refused: {error}"));
             if self.memory().contact.lasts_since(Duration::ZERO, now.at) {
@@ -167,12 +167,12 @@ impl Process {
         if self.bug == Some(Bug::AckBeforeDelegatedOps) {
             return self.port.send_to_master(master, &request);
         }
-        self.memory().delegated_ops.confirm((master, request));
+        self.memory().delegated_ops.queue_ack((master, request));
         self.send_flushed_acks();
     }
 
     fn send_flushed_acks(&self) {
-        let confirmed = self.memory().delegated_ops.take_confirmed();
+        let confirmed = self.memory().delegated_ops.take_ready_acks();
         confirmed.into_iter().for_each(|(master, request)| self.port.send_to_master(master, &request));
     }
 

@@ -3,8 +3,10 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
-use mooseng_client::file::{At, Event, Explained, File, Operation, Plan, ReadStep, Rules, Step, Told};
-use mooseng_client::session::Closed;
+use mooseng_client::file::{
+    AwaitChange, ErrorCursor, Event, EventTime, File, FileOptions, Operation, Plan, ReadStep, Step,
+};
+use mooseng_client::lease::Closed;
 use mooseng_protocol::pb;
 use mooseng_types::InodeId;
 
@@ -16,12 +18,12 @@ impl Process {
     pub(super) fn with<T>(&self, inode: InodeId, what: impl FnOnce(&mut File) -> T) -> T {
         let mut memory = self.memory();
         let (lapses, lost, stamp) = (memory.lapses, memory.sessions_lost, memory.stamp);
-        let rules = Rules { patience: self.patience(), durable: true, parts_from: 1 };
+        let rules = FileOptions { patience: self.patience(), durable: true, parts_from: 1 };
         let seed = u32::try_from(stamp).unwrap_or(0);
         let Memory { files, kept_losses, .. } = &mut *memory;
         let file = files.entry(inode).or_insert_with(|| {
             let mut file = File::new(inode, rules, seed, lost);
-            kept_losses.give_back(&mut file);
+            kept_losses.restore(&mut file);
             file
         });
         if self.bug != Some(Bug::OutliveSession) {
@@ -65,12 +67,12 @@ impl Process {
     }
 
     fn apply_event(&self, inode: InodeId, event: Event, asked: u64) -> Result<()> {
-        let at = At { now: self.port.now(), asked, told: self.stamp() };
-        self.with(inode, |file| file.happened(event, at))
+        let at = EventTime { now: self.port.now(), asked, told: self.stamp() };
+        self.with(inode, |file| file.apply(event, at))
     }
 
     /// Opens a file. Returns the handle through which write-back errors are reported.
-    pub(crate) async fn open(&self, inode: InodeId) -> Result<Told> {
+    pub(crate) async fn open(&self, inode: InodeId) -> Result<ErrorCursor> {
         let number = self.memory().opens.begin(inode);
         let asked = self.stamp();
         let opened =
@@ -81,15 +83,15 @@ impl Process {
         let received = self.stamp();
         let now = self.port.now();
         let explained = self.with(inode, |file| {
-            if self.bug != Some(Bug::StaleAttributes) || file.seen().is_none() {
-                file.learn_opened(opened, asked, received);
+            if self.bug != Some(Bug::StaleAttributes) || file.visible().is_none() {
+                file.apply_opened(opened, asked, received);
             }
-            Explained::new(file, now)
+            AwaitChange::new(file, now)
         });
         self.run(inode, explained).await?;
         Ok(self.with(inode, |file| {
             file.opened(None);
-            file.begin_told()
+            file.error_cursor()
         }))
     }
 
@@ -115,7 +117,7 @@ impl Process {
             memory.opens.take_closed(|inode| {
                 // The delegation is dropped before the check, so that later closes do not defer write-back.
                 cache.borrow_mut().undelegate(inode);
-                files.get(&inode).is_none_or(File::may_be_forgotten)
+                files.get(&inode).is_none_or(File::is_evictable)
             })
         };
         let Some(Closed { inodes: closed, release }) = taken else { return Ok(()) };
@@ -126,7 +128,7 @@ impl Process {
         }
         for inode in closed {
             let memory = &mut *self.memory();
-            if memory.opens.is_known(inode) || !memory.files.get(&inode).is_none_or(File::may_be_forgotten) {
+            if memory.opens.is_known(inode) || !memory.files.get(&inode).is_none_or(File::is_evictable) {
                 continue;
             }
             if let Some(mut file) = memory.files.remove(&inode) {
@@ -154,10 +156,10 @@ impl Process {
         self.cache_attr(&reply, asked);
         if let Ok(attr) = mooseng_protocol::convert::attr(reply.attr) {
             let now = self.stamp();
-            self.with(inode, |file| file.learn(attr, asked.stamp, now));
+            self.with(inode, |file| file.apply_attr(attr, asked.stamp, now));
             let mut memory = self.memory();
             if memory.cache.attr(inode, self.port.now()).is_some_and(|known| known.is_leased()) {
-                memory.opens.looked_at(inode, changes);
+                memory.opens.revalidated(inode, changes);
             }
         }
     }

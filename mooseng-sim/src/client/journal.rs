@@ -1,7 +1,7 @@
 //! Workload in which all clients append to one file concurrently (`O_APPEND`).
 
 use mooseng_client::ClientError;
-use mooseng_client::file::{Append, Flush, Occasion};
+use mooseng_client::file::{Append, Flush, Syscall};
 use mooseng_types::{FsError, InodeId, TimeNs};
 
 use super::process::Process;
@@ -43,7 +43,7 @@ impl Client {
         let (begun, synced) = (self.call.port.now(), self.call.port.rng(|rng| rng.chance(500)));
         let flush = process.with(inode, |file| Flush::new(file, synced, begun));
         let outcome = process.run(inode, flush).await;
-        let reported = process.with(inode, |file| file.tell(&mut errors, Occasion::Sync));
+        let reported = process.with(inode, |file| file.report_error(&mut errors, Syscall::Sync));
         process.close(inode);
         failed |= outcome.is_err() || reported.is_err() || process.sessions_lost() != lost;
         let made = match (failed, synced) {

@@ -6,9 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use mooseng_client::cache::MetaCache;
 use mooseng_client::chunk::Located;
-use mooseng_client::file::{File, KeptLosses, Pace};
-use mooseng_client::session::{Belief, HeldFiles, MetaCache, OpenFiles, OwnChanges, Recalls, RequestIds};
+use mooseng_client::file::{File, HedgePolicy, KeptLosses};
+use mooseng_client::lease::{OpenFiles, Recalls};
+use mooseng_client::rpc::{LeaderHint, RequestIds};
+use mooseng_client::writeback::{DirtyFiles, OpQueue};
 use mooseng_client::{ClientConfig, ClientError};
 use mooseng_protocol::pb;
 use mooseng_types::{CellId, ChunkId, ChunkIndex, ChunkVersion, InodeId, ServerId};
@@ -30,7 +33,7 @@ pub(crate) type Result<T> = std::result::Result<T, ClientError>;
 /// The process's in-memory state.
 #[derive(Debug)]
 pub(super) struct Memory {
-    pub(super) leader_hint: Belief,
+    pub(super) leader_hint: LeaderHint,
     pub(super) ids: RequestIds,
     pub(super) session: u64,
     pub(super) sessions_lost: u64,
@@ -50,9 +53,9 @@ pub(super) struct Memory {
     pub(super) cache: MetaCache,
     pub(super) recalls: Recalls,
     /// Closed files awaiting write-back, and pending acknowledgements with their masters.
-    pub(super) held: HeldFiles<(u64, pb::AcknowledgeForgetRequest)>,
+    pub(super) held: DirtyFiles<(u64, pb::AcknowledgeForgetRequest)>,
     /// Unsent delegated operations, and pending acknowledgements with their masters.
-    pub(super) delegated_ops: OwnChanges<(u64, pb::AcknowledgeForgetRequest)>,
+    pub(super) delegated_ops: OpQueue<(u64, pb::AcknowledgeForgetRequest)>,
     pub(super) unsaved: BTreeMap<InodeId, DirtyFile>,
     pub(super) contact: Contact,
     pub(super) files: BTreeMap<InodeId, File>,
@@ -71,7 +74,7 @@ pub(super) struct Memory {
     /// Reads of copies in doubt, as no other was left.
     pub(super) in_doubt_reads: u64,
     /// Chunkserver latencies, and the servers that reads avoid.
-    pub(super) pace: Pace,
+    pub(super) pace: HedgePolicy,
 }
 
 /// The process. Clones share its state.
@@ -99,7 +102,7 @@ impl Process {
         let scripted = oracle.borrow().scripted;
         let delay = || if scripted { SCRIPTED_DELAY } else { port.rng(|rng| rng.ms(1, 1000)) };
         let memory = Memory {
-            leader_hint: Belief::new(&addresses),
+            leader_hint: LeaderHint::new(&addresses),
             ids: RequestIds::default(),
             session: 0,
             sessions_lost: 0,
@@ -115,8 +118,8 @@ impl Process {
             // Only read leases make cache entries valid.
             cache: MetaCache::new(Duration::ZERO),
             recalls: Recalls::default(),
-            held: HeldFiles::new(delay()),
-            delegated_ops: OwnChanges::new(delay()),
+            held: DirtyFiles::new(delay()),
+            delegated_ops: OpQueue::new(delay()),
             unsaved: BTreeMap::new(),
             contact: Contact::default(),
             files: BTreeMap::new(),
@@ -128,7 +131,7 @@ impl Process {
             without_copy: BTreeSet::new(),
             written: BTreeSet::new(),
             in_doubt_reads: 0,
-            pace: Pace::default(),
+            pace: HedgePolicy::default(),
         };
         Self { port, memory: Rc::new(RefCell::new(memory)), oracle, cell, bug }
     }

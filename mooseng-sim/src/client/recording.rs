@@ -1,6 +1,6 @@
 //! Writes a file as a logger does: keeps it open, adds to it now and then, never syncs, and closes it at the end.
 
-use mooseng_client::file::{Flush, Occasion};
+use mooseng_client::file::{Flush, Syscall};
 use mooseng_types::{InodeId, TimeNs};
 
 use super::{Client, Expired};
@@ -31,7 +31,7 @@ impl Client {
         }
         let flush = process.with(inode, |file| Flush::new(file, false, port.now()));
         let flushed = process.run(inode, flush).await;
-        let closed = process.with(inode, |file| file.tell(&mut errors, Occasion::Close)).and(flushed);
+        let closed = process.with(inode, |file| file.report_error(&mut errors, Syscall::Close)).and(flushed);
         let (has_ended, has_lapsed) = (process.sessions_lost() != lost, process.memory().lapses != lapses);
         process.close(inode);
         let stored = self.call.read_file(attr.inode).await.map(|content| content.copies).unwrap_or_default();

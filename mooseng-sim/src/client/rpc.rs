@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use mooseng_client::session::{Kind, Next, RequestIds, Retry};
+use mooseng_client::rpc::{Kind, Next, RequestIds, Retry};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;

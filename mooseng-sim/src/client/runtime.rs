@@ -6,14 +6,14 @@ use bytes::Bytes;
 use mooseng_chunkserver::Request;
 use mooseng_client::chunk::{Fault, Grant, Granted, Located, Opened, Placement};
 use mooseng_client::file::{
-    Action, Ask, Event, InlineJob, LocateJob, PartAnswer, PartRead, PartStep, Prepare, Source, Span, Split,
-    SyncJob, Wish,
+    Action, Event, GrantParams, InlineJob, LocateJob, Prepare, RangeRead, RangeStep, ReadReply, ReadRequest,
+    Source, Span, Split, SyncJob,
 };
-use mooseng_client::messages::{self, WriteHow};
-use mooseng_client::session::Kind;
+use mooseng_client::messages::{self, WriteOptions};
+use mooseng_client::rpc::Kind;
 use mooseng_client::{ClientError, Loss};
 use mooseng_protocol::{convert, pb};
-use mooseng_types::{Attr, CHUNK_SIZE, ChunkCause, ChunkIndex, InodeId, Part, ServerId};
+use mooseng_types::{Attr, CHUNK_SIZE, ChunkCause, ChunkIndex, InodeId, ReplicaId, ServerId};
 
 use super::process::{Process, Result};
 use crate::bug::Bug;
@@ -43,12 +43,14 @@ impl Process {
                         let cut = messages::truncate_chunk(&grant, *length);
                         self.chain(&grant, Request::Truncate(cut), &[]).await
                     }
-                    Prepare::Fill(content) => self.write_chain(&grant, 0, content, WriteHow::default()).await,
+                    Prepare::Fill(content) => {
+                        self.write_chain(&grant, 0, content, WriteOptions::default()).await
+                    }
                 };
                 Event::Prepared(key, grant, done)
             }
             Action::Write(job) => {
-                let how = WriteHow { sync: false, continues: job.continues, exists: job.exists };
+                let how = WriteOptions { sync: false, continues: job.continues, exists: job.exists };
                 let done = self.write_chain(&job.grant, job.offset_in_chunk(), &job.piece.data, how).await;
                 if self.bug == Some(Bug::CloseUnchecked) && done.is_ok() {
                     self.memory().written.insert((job.grant.chunk.chunk, job.grant.chunk.version));
@@ -58,7 +60,7 @@ impl Process {
             Action::Adopt(job) if self.bug == Some(Bug::AdoptNothing) => Event::Synced(job, Ok(())),
             Action::Adopt(job) if self.is_written(&job) => Event::Synced(job, Ok(())),
             Action::Adopt(job) => {
-                let how = WriteHow { sync: job.durable, continues: job.continues, exists: job.exists };
+                let how = WriteOptions { sync: job.durable, continues: job.continues, exists: job.exists };
                 let done = self.write_chain(&job.grant, 0, &[], how).await;
                 Event::Synced(job, done)
             }
@@ -117,7 +119,7 @@ impl Process {
         Ok(convert::attr(reply.attr)?)
     }
 
-    async fn grant(&self, inode: InodeId, index: ChunkIndex, wish: &Wish) -> Result<Granted> {
+    async fn grant(&self, inode: InodeId, index: ChunkIndex, wish: &GrantParams) -> Result<Granted> {
         let request = |meta| messages::grant(meta, inode, index, wish);
         self.check_blame(&wish.failed);
         let mut reply = self.change(Kind::Bound, "grant a write lease", request).await;
@@ -172,13 +174,13 @@ impl Process {
         grant: &Grant,
         offset: u64,
         data: &[u8],
-        how: WriteHow,
+        how: WriteOptions,
     ) -> std::result::Result<(), Fault> {
         let continues = how.continues && self.bug != Some(Bug::OmitContinues);
         // Either of the two defences alone would do.
         let omits_exists = [Some(Bug::RecreateLostCopy), Some(Bug::RecreateDamagedCopy)].contains(&self.bug);
         let exists = how.exists && !omits_exists;
-        let how = WriteHow { continues, exists, ..how };
+        let how = WriteOptions { continues, exists, ..how };
         let Some(code) = grant.code() else {
             let request = messages::write_chunk(grant, offset, data, how);
             return self.chain(grant, Request::Write(request), data).await;
@@ -188,13 +190,13 @@ impl Process {
         for (place, at) in grant.reachable() {
             let is_parity = place >= code.data().into();
             let is_old = is_parity && self.bug == Some(Bug::OldParity);
-            let blocks = if is_old { old.part(place) } else { split.part(place) };
-            let request = Request::Write(messages::write_part(
+            let blocks = if is_old { old.shard(place) } else { split.shard(place) };
+            let request = Request::Write(messages::write_shard(
                 grant,
                 place,
                 offset,
                 &blocks,
-                WriteHow { sync: false, ..how },
+                WriteOptions { sync: false, ..how },
             ));
             self.call_shard_server(at, request, &blocks.concat()).await?;
         }
@@ -206,7 +208,7 @@ impl Process {
             return self.chain(grant, Request::Sync(messages::sync_chunk(grant)), &[]).await;
         }
         for (place, at) in grant.reachable() {
-            self.call_shard_server(at, Request::Sync(messages::sync_part(grant, place)), &[]).await?;
+            self.call_shard_server(at, Request::Sync(messages::sync_shard(grant, place)), &[]).await?;
         }
         Ok(())
     }
@@ -266,28 +268,28 @@ impl Process {
             Span::Copies(extent, source) => (extent, source),
         };
         let mut source = source.clone();
-        let mut read = PartRead::new(extent.offset, extent.length, self.port.now(), READ_RETRY_LIMIT);
+        let mut read = RangeRead::new(extent.offset, extent.length, self.port.now(), READ_RETRY_LIMIT);
         read.begin(&source, &mut self.memory().pace, self.port.now());
         let mut asked = Vec::new();
         loop {
             let step = read.next(&mut self.memory().pace, self.port.now())?;
             match step {
-                PartStep::Done(bytes) => {
+                RangeStep::Done(bytes) => {
                     base.extend_from_slice(&bytes);
                     return Ok(());
                 }
-                PartStep::Ask(ask) => {
+                RangeStep::Ask(ask) => {
                     self.memory().in_doubt_reads += u64::from(!ask.whole);
                     let (this, source) = (self.clone(), source.clone());
                     let answer = async move { (ask.place, this.read_copy(&source, ask).await) };
                     asked.push(Box::pin(answer));
                 }
-                PartStep::Listen(wait) => {
+                RangeStep::Listen(wait) => {
                     if let Some((place, answer)) = self.port.first_of(&mut asked, wait).await {
-                        read.answered(place, answer, &mut self.memory().pace, self.port.now());
+                        read.on_reply(place, answer, &mut self.memory().pace, self.port.now());
                     }
                 }
-                PartStep::Again(pause) => {
+                RangeStep::Again(pause) => {
                     asked.clear();
                     let (lost, now) = (read.lost(), self.port.now());
                     self.with(inode, |file| file.unreadable(extent.index, &source, lost, now));
@@ -309,9 +311,9 @@ impl Process {
         }
     }
 
-    async fn read_copy(&self, source: &Source, ask: Ask) -> PartAnswer {
+    async fn read_copy(&self, source: &Source, ask: ReadRequest) -> ReadReply {
         let Some(placement) = source.servers.get(ask.place) else {
-            return PartAnswer::Fault(ChunkCause::NoCopy);
+            return ReadReply::Fault(ChunkCause::NoCopy);
         };
         let range = (ask.offset, ask.length);
         let mut request = messages::read_chunk(source, ask, false);
@@ -319,16 +321,17 @@ impl Process {
         request.whole &= self.bug != Some(Bug::ReadInDoubt);
         let request = Request::Read(request);
         match self.port.call_server(&placement.address, ChunkRequest::new(request), READ_TIMEOUT).await {
-            Ok(Some(piece)) if !source.accepts(piece.version) => PartAnswer::Fault(ChunkCause::Stale),
-            Ok(Some(piece)) => PartAnswer::verified(
-                Part::new(source.chunk.chunk, ask.index).unwrap_or(Part::whole(source.chunk.chunk)),
+            Ok(Some(piece)) if !source.accepts(piece.version) => ReadReply::Fault(ChunkCause::Stale),
+            Ok(Some(piece)) => ReadReply::verified(
+                ReplicaId::new(source.chunk.chunk, ask.index)
+                    .unwrap_or(ReplicaId::full_copy(source.chunk.chunk)),
                 (piece.offset, piece.bytes.into()),
                 &piece.checksums,
                 piece.copy_length,
                 range,
             ),
-            Ok(None) => PartAnswer::Fault(ChunkCause::Busy),
-            Err(error) => PartAnswer::Fault(Fault::of(&error).cause),
+            Ok(None) => ReadReply::Fault(ChunkCause::Busy),
+            Err(error) => ReadReply::Fault(Fault::of(&error).cause),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use mooseng_client::ClientError;
-use mooseng_client::file::{Flush, Occasion, Told, Truncate};
+use mooseng_client::file::{ErrorCursor, Flush, Syscall, Truncate};
 use mooseng_types::{CHUNK_SIZE, FsError, InodeId, SetAttr, TimeNs};
 
 use super::process::Process;
@@ -30,7 +30,7 @@ fn offset_of(cell: usize) -> u64 {
 #[derive(Clone, Debug)]
 pub(super) struct SharedHandle {
     inode: InodeId,
-    errors: Told,
+    errors: ErrorCursor,
     lost: u64,
     /// Writes, and how much of the file this process had sent before each.
     written: Vec<(u64, u64)>,
@@ -137,7 +137,11 @@ impl Client {
         // The next sync reports send failures.
         drop(self.call.process.run(handle.inode, send).await);
         if self.call.process.bug == Some(Bug::SwallowErrors) {
-            drop(self.call.process.with(handle.inode, |file| file.tell(&mut handle.errors, Occasion::Sync)));
+            drop(
+                self.call
+                    .process
+                    .with(handle.inode, |file| file.report_error(&mut handle.errors, Syscall::Sync)),
+            );
         }
     }
 
@@ -197,7 +201,8 @@ impl Client {
         let inode = handle.inode;
         let flush = self.call.process.with(inode, |file| Flush::new(file, what == Completion::Synced, begun));
         let outcome = self.call.process.run(inode, flush).await;
-        let reported = self.call.process.with(inode, |file| file.tell(&mut handle.errors, Occasion::Sync));
+        let reported =
+            self.call.process.with(inode, |file| file.report_error(&mut handle.errors, Syscall::Sync));
         self.check_session(which, handle);
         let what = if reported.and(outcome).is_ok() { what } else { Completion::Lost };
         let (incarnation, now) = (self.incarnation, self.call.port.now());

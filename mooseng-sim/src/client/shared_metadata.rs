@@ -1,7 +1,7 @@
 //! Workload on shared objects: a directory in which all clients create, remove, rename and list, and a file whose
 //! attributes they set. The oracle records the histories and checks at the end that they fit a single order.
 
-use mooseng_history::{Attributes, DirAnswer, DirOp, FILE_MODE, FileOp};
+use mooseng_history::{Attributes, DirOp, DirReply, FILE_MODE, FileOp};
 use mooseng_types::FsError;
 
 use super::{Client, Expired};
@@ -32,21 +32,21 @@ impl Client {
         let answer = match op {
             DirOp::Create(name) => {
                 let made = self.call.create(inode, name, false).await?;
-                made.map(|attr| DirAnswer::Inode(attr.inode))
+                made.map(|attr| DirReply::Inode(attr.inode))
             }
-            DirOp::Unlink(name) => self.call.unlink(inode, name).await?.map(|()| DirAnswer::Done),
+            DirOp::Unlink(name) => self.call.unlink(inode, name).await?.map(|()| DirReply::Done),
             DirOp::Rename(from, to) => {
-                self.call.rename((inode, from), (inode, to)).await?.map(|()| DirAnswer::Done)
+                self.call.rename((inode, from), (inode, to)).await?.map(|()| DirReply::Done)
             }
             DirOp::Lookup(name) => {
                 let found;
                 (found, is_cached) = self.call.cached_lookup(inode, name).await;
-                found.map(|attr| DirAnswer::Inode(attr.inode))
+                found.map(|attr| DirReply::Inode(attr.inode))
             }
-            DirOp::List => self.call.list_in_one(inode, WHOLE).await.map(DirAnswer::Names),
+            DirOp::List => self.call.list_in_one(inode, WHOLE).await.map(DirReply::Names),
         };
-        let answer = answer.unwrap_or_else(DirAnswer::Refused);
-        if matches!(answer, DirAnswer::Refused(error) if !matches!(error, FsError::Exists | FsError::NotFound))
+        let answer = answer.unwrap_or_else(DirReply::Refused);
+        if matches!(answer, DirReply::Refused(error) if !matches!(error, FsError::Exists | FsError::NotFound))
         {
             self.report_violation(format!(
                 "applied_once: {op:?} in the shared directory was answered {answer:?}"

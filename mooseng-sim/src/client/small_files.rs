@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_client::file::{Flush, Occasion, Told};
+use mooseng_client::file::{ErrorCursor, Flush, Syscall};
 use mooseng_protocol::{convert, pb};
 use mooseng_types::{FileKind, FsError, InodeId, TimeNs};
 
@@ -47,7 +47,7 @@ impl Contact {
 pub(super) struct DirtyFile {
     number: usize,
     closed: Duration,
-    errors: Told,
+    errors: ErrorCursor,
 }
 
 impl Client {
@@ -82,10 +82,10 @@ impl Client {
         let received = process.stamp();
         let mtime = TimeNs::from_raw(i64::try_from(now.as_nanos()).unwrap_or(0));
         let mut errors = process.with(inode, |file| {
-            file.learn(attr, asked, received);
+            file.apply_attr(attr, asked, received);
             file.opened(None);
             file.write(0, &content, mtime);
-            file.begin_told()
+            file.error_cursor()
         });
         // Programs write for a while.
         let pause = self.call.port.rng(|rng| rng.ms(0, 20));
@@ -93,7 +93,7 @@ impl Client {
         if !process.defer_write_back(inode) {
             let flush = process.with(inode, |file| Flush::new(file, false, self.call.port.now()));
             let flushed = process.run(inode, flush).await;
-            let reported = process.with(inode, |file| file.tell(&mut errors, Occasion::Close));
+            let reported = process.with(inode, |file| file.report_error(&mut errors, Syscall::Close));
             if flushed.and(reported).is_ok() {
                 let small_file = self.oracle.borrow_mut().small_files.close(self.incarnation, path, content);
                 self.oracle.borrow_mut().small_files.saved(small_file, true);
@@ -179,7 +179,7 @@ impl Process {
     /// Defers the write-back of a new file that is being closed, as the production client does.
     fn defer_write_back(&self, inode: InodeId) -> bool {
         let now = self.port.now();
-        let is_unsent = self.with(inode, |file| file.is_untold());
+        let is_unsent = self.with(inode, |file| file.is_unpublished());
         let mut memory = self.memory();
         is_unsent
             && memory.cache.is_delegated(inode, now)
@@ -198,12 +198,12 @@ impl Process {
             return self.port.send_to_master(master, &request);
         }
         let inodes = inodes.iter().map(|raw| InodeId::from_raw(*raw));
-        self.memory().held.confirm((request.read_epoch, request.number), inodes, (master, request));
+        self.memory().held.queue_ack((request.read_epoch, request.number), inodes, (master, request));
         self.send_written_back_acks();
     }
 
     fn send_written_back_acks(&self) {
-        let confirmed = self.memory().held.take_confirmed();
+        let confirmed = self.memory().held.take_ready_acks();
         confirmed.into_iter().for_each(|(master, request)| self.ack_after_flush(master, request));
     }
 
@@ -225,7 +225,7 @@ impl Process {
                 let flushed = self.run(inode, flush).await;
                 let unsaved = self.memory().unsaved.remove(&inode);
                 if let Some(DirtyFile { number, closed, mut errors }) = unsaved {
-                    let reported = self.with(inode, |file| file.tell(&mut errors, Occasion::Close));
+                    let reported = self.with(inode, |file| file.report_error(&mut errors, Syscall::Close));
                     let saved = flushed.and(reported).is_ok();
                     let in_contact = self.memory().contact.lasts_since(closed, self.port.now());
                     let mut oracle = self.oracle.borrow_mut();
@@ -237,7 +237,7 @@ impl Process {
                         ));
                     }
                 }
-                self.memory().held.settled(inode);
+                self.memory().held.saved(inode);
                 self.send_written_back_acks();
             }
         }

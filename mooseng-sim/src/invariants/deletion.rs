@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use mooseng_types::{ChunkVersion, Part, ServerId};
+use mooseng_types::{ChunkVersion, ReplicaId, ServerId};
 
 /// A chunkserver's action on copies.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum CopyEvent {
     /// It verified every block of these copies.
-    Verified(ServerId, Vec<(Part, ChunkVersion)>),
+    Verified(ServerId, Vec<(ReplicaId, ChunkVersion)>),
     /// It quarantined copies.
     Quarantined(Quarantined),
     /// A copy in doubt became the chunk's authoritative content.
@@ -20,33 +20,33 @@ pub(crate) enum CopyEvent {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Quarantined {
     pub(crate) server: ServerId,
-    pub(crate) copies: Vec<(Part, ChunkVersion)>,
+    pub(crate) copies: Vec<(ReplicaId, ChunkVersion)>,
     pub(crate) keep_s: u64,
     /// The copies that the server retains for that long.
-    pub(crate) kept: Vec<(Part, ChunkVersion)>,
+    pub(crate) kept: Vec<(ReplicaId, ChunkVersion)>,
 }
 
 /// The newest verified version per copy or shard and server. It only grows, so a delayed command is judged with at
 /// least the knowledge that the leader had.
 #[derive(Debug, Default)]
-pub(crate) struct Verified(BTreeMap<Part, BTreeMap<ServerId, ChunkVersion>>);
+pub(crate) struct Verified(BTreeMap<ReplicaId, BTreeMap<ServerId, ChunkVersion>>);
 
 impl Verified {
     /// A server has verified copies.
-    pub(crate) fn note(&mut self, server: ServerId, copies: &[(Part, ChunkVersion)]) {
+    pub(crate) fn note(&mut self, server: ServerId, copies: &[(ReplicaId, ChunkVersion)]) {
         for &(part, version) in copies {
             let newest = self.0.entry(part).or_default().entry(server).or_insert(version);
             *newest = version.max(*newest);
         }
     }
 
-    fn has(&self, part: Part, version: ChunkVersion) -> impl Iterator<Item = ServerId> {
+    fn has(&self, part: ReplicaId, version: ChunkVersion) -> impl Iterator<Item = ServerId> {
         let of_part = self.0.get(&part).into_iter().flatten();
         of_part.filter(move |(_, verified)| **verified >= version).map(|(server, _)| *server)
     }
 
     /// Checks that a copy added to a row was verified.
-    pub(crate) fn counted(&self, server: ServerId, part: Part, version: ChunkVersion) -> Option<String> {
+    pub(crate) fn counted(&self, server: ServerId, part: ReplicaId, version: ChunkVersion) -> Option<String> {
         let is_verified = self.has(part, version).any(|verified| verified == server);
         (!is_verified).then(|| {
             format!(
@@ -83,7 +83,7 @@ mod tests {
     #[test]
     fn quarantine_needs_verified_copies_and_retention() {
         let [one, two, three] = [1, 2, 3].map(ServerId::from_raw);
-        let (part, version) = (Part::whole(ChunkId::from_raw(7)), ChunkVersion::from_raw);
+        let (part, version) = (ReplicaId::full_copy(ChunkId::from_raw(7)), ChunkVersion::from_raw);
         let mut verified = Verified::default();
         verified.note(one, &[(part, version(4))]);
         verified.note(two, &[(part, version(3)), (part, version(2))]);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use mooseng_meta::{ChunkRow, MetaState, ServerMode};
-use mooseng_types::{ChunkId, ChunkVersion, Level, Part, ServerId, TimeNs};
+use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, ReplicaId, ServerId, TimeNs};
 
 use super::CopyOnDisk;
 
@@ -12,11 +12,11 @@ use super::CopyOnDisk;
 pub(crate) type CopiesOnDisk = BTreeMap<ServerId, Vec<CopyOnDisk>>;
 
 fn copy(on_disk: &CopiesOnDisk, server: ServerId, chunk: ChunkId) -> Option<(ChunkVersion, bool)> {
-    replica(on_disk, server, Part::whole(chunk))
+    replica(on_disk, server, ReplicaId::full_copy(chunk))
 }
 
 /// Returns a server's copy or shard.
-fn replica(on_disk: &CopiesOnDisk, server: ServerId, wanted: Part) -> Option<(ChunkVersion, bool)> {
+fn replica(on_disk: &CopiesOnDisk, server: ServerId, wanted: ReplicaId) -> Option<(ChunkVersion, bool)> {
     let copies = on_disk.get(&server)?;
     let (_, version, in_doubt) = copies.iter().find(|(replica_id, ..)| *replica_id == wanted)?;
     Some((*version, *in_doubt))
@@ -24,11 +24,11 @@ fn replica(on_disk: &CopiesOnDisk, server: ServerId, wanted: Part) -> Option<(Ch
 
 /// Returns the servers that hold good shards of a chunk.
 fn good_shards(on_disk: &CopiesOnDisk, chunk: ChunkId, row: &ChunkRow) -> Vec<ServerId> {
-    let is_good = |(server, replica_id): &(ServerId, Part)| {
+    let is_good = |(server, replica_id): &(ServerId, ReplicaId)| {
         replica(on_disk, *server, *replica_id)
             .is_some_and(|(version, in_doubt)| version == row.committed && !in_doubt)
     };
-    row.layout.parts(chunk).filter(is_good).map(|(server, _)| server).collect()
+    row.layout.replicas(chunk).filter(is_good).map(|(server, _)| server).collect()
 }
 
 fn counted(row: &ChunkRow) -> &[ServerId] {
@@ -40,7 +40,7 @@ pub(crate) fn is_expendable(state: &MetaState, on_disk: &CopiesOnDisk, server: S
     state.chunks(ChunkId::from_raw(0), usize::MAX).into_iter().all(|(chunk, row)| {
         if let Some(code) = row.layout.code() {
             let good = good_shards(on_disk, chunk, &row);
-            let has_one = row.layout.parts(chunk).any(|(other, _)| other == server);
+            let has_one = row.layout.replicas(chunk).any(|(other, _)| other == server);
             let left = good.iter().filter(|other| **other != server).count();
             return !has_one || left >= usize::from(code.data());
         }
@@ -55,7 +55,7 @@ pub(crate) fn is_expendable(state: &MetaState, on_disk: &CopiesOnDisk, server: S
 }
 
 /// Checks that every unleased chunk with a good copy meets its goal and has no copy on a draining server. No chunk may
-/// stay in doubt if the format level supports reconciliation. `now` is the leader's time, since old content may need
+/// stay in doubt if the format version supports reconciliation. `now` is the leader's time, since old content may need
 /// more copies.
 pub(crate) fn heals(state: &MetaState, on_disk: &CopiesOnDisk, now: TimeNs) -> Vec<String> {
     let drained: Vec<ServerId> = state
@@ -70,7 +70,7 @@ pub(crate) fn heals(state: &MetaState, on_disk: &CopiesOnDisk, now: TimeNs) -> V
             problems.push(format!("heals: {chunk} still has a lease"));
         }
         if let Some(code) = row.layout.code() {
-            let (good, all) = (good_shards(on_disk, chunk, &row).len(), usize::from(code.parts()));
+            let (good, all) = (good_shards(on_disk, chunk, &row).len(), usize::from(code.shards()));
             if good < all {
                 problems.push(format!("heals: {chunk} has {good} of {all} shards: {row:?}"));
             }
@@ -83,7 +83,7 @@ pub(crate) fn heals(state: &MetaState, on_disk: &CopiesOnDisk, now: TimeNs) -> V
         let is_good = |(version, in_doubt): (ChunkVersion, bool)| version >= row.committed && !in_doubt;
         let good = states.iter().filter(|(_, state)| state.is_some_and(is_good)).count();
         let all_reported = states.iter().all(|(_, state)| state.is_some());
-        if state.level() >= Level::CLASSES
+        if state.format_version() >= FormatVersion::CLASSES
             && good == 0
             && all_reported
             && !states.is_empty()
@@ -104,11 +104,12 @@ pub(crate) fn heals(state: &MetaState, on_disk: &CopiesOnDisk, now: TimeNs) -> V
 }
 
 /// Whether every copy listed in a row exists. Some may be missing permanently: if all copies are in doubt, or if copies
-/// may differ and the format level lacks reconciliation.
+/// may differ and the format version lacks reconciliation.
 pub(crate) fn all_copies_exist(state: &MetaState, on_disk: &CopiesOnDisk) -> bool {
     let rows = state.chunks(ChunkId::from_raw(0), usize::MAX);
-    let is_there = |(server, replica_id): (ServerId, Part)| replica(on_disk, server, replica_id).is_some();
-    rows.iter().all(|(chunk, row)| row.layout.parts(*chunk).all(is_there))
+    let is_there =
+        |(server, replica_id): (ServerId, ReplicaId)| replica(on_disk, server, replica_id).is_some();
+    rows.iter().all(|(chunk, row)| row.layout.replicas(*chunk).all(is_there))
 }
 
 /// Checks that every copy on a server is listed in a row or pending deletion.
@@ -122,13 +123,13 @@ pub(crate) fn no_orphan_chunk(state: &MetaState, on_disk: &CopiesOnDisk) -> Vec<
             let is_counted = match state.chunk(chunk) {
                 // Nothing is removed while too few copies exist or a write is in progress.
                 Some(row) if row.layout.code().is_some() => {
-                    row.layout.parts(chunk).any(|counted| counted == (*server, *replica_id))
-                        || good_shards(on_disk, chunk, &row).len() < row.layout.parts(chunk).count()
+                    row.layout.replicas(chunk).any(|counted| counted == (*server, *replica_id))
+                        || good_shards(on_disk, chunk, &row).len() < row.layout.replicas(chunk).count()
                         // A client is waiting to write it.
                         || row.committed != row.granted
                 }
                 Some(row) => {
-                    (replica_id.is_whole() && counted(&row).contains(server))
+                    (replica_id.is_full_copy() && counted(&row).contains(server))
                         || counted(&row).len() < 2
                         || row.lease.is_some()
                         || row.committed != row.granted

@@ -1,10 +1,10 @@
 //! *Killing a chunkserver loses no copy*: if its machine kept running, it retains every copy, and none is newly in
 //! doubt.
 
-use mooseng_types::{ChunkVersion, Part};
+use mooseng_types::{ChunkVersion, ReplicaId};
 
 /// A copy or shard on a server, its version, and whether it is in doubt.
-pub(crate) type CopyOnDisk = (Part, ChunkVersion, bool);
+pub(crate) type CopyOnDisk = (ReplicaId, ChunkVersion, bool);
 
 /// Returns the copies that a kill lost or changed.
 pub(crate) fn kill_keeps_copies(before: &[CopyOnDisk], after: &[CopyOnDisk]) -> Vec<String> {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mooseng_chunkserver::sidecar::Header;
 use mooseng_erasure::ErasureCoder;
 use mooseng_meta::{ChunkRow, MetaState};
-use mooseng_types::{BLOCK_SIZE, ChunkId, Code, Part, ServerId};
+use mooseng_types::{BLOCK_SIZE, ChunkId, Code, ReplicaId, ServerId};
 
 use crate::disk::SparseData;
 
@@ -31,7 +31,9 @@ pub(crate) fn replicas_agree(state: &MetaState, contents: &Contents) -> Vec<Stri
         let copy = |server: &ServerId| {
             let copies = contents.get(server)?;
             let is_good = |(header, _): &&(Header, SparseData)| {
-                header.part == Part::whole(chunk) && header.version >= row.committed && !header.in_doubt
+                header.part == ReplicaId::full_copy(chunk)
+                    && header.version >= row.committed
+                    && !header.in_doubt
             };
             copies.iter().find(is_good).map(|(_, bytes)| (*server, bytes))
         };
@@ -58,12 +60,12 @@ pub(super) fn committed_shards<'a>(
     row: &ChunkRow,
     contents: &'a Contents,
 ) -> Vec<(usize, &'a SparseData)> {
-    let held = |(place, (server, part)): (usize, (ServerId, Part))| {
+    let held = |(place, (server, part)): (usize, (ServerId, ReplicaId))| {
         let is_it =
             |(header, _): &&(Header, SparseData)| header.part == part && header.version == row.committed;
         contents.get(&server)?.iter().find(is_it).map(|(_, bytes)| (place, bytes))
     };
-    row.layout.parts(chunk).enumerate().filter_map(held).collect()
+    row.layout.replicas(chunk).enumerate().filter_map(held).collect()
 }
 
 /// Whether the first k shards reproduce all others, checked wherever any shard is non-zero.

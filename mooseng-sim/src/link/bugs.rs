@@ -6,7 +6,7 @@ use mooseng_chunkserver::{Fetch, Request};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::token::{Token, TokenKey};
-use mooseng_types::{ChunkId, ChunkVersion, Part, ServerId, SessionId};
+use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, ServerId, SessionId};
 use prost::Message as _;
 
 use super::{CALL_TIMEOUT, Link};
@@ -24,15 +24,15 @@ impl Link {
         match self.bug {
             Some(Bug::SkipVerification) if kind == pb::VerifyChunks::KIND => {
                 let command = pb::VerifyChunks::decode(body.clone()).ok()?;
-                let parts = command.parts.iter().filter_map(|part| Part::try_from(*part).ok());
-                let parts: Vec<Part> = parts.collect();
+                let parts = command.parts.iter().filter_map(|part| ReplicaId::try_from(*part).ok());
+                let parts: Vec<ReplicaId> = parts.collect();
                 let copies = self.engine.copies().into_iter().filter(|(part, ..)| parts.contains(part));
                 self.claim(server, copies.map(|(part, version, _)| (part, version)).collect());
                 None
             }
             Some(Bug::CountUnfetched) if kind == pb::CopyChunk::KIND => {
                 let command = pb::CopyChunk::decode(body.clone()).ok()?;
-                let part = Part::whole(ChunkId::from_raw(command.chunk));
+                let part = ReplicaId::full_copy(ChunkId::from_raw(command.chunk));
                 self.claim(server, vec![(part, ChunkVersion::from_raw(command.version))]);
                 Some((kind, body.clone()))
             }
@@ -57,8 +57,8 @@ impl Link {
     }
 
     /// Reports these copies to the master as present, complete and verified.
-    fn claim(&self, server: ServerId, copies: Vec<(Part, ChunkVersion)>) {
-        let status = |(part, version): (Part, ChunkVersion)| pb::CopyStatus {
+    fn claim(&self, server: ServerId, copies: Vec<(ReplicaId, ChunkVersion)>) {
+        let status = |(part, version): (ReplicaId, ChunkVersion)| pb::CopyStatus {
             chunk: part.chunk().raw(),
             version: version.raw(),
             in_doubt: false,
@@ -77,7 +77,7 @@ impl Link {
     pub(super) fn misencodes(&self, fetch: &Fetch) -> bool {
         let request = fetch.request();
         let is_odd = request.data_parts > 0 && request.part % 2 == 1;
-        let made = Part::try_from(pb::PartRef { chunk: request.chunk, index: request.part });
+        let made = ReplicaId::try_from(pb::PartRef { chunk: request.chunk, index: request.part });
         let is_first = || made.is_ok_and(|part| self.misencoded.borrow_mut().insert(part));
         is_odd && (self.bug == Some(Bug::EncodeShort) || is_first())
     }
@@ -96,7 +96,7 @@ impl Link {
         }
         let wanted = fetch.request();
         let token = Token {
-            part: Part::whole(ChunkId::from_raw(wanted.chunk)),
+            part: ReplicaId::full_copy(ChunkId::from_raw(wanted.chunk)),
             base_version: ChunkVersion::from_raw(0),
             version: ChunkVersion::from_raw(0),
             read: true,

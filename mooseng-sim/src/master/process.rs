@@ -185,7 +185,7 @@ impl Running {
             }
         }
         for (cell, index) in self.segments.holders(FULL_MAX) {
-            self.core.let_go(now, cell, index);
+            self.core.release_log(now, cell, index);
         }
         Done::Written(durable)
     }

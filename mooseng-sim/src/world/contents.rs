@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use mooseng_chunkserver::Request;
 use mooseng_meta::MetaState;
-use mooseng_types::{CellId, ChunkId, ChunkVersion, Level, Part};
+use mooseng_types::{CellId, ChunkId, ChunkVersion, FormatVersion, ReplicaId};
 
 use super::World;
 use crate::invariants::Contents;
@@ -14,7 +14,7 @@ use crate::server::{self, Server};
 /// The facts about past writes that justify an exception to an invariant.
 #[derive(Debug, Default)]
 pub(super) struct WriteHistory {
-    /// Chunks for which a full server refused a change below [`Level::UPKEEP`].
+    /// Chunks for which a full server refused a change below [`FormatVersion::UPKEEP`].
     uneven: BTreeSet<ChunkId>,
     /// The versions under which clients wrote shards.
     pub(super) shard_versions: BTreeSet<(ChunkId, ChunkVersion)>,
@@ -33,7 +33,7 @@ impl World {
             Request::Truncate(truncate) => truncate.chunk,
             _ => return,
         };
-        if was_full && self.level.level() < Level::UPKEEP {
+        if was_full && self.level.level() < FormatVersion::ADMINISTRATION {
             self.writes.uneven.insert(ChunkId::from_raw(chunk));
         }
     }
@@ -58,7 +58,7 @@ impl World {
     }
 
     /// Whether a replica may differ from the others without any row recording it.
-    fn may_differ(&self, server: &Server, replica: Part) -> bool {
+    fn may_differ(&self, server: &Server, replica: ReplicaId) -> bool {
         // The simulator flipped a bit in this very replica, which stays unnoticed until it is read.
         if server.corrupted.contains(&replica) {
             return true;
@@ -66,18 +66,18 @@ impl World {
         // A server that crashes while writing a corrupted copy accepts its data, and repair may then copy it.
         let may_spread = self.oracles.values().any(|oracle| oracle.borrow().corruption_may_pass)
             && self.servers.values().any(|other| other.corrupted.contains(&replica));
-        // A full server refused a change that others took, and rows of that format level cannot record it.
+        // A full server refused a change that others took, and rows of that format version cannot record it.
         let is_uneven = self.writes.uneven.contains(&replica.chunk());
-        replica.is_whole() && (may_spread || is_uneven)
+        replica.is_full_copy() && (may_spread || is_uneven)
     }
 
     /// Returns the valid length of a full copy whose later bytes may differ. Conversion builds each copy up to the
     /// length that the chunk has then, so copies built before and after a truncation differ beyond it.
-    fn comparable_length(&self, replica: Part) -> Option<usize> {
+    fn comparable_length(&self, replica: ReplicaId) -> Option<usize> {
         let chunk = replica.chunk();
         let row = self.state_of(chunk.cell())?.chunk(chunk)?;
         let was_converted = self.reshaped.iter().any(|(other, _)| *other == chunk);
         let was_truncated = self.oracles.get(&chunk.cell())?.borrow().truncated.contains(&row.inode);
-        (replica.is_whole() && was_converted && was_truncated).then_some(row.valid_length as usize)
+        (replica.is_full_copy() && was_converted && was_truncated).then_some(row.valid_length as usize)
     }
 }

@@ -1,6 +1,6 @@
 //! Checks chunkservers' actions on copies against the repair invariants.
 
-use mooseng_types::{CellId, ChunkVersion, Part, ServerId};
+use mooseng_types::{CellId, ChunkVersion, ReplicaId, ServerId};
 
 use super::World;
 use crate::invariants::{Appended, CopyEvent, Quarantined};
@@ -39,23 +39,27 @@ impl World {
     }
 
     /// Whether a replica is a shard or was replaced by shards, so that a count of copies says nothing about it.
-    fn involves_shards(&self, replica: Part) -> bool {
+    fn involves_shards(&self, replica: ReplicaId) -> bool {
         let chunk = replica.chunk();
         let row = self.state_of(chunk.cell()).and_then(|state| state.chunk(chunk));
         // The file may have been deleted since the command.
         let was_converted = || self.reshaped.iter().any(|(other, _)| *other == chunk);
-        !replica.is_whole() || row.map_or_else(was_converted, |row| row.layout.code().is_some())
+        !replica.is_full_copy() || row.map_or_else(was_converted, |row| row.layout.code().is_some())
     }
 
     /// Checks that every replica in a chunk's row was verified before `server` quarantined one.
-    fn check_layout(&self, server: ServerId, (replica, version): (Part, ChunkVersion)) -> Option<String> {
+    fn check_layout(
+        &self,
+        server: ServerId,
+        (replica, version): (ReplicaId, ChunkVersion),
+    ) -> Option<String> {
         let chunk = replica.chunk();
         let row = self.state_of(chunk.cell())?.chunk(chunk)?;
         // The leftover of a conversion that was never committed holds no data of the file, so it may go at any time.
         let was_proposed = self.reshaped.contains(&(chunk, version));
-        let was_written = replica.is_whole() || self.writes.shard_versions.contains(&(chunk, version));
+        let was_written = replica.is_full_copy() || self.writes.shard_versions.contains(&(chunk, version));
         let is_leftover = version > row.committed || !(was_proposed || was_written);
-        if is_leftover && !row.layout.parts(chunk).any(|listed| listed == (server, replica)) {
+        if is_leftover && !row.layout.replicas(chunk).any(|listed| listed == (server, replica)) {
             return None;
         }
         // A client may have written full copies since the command, which relied on the version that replaced the shard.
@@ -63,7 +67,7 @@ impl World {
         let replaced_by = conversions.map(|(_, later)| *later).min().unwrap_or(version);
         let needed = if row.layout.code().is_some() { row.committed } else { row.committed.min(replaced_by) };
         let is_verified = |(holder, listed)| self.verified.counted(holder, listed, needed).is_none();
-        let all_verified = row.layout.parts(chunk).all(is_verified);
+        let all_verified = row.layout.replicas(chunk).all(is_verified);
         (!all_verified).then(|| {
             format!(
                 "deletion: {server} quarantined {replica} in {version} before all of {row:?} was verified"
@@ -78,7 +82,7 @@ impl World {
         }
         self.reshaped.extend(entries.iter().filter_map(|(_, entry)| entry.reshapes));
         for (server, chunk, version) in entries.iter().filter_map(|(_, entry)| entry.counts) {
-            let problem = self.verified.counted(server, Part::whole(chunk), version);
+            let problem = self.verified.counted(server, ReplicaId::full_copy(chunk), version);
             problem.into_iter().for_each(|problem| self.report_violation(problem));
         }
     }

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use mooseng_chunkserver::{BytesRead, Completion, Request, blame};
 use mooseng_master::core::{ConnId, Effect, MasterCore, Now};
 use mooseng_master::group::PeerMessages;
-use mooseng_master::{desk, group, wire};
+use mooseng_master::{group, service, wire};
 use mooseng_protocol::frame::{self, FLAG_ERROR, FLAG_PUSH, Header};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::{CallError, TransportError};
@@ -93,15 +93,15 @@ impl World {
         }
     }
 
-    fn perform_for_service(&mut self, id: u64, effect: desk::Effect) {
+    fn perform_for_service(&mut self, id: u64, effect: service::Effect) {
         match effect {
-            desk::Effect::Frame(conn, bytes) => self.send_frame(id, conn, bytes),
-            desk::Effect::Scan(..) => {
+            service::Effect::Frame(conn, bytes) => self.send_frame(id, conn, bytes),
+            service::Effect::Scan(..) => {
                 self.report_violation(format!("master {id} started a scan without a request"))
             }
-            desk::Effect::Cut(conn) => self.disconnect(id, conn),
+            service::Effect::Cut(conn) => self.disconnect(id, conn),
             // The simulated client finds a new leader by asking.
-            desk::Effect::Announce(_) => {}
+            service::Effect::Announce(_) => {}
         }
     }
 
@@ -349,13 +349,13 @@ impl World {
         let call = self.next_conn;
         let mut completion = Completion::new(true);
         // The request is not complete: the next server must reply too.
-        drop(completion.here(result.map(drop)));
+        drop(completion.finish_local(result.map(drop)));
         let forwarded = Forwarded { requester, completion, next: next.server };
         if let Some(server) = self.servers.get_mut(&index) {
             server.forwarded.insert(call, forwarded);
         }
         let longer = if self.bug == Some(Bug::BlameTheFirst) { 4 } else { 1 };
-        let behind = u32::try_from(request.what.behind()).unwrap_or(u32::MAX);
+        let behind = u32::try_from(request.what.downstream_count()).unwrap_or(u32::MAX);
         let timeout = FORWARD_TIMEOUT * longer + FORWARD_TIMEOUT_BEHIND * behind;
         self.after(timeout, Event::ForwardTimeout { index, incarnation, call });
         let Some(to) = server::index_of(&next.address) else { return };
@@ -385,7 +385,7 @@ impl World {
                 let server = self.servers.get_mut(&index).filter(|server| server.incarnation == incarnation);
                 let Some(mut done) = server.and_then(|server| server.forwarded.remove(&call)) else { return };
                 let behind = result.map(drop).map_err(|error| blame(ServerId::from_raw(done.next), error));
-                if let Some(outcome) = done.completion.behind(behind) {
+                if let Some(outcome) = done.completion.finish_downstream(behind) {
                     self.reply(index, done.requester, outcome.map(|()| None));
                 }
             }

@@ -142,7 +142,7 @@ impl World {
             }
             Ok(Started::TooOld) => {
                 self.counter.counts.add(CountedEvent::Refusal, 1);
-                self.note(format!("master {id} cannot start: unsupported format level"));
+                self.note(format!("master {id} cannot start: unsupported format version"));
             }
             Err(problem) => self.report_violation(format!("acked_is_durable: {problem}")),
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mooseng_master::core::Group;
 use mooseng_meta::MetaState;
-use mooseng_types::{CellId, ChunkId, ChunkVersion, Level, Part};
+use mooseng_types::{CellId, ChunkId, ChunkVersion, FormatVersion, ReplicaId};
 
 use super::{DISK, Event, Shape, World};
 use crate::client;
@@ -60,7 +60,7 @@ impl World {
             if !self.is_upgraded() {
                 self.describe();
                 return self.report_violation(
-                    "heals: the format level does not rise although all nodes support it".into(),
+                    "heals: the format version does not rise although all nodes support it".into(),
                 );
             }
         }
@@ -103,7 +103,7 @@ impl World {
                     let (node, applied) = (group.node(), group.state().applied_index());
                     (node.role(), node.term(), node.commit_index(), applied)
                 });
-                let healing = master.running.as_ref().and_then(|running| running.core.healing(cell));
+                let healing = master.running.as_ref().and_then(|running| running.core.repair_progress(cell));
                 let stored = master.store_index(cell);
                 lines.push(format!(
                     "master {id}, {cell}: role, term, committed, applied {state:?}, stored {stored}, {healing:?}"
@@ -116,7 +116,7 @@ impl World {
         let on_disk = self.copies_on_disk();
         for state in self.shape.cells().into_iter().filter_map(|cell| self.state_of(cell)) {
             for (chunk, row) in state.chunks(ChunkId::from_raw(0), usize::MAX) {
-                let of_chunk = |copies: &[(Part, ChunkVersion, bool)]| {
+                let of_chunk = |copies: &[(ReplicaId, ChunkVersion, bool)]| {
                     copies.iter().filter(|(part, ..)| part.chunk() == chunk).copied().collect::<Vec<_>>()
                 };
                 let copies: Vec<_> =
@@ -125,7 +125,7 @@ impl World {
             }
         }
         for (server, copies) in &on_disk {
-            let has_row = |part: &Part| {
+            let has_row = |part: &ReplicaId| {
                 let state = self.state_of(part.chunk().cell());
                 state.is_some_and(|state| state.chunk(part.chunk()).is_some())
             };
@@ -207,8 +207,9 @@ impl World {
         if !self.has_healed() {
             return vec!["heals: repair work is outstanding".into()];
         }
-        // Below that format level, copies without committed data are not moved.
-        let drains = self.state_of(CellId::ROOT).is_some_and(|state| state.level() >= Level::DIRECT);
+        // Below that format version, copies without committed data are not moved.
+        let drains =
+            self.state_of(CellId::ROOT).is_some_and(|state| state.format_version() >= FormatVersion::DIRECT);
         let left = self.servers.values().filter(|server| drains && server.copies_to_drain() > 0);
         let left = left.map(|server| format!("heals: server {} has copies on a drained disk", server.index));
         let on_disk = self.copies_on_disk();
@@ -226,7 +227,7 @@ impl World {
     fn has_healed(&self) -> bool {
         let statuses = |cell: CellId| {
             let leaders = self.masters.values().filter_map(|master| master.running.as_ref());
-            let mut statuses = leaders.filter_map(|running| running.core.healing(cell));
+            let mut statuses = leaders.filter_map(|running| running.core.repair_progress(cell));
             statuses.any(|healing| !healing.busy && healing.todo == 0 && healing.away == 0)
         };
         self.shape.cells().into_iter().all(statuses)
@@ -307,10 +308,12 @@ impl World {
             for group in running.core.groups().iter() {
                 problems.extend(invariants::consistent(master.number, group.state()));
             }
-            let level = running.core.state().level();
+            let level = running.core.state().format_version();
             if level != self.level.level() {
-                problems
-                    .push(format!("format_is_supported: master {} ends with level {level}", master.number));
+                problems.push(format!(
+                    "format_is_supported: master {} ends with format version {level}",
+                    master.number
+                ));
             }
         }
         for cell in self.shape.cells() {

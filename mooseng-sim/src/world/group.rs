@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_master::core::ConnId;
 use mooseng_master::raft::Message;
-use mooseng_master::snapshot::{Flaw, MemorySink, Receiving, SnapshotError, SnapshotFrame, frames};
+use mooseng_master::snapshot::{Flaw, MemorySink, SnapshotError, SnapshotFrame, SnapshotReceiver, frames};
 use mooseng_meta::{MemoryStore, MetaStore, applied_index_of};
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::pb;
@@ -19,7 +19,7 @@ use crate::bug::Bug;
 use crate::net::NodeAddr;
 use crate::rows::Rows;
 
-/// The administrator's connection. Requests are repeated until they take effect; only replies about the format level
+/// The administrator's connection. Requests are repeated until they take effect; only replies about the format version
 /// are read.
 pub(super) const ADMIN: ConnId = ConnId::Framed(1 << 60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -71,7 +71,7 @@ impl World {
         let sent = frames(cell, &*view, message.clone(), &mut |frame| {
             match frame {
                 SnapshotFrame::Begin(_, begin) => {
-                    receiving = Some(Receiving::begin(begin, MemorySink::default(), levels)?)
+                    receiving = Some(SnapshotReceiver::begin(begin, MemorySink::default(), levels)?)
                 }
                 SnapshotFrame::Rows(rows) => {
                     receiving.as_mut().map_or(Ok(()), |receiving| receiving.rows(rows))?
@@ -87,7 +87,7 @@ impl World {
             (Err(SnapshotError::Refused { flaw: Flaw::Level { .. }, .. }), _) => {
                 self.counter.counts.add(CountedEvent::Refusal, 1);
                 self.note(format!(
-                    "master {to} does not support the format level of a snapshot from master {from}"
+                    "master {to} does not support the format version of a snapshot from master {from}"
                 ));
                 return self.after(
                     Duration::ZERO,

@@ -1,4 +1,4 @@
-//! The handshake on connections to a master: the production Hello, with a node's format levels. A node that is refused
+//! The handshake on connections to a master: the production Hello, with a node's format versions. A node that is refused
 //! or disconnected finds its connection closed and retries.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,8 +7,8 @@ use std::time::Duration;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Principal, Role};
 use mooseng_protocol::status::CallError;
-use mooseng_types::Levels;
-use mooseng_types::level::SUPPORTED;
+use mooseng_types::FormatVersions;
+use mooseng_types::format_version::SUPPORTED;
 
 use super::deliver::framed;
 use super::{CountedEvent, Event, World};
@@ -64,8 +64,8 @@ impl Peers {
 }
 
 impl World {
-    /// Returns the format levels of a machine's installed release.
-    pub(super) fn release(&self, addr: NodeAddr) -> Levels {
+    /// Returns the format versions of a machine's installed release.
+    pub(super) fn release(&self, addr: NodeAddr) -> FormatVersions {
         self.releases.get(&addr).copied().unwrap_or(SUPPORTED)
     }
 

@@ -8,7 +8,7 @@ use crate::invariants::{Appended, is_served, lease_is_exclusive};
 use crate::net::NodeAddr;
 
 impl World {
-    /// Election safety, leader completeness, state machine safety, exclusive leases, levels; for every group.
+    /// Election safety, leader completeness, state machine safety, exclusive leases, format versions; for every group.
     pub(super) fn observe(&mut self, id: u64) {
         let Some(running) = self.masters.get(&id).and_then(|master| master.running.as_ref()) else { return };
         let mut problems = Vec::new();
@@ -58,7 +58,7 @@ impl World {
         let Some(running) = self.masters.get(&known.master).and_then(|master| master.running.as_ref()) else {
             return;
         };
-        let level = running.core.state().level();
+        let level = running.core.state().format_version();
         let problem = is_served(&format!("{:?}", known.addr), known.levels, level);
         problem.into_iter().for_each(|problem| self.report_violation(problem));
     }

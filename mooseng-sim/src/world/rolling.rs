@@ -1,5 +1,5 @@
-//! Simulates a rolling upgrade. All nodes start with support for only the first format level and restart one by one
-//! with a newer release; the operator requests the next level until it is accepted. A client of the old release
+//! Simulates a rolling upgrade. All nodes start with support for only the first format version and restart one by one
+//! with a newer release; the operator requests the next format version until it is accepted. A client of the old release
 //! connects at the worst moment; later, masters and chunkservers of the old release are started by mistake.
 
 use std::time::Duration;
@@ -10,8 +10,8 @@ use mooseng_protocol::frame::{self, FLAG_ERROR};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
-use mooseng_types::level::SUPPORTED;
-use mooseng_types::{Level, Levels};
+use mooseng_types::format_version::SUPPORTED;
+use mooseng_types::{FormatVersion, FormatVersions};
 use prost::Message as _;
 
 use super::{CountedEvent, Event, World};
@@ -24,9 +24,9 @@ use crate::server;
 pub(super) enum Step {
     /// Upgrades one more node.
     UpgradeNode,
-    /// Asks whether the level can rise.
+    /// Asks whether the format version can rise.
     Probe,
-    /// Raises the level.
+    /// Raises the format version.
     Raise,
     /// Upgrades a node that was started with the old release.
     Renew(NodeAddr),
@@ -37,13 +37,13 @@ pub(super) enum Step {
 pub(super) struct Rolling {
     /// Nodes that still run the old release.
     left: Vec<NodeAddr>,
-    /// Whether the leader reports that all nodes support the new level.
+    /// Whether the leader reports that all nodes support the new format version.
     pub(super) ready: bool,
 }
 
-/// Returns the old release's levels: only the first.
-pub(super) fn old() -> Levels {
-    Levels::new(Level::FIRST, Level::FIRST).unwrap_or(SUPPORTED)
+/// Returns the old release's format versions: only the first.
+pub(super) fn old() -> FormatVersions {
+    FormatVersions::new(FormatVersion::FIRST, FormatVersion::FIRST).unwrap_or(SUPPORTED)
 }
 
 impl World {
@@ -83,7 +83,7 @@ impl World {
     }
 
     /// Restarts a node with another release.
-    fn install(&mut self, addr: NodeAddr, levels: Levels) {
+    fn install(&mut self, addr: NodeAddr, levels: FormatVersions) {
         self.note(format!("{addr:?} restarts with a release that supports {levels}"));
         self.releases.insert(addr, levels);
         let soon = self.rng.ms(1, 300);
@@ -150,9 +150,9 @@ impl World {
         behind.into_iter().for_each(|addr| self.install(addr, SUPPORTED));
     }
 
-    /// Whether all masters have the highest level.
+    /// Whether all masters have the highest format version.
     pub(super) fn is_upgraded(&self) -> bool {
-        let level = |running: &crate::master::Running| running.core.state().level();
+        let level = |running: &crate::master::Running| running.core.state().format_version();
         self.masters.values().all(|master| {
             master.running.as_ref().is_some_and(|running| level(running) == SUPPORTED.highest())
         })
@@ -173,12 +173,12 @@ impl World {
         }
     }
 
-    /// If a master is the first to reach its format level, checks that all nodes support it.
+    /// If a master is the first to reach its format version, checks that all nodes support it.
     pub(super) fn observe_level(&mut self, id: u64) -> Vec<String> {
         let Some(running) = self.masters.get(&id).and_then(|master| master.running.as_ref()) else {
             return Vec::new();
         };
-        let level = running.core.state().level();
+        let level = running.core.state().format_version();
         if !self.level.observe(level) {
             return Vec::new();
         }
@@ -192,7 +192,7 @@ impl World {
         if self.time < self.faults_until {
             self.counter.counts.add(CountedEvent::Upgrade, 1);
         }
-        self.note(format!("master {id} has level {level}"));
+        self.note(format!("master {id} has format version {level}"));
         let behind = |addr: NodeAddr| supports_version(&format!("{addr:?}"), self.release(addr), level);
         nodes.into_iter().filter_map(behind).collect()
     }

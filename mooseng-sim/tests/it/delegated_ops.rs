@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_client::session::{Asked, Done, Leads, Left, MetaCache, ToldAttr, When};
+use mooseng_client::cache::{AppliedOp, AttrReply, MetaCache, OpTime, PostOpAttrs, RequestStamp, Target};
 use mooseng_meta::{
-    AttrCommand, ClusterCommand, Command, Entry, MemoryStore, MetaState, NameCommand, OwnChange, RenameMode,
-    Response,
+    AttrCommand, ClusterCommand, Command, DelegatedOp, Entry, MemoryStore, MetaState, NameCommand,
+    RenameMode, Response,
 };
 use mooseng_types::{
-    Attr, CellId, ClusterId, FileKind, FileName, InodeId, Level, NewObject, SetAttr, SetTime, TimeNs,
+    Attr, CellId, ClusterId, FileKind, FileName, FormatVersion, InodeId, NewObject, SetAttr, SetTime, TimeNs,
 };
 use proptest::prelude::*;
 
@@ -46,7 +46,7 @@ impl Fixture {
         let mut fixture = Self { state, cache: MetaCache::new(TERM), count: 0, next: 0, directories: vec![] };
         fixture
             .apply(ClusterCommand::Bootstrap { cluster: ClusterId::from_bytes([7; 16]), copies: 2 }.into());
-        fixture.apply(ClusterCommand::RaiseLevel { level: Level::OWN_CHANGES }.into());
+        fixture.apply(ClusterCommand::RaiseLevel { level: FormatVersion::OWN_CHANGES }.into());
         let Response::Inodes(first) = fixture.apply(ClusterCommand::ReserveInodes.into()) else { panic!() };
         fixture.next = first.raw();
         let begun = fixture.when().asked;
@@ -54,24 +54,24 @@ impl Fixture {
         let begun = fixture.when().asked;
         let made = fixture.apply(create(InodeId::ROOT, &name(0), &new(FileKind::Directory, mode)));
         let Response::Attr(attr) = made else { panic!("{made:?}") };
-        let left = Left {
+        let left = PostOpAttrs {
             attrs: vec![fixture.state.getattr(InodeId::ROOT).unwrap()],
             others: vec![],
             delegated: true,
         };
-        let reply_attr = ToldAttr { attr, leased: true, delegated: true };
+        let reply_attr = AttrReply { attr, leased: true, delegated: true };
         let now = fixture.when().asked;
-        let names = vec![(InodeId::ROOT, "a".into(), Leads::To(attr.inode))];
+        let names = vec![(InodeId::ROOT, "a".into(), Target::To(attr.inode))];
         fixture.cache.names_changed(names, &left, Some(&reply_attr), begun, now.stamp, now.at);
         fixture.cache.made_empty(attr.inode);
         fixture.directories.push(attr.inode);
         fixture
     }
 
-    fn when(&mut self) -> When {
+    fn when(&mut self) -> OpTime {
         self.count += 1;
-        let asked = Asked { stamp: 2 * self.count, at: Duration::from_millis(1) };
-        When { asked, wall: TimeNs::from_raw(1000 + (self.count / 3) as i64) }
+        let asked = RequestStamp { stamp: 2 * self.count, at: Duration::from_millis(1) };
+        OpTime { asked, wall: TimeNs::from_raw(1000 + (self.count / 3) as i64) }
     }
 
     fn apply(&mut self, command: Command) -> Response {
@@ -80,8 +80,8 @@ impl Fixture {
         self.state.apply(self.state.applied_index() + 1, &entry)
     }
 
-    fn own(&mut self, change: Command, Done { inode, replaced, made }: Done) -> Response {
-        self.apply(OwnChange::new(change, (inode, replaced), made).unwrap().into())
+    fn own(&mut self, change: Command, AppliedOp { inode, replaced, made }: AppliedOp) -> Response {
+        self.apply(DelegatedOp::new(change, (inode, replaced), made).unwrap().into())
     }
 
     fn step(&mut self, (what, which, from, to, mode): (u8, usize, usize, usize, u16)) -> bool {
@@ -93,7 +93,7 @@ impl Fixture {
                 let (new, inode) = (new(kind, mode), InodeId::from_raw(self.next));
                 let Some(attr) = self.cache.make((parent, &place), &new, inode, when) else { return false };
                 self.next += 1;
-                let done = Done { inode, replaced: None, made: attr.ctime };
+                let done = AppliedOp { inode, replaced: None, made: attr.ctime };
                 assert_eq!(self.own(create(parent, &place, &new), done), Response::Attr(attr));
                 if kind == FileKind::Directory {
                     self.directories.push(inode);
@@ -126,7 +126,7 @@ impl Fixture {
                 let change = SetAttr { mode: Some(mode | 0o777), mtime, ..SetAttr::default() };
                 let Some((attr, _)) = self.cache.set_attributes(inode, &change, when) else { return false };
                 let set = AttrCommand::SetAttr { inode, change, session: None };
-                let done = Done { inode, replaced: None, made: attr.ctime };
+                let done = AppliedOp { inode, replaced: None, made: attr.ctime };
                 assert_eq!(self.own(set.into(), done), Response::Attr(attr));
             }
         }
@@ -142,9 +142,9 @@ impl Fixture {
             for which in 0..NAMES.len() {
                 let there = self.state.lookup(directory, &name(which)).ok();
                 let known = match self.cache.lookup(directory, name(which).as_bytes(), now) {
-                    mooseng_client::session::Looked::Found(known) => Some(known.attr),
-                    mooseng_client::session::Looked::Absent => None,
-                    mooseng_client::session::Looked::Unknown => panic!("{directory} is not known"),
+                    mooseng_client::cache::LookupResult::Found(known) => Some(known.attr),
+                    mooseng_client::cache::LookupResult::Absent => None,
+                    mooseng_client::cache::LookupResult::Unknown => panic!("{directory} is not known"),
                 };
                 assert_eq!(known, there);
             }

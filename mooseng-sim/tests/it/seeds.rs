@@ -33,7 +33,7 @@ pub(crate) const REGRESSION_SEEDS: &[(u64, Shape)] = &[
     // Deadlock: a client's small write waited for a lease that only the masters knew of, and the lease's release waited
     // for the write.
     (608_920_376_028, Shape::Five),
-    // A master received a snapshot instead of the entry that raised the format level, and kept a chunkserver connected
+    // A master received a snapshot instead of the entry that raised the format version, and kept a chunkserver connected
     // that did not support it.
     (667, Shape::Mixed),
     // The simulator itself restarted a server whose dirty copy had bit rot, which no server can detect.
@@ -58,7 +58,7 @@ pub(crate) const REGRESSION_SEEDS: &[(u64, Shape)] = &[
     // A full server refused a write that another had taken, and the copies stayed different.
     (2056, Shape::One),
     (2773, Shape::FiveCells),
-    // After the format level rose, chunks that it made reconcilable were not checked again.
+    // After the format version rose, chunks that it made reconcilable were not checked again.
     (2092, Shape::Mixed),
     // Shards left by one attempt kept their servers from receiving those of the next.
     (916_430_664_594, Shape::Erasure),

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use mooseng_master::raft::Role;
 use mooseng_protocol::pb;
-use mooseng_types::level::SUPPORTED;
-use mooseng_types::{CellId, Level};
+use mooseng_types::format_version::SUPPORTED;
+use mooseng_types::{CellId, FormatVersion};
 
 use super::Scenario;
 use super::driver::{Driver, create};
@@ -159,7 +159,7 @@ fn restarted_minority(driver: &mut Driver<'_>) {
     driver.sleep(3000);
 }
 
-/// A client of the old release connects after the leader has decided to raise the format level, and before that entry
+/// A client of the old release connects after the leader has decided to raise the format version, and before that entry
 /// is applied.
 fn old_client_during_upgrade(driver: &mut Driver<'_>) {
     let (master, client) = (NodeAddr::Master(1), NodeAddr::Client(0));
@@ -176,7 +176,7 @@ fn old_client_during_upgrade(driver: &mut Driver<'_>) {
     let is_admitted = |world: &World| world.conns.values().any(|conn| conn.addr == client && conn.greeted);
     driver.wait_for("the old client's connection", is_admitted);
     driver.release();
-    driver.wait_for("the new level", |world| world.level.level() > Level::FIRST);
+    driver.wait_for("the new format version", |world| world.level.level() > FormatVersion::FIRST);
     driver.sleep(1000);
 }
 

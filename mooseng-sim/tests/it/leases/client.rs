@@ -9,9 +9,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use mooseng_client::messages::names::foreign_changes;
-use mooseng_client::messages::names::{own_answer, own_change};
-use mooseng_client::session::{Asked, MetaCache, OwnChanges, RequestIds};
+use mooseng_client::cache::{MetaCache, RequestStamp};
+use mooseng_client::messages::names::invalidations;
+use mooseng_client::messages::names::{delegated_op, op_result};
+use mooseng_client::rpc::RequestIds;
+use mooseng_client::writeback::OpQueue;
 use mooseng_protocol::frame::{self, FLAG_ERROR, FLAG_ONE_WAY, FLAG_PUSH, Header};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
@@ -72,7 +74,7 @@ type Make = Rc<dyn Fn(pb::RequestMeta) -> Vec<u8>>;
 #[derive(Clone)]
 pub(super) struct Call {
     pub(super) what: CallKind,
-    pub(super) asked: Asked,
+    pub(super) asked: RequestStamp,
     kind: u16,
     make: Make,
     session: u64,
@@ -92,11 +94,11 @@ pub(super) struct Client {
     session: u64,
     ids: RequestIds,
     pub(super) cache: MetaCache,
-    pub(super) delegated_ops: OwnChanges<pb::AcknowledgeForgetRequest>,
+    pub(super) delegated_ops: OpQueue<pb::AcknowledgeForgetRequest>,
     calls: BTreeMap<u64, Call>,
     calls_made: u64,
     /// An operation that waits until the masters have all earlier delegated operations.
-    op: Option<(Op, Asked)>,
+    op: Option<(Op, RequestStamp)>,
     /// The inode of the file being renamed, as of the start of the rename.
     pub(super) moved: Option<InodeId>,
     /// Calls refused because the session had ended; they wait for the next session.
@@ -120,7 +122,7 @@ impl Client {
             ids: RequestIds::default(),
             // Only read leases make cache entries valid.
             cache: MetaCache::new(Duration::ZERO),
-            delegated_ops: OwnChanges::new(Duration::from_millis(20)),
+            delegated_ops: OpQueue::new(Duration::from_millis(20)),
             calls: BTreeMap::new(),
             calls_made: 0,
             op: None,
@@ -133,14 +135,14 @@ impl Client {
         }
     }
 
-    pub(super) fn timestamp(&mut self) -> Asked {
+    pub(super) fn timestamp(&mut self) -> RequestStamp {
         self.stamp += 1;
-        Asked { stamp: self.stamp, at: self.now }
+        RequestStamp { stamp: self.stamp, at: self.now }
     }
 
     pub(super) fn send<R: Rpc>(
         &mut self,
-        (what, asked): (CallKind, Asked),
+        (what, asked): (CallKind, RequestStamp),
         make: impl Fn(pb::RequestMeta) -> R + 'static,
     ) {
         let make: Make = Rc::new(move |meta| make(meta).encode_to_vec());
@@ -249,7 +251,7 @@ impl Client {
         }
         if self.bug != Some(Bug::AckWithoutInvalidating) {
             let now = self.timestamp();
-            foreign_changes(&it).for_each(|change| self.cache.changed_elsewhere(change, now.stamp, now.at));
+            invalidations(&it).for_each(|change| self.cache.changed_elsewhere(change, now.stamp, now.at));
         }
         let pb::Forget { session, number, read_epoch, .. } = it;
         self.delegated_ops.confirm(pb::AcknowledgeForgetRequest {

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use mooseng_env::Entropy;
-use mooseng_master::core::{ConnId, CoreConfig, DeskConfig, Effect, GroupConfig, Limits, MasterCore, Now};
-use mooseng_master::desk;
+use mooseng_master::core::{ConnId, CoreConfig, Effect, GroupConfig, Limits, MasterCore, Now, ServiceConfig};
 use mooseng_master::group::{self, Peer};
 use mooseng_master::raft::Recovered;
+use mooseng_master::service;
 use mooseng_meta::{Member, Membership, MemoryStore, MetaState, MetaStore};
 use mooseng_protocol::frame::{self, Header};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Principal, Role};
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::token::TokenKey;
-use mooseng_types::level::SUPPORTED;
+use mooseng_types::format_version::SUPPORTED;
 use mooseng_types::{CellId, ClusterId, FileKind, FileName, MasterId};
 use prost::Message as _;
 
@@ -88,7 +88,7 @@ fn lead(store: &Arc<dyn MetaStore>, log: &Recovered, now: Duration) -> MasterCor
         lost_group: false,
     };
     let cluster = ClusterId::from_bytes([1; 16]);
-    let desk = DeskConfig { cluster, copies: 1, session_timeout: SESSION, repair: Limits::default() };
+    let desk = ServiceConfig { cluster, copies: 1, session_timeout: SESSION, repair: Limits::default() };
     let state = MetaState::open(Arc::clone(store), CellId::ROOT).unwrap();
     let entropy: Arc<dyn Entropy> = Arc::new(ConstantEntropy);
     let config = CoreConfig { group, desk };
@@ -203,7 +203,7 @@ impl Master {
                         self.log.entries.extend(batch.entries);
                         self.core.persisted(cell, batch.number);
                     }
-                    Effect::Desk(desk::Effect::Frame(ConnId::Framed(conn), bytes))
+                    Effect::Desk(service::Effect::Frame(ConnId::Framed(conn), bytes))
                         if self.conns.contains(&conn) =>
                     {
                         messages.push((conn % CONNS, Bytes::copy_from_slice(&bytes)));

@@ -1,9 +1,10 @@
 //! Serves program operations: locally where the cores allow it, otherwise through the masters.
 
 use bytes::Bytes;
-use mooseng_client::session::{
-    Asked, Done, Known, Leads, Left, Looked, OwnChange, ToldAttr, What as Change, When,
+use mooseng_client::cache::{
+    AppliedOp, AttrReply, CachedAttr, LookupResult, OpTime, PostOpAttrs, RequestStamp, Target,
 };
+use mooseng_client::writeback::{DelegatedOp, OpKind as Change};
 use mooseng_client::{Caller, DirEntry, DirPage, NewNode};
 use mooseng_protocol::{convert, pb};
 use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId, NewObject, SetAttr};
@@ -30,15 +31,15 @@ fn target(page: &DirPage) -> Answer {
     Answer::Target(entry.map(|entry| entry.inode.raw()))
 }
 
-fn attr_of(reply: &pb::AttrReply) -> ToldAttr {
+fn attr_of(reply: &pb::AttrReply) -> AttrReply {
     let (leased, delegated) = (reply.leased, reply.delegated);
-    ToldAttr { attr: convert::attr(reply.attr).unwrap(), leased, delegated }
+    AttrReply { attr: convert::attr(reply.attr).unwrap(), leased, delegated }
 }
 
-fn post_op_attrs(directories: Option<pb::Directories>, delegated: bool) -> Option<Left> {
+fn post_op_attrs(directories: Option<pb::Directories>, delegated: bool) -> Option<PostOpAttrs> {
     let pb::Directories { attrs, others, .. } = directories?;
     let attrs = attrs.into_iter().map(|attr| convert::attr(Some(attr)).unwrap()).collect();
-    Some(Left { attrs, others: others.into_iter().map(InodeId::from_raw).collect(), delegated })
+    Some(PostOpAttrs { attrs, others: others.into_iter().map(InodeId::from_raw).collect(), delegated })
 }
 
 fn page(reply: pb::ReaddirReply) -> DirPage {
@@ -60,9 +61,9 @@ impl Client {
         let now = self.now;
         match op {
             Op::Lookup(which) => match self.cache.lookup(DIRECTORIES[which], NAME, now) {
-                Looked::Found(Known { attr, .. }) => Some(Answer::Target(Some(attr.inode.raw()))),
-                Looked::Absent => Some(Answer::Target(None)),
-                Looked::Unknown => None,
+                LookupResult::Found(CachedAttr { attr, .. }) => Some(Answer::Target(Some(attr.inode.raw()))),
+                LookupResult::Absent => Some(Answer::Target(None)),
+                LookupResult::Unknown => None,
             },
             Op::List(which) => Some(target(&self.cache.list(DIRECTORIES[which], 0, 9, true, now)?.0)),
             Op::Stat(which) => Some(attributes(&self.cache.attr(DIRECTORIES[which], now)?.attr)),
@@ -72,7 +73,7 @@ impl Client {
 
     /// Makes a change locally, if the directory is delegated to this client.
     fn change(&mut self, op: Op) -> Option<Answer> {
-        let when = When { asked: self.timestamp(), wall: wall(self.now) };
+        let when = OpTime { asked: self.timestamp(), wall: wall(self.now) };
         if !self.delegated_ops.may_change(self.now) {
             return None;
         }
@@ -84,27 +85,28 @@ impl Client {
                 let new = NewObject { kind, mode, uid: 0, gid: 0, rdev, target_bytes: 0 };
                 let made = self.cache.make(place, &new, inode, when)?.ctime;
                 let what = Change::Make { place: (place.0, name.clone()), node: node(), open: None };
-                (OwnChange { inode, made, what }, Answer::Created(inode.raw()))
+                (DelegatedOp { inode, made, what }, Answer::Created(inode.raw()))
             }
             Op::Unlink(which) => {
                 let directory = DIRECTORIES[which];
-                let Done { inode, made, .. } = self.cache.remove_name((directory, &name), false, when)?;
+                let AppliedOp { inode, made, .. } =
+                    self.cache.remove_name((directory, &name), false, when)?;
                 let what = Change::Remove { place: (directory, name.clone()), is_directory: false };
-                (OwnChange { inode, made, what }, Answer::Done)
+                (DelegatedOp { inode, made, what }, Answer::Done)
             }
             Op::Rename(which) => {
                 let (from, to) = (DIRECTORIES[which], DIRECTORIES[1 - which]);
                 let done = self.cache.move_name((from, &name), (to, &name), true, when)?;
-                let Done { inode, replaced, made } = done;
+                let AppliedOp { inode, replaced, made } = done;
                 let what = Change::Move { from: (from, name.clone()), to: (to, name.clone()), replaced };
-                (OwnChange { inode, made, what }, Answer::Done)
+                (DelegatedOp { inode, made, what }, Answer::Done)
             }
             Op::Chmod(which, mode) => {
                 let (inode, set) = (DIRECTORIES[which], SetAttr { mode: Some(mode), ..SetAttr::default() });
                 let (Attr { ctime: made, .. }, takes_rights_away) =
                     self.cache.set_attributes(inode, &set, when)?;
                 (
-                    OwnChange { inode, made, what: Change::Set { change: set, takes_rights_away } },
+                    DelegatedOp { inode, made, what: Change::Set { change: set, takes_rights_away } },
                     Answer::Done,
                 )
             }
@@ -115,7 +117,7 @@ impl Client {
     }
 
     /// Asks the masters.
-    pub(super) fn send_op(&mut self, op: Op, begun: Asked) {
+    pub(super) fn send_op(&mut self, op: Op, begun: RequestStamp) {
         let inode = |which: usize| DIRECTORIES[which].raw();
         let (what, name) = ((CallKind::Op(op), begun), Bytes::from_static(NAME));
         match op {
@@ -154,8 +156,8 @@ impl Client {
             }),
             Op::Rename(which) => {
                 self.moved = match self.cache.lookup(DIRECTORIES[which], NAME, self.now) {
-                    Looked::Found(known) => Some(known.attr.inode),
-                    Looked::Absent | Looked::Unknown => None,
+                    LookupResult::Found(known) => Some(known.attr.inode),
+                    LookupResult::Absent | LookupResult::Unknown => None,
                 };
                 self.send(what, move |meta| pb::RenameRequest {
                     meta: Some(meta),
@@ -175,7 +177,12 @@ impl Client {
     }
 
     /// Applies the masters' reply, as the mount does.
-    pub(super) fn apply_reply(&mut self, op: Op, begun: Asked, reply: Result<Bytes, FsError>) -> Answer {
+    pub(super) fn apply_reply(
+        &mut self,
+        op: Op,
+        begun: RequestStamp,
+        reply: Result<Bytes, FsError>,
+    ) -> Answer {
         match op {
             Op::Lookup(which) => self.looked(DIRECTORIES[which], begun, reply),
             Op::List(which) => {
@@ -212,22 +219,28 @@ impl Client {
         }
     }
 
-    fn looked(&mut self, directory: InodeId, begun: Asked, reply: Result<Bytes, FsError>) -> Answer {
+    fn looked(&mut self, directory: InodeId, begun: RequestStamp, reply: Result<Bytes, FsError>) -> Answer {
         let now = self.timestamp();
         let name = Bytes::from_static(NAME);
         let Ok(body) = reply else {
-            self.cache.learn_name((directory, name, Leads::Nowhere), false, begun, now.stamp, now.at);
+            self.cache.learn_name((directory, name, Target::Nowhere), false, begun, now.stamp, now.at);
             return Answer::Target(None);
         };
         let reply = pb::AttrReply::decode(body).unwrap();
         let reply_attr = attr_of(&reply);
-        let name = (directory, name, Leads::To(reply_attr.attr.inode));
+        let name = (directory, name, Target::To(reply_attr.attr.inode));
         self.cache.learn_name(name, reply.parent_leased, begun, now.stamp, now.at);
         self.cache.learn(&reply_attr, begun, now.stamp, now.at);
         Answer::Target(Some(reply_attr.attr.inode.raw()))
     }
 
-    fn names_changed(&mut self, op: Op, [from, to]: [InodeId; 2], begun: Asked, body: Bytes) -> Answer {
+    fn names_changed(
+        &mut self,
+        op: Op,
+        [from, to]: [InodeId; 2],
+        begun: RequestStamp,
+        body: Bytes,
+    ) -> Answer {
         let name = Bytes::from_static(NAME);
         let (names, left, made, answer) = if let Op::Create(_) = op {
             let reply = pb::AttrReply::decode(body).unwrap();
@@ -235,7 +248,7 @@ impl Client {
             if reply.names_delegated {
                 self.delegated_ops.permitted();
             }
-            let names = vec![(from, name, Leads::To(made.attr.inode))];
+            let names = vec![(from, name, Target::To(made.attr.inode))];
             let answer = Answer::Created(made.attr.inode.raw());
             (names, post_op_attrs(reply.directories, reply.names_delegated), Some(made), answer)
         } else {
@@ -247,9 +260,9 @@ impl Client {
                 .filter(|left| !left.others.is_empty());
             let moved =
                 self.moved.filter(|moved| left.as_ref().is_some_and(|left| left.others.contains(moved)));
-            let mut names = vec![(from, name.clone(), Leads::Nowhere)];
+            let mut names = vec![(from, name.clone(), Target::Nowhere)];
             if from != to {
-                names.push((to, name, moved.map_or(Leads::Somewhere, Leads::To)));
+                names.push((to, name, moved.map_or(Target::Somewhere, Target::To)));
             }
             (names, left, None, Answer::Done)
         };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_client::session::RequestIds;
+use mooseng_client::rpc::RequestIds;
 use mooseng_protocol::pb;
 use mooseng_types::InodeId;
 
