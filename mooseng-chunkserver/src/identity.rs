@@ -122,11 +122,11 @@ pub(crate) fn mark_disk(
             let format = found.lines().next().and_then(|line| line.strip_prefix("mooseng chunks, format "));
             if let Some(format) = format.filter(|format| *format != "1") {
                 return Err(StartError::named(format!(
-                    "disks: {shown} has format {format}, this release knows format 1: run the release that wrote it"
+                    "disks: {shown} has format {format}, this release supports format 1: run the release that wrote it"
                 )));
             }
             let problem = if !found.starts_with("mooseng chunks, format 1\n") {
-                "is not a chunk directory that this release knows"
+                "is not a chunk directory that this release supports"
             } else if found.contains(&format!("cluster {cluster}\n")) {
                 "belongs to another server"
             } else {
@@ -246,6 +246,8 @@ mod tests {
         claim(&mine).unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), format!("{legacy}disk {number}\n"));
         std::fs::write(&path, legacy.replace("format 1", "format 2")).unwrap();
-        assert!(claim(&mine).unwrap_err().to_string().contains("has format 2, this release knows format 1"));
+        assert!(
+            claim(&mine).unwrap_err().to_string().contains("has format 2, this release supports format 1")
+        );
     }
 }

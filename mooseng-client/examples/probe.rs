@@ -64,7 +64,7 @@ fn say(line: &str) -> anyhow::Result<()> {
 /// Returns the time when `happens` first returns true.
 fn first(deadline: Instant, happens: impl Fn() -> bool) -> anyhow::Result<u128> {
     while !happens() {
-        anyhow::ensure!(Instant::now() < deadline, "the masters did not answer in time");
+        anyhow::ensure!(Instant::now() < deadline, "the masters did not reply in time");
         SystemClock::default().sleep(PAUSE);
     }
     Ok(SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?.as_micros())

@@ -23,7 +23,7 @@ pub enum Loss {
     #[error("the masters refused the data: {0}")]
     Refused(FsError),
     /// The masters did not reply within the time limit.
-    #[error("the masters did not answer in time")]
+    #[error("the masters did not reply in time")]
     NoAnswer,
     /// Another client changed the file or directory while this client was cut off from the masters.
     #[error(

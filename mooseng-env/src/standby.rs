@@ -142,7 +142,7 @@ mod tests {
             // A full channel still holds an unreceived message.
             let _full = sender.try_send(*polls);
         };
-        let standby = Standby::start(&threads, "stand-in", Duration::from_millis(200), count).unwrap();
+        let standby = Standby::start(&threads, "standby", Duration::from_millis(200), count).unwrap();
         let (mut polls, mut quick) = (0, 0);
         for _ in 0..1000 {
             let (value, done) = standby.during(polls, || 7, || {});
@@ -167,7 +167,7 @@ mod tests {
             let _full = sender.try_send(());
         };
         // The standby thread polls again before the owner can wake up.
-        let standby = Standby::start(&threads, "stand-in", Duration::ZERO, poll).unwrap();
+        let standby = Standby::start(&threads, "standby", Duration::ZERO, poll).unwrap();
         let (done, ended) = mpsc::sync_channel(1);
         threads
             .spawn("owner", move || {

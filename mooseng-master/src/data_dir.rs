@@ -139,7 +139,7 @@ fn check_format_file(data: &Path) -> anyhow::Result<bool> {
         Ok(found) => {
             let found = String::from_utf8_lossy(&found);
             bail!(
-                "{} says {:?}, this release knows {:?}; {UNREADABLE}",
+                "{} says {:?}, this release supports {:?}; {UNREADABLE}",
                 path.display(),
                 found.trim(),
                 FORMAT.trim()
@@ -232,7 +232,7 @@ fn reconcile_log(
     let level = required_version(&state, &recovered.entries);
     ensure!(
         levels.has(level),
-        "{} has format version {level}, this master knows {levels}: run a release that knows it, or raise format_version_max",
+        "{} has format version {level}, this master supports {levels}: run a release that supports it, or raise format_version_max",
         data.display()
     );
     segments

@@ -3,8 +3,8 @@
 //! A lease gives one session a set of [`Rights`] on one inode. Any number of sessions may hold [`Rights::CACHE`] (a read
 //! lease). A buffer right (a delegation) is granted only to a session that is alone with the inode.
 //!
-//! Every lease is recalled in the same way: the leader queues a numbered invalidation, and the client writes back its
-//! buffered changes, invalidates its caches and acknowledges. A change recalls the cache right of the other sessions, and
+//! Every lease is recalled in the same way: the leader queues a numbered invalidation, and the client invalidates its
+//! caches, writes back its buffered changes and acknowledges. A change recalls the cache right of the other sessions, and
 //! its *reply* waits. Any access recalls another session's buffer right, and the *request* waits.
 //!
 //! Leases last [`TERM`] after the client sent its last successful resume, by its clock, and a little longer by the

@@ -87,7 +87,7 @@ pub enum Flaw {
     Landmark(#[from] CodecError),
     /// This master does not support the snapshot's format version.
     #[error(
-        "it has format version {level}, this master knows {levels}: run a release that knows it, or raise format_version_max"
+        "it has format version {level}, this master supports {levels}: run a release that supports it, or raise format_version_max"
     )]
     Level {
         /// The snapshot's format version.

@@ -77,7 +77,7 @@ pub enum TransportError {
         peer: String,
     },
     /// No reply within the deadline.
-    #[error("no answer from {peer} within {deadline_ms} ms")]
+    #[error("no reply from {peer} within {deadline_ms} ms")]
     TimedOut {
         /// The other side's address.
         peer: String,

@@ -41,7 +41,7 @@ pub enum ChunkCause {
     #[error("the server was not reached")]
     Unreachable,
     /// The server did not reply in time.
-    #[error("the server did not answer in time")]
+    #[error("the server did not reply in time")]
     Silent,
     /// The server is shutting down cleanly.
     #[error("the server is stopping")]

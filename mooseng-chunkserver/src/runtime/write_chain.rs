@@ -270,7 +270,7 @@ impl WriteChain {
             }
             let (caller, clock, probed) =
                 (self.caller.clone(), Arc::clone(&self.clock), Arc::clone(&connected));
-            let spawned = self.probing.spawn("ask", move || {
+            let spawned = self.probing.spawn("probe", move || {
                 probed.probe(&address, &caller, &*clock);
                 probed.outstanding.probing.store(false, Ordering::Release);
             });

@@ -459,7 +459,7 @@ mod tests {
                     Err(CallError::Rejected { message }) => assert_eq!(
                         message,
                         format!(
-                            "c1 has no part {replica}: 0 is a whole copy, parts have numbers from 1 to 48"
+                            "c1 has no shard {replica}: 0 is a full copy, and shards are numbered from 1 to 48"
                         )
                     ),
                     other => panic!("{other:?}"),

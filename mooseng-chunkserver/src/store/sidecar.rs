@@ -56,7 +56,7 @@ pub enum BadSidecar {
     #[error("the sidecar is torn or invalid")]
     Torn,
     /// Written by a later release.
-    #[error("the sidecar has format {0}; this release knows the formats {FORMAT_FULL} and {FORMAT_SHARD}")]
+    #[error("the sidecar has format {0}; this release supports the formats {FORMAT_FULL} and {FORMAT_SHARD}")]
     Format(u16),
     /// The checksum is valid, but the shard index does not fit the format.
     #[error("the sidecar has format {format}, which does not allow shard index {part:#x}")]
@@ -185,7 +185,7 @@ mod tests {
     fn newer_format_is_distinguished_from_damage() {
         let later = Header::decode(&with(&header(), 3, [0; 4])).unwrap_err();
         assert_eq!(later, BadSidecar::Format(3));
-        assert_eq!(later.to_string(), "the sidecar has format 3; this release knows the formats 1 and 2");
+        assert_eq!(later.to_string(), "the sidecar has format 3; this release supports the formats 1 and 2");
     }
 
     /// Encodes `header` with another format and shard index, and a valid CRC.

@@ -72,7 +72,7 @@ fn shard_write_follows_chain_as_that_shard_only() {
     let refused = client.call(&mixed, &[], TIMEOUT).unwrap_err();
     assert_eq!(fault(&refused), Some((0, ChunkCause::TokenInvalid)), "{refused}");
     let none = client.call(&pb::SyncChunkRequest { part: 49, ..sync }, &[], TIMEOUT).unwrap_err();
-    assert!(none.to_string().contains("c7 has no part 49"), "{none}");
+    assert!(none.to_string().contains("c7 has no shard 49"), "{none}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mooseng_protocol::pb;
+use mooseng_protocol::pb::{self, DoorStatus as MetricsMessage};
 use mooseng_protocol::rpc_metrics::{RequestStats, Snapshot};
 use serde::Serialize;
 
@@ -44,8 +44,8 @@ pub(crate) struct RequestMetrics {
     p99_us: u64,
 }
 
-impl From<pb::DoorStatus> for RpcMetrics {
-    fn from(status: pb::DoorStatus) -> Self {
+impl From<MetricsMessage> for RpcMetrics {
+    fn from(status: MetricsMessage) -> Self {
         let snapshot = Snapshot::from(status);
         let requests = snapshot.requests.iter().map(|row| (name(row), RequestMetrics::from(row))).collect();
         Self {
@@ -102,8 +102,8 @@ mod tests {
         };
         let requests = vec![counts(0), create, counts(0x0ffe), counts(0x0fff)];
         let bytes =
-            pb::DoorStatus { received_bytes: 9, sent_bytes: 10, shortcut_bytes: 11, ..Default::default() };
-        let metrics = RpcMetrics::from(pb::DoorStatus { requests, strangers: 7, forbidden: 8, ..bytes });
+            MetricsMessage { received_bytes: 9, sent_bytes: 10, shortcut_bytes: 11, ..Default::default() };
+        let metrics = RpcMetrics::from(MetricsMessage { requests, strangers: 7, forbidden: 8, ..bytes });
         let json = serde_json::to_value(&metrics).unwrap();
         let names: Vec<&String> = json["requests"].as_object().unwrap().keys().collect();
         assert_eq!(names, ["CreateRequest", "unknown", "unknown 0x0ffe", "unknown 0x0fff"]);

@@ -66,7 +66,7 @@ impl Survey {
         }
         if self.behind.is_empty() {
             return refuse(format!(
-                "the format version is {level} already, the highest that this release knows"
+                "the format version is {level} already, the highest that this release supports"
             ));
         }
         refuse(format!("the format version stays {level}: upgrade {}", listed(&self.behind)))
@@ -180,7 +180,7 @@ impl Survey {
             None => self.missing.push(name()),
             Some(levels) if levels.highest() < own.highest() => {
                 self.highest = self.highest.min(levels.highest());
-                self.behind.push(format!("{}, which knows {levels}", name()));
+                self.behind.push(format!("{}, which supports {levels}", name()));
             }
             Some(_) => {}
         }

@@ -51,7 +51,7 @@ impl LoadTracker {
 /// Starts the standby thread that takes over a blocked loop.
 pub(super) fn standby(threads: &Threads) -> io::Result<Standby<Box<Server>>> {
     let mut events = Events::with_capacity(EVENTS_MAX);
-    Standby::start(threads, "master-stand-in", BLOCK_MAX, move |server: &mut Box<Server>| {
+    Standby::start(threads, "master-standby", BLOCK_MAX, move |server: &mut Box<Server>| {
         if server.failed.is_some() {
             server.clock.sleep(MasterCore::next_tick());
         } else {

@@ -14,7 +14,7 @@ pub(super) struct Bootstrap {
 
 impl Worker for Bootstrap {
     fn name(&self) -> &'static str {
-        "found"
+        "bootstrap"
     }
 
     fn needs_state(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Wire form of metrics snapshots. Metrics from another process are truncated to this release's limits, and never cause
 //! the accompanying request to be refused.
 
-use crate::pb;
+use crate::pb::{self, DoorStatus as MetricsMessage};
 use crate::rpc::KINDS;
 
 use super::{BUCKETS, ByteCounts, RequestStats, Snapshot};
@@ -9,7 +9,7 @@ use super::{BUCKETS, ByteCounts, RequestStats, Snapshot};
 /// Maximum number of kinds accepted from another process; a later release may know more.
 const KINDS_MAX: usize = 2 * KINDS.len();
 
-impl From<&Snapshot> for pb::DoorStatus {
+impl From<&Snapshot> for MetricsMessage {
     fn from(snapshot: &Snapshot) -> Self {
         let Snapshot { requests, strangers, forbidden, moved } = snapshot;
         Self {
@@ -23,9 +23,9 @@ impl From<&Snapshot> for pb::DoorStatus {
     }
 }
 
-impl From<pb::DoorStatus> for Snapshot {
-    fn from(status: pb::DoorStatus) -> Self {
-        let pb::DoorStatus { requests, strangers, forbidden, received_bytes, sent_bytes, shortcut_bytes } =
+impl From<MetricsMessage> for Snapshot {
+    fn from(status: MetricsMessage) -> Self {
+        let MetricsMessage { requests, strangers, forbidden, received_bytes, sent_bytes, shortcut_bytes } =
             status;
         let requests = requests.into_iter().take(KINDS_MAX).map(RequestStats::from).collect();
         let moved = ByteCounts { received: received_bytes, sent: sent_bytes, shortcut: shortcut_bytes };
@@ -93,13 +93,13 @@ mod tests {
         metrics.byte_counters().sent(4);
         metrics.byte_counters().zero_copy(2);
         let snapshot = metrics.snapshot();
-        let bytes = pb::DoorStatus::from(&snapshot).encode_to_vec();
+        let bytes = MetricsMessage::from(&snapshot).encode_to_vec();
         let expected = [
             0x0a, 17, 0x08, 0x87, 2, 0x10, 1, 0x20, 1, 0x30, 5, 0x38, 5, 0x42, 4, 0, 0, 0, 1, 0x10, 1, 0x18,
             1, 0x20, 3, 0x28, 4, 0x30, 2,
         ];
         assert_eq!(bytes, expected);
-        assert_eq!(Snapshot::from(pb::DoorStatus::decode(&bytes[..]).unwrap()), snapshot);
+        assert_eq!(Snapshot::from(MetricsMessage::decode(&bytes[..]).unwrap()), snapshot);
     }
 
     #[test]
@@ -113,7 +113,7 @@ mod tests {
             ..Default::default()
         };
         let reported =
-            Snapshot::from(pb::DoorStatus { requests: vec![counts; 10_000], ..Default::default() });
+            Snapshot::from(MetricsMessage { requests: vec![counts; 10_000], ..Default::default() });
         assert_eq!(reported.requests.len(), KINDS_MAX);
         let row = &reported.requests[0];
         assert_eq!((row.kind, row.below_us.len()), (0, BUCKETS));

@@ -30,10 +30,7 @@ impl Process {
             *self.memory().sent.entry(inode).or_default() += 1;
         }
         match action {
-            Action::Grant(key, wish) => {
-                let granted = self.grant(inode, key.index, &wish).await;
-                Event::Granted(key, granted)
-            }
+            Action::Grant(key, wish) => Event::Granted(key, self.grant(inode, key.index, &wish).await),
             Action::Prepare(key, grant, Prepare::Cut(_)) if self.bug == Some(Bug::SkipTruncate) => {
                 Event::Prepared(key, grant, Ok(()))
             }

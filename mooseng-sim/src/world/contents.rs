@@ -14,7 +14,7 @@ use crate::server::{self, Server};
 /// The facts about past writes that justify an exception to an invariant.
 #[derive(Debug, Default)]
 pub(super) struct WriteHistory {
-    /// Chunks for which a full server refused a change below [`FormatVersion::UPKEEP`].
+    /// Chunks for which a full server refused a change below [`FormatVersion::ADMINISTRATION`].
     uneven: BTreeSet<ChunkId>,
     /// The versions under which clients wrote shards.
     pub(super) shard_versions: BTreeSet<(ChunkId, ChunkVersion)>,

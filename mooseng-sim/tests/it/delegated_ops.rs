@@ -46,7 +46,7 @@ impl Fixture {
         let mut fixture = Self { state, cache: MetaCache::new(TERM), count: 0, next: 0, directories: vec![] };
         fixture
             .apply(ClusterCommand::Bootstrap { cluster: ClusterId::from_bytes([7; 16]), copies: 2 }.into());
-        fixture.apply(ClusterCommand::RaiseLevel { level: FormatVersion::OWN_CHANGES }.into());
+        fixture.apply(ClusterCommand::RaiseLevel { level: FormatVersion::DELEGATED_OPS }.into());
         let Response::Inodes(first) = fixture.apply(ClusterCommand::ReserveInodes.into()) else { panic!() };
         fixture.next = first.raw();
         let begun = fixture.when().asked;
@@ -63,7 +63,7 @@ impl Fixture {
         let now = fixture.when().asked;
         let names = vec![(InodeId::ROOT, "a".into(), Target::To(attr.inode))];
         fixture.cache.names_changed(names, &left, Some(&reply_attr), begun, now.stamp, now.at);
-        fixture.cache.made_empty(attr.inode);
+        fixture.cache.mark_empty(attr.inode);
         fixture.directories.push(attr.inode);
         fixture
     }

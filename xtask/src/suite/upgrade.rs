@@ -171,7 +171,7 @@ fn expect_outdated(cluster: &Cluster, outdated: &[String]) -> Result<()> {
             () if outdated.is_empty() => !refused && output.contains(&rises()),
             // An old leader does not know of a higher format version.
             () if outdated.contains(&leader) => {
-                refused && output.contains("the highest that this release knows")
+                refused && output.contains("the highest that this release supports")
             }
             () => refused && output.contains("upgrade ") && are_named(&output),
         })
@@ -206,7 +206,7 @@ fn reject_old_daemons(cluster: &mut Cluster) -> Result<()> {
     emulate_old_release(cluster, &master)?;
     let done = shell::finish(&mut cluster.daemon("master", &cluster.config(&master)), STATE_LIMIT)?;
     let output = done.stderr.contains(&format!(
-        "has format version {NEW_LEVEL}, this master knows format version 1: run a release that knows it"
+        "has format version {NEW_LEVEL}, this master supports format version 1: run a release that supports it"
     ));
     ensure!(!done.status.success() && output, "{master}: {}, {}", done.status, shell::tail(&done.stderr));
     emulate_new_release(cluster, &master)?;

@@ -1,22 +1,31 @@
-//! Checks that the types and metadata crates use no async runtime, clock, disk or network.
+//! Checks that the pure crates and modules use no async runtime, clock, disk or network.
 
 use super::Finding;
 use super::source::{Tree, has_word};
 
-const PURE: [&str; 2] = ["mooseng-types/", "mooseng-meta/"];
+const PURE: [&str; 8] = [
+    "mooseng-types/",
+    "mooseng-meta/",
+    "mooseng-client/src/rpc",
+    "mooseng-client/src/lease",
+    "mooseng-client/src/cache",
+    "mooseng-client/src/writeback",
+    "mooseng-client/src/file",
+    "mooseng-master/src/lease",
+];
 const FORBIDDEN: [&str; 5] = ["tokio", "std::fs", "std::net", "Instant::now", "SystemTime::now"];
 
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     let checked = |path: &str| {
-        PURE.iter().any(|krate| path.starts_with(krate))
+        PURE.iter().any(|prefix| path.starts_with(prefix))
             && (path.ends_with(".rs") || path.ends_with("Cargo.toml"))
     };
     for (path, text) in tree.all().filter(|(path, _)| checked(path)) {
         for (index, line) in text.lines().enumerate() {
             let code = line.split_once("//").map_or(line, |(code, _)| code);
             if let Some(word) = FORBIDDEN.iter().find(|word| has_word(code, word)) {
-                findings.push(Finding::at(path, index + 1, format!("`{word}` in a crate without I/O")));
+                findings.push(Finding::at(path, index + 1, format!("`{word}` in code without I/O")));
             }
         }
     }

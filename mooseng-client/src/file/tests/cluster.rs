@@ -1,4 +1,6 @@
 //! An in-memory model of the masters and chunkservers, as far as a file's core can observe them, with power cuts.
+//!
+//! The file is long because the masters and the chunkservers share one state, which every action changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -68,7 +68,7 @@ impl MasterClient {
                 Ok(reply) => {
                     if retry.has_stalled() {
                         let stall_ms = now.saturating_sub(start).as_millis() as u64;
-                        tracing::info!(what, stall_ms, "the masters answer again");
+                        tracing::info!(what, stall_ms, "the masters respond again");
                     }
                     return (Ok(reply), retry.is_in_doubt());
                 }

@@ -44,7 +44,7 @@ pub enum LogFormatError {
     #[error("not a MooseNG log segment")]
     NotASegment,
     /// A later release wrote it.
-    #[error("the log has format {0}, this release knows format 1: run the release that wrote it")]
+    #[error("the log has format {0}, this release supports format 1: run the release that wrote it")]
     LaterFormat(u8),
     /// The header's checksum does not match.
     #[error("the segment's header is damaged")]

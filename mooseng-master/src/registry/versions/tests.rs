@@ -194,8 +194,8 @@ fn upgrade_raises_version_unless_dry_run() {
 #[test]
 fn outdated_node_blocks_upgrade() {
     for (server, client, says) in [
-        (OLD, NEW, "upgrade  (chunkserver s1 at s1:1), which knows format version 1"),
-        (NEW, OLD, "(client, session n1), which knows format version 1"),
+        (OLD, NEW, "upgrade  (chunkserver s1 at s1:1), which supports format version 1"),
+        (NEW, OLD, "(client, session n1), which supports format version 1"),
     ] {
         let mut leader = cluster(server, client);
         let said = upgrade(&mut leader, false).unwrap_err();

@@ -170,7 +170,7 @@ impl Client {
     /// Sends the program's request once the masters have all delegated operations.
     fn resume_op(&mut self) {
         let Some((op, begun)) = self.op else { return };
-        if self.delegated_ops.is_told(self.delegated_ops.count()) {
+        if self.delegated_ops.is_sent(self.delegated_ops.count()) {
             self.op = None;
             self.send_op(op, begun);
         } else {
@@ -183,7 +183,7 @@ impl Client {
         if self.bug == Some(Bug::FlushBackwards) {
             changes.reverse();
         }
-        let changes: Vec<pb::BatchChange> = changes.iter().map(own_change).collect();
+        let changes: Vec<pb::BatchChange> = changes.iter().map(delegated_op).collect();
         let call = (CallKind::Flush, self.timestamp());
         self.send(call, move |meta| pb::BatchRequest { meta: Some(meta), changes: changes.clone() });
     }
@@ -234,9 +234,9 @@ impl Client {
             }
             CallKind::Flush => {
                 let reply = pb::BatchReply::decode(reply.unwrap()).unwrap();
-                let answers: Vec<_> = reply.answers.into_iter().map(own_answer).collect();
+                let answers: Vec<_> = reply.answers.into_iter().map(op_result).collect();
                 let now = self.timestamp();
-                self.delegated_ops.answered(&mut self.cache, &answers, call.asked, now);
+                self.delegated_ops.on_reply(&mut self.cache, &answers, call.asked, now);
                 self.send_acks();
                 self.resume_op();
             }
@@ -251,10 +251,10 @@ impl Client {
         }
         if self.bug != Some(Bug::AckWithoutInvalidating) {
             let now = self.timestamp();
-            invalidations(&it).for_each(|change| self.cache.changed_elsewhere(change, now.stamp, now.at));
+            invalidations(&it).for_each(|change| self.cache.apply_invalidation(change, now.stamp, now.at));
         }
         let pb::Forget { session, number, read_epoch, .. } = it;
-        self.delegated_ops.confirm(pb::AcknowledgeForgetRequest {
+        self.delegated_ops.queue_ack(pb::AcknowledgeForgetRequest {
             session,
             number,
             read_epoch,
@@ -264,7 +264,7 @@ impl Client {
     }
 
     fn send_acks(&mut self) {
-        for request in self.delegated_ops.take_confirmed() {
+        for request in self.delegated_ops.take_ready_acks() {
             let kind = pb::AcknowledgeForgetRequest::KIND;
             let header = Header { kind, flags: FLAG_ONE_WAY, ..Header::default() };
             self.seen.messages.push(frame::encode(header, &request.encode_to_vec(), 0).unwrap().into());
@@ -299,8 +299,8 @@ impl Actor for Client {
             }
         }
         let mut seen = std::mem::take(&mut self.seen);
-        seen.wants_flush = self.delegated_ops.due().is_some() && !self.delegated_ops.is_going();
-        if seen.wants_flush || self.delegated_ops.is_going() {
+        seen.wants_flush = self.delegated_ops.due().is_some() && !self.delegated_ops.is_in_flight();
+        if seen.wants_flush || self.delegated_ops.is_in_flight() {
             self.cache.need_leases();
         }
         let is_resuming = self.is_in_flight(|what| matches!(what, CallKind::Resume { .. } | CallKind::Open));
@@ -309,7 +309,7 @@ impl Actor for Client {
         seen.wants_renewal = wants && !is_resuming;
         seen.cached = Op::queries().filter_map(|op| Some((op, self.answer(op)?))).collect();
         seen.made = self.delegated_ops.count();
-        seen.flushed = (0..=seen.made).rev().find(|count| self.delegated_ops.is_told(*count)).unwrap_or(0);
+        seen.flushed = (0..=seen.made).rev().find(|count| self.delegated_ops.is_sent(*count)).unwrap_or(0);
         seen
     }
 }

@@ -88,10 +88,10 @@ fn lead(store: &Arc<dyn MetaStore>, log: &Recovered, now: Duration) -> MasterCor
         lost_group: false,
     };
     let cluster = ClusterId::from_bytes([1; 16]);
-    let desk = ServiceConfig { cluster, copies: 1, session_timeout: SESSION, repair: Limits::default() };
+    let service = ServiceConfig { cluster, copies: 1, session_timeout: SESSION, repair: Limits::default() };
     let state = MetaState::open(Arc::clone(store), CellId::ROOT).unwrap();
     let entropy: Arc<dyn Entropy> = Arc::new(ConstantEntropy);
-    let config = CoreConfig { group, desk };
+    let config = CoreConfig { group, desk: service };
     MasterCore::new(&config, TokenKey::new(&[0; 32]), (state, log.clone()), Vec::new(), now, &entropy)
 }
 
@@ -107,7 +107,7 @@ impl Bootstrap {
         let mut state = MetaState::open(Arc::clone(&store), CellId::ROOT).unwrap();
         let (id, name, address) = (MasterId::from_raw(1), "m1".to_owned(), "m1:1".to_owned());
         let member = Member { id, name, address, voter: true, wants_vote: true };
-        state.found(1, 1, Membership { epoch: 1, members: vec![member] });
+        state.bootstrap(1, 1, Membership { epoch: 1, members: vec![member] });
         store.write(&state.freeze().unwrap());
         let log = Recovered { purged: (1, 1), ..Recovered::default() };
         let mut master = Master::new(&Self { store, log });

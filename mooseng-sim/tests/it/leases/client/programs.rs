@@ -194,7 +194,7 @@ impl Client {
             Op::Stat(_) => {
                 let reply_attr = attr_of(&pb::AttrReply::decode(reply.unwrap()).unwrap());
                 let now = self.timestamp();
-                self.cache.learn(&reply_attr, begun, now.stamp, now.at);
+                self.cache.insert_attr(&reply_attr, begun, now.stamp, now.at);
                 attributes(&reply_attr.attr)
             }
             Op::Chmod(which, _) => {
@@ -211,7 +211,7 @@ impl Client {
                     Err(refusal) => {
                         assert!(matches!(refusal, FsError::Exists | FsError::NotFound), "{op:?}: {refusal}");
                         let now = self.timestamp();
-                        both.into_iter().for_each(|inode| self.cache.forget(inode, now.stamp, now.at));
+                        both.into_iter().for_each(|inode| self.cache.invalidate(inode, now.stamp, now.at));
                         Answer::Refused
                     }
                 }
@@ -223,14 +223,14 @@ impl Client {
         let now = self.timestamp();
         let name = Bytes::from_static(NAME);
         let Ok(body) = reply else {
-            self.cache.learn_name((directory, name, Target::Nowhere), false, begun, now.stamp, now.at);
+            self.cache.insert_name((directory, name, Target::Nowhere), false, begun, now.stamp, now.at);
             return Answer::Target(None);
         };
         let reply = pb::AttrReply::decode(body).unwrap();
         let reply_attr = attr_of(&reply);
         let name = (directory, name, Target::To(reply_attr.attr.inode));
-        self.cache.learn_name(name, reply.parent_leased, begun, now.stamp, now.at);
-        self.cache.learn(&reply_attr, begun, now.stamp, now.at);
+        self.cache.insert_name(name, reply.parent_leased, begun, now.stamp, now.at);
+        self.cache.insert_attr(&reply_attr, begun, now.stamp, now.at);
         Answer::Target(Some(reply_attr.attr.inode.raw()))
     }
 
@@ -270,7 +270,7 @@ impl Client {
         match left {
             Some(left) => self.cache.names_changed(names, &left, made.as_ref(), begun, now.stamp, now.at),
             // Anything may have changed.
-            None => self.cache.begin_anew(),
+            None => self.cache.new_epoch(),
         }
         answer
     }
