@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mooseng_protocol::pb::{self, DoorStatus as MetricsMessage};
+use mooseng_protocol::pb::DoorStatus as MetricsMessage;
 use mooseng_protocol::rpc_metrics::{RequestStats, Snapshot};
 use serde::Serialize;
 
@@ -85,6 +85,8 @@ fn name(row: &RequestStats) -> String {
 
 #[cfg(test)]
 mod tests {
+    use mooseng_protocol::pb;
+
     use super::*;
 
     #[test]
