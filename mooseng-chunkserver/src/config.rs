@@ -199,7 +199,7 @@ mod tests {
             ("scrub_days = 366", "scrub_days:"),
             ("fetches = 0", "fetches:"),
             ("name = ''", "name:"),
-            ("labels = ['SSD']", "labels: \"SSD\" is no label"),
+            ("labels = ['SSD']", "labels: \"SSD\" is not a valid label"),
         ] {
             let error = Config::parse(text).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");

@@ -221,7 +221,7 @@ mod tests {
         let Next::End(ClientError::GaveUp { what: "test", after_ms: 60_000, last }) = next else {
             panic!("{next:?}")
         };
-        assert!(last.contains("no answer"), "{last}");
+        assert!(last.contains("no reply"), "{last}");
     }
 
     #[test]

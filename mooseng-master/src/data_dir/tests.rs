@@ -114,7 +114,7 @@ fn unknown_entry_or_row_format_is_refused() {
     let batch = Persist { number: 0, snapshot: None, entries: vec![unknown], hard_state: log.hard_state };
     segments.append(&[(CellId::ROOT, batch)]).unwrap();
     let error = refusal(&config);
-    assert!(error.contains("log entry") && error.contains("format 9 is not known"), "{error}");
+    assert!(error.contains("log entry") && error.contains("unknown format 9"), "{error}");
 
     let store = FjallStore::open(&StorePlace::new(&config.data).current().unwrap()).unwrap();
     let root = (b"i\0\0\0\0\0\0\0\x01".to_vec(), Some(Bytes::from_static(&[8; 90])));
