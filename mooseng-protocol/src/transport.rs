@@ -7,6 +7,7 @@
 
 mod mux;
 mod reader;
+mod route;
 mod socket;
 mod stream;
 mod unsent;
@@ -17,6 +18,7 @@ mod tests;
 
 pub use mux::{CALLS_MAX, Mux};
 pub use reader::FrameReader;
+pub use route::{PROXY_VARIABLE, Route};
 pub use socket::Socket;
 pub use stream::{AcceptError, FrameStream, greet};
 pub use writer::FrameWriter;

@@ -15,6 +15,7 @@ use rustix::net::{
     AddressFamily, SendAncillaryBuffer, SendFlags, SocketFlags, SocketType, socket_with, sockopt,
 };
 
+use super::route::{self, Route};
 use super::unsent::unsent_bytes;
 
 /// Idle time before the first keep-alive probe.
@@ -32,6 +33,9 @@ pub struct Socket(TcpStream);
 impl Socket {
     /// Connects within `timeout`. The socket blocks.
     pub fn connect(address: SocketAddr, timeout: Duration) -> io::Result<Self> {
+        if route::proxy().is_some() {
+            return Self::connect_while(address, timeout, timeout, &mut || true);
+        }
         TcpStream::connect_timeout(&address, timeout).map(Self)
     }
 
@@ -62,9 +66,18 @@ impl Socket {
 
     /// Starts a non-blocking connect. Once the socket is writable, [`Socket::is_connected`] returns the result.
     pub fn dial(address: SocketAddr) -> io::Result<Self> {
+        Self::dial_through(route::proxy(), address)
+    }
+
+    /// As [`Socket::dial`], with `proxy` in place of the address in [`PROXY_VARIABLE`](super::PROXY_VARIABLE).
+    pub fn dial_through(proxy: Option<SocketAddr>, mut address: SocketAddr) -> io::Result<Self> {
         let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let socket = socket_with(family, SocketType::STREAM, flags, None)?;
+        if let Some((source, destination)) = proxy.and_then(|proxy| Route::encode(proxy, address)) {
+            rustix::net::bind(&socket, &source)?;
+            address = destination;
+        }
         match rustix::net::connect(&socket, &address) {
             Ok(()) | Err(Errno::INPROGRESS) => Ok(Self(socket.into())),
             Err(error) => Err(error.into()),
@@ -88,9 +101,13 @@ impl Socket {
         }
     }
 
-    /// The other side's address.
+    /// The other side's address. Through a proxy, it is the address that was dialled.
     pub fn peer_address(&self) -> io::Result<SocketAddr> {
-        self.0.peer_addr()
+        let peer = self.0.peer_addr()?;
+        if route::proxy().is_some_and(|proxy| proxy.port() == peer.port()) {
+            return Ok(Route::decode(self.0.local_addr()?, peer).map_or(peer, Route::target));
+        }
+        Ok(peer)
     }
 
     /// Whether reads and writes return at once with `WouldBlock` where they would wait.
