@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use libfuzzer_sys::fuzz_target;
 use mooseng_env::Entropy;
-use mooseng_master::core::{ConnId, CoreConfig, ServiceConfig, Effect, GroupConfig, Limits, MasterCore, Now};
+use mooseng_master::core::{ConnId, CoreConfig, Effect, GroupConfig, Limits, MasterCore, Now, ServiceConfig};
 use mooseng_master::group::{self, Peer};
 use mooseng_master::raft::{HardState, Recovered};
 use mooseng_master::wire;
@@ -112,6 +112,8 @@ impl World {
         let peer = |id| Peer { id, name: format!("m{id}"), address: format!("m{id}:1") };
         let config = CoreConfig {
             group: GroupConfig {
+                region: String::new(),
+                rtt_max: Duration::ZERO,
                 id: OWN,
                 name: "m1".into(),
                 address: "m1:1".into(),

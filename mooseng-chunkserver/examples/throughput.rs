@@ -38,7 +38,11 @@ fn main() -> anyhow::Result<()> {
         .collect::<anyhow::Result<Vec<_>>>()?;
     let chain: Vec<_> = (2u32..)
         .zip(servers.iter().skip(1))
-        .map(|(server, it)| pb::ServerAddress { server, address: it.address().to_string() })
+        .map(|(server, it)| pb::ServerAddress {
+            server,
+            address: it.address().to_string(),
+            region: String::new(),
+        })
         .collect();
     let first = servers.first().context("at least one server")?.address().to_string();
     let mut client = FrameStream::connect(&first, &caller(), TIMEOUT)?.0;

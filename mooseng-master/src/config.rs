@@ -9,7 +9,7 @@ use std::time::Duration;
 use mooseng_env::config::{self, ConfigError};
 use mooseng_env::secret::{self, Secret};
 use mooseng_protocol::limits::TEXT_MAX;
-use mooseng_types::{ClusterId, FormatVersions, MasterId};
+use mooseng_types::{ClusterId, FormatVersions, MasterId, RTT_MAX, region};
 use serde::Deserialize;
 
 use crate::cache_config::CacheConfig;
@@ -43,6 +43,10 @@ pub struct ConfigFile {
     pub heartbeat_ms: u64,
     /// The election timeout in milliseconds. The actual timeout is random, between this value and twice this value.
     pub election_ms: u64,
+    /// This master's region; empty for none.
+    pub region: String,
+    /// The round-trip time to the other masters that timers allow for until the cluster has a higher one, in milliseconds.
+    pub rtt_max_ms: u64,
     /// Idle time after which a client's session expires, in milliseconds.
     pub session_timeout_ms: u64,
     /// The size of the row cache, in bytes.
@@ -72,6 +76,8 @@ impl Default for ConfigFile {
             copies: 2,
             heartbeat_ms: 50,
             election_ms: 250,
+            region: String::new(),
+            rtt_max_ms: 0,
             session_timeout_ms: 10_000,
             cache_bytes: 32 << 20,
             log_keep_bytes: 32 << 20,
@@ -107,6 +113,10 @@ pub struct Config {
     pub heartbeat: Duration,
     /// The shortest election time-out.
     pub election: Duration,
+    /// This master's region; empty for none.
+    pub region: String,
+    /// The lowest round-trip time that timers allow for.
+    pub rtt_max: Duration,
     /// Idle time after which a client's session expires.
     pub session_timeout: Duration,
     /// The size of the row cache.
@@ -142,6 +152,8 @@ impl Config {
                 log_keep_bytes: self.log_keep_bytes,
                 levels: self.levels,
                 lost_group,
+                region: self.region.clone(),
+                rtt_max: self.rtt_max,
             },
             desk: ServiceConfig {
                 cluster: self.cluster,
@@ -168,6 +180,7 @@ impl ConfigFile {
         let number = u16::try_from(self.id).ok().filter(|number| *number > 0);
         let number = number.ok_or_else(|| ConfigError::value("id", "give 1 to 65535"))?;
         self.check_peers()?;
+        self.check_region()?;
         let grpc = Some(&self.grpc_listen).filter(|address| !address.is_empty());
         let own = [("listen", &self.listen)].into_iter().chain(grpc.map(|address| ("grpc_listen", address)));
         for (key, address) in own.chain(self.peers.iter().map(|peer| ("address in peers", &peer.address))) {
@@ -208,6 +221,8 @@ impl ConfigFile {
             copies: self.copies,
             heartbeat: Duration::from_millis(self.heartbeat_ms),
             election: Duration::from_millis(self.election_ms),
+            region: self.region,
+            rtt_max: Duration::from_millis(self.rtt_max_ms),
             session_timeout: Duration::from_millis(self.session_timeout_ms),
             cache: CacheConfig::checked(self.cache_bytes)
                 .map_err(|error| ConfigError::value("cache_bytes", error.to_string()))?,
@@ -216,6 +231,14 @@ impl ConfigFile {
             cells: self.cells.max(1),
             json_logs: self.json_logs,
         })
+    }
+
+    fn check_region(&self) -> Result<(), ConfigError> {
+        if !self.region.is_empty() {
+            region::check_name(&self.region)
+                .map_err(|error| ConfigError::value("region", error.to_string()))?;
+        }
+        ensure(Duration::from_millis(self.rtt_max_ms) <= RTT_MAX, "rtt_max_ms", || "give 0 to 300".into())
     }
 
     fn check_peers(&self) -> Result<(), ConfigError> {
@@ -262,6 +285,8 @@ mod tests {
         assert!(check(named).contains("listen: \"moose.example:9421\" must be an IP address"));
         let open = ConfigFile { grpc_listen: "0.0.0.0:9431".into(), ..ConfigFile::default() };
         assert!(check(open).contains("grpc_listen: give a loopback address"));
+        assert!(check(ConfigFile { region: "a b".into(), ..ConfigFile::default() }).contains("region name"));
+        assert!(check(ConfigFile { rtt_max_ms: 301, ..ConfigFile::default() }).contains("0 to 300"));
         let other = vec![Peer { id: 2, ..Peer::default() }];
         assert!(check(ConfigFile { peers: other, ..ConfigFile::default() }).contains("this master"));
     }

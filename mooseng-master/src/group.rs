@@ -81,6 +81,10 @@ pub struct GroupConfig {
     pub levels: FormatVersions,
     /// Whether this master was in a group and its data is damaged. It then never bootstraps another.
     pub lost_group: bool,
+    /// This master's region; empty if it has none.
+    pub region: String,
+    /// The round-trip time that timers allow for, even if the cluster's own is lower or not yet known.
+    pub rtt_max: Duration,
 }
 
 /// One master's replica of a group.
@@ -280,6 +284,12 @@ impl Group {
     #[cfg(test)]
     pub(crate) fn upgrade(&mut self, levels: FormatVersions) {
         self.config.levels = levels;
+    }
+
+    /// Returns the round-trip time from which timers derive; zero in a cluster with one site.
+    #[must_use]
+    pub fn rtt_max(&self) -> Duration {
+        self.config.rtt_max.max(self.state.regions().layout.rtt_max)
     }
 
     /// Returns the members, as of the last entry applied.

@@ -226,6 +226,7 @@ impl Service {
         // Invalid format versions were refused above.
         if let Some(levels) = FormatVersions::from_wire(hello.level_lowest, hello.level_highest) {
             self.versions.connected(conn, &hello.name, is_master.then_some(id), levels);
+            self.versions.set_region(conn, &hello.region);
         }
         let acknowledged = |group: &Group| {
             let Acknowledged { index, term } = group.acknowledged_by(id).filter(|_| is_master)?;
@@ -236,6 +237,8 @@ impl Service {
             epoch,
             acknowledged: acknowledged(groups.root()),
             acknowledged_cells: groups.others().filter_map(acknowledged).collect(),
+            region: groups.root().config().region.clone(),
+            regions: reply::region_map(groups.root()),
             ..own
         })
     }

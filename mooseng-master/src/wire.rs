@@ -110,6 +110,7 @@ fn envelope_to_wire(batch: PeerMessages) -> pb::RaftMessages {
         }),
         epoch,
         cell: cell.raw().into(),
+        ..Default::default()
     }
 }
 
@@ -122,8 +123,9 @@ pub fn read(frame: pb::RaftFrame) -> Result<Vec<PeerMessages>, BadMessage> {
 }
 
 fn read_group(batch: pb::RaftMessages) -> Result<PeerMessages, BadMessage> {
-    let pb::RaftMessages { messages, all_have, digest_index, digest, differs, join, group, epoch, cell } =
-        batch;
+    let pb::RaftMessages {
+        messages, all_have, digest_index, digest, differs, join, group, epoch, cell, ..
+    } = batch;
     Ok(PeerMessages {
         cell: read_cell(cell)?,
         messages: messages.into_iter().map(read_message).collect::<Result<_, _>>()?,

@@ -140,7 +140,7 @@ fn check_trash(findings: &mut Findings<'_>) {
     each(findings.state, b"w", |key, value| {
         let inode = InodeId::from_raw(key::number_at(key, 1));
         findings.trashed.insert(inode);
-        wanted.insert(key::trash_end(decode::<TrashRow>(key, value).end, inode).to_vec());
+        wanted.insert(key::trash_end(decode::<TrashRow>(key, value).due(), inode).to_vec());
     });
     let mut ends = BTreeSet::new();
     each(findings.state, b"e", |key, _| {

@@ -14,6 +14,7 @@ mod deferred;
 mod delegated;
 mod entry;
 mod name;
+mod region;
 mod repair;
 mod trash;
 
@@ -27,6 +28,7 @@ pub use self::content::ContentCommand;
 pub use self::deferred::DeferredChange;
 pub use self::delegated::DelegatedOp;
 pub use self::name::NameCommand;
+pub use self::region::RegionCommand;
 pub use self::repair::RepairCommand;
 pub use self::trash::{PURGE_MAX, TrashCommand};
 
@@ -91,12 +93,16 @@ mod tag {
     pub(super) const RESERVE_INODES: u8 = 74;
     pub(super) const LAPSE_SESSION: u8 = 75;
     pub(super) const REVOKE_LEASE: u8 = 76;
+    pub(super) const CONFIGURE_REGIONS: u8 = 77;
+    pub(super) const SET_REGION_STATE: u8 = 78;
+    pub(super) const PLACE_MASTER: u8 = 79;
+    pub(super) const ADJUST_CLOCK: u8 = 80;
 }
 
 /// One entry of the log that changes the namespace.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// The leader's wall time, used as the timestamp of the command's changes.
+    /// The leader's hybrid clock, used as the timestamp of the command's changes.
     pub stamp: TimeNs,
     /// The originating client request; `None` for commands that the masters initiate.
     pub request: Option<Request>,

@@ -3,7 +3,7 @@
 //! ```text
 //! m  property                store format (f), applied index (a), counters (c), bootstrap settings (s), membership (m),
 //!                            base entry (b), rolling hash (d), format version (l), build progress of table h (h),
-//!                            runtime settings (v), topology (t)
+//!                            runtime settings (v), topology (t), regions (r), clock (k)
 //! i  inode                   inode
 //! d  parent hash name        directory entry; hash is the readdir cookie
 //! f  inode index             chunk of a file
@@ -41,6 +41,8 @@ pub(crate) const FORMAT_VERSION: [u8; 2] = *b"ml";
 pub(crate) const INDEXED: [u8; 2] = *b"mh";
 pub(crate) const VALUES: [u8; 2] = *b"mv";
 pub(crate) const TOPOLOGY: [u8; 2] = *b"mt";
+pub(crate) const REGIONS: [u8; 2] = *b"mr";
+pub(crate) const CLOCK: [u8; 2] = *b"mk";
 
 /// `.` and `..` have the cookies 1 and 2, and 0 is the start of a directory.
 const FIRST_HASH: u64 = 3;

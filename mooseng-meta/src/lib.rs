@@ -9,6 +9,7 @@
 
 pub mod check;
 pub mod chunk;
+pub mod clock;
 pub mod codec;
 pub mod command;
 mod compat;
@@ -26,7 +27,9 @@ pub mod names;
 mod op;
 mod overlay;
 pub mod property;
+pub mod protection;
 pub mod query;
+pub mod regions;
 pub mod response;
 mod row;
 pub mod server;
@@ -44,11 +47,12 @@ mod trash_row;
 
 pub use check::{CheckReport, Violation, check, check_view};
 pub use chunk::{ChunkRow, PatchBase};
+pub use clock::LogClock;
 pub use codec::CodecError;
 pub use command::{
     AttrCommand, BATCH_MAX, ClassCommand, ClusterCommand, Command, CommandBatch, CommittedChunk,
-    ContentCommand, DeferredChange, DelegatedOp, Entry, LeaseChanges, NameCommand, PURGE_MAX, RenameMode,
-    RepairCommand, Request, SET_CLASS_MAX, TrashCommand, XattrMode,
+    ContentCommand, DeferredChange, DelegatedOp, Entry, LeaseChanges, NameCommand, PURGE_MAX, RegionCommand,
+    RenameMode, RepairCommand, Request, SET_CLASS_MAX, TrashCommand, XattrMode,
 };
 pub use key::BASE;
 pub use layout::{Layout, Stripe};
@@ -57,7 +61,9 @@ pub use names::{Names, names_in_view};
 pub use op::index::INDEX_MAX;
 pub use op::reserve::RESERVED_INODES;
 pub use property::{StoreProperty, base_row, store_property};
+pub use protection::Protection;
 pub use query::{DirEntry, LeaseConflict, Listing};
+pub use regions::Regions;
 pub use response::{Grant, Response};
 pub use row::Row;
 pub use server::{ServerMode, ServerPlace, ServerRow};

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use mooseng_types::format_version::SUPPORTED;
 use mooseng_types::{CellId, FormatVersion, FsError, InodeId, TimeNs, UNACKED_MAX};
 
+use crate::clock::LogClock;
 use crate::codec::CodecError;
 use crate::codec::v1;
 use crate::codec::v1::row::{Base, Digest, Number, RowValue};
@@ -22,6 +23,7 @@ use crate::digest::RollingHash;
 use crate::key;
 use crate::membership::Membership;
 use crate::overlay::Overlay;
+use crate::regions::Regions;
 use crate::response::Response;
 use crate::session::Window;
 use crate::store::{Batch, MetaStore};
@@ -126,6 +128,8 @@ impl MetaState {
                 windows: BTreeMap::new(),
                 lapsed: BTreeMap::new(),
                 settings: None,
+                regions: Regions::default(),
+                clock: LogClock::default(),
                 cell,
                 format_version: FormatVersion::FIRST,
                 touched: ChangeSet::default(),
@@ -166,7 +170,20 @@ impl MetaState {
             .into_iter()
             .collect::<Result<_, _>>()?;
         let touched = ChangeSet::default();
-        let tables = Tables { rows, counters, windows, lapsed, settings, cell, format_version, touched };
+        let regions = stored(&rows, &key::REGIONS)?.unwrap_or_default();
+        let clock = stored(&rows, &key::CLOCK)?.unwrap_or_default();
+        let tables = Tables {
+            rows,
+            counters,
+            windows,
+            lapsed,
+            settings,
+            regions,
+            clock,
+            cell,
+            format_version,
+            touched,
+        };
         Ok(Self { tables, applied_index, frozen_index: applied_index, membership })
     }
 
@@ -195,6 +212,9 @@ impl MetaState {
             None => self.run(entry),
             Some(request) => self.run_once(request, entry),
         };
+        if self.tables.format_version >= FormatVersion::REGIONS {
+            self.tables.clock.observe(entry.stamp);
+        }
         self.tables.rows.digest.entry(index, &self.tables.counters);
         response
     }
@@ -278,7 +298,7 @@ impl MetaState {
         if self.tables.rows.is_frozen() || self.applied_index == self.frozen_index {
             return None;
         }
-        let Tables { rows, counters, windows, .. } = &mut self.tables;
+        let Tables { rows, counters, windows, clock, format_version, .. } = &mut self.tables;
         for (&session, window) in windows.iter_mut().filter(|(_, window)| window.dirty) {
             rows.put_local(&key::window(session), window.encode().into());
             window.dirty = false;
@@ -286,6 +306,9 @@ impl MetaState {
         rows.put_local(&key::FORMAT, Number(v1::FORMAT.into()).encode().into());
         rows.put_local(&key::APPLIED, Number(self.applied_index).encode().into());
         rows.put_local(&key::COUNTERS, counters.encode().into());
+        if *format_version >= FormatVersion::REGIONS {
+            rows.put_local(&key::CLOCK, clock.encode().into());
+        }
         if let Some(hash) = rows.digest.known() {
             rows.put_local(&key::DIGEST, Digest(hash).encode().into());
         }

@@ -9,6 +9,7 @@ use mooseng_types::{
 };
 
 use crate::chunk::ChunkRow;
+use crate::clock::LogClock;
 use crate::codec::v1::row::chunk::DeadChunk;
 use crate::codec::v1::row::{Indexed, Number, RowValue, decode};
 use crate::counters::Counters;
@@ -16,6 +17,7 @@ use crate::inode::{Dentry, InodeRow};
 use crate::key;
 use crate::layout::Layout;
 use crate::overlay::Overlay;
+use crate::regions::Regions;
 use crate::row::Row;
 use crate::session::Window;
 use crate::settings::Settings;
@@ -30,9 +32,13 @@ pub(crate) struct Tables {
     pub(crate) rows: Overlay,
     pub(crate) counters: Counters,
     pub(crate) windows: BTreeMap<SessionId, Window>,
-    /// The lapsed sessions, with the time at which each lapsed. Mirrors table `q`.
+    /// The lapsed sessions, with the steady time at which each lapsed. Mirrors table `q`.
     pub(crate) lapsed: BTreeMap<SessionId, TimeNs>,
     pub(crate) settings: Option<Settings>,
+    /// Mirrors its row.
+    pub(crate) regions: Regions,
+    /// Written as a row at each freeze.
+    pub(crate) clock: LogClock,
     /// The cell whose ids are issued.
     pub(crate) cell: CellId,
     /// The format version of written rows.
@@ -287,7 +293,7 @@ impl Tables {
     /// Adds an unlinked object to the trash.
     pub(crate) fn add_trashed(&mut self, inode: InodeId, row: &TrashRow) {
         self.rows.put(&key::trashed(inode), row.encode());
-        self.rows.put(&key::trash_end(row.end, inode), Bytes::from_static(PRESENT));
+        self.rows.put(&key::trash_end(row.due(), inode), Bytes::from_static(PRESENT));
     }
 
     /// Marks an unlinked object as an orphan, which cannot be restored.

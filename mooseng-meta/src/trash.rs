@@ -16,7 +16,7 @@ use crate::trash_row::TrashRow;
 pub use crate::compat::Trashed;
 
 impl MetaState {
-    /// Returns up to `limit` deleted objects that expire by `time`, earliest first.
+    /// Returns up to `limit` deleted objects that expire by this steady time, earliest first.
     #[must_use]
     pub fn trash_ending_by(&self, time: TimeNs, limit: usize) -> Vec<InodeId> {
         let mut ending = Vec::new();
@@ -63,7 +63,8 @@ pub fn trash_in_view(
     let above = directories_above(&state, rows.iter().map(|(_, row)| row.parent));
     let trashed = |(inode, row): (InodeId, TrashRow)| {
         let attr = state.tables.inode(inode)?.attr(inode);
-        let TrashRow { deleted, end, parent, name } = row;
+        let end = state.clock().stamp(row.due());
+        let TrashRow { deleted, parent, name, .. } = row;
         let path = path(&above, cell.root(), &(parent, name.as_bytes().to_vec()));
         let is_parent_deleted = state.tables.need_live_dir(parent).is_err();
         Some(TrashEntry { attr, path, parent, is_parent_deleted, deleted, end })

@@ -24,6 +24,8 @@ impl pb::Hello {
             level_highest: versions.highest().raw().into(),
             nonce: Bytes::new(),
             client_id: Bytes::new(),
+            region: String::new(),
+            wants_index: false,
         }
     }
 }

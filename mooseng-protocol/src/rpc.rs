@@ -81,6 +81,7 @@ rpcs! {
     0x011b AcknowledgeRecallRequest [Client] => Empty,
     0x011c AcknowledgeForgetRequest [Client] => Empty,
     0x011d ReserveInodesRequest [Client] => ReserveInodesReply,
+    0x011e FollowerReadRequest [Client] => FollowerReadReply,
     0x0180 Recall [Master] => Empty,
     0x0181 LeaderChanged [Master] => Empty,
     0x0182 Forget [Master] => Empty,
@@ -136,6 +137,8 @@ rpcs! {
     0x0551 ChangeSettingRequest [Admin] => SettingStatus,
     0x0560 GetTopologyRequest [Client Admin] => TopologyReply,
     0x0561 SetTopologyRequest [Admin] => TopologyReply,
+    0x0570 ListRegionsRequest [Client Admin] => RegionsReply,
+    0x0571 ChangeRegionsRequest [Admin] => RegionsReply,
 }
 
 #[cfg(test)]

@@ -145,6 +145,8 @@ impl Master {
         let peer = |id| Peer { id, name: address(id), address: address(id) };
         CoreConfig {
             group: GroupConfig {
+                region: String::new(),
+                rtt_max: Duration::ZERO,
                 id: self.id(),
                 name: address(self.number),
                 address: address(self.number),

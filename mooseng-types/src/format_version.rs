@@ -37,6 +37,8 @@ impl FormatVersion {
     pub const DELEGATED_DIRS: Self = Self(12);
     /// A session that times out lapses instead of ending, and its client may reclaim it. Rejected changes go to `lost+found`.
     pub const RECLAIM: Self = Self(13);
+    /// Regions, and the replicated clock that stamps entries and measures retention times.
+    pub const REGIONS: Self = Self(14);
 
     /// The format version with this number; for codecs.
     #[must_use]
@@ -72,7 +74,7 @@ pub struct FormatVersions {
 
 /// The format versions of this release.
 pub const SUPPORTED: FormatVersions =
-    FormatVersions { lowest: FormatVersion::FIRST, highest: FormatVersion::RECLAIM };
+    FormatVersions { lowest: FormatVersion::FIRST, highest: FormatVersion::REGIONS };
 
 impl FormatVersions {
     /// A range; `None` if it is empty or holds the format version 0.

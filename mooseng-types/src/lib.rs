@@ -1,5 +1,5 @@
 //! The basic types of MooseNG, in reading order: ids, copies and shards, codes, format versions, geometry, names,
-//! attributes, labels, goals, storage classes, settings, topology, errors, faults.
+//! attributes, labels, goals, storage classes, settings, topology, regions, errors, faults.
 //!
 //! Everything here is a value. Nothing reads a clock, a file or a socket, and nothing is serialised from here:
 //! the wire (`mooseng-protocol`) and the disk (`mooseng-meta`, `mooseng-chunkserver`) have encodings of their own.
@@ -16,6 +16,7 @@ pub mod goal;
 pub mod id;
 pub mod label;
 pub mod name;
+pub mod region;
 pub mod replica;
 pub mod size;
 pub mod time;
@@ -39,6 +40,7 @@ pub use id::{
 };
 pub use label::{LABELS_MAX, Label, LabelError, Labels};
 pub use name::FileName;
+pub use region::{LossPolicy, REGIONS_MAX, RTT_MAX, Region, RegionError, RegionLayout, RegionState};
 pub use replica::ReplicaId;
 pub use time::TimeNs;
 pub use topology::{Site, Topology, TopologyError};

@@ -18,7 +18,9 @@ use crate::support::{
 
 fn chain_of(servers: &[Server]) -> Vec<pb::ServerAddress> {
     let numbered = servers.iter().enumerate().skip(1);
-    numbered.map(|(i, s)| pb::ServerAddress { server: i as u32 + 1, address: s.address() }).collect()
+    numbered
+        .map(|(i, s)| pb::ServerAddress { server: i as u32 + 1, address: s.address(), region: String::new() })
+        .collect()
 }
 
 #[test]

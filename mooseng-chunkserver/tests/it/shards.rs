@@ -42,7 +42,7 @@ fn read_shard(stream: &mut FrameStream, of: ReplicaId) -> Result<Vec<u8>, CallEr
 #[test]
 fn shard_write_follows_chain_as_that_shard_only() {
     let servers = [start(vec![]), start(vec![])];
-    let chain = [pb::ServerAddress { server: 2, address: servers[1].address() }];
+    let chain = [pb::ServerAddress { server: 2, address: servers[1].address(), region: String::new() }];
     let mut client = servers[0].connect();
     let (bytes, whole) = (pattern(300_000, 1), pattern(1000, 2));
     client.call(&write_shard(shard(3), &bytes, &chain), &[IoSlice::new(&bytes)], TIMEOUT).unwrap();

@@ -42,7 +42,7 @@ impl Next {
     }
 
     fn chain(&self) -> Vec<pb::ServerAddress> {
-        vec![pb::ServerAddress { server: 2, address: self.address.clone() }]
+        vec![pb::ServerAddress { server: 2, address: self.address.clone(), region: String::new() }]
     }
 }
 

@@ -397,6 +397,7 @@ mod tests {
             commit_index: 90,
             applied_index: 90,
             voter: !["learner", "joining"].contains(&role),
+            region: String::new(),
         }
     }
 

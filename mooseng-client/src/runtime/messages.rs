@@ -297,7 +297,11 @@ fn narrow(number: u64) -> u32 {
 }
 
 fn chain_tail(grant: &Grant) -> Vec<pb::ServerAddress> {
-    let address = |at: &Placement| pb::ServerAddress { server: at.server.raw(), address: at.address.clone() };
+    let address = |at: &Placement| pb::ServerAddress {
+        server: at.server.raw(),
+        address: at.address.clone(),
+        region: String::new(),
+    };
     grant.servers.iter().skip(1).map(address).collect()
 }
 

@@ -16,7 +16,7 @@ pub(super) enum Received {
     /// The snapshot waits until the store that it replaces is idle.
     Waiting(Message, Arc<dyn MetaStore>),
     /// The snapshot has been offered to the consensus core.
-    Ready(MetaState),
+    Ready(Box<MetaState>),
 }
 
 impl Group {
@@ -36,7 +36,7 @@ impl Group {
         let index = message.snapshot_index();
         match MetaState::open(store, self.state.cell()) {
             Ok(state) if state.applied_index() == index && index > 0 => {
-                self.received = Some(Received::Ready(state));
+                self.received = Some(Received::Ready(Box::new(state)));
                 self.node.snapshot_received(now, message);
                 if !self.node.has_accepted_snapshot() {
                     // The snapshot contains nothing new.
@@ -68,7 +68,7 @@ impl Group {
             std::process::abort();
         };
         tracing::info!(index, "a snapshot has brought this master up to date");
-        self.state = state;
+        self.state = *state;
         self.members = self.state.membership().clone();
         self.membership.reported_members.clear();
         self.digests = Digests::new();

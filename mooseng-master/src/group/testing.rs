@@ -26,6 +26,8 @@ pub(crate) fn config(masters: u64) -> GroupConfig {
         log_keep_bytes: 1 << 20,
         levels: SUPPORTED,
         lost_group: false,
+        region: String::new(),
+        rtt_max: Duration::ZERO,
     }
 }
 

@@ -26,6 +26,8 @@ struct Node {
     levels: FormatVersions,
     /// The source address, or `None` if the node has no connection of its own.
     address: Option<IpAddr>,
+    /// The region that it named; empty if none.
+    region: String,
 }
 
 /// The connections that have sent Hello.
@@ -82,7 +84,10 @@ impl NodeVersions {
         master: Option<MasterId>,
         levels: FormatVersions,
     ) {
-        self.0.insert(conn, Node { name: name.to_owned(), master, levels, address: None });
+        self.0.insert(
+            conn,
+            Node { name: name.to_owned(), master, levels, address: None, region: String::new() },
+        );
     }
 
     /// Records the source address of a connection.
@@ -90,6 +95,18 @@ impl NodeVersions {
         if let Some(node) = self.0.get_mut(&conn) {
             node.address = Some(address);
         }
+    }
+
+    /// Records the region that a node named in its Hello.
+    pub(crate) fn set_region(&mut self, conn: ConnId, region: &str) {
+        if let Some(node) = self.0.get_mut(&conn) {
+            region.clone_into(&mut node.region);
+        }
+    }
+
+    /// Returns the region that a node named in its Hello; empty if none.
+    pub(crate) fn region(&self, conn: ConnId) -> &str {
+        self.0.get(&conn).map_or("", |node| &node.region)
     }
 
     /// Returns the source address of a connection, if known.

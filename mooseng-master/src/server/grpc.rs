@@ -102,6 +102,8 @@ forward!(pb::admin_server::Admin {
     change_setting(ChangeSettingRequest) -> SettingStatus;
     get_topology(GetTopologyRequest) -> TopologyReply;
     set_topology(SetTopologyRequest) -> TopologyReply;
+    list_regions(ListRegionsRequest) -> RegionsReply;
+    change_regions(ChangeRegionsRequest) -> RegionsReply;
 });
 
 /// Serves gRPC on a bound listener until `stop` fires. It uses its own async runtime on the calling thread, so that

@@ -41,7 +41,11 @@ const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(2);
 /// Returns the handshake identity with which incarnation `id` connects to other masters.
 pub(super) fn caller(config: &Config, id: MasterId, keys: &Keyring) -> Caller {
     let hello = pb::Hello::new(pb::Role::Master, &config.name, Some(config.cluster), config.levels);
-    Caller::new(pb::Hello { node_id: id.raw(), ..hello }, keys.of(Role::Master).clone(), nonce)
+    Caller::new(
+        pb::Hello { node_id: id.raw(), region: config.region.clone(), ..hello },
+        keys.of(Role::Master).clone(),
+        nonce,
+    )
 }
 
 /// The handshake stage of a link.

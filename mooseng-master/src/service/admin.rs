@@ -138,6 +138,7 @@ fn masters(group: &Group) -> Vec<pb::MasterStatus> {
             commit_index: group.node().commit_index(),
             applied_index: if own { group.state().applied_index() } else { group.node().matched(id) },
             voter: member.voter,
+            region: group.state().regions().of_master(id.number()).to_owned(),
         }
     };
     group.members().members.iter().map(status).collect()

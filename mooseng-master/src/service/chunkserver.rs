@@ -15,7 +15,7 @@ use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, Labels, ReplicaId, Ser
 use prost::Message as _;
 
 use super::dispatch::{Action, Context, at_most, respond};
-use super::reply::master_addresses;
+use super::reply::{master_addresses, region_map};
 use crate::conn::ConnId;
 use crate::group::{Group, Groups};
 use crate::registry::{Copy, Disk, Registry, Report, Scrubbed};
@@ -112,6 +112,7 @@ pub(super) fn heartbeat(
         fetch_bytes_per_s: tuning.repair_rate,
         fetch_gives_way: tuning.repair_gives_way,
         balance_percent: if tuning.balance { tuning.balance_percent } else { 0 },
+        regions: region_map(groups.root()),
     })
 }
 

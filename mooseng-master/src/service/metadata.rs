@@ -21,7 +21,7 @@ use prost::Message;
 
 use self::changes::{ChangeRequest, copies, inode, session};
 use super::dispatch::{Action, Context, at_most, decode, request, require_version, respond};
-use super::reply::{leased_attr_reply, location, master_addresses};
+use super::reply::{leased_attr_reply, location, master_addresses, region_map};
 use super::{Service, ServiceConfig};
 use crate::conn::ConnId;
 use crate::group::{Groups, Now};
@@ -339,6 +339,7 @@ pub(super) fn session_reply(
         copies,
         read_lease_ms: None,
         write_back_bytes: None,
+        regions: None,
     }
 }
 
@@ -383,6 +384,7 @@ fn resume_session(
     respond(&pb::ResumeSessionReply {
         timeout_ms: timeout_ms(&service.config),
         masters: master_addresses(group),
+        regions: region_map(groups.root()),
         write_back_bytes: Some(service.reserve(group.state(), id, now)),
         read_lease_ms: (epoch > 0).then_some(if counts { TERM.as_millis() as u32 } else { 0 }),
     })

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_meta::{ChunkRow, Grant, Layout, MetaState, RESERVED_INODES, Response};
+use mooseng_meta::{ChunkRow, Grant, Layout, Member, MetaState, RESERVED_INODES, Response};
 use mooseng_protocol::convert::ranges_to_wire;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
@@ -73,7 +73,8 @@ pub(super) fn complete(
             let reply = metadata::session_reply(&service.config, group.state(), session);
             let read_lease_ms = (epoch > 0).then_some(lease::TERM.as_millis() as u32);
             let write_back_bytes = Some(service.reserve(group.state(), session, now.mono));
-            pb::OpenSessionReply { read_lease_ms, write_back_bytes, ..reply }.encode_to_vec()
+            pb::OpenSessionReply { read_lease_ms, write_back_bytes, regions: region_map(group), ..reply }
+                .encode_to_vec()
         }
         (Context::PutClass, Response::Class(id)) => {
             classes::put_reply(service, group, now.mono, id)?.encode_to_vec()
@@ -220,7 +221,11 @@ fn below(
 }
 
 fn addresses(known: Vec<(ServerId, String)>) -> Vec<pb::ServerAddress> {
-    let address = |(server, address): (ServerId, String)| pb::ServerAddress { server: server.raw(), address };
+    let address = |(server, address): (ServerId, String)| pb::ServerAddress {
+        server: server.raw(),
+        address,
+        region: String::new(),
+    };
     known.into_iter().map(address).collect()
 }
 
@@ -274,4 +279,21 @@ pub(super) fn unknown_servers() -> CallError {
 /// Returns the addresses of all masters in the group.
 pub(super) fn master_addresses(group: &Group) -> Vec<String> {
     group.members().members.iter().map(|member| member.address.clone()).collect()
+}
+
+/// Returns what clients and chunkservers need to know about regions, or `None` in a cluster with one site.
+pub(super) fn region_map(group: &Group) -> Option<pb::RegionMap> {
+    let regions = group.state().regions();
+    let site = |member: &Member| pb::MasterSite {
+        address: member.address.clone(),
+        region: regions.of_master(member.id.number()).to_owned(),
+    };
+    (regions.is_enabled() || !group.rtt_max().is_zero()).then(|| pb::RegionMap {
+        rtt_max_ms: group.rtt_max().as_millis() as u32,
+        regions: regions.layout.regions.iter().map(Into::into).collect(),
+        state: pb::RegionState::of(&regions.layout, &regions.state).into(),
+        degraded: regions.state.degraded().unwrap_or_default().to_owned(),
+        masters: group.members().members.iter().map(site).collect(),
+        generation: regions.generation,
+    })
 }

@@ -90,6 +90,8 @@ impl TestCluster {
             copies: 2,
             heartbeat: Duration::from_millis(50),
             election: Duration::from_millis(250),
+            region: String::new(),
+            rtt_max: Duration::ZERO,
             session_timeout: Duration::from_secs(30),
             cache: CacheConfig::new(1 << 20),
             log_keep_bytes: 4 << 10,

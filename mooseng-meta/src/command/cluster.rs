@@ -5,7 +5,7 @@ use mooseng_types::{
     ChunkId, ChunkIndex, ClusterId, FormatVersion, FsError, InodeId, ServerId, SessionId, TimeNs, Topology,
 };
 
-use super::{Command, LeaseChanges, tag};
+use super::{Command, LeaseChanges, RegionCommand, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::{index, lapse, member, reserve, setting};
 use crate::response::Response;
@@ -95,6 +95,13 @@ pub enum ClusterCommand {
         /// Machine locations by address.
         topology: Topology,
     },
+    /// Changes the regions.
+    Region(RegionCommand),
+    /// Relates the entry's stamp to steady time. This is the only entry whose stamp may set the clock back.
+    AdjustClock {
+        /// The steady time at the entry's stamp.
+        steady: TimeNs,
+    },
 }
 
 impl From<ClusterCommand> for Command {
@@ -120,6 +127,7 @@ impl ClusterCommand {
             Self::IndexChunks { .. } => FormatVersion::IDENTITY,
             Self::ReserveInodes => FormatVersion::DELEGATED_OPS,
             Self::LapseSession { .. } | Self::RevokeLease { .. } => FormatVersion::RECLAIM,
+            Self::Region(_) | Self::AdjustClock { .. } => FormatVersion::REGIONS,
             Self::Bootstrap { .. }
             | Self::OpenSession { .. }
             | Self::CloseSession { .. }
@@ -143,6 +151,8 @@ impl ClusterCommand {
             | Self::SetServerMode { .. }
             | Self::ForgetServer { .. }
             | Self::SetValue { .. }
+            | Self::Region(_)
+            | Self::AdjustClock { .. }
             | Self::SetTopology { .. } => LeaseChanges::None,
         }
     }
@@ -172,6 +182,8 @@ impl ClusterCommand {
             Self::ForgetServer { server } => member::forget_server(t, *server),
             Self::SetValue { name, value } => setting::set(t, name, value.as_deref()),
             Self::SetTopology { topology } => Ok(member::set_topology(t, topology)),
+            Self::Region(command) => command.run(t),
+            Self::AdjustClock { steady } => member::adjust_clock(t, stamp, *steady),
         }
     }
 
@@ -237,6 +249,11 @@ impl ClusterCommand {
                 w.u8(tag::SET_TOPOLOGY);
                 w.topology(topology);
             }
+            Self::Region(command) => command.encode(w),
+            Self::AdjustClock { steady } => {
+                w.u8(tag::ADJUST_CLOCK);
+                w.time(*steady);
+            }
         }
     }
 
@@ -266,7 +283,8 @@ impl ClusterCommand {
             tag::FORGET_SERVER => Self::ForgetServer { server: r.server()? },
             tag::SET_VALUE => Self::SetValue { name: r.text()?, value: r.option(Reader::text)? },
             tag::SET_TOPOLOGY => Self::SetTopology { topology: r.topology()? },
-            _ => return Ok(None),
+            tag::ADJUST_CLOCK => Self::AdjustClock { steady: r.time()? },
+            _ => return Ok(RegionCommand::decode(tag, r)?.map(Self::Region)),
         }))
     }
 }

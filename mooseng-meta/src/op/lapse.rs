@@ -13,8 +13,9 @@ use crate::tables::Tables;
 /// Marks an open session as lapsed.
 pub(crate) fn begin(t: &mut Tables, stamp: TimeNs, session: SessionId) -> Response {
     if t.windows.contains_key(&session) && !t.lapsed.contains_key(&session) {
-        t.lapsed.insert(session, stamp);
-        t.rows.put(&key::lapse(session), Number(stamp.raw().cast_unsigned()).encode().into());
+        let steady = t.clock.steady(stamp);
+        t.lapsed.insert(session, steady);
+        t.rows.put(&key::lapse(session), Number(steady.raw().cast_unsigned()).encode().into());
     }
     Response::Done
 }

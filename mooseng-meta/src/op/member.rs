@@ -141,6 +141,15 @@ pub(crate) fn set_topology(t: &mut Tables, topology: &Topology) -> Response {
     Response::Done
 }
 
+/// Relates this stamp to steady time.
+pub(crate) fn adjust_clock(t: &mut Tables, stamp: TimeNs, steady: TimeNs) -> Result<Response, FsError> {
+    if t.format_version < FormatVersion::REGIONS {
+        return Err(FsError::NotSupported);
+    }
+    t.clock.adjust(stamp, steady);
+    Ok(Response::Done)
+}
+
 /// Raises the format version, enabling that format version's formats. The current or a lower format version has no effect.
 pub(crate) fn raise_format_version(t: &mut Tables, format_version: FormatVersion) -> Response {
     if format_version > t.format_version {

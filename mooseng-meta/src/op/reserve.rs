@@ -29,12 +29,13 @@ pub(crate) fn reserve(t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError
         (key.to_vec(), at)
     });
     let expiry_ns = if t.format_version >= FormatVersion::RECLAIM { RECLAIM_EXPIRY_NS } else { EXPIRY_NS };
+    let steady = t.clock.steady(stamp);
     for (key, at) in oldest {
-        if stamp.raw().saturating_sub(at.raw()) > expiry_ns {
+        if steady.raw().saturating_sub(at.raw()) > expiry_ns {
             t.rows.delete(&key);
         }
     }
-    put(t, first, Reserved { next: first, at: stamp });
+    put(t, first, Reserved { next: first, at: steady });
     Ok(Response::Inodes(first))
 }
 

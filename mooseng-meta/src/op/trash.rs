@@ -18,7 +18,8 @@ pub(super) fn take(t: &mut Tables, stamp: TimeNs, inode: InodeId, row: &InodeRow
         return false;
     }
     let end = stamp.plus_ms(u64::from(retention) * 1000);
-    t.add_trashed(inode, &TrashRow { deleted: stamp, end, parent: name.dir, name: name.name.clone() });
+    let (offset_ns, parent) = (t.clock.offset_ns, name.dir);
+    t.add_trashed(inode, &TrashRow { deleted: stamp, end, offset_ns, parent, name: name.name.clone() });
     true
 }
 
@@ -66,5 +67,5 @@ pub(crate) fn purge(t: &mut Tables, inodes: &[InodeId]) -> Response {
 
 fn leave(t: &mut Tables, inode: InodeId, trashed: &TrashRow) {
     t.rows.delete(&key::trashed(inode));
-    t.rows.delete(&key::trash_end(trashed.end, inode));
+    t.rows.delete(&key::trash_end(trashed.due(), inode));
 }

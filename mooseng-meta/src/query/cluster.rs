@@ -2,8 +2,10 @@
 
 use mooseng_types::{FormatVersion, RequestId, SessionId, TimeNs, Topology, Tuning};
 
+use crate::clock::LogClock;
 use crate::codec::v1::row::decode;
 use crate::key;
+use crate::regions::Regions;
 use crate::response::Response;
 use crate::server::ServerRow;
 use crate::session::{SessionRecord, SessionRow};
@@ -27,7 +29,7 @@ impl MetaState {
         self.tables.windows.contains_key(&session)
     }
 
-    /// When the session lapsed; `None` if it is active or has ended.
+    /// When the session lapsed, in steady time; `None` if it is active or has ended.
     #[must_use]
     pub fn session_lapsed_at(&self, session: SessionId) -> Option<TimeNs> {
         self.tables.lapsed.get(&session).copied()
@@ -63,6 +65,30 @@ impl MetaState {
     #[must_use]
     pub fn topology(&self) -> Topology {
         self.tables.row(&key::TOPOLOGY).unwrap_or_default()
+    }
+
+    /// Returns the regions. Only the root cell has any.
+    #[must_use]
+    pub fn regions(&self) -> &Regions {
+        &self.tables.regions
+    }
+
+    /// Returns the replicated clock.
+    #[must_use]
+    pub fn clock(&self) -> LogClock {
+        self.tables.clock
+    }
+
+    /// Whether an object in the trash or a lapsed session waits for steady time to pass.
+    #[must_use]
+    pub fn has_retention(&self) -> bool {
+        !self.tables.lapsed.is_empty() || !self.tables.rows.collect(b"e", &[], 1, |_, _| ()).is_empty()
+    }
+
+    /// Whether inode numbers are reserved. Reservations also expire by steady time.
+    #[must_use]
+    pub fn has_reservations(&self) -> bool {
+        !self.tables.rows.collect(key::RESERVATIONS, &[], 1, |_, _| ()).is_empty()
     }
 
     /// Returns the settings fixed at bootstrap, or `None` before it.

@@ -109,6 +109,7 @@ fn serve(socket: Arc<Socket>, shared: &Shared) {
             (Rule::Target, pb::OpenSessionRequest::KIND) => {
                 let reply = pb::OpenSessionReply {
                     write_back_bytes: None,
+                    regions: None,
                     session: 7,
                     timeout_ms: 10_000,
                     copies: 2,

@@ -5,7 +5,14 @@ use super::*;
 impl State {
     fn addresses(&self, servers: &[u32]) -> Vec<pb::ServerAddress> {
         let address = |server: &u32| self.servers[server].address.clone();
-        servers.iter().map(|server| pb::ServerAddress { server: *server, address: address(server) }).collect()
+        servers
+            .iter()
+            .map(|server| pb::ServerAddress {
+                server: *server,
+                address: address(server),
+                region: String::new(),
+            })
+            .collect()
     }
 
     pub(super) fn locate(&mut self, request: &pb::LocateRequest) -> CallResult {

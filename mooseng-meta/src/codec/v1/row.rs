@@ -11,6 +11,7 @@
 
 pub(crate) mod chunk;
 pub(crate) mod class;
+mod region;
 mod trash;
 
 use bytes::Bytes;

@@ -77,6 +77,8 @@ fn lead(store: &Arc<dyn MetaStore>, log: &Recovered, now: Duration) -> MasterCor
     let address = || "m1:1".to_owned();
     let id = MasterId::from_raw(1);
     let group = GroupConfig {
+        region: String::new(),
+        rtt_max: Duration::ZERO,
         id,
         name: address(),
         address: address(),
