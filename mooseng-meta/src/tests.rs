@@ -14,6 +14,7 @@ mod membership;
 mod model;
 mod names;
 mod patch;
+mod protection;
 mod replica_index;
 mod setting;
 mod trash;

@@ -172,6 +172,13 @@ impl StorageClass {
             .any(|goal| goal.code().is_some())
     }
 
+    /// Whether the goal of any state names a region.
+    #[must_use]
+    pub fn names_regions(&self) -> bool {
+        let mut goals = ClassState::ALL.into_iter().filter_map(|state| self.explicit_goal(state));
+        goals.any(|goal| !goal.regions().is_empty())
+    }
+
     /// Returns the state of a live file's content, given its length and the time since its last change.
     #[must_use]
     pub const fn state_in_use(&self, length_bytes: u64, unchanged_s: u64) -> ClassState {

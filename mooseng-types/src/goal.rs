@@ -9,7 +9,7 @@
 //! servers     = "*" | any                                   *: any server; 2 is 2*
 //! any         = all { "+" all }                             one or the other
 //! all         = term { [ "&" ] term }                       both; the & may be left out, but not beside a word
-//! term        = label | "!" term | "[" any "]" | "(" any ")"
+//! term        = label | "%" region | "!" term | "[" any "]" | "(" any ")"      2%eu,%us: two copies in eu, one in us
 //! label       = "A" … "Z" | word                            AB is A and B; rack-friendly is one label
 //! distinguish = "[IP]" | "[I]" | "[RACK]" | "[R]" | "[REGION]" | list      what no two copies may share
 //! list        = item { [ "+" ] item }                       ABX-Z: copies on different ones of A, B, X, Y and Z
@@ -98,6 +98,21 @@ impl Goal {
         (Self { copies, ..self.clone() }, indexes)
     }
 
+    /// Returns the goal with a second copy, on any server, if it has only one.
+    #[must_use]
+    pub fn with_second_copy(mut self) -> Self {
+        if self.copies.len() == 1 {
+            self.copies.push(LabelExpression::ANY);
+        }
+        self
+    }
+
+    /// Returns the regions that the goal names, possibly repeated.
+    #[must_use]
+    pub fn regions(&self) -> Vec<&str> {
+        self.copies.iter().flat_map(LabelExpression::regions).collect()
+    }
+
     /// What no two copies may share.
     #[must_use]
     pub fn distinguish(&self) -> Option<&Distinguish> {
@@ -114,6 +129,12 @@ impl Goal {
     #[must_use]
     pub fn wants(&self, labels: &Labels) -> bool {
         self.copies.iter().any(|copy| copy.matches(labels))
+    }
+
+    /// Whether a server with these labels in this region matches any copy.
+    #[must_use]
+    pub fn wants_in(&self, labels: &Labels, region: &str) -> bool {
+        self.copies.iter().any(|copy| copy.matches_in(labels, region))
     }
 }
 

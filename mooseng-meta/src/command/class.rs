@@ -59,6 +59,9 @@ impl ClassCommand {
     /// Returns the required format version.
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {
+            Self::Create { class } | Self::Change { class, .. } if class.names_regions() => {
+                FormatVersion::REGIONS
+            }
             Self::Create { class } | Self::Change { class, .. } if class.is_coded() => FormatVersion::CODES,
             Self::Create { class } | Self::Change { class, .. } if class.trash_retention_s > 0 => {
                 FormatVersion::ADMINISTRATION

@@ -118,10 +118,11 @@ pub(crate) fn set(
     Ok(Response::Changed(changed))
 }
 
-/// Whether the format version supports the trash and erasure coding, if the class uses them.
+/// Whether the format version supports the trash, erasure coding and regions, if the class uses them.
 fn is_supported(t: &Tables, class: &StorageClass) -> bool {
     (class.trash_retention_s == 0 || t.format_version >= FormatVersion::ADMINISTRATION)
         && (!class.is_coded() || t.format_version >= FormatVersion::CODES)
+        && (!class.names_regions() || t.format_version >= FormatVersion::REGIONS)
 }
 
 fn put(t: &mut Tables, id: ClassId, class: &StorageClass) {

@@ -57,10 +57,7 @@ pub(crate) fn grant(
 ) -> Result<Response, FsError> {
     let attr = admit(t, session, place)?;
     let Some((chunk, mut row)) = t.chunk_at(place.inode, place.index) else {
-        let chosen = without(servers.candidates, servers.failed);
-        if chosen.is_empty() {
-            return Err(FsError::NoSpace);
-        }
+        let chosen = new_chain(t, servers)?;
         let chunk = t.new_chunk()?;
         return Ok(begin(t, session, place, (chunk, Layout::Copies(chosen)), None, attr));
     };
@@ -75,6 +72,10 @@ pub(crate) fn grant(
             _ => renew_shards(t, session, (chunk, row), servers, attr),
         };
     }
+    // Such a chunk exists only until the leader notices that a server has changed its region.
+    if t.is_protected() && !t.survives(&row.layout) {
+        return Err(FsError::LeaseHeld);
+    }
     if row.lease.is_none() {
         if row.is_full() {
             return Err(FsError::LeaseHeld);
@@ -88,7 +89,7 @@ pub(crate) fn grant(
     if row.lease == Some(session) && !named && !servers.renew {
         return Ok(grant_reply(t, chunk, &row, false, attr));
     }
-    let kept = match if named { keep(&row, &current, servers) } else { Placement::Keep(current) } {
+    let kept = match if named { keep(t, &row, &current, servers) } else { Placement::Keep(current) } {
         Placement::Replace(chosen) => {
             let (fresh, below) = (t.new_chunk()?, row.below.take());
             t.kill_chunk(chunk, row);
@@ -98,7 +99,8 @@ pub(crate) fn grant(
         Placement::Keep(kept) => kept,
     };
 
-    row.layout = Layout::Copies(kept);
+    let before = std::mem::replace(&mut row.layout, Layout::Copies(kept));
+    t.note_layout(Some(&before), &row.layout);
     row.granted = row.granted.next();
     t.set_lease(chunk, &mut row, Some(session));
     t.put_chunk(chunk, &row);
@@ -119,7 +121,9 @@ pub(crate) fn grant_shards(
         return Err(FsError::NotSupported);
     }
     let is_small = place.index.raw() == 0 && t.inline(place.inode).is_some_and(|content| !content.is_empty());
-    if is_small || t.chunk_at(place.inode, place.index).is_some() {
+    // A writer may commit without some of its shards, and the rest could depend on one region.
+    let has_regions = t.regions.protection().is_some();
+    if is_small || has_regions || t.chunk_at(place.inode, place.index).is_some() {
         // Using m + 1 copies tolerates the same number of failures.
         let copies = &stripe.servers()[..usize::from(stripe.m()) + 1];
         let servers =
@@ -139,10 +143,7 @@ fn patch(
     servers: Servers<'_>,
     attr: Attr,
 ) -> Result<Response, FsError> {
-    let chosen = without(servers.candidates, servers.failed);
-    if chosen.is_empty() {
-        return Err(FsError::NoSpace);
-    }
+    let chosen = new_chain(t, servers)?;
     invalidate_merge(t, encoded)?;
     let below = PatchBase { chunk: encoded, patched: ByteRanges::new() };
     debug_assert!(row.below.is_none(), "an erasure-coded chunk is never a patch");
@@ -174,7 +175,7 @@ fn renew_shards(
         return Err(FsError::LeaseHeld);
     }
     let chosen = without(servers.candidates, servers.failed);
-    if servers.nothing_written && !chosen.is_empty() {
+    if servers.nothing_written && !chosen.is_empty() && t.may_write_to(&chosen) {
         let (fresh, place) = (t.new_chunk()?, Place { inode: row.inode, index: row.index });
         t.kill_chunk(chunk, row);
         return Ok(begin(t, session, place, (fresh, Layout::Copies(chosen)), None, attr));
@@ -203,19 +204,31 @@ fn admit(t: &Tables, session: SessionId, place: Place) -> Result<Attr, FsError> 
 }
 
 /// Decides a chunk's servers after some failed to write. The last live copy is never dropped: if no server that is up
-/// would remain, all are kept, since they may return.
-fn keep(row: &ChunkRow, current: &[ServerId], servers: Servers<'_>) -> Placement {
+/// would remain, all are kept, since they may return. The same holds if the rest would break the rule of regions.
+fn keep(t: &Tables, row: &ChunkRow, current: &[ServerId], servers: Servers<'_>) -> Placement {
     let remaining = without(current, servers.failed);
     let chosen = without(servers.candidates, servers.failed);
     let is_up = |server: &ServerId| servers.up.contains(server);
     // A chunk with no commit and no acknowledged write holds no data, and a replacement can have all its copies. A
     // chunk with no copy left can only be abandoned.
+    let is_better =
+        || chosen.len() > remaining.len() || (t.survive(&chosen, 1) && !t.survive(&remaining, 1));
     let replacement = row.is_uncommitted()
         && if remaining.is_empty() { !chosen.is_empty() } else { servers.nothing_written };
     match () {
-        () if replacement && chosen.len() > remaining.len() => Placement::Replace(chosen),
-        () if remaining.iter().any(is_up) => Placement::Keep(remaining),
+        () if replacement && is_better() && t.may_write_to(&chosen) => Placement::Replace(chosen),
+        () if remaining.iter().any(is_up) && t.may_write_to(&remaining) => Placement::Keep(remaining),
         () => Placement::Keep(current.to_vec()),
+    }
+}
+
+/// Returns the servers of a new chunk. The writer waits if they would break the rule of regions.
+fn new_chain(t: &Tables, servers: Servers<'_>) -> Result<Vec<ServerId>, FsError> {
+    let chosen = without(servers.candidates, servers.failed);
+    match () {
+        () if chosen.is_empty() => Err(FsError::NoSpace),
+        () if !t.may_write_to(&chosen) => Err(FsError::LeaseHeld),
+        () => Ok(chosen),
     }
 }
 
@@ -243,6 +256,7 @@ fn begin(
         differs: false,
         below,
     };
+    t.note_layout(None, &row.layout);
     t.place_chunk(chunk, place.inode, place.index);
     t.set_lease(chunk, &mut row, Some(session));
     t.put_chunk(chunk, &row);

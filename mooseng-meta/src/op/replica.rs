@@ -2,6 +2,7 @@
 
 use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, FsError, ServerId};
 
+use crate::chunk::ChunkRow;
 use crate::layout::Layout;
 use crate::response::Response;
 use crate::tables::Tables;
@@ -34,7 +35,7 @@ pub(crate) fn remove(t: &mut Tables, chunk: ChunkId, server: ServerId) -> Result
     }
 
     copies.retain(|&other| other != server);
-    row.layout = Layout::Copies(copies);
+    change_layout(t, &mut row, Layout::Copies(copies))?;
     t.put_chunk(chunk, &row);
     Ok(Response::Done)
 }
@@ -99,8 +100,8 @@ pub(crate) fn reshape(
         return Err(FsError::Invalid);
     }
 
+    change_layout(t, &mut row, layout.clone())?;
     row.committed = version;
-    row.layout = layout.clone();
     if let Some((patch, over)) = patch {
         row.valid_length = over.valid_length;
         t.kill_patch(patch, over, chunk);
@@ -123,7 +124,16 @@ pub(crate) fn move_shard(
         return Err(FsError::Stale);
     }
 
-    row.layout = Layout::Striped(stripe.with(index, server).ok_or(FsError::Invalid)?);
+    let moved = stripe.with(index, server).ok_or(FsError::Invalid)?;
+    change_layout(t, &mut row, Layout::Striped(moved))?;
     t.put_chunk(chunk, &row);
     Ok(Response::Done)
+}
+
+/// Gives a row another layout, unless that would break the rule of regions.
+fn change_layout(t: &mut Tables, row: &mut ChunkRow, layout: Layout) -> Result<(), FsError> {
+    t.must_allow(&layout)?;
+    t.note_layout(Some(&row.layout), &layout);
+    row.layout = layout;
+    Ok(())
 }

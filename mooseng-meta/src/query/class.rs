@@ -74,6 +74,21 @@ impl MetaState {
     /// layout. Full copies are encoded once the file has been idle for a while, if that saves space.
     #[must_use]
     pub fn goal_for(&self, row: &ChunkRow, now: TimeNs) -> Option<(Goal, Strictness)> {
+        self.goal_of_class(row, now).map(|(goal, strictness)| (self.across_regions(goal), strictness))
+    }
+
+    /// Returns the goal that applies in place of a class's. With regions, it has at least two copies, and full copies
+    /// replace a code that could not survive the loss of a region.
+    #[must_use]
+    pub fn across_regions(&self, goal: Goal) -> Goal {
+        match (self.tables.regions.protection(), goal.code()) {
+            (Some(rule), Some(code)) if !rule.fits(code) => goal.while_written(),
+            (Some(_), None) => goal.with_second_copy(),
+            (None, _) | (Some(_), Some(_)) => goal,
+        }
+    }
+
+    fn goal_of_class(&self, row: &ChunkRow, now: TimeNs) -> Option<(Goal, Strictness)> {
         let (class, state) = self.class_in_use(row.inode, now)?;
         let strictness = class.strictness;
         if let Some(code) = row.layout.code() {

@@ -34,6 +34,9 @@ pub enum GoalProblem {
     /// An invalid label: too long, or ending in `-` or `_`.
     #[error("a label has at most 32 characters and ends in a letter or a digit")]
     Label,
+    /// An invalid region name.
+    #[error("a region's name has 1 to 63 letters, digits, -, _ and ., and starts with a letter or a digit")]
+    Region,
     /// A range whose end comes before its beginning.
     #[error("a range goes from a letter to a later one")]
     Range,

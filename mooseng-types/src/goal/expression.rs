@@ -1,4 +1,4 @@
-//! Label expressions: conditions on a server's labels.
+//! Label expressions: conditions on a server's labels and region.
 
 use std::fmt;
 
@@ -13,6 +13,7 @@ pub struct LabelExpression(Node);
 enum Node {
     Any,
     Has(Label),
+    In(Box<str>),
     Not(Box<LabelExpression>),
     All(Vec<LabelExpression>),
     AnyOf(Vec<LabelExpression>),
@@ -24,6 +25,10 @@ impl LabelExpression {
 
     pub(super) const fn has(label: Label) -> Self {
         Self(Node::Has(label))
+    }
+
+    pub(super) fn in_region(region: &str) -> Self {
+        Self(Node::In(region.into()))
     }
 
     /// Negates an expression; double negation cancels.
@@ -67,20 +72,56 @@ impl LabelExpression {
         self.0 == Node::Any
     }
 
-    /// Whether a server with these labels matches.
+    /// Whether a server with these labels and without a region matches.
     #[must_use]
     pub fn matches(&self, labels: &Labels) -> bool {
+        self.matches_in(labels, "")
+    }
+
+    /// Whether a server with these labels in this region matches.
+    #[must_use]
+    pub fn matches_in(&self, labels: &Labels, region: &str) -> bool {
         match &self.0 {
             Node::Any => true,
             Node::Has(label) => labels.has(label),
-            Node::Not(inner) => !inner.matches(labels),
-            Node::All(operands) => operands.iter().all(|operand| operand.matches(labels)),
-            Node::AnyOf(operands) => operands.iter().any(|operand| operand.matches(labels)),
+            Node::In(name) => **name == *region,
+            Node::Not(inner) => !inner.matches_in(labels, region),
+            Node::All(operands) => operands.iter().all(|operand| operand.matches_in(labels, region)),
+            Node::AnyOf(operands) => operands.iter().any(|operand| operand.matches_in(labels, region)),
+        }
+    }
+
+    /// Whether a server in this region matches, given suitable labels. A contradiction between labels is not noticed.
+    #[must_use]
+    pub fn may_match_in(&self, region: &str) -> bool {
+        self.may_be(true, region)
+    }
+
+    /// Whether the expression can have this value in a region.
+    fn may_be(&self, value: bool, region: &str) -> bool {
+        let may_be = |operand: &Self| operand.may_be(value, region);
+        match &self.0 {
+            Node::Any => value,
+            Node::Has(_) => true,
+            Node::In(name) => (**name == *region) == value,
+            Node::Not(inner) => inner.may_be(!value, region),
+            Node::All(operands) if value => operands.iter().all(may_be),
+            Node::AnyOf(operands) if !value => operands.iter().all(may_be),
+            Node::All(operands) | Node::AnyOf(operands) => operands.iter().any(may_be),
+        }
+    }
+
+    pub(super) fn regions(&self) -> Vec<&str> {
+        match &self.0 {
+            Node::Any | Node::Has(_) => Vec::new(),
+            Node::In(name) => vec![name],
+            Node::Not(inner) => inner.regions(),
+            Node::All(operands) | Node::AnyOf(operands) => operands.iter().flat_map(Self::regions).collect(),
         }
     }
 
     fn is_word(&self) -> bool {
-        matches!(&self.0, Node::Has(label) if label.letter().is_none())
+        matches!(&self.0, Node::Has(label) if label.letter().is_none()) || matches!(self.0, Node::In(_))
     }
 
     /// Whether a letter after it could be taken for part of its last word.
@@ -102,6 +143,7 @@ impl fmt::Display for LabelExpression {
         match &self.0 {
             Node::Any => f.write_str("*"),
             Node::Has(label) => write!(f, "{label}"),
+            Node::In(region) => write!(f, "%{region}"),
             Node::Not(inner) if matches!(inner.0, Node::All(_)) => write!(f, "![{inner}]"),
             Node::Not(inner) => {
                 f.write_str("!")?;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::error::{GoalError, GoalProblem};
 use super::{COPIES_MAX, Code, DATA_SHARDS, Distinguish, Goal, LabelExpression, NESTING_MAX, Strictness};
 use crate::label::Label;
+use crate::region::check_name;
 use crate::replica::ReplicaId;
 
 /// Parses a complete goal.
@@ -148,7 +149,7 @@ impl<'a> Parser<'a> {
                 Some(b'A'..=b'Z' | b'a'..=b'z') => {
                     return Err(self.expected("& between a word and another label"));
                 }
-                Some(b'!' | b'[' | b'(') => {}
+                Some(b'!' | b'[' | b'(' | b'%') => {}
                 _ => return Ok(LabelExpression::all(operands)),
             }
             operands.push(self.term(depth)?);
@@ -158,6 +159,7 @@ impl<'a> Parser<'a> {
     fn term(&mut self, depth: usize) -> Result<LabelExpression, GoalError> {
         const TERM: &str = "a label, ! or [";
         let closing = match self.peek() {
+            Some(b'%') => return self.region(),
             Some(b'!') => None,
             Some(b'[') => Some((b']', "]")),
             Some(b'(') => Some((b')', ")")),
@@ -170,6 +172,15 @@ impl<'a> Parser<'a> {
         let Some((closing, name)) = closing else { return self.term(depth + 1).map(LabelExpression::not) };
         let inner = self.any(depth + 1)?;
         if self.takes(closing) { Ok(inner) } else { Err(self.expected(name)) }
+    }
+
+    /// Parses `%` and the name of a region.
+    fn region(&mut self) -> Result<LabelExpression, GoalError> {
+        self.at += 1;
+        let at = self.at;
+        let name = self.run(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b));
+        check_name(name).map_err(|_| GoalError::at(at, GoalProblem::Region))?;
+        Ok(LabelExpression::in_region(name))
     }
 
     fn label(&mut self, expected: &'static str) -> Result<Label, GoalError> {

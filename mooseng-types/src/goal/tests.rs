@@ -40,10 +40,28 @@ fn goals_display_in_canonical_form() {
         ("3/X-Z+ssd+hdd+A+X", "3/AX-Z+hdd+ssd"),
         ("2/ssd", "2/ssd"),
         ("9A:loose", "9A:loose"),
+        ("%eu,%eu, %US-1.b", "2%eu,%US-1.b"),
+        ("2%1", "2%1"),
+        ("ssd%eu,A%us&B,!%eu&A", "ssd&%eu,A&%us&B,!%eu&A"),
+        ("@2+2,%eu,%us+%ap:s", "@2+2,%eu,%us+%ap:strict"),
     ] {
         let goal = parse(given);
         assert_eq!(goal.to_string(), shown, "{given}");
         assert_eq!(parse(shown), goal, "{shown}");
+    }
+}
+
+#[test]
+fn region_terms_match_the_region_only() {
+    let goal = parse("ssd&%eu,![%eu+A]");
+    let [first, second] = goal.copies() else { panic!("{goal}") };
+    assert!(first.matches_in(&labels("ssd"), "eu") && !first.matches_in(&labels("ssd eu"), "us"));
+    assert!(!first.matches(&labels("ssd")) && !first.matches_in(&labels(""), "eu"));
+    assert!(first.may_match_in("eu") && !first.may_match_in("us"));
+    assert!(second.may_match_in("us") && !second.may_match_in("eu"));
+    assert_eq!(goal.regions(), ["eu", "eu"]);
+    for bad in ["%", "2%-a", "% a", &format!("%{}", "x".repeat(64))] {
+        assert_eq!(bad.parse::<Goal>().unwrap_err().problem, GoalProblem::Region, "{bad}");
     }
 }
 
