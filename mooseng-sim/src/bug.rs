@@ -111,11 +111,37 @@ pub enum Bug {
     OldParity,
     /// A chunkserver decodes shards into a full copy without applying the patch.
     ForgetPatch,
+    /// Chunkservers report regions other than those in which they run.
+    MisreportRegion,
+    /// A chunkserver acknowledges a request without forwarding it to another region.
+    SkipRemoteCopy,
+    /// A chunkserver gives up a fetch sooner than another region can reply.
+    LocalFetchTimeout,
+    /// A master's store does not record that a region was declared lost.
+    LoseDegradedState,
+    /// The leadership moves to the preferred region as soon as that is reachable.
+    PreferAtOnce,
+    /// Masters report regions other than those in which they run.
+    MisplaceMasters,
+    /// A restarted master has lost the latest stamp, and relies on its wall clock.
+    LoseClock,
+    /// A `strong` mount reads from the nearest master.
+    StrongFromFollower,
+    /// A client does not record the log index of the leader's replies.
+    IgnoreReplyIndex,
+    /// A client does not send a follower the highest log index that it has seen.
+    OmitSeenIndex,
+    /// A `bounded` mount reads like a `session` mount.
+    IgnoreStaleness,
+    /// A client caches a follower's answer forever.
+    CacheForever,
+    /// A client combines a follower's answer with attributes that it cached earlier.
+    MergeAttributes,
 }
 
 impl Bug {
     /// All injected bugs.
-    pub const ALL: [Self; 50] = [
+    pub const ALL: [Self; 63] = [
         Self::AckBeforeSync,
         Self::ForgetVote,
         Self::TruncateTail,
@@ -166,6 +192,19 @@ impl Bug {
         Self::WrongShard,
         Self::OldParity,
         Self::ForgetPatch,
+        Self::MisreportRegion,
+        Self::SkipRemoteCopy,
+        Self::LocalFetchTimeout,
+        Self::LoseDegradedState,
+        Self::PreferAtOnce,
+        Self::MisplaceMasters,
+        Self::LoseClock,
+        Self::StrongFromFollower,
+        Self::IgnoreReplyIndex,
+        Self::OmitSeenIndex,
+        Self::IgnoreStaleness,
+        Self::CacheForever,
+        Self::MergeAttributes,
     ];
 
     /// Returns the bug's command-line name.
@@ -222,6 +261,19 @@ impl Bug {
             Self::WrongShard => "wrong-shard",
             Self::OldParity => "old-parity",
             Self::ForgetPatch => "forget-patch",
+            Self::MisreportRegion => "misreport-region",
+            Self::SkipRemoteCopy => "skip-remote-copy",
+            Self::LocalFetchTimeout => "local-fetch-timeout",
+            Self::LoseDegradedState => "lose-degraded-state",
+            Self::PreferAtOnce => "prefer-at-once",
+            Self::MisplaceMasters => "misplace-masters",
+            Self::LoseClock => "lose-clock",
+            Self::StrongFromFollower => "strong-from-follower",
+            Self::IgnoreReplyIndex => "ignore-reply-index",
+            Self::OmitSeenIndex => "omit-seen-index",
+            Self::IgnoreStaleness => "ignore-staleness",
+            Self::CacheForever => "cache-forever",
+            Self::MergeAttributes => "merge-attributes",
         }
     }
 

@@ -4,6 +4,7 @@ mod audit;
 mod background;
 mod cache;
 mod call;
+mod counter;
 mod data;
 mod delegated;
 mod files;
@@ -29,7 +30,6 @@ use mooseng_history::NameOp;
 use mooseng_types::{CellId, FsError};
 
 pub(crate) use audit::audit;
-use background::Race;
 use call::Caller;
 
 use data::Written;
@@ -39,7 +39,7 @@ pub(crate) use script::{Script, Step};
 use crate::bug::Bug;
 use crate::invariants::same_reply;
 use crate::oracle::{Model, NodeId, Op, Oracle, PrivateDir};
-use crate::task::Port;
+use crate::task::{Port, Race};
 
 /// Maximum number of nodes that a client creates in its directory.
 const NODES_MAX: usize = 14;
@@ -63,6 +63,8 @@ pub(crate) struct Client {
     file: shared_metadata::SharedObject,
     /// A directory for its delegated creates, and its path.
     small_file_dir: Option<(u64, Vec<String>)>,
+    /// Set if the client has a consistency level, and only uses counters.
+    mount: Option<counter::Mount>,
 }
 
 /// Runs a client until the simulation ends it or its session expires. Without a script, its workload is random.
@@ -92,6 +94,7 @@ pub(crate) async fn run(
         incarnation
     };
     let process = Process::new(port, Rc::clone(&oracle), cell, masters, bug);
+    let level = oracle.borrow().levels.get(&number).copied();
     let mut client = Client {
         call: Caller::new(process.clone()),
         oracle,
@@ -100,15 +103,18 @@ pub(crate) async fn run(
         directory: shared_metadata::SharedObject::default(),
         file: shared_metadata::SharedObject::default(),
         small_file_dir: None,
+        mount: level.map(|level| counter::Mount::new(&process, number, masters, level)),
     };
     // An unknown outcome ends this incarnation; the simulation starts another.
     let program = async move {
         let Err(Expired) = client.run_workload(script).await;
     };
-    let tasks: Vec<std::pin::Pin<Box<dyn Future<Output = ()>>>> = vec![
+    let mut tasks: Vec<std::pin::Pin<Box<dyn Future<Output = ()>>>> = vec![
         Box::pin(program),
         Box::pin(process.clone().keep_alive()),
         Box::pin(process.clone().receive_recalls()),
+    ];
+    let of_writers: [std::pin::Pin<Box<dyn Future<Output = ()>>>; 6] = [
         Box::pin(process.clone().serve_recalls()),
         Box::pin(process.clone().serve_recalls()),
         Box::pin(process.clone().write_back_closed()),
@@ -116,6 +122,7 @@ pub(crate) async fn run(
         Box::pin(process.clone().write_back()),
         Box::pin(process.release_idle()),
     ];
+    tasks.extend(of_writers.into_iter().filter(|_| level.is_none()));
     Race::new(tasks).await;
 }
 
@@ -147,6 +154,9 @@ impl Client {
         }
         if let Some(script) = script {
             return self.run_script(&script).await;
+        }
+        if self.mount.is_some() {
+            return self.use_counters().await;
         }
         // Some clients mostly read, so they stay with a master as long as it replies.
         let read_only = self.call.port.rng(|rng| rng.chance(350));
@@ -183,14 +193,16 @@ impl Client {
                 6..=8 => self.read_back().await?,
                 _ => self.change().await?,
             }
-            {
-                let mut oracle = self.oracle.borrow_mut();
-                oracle.completed += 1;
-                oracle.progress[self.number] += 1;
-            }
+            self.record_progress();
             let pause = self.call.port.rng(|rng| rng.ms(0, 30));
             self.call.port.sleep(pause).await;
         }
+    }
+
+    fn record_progress(&self) {
+        let mut oracle = self.oracle.borrow_mut();
+        oracle.completed += 1;
+        oracle.progress[self.number] += 1;
     }
 
     fn report_violation(&self, what: String) {

@@ -51,11 +51,21 @@ pub enum CountedEvent {
     LongPause,
     /// A client reclaimed its session with dirty data in an open file.
     Reclaim,
+    /// A region was declared lost.
+    Degradation,
+    /// A stretched cluster became Protected again.
+    Recovery,
+    /// A region lost all its disks.
+    Destruction,
+    /// The leadership moved to the preferred region after the faults.
+    PreferredLeader,
+    /// A read missed a completed change, as its consistency level allows.
+    StaleRead,
 }
 
 impl CountedEvent {
     /// All counted events.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 26] = [
         Self::Snapshot,
         Self::SnapshotAmidFaults,
         Self::InterruptedInstall,
@@ -77,7 +87,15 @@ impl CountedEvent {
         Self::LongOutage,
         Self::LongPause,
         Self::Reclaim,
+        Self::Degradation,
+        Self::Recovery,
+        Self::Destruction,
+        Self::PreferredLeader,
+        Self::StaleRead,
     ];
+    /// Events that need regions.
+    pub const OF_REGIONS: [Self; 5] =
+        [Self::Degradation, Self::Recovery, Self::Destruction, Self::PreferredLeader, Self::StaleRead];
     /// Events that need long outages.
     pub const OF_OUTAGES: [Self; 3] = [Self::LongOutage, Self::LongPause, Self::Reclaim];
     /// Events that need long server absences and lost disks.
@@ -116,6 +134,11 @@ impl CountedEvent {
             Self::LongOutage => "long outages",
             Self::LongPause => "long client pauses",
             Self::Reclaim => "recordings reclaimed",
+            Self::Degradation => "regions declared lost",
+            Self::Recovery => "returns to Protected",
+            Self::Destruction => "regions destroyed",
+            Self::PreferredLeader => "moves to the preferred region",
+            Self::StaleRead => "stale reads",
         }
     }
 }

@@ -4,8 +4,11 @@
 mod bugs;
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::Future;
+use std::pin::Pin;
 use std::rc::Rc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,10 +23,23 @@ use crate::bug::Bug;
 use crate::clock::MachineClock;
 use crate::invariants::{CopyEvent, Quarantined};
 use crate::server::now;
-use crate::task::{ChunkRequest, Port};
+use crate::task::{ChunkRequest, Port, Race};
 
 const HEARTBEAT: Duration = Duration::from_millis(300);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// For an injected bug: a timeout that suffices only within a region.
+const LOCAL_TIMEOUT: Duration = Duration::from_millis(15);
+
+/// Concurrent fetches in a stretched cluster.
+const FETCHERS: usize = 4;
+
+/// The fetches of a stretched cluster. They take too long to run between two heartbeats.
+#[derive(Debug, Default)]
+pub(crate) struct Fetches {
+    waiting: VecDeque<((u64, u32), Fetch)>,
+    /// The chunk and shard index of every waiting or running fetch.
+    accepted: BTreeSet<(u64, u32)>,
+}
 
 /// The chunkserver state that a link to a master needs.
 #[derive(Clone, Debug)]
@@ -32,6 +48,9 @@ pub(crate) struct Link {
     pub(crate) engine: Rc<ChunkEngine>,
     pub(crate) clock: Rc<RefCell<MachineClock>>,
     pub(crate) master: u64,
+    /// The region that the server reports, in a stretched cluster.
+    pub(crate) region: Option<&'static str>,
+    pub(crate) fetches: Rc<RefCell<Fetches>>,
     pub(crate) bug: Option<Bug>,
     /// For an injected bug: the first master that requested a copy of each chunk. Shared by all servers.
     pub(crate) first_requester: Rc<RefCell<BTreeMap<ChunkId, u64>>>,
@@ -42,6 +61,42 @@ pub(crate) struct Link {
 impl Link {
     /// Sends pending messages and executes commands, forever.
     pub(crate) async fn run(self) {
+        let mut tasks: Vec<Pin<Box<dyn Future<Output = ()>>>> = vec![Box::pin(self.clone().report())];
+        for _ in self.region.iter().flat_map(|_| 0..FETCHERS) {
+            tasks.push(Box::pin(self.clone().run_fetches()));
+        }
+        Race::new(tasks).await;
+    }
+
+    async fn run_fetches(self) {
+        loop {
+            let next = || self.fetches.borrow_mut().waiting.pop_front().map_or(Poll::Pending, Poll::Ready);
+            let (replica, fetch) = std::future::poll_fn(|_| next()).await;
+            self.fetch(fetch).await;
+            self.fetches.borrow_mut().accepted.remove(&replica);
+        }
+    }
+
+    /// Executes a command. In a stretched cluster, a fetch is queued unless it is already in progress.
+    async fn handle_command(&self, server: ServerId, kind: u16, body: &Bytes) {
+        let is_queued = self.region.is_some() && kind == pb::CopyChunk::KIND;
+        let command = is_queued.then(|| pb::CopyChunk::decode(body.clone()).ok()).flatten();
+        let replica = command.map(|command| (command.chunk, command.part));
+        if replica.is_some_and(|replica| self.fetches.borrow().accepted.contains(&replica)) {
+            return;
+        }
+        match (self.execute(server, kind, body), replica) {
+            (Some(fetch), Some(replica)) => {
+                let mut fetches = self.fetches.borrow_mut();
+                fetches.accepted.insert(replica);
+                fetches.waiting.push_back((replica, fetch));
+            }
+            (Some(fetch), None) => self.fetch(fetch).await,
+            (None, _) => {}
+        }
+    }
+
+    async fn report(self) {
         let mut heartbeat = HeartbeatState::default();
         let mut server = ServerId::from_raw(0);
         loop {
@@ -64,12 +119,11 @@ impl Link {
         let (port, reporter) = (&self.port, self.engine.reporter());
         loop {
             while let Some((_, kind, body)) = port.next_push() {
-                if let Some(fetch) = self.execute(*server, kind, &body) {
-                    self.fetch(fetch).await;
-                }
+                self.handle_command(*server, kind, &body).await;
             }
             match heartbeat.next(reporter) {
-                MasterMessage::Register(request) => {
+                MasterMessage::Register(mut request) => {
+                    request.region = self.region.unwrap_or_default().into();
                     let reply = port.call_master(self.master, &request, CALL_TIMEOUT).await;
                     if let Ok(reply) = &reply {
                         *server = ServerId::from_raw(reply.server);
@@ -174,7 +228,8 @@ impl Link {
             request.part += u32::from(taken_for.is_some());
             let wanted = fetch.request().version;
             let request = ChunkRequest::new(Request::Read(request));
-            let answer = self.port.call_server(&source, request, CALL_TIMEOUT).await;
+            let timeout = if self.bug == Some(Bug::LocalFetchTimeout) { LOCAL_TIMEOUT } else { CALL_TIMEOUT };
+            let answer = self.port.call_server(&source, request, timeout).await;
             let read = match answer {
                 Ok(Some(read)) => read,
                 Ok(None) => return,

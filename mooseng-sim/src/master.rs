@@ -23,6 +23,7 @@ use crate::clock::MachineClock;
 use crate::config::{CLUSTER, SECRET};
 use crate::disk::FusedDisk;
 use crate::entropy::{Rng, SeededEntropy};
+use crate::net::region_name;
 use crate::rows::Rows;
 use process::Stores;
 pub(crate) use process::{Done, Performed, Running};
@@ -74,6 +75,9 @@ pub(crate) struct Master {
     install_interrupted: bool,
     /// Number of starts that have repaired that state.
     pub(crate) installs_repaired: u64,
+    /// The region and the round-trip time in its configuration.
+    region: &'static str,
+    rtt_max: Duration,
     masters: u64,
     bug: Option<Bug>,
 }
@@ -122,6 +126,8 @@ impl Master {
             session_reclaim: REPAIR.tuning.session_reclaim,
             install_interrupted: false,
             installs_repaired: 0,
+            region: "",
+            rtt_max: Duration::ZERO,
             masters,
             bug,
         }
@@ -130,6 +136,12 @@ impl Master {
     /// Returns the member id: node number and incarnation.
     pub(crate) fn id(&self) -> MasterId {
         id_of(self.number, self.member_incarnation)
+    }
+
+    /// Configures the master for a stretched cluster.
+    pub(crate) fn place(&mut self, region: usize, rtt_max: Duration) {
+        let region = region + usize::from(self.bug == Some(Bug::MisplaceMasters));
+        (self.region, self.rtt_max) = (region_name(region), rtt_max);
     }
 
     /// Erases all of the machine's data. The process must not be running.
@@ -145,8 +157,8 @@ impl Master {
         let peer = |id| Peer { id, name: address(id), address: address(id) };
         CoreConfig {
             group: GroupConfig {
-                region: String::new(),
-                rtt_max: Duration::ZERO,
+                region: self.region.into(),
+                rtt_max: self.rtt_max,
                 id: self.id(),
                 name: address(self.number),
                 address: address(self.number),
@@ -160,9 +172,11 @@ impl Master {
             desk: ServiceConfig {
                 cluster: CLUSTER,
                 copies: COPIES as _,
-                session_timeout: Duration::from_millis(2500),
+                session_timeout: Duration::from_millis(2500) + 8 * self.rtt_max,
                 repair: Limits {
                     tuning: Tuning { session_reclaim: self.session_reclaim, ..REPAIR.tuning },
+                    report_lag: REPAIR.report_lag + 2 * self.rtt_max,
+                    job_timeout: REPAIR.job_timeout + 16 * self.rtt_max,
                     ..REPAIR
                 },
             },
@@ -205,6 +219,7 @@ impl Master {
             match self.bug {
                 Some(Bug::TruncateTail) => drop(recovered.entries.pop()),
                 Some(Bug::LoseReplies) => rows.remove_replies(),
+                Some(Bug::LoseClock) => rows.remove_clock(),
                 Some(Bug::DoubleApply) => rows.roll_back(&mut recovered),
                 _ => {}
             }
@@ -287,7 +302,10 @@ impl Master {
             if self.bug == Some(Bug::StaleSnapshot) {
                 rows.keep_older();
             }
-            rows.write(&*store, &batch);
+            match self.bug {
+                Some(Bug::LoseDegradedState) => rows.write_unless_degraded(&*store, &batch),
+                _ => rows.write(&*store, &batch),
+            }
             if self.bug != Some(Bug::FlushBeforeWrite) {
                 running.core.flushed(now, cell);
             }

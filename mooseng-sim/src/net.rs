@@ -1,10 +1,13 @@
 //! The simulated network: message latency and loss. Masters exchange messages that may be lost, duplicated and
 //! reordered. All other nodes use connections, which preserve order and fail as a whole.
 
+mod wan;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::entropy::Rng;
+pub(crate) use wan::{Geography, REGIONS, Wan, region_name};
 
 /// A machine.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -37,6 +40,8 @@ pub(crate) struct Net {
     pub(crate) delayed: u64,
     /// The maximum latency of a message.
     pub(crate) slowest: Duration,
+    /// The links between regions, in a stretched cluster.
+    pub(crate) wan: Option<Wan>,
     last_arrival: BTreeMap<(NodeAddr, NodeAddr), Duration>,
 }
 
@@ -54,6 +59,7 @@ impl Net {
             duplication: 0,
             delayed: 0,
             slowest,
+            wan: None,
             last_arrival: BTreeMap::new(),
         }
     }
@@ -68,7 +74,12 @@ impl Net {
         !self.cut.is_empty()
     }
 
-    /// Clears all network faults.
+    /// Whether any link is cut or unreliable.
+    pub(crate) fn is_impaired(&self, now: Duration) -> bool {
+        self.is_cut() || self.loss + self.delayed > 0 || self.wan.as_ref().is_some_and(|wan| wan.is_cut(now))
+    }
+
+    /// Clears all network faults, except cuts between regions.
     pub(crate) fn heal(&mut self) {
         self.cut.clear();
         self.loss = 0;
@@ -77,16 +88,22 @@ impl Net {
         self.slowest = Duration::from_millis(3);
     }
 
+    /// Returns the earliest arrival of data sent at `now`, or `None` if the way is blocked.
+    fn earliest(&self, now: Duration, from: NodeAddr, to: NodeAddr) -> Option<Duration> {
+        let delay = self.wan.as_ref().map_or(Some(Duration::ZERO), |wan| wan.delay(now, from, to))?;
+        (!self.cut.contains(&(from, to))).then_some(now + delay)
+    }
+
     /// Returns the arrival times of a message sent at `now`: none, one or two.
     pub(crate) fn message(&mut self, now: Duration, from: NodeAddr, to: NodeAddr) -> Vec<Duration> {
-        if self.cut.contains(&(from, to)) || self.rng.chance(self.loss) {
+        let Some(earliest) = self.earliest(now, from, to).filter(|_| !self.rng.chance(self.loss)) else {
             return Vec::new();
-        }
+        };
         let copies = 1 + usize::from(self.rng.chance(self.duplication));
         let mut arrivals = Vec::with_capacity(copies);
         for _ in 0..copies {
             let slowest = if self.rng.chance(self.delayed) { DELAY_MAX } else { self.slowest };
-            arrivals.push(now + self.rng.between(FASTEST, slowest));
+            arrivals.push(earliest + self.rng.between(FASTEST, slowest));
         }
         arrivals
     }
@@ -94,10 +111,8 @@ impl Net {
     /// Returns when bytes sent over the connection at `now` arrive, after all earlier bytes, or `None` if the
     /// connection breaks.
     pub(crate) fn stream(&mut self, now: Duration, from: NodeAddr, to: NodeAddr) -> Option<Duration> {
-        if self.cut.contains(&(from, to)) || self.rng.chance(self.loss / 4) {
-            return None;
-        }
-        let arrival = now + self.rng.between(FASTEST, self.slowest);
+        let earliest = self.earliest(now, from, to).filter(|_| !self.rng.chance(self.loss / 4))?;
+        let arrival = earliest + self.rng.between(FASTEST, self.slowest);
         let last = self.last_arrival.entry((from, to)).or_default();
         *last = arrival.max(*last + Duration::from_micros(1));
         Some(*last)

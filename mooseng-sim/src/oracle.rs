@@ -3,18 +3,21 @@
 //! linearizable. A client that dies during an operation leaves two possible states: with and without that operation.
 
 mod content;
+mod counters;
 mod journal;
 mod model;
 mod shared_data;
 mod small_files;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mooseng_history::{Directory, File, History, Name};
 use mooseng_types::InodeId;
 
+use crate::net::Geography;
 pub(crate) use content::Content;
+pub(crate) use counters::{CONVERGENCE, Counters, Level, Read, Value};
 pub(crate) use journal::{Journal, RECORD};
 pub(crate) use model::{Model, NodeId, Op};
 pub(crate) use shared_data::{CELL, CELLS, Completion, ReadWindow, SHARED_FILES, SharedFiles};
@@ -65,6 +68,12 @@ pub struct Oracle {
     pub(crate) small_files: SmallFiles,
     /// The file that all clients append to.
     pub(crate) journal: Journal,
+    /// The regions of the machines, in a stretched cluster.
+    pub(crate) geography: Option<Geography>,
+    /// The consistency level of each client that only uses counters.
+    pub(crate) levels: BTreeMap<usize, Level>,
+    /// The files that those clients change and read.
+    pub(crate) counters: Counters,
     /// When a server last lost power, or zero if none has.
     pub(crate) power_lost: Duration,
     /// The last power loss of a server before a copy in doubt was reconciled. Data closed but not synced by then may be

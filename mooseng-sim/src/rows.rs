@@ -8,10 +8,12 @@ use mooseng_master::raft::Recovered;
 use mooseng_meta::{Batch, Entry, FormatError, Membership, MemoryStore, MetaState, MetaStore, StoreView};
 use mooseng_types::{CellId, MasterId};
 
-/// Keys from `docs/formats/metadata-rows.md`: the applied index, the master group, and the prefixes of store metadata
-/// and stored replies.
+/// Keys from `docs/formats/metadata-rows.md`: the applied index, the master group, the regions, the clock, and the
+/// prefixes of store metadata and stored replies.
 const APPLIED: &[u8] = b"ma";
 const GROUP: &[u8] = b"mm";
+const REGIONS: &[u8] = b"mr";
+const CLOCK: &[u8] = b"mk";
 const METADATA: &[u8] = b"m";
 const REPLIES: &[u8] = b"r";
 /// The group size at which two of the first three masters, and the last two plus one more, form disjoint majorities.
@@ -86,14 +88,28 @@ impl Rows {
             return self.open();
         }
         last.into_iter().for_each(|id| group.remove(id));
-        self.put_group(group_row(self.cell, group));
+        self.put(GROUP, group_row(self.cell, group));
         let state = self.open();
-        self.put_group(row);
+        self.put(GROUP, row);
         state
     }
 
-    fn put_group(&self, row: Option<Bytes>) {
-        self.store.write(&Batch { applied_index: 0, rows: BTreeMap::from([(GROUP.to_vec(), row)]) });
+    fn put(&self, key: &[u8], row: Option<Bytes>) {
+        self.store.write(&Batch { applied_index: 0, rows: BTreeMap::from([(key.to_vec(), row)]) });
+    }
+
+    /// Injected bug: like [`Self::write`], but keeps the earlier regions if a region has been declared lost.
+    pub(crate) fn write_unless_degraded(&mut self, store: &dyn MetaStore, batch: &Batch) {
+        let earlier = self.store.get(REGIONS);
+        self.write(store, batch);
+        if self.open().is_ok_and(|state| state.regions().state.degraded().is_some()) {
+            self.put(REGIONS, earlier);
+        }
+    }
+
+    /// Injected bug: deletes the latest stamp.
+    pub(crate) fn remove_clock(&self) {
+        self.put(CLOCK, None);
     }
 
     /// Injected bug: deletes the stored replies.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_chunkserver::{BytesRead, Request};
+use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::{CallError, TransportError};
 use prost::Message as _;
@@ -82,10 +83,16 @@ pub(crate) enum TaskCommand {
 struct Mailbox {
     now: Duration,
     rng: Rng,
+    /// The configured round-trip time between regions.
+    rtt_max: Duration,
     /// Whether the detailed trace is enabled.
     detail: bool,
     next_call: u64,
     answers: BTreeMap<u64, Result<Reply, CallError>>,
+    /// The log position of the reply that arrived last, with its call.
+    index: Option<(u64, pb::ReplyIndex)>,
+    /// The log position of the reply that the task received last.
+    received_index: Option<pb::ReplyIndex>,
     commands: Vec<TaskCommand>,
     /// Messages pushed by masters, each with its sender.
     pushes: VecDeque<(u64, u16, Bytes)>,
@@ -97,13 +104,16 @@ struct Mailbox {
 pub(crate) struct Port(Rc<RefCell<Mailbox>>);
 
 impl Port {
-    pub(crate) fn new(rng: Rng, detail: bool) -> Self {
+    pub(crate) fn new(rng: Rng, rtt_max: Duration, detail: bool) -> Self {
         Self(Rc::new(RefCell::new(Mailbox {
             now: Duration::ZERO,
             rng,
+            rtt_max,
             detail,
             next_call: 1,
             answers: BTreeMap::new(),
+            index: None,
+            received_index: None,
             commands: Vec::new(),
             pushes: VecDeque::new(),
             last_failure: String::new(),
@@ -114,12 +124,27 @@ impl Port {
         self.0.borrow().now
     }
 
+    /// Returns a timeout of a single site, extended by some round trips between regions.
+    pub(crate) fn across(&self, timeout: Duration, round_trips: u32) -> Duration {
+        timeout + self.0.borrow().rtt_max * round_trips
+    }
+
     pub(crate) fn rng<T>(&self, draw: impl FnOnce(&mut Rng) -> T) -> T {
         draw(&mut self.0.borrow_mut().rng)
     }
 
     pub(crate) fn deliver(&self, call: u64, answer: Result<Reply, CallError>) {
         self.0.borrow_mut().answers.insert(call, answer);
+    }
+
+    /// Attaches a log position to the reply that is delivered next.
+    pub(crate) fn deliver_index(&self, call: u64, index: pb::ReplyIndex) {
+        self.0.borrow_mut().index = Some((call, index));
+    }
+
+    /// Returns the log position of the reply to the call that has just completed.
+    pub(crate) fn reply_index(&self) -> Option<pb::ReplyIndex> {
+        self.0.borrow_mut().received_index.take()
     }
 
     pub(crate) fn push(&self, master: u64, kind: u16, body: Bytes) {
@@ -199,6 +224,7 @@ impl Port {
         self.command(TaskCommand::WakeAt(until));
         std::future::poll_fn(|_| {
             let mut mail = self.0.borrow_mut();
+            mail.received_index = mail.index.filter(|(of, _)| *of == call).map(|(_, index)| index);
             if let Some(answer) = mail.answers.remove(&call) {
                 if let Err(error) = &answer {
                     mail.last_failure = format!("{:.3?} {error}", mail.now);
@@ -249,6 +275,28 @@ impl Port {
             Reply::Server(piece) => Ok(piece),
             Reply::Master(_) => Err(CallError::Rejected { message: "a reply of the wrong kind".into() }),
         }
+    }
+}
+
+/// Several futures as one, which ends with the first.
+pub(crate) struct Race(Vec<Pin<Box<dyn Future<Output = ()>>>>);
+
+impl Race {
+    pub(crate) fn new(parts: Vec<Pin<Box<dyn Future<Output = ()>>>>) -> Self {
+        Self(parts)
+    }
+}
+
+impl Future for Race {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        for part in &mut self.0 {
+            if part.as_mut().poll(context).is_ready() {
+                return Poll::Ready(());
+            }
+        }
+        Poll::Pending
     }
 }
 

@@ -14,6 +14,7 @@ mod network;
 mod observe;
 mod operator;
 mod outages;
+mod regions;
 mod rolling;
 mod scenario;
 mod shape;
@@ -31,10 +32,12 @@ use crate::client::{self, Script};
 use crate::config::SESSION_RECLAIM;
 use crate::counts::{CountedEvent, Counts, EventCounter};
 use crate::entropy::Rng;
-use crate::invariants::{Applied, Elections, FormatIsSupported, LeaderCompleteness, LogMatching, Verified};
+use crate::invariants::{
+    Applied, Elections, FormatIsSupported, LeaderCompleteness, LogMatching, Stamps, Verified,
+};
 use crate::link::Link;
 use crate::master::Master;
-use crate::net::{Net, NodeAddr};
+use crate::net::{Net, NodeAddr, region_name};
 use crate::oracle::Oracle;
 use crate::server::Server;
 use crate::task::{Port, Task};
@@ -88,6 +91,7 @@ struct RaftInvariants {
     log_matching: LogMatching,
     leader_completeness: LeaderCompleteness,
     applied: Applied,
+    stamps: Stamps,
 }
 
 #[derive(Debug)]
@@ -128,6 +132,7 @@ pub(crate) struct World {
     /// The format versions of each machine's installed release. A process keeps those that it started with.
     releases: BTreeMap<NodeAddr, FormatVersions>,
     rolling: rolling::Rolling,
+    stretched: regions::Stretched,
     /// Suspended processes and their queued events.
     frozen: BTreeMap<NodeAddr, Frozen>,
     /// The oracle of each cell.
@@ -195,8 +200,10 @@ impl World {
         let mut counts = self.counter.counts;
         let repaired = self.masters.values().map(|master| master.installs_repaired).sum();
         counts.add(CountedEvent::InterruptedInstall, repaired);
-        let oracles = self.oracles.values().filter_map(|oracle| oracle.try_borrow().ok());
-        counts.add(CountedEvent::Reclaim, oracles.map(|oracle| oracle.reclaimed).sum());
+        for oracle in self.oracles.values().filter_map(|oracle| oracle.try_borrow().ok()) {
+            counts.add(CountedEvent::Reclaim, oracle.reclaimed);
+            counts.add(CountedEvent::StaleRead, oracle.counters.stale_reads);
+        }
         Outcome { violations, trace: self.trace, simulated: self.time, completed, counts, log: self.log }
     }
 
@@ -244,6 +251,7 @@ impl World {
             peers: handshake::Peers::default(),
             releases: BTreeMap::new(),
             rolling: rolling::Rolling::default(),
+            stretched: regions::Stretched::default(),
             frozen: BTreeMap::new(),
             oracles: cells.iter().map(|cell| (*cell, oracle())).collect(),
             invariants: cells.iter().map(|cell| (*cell, RaftInvariants::default())).collect(),
@@ -264,6 +272,12 @@ impl World {
     }
 
     fn populate(&mut self) {
+        if let Some(geography) = self.shape.geography() {
+            let rtt_max = self.rng.pick(&[40, 100, 200, 300]).copied().unwrap_or(0);
+            self.place_machines(geography, Duration::from_millis(rtt_max));
+            let levels = self.shape.levels(&mut self.rng);
+            self.update_oracles(|oracle, _| oracle.levels.extend(levels.clone()));
+        }
         if self.shape == Shape::Outages {
             self.masters.values_mut().for_each(|master| master.session_reclaim = SESSION_RECLAIM);
         }
@@ -284,6 +298,9 @@ impl World {
         }
         for number in 0..self.shape.clients() {
             self.after(Duration::from_millis(400), Event::StartClient { number });
+        }
+        if self.shape.geography().is_some() {
+            return self.begin_stretching();
         }
         let first_fault_ms = if self.shape == Shape::Outages { 3000 } else { 600 };
         self.after(Duration::from_millis(first_fault_ms), Event::Fault);
@@ -339,7 +356,7 @@ impl World {
     fn spawn(&mut self, addr: NodeAddr, body: impl FnOnce(Port) -> Task) -> u64 {
         self.next_task += 1;
         let task = self.next_task;
-        let port = Port::new(self.rng.fork(), self.detail);
+        let port = Port::new(self.rng.fork(), self.stretched.rtt_max, self.detail);
         let levels = self.release(addr);
         self.tasks.insert(task, Slot { task: body(port), addr, levels });
         self.after(Duration::ZERO, Event::Poll { task });
@@ -347,7 +364,7 @@ impl World {
     }
 
     fn start_client(&mut self, number: usize) {
-        if self.clients.contains_key(&number) {
+        if self.clients.contains_key(&number) || self.is_in_lost_region(NodeAddr::Client(number as u64)) {
             return;
         }
         let cell = self.shape.cell_of(number);
@@ -364,12 +381,27 @@ impl World {
         let (clock, Some(engine)) = (Rc::clone(&server.clock), server.engine.clone()) else { return };
         let (bug, first_requester, misencoded) =
             (self.bug, Rc::clone(&self.first_requester), Rc::clone(&self.misencoded));
+        let region = self.shape.geography().map(|geography| match bug {
+            Some(Bug::MisreportRegion) => {
+                region_name(index as usize * geography.data_regions / self.servers.len())
+            }
+            _ => region_name(geography.region_of(NodeAddr::Server(index))),
+        });
         for master in 1..=self.shape.masters() {
             let (engine, clock) = (Rc::clone(&engine), Rc::clone(&clock));
             let (first_requester, misencoded) = (Rc::clone(&first_requester), Rc::clone(&misencoded));
             let task = self.spawn(NodeAddr::Server(index), |port| {
-                let link =
-                    Link { port: port.clone(), engine, clock, master, bug, first_requester, misencoded };
+                let link = Link {
+                    port: port.clone(),
+                    engine,
+                    clock,
+                    master,
+                    region,
+                    bug,
+                    first_requester,
+                    misencoded,
+                    fetches: Rc::default(),
+                };
                 Task::new(port, link.run())
             });
             if let Some(server) = self.servers.get_mut(&index) {

@@ -1,9 +1,6 @@
 //! Background tasks of a client process: session keep-alive, open-file reports, recalls, and release of idle leases and
 //! closed files.
 
-use std::future::Future;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use mooseng_client::file::{Flush, LeaseRelease, WriteBack};
@@ -20,28 +17,6 @@ use crate::bug::Bug;
 const KEEP: Duration = Duration::from_millis(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
 const RESUME_TIMEOUT: Duration = Duration::from_millis(300);
-
-/// Several futures as one, which ends with the first.
-pub(super) struct Race(Vec<Pin<Box<dyn Future<Output = ()>>>>);
-
-impl Race {
-    pub(super) fn new(parts: Vec<Pin<Box<dyn Future<Output = ()>>>>) -> Self {
-        Self(parts)
-    }
-}
-
-impl Future for Race {
-    type Output = ();
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        for part in &mut self.0 {
-            if part.as_mut().poll(context).is_ready() {
-                return Poll::Ready(());
-            }
-        }
-        Poll::Pending
-    }
-}
 
 impl Process {
     /// Sends keep-alives and the open-file list to the leader, indefinitely.
@@ -83,9 +58,10 @@ impl Process {
             };
             let master = hint.leader.strip_prefix('m').and_then(|digits| digits.parse().ok()).unwrap_or(1);
             self.port.note(|| format!("to master {master}: {request:?}"));
-            match self.port.call_master(master, &request, RESUME_TIMEOUT).await {
+            match self.port.call_master(master, &request, self.port.across(RESUME_TIMEOUT, 3)).await {
                 Ok(reply) => {
                     self.resumed(read_epoch, sent, &reply);
+                    self.learn_regions(reply.regions.as_ref());
                     let mut memory = self.memory();
                     if memory.leader_hint.term() == hint.term {
                         memory.leader_hint.claimed(&hint.leader);
@@ -101,6 +77,13 @@ impl Process {
                 }
                 Err(CallError::NotLeader { leader: Some(address) }) => {
                     self.memory().leader_hint.hinted(hint.term, &address, self.port.now());
+                }
+                // A mount that reads from followers may have no other request that would find the next leader.
+                Err(_) if self.memory().timers.is_wan() => {
+                    self.port.hang_up(master);
+                    let mut memory = self.memory();
+                    memory.leader_hint.silent(hint.term, &hint.leader, self.port.now());
+                    memory.listed_under = None;
                 }
                 Err(_) => self.memory().listed_under = None,
             }

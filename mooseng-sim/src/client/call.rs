@@ -86,7 +86,7 @@ impl Caller {
     }
 
     /// A request that changes an object's attributes or content.
-    async fn change<R: Rpc<Reply = pb::AttrReply>>(
+    pub(super) async fn change<R: Rpc<Reply = pb::AttrReply>>(
         &self,
         inode: u64,
         request: impl Fn(pb::RequestMeta) -> R,

@@ -20,12 +20,13 @@ impl Process {
         let (lapses, lost, stamp) = (memory.lapses, memory.sessions_lost, memory.stamp);
         let rules = FileOptions { patience: self.patience(), durable: true, parts_from: 1 };
         let seed = u32::try_from(stamp).unwrap_or(0);
-        let Memory { files, kept_losses, .. } = &mut *memory;
+        let Memory { files, kept_losses, timers, .. } = &mut *memory;
         let file = files.entry(inode).or_insert_with(|| {
             let mut file = File::new(inode, rules, seed, lost);
             kept_losses.restore(&mut file);
             file
         });
+        file.set_timers(*timers);
         if self.bug != Some(Bug::OutliveSession) {
             file.session_lapsed(lapses);
             file.session_lost(lost);

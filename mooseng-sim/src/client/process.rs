@@ -10,11 +10,11 @@ use mooseng_client::cache::MetaCache;
 use mooseng_client::chunk::Located;
 use mooseng_client::file::{File, HedgePolicy, KeptLosses};
 use mooseng_client::lease::{OpenFiles, Recalls};
-use mooseng_client::rpc::{LeaderHint, RequestIds};
+use mooseng_client::rpc::{LeaderHint, ReadRouter, RequestIds, Timers};
 use mooseng_client::writeback::{DirtyFiles, OpQueue};
 use mooseng_client::{ClientConfig, ClientError};
 use mooseng_protocol::pb;
-use mooseng_types::{CellId, ChunkId, ChunkIndex, ChunkVersion, InodeId, ServerId};
+use mooseng_types::{CellId, ChunkId, ChunkIndex, ChunkVersion, Consistency, InodeId, ServerId};
 
 use super::small_files::{Contact, DirtyFile};
 use crate::bug::Bug;
@@ -75,6 +75,10 @@ pub(super) struct Memory {
     pub(super) in_doubt_reads: u64,
     /// Chunkserver latencies, and the servers that reads avoid.
     pub(super) pace: HedgePolicy,
+    /// The timers for the round-trip time that the masters have reported.
+    pub(super) timers: Timers,
+    /// Chooses the master for reads of counters.
+    pub(super) router: ReadRouter,
 }
 
 /// The process. Clones share its state.
@@ -132,8 +136,20 @@ impl Process {
             written: BTreeSet::new(),
             in_doubt_reads: 0,
             pace: HedgePolicy::default(),
+            timers: Timers::default(),
+            router: ReadRouter::new(Consistency::Strong, Duration::ZERO),
         };
         Self { port, memory: Rc::new(RefCell::new(memory)), oracle, cell, bug }
+    }
+
+    /// Adapts the timers to the round-trip time in a session reply.
+    pub(super) fn learn_regions(&self, regions: Option<&pb::RegionMap>) {
+        let Some(regions) = regions else { return };
+        let (timers, mut memory) = (Timers::new(regions.rtt_max()), self.memory());
+        memory.timers = timers;
+        memory.leader_hint.set_timers(timers);
+        memory.delegated_ops.set_timers(timers);
+        memory.pace.set_timers(timers);
     }
 
     /// Whether a copy in doubt was read since the count was `in_doubt_reads`.

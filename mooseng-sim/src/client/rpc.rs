@@ -12,7 +12,7 @@ use super::process::{POLL_INTERVAL, Process, Result};
 use crate::bug::Bug;
 
 /// The number in a master's address.
-fn number_of(address: &str) -> u64 {
+pub(super) fn number_of(address: &str) -> u64 {
     address.strip_prefix('m').and_then(|digits| digits.parse().ok()).unwrap_or(1)
 }
 
@@ -118,10 +118,15 @@ impl Process {
         loop {
             let hint = self.memory().leader_hint.now();
             let master = number_of(&hint.leader);
-            let timeout = self.port.rng(|rng| rng.ms(250, 700));
+            let timeout = self.port.across(self.port.rng(|rng| rng.ms(250, 700)), 4);
             let request = make();
             self.port.note(|| format!("to master {master}: {what}"));
-            let error = match self.port.call_master(master, &request, timeout).await {
+            let reply = self.port.call_master(master, &request, timeout).await;
+            let is_from_leader = matches!(reply, Ok(_) | Err(CallError::Refused(_)));
+            let index =
+                self.port.reply_index().filter(|_| is_from_leader && self.bug != Some(Bug::IgnoreReplyIndex));
+            index.into_iter().for_each(|index| self.memory().router.saw(index));
+            let error = match reply {
                 Ok(reply) => return (Ok(reply), retry.is_in_doubt()),
                 Err(error) => error,
             };
@@ -162,6 +167,7 @@ impl Process {
             read_epoch: 0,
         };
         let (opened, _) = self.tries("open a session", || request.clone()).await;
+        self.learn_regions(opened.as_ref().ok().and_then(|opened| opened.regions.as_ref()));
         let mut memory = self.memory();
         memory.renewing = false;
         let opened = opened?;

@@ -47,7 +47,7 @@ impl Process {
                 Event::Prepared(key, grant, done)
             }
             Action::Write(job) => {
-                let how = WriteOptions { sync: false, continues: job.continues, exists: job.exists };
+                let how = WriteOptions { sync: job.sync, continues: job.continues, exists: job.exists };
                 let done = self.write_chain(&job.grant, job.offset_in_chunk(), &job.piece.data, how).await;
                 if self.bug == Some(Bug::CloseUnchecked) && done.is_ok() {
                     self.memory().written.insert((job.grant.chunk.chunk, job.grant.chunk.version));
@@ -226,7 +226,7 @@ impl Process {
     ) -> std::result::Result<(), Fault> {
         self.maybe_delay().await;
         let request = ChunkRequest { what, payload: Bytes::copy_from_slice(data) };
-        let done = self.port.call_server(&at.address, request, TIMEOUT).await;
+        let done = self.port.call_server(&at.address, request, self.port.across(TIMEOUT, 1)).await;
         done.map(drop).map_err(|error| self.record_fault(Fault::of(&error).or_of(at.server), at.server))
     }
 
@@ -236,7 +236,7 @@ impl Process {
         };
         self.maybe_delay().await;
         let request = ChunkRequest { what, payload: Bytes::copy_from_slice(data) };
-        let done = self.port.call_server(&first.address, request, TIMEOUT).await;
+        let done = self.port.call_server(&first.address, request, self.port.across(TIMEOUT, 4)).await;
         let fault = done.map(drop).map_err(|error| self.record_fault(Fault::of(&error), first.server));
         fault.map_err(|fault| match self.bug {
             Some(Bug::BlameTheFirst) => Fault { server: fault.server.or(Some(first.server)), ..fault },
@@ -317,7 +317,8 @@ impl Process {
         request.intact &= self.bug != Some(Bug::OmitContinues);
         request.whole &= self.bug != Some(Bug::ReadInDoubt);
         let request = Request::Read(request);
-        match self.port.call_server(&placement.address, ChunkRequest::new(request), READ_TIMEOUT).await {
+        let timeout = self.port.across(READ_TIMEOUT, 1);
+        match self.port.call_server(&placement.address, ChunkRequest::new(request), timeout).await {
             Ok(Some(piece)) if !source.accepts(piece.version) => ReadReply::Fault(ChunkCause::Stale),
             Ok(Some(piece)) => ReadReply::verified(
                 ReplicaId::new(source.chunk.chunk, ask.index)

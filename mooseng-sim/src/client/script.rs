@@ -62,6 +62,12 @@ pub(crate) enum Step {
     WriteSmallFile,
     /// Reads the newest small file of another client.
     ReadSmallFile,
+    /// Creates or raises the client's counter.
+    Increment,
+    /// Reads that counter at the client's consistency level.
+    ReadOwnCounter,
+    /// Reads the newest counter of another client.
+    ReadOtherCounter,
 }
 
 impl Client {
@@ -126,6 +132,14 @@ impl Client {
             Step::NewDirectory => self.small_file_dir = None,
             Step::WriteSmallFile => self.write_small_file().await?,
             Step::ReadSmallFile => self.read_small_file(true).await?,
+            Step::Increment => self.increment().await?,
+            Step::ReadOwnCounter => self.read_counter(self.incarnation).await,
+            Step::ReadOtherCounter => {
+                let writers = self.oracle.borrow().counters.newest(2);
+                if let Some(writer) = writers.into_iter().find(|writer| *writer != self.incarnation) {
+                    self.read_counter(writer).await;
+                }
+            }
         }
         Ok(())
     }

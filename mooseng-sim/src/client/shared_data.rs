@@ -16,13 +16,14 @@ use crate::oracle::{CELL, CELLS, Completion, ReadWindow, SHARED_FILES};
 /// Cells at the start of the file, a third of the total. The rest surround the first chunk boundary.
 const AT_START: usize = 8;
 
-/// Returns a cell's offset.
-fn offset_of(cell: usize) -> u64 {
-    let bytes = (cell * CELL) as u64;
-    if cell < AT_START {
-        bytes
-    } else {
-        CHUNK_SIZE - (AT_START * CELL) as u64 + bytes - (AT_START * CELL) as u64
+impl Process {
+    /// Returns a cell's offset. In a stretched cluster, the later cells all lie in the second chunk: a simulated
+    /// server fetches one piece per round trip, and would take a minute for a full chunk.
+    fn offset_of(&self, cell: usize) -> u64 {
+        let in_first_chunk =
+            if self.port.across(Duration::ZERO, 1).is_zero() { 2 * AT_START } else { AT_START };
+        let bytes = (cell * CELL) as u64;
+        if cell < AT_START { bytes } else { CHUNK_SIZE + bytes - (in_first_chunk * CELL) as u64 }
     }
 }
 
@@ -124,9 +125,10 @@ impl Client {
         handle.written.push((number, self.call.process.sent(handle.inode)));
         let bytes = number.to_le_bytes().repeat(cells.len() * CELL / 8);
         let mtime = TimeNs::from_raw(i64::try_from(now.as_nanos()).unwrap_or(0));
+        let offset = self.call.process.offset_of(cells.start);
         self.call.process.with(handle.inode, |file| {
-            file.write(offset_of(cells.start), &bytes, mtime);
-            file.mark_dirty(offset_of(cells.start), bytes.len() as u64, now);
+            file.write(offset, &bytes, mtime);
+            file.mark_dirty(offset, bytes.len() as u64, now);
         });
     }
 
@@ -163,7 +165,7 @@ impl Client {
         self.check_session(which, handle);
         let (incarnation, now) = (self.incarnation, self.call.port.now());
         let number = self.oracle.borrow_mut().shared_files.begin_truncation(which, incarnation, cell, now);
-        let change = SetAttr { size: Some(offset_of(cell)), ..SetAttr::default() };
+        let change = SetAttr { size: Some(self.call.process.offset_of(cell)), ..SetAttr::default() };
         let truncate = self.call.process.with(handle.inode, |file| Truncate::new(file, change, now));
         let outcome = self.call.process.run(handle.inode, truncate).await;
         self.check_session(which, handle);
@@ -281,7 +283,7 @@ pub(super) async fn cells_of(
     let in_doubt_reads = process.memory().in_doubt_reads;
     for (first, count) in [(0, AT_START), (AT_START, CELLS - AT_START)] {
         let length = (count * CELL) as u64;
-        let mut bytes = process.read(inode, offset_of(first), length).await.ok()?;
+        let mut bytes = process.read(inode, process.offset_of(first), length).await.ok()?;
         bytes.resize(count * CELL, 0);
         for cell in bytes.chunks(CELL) {
             let words = cell.chunks(8).map(|word| u64::from_le_bytes(word.try_into().unwrap_or_default()));

@@ -4,18 +4,22 @@
 
 use std::collections::BTreeMap;
 
-use mooseng_types::{ChunkId, ChunkVersion, ServerId};
+use mooseng_types::{ChunkId, ChunkVersion, ServerId, TimeNs};
 
 use crate::counts::CountedEvent;
 
 /// An entry appended to a log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Appended {
     pub(crate) index: u64,
     pub(crate) term: u64,
     /// The previous entry's term; `None` if it is purged.
     pub(crate) before: Option<u64>,
     pub(crate) checksum: u32,
+    /// The stamp of a command, from the format version on that orders stamps.
+    pub(crate) stamp: Option<TimeNs>,
+    /// Whether the command may set the log's clock back.
+    pub(crate) adjusts_clock: bool,
     /// The copy that the entry adds to a row.
     pub(crate) counts: Option<(ServerId, ChunkId, ChunkVersion)>,
     /// The chunk whose layout the entry changes, and the version.
@@ -48,15 +52,7 @@ mod tests {
     #[test]
     fn index_and_term_determine_content_and_predecessor() {
         let mut matching = LogMatching::default();
-        let entry = Appended {
-            index: 7,
-            term: 3,
-            before: None,
-            checksum: 1,
-            counts: None,
-            reshapes: None,
-            counted_event: None,
-        };
+        let entry = Appended { index: 7, term: 3, checksum: 1, ..Appended::default() };
         assert!(matching.observe(1, entry).is_none());
         assert!(matching.observe(2, Appended { before: Some(2), ..entry }).is_none());
         assert!(matching.observe(3, Appended { term: 4, checksum: 2, ..entry }).is_none());

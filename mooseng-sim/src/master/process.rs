@@ -7,8 +7,10 @@ use mooseng_master::core::{Effect, MasterCore, Now};
 use mooseng_master::group::{self};
 use mooseng_master::raft::log::Segments;
 use mooseng_master::raft::{HardState, LogEntry, Persist};
-use mooseng_meta::{Batch, Command, ContentCommand, Entry, MemoryStore, MetaStore, RepairCommand};
-use mooseng_types::{CellId, ChunkId, ChunkVersion, ServerId};
+use mooseng_meta::{
+    Batch, ClusterCommand, Command, ContentCommand, Entry, MemoryStore, MetaStore, RepairCommand,
+};
+use mooseng_types::{CellId, ChunkId, ChunkVersion, FormatVersion, ServerId};
 
 use crate::bug::Bug;
 use crate::counts::CountedEvent;
@@ -126,7 +128,11 @@ impl Running {
         let node = self.core.groups().get(cell).map(group::Group::node);
         let before = node.and_then(|node| node.term_of(index - 1)).filter(|term| *term > 0);
         let checksum = crc32c::crc32c(&entry.data);
-        let command = Entry::decode(&entry.data).ok().map(|entry| entry.command);
+        let (stamp, command) =
+            Entry::decode(&entry.data).ok().map(|entry| (entry.stamp, entry.command)).unzip();
+        let format_version = self.core.groups().get(cell).map(|group| group.state().format_version());
+        let stamp = stamp.filter(|_| format_version >= Some(FormatVersion::REGIONS));
+        let adjusts_clock = matches!(command, Some(Command::Cluster(ClusterCommand::AdjustClock { .. })));
         let (counted_event, reshapes) = match command {
             Some(Command::Repair(RepairCommand::Reshape { chunk, version, .. })) => {
                 (Some(CountedEvent::Reshape), Some((chunk, version)))
@@ -134,7 +140,8 @@ impl Running {
             Some(Command::Content(ContentCommand::GrantParts { .. })) => (Some(CountedEvent::Direct), None),
             _ => (None, None),
         };
-        Appended { index, term, before, checksum, counts: command.and_then(counts), reshapes, counted_event }
+        let counts = command.and_then(counts);
+        Appended { index, term, before, checksum, stamp, adjusts_clock, counts, reshapes, counted_event }
     }
 
     /// Runs one round of the log writer. Returns the number of the last durable batch of each cell.

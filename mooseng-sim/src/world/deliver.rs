@@ -227,6 +227,12 @@ impl World {
             }
             return self.poll(known.task);
         }
+        if let Some(slot) = self.tasks.get(&known.task).filter(|_| self.net.wan.is_some()) {
+            slot.task.port.deliver_index(
+                frame.header.request,
+                pb::ReplyIndex::decode(frame.body.clone()).unwrap_or_default(),
+            );
+        }
         let answer = if frame.header.flags & FLAG_ERROR != 0 {
             match pb::ErrorReply::decode(frame.body) {
                 Ok(reply) => Err(CallError::from_reply(reply)),
@@ -345,6 +351,12 @@ impl World {
             Ok(None) => return self.reply(index, requester, result),
             Err(error) => return self.reply(index, requester, Err(error)),
         };
+        let region = |index| self.region_of(NodeAddr::Server(index));
+        if self.bug == Some(Bug::SkipRemoteCopy)
+            && server::index_of(&next.address).map(region) != Some(region(index))
+        {
+            return self.reply(index, requester, result);
+        }
         self.next_conn += 1;
         let call = self.next_conn;
         let mut completion = Completion::new(true);
@@ -356,7 +368,9 @@ impl World {
         }
         let longer = if self.bug == Some(Bug::BlameTheFirst) { 4 } else { 1 };
         let behind = u32::try_from(request.what.downstream_count()).unwrap_or(u32::MAX);
-        let timeout = FORWARD_TIMEOUT * longer + FORWARD_TIMEOUT_BEHIND * behind;
+        let timeout = FORWARD_TIMEOUT * longer
+            + FORWARD_TIMEOUT_BEHIND * behind
+            + self.stretched.rtt_max * (1 + behind);
         self.after(timeout, Event::ForwardTimeout { index, incarnation, call });
         let Some(to) = server::index_of(&next.address) else { return };
         if let Some(time) = self.net.stream(self.time, NodeAddr::Server(index), NodeAddr::Server(to)) {

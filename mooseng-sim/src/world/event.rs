@@ -8,7 +8,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, ChunkCause, MasterId};
 use prost::Message as _;
 
-use super::{World, deliver, group, handshake, rolling};
+use super::{World, deliver, group, handshake, regions, rolling};
 use crate::master::Master;
 use crate::net::NodeAddr;
 use crate::server::Requester;
@@ -23,6 +23,7 @@ pub(super) enum Event {
     Raft { to: u64, conn: u64, frame: pb::RaftFrame },
     Hello(handshake::Hello),
     Rolling(rolling::Step),
+    Region(regions::Step),
     Drain,
     PeerLost { master: u64, peer: u64 },
     Request { conn: u64, header: Header, body: Bytes },
@@ -62,6 +63,7 @@ impl World {
             Event::Flush { master } => self.flush(master),
             Event::Raft { to, conn, frame } => self.receive_raft(to, conn, frame),
             Event::Rolling(step) => self.roll(step),
+            Event::Region(step) => self.region_step(step),
             Event::Drain => self.drain(),
             Event::Hello(hello) => self.receive_hello(hello),
             Event::PeerLost { master, peer } => {
@@ -152,6 +154,7 @@ impl World {
             Event::Rolling(_) => (30, 0, 0),
             Event::Drain => (31, 0, 0),
             Event::CutPower { tries } => (32, u64::from(*tries), 0),
+            Event::Region(_) => (33, 0, 0),
             Event::Hello(hello) => (29, hello.from, hello.to),
         };
         let micros = u64::try_from(self.time.as_micros()).unwrap_or(u64::MAX);

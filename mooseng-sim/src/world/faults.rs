@@ -32,6 +32,9 @@ impl World {
         if self.shape == Shape::Outages {
             return self.outage();
         }
+        if self.shape.geography().is_some() {
+            return self.region_fault();
+        }
         let next = self.shape.until_next_fault(&mut self.rng);
         self.after(next, Event::Fault);
         if self.shape.loses_servers() && self.rng.chance(200) {
@@ -112,6 +115,9 @@ impl World {
     }
 
     pub(super) fn start_master(&mut self, id: u64) {
+        if self.is_in_lost_region(NodeAddr::Master(id)) {
+            return;
+        }
         let arm = self.time < self.faults_until && self.rng.chance(100);
         let operations = self.rng.below(8);
         let levels = self.release(NodeAddr::Master(id));
@@ -154,7 +160,7 @@ impl World {
     }
 
     /// Crashes a server and restarts it after `down`.
-    fn crash_server_for(&mut self, index: u32, power: bool, down: Duration) {
+    pub(super) fn crash_server_for(&mut self, index: u32, power: bool, down: Duration) {
         self.crash_server_until(index, power, |_| down);
     }
 
@@ -201,6 +207,9 @@ impl World {
     }
 
     pub(super) fn start_server(&mut self, index: u32) {
+        if self.is_in_lost_region(NodeAddr::Server(index)) {
+            return;
+        }
         let arm = self.time < self.faults_until && self.rng.chance(150);
         let operations = self.rng.below(20);
         let Some(server) = self.servers.get_mut(&index) else { return };
@@ -297,7 +306,7 @@ impl World {
         }
     }
 
-    fn freeze_random_node(&mut self, master: u64, index: u32) {
+    pub(super) fn freeze_random_node(&mut self, master: u64, index: u32) {
         let client = self.rng.below(self.shape.clients() as u64);
         let leader = self.leader().unwrap_or(master);
         let addr = match self.rng.below(10) {
@@ -452,6 +461,11 @@ impl World {
     /// Makes a master's wall clock jump.
     fn jump_clock(&mut self, id: u64) {
         let ms = i64::try_from(self.rng.below(600_000)).unwrap_or(0) - 300_000;
+        self.step_clock(id, ms);
+    }
+
+    /// Sets a master's wall clock forward or back.
+    pub(super) fn step_clock(&mut self, id: u64, ms: i64) {
         if let Some(master) = self.masters.get_mut(&id) {
             master.clock.jump(ms);
             self.note(format!("the wall clock of master {id} jumps by {ms} ms"));

@@ -33,7 +33,8 @@ impl World {
             return;
         }
         self.stop_faults();
-        if self.shape != Shape::Outages && self.rng.chance(300) {
+        let is_stretched = self.shape.geography().is_some();
+        if self.shape != Shape::Outages && !is_stretched && self.rng.chance(300) {
             self.corrupt_copies();
         }
         let clients = self.shape.clients();
@@ -43,7 +44,7 @@ impl World {
                 .all(|number| world.progress(number) >= before.get(number).copied().unwrap_or(0) + PROGRESS)
         };
         let damaged = self.oracles.values().any(|oracle| oracle.borrow().damaged.is_some());
-        let within = if damaged { HEALS_WITH_DAMAGE } else { HEALS_WITHIN };
+        let within = if damaged { HEALS_WITH_DAMAGE } else { HEALS_WITHIN } + self.wan_allowance();
         self.advance(self.time + within, &healed);
         if self.has_violation() {
             return;
@@ -64,7 +65,17 @@ impl World {
                 );
             }
         }
-        self.check_final_state();
+        if is_stretched {
+            self.recover_under_load();
+        }
+        if !self.has_violation() {
+            self.check_final_state();
+        }
+    }
+
+    /// Returns the time that a stretched cluster may take in addition, for some hundred round trips.
+    fn wan_allowance(&self) -> Duration {
+        200 * self.stretched.rtt_max
     }
 
     /// Ends the clients, waits for repair, and checks the files, the disks and the masters' rows.
@@ -75,6 +86,9 @@ impl World {
         self.queue.retain(|_, event| !matches!(event, Event::StartClient { .. }));
         // The clients' last requests take effect before the audit, or never.
         self.advance(self.time + DRAIN, |_| false);
+        if self.shape.geography().is_some() {
+            self.settle_regions();
+        }
         self.bring_to_goal();
         if self.has_violation() {
             return;
@@ -148,6 +162,7 @@ impl World {
         self.faults_until = self.time;
         self.partitioned_until = self.time;
         self.net.heal();
+        self.restore_regions();
         self.slowest_disk = DISK;
         self.thaw_all();
         for master in 1..=self.shape.masters() {
@@ -258,7 +273,9 @@ impl World {
             let looked_at = Rc::clone(&oracle);
             let task = self
                 .spawn(addr, |port| Task::new(port.clone(), client::audit(port, looked_at, cell, masters)));
-            self.advance(self.time + AUDIT_WITHIN, |world| !world.tasks.contains_key(&task));
+            self.advance(self.time + AUDIT_WITHIN + 10 * self.wan_allowance(), |world| {
+                !world.tasks.contains_key(&task)
+            });
             if self.has_violation() {
                 return;
             }

@@ -100,6 +100,7 @@ impl World {
             | Event::Thaw { .. }
             | Event::Snapshot(_)
             | Event::Rolling(_)
+            | Event::Region(_)
             | Event::Drain
             | Event::Replace { .. } => None,
         }

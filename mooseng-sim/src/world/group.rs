@@ -155,7 +155,7 @@ impl World {
     /// Whether all masters, except `one`, are voters of every group in their current incarnation, and each has stored
     /// that. One master may then be lost permanently. Until the change is stored, the others could fall back to the old
     /// membership.
-    fn all_are_voters_except(&self, one: Option<u64>) -> bool {
+    pub(super) fn all_are_voters_except(&self, one: Option<u64>) -> bool {
         let others = || self.masters.values().filter(|master| Some(master.number) != one);
         others().all(|master| {
             let Some(cells) = master.stored_voters() else { return false };

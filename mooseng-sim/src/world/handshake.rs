@@ -14,7 +14,7 @@ use super::deliver::framed;
 use super::{CountedEvent, Event, World};
 use crate::config::CLUSTER;
 use crate::master::address;
-use crate::net::NodeAddr;
+use crate::net::{NodeAddr, region_name};
 
 /// Interval between a master's attempts to reach another.
 const RETRY: Duration = Duration::from_millis(100);
@@ -146,6 +146,13 @@ impl World {
         };
         let Principal { role, name, .. } = principal(known.addr);
         let hello = pb::Hello::new(role.into(), &name, Some(CLUSTER), known.levels);
+        let hello = match self.shape.geography() {
+            Some(geography) => {
+                let region = region_name(geography.region_of(known.addr)).into();
+                pb::Hello { region, wants_index: role == Role::Client, ..hello }
+            }
+            None => hello,
+        };
         let mut welcome = Ok(());
         self.with_core(known.master, |core, _| welcome = core.welcome(framed(conn), &hello).map(drop));
         welcome?;

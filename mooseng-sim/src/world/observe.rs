@@ -31,6 +31,7 @@ impl World {
         }
         self.counter.observe(id, running.core.node(), running.core.state().membership());
         problems.extend(self.observe_level(id));
+        problems.extend(self.observe_regions(id));
         problems.extend(self.shape.cells().into_iter().filter_map(|cell| self.lease(id, cell)));
         for cell in elected {
             // Once a new leader is elected, no other master may still serve reads.
@@ -63,13 +64,14 @@ impl World {
         problem.into_iter().for_each(|problem| self.report_violation(problem));
     }
 
-    /// Checks log matching as a master's entries reach its disk.
+    /// Checks log matching and the stamps as a master's entries reach its disk.
     pub(super) fn appended(&mut self, id: u64, entries: &[(CellId, Appended)]) {
         self.counted(entries);
         for (cell, entry) in entries {
-            let invariants = self.invariants.get_mut(cell);
-            let problem = invariants.and_then(|invariants| invariants.log_matching.observe(id, *entry));
-            problem.into_iter().for_each(|problem| self.report_violation(problem));
+            let Some(invariants) = self.invariants.get_mut(cell) else { continue };
+            let problems =
+                [invariants.log_matching.observe(id, *entry), invariants.stamps.observe(id, entry)];
+            problems.into_iter().flatten().for_each(|problem| self.report_violation(problem));
         }
     }
 }

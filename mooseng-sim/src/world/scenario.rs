@@ -4,15 +4,22 @@
 //! seed decides only latencies, clocks and placement, so an injected bug shows by construction. `driver` has the
 //! commands that scripts use; the other modules have the scripts, by subject.
 
+mod consistency;
 mod data;
 mod driver;
 mod leases;
 mod masters;
+mod regions;
 mod repair;
+
+use std::time::Duration;
 
 use super::{Event, Outcome, Shape, World};
 use crate::bug::Bug;
 use driver::Driver;
+
+/// The configured round-trip time of a stretched cluster.
+const RTT_MAX: Duration = Duration::from_millis(100);
 
 /// A named script for a cluster of some shape.
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +36,10 @@ impl Scenario {
 
     /// Returns all scenarios.
     pub fn all() -> impl Iterator<Item = Self> {
-        [masters::ALL, data::ALL, leases::ALL, repair::ALL].into_iter().flatten().copied()
+        [masters::ALL, data::ALL, leases::ALL, repair::ALL, regions::ALL, consistency::ALL]
+            .into_iter()
+            .flatten()
+            .copied()
     }
 
     /// Returns the scenario with this name.
@@ -56,6 +66,9 @@ impl Scenario {
     pub fn run(self, seed: u64, bug: Option<Bug>, detail: bool) -> Outcome {
         let mut world = World::new(seed, self.shape, bug, true);
         world.detail = detail;
+        if let Some(geography) = self.shape.geography() {
+            world.place_machines(geography, RTT_MAX);
+        }
         world.run(|world| {
             let mut driver = Driver { world };
             (self.script)(&mut driver);

@@ -5,6 +5,8 @@ use std::time::Duration;
 use mooseng_types::CellId;
 
 use crate::entropy::Rng;
+use crate::net::{Geography, REGIONS};
+use crate::oracle::Level;
 
 /// The size and releases of a simulated cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,6 +34,10 @@ pub enum Shape {
     /// Three masters, two chunkservers, two clients; outages and client pauses last minutes, and no disk loses
     /// anything.
     Outages,
+    /// Three regions, each with a master, two chunkservers and a client; and a mount of each consistency level.
+    Regions,
+    /// Like `Regions`, but two regions have two masters and three chunkservers each, and the third only votes.
+    Tiebreaker,
 }
 
 /// The cells other than the root in multi-cell shapes.
@@ -39,7 +45,7 @@ const OTHER_CELLS: [u16; 2] = [1, 0x1234];
 
 impl Shape {
     /// All shapes.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::One,
         Self::Three,
         Self::Five,
@@ -51,6 +57,8 @@ impl Shape {
         Self::Erasure,
         Self::Pairs,
         Self::Outages,
+        Self::Regions,
+        Self::Tiebreaker,
     ];
 
     /// Whether the shape tests server loss.
@@ -58,15 +66,31 @@ impl Shape {
         matches!(self, Self::Healing | Self::Disks | Self::Erasure | Self::Pairs)
     }
 
+    /// How its machines are spread over regions; `None` for a single site.
+    pub(super) fn geography(self) -> Option<Geography> {
+        match self {
+            Self::Regions => Some(Geography { masters: 1, data_regions: 3 }),
+            Self::Tiebreaker => Some(Geography { masters: 2, data_regions: 2 }),
+            _ => None,
+        }
+    }
+
+    /// Draws the consistency levels of the clients that only use counters.
+    pub(super) fn levels(self, rng: &mut Rng) -> Vec<(usize, Level)> {
+        let mut levels = [Level::Strong, Level::Session, Level::Bounded(rng.ms(100, 3000)), Level::Eventual];
+        levels.rotate_left(usize::try_from(rng.below(4)).unwrap_or(0));
+        (REGIONS..self.clients()).zip(levels).collect()
+    }
+
     /// Whether content is erasure coded.
     pub(super) fn is_encoded(self) -> bool {
-        matches!(self, Self::Erasure | Self::Pairs)
+        matches!(self, Self::Erasure | Self::Pairs | Self::Regions | Self::Tiebreaker)
     }
 
     /// Chunkservers.
     pub(super) fn servers(self) -> u32 {
         match self {
-            Self::Healing | Self::Disks | Self::Erasure | Self::Pairs => 6,
+            Self::Healing | Self::Disks | Self::Erasure | Self::Pairs | Self::Regions | Self::Tiebreaker => 6,
             _ => 2,
         }
     }
@@ -75,8 +99,8 @@ impl Shape {
         match self {
             Self::One => 1,
             Self::Three | Self::Mixed | Self::ThreeCells | Self::Outages => 3,
-            Self::Healing | Self::Disks | Self::Erasure | Self::Pairs => 3,
-            Self::Five | Self::FiveCells => 5,
+            Self::Healing | Self::Disks | Self::Erasure | Self::Pairs | Self::Regions => 3,
+            Self::Five | Self::FiveCells | Self::Tiebreaker => 5,
         }
     }
 
@@ -98,6 +122,7 @@ impl Shape {
             Self::Five => 3,
             Self::ThreeCells => 4,
             Self::FiveCells => 6,
+            Self::Regions | Self::Tiebreaker => REGIONS + 4,
         }
     }
 
@@ -107,6 +132,7 @@ impl Shape {
             Self::One | Self::Three | Self::Five | Self::ThreeCells | Self::FiveCells => rng.ms(2000, 6000),
             Self::Healing | Self::Disks | Self::Erasure => rng.ms(6000, 15_000),
             Self::Pairs => rng.ms(15_000, 25_000),
+            Self::Regions | Self::Tiebreaker => rng.ms(30_000, 50_000),
             Self::Outages => rng.ms(90_000, 130_000),
             // An upgrade is slow, because a dead client's session blocks it.
             Self::Mixed => rng.ms(15_000, 30_000),
@@ -145,6 +171,8 @@ impl Shape {
             Self::Erasure => "erasure",
             Self::Pairs => "pairs",
             Self::Outages => "outages",
+            Self::Regions => "regions",
+            Self::Tiebreaker => "tiebreaker",
         }
     }
 }

@@ -84,6 +84,19 @@ detected! {
     old_parity: OldParity, "overwrite-encoded-chunk", "no_write_hole";
     forget_patch: ForgetPatch, "overwrite-encoded-chunk", "acked_is_durable";
     count_unfetched_in_merge: CountUnfetched, "overwrite-encoded-chunk", "acked_is_durable";
+    misreport_region: MisreportRegion, "region-destroyed", "survives_region";
+    skip_remote_copy: SkipRemoteCopy, "operator-declares-loss", "survives_region";
+    local_fetch_timeout: LocalFetchTimeout, "region-destroyed-with-shards", "regions_recover";
+    lose_degraded_state: LoseDegradedState, "restart-while-degraded", "one_region_degraded";
+    prefer_at_once: PreferAtOnce, "flapping-preferred-region", "leader_is_steady";
+    misplace_masters: MisplaceMasters, "session-read-of-stale-master", "leader_is_steady";
+    lose_clock: LoseClock, "clocks-step-back", "stamps_are_monotonic";
+    strong_from_follower: StrongFromFollower, "strong-read-of-stale-master", "linearizable";
+    ignore_reply_index: IgnoreReplyIndex, "session-read-of-stale-master", "reads_own_changes";
+    omit_seen_index: OmitSeenIndex, "session-returns-to-stale-master", "reads_are_monotonic";
+    ignore_staleness: IgnoreStaleness, "bounded-read-of-stale-master", "staleness_is_bounded";
+    cache_forever: CacheForever, "eventual-read-converges", "reads_converge";
+    merge_attributes: MergeAttributes, "eventual-read-converges", "state_existed";
 }
 
 #[test]

@@ -19,6 +19,8 @@ const SEEDS_OF_ERASURE: u64 = 60;
 const SEEDS_OF_PAIRS: u64 = 25;
 /// Seeds for runs with outages of minutes.
 const SEEDS_OF_OUTAGES: u64 = 24;
+/// Seeds for runs with regions, which last minutes.
+const SEEDS_OF_REGIONS: u64 = 48;
 /// Seeds for runs with several cells, which take longer to simulate.
 const SEEDS_OF_CELLS: u64 = 60;
 /// Seeds for runs with an upgrade, which together last more than an hour.
@@ -67,6 +69,7 @@ fn of_masters() -> Vec<CountedEvent> {
         &CountedEvent::OF_PAIRS,
         &CountedEvent::OF_RELEASES,
         &CountedEvent::OF_OUTAGES,
+        &CountedEvent::OF_REGIONS,
     ]
     .concat();
     CountedEvent::ALL.into_iter().filter(|what| !others.contains(what)).collect()
@@ -130,6 +133,16 @@ fn rolling_upgrade_survives_faults() {
 #[test]
 fn accepted_data_survives_long_outages_and_pauses() {
     check_shape(&CountedEvent::OF_OUTAGES, Shape::Outages, SEEDS_OF_OUTAGES);
+}
+
+#[test]
+fn three_regions_survive_the_loss_of_any_one() {
+    check_shape(&CountedEvent::OF_REGIONS, Shape::Regions, SEEDS_OF_REGIONS);
+}
+
+#[test]
+fn two_regions_and_a_tiebreaker_survive_the_loss_of_any_one() {
+    check_shape(&CountedEvent::OF_REGIONS, Shape::Tiebreaker, SEEDS_OF_REGIONS);
 }
 
 #[test]

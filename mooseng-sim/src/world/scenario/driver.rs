@@ -148,6 +148,7 @@ impl Driver<'_> {
     pub(super) fn flush_stores(&mut self) {
         // The followers learn of the last commit with the next heartbeat.
         self.sleep(100);
+        self.world.advance(self.world.time + 3 * self.world.stretched.rtt_max, |_| false);
         self.masters().for_each(|id| self.world.with_core(id, |core, now| core.flush(now.mono)));
         self.sleep(100);
     }
