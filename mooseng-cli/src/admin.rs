@@ -3,6 +3,7 @@
 mod chunks;
 mod copies;
 mod names;
+mod regions;
 mod rpc_metrics;
 mod scrub;
 mod status;
@@ -27,6 +28,7 @@ use crate::layout::{ADMIN_KEY, Layout};
 pub(crate) use chunks::{ChunkCount, ConditionCount};
 pub(crate) use chunks::{ChunkHealth, chunk_health, condition_name};
 pub(crate) use copies::{Chunk, Copy, chunks};
+pub(crate) use regions::{RegionSettings, RegionStatus, region_status};
 pub(crate) use status::{ClusterStatus, Master, Server, cluster_status};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -55,11 +57,12 @@ impl Masters {
         Self { addresses, caller: Caller::new(hello, key, nonce) }
     }
 
-    /// Adds the masters listed in `status`.
+    /// Adds the masters listed in `status`. Its leader comes first, so that calls do not wait for unreachable masters.
     pub(crate) fn with_discovered(mut self, status: &ClusterStatus) -> Self {
         self.addresses.extend(status.addresses());
         self.addresses.sort();
         self.addresses.dedup();
+        self.addresses.sort_by_key(|address| status.leader().is_none_or(|leader| leader.address != *address));
         self
     }
 

@@ -1,15 +1,22 @@
 //! The layout of a single-machine cluster, stored in `DATA/cluster.toml`, and the configurations generated from it.
 
+mod regions;
+#[cfg(test)]
+mod tests;
+
 use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use mooseng_env::secret::{self, Secret};
 use mooseng_env::{Disk as _, Entropy as _, FsDisk, SystemEntropy, nonce};
 use mooseng_protocol::principal::{Keyring, Role};
+use mooseng_protocol::transport::Route;
 use mooseng_types::ClusterId;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::regions::{RegionOptions, Regions};
 use crate::output;
 
 /// A daemon and its address.
@@ -21,6 +28,16 @@ pub(crate) struct Node {
     /// A master's gRPC address; empty for other daemons.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) grpc_address: String,
+    /// The number of its region.
+    pub(crate) region: Option<u8>,
+}
+
+/// A mount daemon.
+#[derive(Clone, Debug)]
+pub(crate) struct Mount {
+    pub(crate) name: String,
+    pub(crate) point: PathBuf,
+    pub(crate) region: Option<u8>,
 }
 
 /// The cluster.
@@ -31,18 +48,22 @@ pub(crate) struct Layout {
     pub(crate) copies: u8,
     pub(crate) masters: Vec<Node>,
     pub(crate) chunkservers: Vec<Node>,
+    pub(crate) regions: Option<Regions>,
 }
 
 /// The values given on the command line.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct LayoutOptions {
     pub(crate) masters: Option<u64>,
     pub(crate) chunkservers: Option<u64>,
     pub(crate) copies: Option<u8>,
     pub(crate) port_base: Option<u16>,
+    pub(crate) regions: RegionOptions,
 }
 
 const PORT_BASE: u16 = 9421;
+/// The proxy's port, counted from the first.
+const PROXY_PORT: u16 = 19;
 
 /// The file that describes the cluster.
 pub(crate) const LAYOUT_FILE: &str = "cluster.toml";
@@ -66,7 +87,7 @@ impl Layout {
 
     /// Loads the cluster in `data`, or creates one. Options that contradict an existing cluster are an error.
     pub(crate) fn load_or_create(data: &Path, options: &LayoutOptions) -> anyhow::Result<Self> {
-        let Some(layout) = Self::load(data)? else {
+        let Some(mut layout) = Self::load(data)? else {
             return Self::create(data, options);
         };
         let (masters, chunkservers) = (layout.masters.len() as u64, layout.chunkservers.len() as u64);
@@ -81,31 +102,66 @@ impl Layout {
             "{dir} holds a cluster with {} copies: omit --copies, or use another --data",
             layout.copies
         );
+        layout.adopt(data, options.regions)?;
         Ok(layout)
     }
 
+    /// Stores a new round-trip time, which is all that may change about the regions.
+    fn adopt(&mut self, data: &Path, options: RegionOptions) -> anyhow::Result<()> {
+        let dir = data.display();
+        let Some(regions) = &mut self.regions else {
+            ensure!(
+                options.count.is_none() && options.rtt_ms.is_none() && !options.tiebreaker,
+                "{dir} holds a cluster without regions: omit --regions, --rtt and --tiebreaker, or use another --data"
+            );
+            return Ok(());
+        };
+        ensure!(
+            options.count.is_none_or(|count| count == regions.count())
+                && (regions.tiebreaker || !options.tiebreaker),
+            "{dir} holds a cluster of {} regions, {} with data: omit --regions and --tiebreaker, or use another --data",
+            regions.count(),
+            regions.data_count()
+        );
+        if let Some(rtt_ms) = options.rtt_ms.filter(|rtt_ms| *rtt_ms != regions.rtt_ms) {
+            regions.rtt_ms = rtt_ms;
+            self.masters.iter().try_for_each(|master| set_rtt(&config_path(data, &master.name), rtt_ms))?;
+            write(&data.join(LAYOUT_FILE), &toml::to_string(self)?)?;
+        }
+        Ok(())
+    }
+
     fn create(data: &Path, options: &LayoutOptions) -> anyhow::Result<Self> {
-        let masters = options.masters.unwrap_or(3);
-        let chunkservers = options.chunkservers.unwrap_or(6);
+        let base = options.port_base.unwrap_or(PORT_BASE);
+        ensure!(base <= u16::MAX - 200, "--port-base must leave 200 ports above it");
+        let regions = Regions::new(options.regions, base + PROXY_PORT)?;
+        let (sites, data_sites) =
+            (regions.as_ref().map(Regions::count), regions.as_ref().map(Regions::data_count));
+        let masters = options.masters.unwrap_or(sites.map_or(3, |count| u64::from(count | 1)));
+        let chunkservers = options.chunkservers.unwrap_or(data_sites.map_or(6, |count| 2 * u64::from(count)));
         let copies = options.copies.unwrap_or(2);
         ensure!(masters % 2 == 1 && masters <= 7, "--masters must be 1, 3, 5 or 7");
         ensure!((1..=64).contains(&chunkservers), "--chunkservers must be 1 to 64");
         ensure!((1..=9).contains(&copies), "--copies must be 1 to 9");
-        let base = options.port_base.unwrap_or(PORT_BASE);
-        ensure!(base <= u16::MAX - 200, "--port-base must leave 200 ports above it");
-        let node = |kind: &str, number: u64, port: u64, grpc: Option<u64>| Node {
-            name: format!("{kind}-{number}"),
-            address: format!("127.0.0.1:{}", u64::from(base) + port),
-            grpc_address: grpc
-                .map_or_else(String::new, |port| format!("127.0.0.1:{}", u64::from(base) + port)),
+        regions.iter().try_for_each(|regions| regions.check(masters, chunkservers))?;
+        // The nodes of each kind take the regions in turn.
+        let node = |kind: &str, number: u64, sites: Option<u8>, port: u64, grpc: Option<u64>| {
+            let region = sites.map(|count| ((number - 1) % u64::from(count)) as u8 + 1);
+            let host = region.map_or(Ipv4Addr::LOCALHOST, Route::region_address);
+            let address = |port: u64| format!("{host}:{}", u64::from(base) + port);
+            let grpc_address = grpc.map(address).unwrap_or_default();
+            Node { name: format!("{kind}-{number}"), address: address(port), grpc_address, region }
         };
         let mut id = [0; 16];
         SystemEntropy.fill(&mut id);
         let layout = Self {
             cluster_id: ClusterId::from_bytes(id).to_string(),
             copies,
-            masters: (1..=masters).map(|n| node("master", n, n - 1, Some(n + 9))).collect(),
-            chunkservers: (1..=chunkservers).map(|n| node("chunkserver", n, n + 19, None)).collect(),
+            masters: (1..=masters).map(|n| node("master", n, sites, n - 1, Some(n + 9))).collect(),
+            chunkservers: (1..=chunkservers)
+                .map(|n| node("chunkserver", n, data_sites, n + 19, None))
+                .collect(),
+            regions,
         };
         ensure!(
             !config_path(data, "master-1").exists(),
@@ -119,6 +175,29 @@ impl Layout {
         // Write this last, because it marks the cluster as existing.
         write(&data.join(LAYOUT_FILE), &toml::to_string(&layout)?)?;
         Ok(layout)
+    }
+
+    /// The mounts: one at `top`, or one below it for each region.
+    pub(crate) fn mounts(&self, top: &Path) -> Vec<Mount> {
+        let Some(regions) = &self.regions else {
+            return vec![Mount { name: "mount".into(), point: top.to_owned(), region: None }];
+        };
+        let mount = |(number, name): (u8, &String)| Mount {
+            name: format!("mount-{name}"),
+            point: top.join(name),
+            region: Some(number),
+        };
+        (1..).zip(&regions.names).map(mount).collect()
+    }
+
+    /// The proxy's address for the daemons of a region.
+    pub(crate) fn proxy(&self, region: Option<u8>) -> Option<SocketAddr> {
+        Some((Route::region_address(region?), self.regions.as_ref()?.proxy_port).into())
+    }
+
+    /// The name of a region.
+    pub(crate) fn region_name(&self, region: Option<u8>) -> Option<String> {
+        Some(self.regions.as_ref()?.name(region?).to_owned())
     }
 
     /// Derives the keys from the cluster key.
@@ -146,8 +225,7 @@ impl Layout {
         Ok(())
     }
 
-    /// Writes missing daemon configurations, and the mount's if the mount point has changed. A mount configuration from
-    /// a release without keys gets the key path added.
+    /// Writes missing daemon configurations, and a mount's if its mount point has changed.
     pub(crate) fn write_configs(&self, data: &Path, mount: &Path) -> anyhow::Result<()> {
         for (number, node) in (1..).zip(&self.masters) {
             self.write_config(data, &node.name, &self.master_config(data, number, node)?)?;
@@ -157,11 +235,16 @@ impl Layout {
             fs::create_dir_all(&disk).with_context(|| format!("create {}", disk.display()))?;
             self.write_config(data, &node.name, &self.chunkserver_config(data, node, disk)?)?;
         }
-        let path = config_path(data, "mount");
+        self.mounts(mount).iter().try_for_each(|mount| self.write_mount_config(data, mount))
+    }
+
+    /// A mount configuration from a release without keys gets the key path added.
+    fn write_mount_config(&self, data: &Path, mount: &Mount) -> anyhow::Result<()> {
+        let path = config_path(data, &mount.name);
         let found = fs::read_to_string(&path).unwrap_or_default();
         let existing = toml::from_str::<ExistingMountConfig>(&found)
             .ok()
-            .filter(|existing| existing.mount_point == mount);
+            .filter(|existing| existing.mount_point == mount.point);
         match existing {
             Some(ExistingMountConfig { client_key_file: Some(_), .. }) => Ok(()),
             Some(ExistingMountConfig { client_key_file: None, .. }) => {
@@ -169,8 +252,8 @@ impl Layout {
                 write(&path, &format!("{key}{found}"))
             }
             None => {
-                fs::create_dir_all(data.join("mount"))
-                    .with_context(|| format!("create {}", data.join("mount").display()))?;
+                fs::create_dir_all(data.join(&mount.name))
+                    .with_context(|| format!("create {}", data.join(&mount.name).display()))?;
                 write(&path, &self.mount_config(data, mount)?)
             }
         }
@@ -203,6 +286,8 @@ impl Layout {
             cluster_id: self.cluster_id.clone(),
             key_file: data.join(CLUSTER_KEY),
             copies: self.copies,
+            region: self.region_name(node.region),
+            rtt_max_ms: self.regions.as_ref().map(|regions| regions.rtt_ms),
             peers: peers.collect(),
         })?)
     }
@@ -216,17 +301,19 @@ impl Layout {
             masters: self.addresses(),
             cluster_id: self.cluster_id.clone(),
             key_file: data.join(CLUSTER_KEY),
+            region: self.region_name(node.region),
         })?)
     }
 
-    fn mount_config(&self, data: &Path, mount: &Path) -> anyhow::Result<String> {
+    fn mount_config(&self, data: &Path, mount: &Mount) -> anyhow::Result<String> {
         Ok(toml::to_string(&MountConfig {
-            name: "mount".into(),
+            name: mount.name.clone(),
             masters: self.addresses(),
-            mount_point: mount.to_owned(),
+            mount_point: mount.point.clone(),
             cluster_id: self.cluster_id.clone(),
             client_key_file: data.join(CLIENT_KEY),
             allow_other: rustix::process::geteuid().is_root(),
+            region: self.region_name(mount.region),
         })?)
     }
 }
@@ -238,6 +325,19 @@ pub(crate) fn config_path(data: &Path, name: &str) -> PathBuf {
 
 fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     FsDisk.write_whole(path, text.as_bytes()).with_context(|| format!("write {}", path.display()))
+}
+
+/// Changes `rtt_max_ms` in a master's configuration, which needs it to elect a leader. All other text stays.
+fn set_rtt(path: &Path, rtt_ms: u32) -> anyhow::Result<()> {
+    #[derive(Deserialize)]
+    struct Existing {
+        rtt_max_ms: toml::Spanned<u32>,
+    }
+    // A missing file is written later, and the daemon reports one that does not parse.
+    let mut text = fs::read_to_string(path).unwrap_or_default();
+    let Ok(existing) = toml::from_str::<Existing>(&text) else { return Ok(()) };
+    text.replace_range(existing.rtt_max_ms.span(), &rtt_ms.to_string());
+    write(path, &text)
 }
 
 fn save(secret: &Secret, path: &Path) -> anyhow::Result<()> {
@@ -273,6 +373,8 @@ struct MasterConfig {
     cluster_id: String,
     key_file: PathBuf,
     copies: u8,
+    region: Option<String>,
+    rtt_max_ms: Option<u32>,
     peers: Vec<Peer>,
 }
 
@@ -285,6 +387,7 @@ struct ChunkserverConfig {
     masters: Vec<String>,
     cluster_id: String,
     key_file: PathBuf,
+    region: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -295,96 +398,5 @@ struct MountConfig {
     cluster_id: String,
     client_key_file: PathBuf,
     allow_other: bool,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn options() -> LayoutOptions {
-        LayoutOptions { masters: None, chunkservers: None, copies: None, port_base: Some(20_000) }
-    }
-
-    #[test]
-    fn layout_is_created_once_and_reloaded() {
-        let dir = tempfile::tempdir().unwrap();
-        assert_eq!(Layout::load(dir.path()).unwrap(), None);
-        let created = Layout::load_or_create(dir.path(), &options()).unwrap();
-        assert_eq!((created.masters.len(), created.chunkservers.len(), created.copies), (3, 6, 2));
-        let mut addresses: Vec<_> =
-            created.masters.iter().chain(&created.chunkservers).map(|node| &node.address).collect();
-        addresses.extend(created.masters.iter().map(|node| &node.grpc_address));
-        addresses.sort();
-        addresses.dedup();
-        assert_eq!(addresses.len(), 12, "no two daemons share an address");
-        assert_eq!(Layout::load_or_create(dir.path(), &options()).unwrap(), created);
-        let other = LayoutOptions { masters: Some(1), ..options() };
-        let error = Layout::load_or_create(dir.path(), &other).unwrap_err().to_string();
-        assert!(error.contains("3 masters"), "{error}");
-    }
-
-    #[test]
-    fn configs_keep_edits_and_follow_mount_point() {
-        let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::load_or_create(dir.path(), &options()).unwrap();
-        layout.write_configs(dir.path(), Path::new("/a")).unwrap();
-        let master = config_path(dir.path(), "master-1");
-        fs::write(&master, "edited").unwrap();
-        layout.write_configs(dir.path(), Path::new("/b")).unwrap();
-        assert_eq!(fs::read_to_string(master).unwrap(), "edited");
-        let mount = fs::read_to_string(config_path(dir.path(), "mount")).unwrap();
-        assert!(mount.contains("\"/b\""), "{mount}");
-    }
-
-    #[test]
-    fn keyless_mount_config_gains_key_and_keeps_edits() {
-        let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::load_or_create(dir.path(), &options()).unwrap();
-        layout.write_configs(dir.path(), Path::new("/a")).unwrap();
-        let path = config_path(dir.path(), "mount");
-        let edited = "mount_point = \"/a\"\nthreads = 3 # mine\n";
-        fs::write(&path, edited).unwrap();
-        for _ in 0..2 {
-            layout.write_configs(dir.path(), Path::new("/a")).unwrap();
-            let text = fs::read_to_string(&path).unwrap();
-            assert!(text.ends_with(edited) && text.matches("client_key_file").count() == 1, "{text}");
-            let existing: ExistingMountConfig = toml::from_str(&text).unwrap();
-            assert_eq!(existing.client_key_file, Some(dir.path().join(CLIENT_KEY)));
-        }
-    }
-
-    #[test]
-    fn derived_keys_are_distinct_and_private() {
-        use std::os::unix::fs::PermissionsExt as _;
-        let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::load_or_create(dir.path(), &options()).unwrap();
-        layout.write_keys(dir.path()).unwrap();
-        layout.write_configs(dir.path(), Path::new("/a")).unwrap();
-        let text = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
-        let keys = [CLUSTER_KEY, CLIENT_KEY, ADMIN_KEY].map(text);
-        assert!(keys.iter().all(|key| key.len() == 64));
-        assert!(keys[0] != keys[1] && keys[1] != keys[2] && keys[0] != keys[2]);
-        for name in [CLUSTER_KEY, CLIENT_KEY, ADMIN_KEY] {
-            assert_eq!(fs::metadata(dir.path().join(name)).unwrap().permissions().mode() & 0o777, 0o600);
-        }
-        let mount = text("mount/config.toml");
-        assert!(mount.contains("client.key") && !mount.contains("cluster.key"), "{mount}");
-    }
-
-    #[test]
-    fn existing_keys_are_preserved() {
-        let dir = tempfile::tempdir().unwrap();
-        let text = |name: &str| fs::read_to_string(dir.path().join(name)).unwrap();
-        let (cluster, client) = ("5a".repeat(32), "6b".repeat(32));
-        fs::write(dir.path().join(CLUSTER_KEY), &cluster).unwrap();
-        fs::write(dir.path().join(CLIENT_KEY), &client).unwrap();
-        let layout = Layout::load_or_create(dir.path(), &options()).unwrap();
-        (0..2).for_each(|_| layout.write_keys(dir.path()).unwrap());
-        assert_eq!([text(CLUSTER_KEY), text("client.key.1")], [cluster, client]);
-        assert!(!dir.path().join("client.key.2").exists());
-        layout.write_configs(dir.path(), Path::new("/a")).unwrap();
-        fs::remove_file(dir.path().join(LAYOUT_FILE)).unwrap();
-        let error = Layout::load_or_create(dir.path(), &options()).unwrap_err().to_string();
-        assert!(error.contains("restore that file"), "{error}");
-    }
+    region: Option<String>,
 }

@@ -4,6 +4,7 @@ mod admin;
 mod command;
 mod layout;
 mod output;
+mod rtt;
 mod up;
 
 use std::ffi::OsString;
@@ -46,6 +47,12 @@ enum Command {
     /// Show cluster status and manage the masters
     #[command(subcommand)]
     Cluster(command::cluster::ClusterCommand),
+    /// Stretch the cluster over regions, show their state, and fail over
+    #[command(subcommand)]
+    Region(command::region::RegionCommand),
+    /// Cut and restore the links between the regions of `mooseng up --regions`
+    #[command(subcommand)]
+    Link(command::link::LinkCommand),
     /// Report problems and their remedies; exit with 4 for warnings, 5 for errors
     Health(command::health::HealthArgs),
     /// Inspect chunks and their copies
@@ -114,6 +121,8 @@ fn main() -> ExitCode {
         Command::Daemon(daemon) => return run_daemon(daemon),
         Command::Up(args) => up::run(&cli.target, &args),
         Command::Cluster(command) => command::cluster::run(&cli.target, &command),
+        Command::Region(command) => command::region::run(&cli.target, &command),
+        Command::Link(command) => command::link::run(&cli.target, &command),
         Command::Health(args) => command::health::run(&cli.target, &args),
         Command::Chunk(command) => command::chunk::run(&cli.target, &command),
         Command::Server(command) => command::server::run(&cli.target, &command),

@@ -53,6 +53,17 @@ pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) {
     }
 }
 
+/// Prints a table, without the column `optional` if all its cells are empty.
+pub(crate) fn table_with_optional(head: &[&str], optional: &str, mut rows: Vec<Vec<String>>) {
+    let mut head = head.to_vec();
+    let is_empty = |column: &usize| rows.iter().all(|row| row.get(*column).is_some_and(String::is_empty));
+    if let Some(column) = head.iter().position(|name| *name == optional).filter(is_empty) {
+        head.remove(column);
+        rows.iter_mut().for_each(|row| drop(row.remove(column)));
+    }
+    table(&head, &rows);
+}
+
 /// Escapes control characters in an untrusted name.
 pub(crate) fn name(name: &str) -> String {
     let mut shown = String::with_capacity(name.len());

@@ -1,9 +1,12 @@
 //! `mooseng up`: runs a whole cluster on this machine, created on the first start and reused afterwards.
 //!
 //! Each daemon is a child process with its own configuration, log and pid file, so that it can be killed and observed
-//! individually.
+//! individually. With `--regions`, this process also runs the proxy between the regions.
 
 mod daemons;
+pub(crate) mod links;
+mod proxy;
+mod regions;
 mod relocate;
 mod system;
 
@@ -20,32 +23,42 @@ use signal_hook::consts::{SIGCHLD, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use self::daemons::Daemons;
-use crate::Target;
+use self::links::Links;
+pub(crate) use self::system::is_mounted;
 use crate::admin::{self, Masters};
-use crate::layout::{Layout, LayoutOptions};
-use crate::output;
+use crate::layout::{Layout, LayoutOptions, Mount, RegionOptions};
+use crate::{Target, output, rtt};
 
 /// How long the cluster may take to start.
 const START_MAX: Duration = Duration::from_secs(60);
-/// The polling interval during startup.
+/// The polling interval during startup, and for signals while `link` is served.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Arguments of `up`. The counts apply only when the cluster is created.
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
-    /// Number of masters: 1, 3, 5 or 7 [default: 3]
+    /// Number of masters: 1, 3, 5 or 7 [default: 3, or 5 for more than three regions]
     #[arg(long)]
     masters: Option<u64>,
-    /// Number of chunkservers [default: 6]
+    /// Number of chunkservers [default: 6, or 2 for each region with data]
     #[arg(long)]
     chunkservers: Option<u64>,
     /// Number of copies of each chunk [default: 2]
     #[arg(long)]
     copies: Option<u8>,
-    /// Mount the file system here
+    /// Number of regions, 3 to 5, joined by a delaying proxy; see `mooseng link`
+    #[arg(long)]
+    regions: Option<u8>,
+    /// Round-trip time between regions, up to 300ms; may change at each start [default: 100ms]
+    #[arg(long, value_name = "TIME", value_parser = rtt::parse_ms, allow_hyphen_values = true)]
+    rtt: Option<u32>,
+    /// Give the last region no chunkservers, so that it only votes
+    #[arg(long)]
+    tiebreaker: bool,
+    /// Mount the file system here; with regions, at MOUNT/REGION for each
     #[arg(long, default_value = "./mnt")]
     mount: PathBuf,
-    /// First port to use on 127.0.0.1 [default: 9421]
+    /// First port to use on 127.0.0.1, or with regions on 127.0.N.1 [default: 9421]
     #[arg(long)]
     port_base: Option<u16>,
     /// Restart daemons that die
@@ -69,31 +82,38 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
         chunkservers: args.chunkservers,
         copies: args.copies,
         port_base: args.port_base,
+        regions: RegionOptions { count: args.regions, rtt_ms: args.rtt, tiebreaker: args.tiebreaker },
     };
     let layout = Layout::load_or_create(&data, &options)?;
     relocate::relocate(&data, &layout)?;
     layout.write_keys(&data)?;
     layout.write_configs(&data, &mount)?;
-    let mut daemons = Daemons::new(&data, &layout)?;
-    system::clear_dead_mount(&mount)?;
-    ensure!(
-        !system::is_mounted(&mount)?,
-        "{} is in use: another `mooseng up` or mount has it; stop that one first, or choose another --mount",
-        mount.display()
-    );
+    let mut daemons = Daemons::new(&data, &layout, &mount)?;
+    let mounts = layout.mounts(&mount);
+    // With regions, `mount` is no mount point itself, but another cluster may have it.
+    for point in std::iter::once(&mount).chain(mounts.iter().map(|mount| &mount.point)) {
+        system::clear_dead_mount(point)?;
+        ensure!(
+            !system::is_mounted(point)?,
+            "{} is in use: another `mooseng up` or mount has it; stop that one first, or choose another --mount",
+            point.display()
+        );
+    }
     check_ports_are_free(&layout)?;
-    let started = start(&mut daemons, &layout, &mount, &mut signals);
-    let done = match started {
+    let links = layout.regions.as_ref().map(|regions| Links::start(&data, regions)).transpose()?;
+    let done = match start(&mut daemons, &layout, &mounts, args.rtt.is_some(), &mut signals) {
         Ok(true) => {
-            announce(&data, &mount, &layout);
-            watch(&mut daemons, &mount, args.respawn, &mut signals)
+            announce(&data, &mounts, &layout);
+            watch(&mut daemons, links.as_ref(), args.respawn, &mut signals)
         }
         Ok(false) => Ok(()),
         Err(error) => Err(error),
     };
-    let stopped = daemons.stop(&mount);
+    // The mounts need the links to save their data.
+    links.iter().for_each(Links::restore_all);
+    let stopped = daemons.stop();
     // A mount that died or was killed leaves a dead mount point.
-    let cleared = system::clear_dead_mount(&mount);
+    let cleared = mounts.iter().map(|mount| system::clear_dead_mount(&mount.point)).fold(Ok(()), Result::and);
     done.and(stopped).and(cleared).map(|()| ExitCode::SUCCESS)
 }
 
@@ -129,59 +149,60 @@ fn check_ports_are_free(layout: &Layout) -> anyhow::Result<()> {
 fn start(
     daemons: &mut Daemons,
     layout: &Layout,
-    mount: &Path,
+    mounts: &[Mount],
+    sets_rtt: bool,
     signals: &mut Signals,
 ) -> anyhow::Result<bool> {
     let clock = SystemClock::default();
     let masters = layout.masters.iter().map(|master| master.address.clone()).collect();
     let masters = Masters::new(masters, layout.keys(daemons.data())?.of(Role::Admin).clone());
+    // `missing` describes what the cluster still lacks.
+    let mut wait = |daemons: &mut Daemons, missing: &dyn Fn() -> anyhow::Result<Option<String>>| {
+        while let Some(state) = missing()? {
+            ensure!(
+                clock.monotonic() < START_MAX,
+                "the cluster did not start within a minute: {state}; see {}",
+                daemons.logs()
+            );
+            daemons.ensure_all_alive()?;
+            if stop_requested(signals) {
+                return Ok(false);
+            }
+            clock.sleep(POLL_INTERVAL);
+        }
+        Ok(true)
+    };
     daemons.start_servers()?;
-    let mut state = String::new();
-    while !serves(&masters, layout.chunkservers.len(), &mut state) {
-        ensure!(
-            clock.monotonic() < START_MAX,
-            "the cluster did not start within a minute: {state}; see {}",
-            daemons.logs()
-        );
-        daemons.ensure_all_alive()?;
-        if stop_requested(signals) {
-            return Ok(false);
-        }
-        clock.sleep(POLL_INTERVAL);
+    if !wait(daemons, &|| Ok(missing_servers(&masters, layout.chunkservers.len())))? {
+        return Ok(false);
     }
-    std::fs::create_dir_all(mount).with_context(|| format!("create {}", mount.display()))?;
-    daemons.start_mount()?;
-    while !system::is_mounted(mount)? {
-        ensure!(
-            clock.monotonic() < START_MAX,
-            "the mount did not start within a minute; see {}",
-            daemons.logs()
-        );
-        daemons.ensure_all_alive()?;
-        if stop_requested(signals) {
-            return Ok(false);
-        }
-        clock.sleep(POLL_INTERVAL);
+    if let Some(regions) = &layout.regions
+        && regions::register(&masters, regions, sets_rtt)?
+        && !wait(daemons, &|| Ok(regions::missing_protection(&masters)))?
+    {
+        return Ok(false);
     }
-    Ok(true)
+    mounts.iter().try_for_each(|mount| daemons.start(&mount.name))?;
+    wait(daemons, &|| {
+        for mount in mounts {
+            if !system::is_mounted(&mount.point)? {
+                return Ok(Some(format!("{} is not mounted", mount.point.display())));
+            }
+        }
+        Ok(None)
+    })
 }
 
-/// Whether there is a leader and all chunkservers are up.
-fn serves(masters: &Masters, chunkservers: usize, state: &mut String) -> bool {
+/// `None` once there is a leader and all chunkservers are up.
+fn missing_servers(masters: &Masters, chunkservers: usize) -> Option<String> {
     match admin::cluster_status(masters) {
         Ok(status) => {
             let up = status.servers.iter().filter(|server| server.state == "up").count();
-            let leads = status.masters.iter().any(|master| master.role == "leader");
-            *state = format!(
-                "{up} of {chunkservers} chunkservers are up, {} leader",
-                if leads { "a" } else { "no" }
-            );
-            leads && up >= chunkservers
+            let leader = if status.leader().is_some() { "a" } else { "no" };
+            (status.leader().is_none() || up < chunkservers)
+                .then(|| format!("{up} of {chunkservers} chunkservers are up, {leader} leader"))
         }
-        Err(error) => {
-            *state = format!("{error:#}");
-            false
-        }
+        Err(error) => Some(format!("{error:#}")),
     }
 }
 
@@ -189,29 +210,59 @@ fn stop_requested(signals: &mut Signals) -> bool {
     signals.pending().any(|signal| signal != SIGCHLD)
 }
 
-fn announce(data: &Path, mount: &Path, layout: &Layout) {
-    let (data, mount) = (data.display(), mount.display());
+fn announce(data: &Path, mounts: &[Mount], layout: &Layout) {
+    let data = data.display();
     output::line(&format!("cluster {} is up", layout.cluster_id));
     for node in layout.masters.iter().chain(&layout.chunkservers) {
-        output::line(&format!("  {:<16} {}", node.name, node.address));
+        let region = layout.region_name(node.region).unwrap_or_default();
+        output::line(format!("  {:<16} {}  {region}", node.name, node.address).trim_end());
+    }
+    if let Some(regions) = &layout.regions {
+        output::line(&format!("  round trip between regions {} ms", regions.rtt_ms));
     }
     output::line(&format!("  data {data}"));
     output::line(&format!("  logs {data}/log"));
-    output::line(&format!("  mounted at {mount}"));
+    mounts.iter().for_each(|mount| output::line(&format!("  mounted at {}", mount.point.display())));
     output::line("try:");
-    output::line(&format!("  cp -a /etc {mount}/ && ls -l {mount}/etc"));
     // Use this executable's path, since it may not be in `PATH`.
     let program =
         std::env::current_exe().map_or_else(|_| "mooseng".into(), |path| path.display().to_string());
-    output::line(&format!("  {program} --data {data} cluster status"));
-    output::line(&format!("  kill -9 $(cat {data}/run/master-1.pid)   # the file system stays available"));
+    let mooseng = format!("{program} --data {data}");
+    match (mounts, &layout.regions) {
+        ([first, second, ..], Some(regions)) => {
+            let (first, second, region) = (first.point.display(), second.point.display(), regions.name(1));
+            output::line(&format!("  cp /bin/sh {first}/ && sync {first}/sh"));
+            output::line(&format!("  {mooseng} link cut {region} --kill"));
+            output::line(&format!("  cmp /bin/sh {second}/sh   # the other regions have it"));
+            output::line(&format!("  {mooseng} region status"));
+            output::line(&format!("  {mooseng} link restore"));
+        }
+        _ => {
+            for mount in mounts.iter().map(|mount| mount.point.display()) {
+                output::line(&format!("  cp -a /etc {mount}/ && ls -l {mount}/etc"));
+            }
+            output::line(&format!("  {mooseng} cluster status"));
+            output::line(&format!(
+                "  kill -9 $(cat {data}/run/master-1.pid)   # the file system stays available"
+            ));
+        }
+    }
     output::line("ready: stop with Ctrl-C");
 }
 
-/// Waits for a stop signal and reports daemons that die meanwhile.
-fn watch(daemons: &mut Daemons, mount: &Path, respawn: bool, signals: &mut Signals) -> anyhow::Result<()> {
+/// Waits for a stop signal. Meanwhile it serves `mooseng link` and reports daemons that die.
+fn watch(
+    daemons: &mut Daemons,
+    links: Option<&Links>,
+    respawn: bool,
+    signals: &mut Signals,
+) -> anyhow::Result<()> {
     loop {
-        for signal in signals.wait() {
+        let pending = match links {
+            Some(links) => links.serve(daemons, POLL_INTERVAL).map(|()| signals.pending())?,
+            None => signals.wait(),
+        };
+        for signal in pending {
             if signal != SIGCHLD {
                 output::line("stopping");
                 return Ok(());
@@ -219,7 +270,6 @@ fn watch(daemons: &mut Daemons, mount: &Path, respawn: bool, signals: &mut Signa
             for name in daemons.reap()? {
                 if respawn {
                     output::note(&format!("{name} died and is being restarted; see {}", daemons.logs()));
-                    system::clear_dead_mount(mount)?;
                     daemons.start(&name)?;
                 } else {
                     output::note(&format!("{name} died; see {}", daemons.logs()));

@@ -76,6 +76,8 @@ pub(crate) struct Master {
     pub(crate) name: String,
     pub(crate) role: String,
     pub(crate) voter: bool,
+    /// Empty if it names none.
+    pub(crate) region: String,
     pub(crate) address: String,
     pub(crate) term: u64,
     pub(crate) commit_index: u64,
@@ -341,6 +343,7 @@ fn master(status: &pb::MasterStatus, own: Option<&MasterReply>) -> Master {
         name: status.name.clone(),
         role: status.role.clone(),
         voter: status.voter,
+        region: status.region.clone(),
         address: status.address.clone(),
         term: status.term,
         commit_index: status.commit_index,

@@ -1,6 +1,7 @@
 //! `mooseng health`: reports cluster problems with their severity and remedy.
 
 mod persistent;
+mod regions;
 
 use std::process::ExitCode;
 
@@ -8,6 +9,7 @@ use clap::Args;
 use serde::Serialize;
 
 pub(super) use self::persistent::persistent_findings;
+use self::regions::region_findings;
 use crate::Target;
 use crate::admin::{self, ChunkHealth, ClusterStatus, Server};
 use crate::output;
@@ -32,7 +34,7 @@ enum Severity {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub(super) struct Finding {
     /// A stable identifier for monitoring.
-    id: &'static str,
+    id: String,
     severity: Severity,
     #[serde(rename = "what")]
     pub(super) message: String,
@@ -52,6 +54,10 @@ pub(crate) fn run(target: &Target, args: &HealthArgs) -> anyhow::Result<ExitCode
     let status = admin::cluster_status(&masters)?;
     if status.leader().is_none() {
         output::error(&anyhow::anyhow!("no leader: check that a majority of the masters is running"));
+        // They show what has cost the majority. The error above stands if no master can tell.
+        for finding in region_findings(&masters, &status).unwrap_or_default() {
+            output::note(&format!("{}: {}", finding.id, finding.message));
+        }
         return Ok(ExitCode::from(3));
     }
     let masters = masters.with_discovered(&status);
@@ -93,7 +99,7 @@ fn check_servers(status: &ClusterStatus) -> Vec<Finding> {
     let unreachable = status.masters.iter().filter(|master| master.voter && master.role == "unreachable");
     for master in unreachable {
         findings.push(Finding {
-            id: "MASTER_DOWN",
+            id: "MASTER_DOWN".into(),
             severity: if status.failures_survived == 0 { Severity::Error } else { Severity::Warning },
             message: format!(
                 "{} is unreachable; the quorum tolerates {} more failures",
@@ -105,7 +111,7 @@ fn check_servers(status: &ClusterStatus) -> Vec<Finding> {
     let missed = |server: &&Server| server.state != "up" && server.mode != "maintenance";
     for server in status.servers.iter().filter(missed) {
         findings.push(Finding {
-            id: "SERVER_DOWN",
+            id: "SERVER_DOWN".into(),
             severity: Severity::Warning,
             message: format!("chunkserver {} at {} is unreachable", server.name, server.address),
             action: "start it; if it stays offline, its copies are re-replicated automatically".into(),
@@ -113,7 +119,7 @@ fn check_servers(status: &ClusterStatus) -> Vec<Finding> {
     }
     for server in status.servers.iter().filter(|server| server.disks_failed > 0) {
         findings.push(Finding {
-            id: "DISK_FAILED",
+            id: "DISK_FAILED".into(),
             severity: Severity::Warning,
             message: format!("{} of {} disks of {} failed", server.disks_failed, server.disks, server.name),
             action: "its copies are re-replicated automatically; replace the disk: docs/operations.md".into(),
@@ -125,13 +131,13 @@ fn check_servers(status: &ClusterStatus) -> Vec<Finding> {
 /// Reports changes that clients accepted but could not store as made.
 fn check_clients(health: &ChunkHealth) -> Vec<Finding> {
     let lost = health.losses.iter().map(|(client, count)| Finding {
-        id: "WRITE_BACK_FAILED",
+        id: "WRITE_BACK_FAILED".into(),
         severity: Severity::Warning,
         message: format!("client {client:?} could not store {count} accepted changes within the last hour"),
         action: "the mount's log names the inodes; check those files. The warning ends after an hour".into(),
     });
     let kept = (health.lost_and_found > 0).then(|| Finding {
-        id: "LOST_AND_FOUND",
+        id: "LOST_AND_FOUND".into(),
         severity: Severity::Warning,
         message: format!(
             "/lost+found has {} entries from changes that conflicted with another client",
@@ -145,10 +151,10 @@ fn check_clients(health: &ChunkHealth) -> Vec<Finding> {
 /// Reports chunks that lack copies.
 fn check_chunks(health: &ChunkHealth) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut find = |count: u64, id, severity, message: &str, action: &str| {
+    let mut find = |count: u64, id: &str, severity, message: &str, action: &str| {
         if count > 0 {
             let message = format!("{count} {message}");
-            findings.push(Finding { id, severity, message, action: action.to_owned() });
+            findings.push(Finding { id: id.to_owned(), severity, message, action: action.to_owned() });
         }
     };
     let count = |name: &str| health.count(name);
@@ -182,7 +188,7 @@ fn check_chunks(health: &ChunkHealth) -> Vec<Finding> {
     );
     if !health.complete {
         findings.push(Finding {
-            id: "CHUNKS_NOT_COUNTED",
+            id: "CHUNKS_NOT_COUNTED".into(),
             severity: Severity::Warning,
             message:
                 "the leader has not checked all chunks yet, after an election or a chunkserver state change"
@@ -203,7 +209,8 @@ mod tests {
         let count = |condition, chunks| ConditionCount { condition, chunks };
         let conditions = vec![count("missing", 0), count("endangered", 2), count("undergoal", 9)];
         let health = ChunkHealth { conditions, complete: true, ..ChunkHealth::default() };
-        let found: Vec<_> = check_chunks(&health).into_iter().map(|it| (it.id, it.severity)).collect();
+        let found = check_chunks(&health);
+        let found: Vec<_> = found.iter().map(|it| (it.id.as_str(), it.severity)).collect();
         assert_eq!(found, [("CHUNKS_ENDANGERED", Severity::Error), ("CHUNKS_UNDER_GOAL", Severity::Warning)]);
         let healthy = ChunkHealth { complete: true, ..ChunkHealth::default() };
         assert_eq!(check_chunks(&healthy), []);

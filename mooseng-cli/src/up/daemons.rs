@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
+use std::net::SocketAddr;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use mooseng_env::{Clock as _, SystemClock};
+use mooseng_protocol::transport::PROXY_VARIABLE;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 use super::system;
@@ -24,10 +26,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 struct Daemon {
     name: String,
     kind: &'static str,
+    region: Option<u8>,
+    proxy: Option<SocketAddr>,
+    mount_point: Option<PathBuf>,
     child: Option<Child>,
 }
 
-/// All daemons in start order: masters, chunkservers, mount. They stop in reverse order.
+/// All daemons in start order: masters, chunkservers, mounts. They stop in reverse order.
 #[derive(Debug)]
 pub(crate) struct Daemons {
     data: PathBuf,
@@ -36,18 +41,24 @@ pub(crate) struct Daemons {
 
 impl Daemons {
     /// Lists the daemons of `layout` without starting them. Fails if any still run from an earlier start.
-    pub(crate) fn new(data: &Path, layout: &Layout) -> anyhow::Result<Self> {
+    pub(crate) fn new(data: &Path, layout: &Layout, mount: &Path) -> anyhow::Result<Self> {
         for dir in ["run", "log"] {
             fs::create_dir_all(data.join(dir))
                 .with_context(|| format!("create {}", data.join(dir).display()))?;
         }
-        let daemon = |name: &str, kind| Daemon { name: name.to_owned(), kind, child: None };
-        let masters = layout.masters.iter().map(|p| daemon(&p.name, "master"));
-        let servers = layout.chunkservers.iter().map(|p| daemon(&p.name, "chunkserver"));
-        let daemons = Self {
-            data: data.to_owned(),
-            daemons: masters.chain(servers).chain([daemon("mount", "mount")]).collect(),
+        let daemon = |name: &str, kind, region, mount_point| Daemon {
+            name: name.to_owned(),
+            kind,
+            region,
+            proxy: layout.proxy(region),
+            mount_point,
+            child: None,
         };
+        let masters = layout.masters.iter().map(|it| daemon(&it.name, "master", it.region, None));
+        let servers = layout.chunkservers.iter().map(|it| daemon(&it.name, "chunkserver", it.region, None));
+        let mounts = layout.mounts(mount).into_iter();
+        let mounts = mounts.map(|it| daemon(&it.name, "mount", it.region, Some(it.point)));
+        let daemons = Self { data: data.to_owned(), daemons: masters.chain(servers).chain(mounts).collect() };
         let running: Vec<String> =
             daemons.daemons.iter().filter_map(|p| daemons.leftover_pid(&p.name)).collect();
         ensure!(
@@ -94,9 +105,36 @@ impl Daemons {
         names.iter().try_for_each(|name| self.start(name))
     }
 
-    /// Starts the mount.
-    pub(crate) fn start_mount(&mut self) -> anyhow::Result<()> {
-        self.start("mount")
+    /// Starts the daemons of a region, or of all, that are not running. Returns their names.
+    pub(crate) fn start_dead(&mut self, region: Option<u8>) -> anyhow::Result<Vec<String>> {
+        self.reap()?;
+        let is_dead = |it: &&Daemon| it.child.is_none() && (region.is_none() || it.region == region);
+        let names: Vec<String> = self.daemons.iter().filter(is_dead).map(|it| it.name.clone()).collect();
+        names.iter().try_for_each(|name| self.start(name))?;
+        Ok(names)
+    }
+
+    /// Kills the daemons of a region at once, and returns their names. Its mount point stays dead, so that programs get
+    /// an error and do not write to the directory beneath it.
+    pub(crate) fn kill_region(&mut self, region: u8) -> anyhow::Result<Vec<String>> {
+        let names = self.names_in(region, true);
+        let daemons = self.daemons.iter_mut().filter(|it| it.region == Some(region));
+        let mut children: Vec<Child> = daemons.filter_map(|it| it.child.take()).collect();
+        children.iter().for_each(|child| signal(child, Signal::KILL));
+        children.iter_mut().try_for_each(|child| child.wait().map(drop))?;
+        Ok(names)
+    }
+
+    /// The names of a region's running daemons, or of its others.
+    pub(crate) fn names_in(&self, region: u8, running: bool) -> Vec<String> {
+        let is_wanted = |it: &&Daemon| it.region == Some(region) && it.child.is_some() == running;
+        self.daemons.iter().filter(is_wanted).map(|it| it.name.clone()).collect()
+    }
+
+    /// The name and the mount point of a region's mount.
+    pub(crate) fn mount_of(&self, region: u8) -> Option<(String, PathBuf)> {
+        let mut daemons = self.daemons.iter().filter(|it| it.region == Some(region));
+        daemons.find_map(|it| Some((it.name.clone(), it.mount_point.clone()?)))
     }
 
     /// Starts one daemon.
@@ -105,7 +143,13 @@ impl Daemons {
         let log = File::options().create(true).append(true).open(&log_file);
         let log = log.with_context(|| format!("open {}", log_file.display()))?;
         let daemon = self.daemons.iter_mut().find(|daemon| daemon.name == name).context("no such daemon")?;
+        if let Some(point) = &daemon.mount_point {
+            system::clear_dead_mount(point)?;
+            fs::create_dir_all(point).with_context(|| format!("create {}", point.display()))?;
+        }
         let child = Command::new(std::env::current_exe().context("locate the mooseng executable")?)
+            .env_remove(PROXY_VARIABLE)
+            .envs(daemon.proxy.map(|proxy| (PROXY_VARIABLE, proxy.to_string())))
             .args(["daemon", daemon.kind, "--config"])
             .arg(config_path(&self.data, name))
             // A separate process group keeps Ctrl-C from the daemons, so that `up` stops them in order.
@@ -149,11 +193,11 @@ impl Daemons {
         Ok(dead)
     }
 
-    /// Stops all daemons in order: the mount, so that everything is flushed, then chunkservers, then masters.
-    pub(crate) fn stop(&mut self, mount: &Path) -> anyhow::Result<()> {
+    /// Stops all daemons in order: the mounts, so that everything is flushed, then chunkservers, then masters.
+    pub(crate) fn stop(&mut self) -> anyhow::Result<()> {
         let mut failures = Vec::new();
         for kind in ["mount", "chunkserver", "master"] {
-            failures.extend(self.stop_kind(kind, mount)?);
+            failures.extend(self.stop_kind(kind)?);
         }
         for daemon in &self.daemons {
             // The file may already be gone.
@@ -164,11 +208,11 @@ impl Daemons {
     }
 
     /// Stops the daemons of one kind. Returns a message for each that had to be killed, and for a mount that lost data.
-    fn stop_kind(&mut self, kind: &str, mount: &Path) -> anyhow::Result<Vec<String>> {
+    fn stop_kind(&mut self, kind: &str) -> anyhow::Result<Vec<String>> {
         let clock = SystemClock::default();
         let is_mount = kind == "mount";
-        let is_saving = || {
-            is_mount && clock.monotonic() < MOUNT_STOP_MAX && matches!(system::is_mounted(mount), Ok(false))
+        let is_saving = |point: &Path| {
+            clock.monotonic() < MOUNT_STOP_MAX && matches!(system::is_mounted(point), Ok(false))
         };
         let mut failures = Vec::new();
         let mut signalled = false;
@@ -191,7 +235,9 @@ impl Daemons {
                     daemon.child = None;
                 } else if !signalled {
                     signal(child, Signal::TERM);
-                } else if clock.monotonic() > STOP_MAX && !is_saving() {
+                } else if clock.monotonic() > STOP_MAX
+                    && !daemon.mount_point.as_deref().is_some_and(is_saving)
+                {
                     signal(child, Signal::KILL);
                     child.wait()?;
                     failures.push(format!("{} did not stop and had to be killed", daemon.name));

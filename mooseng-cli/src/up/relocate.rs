@@ -34,9 +34,10 @@ struct Config {
 /// Rewrites the paths that lead into the directory that `data` was copied or moved from; all other text stays. Fails, before it
 /// changes anything, if a copy would share storage with its original.
 pub(super) fn relocate(data: &Path, layout: &Layout) -> anyhow::Result<()> {
-    // The mount comes first: after a crash, the remaining servers still show the old location.
+    // The mounts come first: after a crash, the remaining servers still show the old location.
     let servers = layout.masters.iter().chain(&layout.chunkservers).map(|node| node.name.as_str());
-    let names = std::iter::once("mount").chain(servers);
+    let mounts = layout.mounts(data);
+    let names = mounts.iter().map(|mount| mount.name.as_str()).chain(servers);
     let configs = names.filter_map(|name| Config::read(data, name).transpose());
     let configs = configs.collect::<anyhow::Result<Vec<_>>>()?;
     let origins: BTreeSet<&Path> =
@@ -147,8 +148,7 @@ mod tests {
 
     fn create(data: &Path) -> Layout {
         fs::create_dir(data).unwrap();
-        let options =
-            LayoutOptions { masters: Some(1), chunkservers: Some(1), copies: None, port_base: None };
+        let options = LayoutOptions { masters: Some(1), chunkservers: Some(1), ..LayoutOptions::default() };
         let layout = Layout::load_or_create(data, &options).unwrap();
         layout.write_configs(data, Path::new("/mnt")).unwrap();
         layout

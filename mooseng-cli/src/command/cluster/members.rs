@@ -303,6 +303,7 @@ mod tests {
             name: "m4".into(),
             role: role.into(),
             voter,
+            region: String::new(),
             address: String::new(),
             term: 1,
             commit_index: 0,

@@ -58,10 +58,22 @@ fn print(status: &ClusterStatus) {
             let disks = format!("{}{}", s.disks, if s.disks_failed > 0 { " (failed!)" } else { "" });
             let (free, total) = (output::bytes(s.free_bytes), output::bytes(s.total_bytes));
             let (copies, labels) = (s.chunks.to_string(), s.labels.join(","));
-            vec![s.name.clone(), s.state.clone(), s.address.clone(), free, total, copies, disks, labels]
+            let region = output::name(&s.region);
+            vec![
+                s.name.clone(),
+                region,
+                s.state.clone(),
+                s.address.clone(),
+                free,
+                total,
+                copies,
+                disks,
+                labels,
+            ]
         })
         .collect();
-    output::table(&["CHUNKSERVER", "STATE", "ADDRESS", "FREE", "TOTAL", "COPIES", "DISKS", "LABELS"], &rows);
+    let head = ["CHUNKSERVER", "REGION", "STATE", "ADDRESS", "FREE", "TOTAL", "COPIES", "DISKS", "LABELS"];
+    output::table_with_optional(&head, "REGION", rows);
     output::line("");
     output::line(&format!(
         "{} objects, {} in files, {} chunks, {} sessions",
@@ -79,6 +91,7 @@ fn print_masters(status: &ClusterStatus) {
         .map(|m| {
             vec![
                 m.name.clone(),
+                output::name(&m.region),
                 m.role.clone(),
                 m.address.clone(),
                 m.term.to_string(),
@@ -86,7 +99,7 @@ fn print_masters(status: &ClusterStatus) {
             ]
         })
         .collect();
-    output::table(&["MASTER", "ROLE", "ADDRESS", "TERM", "APPLIED"], &rows);
+    output::table_with_optional(&["MASTER", "REGION", "ROLE", "ADDRESS", "TERM", "APPLIED"], "REGION", rows);
     for it in &status.joining {
         let message = if it.returns {
             "it is a returning member and is admitted automatically".to_owned()
@@ -152,6 +165,7 @@ mod tests {
             name: format!("m{id}"),
             role: (*role).into(),
             voter: !["learner", "removed"].contains(role),
+            region: String::new(),
             address: String::new(),
             term: 1,
             commit_index: 1,

@@ -1,18 +1,19 @@
-//! Finds problems that persist until an administrator acts: unfulfillable storage classes and overdue scrubs.
+//! Finds the problems that `cluster status` also shows: those of regions, unfulfillable storage classes and overdue scrubs.
 
 use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::pb;
 use mooseng_types::FormatVersion;
 
+use super::regions::region_findings;
 use super::{Finding, Severity};
 use crate::admin::{self, ClusterStatus, Masters, Server};
 
-/// Queries the leader for the classes and takes the rest from the status.
+/// Queries the leader for the regions and the classes, and takes the rest from the status.
 pub(in crate::command) fn persistent_findings(
     masters: &Masters,
     status: &ClusterStatus,
 ) -> anyhow::Result<Vec<Finding>> {
-    let mut findings = Vec::new();
+    let mut findings = region_findings(masters, status)?;
     if status.level >= u32::from(FormatVersion::CLASSES.raw()) {
         let reply = admin::call_leader(masters, &pb::ListClassesRequest::default())?;
         findings.extend(reply.classes.iter().flat_map(check_class));
@@ -28,7 +29,7 @@ fn check_class(status: &pb::ClassStatus) -> Vec<Finding> {
     let name = status.class.as_ref().map_or("", |class| class.name.as_str());
     let missed = status.fits.iter().filter(|fit| !fit.is_met && status.objects != Some(0));
     let finding = |fit: &pb::ClassFit| Finding {
-        id: "CLASS_UNFULFILLED",
+        id: "CLASS_UNFULFILLED".into(),
         severity: Severity::Warning,
         message: format!(
             "storage class {name}, {} ({}): {} of {} copies can be placed on a matching server; {} online servers match",
@@ -45,7 +46,7 @@ fn check_scrub(server: &Server, now_unix_s: u64) -> Option<Finding> {
     let days = scrub.age(now_unix_s)?.as_secs() / DAY;
     let message = if scrub.complete { "the last scrub pass ended" } else { "the first scrub pass began" };
     Some(Finding {
-        id: "SCRUB_OVERDUE",
+        id: "SCRUB_OVERDUE".into(),
         severity: Severity::Warning,
         message: format!(
             "{}: {message} {days} days ago; the scrub period is {} days",

@@ -30,7 +30,8 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> 
         return Ok(ExitCode::SUCCESS);
     }
     let rows: Vec<Vec<String>> = servers.iter().map(row).collect();
-    output::table(&["ID", "CHUNKSERVER", "STATE", "MODE", "COPIES", "FREE", "TOTAL", "LABELS"], &rows);
+    let head = ["ID", "CHUNKSERVER", "REGION", "STATE", "MODE", "COPIES", "FREE", "TOTAL", "LABELS"];
+    output::table_with_optional(&head, "REGION", rows);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -38,6 +39,7 @@ fn row(it: &Server) -> Vec<String> {
     vec![
         it.id.to_string(),
         it.name.clone(),
+        output::name(&it.region),
         it.state.clone(),
         mode(it),
         it.chunks.to_string(),

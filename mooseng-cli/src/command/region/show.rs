@@ -1,0 +1,144 @@
+//! `mooseng region list` and `status`.
+
+use std::process::ExitCode;
+
+use clap::Args;
+use serde::Serialize;
+
+use crate::admin::{self, RegionSettings, RegionStatus};
+use crate::{Target, output};
+
+const NO_REGIONS: &str = "the cluster has no regions; docs/regions.md shows how to stretch it";
+
+#[derive(Debug, Args)]
+pub(crate) struct ShowArgs {
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Serialize)]
+struct ListJson<'a> {
+    schema: u32,
+    #[serde(flatten)]
+    settings: &'a RegionSettings,
+    regions: Vec<Listed<'a>>,
+}
+
+#[derive(Serialize)]
+struct Listed<'a> {
+    name: &'a str,
+    holds_data: bool,
+    masters: &'a [String],
+    servers: u32,
+}
+
+#[derive(Serialize)]
+struct StatusJson<'a> {
+    schema: u32,
+    #[serde(flatten)]
+    status: &'a RegionStatus,
+}
+
+pub(super) fn list(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode> {
+    let status = admin::region_status(&admin::masters(target)?)?;
+    let regions = status.regions.iter().map(|it| Listed {
+        name: &it.name,
+        holds_data: it.holds_data,
+        masters: &it.masters,
+        servers: it.servers,
+    });
+    if args.json {
+        output::json(&ListJson { schema: 1, settings: &status.settings, regions: regions.collect() })?;
+    } else if status.regions.is_empty() {
+        output::note(NO_REGIONS);
+    } else {
+        let row = |it: Listed<'_>| {
+            let masters = output::name(&it.masters.join(","));
+            vec![it.name.to_owned(), holds(it.holds_data), masters, it.servers.to_string()]
+        };
+        output::table(&["REGION", "DATA", "MASTERS", "CHUNKSERVERS"], &regions.map(row).collect::<Vec<_>>());
+        output::line("");
+        output::line(&describe_settings(&status.settings));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) fn status(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode> {
+    let status = admin::region_status(&admin::masters(target)?)?;
+    if args.json {
+        output::json(&StatusJson { schema: 1, status: &status })?;
+    } else if status.regions.is_empty() {
+        output::note(NO_REGIONS);
+    } else {
+        print(&status);
+    }
+    if status.from_leader {
+        return Ok(ExitCode::SUCCESS);
+    }
+    output::note("no leader is reachable, so this status may be out of date");
+    Ok(ExitCode::from(3))
+}
+
+fn print(status: &RegionStatus) {
+    output::line(&describe_state(status));
+    output::line(&describe_settings(&status.settings));
+    output::line("");
+    let rows = status.regions.iter().map(|it| {
+        let is = |name: &Option<String>| name.as_ref() == Some(&it.name);
+        let roles = [(is(&status.leader_region), "leader"), (is(&status.degraded), "left out")];
+        let roles: Vec<&str> = roles.into_iter().filter_map(|(has, role)| has.then_some(role)).collect();
+        vec![
+            it.name.clone(),
+            holds(it.holds_data),
+            format!("{} of {}", it.voters_reachable, it.voters),
+            format!("{} of {}", it.servers_up, it.servers),
+            roles.join(", "),
+        ]
+    });
+    output::table(&["REGION", "DATA", "VOTERS UP", "CHUNKSERVERS UP", "ROLE"], &rows.collect::<Vec<_>>());
+    if !status.links.is_empty() {
+        let ms = |us: Option<f64>| us.map_or_else(|| "-".to_owned(), |us| format!("{:.1} ms", us / 1e3));
+        let rows = status.links.iter().map(|it| {
+            let (rtt, skew) = (ms(it.rtt_us.map(|us| us as f64)), ms(it.clock_skew_us.map(|us| us as f64)));
+            vec![output::name(&it.from), output::name(&it.to), it.state.to_owned(), rtt, skew]
+        });
+        output::line("");
+        output::table(&["FROM", "TO", "LINK", "ROUND TRIP", "CLOCK SKEW"], &rows.collect::<Vec<_>>());
+    }
+    if !status.findings.is_empty() {
+        output::line("");
+    }
+    for finding in &status.findings {
+        output::line(&format!("{}: {}", finding.severity, output::name(&finding.message)));
+        output::line(&format!("    {}", output::name(&finding.action)));
+    }
+}
+
+fn holds(holds_data: bool) -> String {
+    if holds_data { "yes" } else { "no" }.to_owned()
+}
+
+/// The state, and what it means for the data.
+pub(super) fn describe_state(status: &RegionStatus) -> String {
+    let meaning = match (status.state, &status.degraded) {
+        (_, Some(region)) => {
+            let by = if status.by_operator { "an operator" } else { "the leader" };
+            format!("{by} has declared {region} lost, and writes go on without it")
+        }
+        ("protected", _) => "no synced data depends on one region".to_owned(),
+        ("recovering", _) => {
+            "new writes survive the loss of any region; older chunks are being checked".to_owned()
+        }
+        _ => "fewer than two regions hold data".to_owned(),
+    };
+    let exposed = status.exposed_chunks.filter(|count| *count > 0);
+    let exposed = exposed.map(|count| format!("; {count} chunks depend on one region")).unwrap_or_default();
+    format!("{}: {meaning}{exposed}", status.state)
+}
+
+fn describe_settings(settings: &RegionSettings) -> String {
+    let RegionSettings { preferred, rtt_max_ms, on_region_loss } = settings;
+    let preferred = preferred.as_deref().unwrap_or("none");
+    format!("preferred region {preferred}, rtt_max {rtt_max_ms}ms, on_region_loss {on_region_loss}")
+}

@@ -1,0 +1,34 @@
+//! Tells the masters of `up` about its regions.
+
+use anyhow::Context as _;
+use mooseng_protocol::pb;
+
+use crate::admin::{self, Masters};
+use crate::layout::Regions;
+
+/// Adds the regions to a cluster that has none, and returns whether it did. An administrator's later changes stay,
+/// except for `rtt_max` if the command line gives a round-trip time.
+pub(super) fn register(masters: &Masters, regions: &Regions, sets_rtt: bool) -> anyhow::Result<bool> {
+    let is_new = admin::region_status(masters)?.regions.is_empty();
+    if is_new || sets_rtt {
+        let region = |(number, name): (u8, &String)| pb::Region {
+            name: name.clone(),
+            holds_data: number <= regions.data_count(),
+        };
+        let request = pb::ChangeRegionsRequest {
+            add: (1..).zip(&regions.names).map(region).filter(|_| is_new).collect(),
+            rtt_max_ms: Some(regions.rtt_ms),
+            ..Default::default()
+        };
+        admin::call_leader(masters, &request).context("set up the regions")?;
+    }
+    Ok(is_new)
+}
+
+/// `None` once the cluster is protected.
+pub(super) fn missing_protection(masters: &Masters) -> Option<String> {
+    match admin::region_status(masters) {
+        Ok(status) => (status.state != "protected").then(|| format!("the regions are {}", status.state)),
+        Err(error) => Some(format!("{error:#}")),
+    }
+}
