@@ -15,6 +15,7 @@ mod million;
 mod moosefs;
 mod mooseng;
 mod rebuild;
+mod regions;
 mod report;
 mod servers;
 mod start;
@@ -160,6 +161,8 @@ pub(crate) enum SuiteName {
     Rebuild,
     /// Startup time and memory of a chunkserver with a million small copies on one disk.
     Start,
+    /// Three regions 100 ms apart: small files, creates, stats, streams, repair and the loss of a region.
+    Regions,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -299,6 +302,7 @@ pub(crate) fn run(root: &Path, args: &BenchArgs) -> Result<()> {
         Some(SuiteName::Servers) => return servers::run(root, args, scratch.path()),
         Some(SuiteName::Rebuild) => return rebuild::run(root, args, scratch.path()),
         Some(SuiteName::Start) => return start::run(root, args, scratch.path()),
+        Some(SuiteName::Regions) => return regions::run(root, args, scratch.path()),
         None => {}
     }
     let mut targets = targets(root, args, &args.peer, scratch.path())?;

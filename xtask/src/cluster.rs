@@ -32,6 +32,8 @@ pub(crate) struct Options {
 /// A running cluster; dropping it stops every process and unmounts.
 pub(crate) struct Cluster {
     options: Options,
+    /// Further arguments of `up`.
+    flags: Vec<String>,
     up: Option<Child>,
     /// The mount daemon, once the harness has restarted it.
     mount: Option<Child>,
@@ -42,8 +44,13 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts a cluster on the data directory (a new one, or one that was stopped or killed) and waits until it is ready.
     pub(crate) fn start(options: &Options) -> Result<Cluster> {
-        let mut cluster =
-            Cluster { options: options.clone(), up: None, mount: None, restarted: BTreeMap::new() };
+        Cluster::start_with(options, &[])
+    }
+
+    /// Like `start`, with further arguments for `up`.
+    pub(crate) fn start_with(options: &Options, flags: &[String]) -> Result<Cluster> {
+        let (options, flags) = (options.clone(), flags.to_vec());
+        let mut cluster = Cluster { options, flags, up: None, mount: None, restarted: BTreeMap::new() };
         cluster.launch()?;
         Ok(cluster)
     }
@@ -59,7 +66,7 @@ impl Cluster {
         let log = File::create(&log_path).context("create the log of `up`")?;
         let mut up = Command::new(&o.binary);
         up.arg("up").arg("--data").arg(&o.data).arg("--mount").arg(&o.mount);
-        up.arg("--port-base").arg(o.port_base.to_string());
+        up.arg("--port-base").arg(o.port_base.to_string()).args(&self.flags);
         up.arg("--masters").arg(o.masters.to_string()).arg("--chunkservers").arg(o.chunkservers.to_string());
         up.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
         let child = up.spawn().with_context(|| format!("start {}", shell::describe(&up)))?;
@@ -257,8 +264,8 @@ impl Cluster {
                 STOP_LIMIT.as_secs()
             );
         }
-        if mounts::is_mounted(&self.options.mount) {
-            mounts::unmount(&self.options.mount);
+        if !mounts::below(&self.options.mount).is_empty() {
+            mounts::unmount_below(&self.options.mount);
             bail!("after an orderly stop {} was still mounted", self.options.mount.display());
         }
         Ok(())
@@ -301,19 +308,7 @@ impl Cluster {
 
     /// Returns the tails of all logs, for failure reports.
     pub(crate) fn log_tails(&self) -> String {
-        let logs = fs::read_dir(self.options.data.join("log"))
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path());
-        let mut words = String::new();
-        for path in [self.harness_file("up.log"), self.harness_file("remount.log")].into_iter().chain(logs) {
-            let text = fs::read_to_string(&path).unwrap_or_default();
-            let lines: Vec<&str> = text.lines().collect();
-            let last = lines.get(lines.len().saturating_sub(12)..).unwrap_or_default();
-            words.push_str(&format!("--- {}\n{}\n", path.display(), last.join("\n")));
-        }
-        words
+        log_tails(&self.options.data)
     }
 
     /// Returns the output of `up` since its last start.
@@ -353,6 +348,19 @@ impl Drop for Cluster {
     }
 }
 
+/// Returns the tails of the logs of the cluster in `data`.
+pub(crate) fn log_tails(data: &Path) -> String {
+    let logs = fs::read_dir(data.join("log")).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut words = String::new();
+    for path in [harness_file(data, "up.log"), harness_file(data, "remount.log")].into_iter().chain(logs) {
+        let text = fs::read_to_string(&path).unwrap_or_default();
+        let lines: Vec<&str> = text.lines().collect();
+        let last = lines.get(lines.len().saturating_sub(12)..).unwrap_or_default();
+        words.push_str(&format!("--- {}\n{}\n", path.display(), last.join("\n")));
+    }
+    words
+}
+
 /// Returns the configuration with a top-level key set, placed before the first table.
 fn with_key(text: &str, key: &str, value: &str) -> String {
     let is_other = |line: &&str| line.split('=').next().is_none_or(|other| other.trim() != key);
@@ -381,7 +389,7 @@ pub(crate) fn sweep(data: &Path, mount: &Path) {
         shell::signal(*pid, Signal::KILL);
     }
     wait::quietly(STOP_LIMIT, || pids.iter().all(|pid| !shell::is_alive(*pid)));
-    mounts::unmount(mount);
+    mounts::unmount_below(mount);
     mounts::unmount_below(data);
 }
 

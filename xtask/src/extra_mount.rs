@@ -30,10 +30,21 @@ pub(crate) struct ExtraMount {
 impl ExtraMount {
     /// Mounts the cluster beside its own mount point; `settings` are lines of TOML, added to what the cluster's own mount has.
     pub(crate) fn start(cluster: &Cluster, name: &str, settings: &str) -> Result<ExtraMount> {
+        ExtraMount::start_like(cluster, "mount", name, settings, None)
+    }
+
+    /// Like `start`, with the configuration of the mount `template`, and perhaps an environment variable.
+    pub(crate) fn start_like(
+        cluster: &Cluster,
+        template: &str,
+        name: &str,
+        settings: &str,
+        variable: Option<(&str, String)>,
+    ) -> Result<ExtraMount> {
         let data = cluster.data();
         let point = cluster.mount_point().with_extension(name);
         fs::create_dir_all(&point)?;
-        let own = data.join("mount/config.toml");
+        let own = cluster.config(template);
         let own = fs::read_to_string(&own).with_context(|| format!("read {}", own.display()))?;
         let config = data.join(name).join("config.toml");
         fs::create_dir_all(data.join(name))?;
@@ -41,6 +52,7 @@ impl ExtraMount {
         let log =
             File::options().create(true).append(true).open(data.join("log").join(format!("{name}.log")))?;
         let mut command = cluster.daemon("mount", &config);
+        command.envs(variable);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
         let child = command.spawn().with_context(|| format!("start {name}"))?;
         // The pid file lets a sweep find the daemon if this process is killed.

@@ -10,6 +10,7 @@ mod fixture;
 mod fuzz;
 mod mounts;
 mod random;
+mod regions;
 mod release;
 mod shell;
 mod status;

@@ -20,6 +20,7 @@ mod membership;
 mod outages;
 mod pjdfstest;
 mod power_cuts;
+mod regions;
 mod release_data;
 mod rolling_upgrade;
 mod shard_loss;
@@ -107,7 +108,7 @@ impl Context {
 
     /// Kills and unmounts the leftovers of this suite's clusters.
     pub(crate) fn sweep(&self) {
-        for number in 0..2 {
+        for number in 0..3 {
             let options = self.options_for(number);
             crate::cluster::sweep(&options.data, &options.mount);
         }
@@ -144,7 +145,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 26] = [
+pub(crate) const SUITES: [Suite; 28] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
@@ -165,6 +166,8 @@ pub(crate) const SUITES: [Suite; 26] = [
     suite("full_masters", Busy, |_| minutes(6), full_masters::run),
     suite("kill_all", Busy, |context| minutes(2 + kill_all::rounds(context)), kill_all::run),
     suite("pjdfstest", Busy, |_| minutes(6), pjdfstest::run),
+    suite("regions", Idle, |context| minutes(context.scale(10, 30)), regions::run),
+    suite("regions_packets", Idle, |_| minutes(15), regions::run_with_packets),
     suite("outages", Idle, |_| minutes(10), outages::run),
     suite("heal", Idle, |context| minutes(context.scale(8, 20)), heal::run),
     suite("release_data", Idle, |_| minutes(8), release_data::run),

@@ -27,7 +27,7 @@ const FULL_VARIABLE: &str = "MOOSENG_TEST_FULL";
 const EXPLORE_TIME: &str = "300s";
 const EXPLORE_LIMIT: Duration = Duration::from_secs(10 * 60);
 /// Suites that run only with `--full`, or when they are named.
-const FULL_ONLY: [&str; 1] = ["rolling_upgrade"];
+const FULL_ONLY: [&str; 2] = ["regions_packets", "rolling_upgrade"];
 const PORTS_PER_SUITE: u16 = 100;
 /// The kinds of suite that each lane takes. A third busy suite would starve the others on two cores.
 const SHARED_LANES: [&[Usage]; 3] =
@@ -36,7 +36,7 @@ const EXCLUSIVE_LANE: [&[Usage]; 1] = [&[Usage::Exclusive]];
 
 #[derive(Args, Debug)]
 pub(crate) struct TestArgs {
-    /// Add long soaks, more seeds and rounds, every variant, and rolling_upgrade, which builds the previous release.
+    /// Add long soaks, more seeds and rounds, every variant, regions_packets, and rolling_upgrade, which builds the previous release.
     #[arg(long)]
     full: bool,
     /// Accepted for compatibility; the default run uses the small loads.

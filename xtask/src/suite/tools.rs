@@ -21,10 +21,16 @@ pub(crate) struct Program {
     pub(crate) optional_for: &'static [&'static str],
 }
 
-pub(crate) const PROGRAMS: [Program; 9] = [
+pub(crate) const PROGRAMS: [Program; 12] = [
+    Program { name: "dpipe", package: "vdeplug", required_by: &["regions_packets"], optional_for: &[] },
     Program { name: "fio", package: "fio", required_by: &[], optional_for: &["smoke"] },
     Program { name: "git", package: "git", required_by: &["smoke", "rolling_upgrade"], optional_for: &[] },
-    Program { name: "ip", package: "iproute2", required_by: &["failover"], optional_for: &["release_data"] },
+    Program {
+        name: "ip",
+        package: "iproute2",
+        required_by: &["failover", "regions_packets"],
+        optional_for: &["release_data"],
+    },
     Program { name: "mkfs.ext4", package: "e2fsprogs", required_by: &["power_cuts"], optional_for: &[] },
     Program {
         name: "mount",
@@ -32,10 +38,22 @@ pub(crate) const PROGRAMS: [Program; 9] = [
         required_by: &["failover", "full_disk", "full_masters", "outages", "power_cuts"],
         optional_for: &[],
     },
-    Program { name: "nsenter", package: "util-linux", required_by: &["failover"], optional_for: &[] },
+    Program {
+        name: "nsenter",
+        package: "util-linux",
+        required_by: &["failover", "regions_packets"],
+        optional_for: &[],
+    },
     Program { name: "rsync", package: "rsync", required_by: &[], optional_for: &["smoke"] },
     Program { name: "sqlite3", package: "sqlite3", required_by: &["outages"], optional_for: &["smoke"] },
     Program { name: "tar", package: "tar", required_by: &["counts", "release_data"], optional_for: &[] },
+    Program { name: "vde_plug", package: "vdeplug", required_by: &["regions_packets"], optional_for: &[] },
+    Program {
+        name: "wirefilter",
+        package: "vde-wirefilter",
+        required_by: &["regions_packets"],
+        optional_for: &[],
+    },
 ];
 
 /// Every suite needs this program. As root, `mooseng up` installs it.
