@@ -9,6 +9,8 @@ pub(crate) mod housekeeping;
 pub(crate) mod io_pool;
 pub(crate) mod master_link;
 pub(crate) mod outbox;
+mod pipeline;
 pub(crate) mod program;
+mod round_trip;
 pub(crate) mod server;
 pub(crate) mod write_chain;

@@ -1,3 +1,9 @@
-//! Placement across regions. Sharing one namespace among several regions is not implemented.
+//! The decisions that stretch one cluster over several regions (`docs/design/regions.md`). Pure: time is an argument, so
+//! the master and the simulator run the same code.
 
+pub mod consistency;
+pub mod failover;
+pub mod hybrid_clock;
 pub mod placement;
+pub mod raft_multiregion;
+pub mod region_manager;

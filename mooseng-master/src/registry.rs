@@ -4,6 +4,7 @@
 //! [`sessions`] tracks clients in the same way, and `versions` the format versions that connected nodes support.
 
 mod chunkserver;
+mod regions;
 pub mod sessions;
 pub(crate) mod versions;
 
@@ -18,7 +19,7 @@ use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, ServerId, Site, Topology};
 
 pub use self::chunkserver::KnownServer;
 use crate::conn::ConnId;
-use crate::multiregion::placement::{Candidate, Distance, Place};
+use crate::multiregion::placement::{Candidate, Distance, Links, Place};
 
 /// The free space that counts as ample, however small a fraction of the total it is.
 const AMPLE_BYTES: u64 = 64 << 30;
@@ -88,6 +89,8 @@ pub struct Registry {
     topology: Topology,
     /// A counter that increases whenever the correct placement of copies may have changed.
     placement_version: u64,
+    /// The links between regions, as last seen by this master as leader; empty without regions.
+    pub(crate) links: Links,
 }
 
 impl Registry {
@@ -338,12 +341,13 @@ impl Registry {
                 !server.is_up(now),
                 server.has_in_doubt(chunk),
                 Distance::between(reader, &server.location()),
+                self.links.distance(reader.region, &server.place.region),
             ))
         };
         let mut ranked: Vec<_> = servers.iter().filter_map(|id| Some((rank(id)?, *id))).collect();
         ranked.sort_by_key(|(rank, _)| *rank);
         let best = ranked.first().map(|(rank, _)| *rank);
-        if best.is_some_and(|(_, in_doubt, _)| in_doubt) {
+        if best.is_some_and(|(_, in_doubt, ..)| in_doubt) {
             return (self.addresses(chunk, servers, now), 0);
         }
         let next = (0_u32..).zip(&ranked).find(|(_, (rank, _))| Some(*rank) != best);

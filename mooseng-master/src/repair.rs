@@ -3,6 +3,7 @@
 //! - `chunk_state` and `view`: a chunk's row combined with its servers' reports; `moves`: misplaced copies; `assess`: its
 //!   condition and the next step toward its goal.
 //! - `shards`: the same for chunks that are or should be erasure-coded.
+//! - `regions`: which chunks depend on one region, and the moves that end that.
 //! - `ledger`: the state of all chunks of a cell, updated incrementally so that queries need no scan.
 //! - `balance`: which copies move from fuller servers to emptier ones.
 //! - `quiesce`: which actively written chunks must be quiesced so that they can be repaired.
@@ -20,6 +21,7 @@ mod limits;
 mod moves;
 mod plan;
 mod quiesce;
+mod regions;
 mod shards;
 #[cfg(test)]
 mod tests;
@@ -37,6 +39,7 @@ pub(crate) use self::moves::Moves;
 pub(crate) use self::moves::{is_no_worse, is_shard_no_worse};
 pub(crate) use self::plan::{ClusterView, Job, Jobs};
 pub(crate) use self::quiesce::Quiescer;
+pub(crate) use self::regions::is_dependent;
 pub(crate) use self::shards::{
     Build, Origin, ShardView, assess_shards, group_by_requirement, next_encoding_step,
 };

@@ -4,6 +4,8 @@
 //! - `dispatch`: routes requests; `pending`: the proposals in flight; `events`: their outcome; `reply`: builds the replies.
 //! - `metadata`, `chunkserver` and `admin`: the handlers for clients, chunkservers and administrators; `scans`: full scans.
 //! - `leases` and `write_leases`: connect requests to inode leases and to chunk write leases.
+//! - `follower_reads`: reads at the weaker consistency levels, which any master answers.
+//! - `protection`: the rule of regions for write grants.
 //! - `space`: free-space checks; `tokens`: chunk access tokens; `outbox`: outgoing frames.
 
 mod admin;
@@ -11,10 +13,12 @@ mod chunkserver;
 mod dispatch;
 mod effect;
 mod events;
+mod follower_reads;
 mod leases;
 mod metadata;
 mod outbox;
 mod pending;
+mod protection;
 mod reply;
 mod scans;
 mod space;
@@ -42,6 +46,7 @@ use mooseng_types::{CellId, ChunkId, ClusterId, FormatVersions, FsError, MasterI
 
 use self::chunkserver::ReportScope;
 use self::dispatch::{Action, Context};
+use self::follower_reads::FollowerReads;
 use self::outbox::Outbox;
 use self::pending::{PendingProposals, Proposer};
 use self::scans::Scans;
@@ -103,6 +108,7 @@ pub struct Service {
     versions: NodeVersions,
     pending: PendingProposals,
     scans: Scans,
+    follower_reads: FollowerReads,
     cells: BTreeMap<CellId, CellState>,
     out: Outbox,
     /// RPC metrics, which the runtime updates.
@@ -161,6 +167,7 @@ impl Service {
             versions: NodeVersions::default(),
             pending: PendingProposals::default(),
             scans: Scans::default(),
+            follower_reads: FollowerReads::default(),
             cells: BTreeMap::new(),
             out: Outbox::default(),
             metrics: Arc::default(),
@@ -181,6 +188,7 @@ impl Service {
     /// Advances the timers for a group.
     pub(crate) fn tick(&mut self, group: &mut Group, now: Now) {
         let cell = self.cells.entry(group.cell()).or_insert_with(|| CellState::new(&self.config));
+        (cell.leases.rtt, cell.recalls.rtt) = (group.rtt_max(), group.rtt_max());
         if cell.leads {
             let context = WorkerContext {
                 versions: &self.versions,
@@ -202,6 +210,9 @@ impl Service {
         self.poll_parked(group, now.mono);
         self.poll_recalls(group.cell(), now.mono);
         self.poll_invalidations(group.cell(), now.mono);
+        if group.cell() == CellId::ROOT {
+            self.tick_follower_reads(group, now.mono);
+        }
     }
 
     /// Handles the Hello of an authenticated node. Returns this master's description, or the reason why the two are
@@ -228,6 +239,9 @@ impl Service {
             self.versions.connected(conn, &hello.name, is_master.then_some(id), levels);
             self.versions.set_region(conn, &hello.region);
         }
+        if hello.wants_index {
+            self.out.append_index(conn);
+        }
         let acknowledged = |group: &Group| {
             let Acknowledged { index, term } = group.acknowledged_by(id).filter(|_| is_master)?;
             Some(pb::Acknowledged { index, term, cell: group.cell().raw().into() })
@@ -250,7 +264,11 @@ impl Service {
 
     /// Returns the topological location of a connection's peer, or `None` if it is unknown.
     fn location_of(&self, conn: ConnId) -> Option<Place<'_>> {
-        self.registry.location_of(self.versions.address(conn)?)
+        let (region, address) = (self.versions.region(conn), self.versions.address(conn));
+        if region.is_empty() || self.registry.links.is_empty() {
+            return self.registry.location_of(address?);
+        }
+        Some(self.registry.location_in(region, address))
     }
 
     /// Checks that `from` may use a session. Only the client that opened it may; knowing its number is not enough.
@@ -273,6 +291,8 @@ impl Service {
             cell.waiters.disconnected(conn);
         }
         self.versions.disconnected(conn);
+        self.follower_reads.disconnected(conn);
+        self.out.disconnected(conn);
     }
 
     /// Handles a request from an authenticated sender. The reply is an effect, produced immediately or after commit.
@@ -359,6 +379,7 @@ impl Service {
 
     /// Handles a chunkserver's report of its copies.
     fn chunks_reported(&mut self, now: Duration, server: ServerId, scope: &ReportScope) {
+        self.registry.still_reporting(server, now);
         for cell in self.cells.values_mut().filter(|cell| cell.leads && scope.everything) {
             cell.ledger.sweep_server(server);
         }

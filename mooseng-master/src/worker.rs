@@ -10,6 +10,7 @@ mod delete_dead_chunks;
 mod empty_trash;
 mod end_maintenance;
 mod expire_sessions;
+mod failover;
 mod heal;
 mod index_chunks;
 mod reap_orphans;

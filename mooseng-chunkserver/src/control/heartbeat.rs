@@ -19,6 +19,8 @@ use crate::store::{CopyInfo, Salvageable, Store};
 
 /// Maximum copies per report.
 const REPORT_MAX: usize = 10_000;
+/// Maximum incremental reports between two heartbeats.
+const REPORTS_PER_BEAT: u32 = 3;
 /// RPC metrics are sent with the first heartbeat and then once per this many.
 const RPC_METRICS_EVERY: u32 = 10;
 
@@ -77,6 +79,8 @@ pub struct HeartbeatState {
     registered: bool,
     /// Heartbeats so far.
     beats: u32,
+    /// Reports since the last heartbeat.
+    reports: u32,
     /// The unsent pages of a full report.
     pages: VecDeque<pb::ChunkReportRequest>,
     /// The events in the report in flight.
@@ -225,7 +229,7 @@ impl HeartbeatState {
 
     /// Handles a heartbeat reply.
     pub fn on_heartbeat_reply(&mut self, reporter: &Reporter, reply: &pb::HeartbeatReply) {
-        self.beats = self.beats.wrapping_add(1);
+        (self.beats, self.reports) = (self.beats.wrapping_add(1), 0);
         self.registered &= !reply.register_again;
         self.phase = if reply.leader { Phase::Report } else { Phase::Idle { leader: false } };
         if !reply.leader {
@@ -248,6 +252,15 @@ impl HeartbeatState {
         let failed = std::mem::take(&mut self.failed_in_flight);
         if let Some(subscription) = self.subscription.as_ref().filter(|_| !arrived) {
             subscription.requeue_failed(failed);
+        }
+    }
+
+    /// Has a heartbeat follow a series of incremental reports. Over a long link new events arrive during every report,
+    /// and a busy server would never report its disks.
+    pub(crate) fn yield_to_heartbeat(&mut self) {
+        self.reports += 1;
+        if self.reports >= REPORTS_PER_BEAT && self.pages.is_empty() {
+            self.start_round();
         }
     }
 

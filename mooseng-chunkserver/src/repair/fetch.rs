@@ -265,6 +265,12 @@ impl Fetch {
         }
     }
 
+    /// Returns how many sources are read in turn, if the pieces after `request` are likely to be wanted next.
+    pub(crate) fn sequential_sources(&self, request: &pb::ReadChunkRequest) -> Option<usize> {
+        let is_regular = request.chunk == self.command.chunk && !request.verify && !self.found_damage;
+        is_regular.then(|| self.gathered.as_ref().map_or(1, |gathered| gathered.code().data().into()))
+    }
+
     /// Bytes fetched so far.
     #[must_use]
     pub fn length(&self) -> u64 {

@@ -20,6 +20,7 @@ use crate::disk_set::DiskSet;
 use crate::repair::client_latency::ClientLatency;
 use crate::runtime::io_pool::IoPool;
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
+use crate::runtime::round_trip::RoundTrip;
 use crate::runtime::write_chain::WriteChain;
 use crate::scrub::scrubber::Scrubbers;
 use crate::service::admin::{Admin, AdminReply};
@@ -43,6 +44,7 @@ pub(crate) struct Service {
     /// In the order of the store's disks.
     pub(crate) pools: Vec<IoPool>,
     pub(crate) chain: WriteChain,
+    pub(crate) round_trip: Arc<RoundTrip>,
     pub(crate) key: TokenKey,
     pub(crate) keys: Keyring,
     pub(crate) clock: Arc<dyn Clock>,

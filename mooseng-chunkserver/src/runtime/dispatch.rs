@@ -36,11 +36,17 @@ impl Dispatcher {
 
     /// Applies the cluster-wide settings from a heartbeat reply.
     pub(crate) fn apply_settings(&self, reply: &pb::HeartbeatReply) {
+        self.learn_regions(reply.regions.as_ref());
         self.service.balance_percent.store(reply.balance_percent, Ordering::Relaxed);
         self.fetcher.set_limits(ThrottleLimits {
             bytes_per_s: reply.fetch_bytes_per_s,
             adaptive: reply.fetch_gives_way,
         });
+    }
+
+    /// Derives the network timers from a master's description of the regions.
+    pub(crate) fn learn_regions(&self, regions: Option<&pb::RegionMap>) {
+        self.service.round_trip.learn(regions);
     }
 
     /// Dispatches a push from a master without blocking.

@@ -3,7 +3,6 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
-use std::io::IoSlice;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -17,11 +16,30 @@ use crate::repair::fetch::{Fetch, FetchError};
 use crate::repair::queue::FetchQueue;
 use crate::repair::throttle::{Throttle, ThrottleLimits};
 use crate::runtime::connection::Service;
+use crate::runtime::pipeline::{Piece, Pipeline};
 use crate::service::completion::error_chain;
-use mooseng_env::{Buffer, BufferPool};
+use mooseng_env::BufferPool;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// In a cluster with regions, a server is distant if the handshake with it takes this long.
+const DISTANT_FROM: Duration = Duration::from_millis(4);
+/// Bytes that a fetch requests ahead from distant sources: 320 MiB/s at 100 ms.
+const AHEAD_BYTES: usize = 32 << 20;
+/// How long a connection to a distant server is kept for the next fetch. It is short, because one that has broken
+/// meanwhile fails that fetch.
+const IDLE_MAX: Duration = Duration::from_secs(5);
+/// Maximum number of such connections.
+const IDLE_CONNECTIONS_MAX: usize = 64;
+
+/// What a transfer uses a connection for: reading a chunk's copy or shard, or deliveries.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Use {
+    Read(u64, u32),
+    Deliver,
+}
+
+/// A transfer's connections, by address and use.
+type Pipelines = BTreeMap<(String, Use), Pipeline>;
 
 /// Fetches copies for all disks.
 #[derive(Debug)]
@@ -43,6 +61,8 @@ struct State {
     queue: FetchQueue<pb::CopyChunk>,
     /// Transfers ready to request their next piece.
     ready: VecDeque<Transfer>,
+    /// Unused connections to distant servers, each with its address and the time of its last use.
+    idle: Vec<(String, Duration, Pipeline)>,
     stopping: bool,
 }
 
@@ -52,16 +72,10 @@ struct Transfer {
     fetch: Fetch,
     /// The lane in which it is counted.
     disk: usize,
-    /// Connections to sources and targets by address, opened on first use.
-    streams: BTreeMap<String, FrameStream>,
+    /// Connections to sources and targets, opened on first use.
+    streams: Pipelines,
     /// The local copy is published; only deliveries remain.
     published: bool,
-}
-
-/// A reply from a source.
-struct Piece {
-    reply: pb::ReadChunkReply,
-    bytes: Buffer,
 }
 
 impl Fetcher {
@@ -69,7 +83,7 @@ impl Fetcher {
     /// total (0 for unlimited).
     pub(crate) fn new(service: Arc<Service>, caller: Caller, limit: usize, bytes_per_s: u64) -> Arc<Self> {
         let queue = FetchQueue::new(service.pools.len());
-        let state = State { queue, ready: VecDeque::new(), stopping: false };
+        let state = State { queue, ready: VecDeque::new(), idle: Vec::new(), stopping: false };
         Arc::new(Self {
             service,
             caller,
@@ -164,12 +178,12 @@ impl Fetcher {
 
     /// Sends pending deliveries, reads the next piece and passes it to the disk.
     fn fetch_piece(self: &Arc<Self>, mut transfer: Transfer) {
-        deliver(&mut transfer, &self.caller);
+        self.deliver(&mut transfer);
         if transfer.published {
             return self.on_disk(transfer, |this, transfer| this.end(transfer, Ok(())));
         }
         let Some(pool) = self.service.pools.get(transfer.disk) else { return };
-        match receive(&mut transfer, &self.caller, &pool.write_buffers) {
+        match self.receive(&mut transfer, &pool.write_buffers) {
             Ok(piece) => {
                 let (bytes, awaited) = (piece.bytes.len() as u64, transfer.fetch.is_awaited());
                 self.on_disk(transfer, move |this, mut transfer| {
@@ -184,9 +198,6 @@ impl Fetcher {
                 self.throttle_after(bytes, awaited);
             }
             Err(error) => {
-                if matches!(error, CallError::Transport(_)) {
-                    transfer.streams.remove(transfer.fetch.source());
-                }
                 if transfer.fetch.fall_back(&error) {
                     return self.requeue(transfer);
                 }
@@ -228,7 +239,10 @@ impl Fetcher {
     }
 
     fn end(self: &Arc<Self>, transfer: Transfer, ended: Result<(), FetchError>) {
-        let Transfer { fetch, disk, .. } = transfer;
+        let Transfer { fetch, disk, streams, .. } = transfer;
+        if ended.is_ok() {
+            self.keep_idle(streams);
+        }
         let (copy, length, source) = (fetch.replica(), fetch.length(), fetch.source().to_owned());
         drop(fetch);
         match ended {
@@ -248,36 +262,69 @@ impl Fetcher {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-fn stream_to<'a>(
-    streams: &'a mut BTreeMap<String, FrameStream>,
-    address: &str,
-    caller: &Caller,
-) -> Result<&'a mut FrameStream, CallError> {
-    Ok(match streams.entry(address.to_owned()) {
-        Entry::Occupied(known) => known.into_mut(),
-        Entry::Vacant(new) => new.insert(FrameStream::connect(address, caller, CONNECT_TIMEOUT)?.0),
-    })
-}
+    /// Returns the transfer's connection to a server, opening it on first use.
+    fn pipeline<'a>(
+        &self,
+        open: &'a mut Pipelines,
+        key: (String, Use),
+    ) -> Result<&'a mut Pipeline, CallError> {
+        Ok(match open.entry(key) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => {
+                let pipeline = self.connect(&new.key().0)?;
+                new.insert(pipeline)
+            }
+        })
+    }
 
-fn deliver(transfer: &mut Transfer, caller: &Caller) {
-    let deliveries = transfer.fetch.deliveries();
-    while let Some(delivery) = deliveries.pop() {
-        let sent = stream_to(&mut transfer.streams, &delivery.address, caller).and_then(|stream| {
-            stream.call(&delivery.request, &[IoSlice::new(&delivery.bytes)], CALL_TIMEOUT)
-        });
-        if let Err(error) = sent {
-            transfer.streams.remove(&delivery.address);
-            deliveries.failed(&delivery, &error);
+    /// Takes an idle connection to a server, or opens one.
+    fn connect(&self, address: &str) -> Result<Pipeline, CallError> {
+        let (clock, rtt) = (&self.service.clock, self.service.round_trip.get());
+        let begun = clock.monotonic();
+        let mut state = self.lock();
+        state.idle.retain(|(_, since, _)| begun.saturating_sub(*since) < IDLE_MAX);
+        if let Some(at) = state.idle.iter().position(|(other, ..)| other == address) {
+            return Ok(state.idle.remove(at).2);
+        }
+        drop(state);
+        let (stream, _) = FrameStream::connect(address, &self.caller, CONNECT_TIMEOUT + 2 * rtt)?;
+        let is_distant = !rtt.is_zero() && clock.monotonic().saturating_sub(begun) >= DISTANT_FROM;
+        Ok(Pipeline::new(stream, is_distant))
+    }
+
+    /// Keeps a finished transfer's connections to distant servers for the next one.
+    fn keep_idle(&self, pipelines: Pipelines) {
+        let (now, mut state) = (self.service.clock.monotonic(), self.lock());
+        for ((address, _), mut pipeline) in pipelines {
+            if pipeline.is_distant && state.idle.len() < IDLE_CONNECTIONS_MAX {
+                pipeline.reset();
+                state.idle.push((address, now, pipeline));
+            }
         }
     }
-}
 
-fn receive(transfer: &mut Transfer, caller: &Caller, buffers: &Arc<BufferPool>) -> Result<Piece, CallError> {
-    let stream = stream_to(&mut transfer.streams, transfer.fetch.source(), caller)?;
-    let reply = stream.call(&transfer.fetch.request(), &[], CALL_TIMEOUT)?;
-    let mut bytes = buffers.take(stream.reader().payload_left());
-    stream.reader().read_payload(&mut bytes)?;
-    Ok(Piece { reply, bytes })
+    fn deliver(&self, transfer: &mut Transfer) {
+        let deliveries = transfer.fetch.deliveries();
+        while let Some(delivery) = deliveries.pop() {
+            let key = (delivery.address.clone(), Use::Deliver);
+            let pipeline = self.pipeline(&mut transfer.streams, key.clone());
+            if let Err(error) = pipeline.and_then(|to| to.deliver(&delivery.request, &delivery.bytes)) {
+                transfer.streams.remove(&key);
+                deliveries.failed(&delivery, &error);
+            }
+        }
+    }
+
+    fn receive(&self, transfer: &mut Transfer, buffers: &Arc<BufferPool>) -> Result<Piece, CallError> {
+        let request = transfer.fetch.request();
+        let key = (transfer.fetch.source().to_owned(), Use::Read(request.chunk, request.part));
+        let ahead_bytes =
+            transfer.fetch.sequential_sources(&request).map_or(0, |sources| AHEAD_BYTES / sources);
+        let piece = self.pipeline(&mut transfer.streams, key.clone())?.read(&request, ahead_bytes, buffers);
+        if matches!(piece, Err(CallError::Transport(_))) {
+            transfer.streams.remove(&key);
+        }
+        piece
+    }
 }

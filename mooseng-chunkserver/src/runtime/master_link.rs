@@ -18,6 +18,7 @@ use crate::runtime::dispatch::Dispatcher;
 
 /// Maximum number of masters in a cluster.
 const MASTERS_MAX: usize = 16;
+/// For each step of the handshake. Both timeouts leave room for the longest round trip between regions.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const BACK_OFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(3));
@@ -108,6 +109,10 @@ fn connect(context: &Arc<LinkContext>, master: &str) -> Result<Arc<Mux>, CallErr
         return Err(CallError::Rejected { message });
     }
     context.epoch.observe(reply.epoch)?;
+    // A follower may be behind, so only the leader's heartbeat replies can end the regions.
+    if reply.regions.is_some() {
+        context.dispatcher.learn_regions(reply.regions.as_ref());
+    }
     Ok(mux)
 }
 
@@ -133,6 +138,7 @@ fn exchange(context: &LinkContext, mux: &Mux) -> Result<(), CallError> {
                 let result = mux.call(&request, &[], CALL_TIMEOUT);
                 heartbeat_state.on_report_result(result.is_ok());
                 result?;
+                heartbeat_state.yield_to_heartbeat();
             }
             MasterMessage::Wait => {
                 heartbeat_state.wait(reporter, context.heartbeat);

@@ -30,6 +30,7 @@ use crate::runtime::fetcher::Fetcher;
 use crate::runtime::housekeeping::run_housekeeping;
 use crate::runtime::io_pool::IoPool;
 use crate::runtime::master_link::{self, LinkContext};
+use crate::runtime::round_trip::RoundTrip;
 use crate::runtime::write_chain::WriteChain;
 use crate::scrub::scrubber::Scrubbers;
 use crate::store::{DiskState, Store};
@@ -73,8 +74,8 @@ impl ChunkServer {
         let store = Arc::new(store.map_err(StartError::io("open the disks"))?);
         store.limit_open_copies(descriptors.open_copies);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
-        let levels = config.levels()?;
-        let hello = pb::Hello::new(pb::Role::Chunkserver, &config.name, Some(cluster), levels);
+        let (hello, greeting) = introductions(&config, cluster)?;
+        let round_trip = Arc::<RoundTrip>::default();
         let caller = Caller::new(hello, keys.of(Role::Chunkserver).clone(), nonce);
         let pools = start_pools(&config)?;
         let scrubbers = Arc::new(Scrubbers::new(&store, config.scrub_period()));
@@ -84,11 +85,12 @@ impl ChunkServer {
             events: Arc::clone(&events),
             scrubbers,
             pools,
-            chain: WriteChain::new(caller.clone(), Arc::clone(&clock)),
+            chain: WriteChain::new(caller.clone(), Arc::clone(&clock), Arc::clone(&round_trip)),
+            round_trip,
             key: TokenKey::new(secret.bytes()),
             keys,
             clock,
-            greeting: pb::HelloReply::new(&config.name, cluster, levels),
+            greeting,
             rpc_metrics: Arc::default(),
             clients: Arc::default(),
             balance_percent: AtomicU64::new(0),
@@ -182,6 +184,14 @@ impl Drop for ChunkServer {
     fn drop(&mut self) {
         self.stop();
     }
+}
+
+/// Returns how this server describes itself as a caller and as a callee.
+fn introductions(config: &Config, cluster: ClusterId) -> Result<(pb::Hello, pb::HelloReply), StartError> {
+    let (levels, region) = (config.levels()?, || config.region.clone());
+    let hello = pb::Hello::new(pb::Role::Chunkserver, &config.name, Some(cluster), levels);
+    let greeting = pb::HelloReply::new(&config.name, cluster, levels);
+    Ok((pb::Hello { region: region(), ..hello }, pb::HelloReply { region: region(), ..greeting }))
 }
 
 /// Builds the reporter for this server, which listens on `address`.

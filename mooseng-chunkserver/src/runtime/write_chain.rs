@@ -8,6 +8,9 @@
 //! times out after [`Timeouts`], which detects a hung disk. Both are well below the client's timeouts (10 s for a write,
 //! 60 s for a sync). The limit grows with the number of downstream servers, so the one just before the hung server
 //! reports first.
+//!
+//! With regions, both probe times grow with the longest round trip, and a connection that the next server has closed as
+//! idle is opened again, because a write would wait three round trips for it.
 
 use std::collections::HashMap;
 use std::io::IoSlice;
@@ -23,6 +26,7 @@ use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::{FrameStream, Mux};
 use mooseng_types::{ChunkCause, ServerId};
 
+use crate::runtime::round_trip::RoundTrip;
 use crate::service::completion::{blame, fault};
 use crate::service::request::Request;
 
@@ -35,6 +39,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(10);
 const PROBE_AFTER: Duration = Duration::from_millis(250);
 /// How long a server has to answer the hello of a new connection.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// With regions, a connection is kept open for this long after its last use.
+const KEEP_WARM: Duration = Duration::from_secs(600);
 
 /// The request timeout for a live server.
 struct Timeouts {
@@ -76,6 +82,7 @@ pub(crate) struct WriteChain {
     links: Mutex<HashMap<String, Arc<Link>>>,
     caller: Caller,
     clock: Arc<dyn Clock>,
+    round_trip: Arc<RoundTrip>,
     /// The liveness probe threads.
     probing: Threads,
 }
@@ -85,6 +92,8 @@ struct Link {
     connected: Mutex<Option<Arc<Connected>>>,
     /// The earliest next connection attempt, in ms of the monotonic clock.
     not_before_ms: AtomicU64,
+    /// When a request was last forwarded, in ms of the monotonic clock.
+    used_ms: AtomicU64,
 }
 
 type Callback = Box<dyn FnOnce(Result<(), CallError>) + Send>;
@@ -163,19 +172,19 @@ impl Outstanding {
         }
     }
 
-    /// Whether requests are outstanding and no reply has arrived for [`PROBE_AFTER`].
-    fn is_quiet(&self, now_ms: u64) -> bool {
+    /// Whether requests are outstanding and no reply has arrived for [`PROBE_AFTER`] and two round trips.
+    fn is_quiet(&self, now_ms: u64, rtt: Duration) -> bool {
         let since = now_ms.saturating_sub(self.last_reply_ms.load(Ordering::Acquire));
-        u128::from(since) >= PROBE_AFTER.as_millis() && !lock(&self.due).requests.is_empty()
+        u128::from(since) >= (PROBE_AFTER + 2 * rtt).as_millis() && !lock(&self.due).requests.is_empty()
     }
 }
 
 impl Connected {
     /// Probes the server and closes the connection if it is dead.
-    fn probe(&self, address: &str, caller: &Caller, clock: &dyn Clock) {
+    fn probe(&self, address: &str, caller: &Caller, clock: &dyn Clock, rtt: Duration) {
         let last_reply = &self.outstanding.last_reply_ms;
         let before = last_reply.load(Ordering::Acquire);
-        let result = FrameStream::connect(address, caller, PROBE_TIMEOUT);
+        let result = FrameStream::connect(address, caller, PROBE_TIMEOUT + rtt);
         let dead = result.err().and_then(|error| peer_failure(&error));
         match dead.filter(|_| last_reply.load(Ordering::Acquire) == before) {
             Some(peer_failure) => {
@@ -213,10 +222,52 @@ fn peer_failure(error: &CallError) -> Option<PeerFailure> {
     }
 }
 
+impl Link {
+    /// Returns the connection, opening it if necessary.
+    fn connected(
+        &self,
+        address: &str,
+        caller: &Caller,
+        clock: &dyn Clock,
+        rtt: Duration,
+    ) -> Result<Arc<Connected>, CallError> {
+        let mut slot = lock(&self.connected);
+        if let Some(connected) = slot.as_ref().filter(|connected| !connected.mux.is_closed()) {
+            return Ok(Arc::clone(connected));
+        }
+        let begun = to_ms(clock.monotonic());
+        if begun < self.not_before_ms.load(Ordering::Acquire) {
+            return Err(fault(ChunkCause::Unreachable, "a recent connection attempt failed"));
+        }
+        match Mux::connect(address, caller, PROBE_TIMEOUT + rtt, |_, _| {}) {
+            Ok((mux, _)) => {
+                let outstanding = Arc::new(Outstanding::new(to_ms(clock.monotonic())));
+                let connected = Arc::new(Connected { mux, outstanding });
+                *slot = Some(Arc::clone(&connected));
+                Ok(connected)
+            }
+            Err(error) => {
+                let now = to_ms(clock.monotonic());
+                let pause = to_ms(RETRY_AFTER).max((now - begun) / 2);
+                self.not_before_ms.store(now + pause, Ordering::Release);
+                *slot = None;
+                Err(match error {
+                    // The server refused the connection, not the request.
+                    CallError::Rejected { message } => fault(ChunkCause::Unreachable, message),
+                    error if peer_failure(&error) == Some(PeerFailure::Silent) => {
+                        silent_error("connecting to the server timed out")
+                    }
+                    other => other,
+                })
+            }
+        }
+    }
+}
+
 impl WriteChain {
     /// Creates a chain without connections.
-    pub(crate) fn new(caller: Caller, clock: Arc<dyn Clock>) -> Self {
-        Self { links: Mutex::default(), caller, clock, probing: Threads::default() }
+    pub(crate) fn new(caller: Caller, clock: Arc<dyn Clock>, round_trip: Arc<RoundTrip>) -> Self {
+        Self { links: Mutex::default(), caller, clock, round_trip, probing: Threads::default() }
     }
 
     /// Forwards `request` to `next`. `done` is called once, must not block, and gets an error that names the server at
@@ -231,11 +282,13 @@ impl WriteChain {
         let server = ServerId::from_raw(next.server);
         let done: Callback = Box::new(move |result| done(result.map_err(|error| blame(server, error))));
         let link = self.link(&next.address);
-        let connected = match self.connected(&link, &next.address) {
+        let connected = match link.connected(&next.address, &self.caller, &*self.clock, self.round_trip.get())
+        {
             Ok(connected) => connected,
             Err(error) => return done(Err(error)),
         };
         let now = self.now_ms();
+        link.used_ms.store(now, Ordering::Release);
         let id = connected.outstanding.begin(now, now + to_ms(Timeouts::of(request)), done);
         match request {
             Request::Write(it) => self.start(&connected, id, it, payload),
@@ -255,7 +308,7 @@ impl WriteChain {
 
     /// Times out hung requests and probes quiet servers. Call every quarter of a second; never blocks.
     pub(crate) fn check_health(&self) {
-        let now = self.now_ms();
+        let (now, rtt) = (self.now_ms(), self.round_trip.get());
         let links: Vec<_> =
             lock(&self.links).iter().map(|(to, link)| (to.clone(), Arc::clone(link))).collect();
         for (address, link) in links {
@@ -263,7 +316,9 @@ impl WriteChain {
             let connected = link.connected.try_lock().ok().and_then(|slot| slot.clone());
             let Some(connected) = connected else { continue };
             connected.outstanding.fail_overdue(now);
-            if !connected.outstanding.is_quiet(now)
+            let is_recent = now.saturating_sub(link.used_ms.load(Ordering::Acquire)) < to_ms(KEEP_WARM);
+            let is_cold = !rtt.is_zero() && is_recent && connected.mux.is_closed();
+            if !(is_cold || connected.outstanding.is_quiet(now, rtt))
                 || connected.outstanding.probing.swap(true, Ordering::AcqRel)
             {
                 continue;
@@ -271,7 +326,11 @@ impl WriteChain {
             let (caller, clock, probed) =
                 (self.caller.clone(), Arc::clone(&self.clock), Arc::clone(&connected));
             let spawned = self.probing.spawn("probe", move || {
-                probed.probe(&address, &caller, &*clock);
+                if !is_cold {
+                    probed.probe(&address, &caller, &*clock, rtt);
+                } else if let Err(error) = link.connected(&address, &caller, &*clock, rtt) {
+                    tracing::debug!(address, %error, "failed to reopen a chain's connection; its next write will");
+                }
                 probed.outstanding.probing.store(false, Ordering::Release);
             });
             if let Err(error) = spawned {
@@ -308,39 +367,6 @@ impl WriteChain {
         let link = Arc::<Link>::default();
         links.insert(address.to_owned(), Arc::clone(&link));
         link
-    }
-
-    fn connected(&self, link: &Link, address: &str) -> Result<Arc<Connected>, CallError> {
-        let mut slot = lock(&link.connected);
-        if let Some(connected) = slot.as_ref().filter(|connected| !connected.mux.is_closed()) {
-            return Ok(Arc::clone(connected));
-        }
-        let begun = self.now_ms();
-        if begun < link.not_before_ms.load(Ordering::Acquire) {
-            return Err(fault(ChunkCause::Unreachable, "a recent connection attempt failed"));
-        }
-        match Mux::connect(address, &self.caller, PROBE_TIMEOUT, |_, _| {}) {
-            Ok((mux, _)) => {
-                let outstanding = Arc::new(Outstanding::new(self.now_ms()));
-                let connected = Arc::new(Connected { mux, outstanding });
-                *slot = Some(Arc::clone(&connected));
-                Ok(connected)
-            }
-            Err(error) => {
-                let now = self.now_ms();
-                let pause = to_ms(RETRY_AFTER).max((now - begun) / 2);
-                link.not_before_ms.store(now + pause, Ordering::Release);
-                *slot = None;
-                Err(match error {
-                    // The server refused the connection, not the request.
-                    CallError::Rejected { message } => fault(ChunkCause::Unreachable, message),
-                    error if peer_failure(&error) == Some(PeerFailure::Silent) => {
-                        silent_error("connecting to the server timed out")
-                    }
-                    other => other,
-                })
-            }
-        }
     }
 
     fn now_ms(&self) -> u64 {

@@ -6,6 +6,9 @@
 //! **Capacity**: one of those is picked at random, so that servers fill evenly (`capacity`). **Network**: slow servers
 //! get fewer copies, and one copy goes near the writer and starts the write chain (`network`).
 //!
+//! With regions, `protection` wraps these strategies so that a chunk survives the loss of any one, and `route` ranks
+//! the links between them.
+//!
 //! Each copy goes to a different server, with space for a full chunk if there are enough such servers, so that a
 //! growing chunk rarely fills its disk. (The chunkserver chooses the disk.)
 
@@ -16,7 +19,9 @@ mod fit;
 mod flow;
 mod labels;
 mod network;
+pub mod protection;
 mod rng;
+mod route;
 #[cfg(test)]
 mod tests;
 
@@ -28,6 +33,7 @@ pub use choice::{Choice, Missing, Placed};
 pub use domains::{Crowded, Level};
 pub use fit::Fit;
 pub use network::Distance;
+pub use route::Links;
 
 #[doc(hidden)]
 #[expect(deprecated, reason = "released names")]

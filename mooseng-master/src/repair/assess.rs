@@ -190,6 +190,7 @@ pub(crate) fn assess(view: &ChunkView) -> Option<(Tally, Option<(Urgency, Step)>
     };
     let urgency = |step: &Step| match step {
         Step::Remove { .. } | Step::Quarantine { .. } => Urgency::TooMany,
+        Step::Fetch { .. } | Step::Add { .. } if view.moves.is_exposed => Urgency::TooFew,
         Step::Verify { .. } if tally.live >= tally.wanted => Urgency::TooMany,
         Step::Fetch { .. } | Step::Add { .. } if tally.live >= tally.wanted => Urgency::Misplaced,
         Step::Refetch { server, .. } if view.moves.inside.contains(server) => Urgency::Misplaced,

@@ -68,8 +68,12 @@ impl Inspector<'_> {
         let has_shards =
             code.is_some() || goal.code().is_some() || replicas.iter().any(|(_, index, _)| *index > 0);
         let patch = state.patch_over(chunk, &row).map(|(_, patch)| patch);
+        let rule = state.regions().protection();
         let shards = || {
             let mut view = shard_view(registry, ledger, (chunk, &row), &goal, &replicas);
+            if let Some(rule) = rule {
+                view.limit_per_region(rule, registry);
+            }
             if let Some(patch) = &patch {
                 view.is_patched_now = !patch.is_quiet();
                 // Once the file is no longer changing, the chunk and its patch are merged.
@@ -106,7 +110,10 @@ impl Inspector<'_> {
             reported.iter().filter(|(_, copy)| copy.leaving).map(|(server, _)| *server).collect();
         view.find_moves(|listed, unlisted| {
             let moves = Moves::of(&full, listed, unlisted, &leaving, registry);
-            moves.or_transfer(transfer(registry, ledger, chunk, &replicas), wanted, listed, unlisted)
+            let moves =
+                moves.or_transfer(transfer(registry, ledger, chunk, &replicas), wanted, listed, unlisted);
+            rule.into_iter()
+                .fold(moves, |moves, rule| moves.across_regions((rule, registry), &full, listed, unlisted))
         });
         let shards = has_shards.then(|| Box::new(shards()));
         ChunkState::Known { row, view: Box::new(view), shards }

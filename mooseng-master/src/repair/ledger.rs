@@ -9,6 +9,7 @@ use std::time::Duration;
 use mooseng_types::{ChunkId, ChunkVersion, Code, ReplicaId, ServerId};
 
 use super::{Availabilities, Condition, Quiescer, Tally, Transfer, Urgency};
+use crate::multiregion::failover::Failover;
 
 /// The longest delay before a constantly changing chunk is assessed, regardless of later marks.
 const POSTPONE_MAX: Duration = Duration::from_secs(5);
@@ -51,6 +52,10 @@ pub(crate) struct Ledger {
     pub(crate) quiescer: Quiescer,
     /// Copies that go to emptier servers.
     pub(crate) transfers: BTreeMap<ChunkId, Transfer>,
+    /// The chunks that would not survive the loss of some region.
+    pub(crate) dependent: BTreeSet<ChunkId>,
+    /// The failures of regions and of write chains that this leader has seen.
+    pub(crate) failover: Failover,
     tallies: BTreeMap<ChunkId, Tally>,
     /// Chunks by copies wanted and live.
     matrix: BTreeMap<(u8, u8), u64>,

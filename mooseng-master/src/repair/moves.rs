@@ -24,6 +24,12 @@ pub(crate) struct Moves {
     pub(crate) only_matching: bool,
     /// The only server to which the leaving copy may move.
     pub(crate) to: Option<ServerId>,
+    /// Servers whose copies the chunk needs to survive the loss of a region. They are never surplus.
+    pub(crate) needed: Vec<ServerId>,
+    /// Whether the copies are in one region although another has servers.
+    pub(crate) is_exposed: bool,
+    /// Whether a leaving copy may move only to a region without a staying one.
+    pub(crate) must_widen: bool,
 }
 
 impl Moves {
@@ -96,8 +102,8 @@ impl Moves {
 
     /// Returns which of the `good` copies to remove when there is one too many.
     pub(crate) fn first_to_remove(&self, good: &[ServerId]) -> Option<ServerId> {
-        let listed = self.leaving.iter().chain(&self.spare).find(|server| good.contains(server));
-        listed.or(good.last()).copied()
+        let mut by_worth = self.leaving.iter().chain(&self.spare).chain(good.iter().rev());
+        by_worth.find(|server| good.contains(server) && !self.needed.contains(server)).copied()
     }
 }
 
@@ -183,7 +189,7 @@ fn kept(goal: &Goal, servers: &[ServerId], registry: &Registry) -> Vec<ServerId>
 }
 
 /// Returns how many more copies find a matching server among `others`.
-fn placed(goal: &Goal, taken: &[ServerId], others: &[ServerId], registry: &Registry) -> usize {
+pub(super) fn placed(goal: &Goal, taken: &[ServerId], others: &[ServerId], registry: &Registry) -> usize {
     let (taken, others) = (candidates(taken, registry), candidates(others, registry));
     let ask = PlacementRequest {
         goal,

@@ -62,6 +62,12 @@ pub(crate) trait ClusterView {
 
     /// Whether a server has a copy of `chunk` that is in doubt.
     fn has_in_doubt(&self, server: ServerId, chunk: ChunkId) -> bool;
+
+    /// Returns the rank of the way between two servers, the nearest lowest.
+    fn distance(&self, from: ServerId, to: ServerId) -> Duration {
+        let _ = (from, to);
+        Duration::ZERO
+    }
 }
 
 /// The work assigned to a server.
@@ -337,8 +343,8 @@ impl Jobs {
             Step::Fetch { sources } | Step::Refetch { sources, .. } => {
                 let task = Task::Fetch(bytes);
                 let busy = |server: ServerId| self.loads.get(&server).map_or(0, |load| load.fetch_bytes);
-                let with_time = sources.iter().filter(|(server, _)| has_space(*server, task));
-                let &(source, version) = with_time.min_by_key(|(server, _)| busy(*server))?;
+                let with_time = || sources.iter().filter(|(server, _)| has_space(*server, task));
+                with_time().next()?;
                 let (server, replace) = match step {
                     Step::Refetch { server, .. } => (has_space(*server, task).then_some(*server)?, true),
                     _ => {
@@ -346,6 +352,10 @@ impl Jobs {
                         (server, cluster.has_in_doubt(server, chunk))
                     }
                 };
+                // Waiting for a near source is better than crossing another link.
+                let nearest = sources.iter().map(|(source, _)| cluster.distance(server, *source)).min()?;
+                let near = with_time().filter(|(source, _)| cluster.distance(server, *source) == nearest);
+                let &(source, version) = near.min_by_key(|(source, _)| busy(*source))?;
                 let tasks = vec![(server, task), (source, task)];
                 Some((vec![Job::Fetch { server, source, version, replace }], tasks))
             }

@@ -1,7 +1,7 @@
 //! Assesses a chunk that is being written and has no commit yet. Repair cannot copy it, but it counts for health and for drains.
 
 use mooseng_meta::{ChunkRow, ServerMode};
-use mooseng_types::{ChunkId, ServerId};
+use mooseng_types::{ChunkId, RegionState, ServerId};
 
 use super::{Condition, CopyState, Inspector, Tally};
 
@@ -12,7 +12,7 @@ pub(crate) struct Uncommitted {
     /// Its copies or shards, each with its index. One on a server that is up counts as good: the writer drops those that fail.
     pub(crate) replicas: Vec<(ServerId, u8, CopyState)>,
     pub(crate) tally: Tally,
-    /// A server or disk that has a piece is being drained.
+    /// A server or disk that has a piece is being drained, or the chunk must move to another region.
     pub(crate) blocks_drain: bool,
 }
 
@@ -28,12 +28,17 @@ impl Inspector<'_> {
             .replicas(chunk)
             .map(|(server, replica)| (server, replica.index(), state_on(server)))
             .collect();
-        let blocks_drain = row.layout.replicas(chunk).any(|(server, replica)| {
-            registry.get(server).is_some_and(|server| {
-                server.mode == ServerMode::Draining
-                    || server.copies.get(&replica).is_some_and(|copy| copy.leaving)
-            })
+        let is_exposed = state.regions().protection().is_some_and(|rule| {
+            *rule.state == RegionState::Recovering
+                && !registry.survives(rule, (chunk, &row.layout), |_, _| true)
         });
+        let blocks_drain = is_exposed
+            || row.layout.replicas(chunk).any(|(server, replica)| {
+                registry.get(server).is_some_and(|server| {
+                    server.mode == ServerMode::Draining
+                        || server.copies.get(&replica).is_some_and(|copy| copy.leaving)
+                })
+            });
         let (needed, wanted) = match row.layout.code() {
             Some(code) => (code.data().into(), code.shards().into()),
             None => (1, state.goal_for(&row, now).map_or(1, |(goal, _)| goal.while_written().copies().len())),

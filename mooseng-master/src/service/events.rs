@@ -18,7 +18,11 @@ impl Service {
     /// Handles an event of the group.
     pub(crate) fn handle_event(&mut self, group: &mut Group, now: Now, event: Event) {
         let is_root = group.cell() == CellId::ROOT;
+        if is_root {
+            self.out.set_index(group.members().epoch, group.state().applied_index());
+        }
         match event {
+            Event::ReadIndex { number, index } if is_root => self.follower_reads.confirmed(number, index),
             Event::Applied { command, response, session, ticket, touched } => {
                 self.touched(group, &touched.chunks, now.mono);
                 let waits = self.invalidate_changed(group.cell(), &touched, session, now.mono);
@@ -41,7 +45,7 @@ impl Service {
                 self.disconnect_below(group.state().format_version());
             }
             Event::Flushed if is_root => self.scans.begin(group, now.mono, &mut self.out),
-            Event::Installed | Event::Flushed => {}
+            Event::Installed | Event::Flushed | Event::ReadIndex { .. } => {}
             Event::BecameLeader => self.become_leader(group, now),
             Event::LostLeadership => {
                 let error = Unready::LeaderChanged.into();
@@ -60,6 +64,9 @@ impl Service {
                     self.out.reply(conn, to, Err(&error));
                 }
             }
+        }
+        if is_root {
+            self.poll_follower_reads(group, now.mono);
         }
     }
 
@@ -134,6 +141,13 @@ impl Service {
                 // Shard reports do not change with the row, and a request is waiting.
                 let is_ready = cell.ledger.is_decode_wanted(*chunk) && is_encoded();
                 cell.ledger.mark(*chunk, if is_ready { now } else { now + report_lag });
+                // A recovery must not end before the chunk's assessment is due.
+                if let Some(rule) = group.state().regions().protection().filter(|rule| !rule.is_protected())
+                    && let Some(row) = group.state().chunk(*chunk)
+                    && !self.registry.survives(rule, (*chunk, &row.layout), |_, _| true)
+                {
+                    cell.ledger.dependent.insert(*chunk);
+                }
             }
         }
     }
@@ -181,6 +195,7 @@ impl Service {
     }
 
     fn become_leader(&mut self, group: &Group, Now { mono: now, wall }: Now) {
+        let steady = group.steady_time(Now { mono: now, wall });
         self.registry.clear_reports();
         let cell = self.cell(group.cell());
         cell.leads = true;
@@ -190,7 +205,7 @@ impl Service {
         cell.leases.begin(ids.clone().filter(|id| group.state().session_is_active(*id)), now);
         cell.sessions.begin(now, sessions.iter().map(|row| (row.session, row.client)));
         for (id, at) in ids.filter_map(|id| Some((id, group.state().session_lapsed_at(id)?))) {
-            cell.sessions.lapsed(id, Duration::from_secs(wall.seconds_since(at)), now);
+            cell.sessions.lapsed(id, Duration::from_secs(steady.seconds_since(at)), now);
         }
         cell.reservations = Reservations::default();
         cell.workers.begin();

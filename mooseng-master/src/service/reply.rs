@@ -10,7 +10,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{ChunkId, ChunkIndex, FsError, InodeId, ReplicaId, ServerId, SessionId};
 use prost::Message as _;
 
-use super::admin::{classes, settings, topology};
+use super::admin::{classes, regions, settings, topology};
 use super::dispatch::Context;
 use super::metadata::{self, batch};
 use super::{Service, chunkserver};
@@ -33,7 +33,8 @@ pub(super) fn complete(
         session.is_some_and(|session| service.cell(cell).leases.grant(session, inode, now.mono))
     };
     apply_side_effects(service, group, now.mono, &context, &response);
-    let reply = match (context, unrefused(response)?) {
+    let is_regions = matches!(context, Context::Regions(_));
+    let reply = match (context, unrefused(response, is_regions)?) {
         (Context::Empty | Context::ClosedSession(_), _) => Vec::new(),
         (Context::Attr | Context::Recalling(..) | Context::Resized(..), Response::Attr(attr)) => {
             attr_reply(attr, leases(service, attr.inode)).encode_to_vec()
@@ -62,7 +63,7 @@ pub(super) fn complete(
             batch::reply(service, group, now.mono, &contexts, responses)?
         }
         (Context::Grant(session, ..), Response::Grant(grant)) => {
-            grant_reply(service, group.state(), now, session, grant)?.encode_to_vec()
+            grant_reply(service, group.state(), now, (session, conn), grant)?.encode_to_vec()
         }
         (Context::OpenedSession(client, read_epoch), Response::Session(session)) => {
             let here = service.cell(cell);
@@ -90,6 +91,7 @@ pub(super) fn complete(
         (Context::Topology, Response::Done) => {
             topology::reply(&service.registry, &group.state().topology()).encode_to_vec()
         }
+        (Context::Regions(notes), Response::Done) => regions::changed(service, group, now, notes),
         (Context::Upgraded(reply), Response::Done) => reply.encode_to_vec(),
         (Context::Changed(done), Response::Done) => pb::MembershipReply { done }.encode_to_vec(),
         (Context::Registered(request), Response::Server(server)) => {
@@ -130,8 +132,9 @@ pub(super) fn apply_side_effects(
 }
 
 /// Converts a refusal by the state into the error that the client sees.
-fn unrefused(response: Response) -> Result<Response, CallError> {
+fn unrefused(response: Response, is_regions: bool) -> Result<Response, CallError> {
     match response {
+        Response::Refused(error) if is_regions => Err(regions::not_applied(error)),
         Response::Refused(error) => Err(CallError::Refused(error)),
         other => Ok(other),
     }
@@ -165,7 +168,7 @@ fn grant_reply(
     service: &mut Service,
     state: &MetaState,
     now: Now,
-    session: SessionId,
+    (session, conn): (SessionId, ConnId),
     grant: Grant,
 ) -> Result<pb::GrantWriteReply, CallError> {
     if grant.fresh {
@@ -175,13 +178,14 @@ fn grant_reply(
     let code = row.as_ref().filter(|row| row.lease == Some(session)).and_then(|row| row.layout.code());
     let below = row.as_ref().map(|row| below(service, state, now, session, row)).transpose()?.flatten();
     let (registry, tokens) = (&service.registry, &service.tokens);
+    let writer = service.location_of(conn).map_or("", |place| place.region);
     let (token, servers, part_tokens) = match code {
         // This is a repeated reply for a chunk that no longer exists. It has no write token, so the sender makes a new
         // request.
         None if row.is_none() => (Bytes::new(), registry.in_order(&grant.servers), Vec::new()),
         None => (
             tokens.for_writing(now, session, &grant, ReplicaId::full_copy(grant.chunk)),
-            registry.addresses(grant.chunk, &grant.servers, now.mono),
+            registry.chain(writer, grant.chunk, &grant.servers, now.mono),
             Vec::new(),
         ),
         Some(code) => {
@@ -194,7 +198,7 @@ fn grant_reply(
     Ok(pb::GrantWriteReply {
         chunk: grant.chunk.raw(),
         version: grant.version.raw(),
-        servers: addresses(servers),
+        servers: addresses(service, state, servers),
         valid_length: grant.valid_length,
         inline: grant.inline,
         token,
@@ -220,11 +224,12 @@ fn below(
     Ok(Some(pb::Below { chunk: Some(Box::new(chunk)), patched: ranges_to_wire(&below.patched) }))
 }
 
-fn addresses(known: Vec<(ServerId, String)>) -> Vec<pb::ServerAddress> {
+fn addresses(service: &Service, state: &MetaState, known: Vec<(ServerId, String)>) -> Vec<pb::ServerAddress> {
+    let has_regions = state.regions().is_enabled();
     let address = |(server, address): (ServerId, String)| pb::ServerAddress {
         server: server.raw(),
         address,
-        region: String::new(),
+        region: if has_regions { service.registry.region_of(server).to_owned() } else { String::new() },
     };
     known.into_iter().map(address).collect()
 }
@@ -253,7 +258,7 @@ pub(super) fn location(
         Layout::Copies(_) => service.registry.with_damaged_copies((servers, nearest), *chunk, row.committed),
         Layout::Striped(_) => (servers, nearest),
     };
-    let (servers, code) = (addresses(servers), row.layout.code());
+    let (servers, code) = (addresses(service, state, servers), row.layout.code());
     Ok(pb::ChunkLocation {
         index: index.raw(),
         chunk: chunk.raw(),

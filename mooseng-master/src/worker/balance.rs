@@ -78,7 +78,8 @@ impl Worker for Balance {
         self.next = round.now + INTERVAL;
         // Transfers in progress complete even if balancing is disabled.
         end_transfers(round);
-        if !tuning.balance || round.ledger.needs_repair() {
+        let is_recovering = round.state().regions().protection().is_some_and(|rule| !rule.is_protected());
+        if !tuning.balance || round.ledger.needs_repair() || is_recovering {
             return;
         }
         let mut fills = Fills::of(round.registry, &round.ledger.availabilities);
@@ -127,6 +128,10 @@ fn target(
     }
     let registry = &*round.registry;
     let has_space = |to: ServerId| registry.get(to).is_some_and(|known| known.has_space_for_chunk());
+    // With regions, a copy stays in its own: that keeps the chunk protected and the links free.
+    let has_regions = round.state().regions().protection().is_some();
+    let has_space =
+        |to| has_space(to) && (!has_regions || registry.region_of(to) == registry.region_of(from));
     match round.inspector().chunk_state(chunk) {
         ChunkState::Known { row, view, .. } => {
             let (tally, step) = assess(&view)?;

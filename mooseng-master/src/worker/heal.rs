@@ -2,6 +2,8 @@
 //! supplies it with rows and reports, and turns its plan into log proposals and chunkserver commands.
 
 mod cluster_view;
+mod regions;
+mod sources;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,11 +12,12 @@ use mooseng_meta::{RepairCommand, ServerMode};
 use mooseng_types::{ChunkId, ChunkVersion, ClassId, FormatVersion, ReplicaId, ServerId, StorageClass};
 
 use self::cluster_view::RoundView;
-use super::{Fetch, Patch, Round, ServerCommand, Source, Worker};
+use self::sources::source;
+use super::{Fetch, Round, ServerCommand, Source, Worker};
 use crate::registry::KnownServer;
 use crate::repair::{
-    Availability, Build, ChunkState, ChunkView, ClusterView, CopyState, Job, Jobs, Mark, Origin, Seen,
-    ShardView, Step, Sweep, Tally, Urgency, assess, assess_shards, next_encoding_step,
+    Availability, ChunkState, ChunkView, ClusterView, CopyState, Job, Jobs, Mark, Seen, ShardView, Step,
+    Sweep, Tally, Urgency, assess, assess_shards, next_encoding_step,
 };
 
 /// Chunks examined per round; the limit applies separately to marked and swept chunks.
@@ -39,13 +42,15 @@ pub(super) struct Heal {
 impl Heal {
     fn follow_servers(&mut self, round: &mut Round<'_>, led_since: Duration) {
         let (now, limits) = (round.now, round.limits);
-        let availability = |(id, server): (ServerId, &KnownServer)| {
+        let with_patience = regions::with_patience(round, led_since);
+        let availability = move |(id, server): (ServerId, &KnownServer)| {
             let in_maintenance = matches!(server.mode, ServerMode::Maintenance { .. });
             let serving = server.is_up(now) && server.reported;
             let seen = Seen { serving, heard: server.heard, in_maintenance };
-            (id, Availability::of(seen, now, led_since, &limits))
+            (id, with_patience(&server.place.region, &|since| Availability::of(seen, now, since, &limits)))
         };
-        for server in round.ledger.availabilities.follow(round.registry.iter().map(availability)) {
+        let standings: Vec<_> = round.registry.iter().map(availability).collect();
+        for server in round.ledger.availabilities.follow(standings.into_iter()) {
             self.jobs.forget_server(server);
             round.ledger.sweep_server(server);
         }
@@ -137,8 +142,9 @@ impl Heal {
         if mark.ready_at > round.now && !is_leased() {
             round.ledger.mark(chunk, mark.ready_at);
         } else {
-            self.examine(round, chunk);
+            self.assess(round, chunk);
         }
+        regions::note_dependence(round, chunk, mark.ready_at <= round.now);
     }
 
     /// Quiesces continuously written chunks that need repair.
@@ -187,6 +193,12 @@ impl Heal {
     }
 
     fn examine(&mut self, round: &mut Round<'_>, chunk: ChunkId) {
+        let is_settled = !round.ledger.awaits_report(chunk, round.now);
+        self.assess(round, chunk);
+        regions::note_dependence(round, chunk, is_settled);
+    }
+
+    fn assess(&mut self, round: &mut Round<'_>, chunk: ChunkId) {
         if self.examine_uncommitted(round, chunk) {
             return;
         }
@@ -287,7 +299,7 @@ impl Heal {
                 Job::Build { server, index, build, others } => {
                     let (version, replace) = (build.version, build.replaces);
                     let awaited = round.ledger.is_decode_wanted(chunk);
-                    let source = source(round, chunk, index, build, &others);
+                    let source = source(round, chunk, (server, index), build, &others);
                     if let (Some(replica), Some(source)) = (replica_at(index), source) {
                         round.registry.record_assignment(server);
                         others.iter().for_each(|(_, other)| round.registry.record_assignment(*other));
@@ -364,57 +376,6 @@ fn chunk_state(round: &Round<'_>, chunk: ChunkId) -> ChunkState {
     round.inspector().chunk_state(chunk)
 }
 
-/// Returns the source for a copy or shard: the shard itself if it is being moved, otherwise the inputs of the erasure
-/// code. Returns `None` if none of the servers is known.
-fn source(
-    round: &Round<'_>,
-    chunk: ChunkId,
-    index: u8,
-    build: Build,
-    others: &[(u8, ServerId)],
-) -> Option<Source> {
-    let address = |server: ServerId| Some(round.registry.get(server)?.address.clone());
-    let Build { code, made_of: version, origin, .. } = build;
-    Some(match origin {
-        Origin::Copies(servers) => {
-            // Each shard is built from a different copy to spread the load.
-            let place = usize::from(index) % servers.len().max(1);
-            let length_bytes = round.ledger.reserved(chunk)?.length_bytes;
-            Source::Copy { address: address(*servers.get(place)?)?, version, code, length_bytes }
-        }
-        Origin::Shards(shards) => match shards.iter().find(|(_, other)| *other == index) {
-            Some((server, _)) => Source::Same(address(*server)?),
-            None => {
-                let shards = shards.iter().filter_map(|(server, index)| Some((address(*server)?, *index)));
-                let patch = if index == 0 { patch(round, chunk) } else { None };
-                let other = |&(index, server)| Some((address(server)?, ReplicaId::new(chunk, index)?));
-                let others = others.iter().filter_map(other).collect();
-                Source::Shards {
-                    shards: shards.take(code.data().into()).collect(),
-                    version,
-                    code,
-                    patch,
-                    others,
-                }
-            }
-        },
-    })
-}
-
-/// Returns the patch over an erasure-coded chunk.
-fn patch(round: &Round<'_>, chunk: ChunkId) -> Option<Patch> {
-    let shards = round.state().chunk(chunk)?;
-    let (patch, row) = round.state().patch_over(chunk, &shards)?;
-    let servers = round.registry.addresses(patch, row.layout.copies().ok()?, round.now);
-    Some(Patch {
-        chunk: patch,
-        version: row.committed,
-        addresses: servers.into_iter().map(|(_, address)| address).collect(),
-        patched: row.below?.patched,
-        below_length: shards.valid_length,
-    })
-}
-
 /// Returns a chunk's health and its next repair step.
 fn next_step(
     round: &Round<'_>,
@@ -439,15 +400,13 @@ fn next_step(
     };
     let next = next.flatten().filter(|(_, step)| is_known(step) && is_in_time(step));
     let is_committed = tally.is_some();
-    (
-        tally,
-        match shards {
-            Some(shards) if is_committed && round.state().format_version() >= FormatVersion::CODES => {
-                next_encoding_step(shards, next)
-            }
-            _ => next,
-        },
-    )
+    let next = match shards {
+        Some(shards) if is_committed && round.state().format_version() >= FormatVersion::CODES => {
+            next_encoding_step(shards, next)
+        }
+        _ => next,
+    };
+    (tally, next.and_then(|(urgency, step)| Some((urgency, regions::permitted(round, chunk, step)?))))
 }
 
 /// Whether a copy's lost or stale state is backed by a recent report. A silent server may hold data written since its

@@ -11,6 +11,7 @@ use super::delete_dead_chunks::DeleteDeadChunks;
 use super::empty_trash::EmptyTrash;
 use super::end_maintenance::EndMaintenance;
 use super::expire_sessions::ExpireSessions;
+use super::failover::FollowRegions;
 use super::heal::Heal;
 use super::index_chunks::IndexChunks;
 use super::reap_orphans::ReapOrphans;
@@ -82,6 +83,7 @@ impl Supervisor {
             Box::new(DeleteDeadChunks::default()),
             Box::new(EndMaintenance),
             Box::new(Balance::default()),
+            Box::new(FollowRegions::default()),
         ];
         let slot = |worker: Box<dyn Worker + Send>| {
             let status = WorkerStatus { name: worker.name(), ..WorkerStatus::default() };

@@ -23,6 +23,7 @@ mod disks;
 mod drain;
 mod quiesce;
 mod reconcile;
+mod regions;
 mod trash;
 
 const SERVERS: [u8; 2] = [1, 2];

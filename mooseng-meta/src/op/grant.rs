@@ -211,8 +211,7 @@ fn keep(t: &Tables, row: &ChunkRow, current: &[ServerId], servers: Servers<'_>) 
     let is_up = |server: &ServerId| servers.up.contains(server);
     // A chunk with no commit and no acknowledged write holds no data, and a replacement can have all its copies. A
     // chunk with no copy left can only be abandoned.
-    let is_better =
-        || chosen.len() > remaining.len() || (t.survive(&chosen, 1) && !t.survive(&remaining, 1));
+    let is_better = || chosen.len() > remaining.len() || (t.survive(&chosen, 1) && !t.survive(&remaining, 1));
     let replacement = row.is_uncommitted()
         && if remaining.is_empty() { !chosen.is_empty() } else { servers.nothing_written };
     match () {

@@ -126,7 +126,7 @@ pub(super) fn explain(
     let is_usable = |server: usize| {
         all.contains(&server)
             || matches!(problem.uses[server], Use::Ready | Use::Reluctant)
-                && request.goal.wants(problem.servers[server].labels)
+                && request.goal.wants_in(problem.servers[server].labels, problem.servers[server].region)
     };
     let topology: &Topology = problem.topology;
     Choice {
@@ -142,8 +142,11 @@ pub(super) fn explain(
 }
 
 fn missing(problem: &Problem<'_>, copy: usize) -> Missing {
-    let matching: Vec<&Candidate<'_>> =
-        problem.servers.iter().filter(|server| problem.copies[copy].matches(server.labels)).collect();
+    let matching: Vec<&Candidate<'_>> = problem
+        .servers
+        .iter()
+        .filter(|server| problem.copies[copy].matches_in(server.labels, server.region))
+        .collect();
     let full = |server: &&&Candidate<'_>| server.free_bytes == 0;
     Missing {
         copy,

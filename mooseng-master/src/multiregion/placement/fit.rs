@@ -48,7 +48,10 @@ impl Fit {
             copies: goal.copies().len(),
             placed,
             substituted: choice.placed.len() - placed,
-            matching: candidates.iter().filter(|candidate| goal.wants(candidate.labels)).count(),
+            matching: candidates
+                .iter()
+                .filter(|candidate| goal.wants_in(candidate.labels, candidate.region))
+                .count(),
             warnings: warnings.collect(),
             is_loose: strictness == Strictness::Loose,
         }

@@ -98,7 +98,7 @@ impl Plan {
 impl Problem<'_> {
     pub(super) fn is_right(&self, copy: usize, server: usize) -> bool {
         !matches!(self.uses[server], Use::Not | Use::Counted)
-            && self.copies[copy].matches(self.servers[server].labels)
+            && self.copies[copy].matches_in(self.servers[server].labels, self.servers[server].region)
     }
 
     /// Returns the best plan that includes the `fixed` pairs, which must match. Ties go to the server that is earlier

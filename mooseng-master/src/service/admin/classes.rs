@@ -10,6 +10,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{ClassId, ClassName, ClassState, FormatVersion, InodeId, StorageClass};
 
 use crate::group::Group;
+use crate::multiregion::placement::protection::check_goal;
 use crate::multiregion::placement::{Fit, Placed};
 use crate::service::Service;
 use crate::service::dispatch::{Action, Context, at_most, decode, rejected, require_version, respond};
@@ -58,6 +59,7 @@ fn put(
     if class.trash_retention_s > 0 {
         require_version(state, FormatVersion::ADMINISTRATION, "classes that keep deleted files")?;
     }
+    must_survive_regions(state, &class)?;
     let changed = if it.change.is_empty() { None } else { Some(find(state, &it.change)?.0) };
     if let Some((id, _)) = state.class_named(&class.name)
         && changed != Some(id)
@@ -91,6 +93,16 @@ fn put(
     propose(group, command, Context::PutClass)
 }
 
+/// Refuses a class that names an unknown region, or whose chunks could not survive the loss of a region.
+fn must_survive_regions(state: &MetaState, class: &StorageClass) -> Result<(), CallError> {
+    states(class).try_for_each(|content| {
+        let goal = class.goal(content);
+        check_goal(goal, state.regions()).map_err(|reason| CallError::Rejected {
+            message: format!("class {} does not suit the regions: {content} ({goal}): {reason}", class.name),
+        })
+    })
+}
+
 /// Builds the reply with the current state of the class.
 pub(crate) fn put_reply(
     service: &Service,
@@ -118,7 +130,8 @@ fn remove(group: &Group, it: &pb::RemoveClassRequest) -> Result<Action, CallErro
 /// Assigns a class to objects.
 fn set(group: &Group, it: pb::SetClassRequest) -> Result<Action, CallError> {
     at_most(it.inodes.len(), SET_CLASS_MAX, "inodes")?;
-    let (id, _) = find(group.state(), &it.name)?;
+    let (id, class) = find(group.state(), &it.name)?;
+    must_survive_regions(group.state(), &class)?;
     let inodes: Vec<InodeId> = it.inodes.into_iter().map(InodeId::from_raw).collect();
     if let Some(other) = inodes.iter().find(|inode| inode.cell() != group.cell()) {
         return rejected(format!("{other} is in {}, which has no classes yet", other.cell()));

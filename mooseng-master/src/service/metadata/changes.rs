@@ -17,8 +17,10 @@ use mooseng_types::{
 
 use crate::conn::ConnId;
 use crate::lease::{Creation, EntryChange};
+use crate::multiregion::placement::protection::choose_across;
 use crate::multiregion::placement::{Choice, Place, PlacementRequest, choose};
 use crate::service::dispatch::{Context, at_most};
+use crate::service::protection::Chain;
 use crate::service::reply::unknown_servers;
 use crate::service::{Service, ServiceConfig};
 
@@ -153,14 +155,14 @@ impl TryFrom<pb::RenameRequest> for ChangeRequest {
 }
 
 pub(crate) fn grant_write(
-    service: &Service,
+    service: &mut Service,
     state: &MetaState,
     now: Duration,
     conn: ConnId,
     it: &pb::GrantWriteRequest,
 ) -> Result<ChangeRequest, CallError> {
     at_most(it.failed_servers.len(), FAILED_MAX, "failed_servers")?;
-    let failed: Vec<ServerId> = it.failed_servers.iter().map(|id| ServerId::from_raw(*id)).collect();
+    let mut failed: Vec<ServerId> = it.failed_servers.iter().map(|id| ServerId::from_raw(*id)).collect();
     let choice = place(service, state, now, (inode(it.inode), service.location_of(conn)), &failed);
     let is_as_asked = choice.missing.is_empty() && choice.placed.iter().all(|placed| placed.is_right);
     let candidates = choice.servers();
@@ -208,10 +210,15 @@ pub(crate) fn grant_write(
     if index.start() >= mooseng_types::FILE_SIZE_MAX {
         return Err(FsError::FileTooLarge.into());
     }
-    let (nothing_written, renew) = (it.nothing_written, it.renew);
+    let (nothing_written, mut renew) = (it.nothing_written, it.renew);
     // Only the chunk's servers have the uncommitted data. The writer waits for them instead of starting a new chunk.
     let has_written = !nothing_written && found_one.is_some_and(|(.., row)| row.lease == Some(session));
     let candidates = if has_written { Vec::new() } else { candidates };
+    if found.is_ok() && !(is_new && candidates.is_empty() && failed.is_empty()) {
+        let existing = found_one.filter(|_| !is_new).map(|(_, chunk, row)| (*chunk, row));
+        let (at, failed, renew) = ((inode, index), &mut failed, &mut renew);
+        service.protect(state, now, Chain { at, existing, conn, candidates: &candidates, failed, renew })?;
+    }
     let command =
         ContentCommand::GrantWrite { session, inode, index, candidates, failed, up, nothing_written, renew };
     Ok(ChangeRequest::new(it.meta, command, Context::Grant(session, inode, index)))
@@ -300,7 +307,7 @@ pub(crate) fn place(
         |class| class.goal(ClassState::Create).while_written(),
     );
     let strictness = class.map_or(Strictness::default(), |class| class.strictness);
-    choose_for(service, now, (&goal, strictness), writer, leave_out)
+    choose_for(service, state, now, (&state.across_regions(goal), strictness), writer, leave_out)
 }
 
 /// Returns the shard placement of a new chunk that is written `piece_bytes` at a time, or `None` if it must be written
@@ -314,14 +321,15 @@ fn shard_layout(
 ) -> Option<Layout> {
     let class = state.class_for(inode).filter(|_| state.format_version() >= FormatVersion::DIRECT)?;
     let goal = class.goal(ClassState::Create);
-    let code = goal.code()?;
+    // With regions the chunk is encoded later, because a writer may commit without some of its shards.
+    let code = goal.code().filter(|_| state.regions().protection().is_none())?;
     let is_whole_rows = piece_bytes > 0 && u64::from(piece_bytes).is_multiple_of(code.row_bytes());
     // If parity belongs on different servers, the shards are placed when the chunk is encoded.
     let is_uniform = goal.shard_group(1).1.len() == usize::from(code.shards());
     if !is_whole_rows || !is_uniform {
         return None;
     }
-    let choice = choose_for(service, now, (goal, class.strictness), writer, &[]);
+    let choice = choose_for(service, state, now, (goal, class.strictness), writer, &[]);
     if !choice.missing.is_empty() || choice.must_wait {
         return None;
     }
@@ -330,18 +338,25 @@ fn shard_layout(
 
 fn choose_for(
     service: &Service,
+    state: &MetaState,
     now: Duration,
     (goal, strictness): (&Goal, Strictness),
     writer: Option<Place<'_>>,
     leave_out: &[ServerId],
 ) -> Choice {
-    choose(&PlacementRequest {
+    let request = PlacementRequest {
         goal,
         strictness,
         candidates: &service.registry.candidates(now, leave_out),
         taken: &[],
         writer,
         seed: service.entropy.next_u64(),
+    };
+    let Some(rule) = state.regions().protection() else { return choose(&request) };
+    let (registry, from) = (&service.registry, writer.map_or("", |writer| writer.region));
+    let has_failed = |region: &str| leave_out.iter().any(|server| registry.region_of(*server) == region);
+    choose_across(&request, rule, &|region| {
+        region != from && (registry.links.is_down(from, region) || has_failed(region))
     })
 }
 

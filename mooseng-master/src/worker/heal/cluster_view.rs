@@ -2,12 +2,14 @@
 //! space for it.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use mooseng_types::{ChunkId, Goal, ReplicaId, ServerId, Strictness};
+use mooseng_types::{ChunkId, Code, Goal, ReplicaId, ServerId, Strictness};
 
 use super::super::Round;
-use super::{chunk_state, next_step};
-use crate::multiregion::placement::{Candidate, Choice, PlacementRequest, choose};
+use super::{chunk_state, next_step, regions};
+use crate::multiregion::placement::protection::{ShardRoom, choose_across, takes_data};
+use crate::multiregion::placement::{Candidate, Choice, Placed, PlacementRequest, choose};
 use crate::repair::{
     Availability, ChunkState, ClusterView, CopyState, Step, assess_shards, group_by_requirement,
 };
@@ -19,11 +21,97 @@ impl<'a> RoundView<'a, '_> {
     /// Returns the eligible target servers, excluding those in `has_one`.
     fn candidates(&self, has_one: &[ServerId], usable: &dyn Fn(ServerId) -> bool) -> Vec<Candidate<'a>> {
         let mut candidates = self.0.registry.candidates(self.0.now, has_one);
+        let rule = self.0.state().regions().protection();
         candidates.retain(|candidate| {
             self.0.ledger.availabilities.of(candidate.server) == Availability::Serving
                 && usable(candidate.server)
+                && rule.is_none_or(|rule| takes_data(rule, candidate.region))
         });
         candidates
+    }
+
+    /// Limits the candidates for a copy to regions without one, if the copies that stay are in too few. Without a server
+    /// there, any copy is better than none, unless the copy `must_widen`.
+    fn keep_widening(
+        &self,
+        candidates: &mut Vec<Candidate<'a>>,
+        staying: &[Candidate<'_>],
+        must_widen: bool,
+    ) {
+        let Some(rule) = self.0.state().regions().protection() else { return };
+        if rule.survives(staying.iter().map(|it| it.region), 1) {
+            return;
+        }
+        let widens = |it: &Candidate<'_>| {
+            rule.layout.holds_data(it.region) && staying.iter().all(|other| other.region != it.region)
+        };
+        if must_widen || self.candidates(&[], &|_| true).iter().any(|it| widens(it) && it.free_bytes > 0) {
+            candidates.retain(widens);
+        }
+    }
+
+    /// Chooses a server for each of these shards, one by one, so that no region gets more than the code may lose.
+    /// Lost shards exceed that limit if they must and may: they move again when a region has room.
+    fn place_within_limits(
+        &self,
+        (chunk, code, may_exceed): (ChunkId, Code, bool),
+        (goal, strictness): (&Goal, Strictness),
+        indexes: &[u8],
+        (mut free, staying): (Vec<Candidate<'a>>, &[ServerId]),
+    ) -> Vec<(u8, ServerId)> {
+        let Some(rule) = self.0.state().regions().protection() else { return Vec::new() };
+        let (mut room, mut taken) = (ShardRoom::new(rule, code), self.known(staying.iter().copied()));
+        for shard in &taken {
+            room.take(shard.region);
+        }
+        let idle = self.candidates(staying, &|_| true);
+        let mut places = Vec::new();
+        for &index in indexes {
+            let is_open = |it: &Candidate<'_>| {
+                room.has(it.region) && taken.iter().all(|other| other.server != it.server)
+            };
+            let exceeds = may_exceed && !rule.is_protected() && !idle.iter().any(is_open);
+            let allowed: Vec<_> = free.iter().filter(|it| exceeds || is_open(it)).copied().collect();
+            // Shards of other groups would fill this group's slots, so only the limit accounts for them.
+            let choice = self.choose(chunk, &goal.shard_group(index).0, strictness, &allowed, &[]);
+            let spread = |placed: &&Placed| {
+                let it = allowed.iter().find(|it| it.server == placed.server);
+                let shares = |other: &&Candidate<'_>| {
+                    it.is_some_and(|it| (it.region, it.host) == (other.region, other.host))
+                };
+                (!placed.is_right, taken.iter().filter(shares).count())
+            };
+            let best = choice.placed.iter().min_by_key(spread).map(|placed| placed.server);
+            if let Some(at) = free.iter().position(|it| Some(it.server) == best) {
+                let chosen = free.remove(at);
+                room.take(chosen.region);
+                places.push((index, chosen.server));
+                taken.push(chosen);
+            }
+        }
+        places
+    }
+
+    /// Chooses servers for these shards. Those with the same placement requirements are placed in one selection.
+    fn place_by_group(
+        &self,
+        chunk: ChunkId,
+        (goal, strictness): (&Goal, Strictness),
+        indexes: &[u8],
+        (candidates, staying): (&[Candidate<'_>], &[ServerId]),
+    ) -> Vec<(u8, ServerId)> {
+        let mut places: Vec<(u8, ServerId)> = Vec::new();
+        for (goal, now) in group_by_requirement(goal, indexes.to_vec()) {
+            let taken = self.known(staying.iter().copied().chain(places.iter().map(|(_, server)| *server)));
+            let free: Vec<Candidate<'_>> = candidates
+                .iter()
+                .filter(|candidate| places.iter().all(|(_, server)| *server != candidate.server))
+                .copied()
+                .collect();
+            let choice = self.choose(chunk, &goal, strictness, &free, &taken);
+            places.extend(now.into_iter().zip(choice.servers()));
+        }
+        places
     }
 
     fn known(&self, servers: impl Iterator<Item = ServerId>) -> Vec<Candidate<'a>> {
@@ -39,7 +127,11 @@ impl<'a> RoundView<'a, '_> {
         taken: &[Candidate<'_>],
     ) -> Choice {
         let seed = chunk.raw() ^ self.0.now.as_millis() as u64;
-        choose(&PlacementRequest { goal, strictness, candidates, taken, writer: None, seed })
+        let request = PlacementRequest { goal, strictness, candidates, taken, writer: None, seed };
+        match self.0.state().regions().protection().filter(|_| goal.code().is_none()) {
+            Some(rule) => choose_across(&request, rule, &|_| false),
+            None => choose(&request),
+        }
     }
 }
 
@@ -52,7 +144,7 @@ impl ClusterView for RoundView<'_, '_> {
             }
             ChunkState::Encoded { row, view, code } => {
                 let (_, step) = assess_shards(&view, code).1?;
-                Some((step, self.0.state().copy_length(&row)))
+                Some((regions::permitted(self.0, chunk, step)?, self.0.state().copy_length(&row)))
             }
             ChunkState::Unknown(copies) => Some((Step::Quarantine { copies }, 0)),
             ChunkState::Nothing => None,
@@ -65,10 +157,11 @@ impl ClusterView for RoundView<'_, '_> {
         let good = |(_, state): &&(ServerId, CopyState)| matches!(state, CopyState::Good { .. });
         let has_one = view.listed.iter().chain(view.unlisted.iter().filter(good));
         let has_one: Vec<ServerId> = has_one.map(|(server, _)| *server).collect();
-        let candidates = self.candidates(&has_one, usable);
+        let mut candidates = self.candidates(&has_one, usable);
         let stays = |(server, _): &&(ServerId, CopyState)| !view.moves.leaving.contains(server);
         let live = view.listed.iter().filter(good).filter(stays).map(|(server, _)| *server);
         let taken = self.known(live);
+        self.keep_widening(&mut candidates, &taken, view.moves.must_widen);
         let choice = self.choose(chunk, &goal.while_written(), strictness, &candidates, &taken);
         if let Some(to) = view.moves.to {
             return candidates.iter().any(|candidate| candidate.server == to).then_some(to);
@@ -129,21 +222,28 @@ impl ClusterView for RoundView<'_, '_> {
             );
             return indexes.iter().copied().zip(choice.placed.iter().map(|placed| placed.server)).collect();
         }
-        // Shards with the same placement requirements are placed in one selection.
-        let mut places: Vec<(u8, ServerId)> = Vec::new();
-        for (goal, now) in group_by_requirement(&goal, indexes.to_vec()) {
-            let taken = self.known(staying.iter().copied().chain(places.iter().map(|(_, server)| *server)));
-            let free: Vec<Candidate<'_>> = candidates
+        if let Some(code) =
+            view.code.or(view.wanted).filter(|_| self.0.state().regions().protection().is_some())
+        {
+            let is_good = |index: &u8| there.iter().any(|(_, other)| other == index);
+            let are_lost = view.code.is_some() && !indexes.iter().any(is_good);
+            let away = view
+                .listed
                 .iter()
-                .filter(|candidate| places.iter().all(|(_, server)| *server != candidate.server))
-                .copied()
-                .collect();
-            let choice = self.choose(chunk, &goal, strictness, &free, &taken);
-            let chosen =
-                choice.placed.iter().map(|placed| placed.server).filter(|server| !has_one.contains(server));
-            places.extend(now.into_iter().zip(chosen));
+                .filter(|(_, state)| view.code.is_some() && !are_lost && state.may_return());
+            let staying: Vec<ServerId> = staying.into_iter().chain(away.map(|(server, _)| *server)).collect();
+            return self.place_within_limits(
+                (chunk, code, are_lost),
+                (&goal, strictness),
+                indexes,
+                (candidates, &staying),
+            );
         }
-        places
+        self.place_by_group(chunk, (&goal, strictness), indexes, (&candidates, &staying))
+    }
+
+    fn distance(&self, from: ServerId, to: ServerId) -> Duration {
+        self.0.registry.distance(from, to)
     }
 
     fn has_in_doubt(&self, server: ServerId, chunk: ChunkId) -> bool {

@@ -1,0 +1,213 @@
+//! The connections of a fetch. A fetch asks for one piece at a time, which over a long link would cost a round trip
+//! each. To a distant server, the following pieces are therefore requested ahead, and deliveries are not awaited.
+
+use std::collections::VecDeque;
+use std::io::IoSlice;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mooseng_env::{Buffer, BufferPool};
+use mooseng_protocol::frame::{FLAG_ERROR, Frame};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::{CallError, TransportError};
+use mooseng_protocol::transport::FrameStream;
+use prost::Message;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// Pieces requested ahead before the length of the source's copy is known.
+const FIRST_AHEAD: usize = 16;
+/// Deliveries to a distant server that may await their replies.
+const DELIVERIES_AHEAD: usize = 64;
+
+/// A reply from a source.
+pub(super) struct Piece {
+    pub(super) reply: pb::ReadChunkReply,
+    pub(super) bytes: Buffer,
+}
+
+/// A requested piece.
+#[derive(Debug)]
+struct Slot {
+    id: u64,
+    offset: u32,
+    /// The reply and its payload, if they arrived before those of an earlier piece.
+    early: Option<(Frame, Vec<u8>)>,
+}
+
+/// A connection to a source or a delivery target.
+#[derive(Debug)]
+pub(super) struct Pipeline {
+    stream: FrameStream,
+    /// Whether the server is far enough for pipelining.
+    pub(super) is_distant: bool,
+    /// The request of the pieces in `slots`, apart from its offset.
+    series: pb::ReadChunkRequest,
+    slots: VecDeque<Slot>,
+    /// The length of the copy that `series` reads, once known.
+    copy_length: Option<u32>,
+    /// The ids of the deliveries without a reply.
+    delivering: Vec<u64>,
+}
+
+impl Pipeline {
+    pub(super) fn new(stream: FrameStream, is_distant: bool) -> Self {
+        let (series, slots) = (pb::ReadChunkRequest::default(), VecDeque::new());
+        Self { stream, is_distant, series, slots, copy_length: None, delivering: Vec::new() }
+    }
+
+    /// Reads a piece, and keeps requests for up to `ahead_bytes` after it in flight if the server is distant.
+    pub(super) fn read(
+        &mut self,
+        request: &pb::ReadChunkRequest,
+        ahead_bytes: usize,
+        buffers: &Arc<BufferPool>,
+    ) -> Result<Piece, CallError> {
+        let series = pb::ReadChunkRequest { offset: 0, ..request.clone() };
+        if series != self.series || self.slots.front().is_none_or(|slot| slot.offset != request.offset) {
+            // Replies to the abandoned requests are skipped when they arrive.
+            self.slots.clear();
+            (self.series, self.copy_length) = (series, None);
+            self.request(request.offset)?;
+        }
+        if self.is_distant && request.length > 0 {
+            self.request_ahead(ahead_bytes / request.length as usize)?;
+        }
+        let piece = self.next_piece(buffers)?;
+        self.copy_length = Some(piece.reply.copy_length);
+        Ok(piece)
+    }
+
+    fn request(&mut self, offset: u32) -> Result<(), TransportError> {
+        let id =
+            self.stream.send(&pb::ReadChunkRequest { offset, ..self.series.clone() }, &[], CALL_TIMEOUT)?;
+        self.slots.push_back(Slot { id, offset, early: None });
+        Ok(())
+    }
+
+    fn request_ahead(&mut self, pieces: usize) -> Result<(), TransportError> {
+        let pieces = if self.copy_length.is_some() { pieces } else { pieces.min(FIRST_AHEAD) };
+        let end = self.copy_length.unwrap_or(mooseng_types::CHUNK_SIZE as u32);
+        while self.slots.len() <= pieces
+            && let Some(last) = self.slots.back()
+            && let Some(next) = last.offset.checked_add(self.series.length).filter(|next| *next < end)
+        {
+            self.request(next)?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the first requested piece. The source's disk threads may reply out of order.
+    fn next_piece(&mut self, buffers: &Arc<BufferPool>) -> Result<Piece, CallError> {
+        let first = self.slots.pop_front();
+        let id = first.as_ref().map(|slot| slot.id);
+        if let Some((frame, payload)) = first.and_then(|slot| slot.early) {
+            let mut bytes = buffers.take(payload.len());
+            let length = bytes.len();
+            bytes.copy_from_slice(&payload[..length]);
+            return Ok(Piece { reply: self.decode(frame)?, bytes });
+        }
+        loop {
+            let frame = self.receive()?;
+            if Some(frame.header.request) == id {
+                let reply = self.decode(frame)?;
+                let mut bytes = buffers.take(self.stream.reader().payload_left());
+                self.stream.reader().read_payload(&mut bytes)?;
+                return Ok(Piece { reply, bytes });
+            }
+            // Not from the pool: waiting for a buffer while holding others could block the disk's writes for good.
+            if let Some(slot) = self.slots.iter_mut().find(|slot| slot.id == frame.header.request) {
+                let mut payload = vec![0; frame.payload_length];
+                self.stream.reader().read_payload(&mut payload)?;
+                slot.early = Some((frame, payload));
+            }
+        }
+    }
+
+    /// Sends a piece of a shard. An error may concern an earlier piece; after the last piece none is outstanding.
+    pub(super) fn deliver(
+        &mut self,
+        request: &pb::DeliverPartRequest,
+        bytes: &[u8],
+    ) -> Result<(), CallError> {
+        self.delivering.push(self.stream.send(request, &[IoSlice::new(bytes)], CALL_TIMEOUT)?);
+        let ahead = if self.is_distant && !request.last { DELIVERIES_AHEAD } else { 0 };
+        while self.delivering.len() > ahead {
+            let frame = self.receive()?;
+            if let Some(at) = self.delivering.iter().position(|id| *id == frame.header.request) {
+                self.delivering.swap_remove(at);
+                self.decode::<pb::Empty>(frame)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Forgets the pieces requested ahead, so that another fetch can use the connection.
+    pub(super) fn reset(&mut self) {
+        self.slots.clear();
+        self.delivering.clear();
+    }
+
+    fn receive(&mut self) -> Result<Frame, TransportError> {
+        self.stream.reader().set_timeout(Some(CALL_TIMEOUT))?;
+        self.stream.reader().receive()
+    }
+
+    /// Decodes a reply, or the error in its place.
+    fn decode<M: Message + Default>(&mut self, frame: Frame) -> Result<M, CallError> {
+        let malformed = |_| TransportError::Unexpected {
+            peer: self.stream.reader().peer().to_owned(),
+            what: "body in a reply to a fetch".to_owned(),
+        };
+        if frame.header.flags & FLAG_ERROR != 0 {
+            return Err(CallError::from_reply(pb::ErrorReply::decode(frame.body).map_err(malformed)?));
+        }
+        Ok(M::decode(frame.body).map_err(malformed)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use mooseng_protocol::frame::{FLAG_REPLY, Header};
+    use mooseng_protocol::transport::Socket;
+
+    use super::*;
+
+    #[test]
+    fn pieces_are_requested_ahead_and_returned_in_order() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = |socket| FrameStream::new(Socket::accepted(socket)).unwrap();
+        let mut pipeline =
+            Pipeline::new(stream(TcpStream::connect(listener.local_addr().unwrap()).unwrap()), true);
+        let mut source = stream(listener.accept().unwrap().0);
+        source.reader().set_timeout(Some(CALL_TIMEOUT)).unwrap();
+        let buffers = BufferPool::new(1 << 20);
+        let mut read = |offset, verify| {
+            let request = pb::ReadChunkRequest { offset, length: 10, verify, ..Default::default() };
+            pipeline.read(&request, if verify { 0 } else { 30 }, &buffers).map(|piece| piece.bytes.to_vec())
+        };
+        // The source answers only once it has four requests, the last first. The third fails.
+        let mut answer = |count| {
+            let frames: Vec<Frame> = (0..count).map(|_| source.reader().receive().unwrap()).collect();
+            for frame in frames.into_iter().rev() {
+                let pb::ReadChunkRequest { offset, verify, .. } = Message::decode(frame.body).unwrap();
+                let header = |flags| Header { flags: FLAG_REPLY | flags, ..frame.header };
+                let reply = pb::ReadChunkReply { offset, copy_length: 40, ..Default::default() };
+                let bytes = [offset as u8 + u8::from(verify); 10];
+                let busy = CallError::Unavailable { message: "busy".into() }.to_reply();
+                match (offset, verify) {
+                    (20, false) => source.writer().send(header(FLAG_ERROR), &busy, &[]).unwrap(),
+                    _ => source.writer().send(header(0), &reply, &[IoSlice::new(&bytes)]).unwrap(),
+                }
+            }
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(|| [4, 1].map(&mut answer));
+            assert_eq!(read(0, false).unwrap(), [0; 10]);
+            assert_eq!(read(10, false).unwrap(), [10; 10]);
+            assert!(matches!(read(20, false), Err(CallError::Unavailable { .. })));
+            assert_eq!(read(20, true).unwrap(), [21; 10]);
+        });
+    }
+}

@@ -1,0 +1,306 @@
+//! Decides when a region is lost, when it is back, and when the cluster is protected again. Pure: the time and the
+//! leader's observations are arguments.
+//!
+//! ```text
+//! Protected  --- a region is silent, or chains cannot reach it ---> Degraded(region)
+//! Protected  --- one server or copy has failed -------------------> Recovering
+//! Recovering --- a region is silent, or chains cannot reach it ---> Degraded(region)
+//! Recovering --- no chunk depends on one region ------------------> Protected
+//! Degraded   --- the region is back ------------------------------> Recovering
+//! ```
+//!
+//! Safety does not depend on this module: the state machine refuses any layout that the logged state forbids. A new
+//! leader starts with no memory, which can only delay a decision.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mooseng_types::{ChunkIndex, ChunkVersion, InodeId, LossPolicy, RegionState};
+
+/// A region, or a single server, that has been silent for this long is lost.
+pub const LOST_AFTER: Duration = Duration::from_secs(5);
+/// How long a chain must keep failing after its first report. The writer needed about 2 s to notice the failure.
+const BLOCKED_AFTER: Duration = Duration::from_secs(3);
+/// A new leader declares no region lost before chunkservers have had this long to reach it.
+const LEADER_GRACE: Duration = Duration::from_secs(2);
+/// How long a blocked chain is remembered without another report. A sync may take a minute to fail.
+const REMEMBER_FOR: Duration = Duration::from_secs(70);
+/// The maximum number of blocked chains that are remembered.
+const BLOCKED_MAX: usize = 1024;
+/// How long a finding stays a reason to change the state, and how long its writer waits for that change.
+const ACT_WITHIN: Duration = Duration::from_secs(2);
+/// How long a region that was silent must serve before it is back.
+const BACK_AFTER: Duration = Duration::from_secs(3);
+/// The first and the longest wait for a region that only chains failed to reach. It doubles with each relapse.
+const RETRY_AFTER: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(80));
+/// A region that is lost again within this time of its return has relapsed.
+const RELAPSE_WITHIN: Duration = Duration::from_secs(30);
+
+/// A data region with registered chunkservers, as the leader sees it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RegionView<'a> {
+    /// Its name.
+    pub name: &'a str,
+    /// When one of its chunkservers last contacted this master.
+    pub heard: Option<Duration>,
+    /// Whether one of its chunkservers is up.
+    pub is_up: bool,
+    /// Whether one of them has also reported its copies and takes new ones.
+    pub is_serving: bool,
+    /// Whether its link to another data region that is up is known to be down.
+    pub is_cut: bool,
+}
+
+/// What the leader knows about the chunks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Chunks {
+    /// Every chunk has been assessed against current reports, and none depends on one region.
+    Clean,
+    /// Some chunk depends on one region.
+    Dependent,
+    /// Assessments or reports are outstanding.
+    Unknown,
+}
+
+/// The inputs of a decision.
+#[derive(Clone, Copy, Debug)]
+pub struct Observation<'a> {
+    /// The logged state.
+    pub state: &'a RegionState,
+    /// Who declares a region lost.
+    pub policy: LossPolicy,
+    /// The data regions that have chunkservers.
+    pub regions: &'a [RegionView<'a>],
+    /// The condition of the chunks.
+    pub chunks: Chunks,
+}
+
+/// Why a chain cannot keep a copy, from the leader's point of view.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Fault {
+    /// The server or its copy has failed, and its region has not.
+    Server,
+    /// The server is up and in the writer's region, so no link between regions is at fault.
+    Local,
+    /// The server is up, but the chain does not reach it.
+    Link,
+    /// The server is down. It may be restarting, or its whole region may be lost.
+    Absent,
+}
+
+/// A writer that can continue only with a chain in one region.
+#[derive(Clone, Copy, Debug)]
+pub struct Blocked<'a> {
+    /// The chunk's file and index.
+    pub chunk: (InodeId, ChunkIndex),
+    /// The chunk's committed version. A later one proves that the chain has worked in between.
+    pub committed: ChunkVersion,
+    /// The region of the copy that cannot be kept.
+    pub region: &'a str,
+    /// The cause.
+    pub fault: Fault,
+}
+
+/// What to do with a blocked writer's request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Advice {
+    /// Drop the failed server from the chain.
+    Shrink,
+    /// Grant the same chain again, because it may work now.
+    Retry,
+    /// Have the writer repeat its request.
+    Wait,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Complaint {
+    committed: ChunkVersion,
+    region: String,
+    first: Duration,
+    last: Duration,
+    /// When it had first lasted long enough.
+    proven: Option<Duration>,
+}
+
+/// The degraded region.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Outage {
+    region: String,
+    since: Duration,
+    was_silent: bool,
+    serving_since: Option<Duration>,
+    /// The number of relapses before this outage.
+    relapses: u32,
+}
+
+/// A leader's memory of failures.
+#[derive(Debug, Default)]
+pub struct Failover {
+    led_since: Option<Duration>,
+    complaints: BTreeMap<(InodeId, ChunkIndex), Complaint>,
+    /// The region that a chain has kept failing to reach, and when.
+    unreachable: Option<(String, Duration)>,
+    /// When a writer was last blocked by a single server.
+    server_failed: Option<Duration>,
+    outage: Option<Outage>,
+    /// The last outage, and when it ended.
+    ended: Option<(Outage, Duration)>,
+}
+
+fn within(then: Duration, now: Duration, span: Duration) -> bool {
+    now.saturating_sub(then) < span
+}
+
+impl Failover {
+    /// Whether something that last contacted this master at `heard` has been silent long enough to be lost.
+    #[must_use]
+    pub fn is_lost(&self, heard: Option<Duration>, now: Duration) -> bool {
+        self.led_since.is_some_and(|led_since| {
+            !within(led_since, now, LEADER_GRACE) && !within(heard.unwrap_or(led_since), now, LOST_AFTER)
+        })
+    }
+
+    /// Returns since when this leader has known the degraded region as such.
+    #[must_use]
+    pub fn degraded_since(&self) -> Option<Duration> {
+        self.outage.as_ref().map(|outage| outage.since)
+    }
+
+    /// Returns when a region last returned. Its slower servers get the usual repair delay from then on.
+    #[must_use]
+    pub fn returned_at(&self, region: &str) -> Option<Duration> {
+        let serving = self.outage.as_ref().filter(|it| it.region == region).and_then(|it| it.serving_since);
+        serving.or_else(|| self.ended.as_ref().filter(|(it, _)| it.region == region).map(|(_, at)| *at))
+    }
+
+    /// Records a blocked writer, and advises on its request.
+    pub fn advise(
+        &mut self,
+        now: Duration,
+        (state, policy): (&RegionState, LossPolicy),
+        blocked: Blocked<'_>,
+    ) -> Advice {
+        let proven = match blocked.fault {
+            Fault::Absent => return Advice::Wait,
+            Fault::Server => Some(now),
+            Fault::Local | Fault::Link => self.complain(now, blocked),
+        };
+        let Some(proven) = proven else { return Advice::Retry };
+        if blocked.fault == Fault::Link {
+            self.unreachable = Some((blocked.region.to_owned(), now));
+            let is_imminent = policy == LossPolicy::Auto && within(proven, now, ACT_WITHIN);
+            return if is_imminent { Advice::Wait } else { Advice::Retry };
+        }
+        self.server_failed = Some(now);
+        if *state == RegionState::Recovering { Advice::Shrink } else { Advice::Wait }
+    }
+
+    /// Records a chain's failure. Returns since when it has lasted long enough to act on.
+    fn complain(&mut self, now: Duration, blocked: Blocked<'_>) -> Option<Duration> {
+        let Blocked { chunk, committed, region, .. } = blocked;
+        if self.complaints.len() >= BLOCKED_MAX && !self.complaints.contains_key(&chunk) {
+            // Any blocked chain is as good a witness as another.
+            let oldest = self.complaints.iter().min_by_key(|(_, it)| it.last)?;
+            if within(oldest.1.last, now, LOST_AFTER) {
+                return None;
+            }
+            let oldest = *oldest.0;
+            self.complaints.remove(&oldest);
+        }
+        let new = || Complaint { committed, region: region.to_owned(), first: now, last: now, proven: None };
+        let it = self.complaints.entry(chunk).or_insert_with(new);
+        if it.committed != committed || it.region != region || !within(it.last, now, REMEMBER_FOR) {
+            *it = new();
+        }
+        it.last = now;
+        if !within(it.first, now, BLOCKED_AFTER) {
+            it.proven.get_or_insert(now);
+        }
+        it.proven
+    }
+
+    /// Returns the state to log next, if it should change.
+    pub fn decide(&mut self, now: Duration, seen: &Observation<'_>) -> Option<RegionState> {
+        self.led_since.get_or_insert(now);
+        self.follow_outage(now, seen);
+        let lost = self.lost_region(now, seen).filter(|_| seen.policy == LossPolicy::Auto);
+        if let RegionState::Degraded { by_operator, .. } = seen.state {
+            return self.is_back(now, seen, *by_operator, lost).then_some(RegionState::Recovering);
+        }
+        if let Some(region) = lost {
+            return Some(RegionState::Degraded { region: region.to_owned(), by_operator: false });
+        }
+        let needs_leave = self.server_failed.is_some_and(|at| within(at, now, ACT_WITHIN));
+        let is_exposed = needs_leave || seen.chunks == Chunks::Dependent || seen.regions.len() < 2;
+        match seen.state {
+            RegionState::Protected if is_exposed => Some(RegionState::Recovering),
+            RegionState::Recovering if !is_exposed && seen.chunks == Chunks::Clean => {
+                Some(RegionState::Protected)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the region that has been silent longest, or else one that chains cannot reach. Another must be up.
+    fn lost_region<'a>(&self, now: Duration, seen: &Observation<'a>) -> Option<&'a str> {
+        let silent = seen.regions.iter().filter(|it| !it.is_up && self.is_lost(it.heard, now));
+        let unreachable = || {
+            let (name, _) = self.unreachable.as_ref().filter(|(_, at)| within(*at, now, ACT_WITHIN))?;
+            seen.regions.iter().find(|it| it.name == name)
+        };
+        let lost = silent.min_by_key(|it| it.heard).or_else(unreachable)?.name;
+        seen.regions.iter().any(|it| it.is_up && it.name != lost).then_some(lost)
+    }
+
+    /// Keeps the record of the degraded region in step with the logged state.
+    fn follow_outage(&mut self, now: Duration, seen: &Observation<'_>) {
+        let degraded = seen.state.degraded();
+        if let Some(over) = self.outage.take_if(|outage| Some(outage.region.as_str()) != degraded) {
+            self.ended = Some((over, now));
+        }
+        let Some(region) = degraded else { return };
+        if self.outage.is_none() {
+            self.complaints.clear();
+            self.unreachable = None;
+        }
+        let relapse =
+            self.ended.as_ref().filter(|(it, at)| it.region == region && within(*at, now, RELAPSE_WITHIN));
+        let relapses = relapse.map_or(0, |(it, _)| it.relapses.saturating_add(1));
+        let view = seen.regions.iter().find(|it| it.name == region);
+        let is_silent = view.is_some_and(|it| !it.is_up && self.is_lost(it.heard, now));
+        let outage = self.outage.get_or_insert_with(|| Outage {
+            region: region.to_owned(),
+            since: now,
+            was_silent: false,
+            serving_since: None,
+            relapses,
+        });
+        outage.was_silent |= is_silent;
+        // A region whose servers were all removed has nothing to wait for.
+        let is_serving = view.is_none_or(|it| it.is_serving && !it.is_cut);
+        outage.serving_since = is_serving.then(|| outage.serving_since.unwrap_or(now));
+    }
+
+    /// Whether the outage is over, or must give way to the loss of another region.
+    fn is_back(&self, now: Duration, seen: &Observation<'_>, by_operator: bool, lost: Option<&str>) -> bool {
+        let Some(outage) = &self.outage else { return false };
+        // An operator may know of a fault that the leader cannot see.
+        if by_operator && !outage.was_silent {
+            return false;
+        }
+        let is_up = seen.regions.iter().any(|it| it.name == outage.region && it.is_up);
+        let (first, longest) = RETRY_AFTER;
+        let pause = first.saturating_mul(1 << outage.relapses.min(8)).min(longest);
+        let has_paused = outage.was_silent || !within(outage.since, now, pause);
+        let has_served = outage.serving_since.is_some_and(|since| !within(since, now, BACK_AFTER));
+        // The two ends of a cut link take turns, so that neither waits for good. Each turn ends with its chunks
+        // copied to a third region.
+        let has_had_turn = seen.chunks == Chunks::Clean && !within(outage.since, now, first);
+        let displaces = |it: &RegionView<'_>| Some(it.name) == lost && (!it.is_up || has_had_turn);
+        (has_served && has_paused)
+            || (is_up && seen.regions.iter().filter(|it| it.name != outage.region).any(displaces))
+    }
+}

@@ -1,0 +1,103 @@
+//! The registry's view of regions: where servers and clients are, and in which order to use servers.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use mooseng_meta::{Layout, Protection, ServerMode};
+use mooseng_types::{ChunkId, ReplicaId, ServerId};
+
+use super::{KnownServer, Registry};
+use crate::multiregion::failover::RegionView;
+use crate::multiregion::placement::Place;
+use crate::multiregion::placement::protection::span;
+
+impl Registry {
+    /// Returns a server's region; empty if it has none or is unknown.
+    pub(crate) fn region_of(&self, server: ServerId) -> &str {
+        self.servers.get(&server).map_or("", |known| &known.place.region)
+    }
+
+    /// Iterates over the servers of a region.
+    pub(crate) fn in_region(&self, region: &str) -> impl Iterator<Item = &KnownServer> {
+        self.servers.values().filter(move |known| known.place.region == region)
+    }
+
+    /// Returns the rank of the way between two servers' regions.
+    pub(crate) fn distance(&self, from: ServerId, to: ServerId) -> Duration {
+        self.links.distance(self.region_of(from), self.region_of(to))
+    }
+
+    /// Returns how many data regions these servers are in, up to the two that full copies need.
+    pub(crate) fn span<'s>(
+        &self,
+        rule: Protection<'_>,
+        servers: impl IntoIterator<Item = &'s ServerId>,
+    ) -> usize {
+        span(rule, servers.into_iter().map(|server| self.region_of(*server)))
+    }
+
+    /// Whether the replicas of a layout that `is_present` accepts survive the loss of any region.
+    pub(crate) fn survives(
+        &self,
+        rule: Protection<'_>,
+        (chunk, layout): (ChunkId, &Layout),
+        is_present: impl Fn(ServerId, ReplicaId) -> bool,
+    ) -> bool {
+        let present = layout.replicas(chunk).filter(|(server, replica)| is_present(*server, *replica));
+        let needed = layout.code().map_or(1, |code| code.data().into());
+        rule.survives(present.map(|(server, _)| self.region_of(server)), needed)
+    }
+
+    /// Counts a report as contact. Over a long link, the pages of a full report keep heartbeats back for seconds.
+    pub(crate) fn still_reporting(&mut self, server: ServerId, now: Duration) {
+        if let Some(known) = self.servers.get_mut(&server).filter(|_| !self.links.is_empty()) {
+            known.heard = Some(now);
+        }
+    }
+
+    /// Returns the data regions that have chunkservers.
+    pub(crate) fn regions<'a>(&self, rule: Protection<'a>, now: Duration) -> Vec<RegionView<'a>> {
+        let is_up = |name| self.in_region(name).any(|known| known.is_up(now));
+        let serves =
+            |known: &KnownServer| known.is_up(now) && known.reported && known.mode == ServerMode::Normal;
+        let view = |name| RegionView {
+            name,
+            heard: self.in_region(name).filter_map(|known| known.heard).max(),
+            is_up: is_up(name),
+            is_serving: self.in_region(name).any(serves),
+            is_cut: rule.layout.data_regions().any(|other| self.links.is_down(name, other) && is_up(other)),
+        };
+        rule.layout.data_regions().filter(|name| self.in_region(name).next().is_some()).map(view).collect()
+    }
+
+    /// Returns the location of a client that has named its region. Its address refines that, unless it is also in use
+    /// in another region, as behind a tunnel or a proxy.
+    pub(crate) fn location_in<'a>(&'a self, region: &'a str, address: Option<IpAddr>) -> Place<'a> {
+        let is_ambiguous = |address: &IpAddr| {
+            self.servers.values().any(|known| known.ip == Some(*address) && known.place.region != region)
+        };
+        let address = address.map(|address| address.to_canonical()).filter(|address| !is_ambiguous(address));
+        let found =
+            address.and_then(|address| self.location_of(address)).filter(|place| place.region == region);
+        found.unwrap_or(Place { region, rack: "", host: "" })
+    }
+
+    /// Like [`Self::addresses`], but the usable servers start in the writer's region and cross each link once.
+    pub(crate) fn chain(
+        &self,
+        writer: &str,
+        chunk: ChunkId,
+        servers: &[ServerId],
+        now: Duration,
+    ) -> Vec<(ServerId, String)> {
+        let mut chain = self.addresses(chunk, servers, now);
+        if !self.links.is_empty() {
+            let is_usable = |(id, _): &&(ServerId, String)| {
+                self.servers.get(id).is_some_and(|known| known.is_up(now) && !known.has_in_doubt(chunk))
+            };
+            let usable = chain.iter().take_while(is_usable).count();
+            self.links.order_chain(writer, &mut chain[..usable], |(id, _)| self.region_of(*id));
+        }
+        chain
+    }
+}

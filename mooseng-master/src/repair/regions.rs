@@ -1,0 +1,123 @@
+//! Repair across regions: finds the chunks that depend on one region, and the moves that end or avoid that.
+
+use mooseng_meta::{ChunkRow, Protection, ServerMode};
+use mooseng_types::{ChunkId, Goal, ReplicaId, ServerId};
+
+use super::moves::{Moves, placed};
+use super::{Availability, CopyState, ShardView};
+use crate::multiregion::placement::protection::{ShardRoom, takes_data};
+use crate::registry::Registry;
+
+/// Whether a chunk would not survive the loss of some region. A briefly absent server counts as having its copy, and
+/// so does every server that is up unless the reports `are_current`.
+pub(crate) fn is_dependent(
+    (rule, registry): (Protection<'_>, &Registry),
+    availability: impl Fn(ServerId) -> Availability,
+    (chunk, row): (ChunkId, &ChunkRow),
+    are_current: impl Fn(ServerId) -> bool,
+) -> bool {
+    // The writer of new shards may commit without some of them.
+    if row.is_uncommitted() && row.layout.code().is_some() {
+        return true;
+    }
+    let is_present = |server: ServerId, replica: ReplicaId| match availability(server) {
+        Availability::Missed | Availability::Gone => false,
+        Availability::Serving if !row.is_uncommitted() && are_current(server) => {
+            let reported = registry.get(server).and_then(|known| known.copies.get(&replica));
+            reported.is_some_and(|copy| copy.version >= row.committed)
+        }
+        Availability::Serving | Availability::Away => true,
+    };
+    !registry.survives(rule, (chunk, &row.layout), is_present)
+}
+
+/// Returns the servers that take new data when they are up.
+fn in_service(registry: &Registry) -> impl Iterator<Item = ServerId> {
+    registry.iter().filter(|(_, known)| known.mode == ServerMode::Normal).map(|(server, _)| server)
+}
+
+impl Moves {
+    /// Corrects the moves of a chunk with good copies on `listed` and `unlisted`: none may cost it a region that it
+    /// needs, and a chunk in one region moves a copy to another.
+    pub(super) fn across_regions(
+        mut self,
+        (rule, registry): (Protection<'_>, &Registry),
+        goal: &Goal,
+        listed: &[ServerId],
+        unlisted: &[ServerId],
+    ) -> Self {
+        let span = registry.span(rule, listed);
+        let without = |gone: &[ServerId]| -> Vec<ServerId> {
+            listed.iter().copied().filter(|server| !gone.contains(server)).collect()
+        };
+        let widens = |rest: &[ServerId], server: &ServerId| {
+            registry.span(rule, rest.iter().chain([server])) > registry.span(rule, rest)
+        };
+        self.needed = listed.iter().copied().filter(|server| widens(&without(&[*server]), server)).collect();
+        let staying = without(&self.leaving);
+        if self.only_matching && !self.leaving.is_empty() && registry.span(rule, &staying) < 2 {
+            let is_other = |server: &ServerId| !listed.contains(server) && widens(&staying, server);
+            let others: Vec<ServerId> = in_service(registry).filter(is_other).collect();
+            if placed(goal, &staying, &others, registry) == 0 {
+                self.leaving.clear();
+            }
+        }
+        let can_help = |server| takes_data(rule, registry.region_of(server)) && widens(listed, &server);
+        self.is_exposed = span < 2 && in_service(registry).any(can_help);
+        if self.is_exposed && self.leaving.is_empty() {
+            let mut by_worth = self.spare.iter().chain(listed.iter().rev());
+            self.leaving.extend(by_worth.find(|server| !self.needed.contains(server)));
+            let is_normal = |server: &ServerId| in_service(registry).any(|other| other == *server);
+            self.welcome = unlisted.iter().copied().filter(is_normal).collect();
+            self.only_matching = false;
+        }
+        let staying = without(&self.leaving);
+        self.must_widen = registry.span(rule, &staying) < span + usize::from(self.is_exposed);
+        if self.must_widen {
+            self.welcome.retain(|server| widens(&staying, server));
+        }
+        self
+    }
+}
+
+impl ShardView {
+    /// Limits the shards per region to what the code may lose. Excess shards move. If the servers cannot hold the
+    /// shards that way, the chunk is kept as full copies.
+    pub(super) fn limit_per_region(&mut self, rule: Protection<'_>, registry: &Registry) {
+        let Some(code) = self.code.or(self.wanted) else { return };
+        let room_on = |servers: &mut dyn Iterator<Item = ServerId>| {
+            let mut room = ShardRoom::new(rule, code);
+            servers.filter(|server| room.take(registry.region_of(*server))).count()
+        };
+        let has_room = room_on(&mut in_service(registry)) >= usize::from(code.shards());
+        if self.code.is_none() {
+            // Shards need every region, so encoding waits for the end of an outage.
+            self.wanted.take_if(|_| !has_room || rule.state.degraded().is_some());
+            return;
+        }
+        let listed: Vec<ServerId> = self.listed.iter().map(|(server, _)| *server).collect();
+        if !has_room && room_on(&mut listed.iter().copied()) < listed.len() {
+            self.wanted = None;
+            return;
+        }
+        let is_good = |state: &CopyState| matches!(state, CopyState::Good { .. });
+        let is_lost = |state: &CopyState| !is_good(state) && *state != CopyState::Away(Availability::Away);
+        let mut room = ShardRoom::new(rule, code);
+        let staying =
+            self.listed.iter().filter(|(server, state)| !is_lost(state) && !self.leaving.contains(server));
+        let excess: Vec<ServerId> = staying
+            .map(|(server, _)| *server)
+            .filter(|server| !room.take(registry.region_of(*server)))
+            .collect();
+        self.leaving.extend(excess);
+        let is_unwelcome =
+            |server: &ServerId| !listed.contains(server) && !room.has(registry.region_of(*server));
+        if self.transfer.is_none() {
+            self.leaving.extend(self.unlisted.iter().map(|(server, ..)| *server).filter(is_unwelcome));
+        }
+        // The state would refuse such a spare shard in place of a lost one.
+        if rule.is_protected() && self.listed.iter().any(|(_, state)| is_lost(state)) {
+            self.unlisted.retain(|(server, index, _)| *index == 0 || !is_unwelcome(server));
+        }
+    }
+}

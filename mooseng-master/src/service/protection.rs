@@ -1,0 +1,171 @@
+//! Applies the rule of regions to write grants: which servers a chain may lose, and when its writer must wait.
+
+use std::time::Duration;
+
+use mooseng_meta::{ChunkRow, MetaState, Protection, ServerMode};
+use mooseng_protocol::status::CallError;
+use mooseng_types::{ChunkId, ChunkIndex, ChunkVersion, FsError, InodeId, RegionState, ReplicaId, ServerId};
+
+use super::Service;
+use crate::conn::ConnId;
+use crate::multiregion::failover::{Advice, Blocked, Fault};
+
+/// A request for a write lease, with the leader's choice of servers.
+pub(super) struct Chain<'a> {
+    pub(super) at: (InodeId, ChunkIndex),
+    /// The chunk, unless the grant creates one.
+    pub(super) existing: Option<(ChunkId, &'a ChunkRow)>,
+    /// The writer's connection.
+    pub(super) conn: ConnId,
+    /// The servers for a new chunk, or for one that may replace the existing one.
+    pub(super) candidates: &'a [ServerId],
+    /// The servers to exclude.
+    pub(super) failed: &'a mut Vec<ServerId>,
+    /// Whether to issue a new version even if no server is excluded.
+    pub(super) renew: &'a mut bool,
+}
+
+impl Service {
+    /// Corrects the servers that a grant excludes. An error makes the writer wait, unless a region is full.
+    pub(super) fn protect(
+        &mut self,
+        state: &MetaState,
+        now: Duration,
+        chain: Chain<'_>,
+    ) -> Result<(), CallError> {
+        let Some(rule) = state.regions().protection() else { return Ok(()) };
+        let Some((chunk, row)) = chain.existing else { return self.protect_new(state, rule, now, &chain) };
+        let Ok(current) = row.layout.copies() else { return Ok(()) };
+        let (registry, writer) =
+            (&self.registry, self.location_of(chain.conn).map_or("", |place| place.region));
+        if let Some(lost) = rule.state.degraded() {
+            // This spares the writer a timeout for each chunk. A writer in that region may still reach its servers.
+            let is_lost = |server: &&ServerId| {
+                let is_up = registry.get(**server).is_some_and(|known| known.is_up(now));
+                registry.region_of(**server) == lost && (writer != lost || !is_up)
+            };
+            let outside = || current.iter().filter(|server| registry.region_of(**server) != lost);
+            if outside().any(|server| !chain.failed.contains(server)) {
+                let more: Vec<&ServerId> =
+                    current.iter().filter(is_lost).filter(|it| !chain.failed.contains(it)).collect();
+                chain.failed.extend(more);
+            } else if let Some(server) = outside().next().filter(|_| writer == lost)
+                && self.fault(state, (chunk, row), writer, *server, now) == Fault::Link
+            {
+                // The state keeps the chain as it is. The complaint may get this region its turn.
+                let region = registry.region_of(*server).to_owned();
+                let blocked = Blocked {
+                    chunk: chain.at,
+                    committed: row.committed,
+                    region: &region,
+                    fault: Fault::Link,
+                };
+                self.advise(state, rule, now, blocked);
+            }
+            return Ok(());
+        }
+        let (dropped, remaining): (Vec<ServerId>, Vec<ServerId>) =
+            current.iter().partition(|server| chain.failed.contains(server));
+        if registry.span(rule, &remaining) == 2 || registry.span(rule, current) < 2 {
+            return Ok(());
+        }
+        let can_replace = row.is_uncommitted() && registry.span(rule, chain.candidates) == 2;
+        let faults =
+            dropped.iter().map(|server| (self.fault(state, (chunk, row), writer, *server, now), *server));
+        let Some((fault, server)) = faults.max() else { return Ok(()) };
+        let region = registry.region_of(server).to_owned();
+        let blocked = Blocked { chunk: chain.at, committed: row.committed, region: &region, fault };
+        // Replacements that keep failing to reach a region count against it, but a single server is just avoided.
+        if can_replace && fault != Fault::Link {
+            return Ok(());
+        }
+        match self.advise(state, rule, now, blocked) {
+            Advice::Wait => return Err(FsError::LeaseHeld.into()),
+            Advice::Retry if !can_replace => {
+                chain.failed.clear();
+                *chain.renew = true;
+            }
+            Advice::Retry | Advice::Shrink => {}
+        }
+        Ok(())
+    }
+
+    /// Makes the writer of a new chunk wait while only one region has a server for it.
+    fn protect_new(
+        &mut self,
+        state: &MetaState,
+        rule: Protection<'_>,
+        now: Duration,
+        chain: &Chain<'_>,
+    ) -> Result<(), CallError> {
+        let registry = &self.registry;
+        // The writer has excluded every server, which does not mean that they are full.
+        if chain.candidates.is_empty() {
+            return Err(FsError::LeaseHeld.into());
+        }
+        if rule.state.degraded().is_some() || registry.span(rule, chain.candidates) == 2 {
+            return Ok(());
+        }
+        let regions = registry.regions(rule, now);
+        // A cluster that is being stretched keeps serving until a second region has servers.
+        if regions.len() < 2 && *rule.state == RegionState::Recovering {
+            return Ok(());
+        }
+        let is_covered = |name| chain.candidates.iter().any(|server| registry.region_of(*server) == name);
+        let mut missing = regions.iter().filter(|it| !is_covered(it.name));
+        let is_full = |name| {
+            let mut normal =
+                registry.in_region(name).filter(|known| known.mode == ServerMode::Normal).peekable();
+            normal.peek().is_some() && normal.all(|known| known.is_up(now) && known.space_for_copies() == 0)
+        };
+        if missing.clone().next().is_some() && missing.clone().all(|it| is_full(it.name)) {
+            return Err(FsError::NoSpace.into());
+        }
+        // A silent region is noticed anyway. One that is up may be in maintenance.
+        if let Some(region) = missing.find(|it| it.is_up && !is_full(it.name)) {
+            let committed = ChunkVersion::from_raw(0);
+            let blocked = Blocked { chunk: chain.at, committed, region: region.name, fault: Fault::Link };
+            self.advise(state, rule, now, blocked);
+        }
+        Err(FsError::LeaseHeld.into())
+    }
+
+    fn advise(
+        &mut self,
+        state: &MetaState,
+        rule: Protection<'_>,
+        now: Duration,
+        blocked: Blocked<'_>,
+    ) -> Advice {
+        self.cell(state.cell()).ledger.failover.advise(now, (rule.state, rule.layout.on_region_loss), blocked)
+    }
+
+    /// Returns why a chain cannot use a server.
+    fn fault(
+        &self,
+        state: &MetaState,
+        (chunk, row): (ChunkId, &ChunkRow),
+        writer: &str,
+        server: ServerId,
+        now: Duration,
+    ) -> Fault {
+        let Some(known) = self.registry.get(server) else { return Fault::Server };
+        let region = known.place.region.as_str();
+        if !known.is_up(now) {
+            let cell = self.cells.get(&state.cell());
+            let is_lost = cell.is_some_and(|cell| cell.ledger.failover.is_lost(known.heard, now));
+            let is_alone = is_lost && self.registry.in_region(region).any(|other| other.is_up(now));
+            return if is_alone { Fault::Server } else { Fault::Absent };
+        }
+        let has_failed = match known.copies.get(&ReplicaId::full_copy(chunk)) {
+            Some(copy) => copy.in_doubt,
+            // A new copy is reported late, or was never created because the link is down.
+            None => known.reported && (!row.is_uncommitted() || known.disks.iter().any(|disk| disk.failed)),
+        };
+        match () {
+            () if has_failed => Fault::Server,
+            () if region == writer => Fault::Local,
+            () => Fault::Link,
+        }
+    }
+}

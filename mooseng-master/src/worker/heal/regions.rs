@@ -1,0 +1,92 @@
+//! The healer's part in regions: the longer patience with a lost region, and the list of chunks that depend on one.
+
+use std::time::Duration;
+
+use mooseng_meta::Layout;
+use mooseng_types::{ChunkId, ServerId};
+
+use crate::repair::{Availability, Step, is_dependent};
+use crate::worker::Round;
+
+/// The copies in a lost region are replaced after this many repair delays: ten minutes by default. A region usually
+/// returns, and replacing all its copies loads every link.
+const REGION_DELAYS: u32 = 20;
+
+/// Returns a function that corrects the standing of a server for the state of its region, given a function that
+/// computes a standing with silence counted from a given time at the earliest.
+pub(super) fn with_patience<'a>(
+    round: &'a Round<'_>,
+    led_since: Duration,
+) -> impl Fn(&str, &dyn Fn(Duration) -> Availability) -> Availability + 'a {
+    let rule = round.state().regions().protection();
+    let views = rule.map(|rule| round.registry.regions(rule, round.now)).unwrap_or_default();
+    move |region, standing| {
+        let Some((rule, view)) = rule.zip(views.iter().find(|view| view.name == region)) else {
+            return standing(led_since);
+        };
+        let returned = round.ledger.failover.returned_at(region).unwrap_or(led_since);
+        let extra = round.limits.tuning.repair_delay * (REGION_DELAYS - 1);
+        match () {
+            () if rule.state.degraded() == Some(region) => {
+                standing(round.ledger.failover.degraded_since().unwrap_or(round.now) + extra)
+            }
+            // Replacing the copies of a region that nobody has declared lost would bypass that decision.
+            () if !view.is_up => standing(round.now),
+            () => standing(led_since.max(returned)),
+        }
+    }
+}
+
+/// Updates the list of chunks that depend on one region. `is_settled` is false if the row has only just changed.
+pub(super) fn note_dependence(round: &mut Round<'_>, chunk: ChunkId, is_settled: bool) {
+    let state = round.group.state();
+    let Some(rule) = state.regions().protection() else { return };
+    let Some(row) = state.chunk(chunk) else {
+        round.ledger.dependent.remove(&chunk);
+        return;
+    };
+    let (registry, lag) = (&*round.registry, round.limits.report_lag);
+    let check = |are_current: &dyn Fn(ServerId) -> bool| {
+        is_dependent(
+            (rule, registry),
+            |server| round.ledger.availabilities.of(server),
+            (chunk, &row),
+            are_current,
+        )
+    };
+    let is_recent = |server: ServerId| {
+        let heard = registry.get(server).and_then(|known| known.heard);
+        is_settled && heard.is_some_and(|heard| round.now.saturating_sub(heard) < lag / 2)
+    };
+    if !check(&|_| true) {
+        round.ledger.dependent.remove(&chunk);
+    } else if check(&is_recent) {
+        round.ledger.dependent.insert(chunk);
+    } else {
+        // Reports may be on their way. A chain that is being written has all its copies, or it would have failed.
+        if row.lease.is_some() {
+            round.ledger.dependent.remove(&chunk);
+        }
+        if !round.ledger.is_marked(chunk) {
+            round.ledger.mark(chunk, round.now + lag);
+        }
+    }
+}
+
+/// Returns the step, unless it would leave a chunk dependent on one region while that is forbidden. A new layout that
+/// would is built again under another version.
+pub(super) fn permitted(round: &Round<'_>, chunk: ChunkId, step: Step) -> Option<Step> {
+    let rule = round.state().regions().protection().filter(|rule| rule.is_protected() && step.is_change());
+    let Some(rule) = rule else { return Some(step) };
+    let survives =
+        |layout: &Layout, gone| round.registry.survives(rule, (chunk, layout), |on, _| Some(on) != gone);
+    match &step {
+        Step::Remove { server } => {
+            survives(&round.state().chunk(chunk)?.layout, Some(*server)).then_some(step)
+        }
+        Step::Reshape { version, layout } if !survives(layout, None) => {
+            Some(Step::BeginReconcile { granted: *version })
+        }
+        _ => Some(step),
+    }
+}

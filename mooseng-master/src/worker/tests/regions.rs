@@ -1,0 +1,212 @@
+//! Tests of failover and repair across regions, with chunkservers that carry out every command at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mooseng_meta::{Command, RegionCommand};
+use mooseng_types::{FsError, LossPolicy, Region, RegionLayout, RegionState};
+
+use super::*;
+
+/// A leader, one file, and chunkservers numbered from 1.
+struct Sites {
+    leader: Leader,
+    /// The region of each server, one letter each.
+    regions: &'static str,
+    down: BTreeSet<u32>,
+    /// The version of each server's copies, by server and chunk.
+    copies: BTreeMap<(u32, u64), u32>,
+    fetches: usize,
+    inode: u64,
+    seq: u64,
+}
+
+impl Sites {
+    fn new(regions: &'static str) -> Self {
+        let mut leader = Leader::new();
+        regions.char_indices().for_each(|(at, region)| register(&mut leader, at as u8 + 1, region));
+        let meta = Some(pb::RequestMeta { session: leader.open(1), seq: 1, acked_below: 1 });
+        let create = pb::CreateRequest { meta, parent: 1, name: "f".into(), kind: 8, ..Default::default() };
+        let inode = leader.call(1, &create).unwrap().attr.unwrap().inode;
+        Self { leader, regions, down: BTreeSet::new(), copies: BTreeMap::new(), fetches: 0, inode, seq: 1 }
+    }
+
+    fn stretched(regions: &'static str, policy: LossPolicy) -> Self {
+        let mut sites = Self::new(regions);
+        sites.stretch(policy);
+        sites
+    }
+
+    fn stretch(&mut self, on_region_loss: LossPolicy) {
+        let names: BTreeSet<char> = self.regions.chars().collect();
+        let regions = names.into_iter().map(|name| Region { name: name.into(), holds_data: true }).collect();
+        let layout = RegionLayout { regions, on_region_loss, ..RegionLayout::default() };
+        let command: Command = RegionCommand::Configure { generation: 0, layout }.into();
+        self.leader.core.groups.root_mut().enqueue(Proposal {
+            request: None,
+            command,
+            ticket: Ticket(u64::MAX),
+        });
+        self.pass(3);
+    }
+
+    fn state(&self) -> RegionState {
+        self.leader.core.state().regions().state.clone()
+    }
+
+    fn meta(&mut self) -> Option<pb::RequestMeta> {
+        self.seq += 1;
+        Some(pb::RequestMeta { session: 1, seq: self.seq, acked_below: self.seq })
+    }
+
+    fn grant(&mut self, index: u32, failed: &[u32]) -> Result<pb::GrantWriteReply, CallError> {
+        let (meta, inode, failed_servers) = (self.meta(), self.inode, failed.to_vec());
+        self.leader
+            .call(1, &pb::GrantWriteRequest { meta, inode, index, failed_servers, ..Default::default() })
+    }
+
+    /// Writes and commits a chunk, and returns its chain.
+    fn write(&mut self, index: u32, failed: &[u32]) -> Vec<u32> {
+        let pb::GrantWriteReply { chunk, version, servers, .. } = self.grant(index, failed).unwrap();
+        let chain: Vec<u32> = servers.iter().map(|at| at.server).collect();
+        self.copies.extend(chain.iter().map(|server| ((*server, chunk), version)));
+        let chunks = vec![pb::CommittedChunk { index, chunk, version, release: true, ..Default::default() }];
+        let (meta, inode, size_at_least) = (self.meta(), self.inode, (u64::from(index) << 26) + 10);
+        self.leader
+            .call(1, &pb::CommitWriteRequest { meta, inode, size_at_least, chunks, mtime_ns: None })
+            .unwrap();
+        self.pass(1);
+        chain
+    }
+
+    fn region_of(&self, server: u32) -> char {
+        self.regions.as_bytes()[server as usize - 1].into()
+    }
+
+    /// Returns the sorted regions of each chunk's copies.
+    fn spread(&self) -> Vec<String> {
+        let of_row = |(_, row): (ChunkId, mooseng_meta::ChunkRow)| {
+            let servers = row.layout.copies().unwrap().iter();
+            let mut regions: Vec<char> = servers.map(|server| self.region_of(server.raw())).collect();
+            regions.sort_unstable();
+            regions.into_iter().collect()
+        };
+        self.leader.core.state().chunks(ChunkId::from_raw(0), 99).into_iter().map(of_row).collect()
+    }
+
+    fn pass(&mut self, seconds: u64) {
+        for _ in 0..2 * seconds {
+            for (conn, fetch) in orders(&mut self.leader) {
+                self.fetches += 1;
+                self.copies.insert((conn as u32 - 100, fetch.chunk), fetch.version);
+            }
+            for (conn, order) in pushed::<pb::QuarantineChunks>(&mut self.leader) {
+                self.copies.retain(|(server, chunk), _| {
+                    u64::from(*server) + 100 != conn || order.copies.iter().all(|copy| copy.chunk != *chunk)
+                });
+            }
+            let up: Vec<u8> =
+                (1..=self.regions.len() as u8).filter(|it| !self.down.contains(&(*it).into())).collect();
+            pass_with(&mut self.leader, &up, Duration::from_millis(500));
+            for server in up.into_iter().map(u32::from) {
+                let own = self.copies.iter().filter(|((on, _), _)| *on == server);
+                let status = |(&(_, chunk), &version)| pb::CopyStatus {
+                    chunk,
+                    version,
+                    verified: true,
+                    ..Default::default()
+                };
+                let chunks = own.map(status).collect();
+                let report =
+                    pb::ChunkReportRequest { server, full: true, last: true, chunks, ..Default::default() };
+                self.leader.call(100 + u64::from(server), &report).unwrap();
+            }
+            self.leader.call(1, &pb::ResumeSessionRequest { session: 1, ..Default::default() }).unwrap();
+        }
+    }
+}
+
+fn register(leader: &mut Leader, number: u8, region: char) {
+    let disk = pb::DiskStatus { total_bytes: 1 << 40, free_bytes: 1 << 40, ..Default::default() };
+    let (uuid, address, region) = (vec![number; 16].into(), format!("s{number}:1"), region.into());
+    let request =
+        pb::RegisterServerRequest { uuid, address, region, disks: vec![disk], ..Default::default() };
+    assert_eq!(leader.call(100 + u64::from(number), &request).unwrap().server, u32::from(number));
+}
+
+fn must_wait(reply: Result<pb::GrantWriteReply, CallError>) {
+    assert!(matches!(reply, Err(CallError::Refused(FsError::LeaseHeld))), "{reply:?}");
+}
+
+#[test]
+fn returning_region_gets_only_the_chunks_that_changed() {
+    let mut sites = Sites::stretched("aabb", LossPolicy::Auto);
+    (0..6).for_each(|index| drop(sites.write(index, &[])));
+    assert_eq!((sites.state(), sites.spread()), (RegionState::Protected, vec!["ab".to_owned(); 6]));
+    sites.down = [3, 4].into();
+    sites.pass(4);
+    must_wait(sites.grant(0, &[3, 4]));
+    must_wait(sites.grant(6, &[]));
+    sites.pass(2);
+    assert_eq!(sites.state().degraded(), Some("b"));
+    assert_eq!(sites.write(0, &[]).len(), 1, "the lost region is left out unasked");
+    sites.write(6, &[]);
+    sites.pass(120);
+    assert_eq!(sites.spread(), ["aa", "ab", "ab", "ab", "ab", "ab", "aa"]);
+    assert_eq!(sites.fetches, 1, "no mass copying");
+    sites.down.clear();
+    sites.pass(40);
+    assert_eq!((sites.state(), sites.spread()), (RegionState::Protected, vec!["ab".to_owned(); 7]));
+    assert_eq!(sites.fetches, 3);
+}
+
+#[test]
+fn lost_region_is_replaced_after_the_regional_delay() {
+    let mut sites = Sites::stretched("abc", LossPolicy::Auto);
+    let lost = sites.write(0, &[])[0];
+    sites.down.insert(lost);
+    sites.pass(560);
+    assert_eq!(sites.fetches, 0);
+    sites.pass(70);
+    assert!(sites.fetches == 1 && !sites.spread()[0].contains(sites.region_of(lost)), "{:?}", sites.spread());
+}
+
+#[test]
+fn one_failed_server_stalls_no_writer_for_good() {
+    let mut sites = Sites::stretched("aabb", LossPolicy::Wait);
+    let chain = sites.write(0, &[]);
+    sites.grant(0, &[]).unwrap();
+    sites.down.insert(chain[1]);
+    sites.pass(6);
+    must_wait(sites.grant(0, &chain[1..]));
+    sites.pass(1);
+    assert_eq!(sites.state(), RegionState::Recovering);
+    assert_eq!(sites.write(0, &chain[1..]), chain[..1]);
+    sites.pass(20);
+    assert_eq!((sites.state(), sites.spread()), (RegionState::Protected, vec!["ab".to_owned()]));
+}
+
+#[test]
+fn chain_that_keeps_failing_degrades_the_region() {
+    let mut sites = Sites::stretched("ab", LossPolicy::Auto);
+    sites.write(0, &[]);
+    assert_eq!(sites.grant(0, &[2]).unwrap().servers.len(), 2, "the link may work again");
+    sites.pass(3);
+    must_wait(sites.grant(0, &[2]));
+    sites.pass(1);
+    assert_eq!(sites.state().degraded(), Some("b"));
+    assert_eq!(sites.grant(0, &[1]).unwrap().servers.len(), 2, "there is one loser");
+    assert_eq!(sites.write(0, &[2]), [1]);
+}
+
+#[test]
+fn stretching_moves_one_copy_of_each_chunk() {
+    let mut sites = Sites::new("aaa");
+    (0..4).for_each(|index| drop(sites.write(index, &[])));
+    register(&mut sites.leader, 4, 'b');
+    sites.regions = "aaab";
+    sites.stretch(LossPolicy::Wait);
+    assert_eq!(sites.state(), RegionState::Recovering);
+    sites.pass(40);
+    assert_eq!((sites.state(), sites.spread()), (RegionState::Protected, vec!["ab".to_owned(); 4]));
+    assert_eq!(sites.fetches, 4);
+}
