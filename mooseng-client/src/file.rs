@@ -54,6 +54,7 @@ use self::write::buffer::{Take, WriteBuffer};
 pub use self::write::expiry::WriteBack;
 use self::write::failures::FailureHistory;
 use self::write::fence::Fence;
+pub(crate) use self::write::flush::SendAhead;
 pub use self::write::flush::{Flush, SendFull};
 use self::write::lease::WriteLease;
 pub use self::write::lease::{GrantParams, Prepare};
@@ -63,6 +64,7 @@ pub use self::write::release::LeaseRelease;
 use self::write::steps::Progress;
 pub use self::write::truncate::Truncate;
 use crate::ClientError;
+use crate::rpc::Timers;
 
 #[doc(hidden)]
 #[expect(deprecated, reason = "released names")]
@@ -109,6 +111,7 @@ pub struct FileOptions {
 pub struct File {
     id: InodeId,
     options: FileOptions,
+    timers: Timers,
     content: Content,
     /// The file size that local programs see.
     size: u64,
@@ -157,6 +160,7 @@ impl File {
         Self {
             id,
             options,
+            timers: Timers::default(),
             content: Content::new(seed),
             size: 0,
             mtime: None,
@@ -187,6 +191,12 @@ impl File {
     /// other client's, so it may be written under another session.
     pub fn guard(&mut self) {
         self.is_guarded = true;
+    }
+
+    /// Adapts to the cluster's round-trip time. Across regions, the executor must honour [`WriteJob::sync`].
+    pub fn set_timers(&mut self, timers: Timers) {
+        self.timers = timers;
+        self.leases.values_mut().for_each(|lease| lease.timers = timers);
     }
 
     /// Sets the pool for write buffers.
@@ -362,10 +372,12 @@ impl File {
     }
 
     fn lease_of(&mut self, index: ChunkIndex) -> &mut WriteLease {
-        let number = &mut self.lease_count;
+        let (number, timers) = (&mut self.lease_count, self.timers);
         self.leases.entry(index).or_insert_with(|| {
             *number += 1;
-            WriteLease::new(*number)
+            let mut lease = WriteLease::new(*number);
+            lease.timers = timers;
+            lease
         })
     }
 

@@ -6,6 +6,7 @@ mod dirs;
 mod dirty_files;
 mod executor;
 mod files;
+mod follower_reads;
 pub(crate) mod inode;
 mod keepalive;
 mod names;

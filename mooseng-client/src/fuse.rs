@@ -91,7 +91,8 @@ impl FuseFs {
     pub(crate) fn new(client: Arc<Client>) -> Self {
         let attr_timeout = Duration::from_millis(client.config().attr_timeout_ms);
         let entry_timeout = Duration::from_millis(client.config().entry_timeout_ms);
-        let kernel = Arc::new(Kernel::new(attr_timeout.max(entry::SHORT_TTL), Arc::clone(&client.clock)));
+        let longest_ttl = attr_timeout.max(entry::SHORT_TTL).max(client.follower_ttl_max);
+        let kernel = Arc::new(Kernel::new(longest_ttl, Arc::clone(&client.clock)));
         let (files, dirs, listings) = (Handles::new(), Handles::new(), Listings::default());
         let polling = Polling::new(Duration::from_micros(client.config().poll_us.into()));
         let (stale_retries, dispatcher) =

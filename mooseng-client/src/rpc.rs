@@ -1,12 +1,17 @@
-//! RPC policy without sockets, threads or clocks: request numbers, the leader hint, retries and server liveness.
+//! RPC policy without sockets, threads or clocks: request numbers, the leader hint, retries, server liveness, timers and
+//! the choice of a master for follower reads.
 
 mod backoff;
 mod ids;
 mod leader;
 pub(crate) mod liveness;
 mod retry;
+mod router;
+mod timers;
 
 pub use self::backoff::Backoff;
 pub use self::ids::RequestIds;
 pub use self::leader::{LeaderHint, LeaderView};
 pub use self::retry::{Kind, Next, Retry};
+pub use self::router::ReadRouter;
+pub use self::timers::Timers;

@@ -17,6 +17,7 @@ pub(crate) mod metrics;
 pub(crate) mod op_queue;
 pub(crate) mod recall;
 pub(crate) mod stale_pages;
+pub(crate) mod timers;
 pub(crate) mod wire;
 pub(crate) mod workers;
 pub(crate) mod write_recalls;

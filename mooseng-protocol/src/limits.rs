@@ -20,6 +20,8 @@ pub const RELEASE_MAX: usize = 4096;
 pub const OPEN_MAX: usize = 400_000;
 /// Changes of one `BatchRequest`.
 pub const BATCH_MAX: usize = 64;
+/// Changes of one `BatchRequest` since format version 14. Together they must still fit into one log entry.
+pub const LARGE_BATCH_MAX: usize = 1024;
 /// Per session: closed files awaiting write-back, and directories with unsent delegated operations.
 pub const WRITE_BACK_MAX: usize = 1024;
 /// Chunks of one `LocateReply`; more are located by further requests.

@@ -161,6 +161,11 @@ impl MetaCache {
         }
     }
 
+    /// Invalidates a listing that the kernel is caching and that no lease covers, because a follower supplied it.
+    pub(crate) fn forget_kernel_listing(&mut self, directory: InodeId, now: Duration) {
+        self.queue_kernel_invalidation(directory, None, now);
+    }
+
     /// Carries a kernel lease over to a name that the kernel has renamed into this directory. It ends at once if there
     /// is no read lease.
     pub fn kernel_lease_renamed(&mut self, directory: InodeId, name: &[u8], now: Duration) {

@@ -8,13 +8,15 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 
 use mooseng_env::config::{self, ConfigError};
+use mooseng_types::{Consistency, region};
 use serde::de::value::{MapAccessDeserializer, StrDeserializer};
-use serde::de::{DeserializeSeed, MapAccess, Visitor};
+use serde::de::{DeserializeSeed, Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use super::{ClientConfig, MountFlag};
 
 const DIRTY_EXPIRE_MS: RangeInclusive<u64> = 100..=3_600_000;
+const MAX_STALENESS_MS: RangeInclusive<u64> = 100..=3_600_000;
 
 /// A [`ClientConfig`] and the settings that it does not have.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,11 +26,24 @@ pub struct ClientOptions {
     pub config: ClientConfig,
     /// Written data is committed and synced within this many milliseconds, as long as the servers answer.
     pub dirty_expire_ms: u64,
+    /// The region that this client runs in; empty if it has none.
+    pub region: String,
+    /// How current names and attributes must be.
+    pub consistency: Consistency,
+    /// With [`Consistency::Bounded`], how old names and attributes may be, in milliseconds. With
+    /// [`Consistency::Eventual`], how long they are cached.
+    pub max_staleness_ms: u64,
 }
 
 impl From<ClientConfig> for ClientOptions {
     fn from(config: ClientConfig) -> Self {
-        Self { config, dirty_expire_ms: 5000 }
+        Self {
+            config,
+            dirty_expire_ms: 5000,
+            region: String::new(),
+            consistency: Consistency::Strong,
+            max_staleness_ms: 5000,
+        }
     }
 }
 
@@ -54,9 +69,27 @@ impl ClientOptions {
 
     /// Checks the range of every value.
     pub fn check(&self) -> Result<(), ConfigError> {
-        if !DIRTY_EXPIRE_MS.contains(&self.dirty_expire_ms) {
-            let range = format!("{} to {}", DIRTY_EXPIRE_MS.start(), DIRTY_EXPIRE_MS.end());
-            return Err(ConfigError::value("dirty_expire_ms", range));
+        for (key, value, range) in [
+            ("dirty_expire_ms", self.dirty_expire_ms, DIRTY_EXPIRE_MS),
+            ("max_staleness_ms", self.max_staleness_ms, MAX_STALENESS_MS),
+        ] {
+            if !range.contains(&value) {
+                return Err(ConfigError::value(key, format!("{} to {}", range.start(), range.end())));
+            }
+        }
+        if !self.region.is_empty() {
+            region::check_name(&self.region)
+                .map_err(|error| ConfigError::value("region", error.to_string()))?;
+        }
+        if self.consistency == Consistency::Bounded
+            && self.config.attr_timeout_ms.max(self.config.entry_timeout_ms) > 0
+        {
+            let problem = "with \"bounded\", max_staleness_ms limits caching; remove attr_timeout_ms and entry_timeout_ms";
+            return Err(ConfigError::value("consistency", problem.to_owned()));
+        }
+        if self.consistency == Consistency::Eventual && self.config.exclusive {
+            let problem = "an exclusive mount must see its own changes; use \"session\" or \"bounded\"";
+            return Err(ConfigError::value("consistency", problem.to_owned()));
         }
         self.config.check()
     }
@@ -100,8 +133,15 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for ConfigKeys<'_, A> {
             match self.map.next_key_seed(KeySeed(seed))? {
                 None => return Ok(None),
                 Some(Key::Config(key)) => return Ok(Some(key)),
-                Some(Key::DirtyExpire(unused)) => {
-                    self.options.dirty_expire_ms = self.map.next_value()?;
+                Some(Key::Option(key, unused)) => {
+                    match key {
+                        OptionKey::DirtyExpire => self.options.dirty_expire_ms = self.map.next_value()?,
+                        OptionKey::Region => self.options.region = self.map.next_value()?,
+                        OptionKey::Consistency => {
+                            self.options.consistency = self.map.next_value::<Level>()?.0
+                        }
+                        OptionKey::MaxStaleness => self.options.max_staleness_ms = self.map.next_value()?,
+                    }
                     seed = unused;
                 }
             }
@@ -116,7 +156,23 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for ConfigKeys<'_, A> {
 /// A key of the file. A key of [`ClientOptions`] returns the seed that it did not use.
 enum Key<K, V> {
     Config(V),
-    DirtyExpire(K),
+    Option(OptionKey, K),
+}
+
+enum OptionKey {
+    DirtyExpire,
+    Region,
+    Consistency,
+    MaxStaleness,
+}
+
+/// A consistency level, read by its name.
+struct Level(Consistency);
+
+impl<'de> Deserialize<'de> for Level {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map(Self).map_err(D::Error::custom)
+    }
 }
 
 struct KeySeed<K>(K);
@@ -126,7 +182,10 @@ impl<'de, K: DeserializeSeed<'de>> DeserializeSeed<'de> for KeySeed<K> {
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
         match String::deserialize(deserializer)?.as_str() {
-            "dirty_expire_ms" => Ok(Key::DirtyExpire(self.0)),
+            "dirty_expire_ms" => Ok(Key::Option(OptionKey::DirtyExpire, self.0)),
+            "region" => Ok(Key::Option(OptionKey::Region, self.0)),
+            "consistency" => Ok(Key::Option(OptionKey::Consistency, self.0)),
+            "max_staleness_ms" => Ok(Key::Option(OptionKey::MaxStaleness, self.0)),
             other => self.0.deserialize(StrDeserializer::new(other)).map(Key::Config),
         }
     }
@@ -146,12 +205,24 @@ mod tests {
     fn one_file_sets_config_and_options() {
         let options = ClientOptions::parse("threads = 3\ndirty_expire_ms = 700\nretry_ms = 9").unwrap();
         assert_eq!((options.config.threads, options.dirty_expire_ms, options.config.retry_ms), (3, 700, 9));
+        let options =
+            ClientOptions::parse("region = \"eu\"\nconsistency = \"bounded\"\nmax_staleness_ms = 250")
+                .unwrap();
+        assert_eq!(
+            (&*options.region, options.consistency, options.max_staleness_ms),
+            ("eu", Consistency::Bounded, 250)
+        );
     }
 
     #[test]
     fn error_names_line_or_range() {
         for (text, expected) in [
             ("dirty_expire_ms = 0", "100 to 3600000"),
+            ("max_staleness_ms = 99", "max_staleness_ms"),
+            ("region = \"e u\"", "region"),
+            ("consistency = \"weak\"", "strong, session, bounded or eventual"),
+            ("consistency = \"bounded\"\nattr_timeout_ms = 1", "remove attr_timeout_ms"),
+            ("consistency = \"eventual\"\nexclusive = true", "must see its own changes"),
             ("threads = 3\ndirty_expire_ms = \"5s\"", "line 2"),
             ("dirty_expire_ms = 700\n\nthreds = 3", "line 3: unknown field `threds`"),
         ] {

@@ -65,6 +65,10 @@ pub struct WriteJob {
     pub continues: bool,
     /// A write was acknowledged under the lease, so every copy either exists or has been lost.
     pub exists: bool,
+    /// Sync the chain after the write. Set only across regions ([`File::set_timers`](super::File::set_timers)).
+    pub sync: bool,
+    /// The number of changes that were confirmed under the lease when the write began.
+    pub(crate) follows: u64,
     pub(crate) begun: Duration,
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_types::{Attr, ChunkCause, FsError};
+use mooseng_types::{Attr, ByteRanges, ChunkCause, FsError};
 
 use super::content::{Layout, Pages};
 use super::write::buffer::Piece;
@@ -174,7 +174,12 @@ impl File {
         };
         match result {
             Ok(()) if lease.is_newest(granted.identity()) && !lease.may_be_recreated() => {
+                // A write that was confirmed meanwhile may have reached the copies after the sync.
+                let is_synced = job.sync && lease.confirmed == job.follows;
                 lease.confirm(granted.version, job.begun);
+                if is_synced {
+                    lease.adopted(&job.grant, Some((lease.confirmed, &ByteRanges::default())), job.begun);
+                }
                 lease.pieces.add(job.offset_in_chunk());
                 if let Some(patch) = &mut lease.patch {
                     patch.confirm(job.offset_in_chunk(), job.piece.data.len());

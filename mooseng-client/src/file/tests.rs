@@ -4,6 +4,7 @@ mod append;
 mod cluster;
 mod encoded;
 mod faults;
+mod regions;
 mod release;
 mod write_back;
 

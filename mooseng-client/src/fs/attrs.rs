@@ -5,6 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mooseng_protocol::pb;
+use mooseng_protocol::pb::follower_read_request::Query;
 use mooseng_types::{Attr, FsError, InodeId, SetAttr, SetTime, XATTR_VALUE_MAX};
 
 use super::Client;
@@ -27,8 +29,13 @@ impl Client {
     }
 
     /// Like `getattr`, for callers that cache the result. Also returns how long it may be cached, if less than
-    /// configured.
+    /// configured. The result is as current as the client's consistency level requires.
     pub fn getattr_cached(&self, inode: InodeId) -> Result<(Attr, Duration)> {
+        self.follower_getattr(inode)?.map_or_else(|| self.getattr_current(inode), Ok)
+    }
+
+    /// Like `getattr_cached`, but never from a follower.
+    pub(crate) fn getattr_current(&self, inode: InodeId) -> Result<(Attr, Duration)> {
         match self.cached_attr(inode) {
             Some(loaded) => Ok(loaded),
             None => Ok((self.getattr(inode)?, Duration::MAX)),
@@ -207,7 +214,13 @@ impl Client {
         if self.is_bare(inode) {
             return Err(FsError::NoAttribute.into());
         }
-        self.masters.get_xattr(inode, name)
+        let query = || {
+            Query::GetXattr(pb::GetXattrRequest { inode: inode.raw(), name: Bytes::copy_from_slice(name) })
+        };
+        match self.follower_value::<pb::GetXattrReply>(inode, query)? {
+            Some(reply) => Ok(reply.value),
+            None => self.masters.get_xattr(inode, name),
+        }
     }
 
     /// Whether an object is known to have no extended attributes.
@@ -220,7 +233,11 @@ impl Client {
         if self.is_bare(inode) {
             return Ok(Vec::new());
         }
-        self.masters.list_xattr(inode)
+        let query = || Query::ListXattr(pb::ListXattrRequest { inode: inode.raw() });
+        match self.follower_value::<pb::ListXattrReply>(inode, query)? {
+            Some(reply) => Ok(reply.names),
+            None => self.masters.list_xattr(inode),
+        }
     }
 
     /// Removes an extended attribute.

@@ -1,22 +1,24 @@
 //! The client: state shared by its threads, startup and shutdown.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mooseng_env::{BufferPool, Clock, Entropy, SystemClock, SystemEntropy, Threads};
 use mooseng_protocol::principal::PrincipalKey;
 use mooseng_protocol::rpc_metrics::{ByteCounts, Snapshot};
-use mooseng_types::{Attr, InodeId};
+use mooseng_types::{Attr, Consistency, InodeId};
 
 use super::inode::Inode;
-use super::keepalive::{self, Events};
+use super::keepalive::{self, EventReceiver, Events};
 use super::{dirty_files, write_back};
 use crate::cache::prefetch::DirPrefetch;
 use crate::config::{ClientConfig, ClientOptions, FsyncMode};
 use crate::file::write::buffer::PIECE_SIZE;
 use crate::file::{File, FileOptions, KeptLosses};
 use crate::lease::{OpenFiles, OpenList};
+use crate::rpc::Timers;
 use crate::runtime::budget::Budget;
 use crate::runtime::chunkserver::ChunkClient;
 use crate::runtime::data_cache::DataCache;
@@ -34,12 +36,8 @@ use crate::{ClientError, Result, lock};
 
 /// How long to look for a leader at the start.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pieces written concurrently.
-const FLUSHERS: usize = 8;
 /// Full pieces that wait for a flusher; the write buffer bounds them too.
 const FLUSHES_QUEUED: usize = 256;
-/// Pieces read ahead concurrently.
-const FETCHERS: usize = 8;
 /// Pieces that wait to be read ahead.
 const FETCHES_QUEUED: usize = 64;
 /// Idle files cleaned up concurrently. Recalls are separate, because another client waits for them.
@@ -88,8 +86,16 @@ pub struct Client {
     remembered: Mutex<HashMap<InodeId, u64>>,
     /// Files written through a mapping, and when to commit them.
     mapped: Mutex<BTreeMap<InodeId, Duration>>,
+    /// The longest time for which the kernel caches a follower's answer.
+    pub(crate) follower_ttl_max: Duration,
+    /// Closed files are being released in the background.
+    is_releasing: AtomicBool,
     events: Events,
     threads: Threads,
+}
+
+fn no_thread(error: std::io::Error) -> ClientError {
+    ClientError::Rejected { what: "start a thread", message: error.to_string() }
 }
 
 impl Client {
@@ -122,14 +128,14 @@ impl Client {
         options
             .check()
             .map_err(|error| ClientError::Rejected { what: "configuration", message: error.to_string() })?;
-        let ClientOptions { config, dirty_expire_ms } = options;
+        let config = options.config.clone();
         let begun = clock.unsuspended();
         let (identity, metrics) =
-            (Identity::of(&config, key, &*entropy), RpcMetrics::new(Arc::clone(&clock)));
+            (Identity::of(&options, key, &*entropy), RpcMetrics::new(Arc::clone(&clock)));
         let meta_cache = Arc::new(SharedCache::new(config.cache_ttl(), Arc::clone(&clock)));
         let op_queue = SharedOpQueue::new(config.name_delay(), Arc::clone(&meta_cache), Arc::clone(&clock));
         let masters = MasterClient::connect(
-            &config,
+            &options,
             identity.clone(),
             START_TIMEOUT,
             Arc::clone(&metrics),
@@ -137,26 +143,28 @@ impl Client {
             Arc::clone(&clock),
             entropy,
         )?;
-        let no_thread = |error: std::io::Error| ClientError::Rejected {
-            what: "start a thread",
-            message: error.to_string(),
-        };
         meta_cache.begin(masters.session().read_lease, begun);
-        let (events, receiver) = Events::new();
+        let ((events, receiver), timers) = (Events::new(), masters.timers());
+        let is_cached = matches!(options.consistency, Consistency::Bounded | Consistency::Eventual);
         let client = Arc::new(Self {
             chunks: ChunkClient::new(identity, metrics, Arc::clone(&clock), &config),
             write_budget: Budget::new(config.write_buffer_bytes),
             // Partial pieces take as much memory as full ones.
             write_memory: BufferPool::new(2 * config.write_buffer_bytes),
             cache: DataCache::new(config.read_ahead_bytes),
-            flushers: Workers::start("flush", FLUSHERS, FLUSHES_QUEUED).map_err(no_thread)?,
-            fetchers: Workers::start("fetch", FETCHERS, FETCHES_QUEUED).map_err(no_thread)?,
+            flushers: Workers::start("flush", timers.pieces_in_flight(), FLUSHES_QUEUED)
+                .map_err(no_thread)?,
+            fetchers: Workers::start("fetch", timers.pieces_in_flight(), FETCHES_QUEUED)
+                .map_err(no_thread)?,
             write_recalls: WriteRecallPool::new(Arc::clone(&clock)),
             cleaners: Workers::start("clean", CLEANERS, CLEANUPS_QUEUED).map_err(no_thread)?,
             dirty_files: Arc::new(
                 DirtyFileQueue::new(config.close_delay(), Arc::clone(&clock)).map_err(no_thread)?,
             ),
-            write_back: WriteBackQueue::new(Duration::from_millis(dirty_expire_ms), Arc::clone(&clock)),
+            write_back: WriteBackQueue::new(
+                Duration::from_millis(options.dirty_expire_ms),
+                Arc::clone(&clock),
+            ),
             connectors: Workers::start("connect", CONNECTORS, CONNECTS_QUEUED).map_err(no_thread)?,
             stale_pages: Arc::default(),
             meta_cache,
@@ -166,24 +174,45 @@ impl Client {
             kept_losses: Mutex::default(),
             remembered: Mutex::default(),
             mapped: Mutex::default(),
+            follower_ttl_max: Duration::from_millis(if is_cached { options.max_staleness_ms } else { 0 }),
+            is_releasing: AtomicBool::new(false),
             events,
             threads: Threads::default(),
             masters: Arc::new(masters),
             config,
             clock,
         });
-        client.start_write_back().map_err(no_thread)?;
-
-        let weak = Arc::downgrade(&client);
-        let (masters, events) = (Arc::clone(&client.masters), client.events.clone());
-        client
-            .threads
-            .spawn("session", move || keepalive::run(&weak, &masters, &events, &receiver))
-            .map_err(no_thread)?;
-        let (masters, weak) = (Arc::clone(&client.masters), Arc::downgrade(&client));
-        let is_alive = move || weak.strong_count() > 0;
-        client.threads.spawn("flush-ops", move || masters.run_op_flusher(is_alive)).map_err(no_thread)?;
+        client.chunks.set_timers(timers);
+        client.start_write_back().and_then(|()| client.start_session(receiver)).map_err(no_thread)?;
         Ok(client)
+    }
+
+    /// Starts the threads that keep the session alive and send delegated operations.
+    fn start_session(self: &Arc<Self>, receiver: EventReceiver) -> std::io::Result<()> {
+        let weak = Arc::downgrade(self);
+        let (masters, events) = (Arc::clone(&self.masters), self.events.clone());
+        self.threads.spawn("session", move || keepalive::run(&weak, &masters, &events, &receiver))?;
+        let (masters, weak) = (Arc::clone(&self.masters), Arc::downgrade(self));
+        let is_alive = move || weak.strong_count() > 0;
+        self.threads.spawn("flush-ops", move || masters.run_op_flusher(is_alive))
+    }
+
+    /// Adapts to the round-trip time that the leader has reported, if it has changed.
+    pub(crate) fn set_timers(&self, timers: Timers) {
+        if timers == self.masters.timers() {
+            return;
+        }
+        tracing::info!(
+            rtt_max_ms = timers.rtt_max().as_millis() as u64,
+            "the cluster's round-trip time has changed"
+        );
+        self.masters.set_timers(timers);
+        self.chunks.set_timers(timers);
+        self.loaded_inodes().iter().for_each(|inode| inode.enter(self).file.set_timers(timers));
+        let pieces = timers.pieces_in_flight();
+        if let Err(error) = self.flushers.grow_to(pieces).and_then(|()| self.fetchers.grow_to(pieces)) {
+            tracing::warn!(%error, "failed to start more threads; transfers between regions will be slower");
+        }
     }
 
     /// Starts the threads that flush dirty data: for recalls of write leases, for closed files and for expired data.
@@ -322,6 +351,7 @@ impl Client {
             };
             let seed = self.next_stamp() as u32;
             let mut file = File::new(inode, options, seed, self.masters.sessions_lost());
+            file.set_timers(self.masters.timers());
             file.set_buffer_pool(Arc::clone(&self.write_memory));
             lock(&self.kept_losses).restore(&mut file);
             Inode::new(file, self.write_budget.empty_permit())
@@ -371,6 +401,24 @@ impl Client {
         mapped.retain(|inode, _| !due.contains(inode));
         drop(mapped);
         due.into_iter().filter_map(|inode| self.loaded_inode(inode)).collect()
+    }
+
+    /// Releases closed files. Across regions another thread does it, because its round trips would delay keep-alives.
+    pub(crate) fn release_closed_soon(self: &Arc<Self>) {
+        if !self.masters.timers().is_wan() {
+            return self.release_closed();
+        }
+        if self.opens().idle() == 0 || self.is_releasing.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let client = Arc::clone(self);
+        let release = move || {
+            client.release_closed();
+            client.is_releasing.store(false, Ordering::Release);
+        };
+        if !self.cleaners.try_submit(release) {
+            self.is_releasing.store(false, Ordering::Release);
+        }
     }
 
     /// Releases all closed files that hold nothing any more in one request, and drops their state.

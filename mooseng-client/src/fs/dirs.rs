@@ -1,8 +1,12 @@
 //! Directory listings and file system statistics.
 
+use std::time::Duration;
+
+use mooseng_protocol::pb;
 use mooseng_types::InodeId;
 
 use super::Client;
+use super::follower_reads::Answered;
 use crate::Result;
 use crate::cache::RequestStamp;
 use crate::types::{DirPage, FsStats};
@@ -12,14 +16,28 @@ use crate::types::{DirPage, FsStats};
 pub(crate) struct FetchedPage {
     page: DirPage,
     requested_at: RequestStamp,
-    /// Set if the page came from the masters: the cookie that it follows.
-    fetched_after: Option<u64>,
+    origin: Origin,
+}
+
+/// Where a page came from.
+#[derive(Debug, Clone, Copy)]
+enum Origin {
+    Cache,
+    /// The leader, which was asked for the page after this cookie.
+    Leader(u64),
+    /// A follower, whose answer the kernel may cache until this time.
+    Follower(Duration),
 }
 
 impl FetchedPage {
     /// Returns the earliest request time of the attributes.
     pub(crate) fn requested_at(&self) -> RequestStamp {
         self.requested_at
+    }
+
+    /// For a page from a follower, returns until when the kernel may cache it.
+    pub(crate) fn follower_until(&self) -> Option<Duration> {
+        if let Origin::Follower(until) = self.origin { Some(until) } else { None }
     }
 
     /// Returns the cookie for the next page, if there is one.
@@ -35,10 +53,40 @@ impl Client {
         Ok(self.insert_page(inode, fetched).0)
     }
 
+    /// Like `readdir`, but never from a follower.
+    pub(super) fn readdir_current(
+        &self,
+        inode: InodeId,
+        cookie: u64,
+        entries_max: u32,
+        plus: bool,
+    ) -> Result<DirPage> {
+        let fetched = self.fetch_from_leader(inode, cookie, entries_max, plus)?;
+        Ok(self.insert_page(inode, fetched).0)
+    }
+
     fn fetch_page(&self, inode: InodeId, cookie: u64, entries_max: u32, plus: bool) -> Result<FetchedPage> {
         let requested_at = self.meta_cache.stamp();
+        let request =
+            pb::ReaddirRequest { inode: inode.raw(), cookie, entries_max, plus, ..Default::default() };
+        match self.follower_page(request, requested_at)? {
+            Some(Answered { value: page, until }) => {
+                Ok(FetchedPage { page, requested_at, origin: Origin::Follower(until) })
+            }
+            None => self.fetch_from_leader(inode, cookie, entries_max, plus),
+        }
+    }
+
+    fn fetch_from_leader(
+        &self,
+        inode: InodeId,
+        cookie: u64,
+        entries_max: u32,
+        plus: bool,
+    ) -> Result<FetchedPage> {
+        let requested_at = self.meta_cache.stamp();
         let page = self.masters.readdir(inode, cookie, entries_max, plus)?;
-        Ok(FetchedPage { page, requested_at, fetched_after: Some(cookie) })
+        Ok(FetchedPage { page, requested_at, origin: Origin::Leader(cookie) })
     }
 
     /// Returns a page for callers that cache the result, from the metadata cache if possible.
@@ -58,17 +106,25 @@ impl Client {
             entry.attr = entry.attr.map(|attr| self.visible(attr, *stamp));
         }
         let stamp = stamps.into_iter().fold(requested_at.stamp, u64::min);
-        Ok(FetchedPage { page, requested_at: RequestStamp { stamp, ..requested_at }, fetched_after: None })
+        Ok(FetchedPage { page, requested_at: RequestStamp { stamp, ..requested_at }, origin: Origin::Cache })
     }
 
     /// Caches a page and returns it with its request time. Pages of a listing must be passed in order.
     pub(crate) fn insert_page(&self, inode: InodeId, fetched: FetchedPage) -> (DirPage, RequestStamp) {
-        let FetchedPage { mut page, requested_at, fetched_after } = fetched;
-        if let Some(cookie) = fetched_after {
-            let now = self.meta_cache.stamp();
-            self.meta_cache.enter().listed(inode, cookie, &page, requested_at, now.stamp, now.at);
-            for entry in &mut page.entries {
-                entry.attr = entry.attr.map(|attr| self.visible(attr, requested_at.stamp));
+        let FetchedPage { mut page, requested_at, origin } = fetched;
+        match origin {
+            Origin::Cache => {}
+            Origin::Leader(cookie) => {
+                let now = self.meta_cache.stamp();
+                self.meta_cache.enter().listed(inode, cookie, &page, requested_at, now.stamp, now.at);
+                for entry in &mut page.entries {
+                    entry.attr = entry.attr.map(|attr| self.visible(attr, requested_at.stamp));
+                }
+            }
+            Origin::Follower(_) => {
+                for entry in &mut page.entries {
+                    entry.attr = entry.attr.map(|attr| self.newest(attr));
+                }
             }
         }
         (page, requested_at)

@@ -10,8 +10,8 @@ use super::Client;
 use super::inode::{Inode, InodeGuard};
 use crate::cache::inline::Content;
 use crate::file::{
-    Action, CommitJob, Event, EventTime, Flush, GrantParams, InlineJob, LeaseRelease, LocateJob, Operation,
-    Prepare, SendFull, Step, SyncJob,
+    Action, CommitJob, Event, EventTime, File, Flush, GrantParams, InlineJob, LeaseRelease, LocateJob,
+    Operation, Prepare, SendAhead, Step, SyncJob,
 };
 use crate::runtime::dirty_files::SmallFile;
 use crate::runtime::messages::WriteOptions;
@@ -123,7 +123,7 @@ impl Client {
                 Event::Prepared(key, grant, done)
             }
             Action::Write(job) => {
-                let how = WriteOptions { sync: false, continues: job.continues, exists: job.exists };
+                let how = WriteOptions { sync: job.sync, continues: job.continues, exists: job.exists };
                 let done = self.chunks.write(&job.grant, job.offset_in_chunk(), &job.piece.data, how);
                 Event::Wrote(job, done)
             }
@@ -256,6 +256,7 @@ impl Client {
                 let (client, inode) = (Arc::clone(self), Arc::clone(inode));
                 self.flushers.try_submit(move || drop(client.send_attributes_once(&inode)));
             }
+            self.widen(inode, flush.sender(), &core.file);
             let helpers = flush.helpers(&core.file).min(HELPERS_MAX);
             if helped || helpers == 0 {
                 return;
@@ -272,10 +273,25 @@ impl Client {
 
     /// Sends full pieces in the background.
     pub(crate) fn flush_in_background(self: &Arc<Self>, inode: &Arc<Inode>) {
+        self.send_ahead(inode, SendAhead::FULL);
+    }
+
+    fn send_ahead(self: &Arc<Self>, inode: &Arc<Inode>, send: SendAhead) {
         let (client, inode) = (Arc::clone(self), Arc::clone(inode));
         // A full queue means that the threads are busy. The next flush, which a waiting writer also starts, sends the
         // rest. The file records any errors.
-        self.flushers.try_submit(move || drop(client.run(&inode, SendFull)));
+        self.flushers.try_submit(move || {
+            let widen = |send: &SendAhead, core: &InodeGuard<'_>| client.widen(&inode, *send, &core.file);
+            drop(client.run_watched(&inode, send, WaitLimit::Call, widen));
+        });
+    }
+
+    /// Across regions, adds a thread while pieces wait. Each does the same before it sends, so all pieces that waited
+    /// for a lease leave within one round trip.
+    fn widen(self: &Arc<Self>, inode: &Arc<Inode>, send: SendAhead, file: &File) {
+        if self.masters.timers().is_wan() && !self.flushers.has_backlog() && send.has_work(file) {
+            self.send_ahead(inode, send);
+        }
     }
 
     /// Releases all write leases.

@@ -18,9 +18,9 @@ use super::executor::WaitLimit;
 use super::write_back::IDLE;
 use crate::cache::MetaCache;
 use crate::lock;
+use crate::rpc::Timers;
 use crate::runtime::AckChannel;
 use crate::runtime::master::MasterClient;
-use crate::runtime::metrics::RpcMetrics;
 use crate::runtime::recall::RecallHandler;
 use crate::runtime::write_recalls::WriteRecallHandler;
 
@@ -36,9 +36,9 @@ const TICK: Duration = Duration::from_secs(1);
 /// Retry delay for a lost or failed control connection. Until then, a restarted master can neither notify this client
 /// nor be queried.
 const RECONNECT: Duration = Duration::from_millis(500);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for the leader's reply. While this thread waits for a frozen leader, it reconnects to no other master.
-const CALL_TIMEOUT: Duration = Duration::from_millis(500);
+/// Across regions, a control connection is replaced after this many keep-alives in a row have timed out. After a link
+/// returns, TCP may wait for minutes before it retransmits.
+const TIMEOUTS_MAX: u32 = 3;
 /// How often a pending call checks whether the leader has changed.
 const SLICE: Duration = Duration::from_millis(50);
 /// Longest time the masters wait for the kernel to invalidate an epoch. After a leader change, all other clients wait
@@ -92,6 +92,8 @@ struct Control {
     connecting: bool,
     /// An unreachable master is not retried before this time.
     retry_at: Duration,
+    /// The number of consecutive keep-alives that timed out.
+    timeouts: u32,
 }
 
 struct KeepAlive<'a> {
@@ -110,6 +112,8 @@ struct KeepAlive<'a> {
     revalidated_epoch: u64,
     /// That revalidation was incomplete and must be repeated.
     revalidation_failed: Arc<AtomicBool>,
+    /// The leader term for which connections were opened in advance.
+    warm_term: u64,
 }
 
 /// The thread's body; returns on a stop event or when the client is dropped.
@@ -129,6 +133,7 @@ pub(crate) fn run(
         again: None,
         revalidated_epoch: MetaCache::FIRST_EPOCH,
         revalidation_failed: Arc::default(),
+        warm_term: 0,
     };
     let (mut last_tick, mut pause) = (Duration::ZERO, Duration::ZERO);
     loop {
@@ -145,8 +150,9 @@ pub(crate) fn run(
         }
         pause = keepalive.again.unwrap_or(RELEASE_INTERVAL);
         keepalive.revalidate_open_files(&client);
+        keepalive.warm_up(&client);
         client.dirty_files.acknowledge_despite_stalls();
-        client.release_closed();
+        client.release_closed_soon();
         commit_mapped(&client, now);
         if now.saturating_sub(last_tick) >= TICK {
             last_tick = now;
@@ -190,6 +196,16 @@ impl KeepAlive<'_> {
         };
         if !client.cleaners.try_submit(revalidate) {
             self.revalidation_failed.store(true, Ordering::Release);
+        }
+    }
+
+    /// Across regions, opens connections to a leader that has answered a keep-alive.
+    fn warm_up(&mut self, client: &Client) {
+        let Some((term, ..)) = self.reported_for.filter(|_| self.masters.timers().is_wan()) else { return };
+        if std::mem::replace(&mut self.warm_term, term) != term {
+            let masters = Arc::clone(self.masters);
+            // If the queue is full, callers connect themselves.
+            client.connectors.try_submit(move || masters.warm_up());
         }
     }
 
@@ -257,11 +273,12 @@ impl KeepAlive<'_> {
         let sent = client.meta_cache.now();
         // The presumed leader is tried first; if it is down, another master may lead.
         self.controls.sort_by_key(|control| *control.address != *leader);
-        for control in &self.controls {
-            let Some(mux) = control.mux.as_ref().filter(|mux| !mux.is_closed()) else { continue };
+        for control in &mut self.controls {
+            let Some(result) = control.call(self.masters, &request, term) else { continue };
             let is_leader = *control.address == *leader;
-            match call(self.masters.metrics(), mux, &request, || self.masters.watch().term() == term) {
+            match result {
                 Ok(reply) => {
+                    client.set_timers(Timers::from_wire(reply.regions.as_ref()));
                     self.masters.watch().set_masters(&reply.masters);
                     self.masters.watch().claimed_under(term, &control.address);
                     let (leader, term) = self.masters.leader();
@@ -306,30 +323,56 @@ impl KeepAlive<'_> {
 
 /// Sends the request and waits for the reply while `keep_waiting` returns true.
 fn call(
-    metrics: &Arc<RpcMetrics>,
+    masters: &MasterClient,
     mux: &Arc<Mux>,
     request: &pb::ResumeSessionRequest,
     keep_waiting: impl Fn() -> bool,
 ) -> std::result::Result<pb::ResumeSessionReply, CallError> {
     let (sender, receiver) = sync_channel(1);
-    metrics.start(mux, request, move |reply| {
+    let timeout = masters.timers().keep_alive();
+    masters.metrics().start(mux, request, move |reply| {
         // An error means that the caller has stopped waiting.
         drop(sender.try_send(reply));
     });
-    for _ in 0..CALL_TIMEOUT.as_millis() / SLICE.as_millis() {
+    for _ in 0..timeout.as_millis() / SLICE.as_millis() {
         match receiver.recv_timeout(SLICE) {
             Ok(reply) => return reply,
             Err(RecvTimeoutError::Timeout) if keep_waiting() => {}
             Err(_) => break,
         }
     }
-    let deadline_ms = u64::try_from(CALL_TIMEOUT.as_millis()).unwrap_or(u64::MAX);
+    let deadline_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
     Err(TransportError::TimedOut { peer: mux.peer().to_owned(), deadline_ms }.into())
 }
 
 impl Control {
     fn new(address: &str) -> Self {
-        Self { address: address.to_owned(), mux: None, connecting: false, retry_at: Duration::ZERO }
+        Self {
+            address: address.to_owned(),
+            mux: None,
+            connecting: false,
+            retry_at: Duration::ZERO,
+            timeouts: 0,
+        }
+    }
+
+    /// Sends a keep-alive, unless there is no connection. While this thread waits for a frozen leader, it reconnects to
+    /// no other master.
+    fn call(
+        &mut self,
+        masters: &MasterClient,
+        request: &pb::ResumeSessionRequest,
+        term: u64,
+    ) -> Option<std::result::Result<pb::ResumeSessionReply, CallError>> {
+        let mux = self.mux.as_ref().filter(|mux| !mux.is_closed())?;
+        let result = call(masters, mux, request, || masters.watch().term() == term);
+        let is_timeout = matches!(result, Err(CallError::Transport(TransportError::TimedOut { .. })));
+        self.timeouts = if is_timeout { self.timeouts.saturating_add(1) } else { 0 };
+        if masters.timers().is_wan() && self.timeouts >= TIMEOUTS_MAX {
+            self.timeouts = 0;
+            mux.close();
+        }
+        Some(result)
     }
 
     fn keep_connected(
@@ -381,15 +424,17 @@ fn connect(
         _ => {}
     };
     let caller = masters.control_caller();
-    let connect = || Mux::connect(address, &caller, CONNECT_TIMEOUT, on_push);
+    let begun = masters.now();
+    let connect = || Mux::connect(address, &caller, masters.timers().connect(), on_push);
     match masters.metrics().pass::<pb::Hello, _>(connect) {
         Ok((_, reply)) if !masters.watch().is_current(reply.epoch) => {
             tracing::debug!(address, "ignoring a master from before a forced recovery");
             None
         }
-        Ok((mux, _)) => {
+        Ok((mux, reply)) => {
             channel.connect(&mux);
             masters.watch().add_link(address, &mux);
+            masters.reached(address, &reply, masters.now().saturating_sub(begun));
             Some(mux)
         }
         Err(error) => {

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mooseng_protocol::pb;
+use mooseng_protocol::pb::follower_read_request::Query;
 use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId};
 
 use super::Client;
@@ -51,15 +53,20 @@ impl Client {
     }
 
     /// Like `lookup`, for callers that cache the result. Also returns how long it may be cached, if less than
-    /// configured.
+    /// configured. The result is as current as the client's consistency level requires.
     pub fn lookup_cached(&self, parent: InodeId, name: &FileName) -> Result<(Attr, Duration)> {
+        self.follower_lookup(parent, name)?.map_or_else(|| self.lookup_current(parent, name), Ok)
+    }
+
+    /// Like `lookup_cached`, but never from a follower.
+    pub(crate) fn lookup_current(&self, parent: InodeId, name: &FileName) -> Result<(Attr, Duration)> {
         if let Some(cached) = self.cached_lookup(parent, name) {
             self.dir_prefetch().hit(parent);
             return cached;
         }
         let now = self.meta_cache.now();
         while let Some(wanted) = self.wanted_of(parent, now) {
-            let page = match self.readdir(parent, wanted.cookie, wanted.entries_max, true) {
+            let page = match self.readdir_current(parent, wanted.cookie, wanted.entries_max, true) {
                 Ok(page) => page,
                 // The single lookup below reports the error, if there is one.
                 Err(ClientError::Refused(_)) => break,
@@ -292,7 +299,11 @@ impl Client {
 
     /// The target of a symbolic link.
     pub fn readlink(&self, inode: InodeId) -> Result<Bytes> {
-        self.masters.readlink(inode)
+        let query = || Query::Readlink(pb::ReadlinkRequest { inode: inode.raw() });
+        match self.follower_value::<pb::ReadlinkReply>(inode, query)? {
+            Some(reply) => Ok(reply.target),
+            None => self.masters.readlink(inode),
+        }
     }
 
     /// Fails if the client is configured read-only.

@@ -78,7 +78,7 @@ impl Client {
     }
 
     fn resolve(&self, (directory, name): (InodeId, &FileName)) -> Result<Option<InodeId>> {
-        match self.lookup_cached(directory, name) {
+        match self.lookup_current(directory, name) {
             Ok((attr, _)) => Ok(Some(attr.inode)),
             Err(error) if error.is(FsError::NotFound) => Ok(None),
             Err(error) => Err(error),

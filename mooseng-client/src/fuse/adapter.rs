@@ -16,7 +16,7 @@ use fuser::{
     WriteFlags,
 };
 use mooseng_env::disk::page_size;
-use mooseng_types::{FileKind, FsError, NAME_MAX, SetAttr};
+use mooseng_types::{FileKind, NAME_MAX, SetAttr};
 
 use super::caller::Ids;
 use super::calls::{self, Call, Kind};
@@ -140,31 +140,14 @@ impl Filesystem for Adapter {
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let thread = req.pid();
         self.0.serve(on(req, Kind::Query, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
-            let found = file_name(name).and_then(|name| {
-                if !fs.stale_retries.has(thread, fs.now()) {
-                    return fs.client.lookup_cached(id(parent), &name);
-                }
-                // Prefetched entries may be stale too.
-                let attr = fs.client.lookup(id(parent), &name)?;
-                fs.stale_retries.found(thread, attr);
-                Ok((attr, Duration::ZERO))
-            });
-            if let Err(error) = &found {
-                fs.stale_retries.end(thread);
-                if error.is(FsError::NotFound) && fs.kernel_leases {
-                    return fs.absent(parent, name, call);
-                }
-            }
-            fs.entry_until(parent, name, found, call);
+            fs.lookup(parent, name, thread, call);
         });
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
         let thread = req.pid();
         self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            call.finish(fs.attributes(id(ino), thread), |reply, (attr, ttl)| {
-                reply.attr(&fs.timeouts(&attr, None, ttl).0, &fs.record_attr(&attr));
-            });
+            fs.getattr(id(ino), thread, call);
         });
     }
 
@@ -353,8 +336,10 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyCreate,
     ) {
+        let thread = req.pid();
         self.0.serve(on(req, Kind::Change, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
-            let created = fs.create_file(parent, name, &node(owner, FileKind::File, mode), OpenFlags(flags));
+            let node = node(owner, FileKind::File, mode);
+            let created = fs.create_file(parent, name, &node, OpenFlags(flags), thread);
             fs.names_changed(parent);
             let late = call.deliver(created, |reply, (attr, handle, how)| {
                 // The kernel takes one timeout for both.

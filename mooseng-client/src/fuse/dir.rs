@@ -29,9 +29,6 @@ const FIRST_PAGE: u32 = 64;
 const WAITED_FOR: u32 = 256;
 /// The number of pages prefetched in sequence.
 const PAGES_AHEAD: usize = 8;
-/// A prefetched page that takes longer is requested directly, because the fetcher thread may be waiting for a
-/// chunkserver.
-const PREFETCH_WAIT: Duration = Duration::from_millis(20);
 const DOT: u64 = 1;
 const DOT_DOT: u64 = 2;
 
@@ -79,6 +76,8 @@ struct Page {
     plus: bool,
     requested_at: RequestStamp,
     listed: RequestStamp,
+    /// For a page from a follower, until when the kernel may cache its entries.
+    follower_until: Option<Duration>,
     /// The cookie that the page follows.
     start: u64,
     /// The last cookie returned, and the index of the next entry.
@@ -136,8 +135,13 @@ impl FuseFs {
             self.listings.end(thread, directory);
         }
         // The kernel caches the listing. It is invalidated when the directory changes, or at once if there is no lease.
-        if let Some(page) = &dir.page {
-            self.client.meta_cache.kernel_lease_listing(directory, page.listed);
+        match &dir.page {
+            Some(Page { follower_until: Some(_), .. }) => {
+                let now = self.client.meta_cache.now();
+                self.client.meta_cache.enter().forget_kernel_listing(directory, now);
+            }
+            Some(page) => self.client.meta_cache.kernel_lease_listing(directory, page.listed),
+            None => {}
         }
         listed
     }
@@ -166,11 +170,14 @@ impl FuseFs {
         }
         let directory = dir.inode;
         let (page, from) = self.page(dir, offset, plus)?;
-        let age = self.client.meta_cache.now().saturating_sub(page.requested_at.at);
-        let ttl = self.client.config().cache_ttl().saturating_sub(age);
+        let until = page.follower_until.unwrap_or(page.requested_at.at + self.client.config().cache_ttl());
+        let ttl = until.saturating_sub(self.client.meta_cache.now());
         for position in from..page.page.entries.len() {
             let entry = &page.page.entries[position];
-            let attr = entry.attr.map(|attr| self.client.visible(attr, page.requested_at.stamp));
+            let attr = entry.attr.map(|attr| match page.follower_until {
+                Some(_) => self.client.newest(attr),
+                None => self.client.visible(attr, page.requested_at.stamp),
+            });
             let ttl = attr.map_or(ttl, |attr| {
                 // Entries changed locally since the page was fetched must not be cached, so the kernel asks again.
                 let changed = [directory, entry.inode];
@@ -178,6 +185,7 @@ impl FuseFs {
                 match self.kernel_lease(&attr, Some((directory, &entry.name))) {
                     KernelLease { attributes: true, name: true, .. } => KERNEL_LEASE_TTL,
                     _ if is_old() => Duration::ZERO,
+                    _ if page.follower_until.is_some() => self.unless_open(&attr, ttl),
                     KernelLease { attributes_briefly: true, name: true, .. } => SHORT_TTL,
                     _ => ttl,
                 }
@@ -196,6 +204,12 @@ impl FuseFs {
             page.place = (entry.cookie, position + 1);
         }
         Ok(())
+    }
+
+    /// Returns the timeout for an entry from a follower. The attributes of an open file are this client's own, and their
+    /// age is unknown.
+    fn unless_open(&self, attr: &Attr, ttl: Duration) -> Duration {
+        if self.client.loaded_inode(attr.inode).is_some() { Duration::ZERO } else { ttl }
     }
 
     /// Returns the page that continues after `offset` and the position in it, fetching one if needed.
@@ -221,8 +235,20 @@ impl FuseFs {
                         fetch_page(&self.client, dir.inode, cookie, plus, entries_max)?
                     }
                 };
+                let follower_until = fetched.follower_until();
                 let (page, requested_at) = self.client.insert_page(dir.inode, fetched);
-                (Page { page, plus, requested_at, listed, start: offset, place: (offset, 0) }, 0)
+                (
+                    Page {
+                        page,
+                        plus,
+                        requested_at,
+                        listed,
+                        follower_until,
+                        start: offset,
+                        place: (offset, 0),
+                    },
+                    0,
+                )
             }
         };
         // Only a request that continues the listing shows whether the caller wants attributes.
@@ -249,7 +275,8 @@ impl FuseFs {
     ) -> Option<(FetchedPage, RequestStamp)> {
         let ahead = dir.ahead.take().filter(|ahead| ahead.cookie == cookie && ahead.plus == plus)?;
         waits::begin();
-        let (fetched, listed) = ahead.pages.recv_timeout(PREFETCH_WAIT).ok()?.ok()?;
+        let (fetched, listed) =
+            ahead.pages.recv_timeout(self.client.masters.timers().prefetched_page()).ok()?.ok()?;
         let is_old = self.client.meta_cache.is_any_changed_since(&[dir.inode], listed);
         if is_old || !self.is_fresh(&fetched.requested_at(), plus) {
             return None;
@@ -334,7 +361,15 @@ mod tests {
         let entries = cookies.iter().map(entry).collect();
         let page = DirPage { entries, end, parent: InodeId::ROOT, leased: false };
         let requested_at = RequestStamp { stamp: 0, at: Duration::ZERO };
-        Page { page, plus: false, requested_at, listed: requested_at, start: 2, place: (2, 0) }
+        Page {
+            page,
+            plus: false,
+            requested_at,
+            listed: requested_at,
+            follower_until: None,
+            start: 2,
+            place: (2, 0),
+        }
     }
 
     #[test]

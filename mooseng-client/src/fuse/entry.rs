@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use fuser::{Errno, Generation, INodeNo, ReplyEntry};
+use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry};
 use mooseng_types::{Attr, FileKind, FsError, InodeId};
 
 use super::calls::Call;
-use super::convert::{file_attr, id};
+use super::convert::{file_attr, file_name, id};
 use super::stale::RetryPath;
 use super::{FuseFs, dir};
 use crate::Result;
@@ -31,9 +31,52 @@ impl FuseFs {
         self.client.clock.monotonic()
     }
 
+    /// Replies to a lookup.
+    pub(super) fn lookup(&self, parent: INodeNo, name: &[u8], thread: u32, call: &Call<'_, ReplyEntry>) {
+        let is_retry = self.stale_retries.has(thread, self.now());
+        let from_follower = match is_retry || !self.client.masters.has_weak_level() {
+            true => Ok(None),
+            false => file_name(name).and_then(|name| self.client.follower_lookup(id(parent), &name)),
+        };
+        if let Some(found) = from_follower.transpose() {
+            return call.finish(found, |reply, (attr, ttl)| {
+                let (file_attr, generation) = (self.record_attr(&attr), Generation(attr.generation));
+                reply.entry_with_ttls(&ttl.max(ENTRY_ATTR_TTL_MIN), &ttl, &file_attr, generation);
+            });
+        }
+        let found = file_name(name).and_then(|name| {
+            if !is_retry {
+                return self.client.lookup_current(id(parent), &name);
+            }
+            // Prefetched entries may be stale too.
+            let attr = self.client.lookup(id(parent), &name)?;
+            self.stale_retries.found(thread, attr);
+            Ok((attr, Duration::ZERO))
+        });
+        if let Err(error) = &found {
+            // At a weaker level a create may follow, which must know that it is the retry.
+            if !self.client.masters.has_weak_level() {
+                self.stale_retries.end(thread);
+            }
+            if error.is(FsError::NotFound) && self.kernel_leases {
+                return self.absent(parent, name, call);
+            }
+        }
+        self.entry_until(parent, name, found, call);
+    }
+
+    /// Replies to a request for attributes.
+    pub(super) fn getattr(&self, inode: InodeId, thread: u32, call: &Call<'_, ReplyAttr>) {
+        let found = self.client.follower_getattr(inode).transpose().unwrap_or_else(|| {
+            let (attr, ttl) = self.attributes(inode, thread)?;
+            Ok((attr, self.timeouts(&attr, None, ttl).0))
+        });
+        call.finish(found, |reply, (attr, ttl)| reply.attr(&ttl, &self.record_attr(&attr)));
+    }
+
     /// Returns an object's attributes and their timeout. If another client may have replaced the name that the kernel
     /// used, `ESTALE` makes it look the name up again.
-    pub(super) fn attributes(&self, inode: InodeId, thread: u32) -> Result<(Attr, Duration)> {
+    fn attributes(&self, inode: InodeId, thread: u32) -> Result<(Attr, Duration)> {
         if let Some(known) = self.client.cached_attr(inode) {
             return Ok(known);
         }

@@ -85,9 +85,21 @@ impl FuseFs {
         name: &[u8],
         node: &NewNode,
         flags: OpenFlags,
+        thread: u32,
     ) -> Result<(Attr, FileHandle, FopenFlags)> {
         let exclusive = flags.0 & libc::O_EXCL != 0;
-        let (attr, file) = self.client.create(id(parent), &file_name(name)?, node, exclusive)?;
+        // A follower may have missed the name. The kernel neither truncates a file that it believes new nor checks its
+        // permissions, so it must look again, at the leader.
+        let may_retry =
+            !exclusive && self.client.masters.has_weak_level() && !self.stale_retries.has(thread, self.now());
+        let (attr, file) =
+            match self.client.create(id(parent), &file_name(name)?, node, exclusive || may_retry) {
+                Err(error) if may_retry && error.is(FsError::Exists) => {
+                    self.stale_retries.note(thread, self.now());
+                    return Err(FsError::Stale.into());
+                }
+                created => created?,
+            };
         Ok((attr, self.files.add(file), self.cache_flags(attr.inode, flags)))
     }
 

@@ -34,7 +34,7 @@ impl FuseFs {
         let open = self.client.loaded_inode(inode).and_then(|file| file.enter(&self.client).visible());
         let attr = match open {
             Some(attr) => attr,
-            None => self.client.getattr_cached(inode)?.0,
+            None => self.client.getattr_current(inode)?.0,
         };
         if attr.mode & (SET_UID | SET_GID) == 0 {
             return Ok(None);

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long an unreachable master is skipped. The others keep naming a dead leader until they have elected a new one.
-const DISTRUST: Duration = Duration::from_millis(300);
+use super::Timers;
+
 /// Maximum number of masters accepted from a leader's list.
 const MASTERS_MAX: usize = 16;
 /// Maximum number of tracked silent masters; the oldest is evicted first.
@@ -28,6 +28,7 @@ pub struct LeaderHint {
     is_announced: bool,
     term: u64,
     updates: u64,
+    timers: Timers,
 }
 
 /// A snapshot of the presumed leader.
@@ -56,7 +57,13 @@ impl LeaderHint {
             is_announced: false,
             term: 1,
             updates: 1,
+            timers: Timers::default(),
         }
+    }
+
+    /// Adapts to the cluster's round-trip time.
+    pub fn set_timers(&mut self, timers: Timers) {
+        self.timers = timers;
     }
 
     /// Records the master addresses reported by the leader.
@@ -155,9 +162,10 @@ impl LeaderHint {
     }
 
     fn is_silent(&self, address: &str, now: Duration) -> bool {
+        let distrust = self.timers.distrust_master();
         self.silent
             .iter()
-            .any(|(silent, since)| **silent == *address && now.saturating_sub(*since) < DISTRUST)
+            .any(|(silent, since)| **silent == *address && now.saturating_sub(*since) < distrust)
     }
 }
 
@@ -185,7 +193,7 @@ mod tests {
         assert_eq!(leader(&hint), "c");
         hint.pass(hint.term(), NOW);
         assert_eq!(leader(&hint), "b", "the dead one is passed over");
-        assert!(hint.hinted(hint.term(), "a", NOW + DISTRUST), "later it may be back");
+        assert!(hint.hinted(hint.term(), "a", NOW + hint.timers.distrust_master()), "later it may be back");
     }
 
     #[test]

@@ -6,12 +6,8 @@
 
 use std::time::Duration;
 
-/// Time without a reply after which a server is probed.
-pub(crate) const PROBE_AFTER: Duration = Duration::from_millis(250);
-/// The probe timeout.
-pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The probe timeout for a recently silent server.
-pub(crate) const REPROBE_TIMEOUT: Duration = Duration::from_millis(50);
+use super::Timers;
+
 /// For this long after it was found silent, a server must answer a probe before it gets requests. The masters take as
 /// long to notice, and may assign it new chunks until then.
 const REMEMBERED: Duration = Duration::from_secs(3);
@@ -39,11 +35,11 @@ pub(crate) struct Liveness {
 
 impl Liveness {
     /// Decides the next step for a request sent at `since` that has no reply yet.
-    pub(crate) fn next_step(&mut self, since: Duration, now: Duration) -> ProbeStep {
+    pub(crate) fn next_step(&mut self, since: Duration, now: Duration, timers: Timers) -> ProbeStep {
         if self.found.is_some_and(|found| found >= since) {
             return ProbeStep::Silent;
         }
-        if self.is_probing || now < self.responded.max(since) + PROBE_AFTER {
+        if self.is_probing || now < self.responded.max(since) + timers.probe_after() {
             return ProbeStep::Wait;
         }
         self.is_probing = true;
@@ -83,17 +79,21 @@ mod tests {
     #[test]
     fn one_waiter_probes_for_all() {
         let mut liveness = Liveness::default();
-        assert_eq!(liveness.next_step(ms(1000), ms(1100)), ProbeStep::Wait);
-        assert_eq!(liveness.next_step(ms(1000), ms(1250)), ProbeStep::Probe);
-        assert_eq!(liveness.next_step(ms(1000), ms(1250)), ProbeStep::Wait);
+        assert_eq!(liveness.next_step(ms(1000), ms(1100), Timers::default()), ProbeStep::Wait);
+        assert_eq!(liveness.next_step(ms(1000), ms(1250), Timers::default()), ProbeStep::Probe);
+        assert_eq!(liveness.next_step(ms(1000), ms(1250), Timers::default()), ProbeStep::Wait);
         liveness.probed(true, ms(1300));
-        assert_eq!(liveness.next_step(ms(1000), ms(1500)), ProbeStep::Wait, "the server is alive but slow");
-        assert_eq!(liveness.next_step(ms(1000), ms(1550)), ProbeStep::Probe);
-        liveness.probed(false, ms(3050));
-        assert_eq!(liveness.next_step(ms(1000), ms(3050)), ProbeStep::Silent);
-        assert_eq!(liveness.next_step(ms(1200), ms(3050)), ProbeStep::Silent);
         assert_eq!(
-            liveness.next_step(ms(3100), ms(3200)),
+            liveness.next_step(ms(1000), ms(1500), Timers::default()),
+            ProbeStep::Wait,
+            "the server is alive but slow"
+        );
+        assert_eq!(liveness.next_step(ms(1000), ms(1550), Timers::default()), ProbeStep::Probe);
+        liveness.probed(false, ms(3050));
+        assert_eq!(liveness.next_step(ms(1000), ms(3050), Timers::default()), ProbeStep::Silent);
+        assert_eq!(liveness.next_step(ms(1200), ms(3050), Timers::default()), ProbeStep::Silent);
+        assert_eq!(
+            liveness.next_step(ms(3100), ms(3200), Timers::default()),
             ProbeStep::Wait,
             "later requests are judged separately"
         );

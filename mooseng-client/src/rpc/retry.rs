@@ -61,6 +61,8 @@ pub struct Retry {
     what: &'static str,
     start: Duration,
     limit: Duration,
+    /// The limit while the leader replies that a lease is held.
+    held_limit: Duration,
     away: Backoff,
     held: Backoff,
     hops: u32,
@@ -76,12 +78,18 @@ impl Retry {
             what,
             start,
             limit,
+            held_limit: limit,
             away: Backoff::election(),
             held: Backoff::lease_held(),
             hops: 0,
             in_doubt: false,
             stalled: false,
         }
+    }
+
+    /// Ends the request sooner if the leader keeps replying that a lease is held.
+    pub(crate) fn with_held_limit(self, held_limit: Duration) -> Self {
+        Self { held_limit: held_limit.min(self.limit), ..self }
     }
 
     /// Whether an attempt without a reply may have been applied.
@@ -109,7 +117,7 @@ impl Retry {
     ) -> (Next, Option<String>) {
         let since = now.saturating_sub(self.start);
         match error {
-            CallError::Refused(FsError::LeaseHeld) if since < self.limit => {
+            CallError::Refused(FsError::LeaseHeld) if since < self.held_limit => {
                 return (Next::Pause(self.held.next(random)), None);
             }
             CallError::Refused(refusal) => return (Next::End((*refusal).into()), None),

@@ -9,6 +9,7 @@ pub(crate) mod short_circuit;
 
 use std::collections::HashMap;
 use std::io::IoSlice;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -24,13 +25,15 @@ use self::pool::ServerConnections;
 use self::short_circuit::LocalCopies;
 use super::messages::{self, WriteOptions};
 use super::metrics::RpcMetrics;
+use super::timers::SharedTimers;
 use super::wire::{self, Identity};
 use crate::chunk::{Fault, Grant, Placement};
 use crate::config::ClientConfig;
 use crate::file::{HedgePolicy, RangeRead, ReadReply, ReadRequest, Source, Split};
 use crate::interrupt::POLL_INTERVAL;
 use crate::lock;
-use crate::rpc::liveness::{PROBE_AFTER, PROBE_TIMEOUT, ProbeStep, REPROBE_TIMEOUT};
+use crate::rpc::Timers;
+use crate::rpc::liveness::ProbeStep;
 
 /// A piece has to pass every server of the chain; one that is silent is cut off by the server before it.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,6 +61,7 @@ pub(crate) struct ChunkClient {
     pub(crate) metrics: Arc<RpcMetrics>,
     servers: Mutex<HashMap<String, Arc<ServerConnections>>>,
     hedging: Mutex<HedgePolicy>,
+    timers: SharedTimers,
     clock: Arc<dyn Clock>,
     /// Buffers for read data and for the parity of writes.
     pub(crate) buffers: Arc<BufferPool>,
@@ -79,17 +83,24 @@ impl ChunkClient {
             metrics,
             servers: Mutex::default(),
             hedging: Mutex::default(),
+            timers: SharedTimers::new(Timers::default()),
             clock,
             buffers,
             local,
         }
     }
 
+    /// Adapts to the cluster's round-trip time.
+    pub(crate) fn set_timers(&self, timers: Timers) {
+        self.timers.set(timers);
+        self.hedging().set_timers(timers);
+    }
+
     /// Releases idle memory, connections and short-circuit descriptors.
     pub(crate) fn trim(&self) {
         let now = self.clock.monotonic();
         let servers: Vec<_> = lock(&self.servers).values().cloned().collect();
-        servers.iter().for_each(|server| server.expire(now));
+        servers.iter().for_each(|server| server.expire(now, self.timers.get().idle_connection()));
         self.buffers.trim();
         self.local.iter().for_each(LocalCopies::release);
     }
@@ -114,8 +125,15 @@ impl ChunkClient {
         request: &pb::LendCopyRequest,
     ) -> Option<pb::LendCopyReply> {
         let server = self.server(&placement.address);
-        let mut stream =
-            server.take_idle().or_else(|| self.dial(&placement.address, DESCRIPTOR_TIMEOUT).ok())?;
+        let is_far = || server.is_in_other_region.load(Ordering::Relaxed);
+        if is_far() {
+            return None;
+        }
+        let mut stream = server.take_idle().or_else(|| self.dial(placement, DESCRIPTOR_TIMEOUT).ok())?;
+        if is_far() {
+            server.release(stream);
+            return None;
+        }
         let result = wire::call(&self.metrics, &mut stream, request, DESCRIPTOR_TIMEOUT, || false);
         match result {
             Err(CallError::Transport(TransportError::TimedOut { .. })) => server.park(stream),
@@ -273,7 +291,8 @@ impl ChunkClient {
         let responded = sent.and_then(|sent| self.receive_reply::<R>(first, sent, &mut keep_waiting));
         let result = responded.map(|responded| responded.map_err(after)).unwrap_or_else(|| {
             self.with_stream(first, |stream| {
-                wire::call_while(&self.metrics, stream, request, payload, PROBE_AFTER, &mut keep_waiting)
+                let slice = self.timers.get().probe_after();
+                wire::call_while(&self.metrics, stream, request, payload, slice, &mut keep_waiting)
                     .map_err(after)
             })
         });
@@ -302,7 +321,8 @@ impl ChunkClient {
         keep_waiting: impl FnMut() -> bool,
     ) -> Option<Result<R::Reply, CallError>> {
         let Sent { mut stream, request, entered } = sent;
-        let result = stream.reader().set_timeout(Some(PROBE_AFTER)).map_err(CallError::from);
+        let result =
+            stream.reader().set_timeout(Some(self.timers.get().probe_after())).map_err(CallError::from);
         let result = result.and_then(|()| wire::wait_for_reply::<R>(&mut stream, request, keep_waiting));
         self.metrics.leave(entered, Outcome::of(&result));
         let server = self.server(&at.address);
@@ -332,16 +352,16 @@ impl ChunkClient {
         let now = self.clock.monotonic();
         let is_recent = |at: &&Placement| lock(&self.server(&at.address).liveness).is_recent(now);
         let mut recent = grant.servers.iter().filter(is_recent);
-        recent.find(|at| !self.is_alive(at, REPROBE_TIMEOUT)).map(|at| at.server)
+        recent.find(|at| !self.is_alive(at, self.timers.get().brief_connect())).map(|at| at.server)
     }
 
     /// Whether a server with a reply outstanding since `since` is dead.
     fn is_silent(&self, placement: &Placement, since: Duration) -> bool {
-        let next_step =
-            lock(&self.server(&placement.address).liveness).next_step(since, self.clock.monotonic());
+        let (now, timers) = (self.clock.monotonic(), self.timers.get());
+        let next_step = lock(&self.server(&placement.address).liveness).next_step(since, now, timers);
         match next_step {
             ProbeStep::Wait => false,
-            ProbeStep::Probe => !self.is_alive(placement, PROBE_TIMEOUT),
+            ProbeStep::Probe => !self.is_alive(placement, timers.probe()),
             ProbeStep::Silent => true,
         }
     }
@@ -350,7 +370,7 @@ impl ChunkClient {
     fn is_alive(&self, placement: &Placement, timeout: Duration) -> bool {
         use std::io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
         let server = self.server(&placement.address);
-        let is_alive = match self.dial(&placement.address, timeout) {
+        let is_alive = match self.dial(placement, timeout) {
             Ok(_) => true,
             Err(CallError::Transport(TransportError::TimedOut { .. })) => false,
             Err(CallError::Transport(TransportError::Io { source, .. })) => {
@@ -368,7 +388,7 @@ impl ChunkClient {
         placement: &Placement,
         mut exchange: impl FnMut(&mut FrameStream) -> Result<T, CallError>,
     ) -> Result<T, CallError> {
-        let (server, address) = (self.server(&placement.address), &placement.address);
+        let server = self.server(&placement.address);
         let mut outcome = None;
         if let Some(mut stream) = server.take_idle() {
             match exchange(&mut stream) {
@@ -380,7 +400,7 @@ impl ChunkClient {
         }
         let (outcome, stream) = match outcome {
             Some(done) => done,
-            None => match self.dial(address, PROBE_TIMEOUT) {
+            None => match self.dial(placement, self.timers.get().probe()) {
                 Ok(mut stream) => (exchange(&mut stream), stream),
                 Err(error) => return Err(self.lost(placement, error)),
             },
@@ -400,24 +420,29 @@ impl ChunkClient {
         error
     }
 
-    pub(crate) fn dial(&self, address: &str, timeout: Duration) -> Result<FrameStream, CallError> {
-        self.dial_while(address, timeout, &mut || true)
+    fn dial(&self, placement: &Placement, timeout: Duration) -> Result<FrameStream, CallError> {
+        self.dial_while(placement, timeout, &mut || true)
     }
 
     /// Connects, and times out early if `keep_waiting` returns `false`.
     pub(crate) fn dial_while(
         &self,
-        address: &str,
+        placement: &Placement,
         timeout: Duration,
         keep_waiting: &mut dyn FnMut() -> bool,
     ) -> Result<FrameStream, CallError> {
         waits::begin();
-        let caller = self.identity.caller();
+        let (address, caller) = (&placement.address, self.identity.caller());
         let connect = || FrameStream::connect_while(address, &caller, timeout, POLL_INTERVAL, keep_waiting);
-        let mut stream = self.metrics.pass::<pb::Hello, _>(connect)?.0;
+        let (mut stream, hello) = self.metrics.pass::<pb::Hello, _>(connect)?;
+        let (own, timers) = (&self.identity.region, self.timers.get());
+        let region =
+            Some(&*hello.region).filter(|region| timers.is_wan() && !region.is_empty() && region != own);
+        self.hedging().set_region(placement.server, region);
+        self.server(address).is_in_other_region.store(region.is_some() && !own.is_empty(), Ordering::Relaxed);
         let failed = |source| TransportError::Io { action: "connect to", peer: address.to_owned(), source };
         // A server that accepts no data is probed like one that does not reply.
-        stream.writer().socket().set_write_timeout(Some(PROBE_AFTER)).map_err(failed)?;
+        stream.writer().socket().set_write_timeout(Some(timers.probe_after())).map_err(failed)?;
         Ok(stream)
     }
 }

@@ -2,13 +2,14 @@
 //!
 //! A caller takes a connection from the pool, sends, receives and returns it; no other thread is involved. When another
 //! master becomes leader, the caller's socket is shut down ([`watch`]) and it resends the request, with the same
-//! number, to the new leader. A frozen leader therefore costs an election, not a timeout. After every 50 ms without
-//! a reply, the caller asks the other masters whether one of them leads.
+//! number, to the new leader. A frozen leader therefore costs an election, not a timeout. While a reply is overdue, the
+//! caller asks the other masters every 50 ms whether one of them leads.
 
 mod attempts;
 mod delegated;
 mod dial;
 mod files;
+mod followers;
 mod names;
 mod watch;
 
@@ -25,15 +26,19 @@ use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_types::{FsError, SessionId};
 
+use self::attempts::Limits;
+pub(crate) use self::followers::FollowerAnswer;
+pub(crate) use self::names::dir_page;
 use self::watch::Connection;
 pub(crate) use self::watch::Watch;
 use super::metrics::RpcMetrics;
 use super::op_queue::SharedOpQueue;
+use super::timers::SharedTimers;
 use super::wire::Identity;
 use crate::cache::MetaCache;
 use crate::cache::inline::Contents;
-use crate::config::ClientConfig;
-use crate::rpc::{Kind, RequestIds};
+use crate::config::ClientOptions;
+use crate::rpc::{Kind, ReadRouter, RequestIds, Timers};
 use crate::{ClientError, Result, interrupt, lock};
 
 /// Maximum number of session expiries during one operation, so that masters that reject every session are not retried
@@ -51,6 +56,8 @@ pub(crate) struct Session {
     pub(crate) read_lease: Option<Duration>,
     /// Its first reservation for closed files.
     pub(crate) write_back_bytes: Option<u64>,
+    /// The timers for the round-trip time that the cluster had when the session was opened.
+    pub(crate) timers: Timers,
     ids: Mutex<RequestIds>,
 }
 
@@ -61,7 +68,9 @@ pub(crate) struct MasterClient {
     metrics: Arc<RpcMetrics>,
     instance: String,
     retry: Duration,
+    timers: SharedTimers,
     watch: Arc<Watch>,
+    router: Mutex<ReadRouter>,
     idle: Mutex<Vec<Connection>>,
     session: RwLock<Arc<Session>>,
     renewing: Mutex<()>,
@@ -85,7 +94,7 @@ pub(crate) struct MasterClient {
 impl MasterClient {
     /// Opens a session at the first leader found. Tries for at most `time_limit`.
     pub(crate) fn connect(
-        config: &ClientConfig,
+        options: &ClientOptions,
         identity: Identity,
         time_limit: Duration,
         metrics: Arc<RpcMetrics>,
@@ -93,10 +102,14 @@ impl MasterClient {
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> Result<Self> {
+        let config = &options.config;
+        let max_staleness = Duration::from_millis(options.max_staleness_ms);
         let mut client = Self {
             identity,
             instance: config.instance.clone(),
             retry: time_limit,
+            timers: SharedTimers::new(Timers::FIRST_CONTACT),
+            router: Mutex::new(ReadRouter::new(options.consistency, max_staleness)),
             watch: Watch::new(&config.masters, Arc::clone(&metrics)),
             metrics,
             idle: Mutex::new(Vec::new()),
@@ -105,6 +118,7 @@ impl MasterClient {
                 timeout: Duration::ZERO,
                 read_lease: None,
                 write_back_bytes: None,
+                timers: Timers::FIRST_CONTACT,
                 ids: Mutex::default(),
             })),
             renewing: Mutex::new(()),
@@ -121,7 +135,25 @@ impl MasterClient {
         };
         client.open_session(MetaCache::FIRST_EPOCH)?;
         client.retry = Duration::from_millis(config.retry_ms);
+        client.set_timers(client.session().timers);
         Ok(client)
+    }
+
+    /// Returns the monotonic time.
+    pub(crate) fn now(&self) -> Duration {
+        self.clock.monotonic()
+    }
+
+    /// Returns the timers for the cluster's round-trip time.
+    pub(crate) fn timers(&self) -> Timers {
+        self.timers.get()
+    }
+
+    /// Adapts to the cluster's round-trip time.
+    pub(crate) fn set_timers(&self, timers: Timers) {
+        self.timers.set(timers);
+        self.watch.set_timers(timers);
+        self.op_queue.set_timers(timers);
     }
 
     /// Returns the current session.
@@ -203,7 +235,7 @@ impl MasterClient {
             cell: 0,
             read_epoch,
         };
-        let reply = self.attempts(self.retry, "open a session", || request.clone()).0?;
+        let reply = self.attempts(self.retry.into(), "open a session", || request.clone()).0?;
         let old = self.session().id;
         if old.raw() == reply.session {
             tracing::info!(session = %old, "reclaimed the session");
@@ -218,6 +250,7 @@ impl MasterClient {
             timeout: Duration::from_millis(reply.timeout_ms.max(300).into()),
             read_lease: reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into())),
             write_back_bytes: reply.write_back_bytes,
+            timers: Timers::from_wire(reply.regions.as_ref()),
             ids: Mutex::default(),
         };
         tracing::info!(session = %session.id, timeout_ms = reply.timeout_ms, "session opened");
@@ -234,7 +267,7 @@ impl MasterClient {
     /// Sends a read-only request without flushing delegated operations first.
     fn query_now<R: Rpc>(&self, what: &'static str, make: impl Fn(u64) -> R) -> Result<R::Reply> {
         self.request(Kind::Query, what, |session| {
-            self.attempts_in(session, self.retry, what, || make(session.id.raw()))
+            self.attempts_in(session, self.retry.into(), what, || make(session.id.raw()))
         })
     }
 
@@ -260,12 +293,12 @@ impl MasterClient {
         what: &'static str,
         make: impl Fn(pb::RequestMeta) -> R,
     ) -> Result<R::Reply> {
-        self.numbered_within(self.retry, kind, what, make)
+        self.numbered_within(self.retry.into(), kind, what, make)
     }
 
     fn numbered_within<R: Rpc>(
         &self,
-        limit: Duration,
+        limit: Limits,
         kind: Kind,
         what: &'static str,
         make: impl Fn(pb::RequestMeta) -> R,
@@ -287,7 +320,7 @@ impl MasterClient {
     fn attempts_in<R: Rpc>(
         &self,
         session: &Session,
-        limit: Duration,
+        limit: Limits,
         what: &'static str,
         make: impl Fn() -> R,
     ) -> (Result<R::Reply>, bool) {

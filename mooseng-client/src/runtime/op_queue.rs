@@ -10,6 +10,7 @@ use super::Ack;
 use super::incidents::Incidents;
 use super::meta_cache::SharedCache;
 use crate::cache::{AppliedOp, MetaCache, OpTime, RequestStamp};
+use crate::rpc::Timers;
 use crate::types::NewNode;
 use crate::writeback::{DelegatedOp, OpKind, OpQueue, OpResult, RejectedOp};
 use crate::{Loss, Result, interrupt, lock};
@@ -68,6 +69,11 @@ impl SharedOpQueue {
             clock,
             incidents: Incidents::default(),
         })
+    }
+
+    /// Adapts to the cluster's round-trip time.
+    pub(crate) fn set_timers(&self, timers: Timers) {
+        lock(&self.state).changes.set_timers(timers);
     }
 
     /// Whether this client requests directory delegations.

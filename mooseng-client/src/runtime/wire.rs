@@ -4,24 +4,28 @@ use std::io::IoSlice;
 use std::os::fd::AsFd as _;
 use std::time::Duration;
 
+use bytes::Bytes;
 use mooseng_env::{Entropy, nonce, waits};
-use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY};
+use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY, Frame};
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::PrincipalKey;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::FrameStream;
-use mooseng_types::{ClusterId, FormatVersions};
+use mooseng_types::{ClusterId, Consistency, FormatVersions};
 use prost::Message as _;
 
 use super::metrics::RpcMetrics;
-use crate::config::ClientConfig;
+use crate::config::ClientOptions;
 
 /// The identity that this client presents to its peers.
 #[derive(Debug, Clone)]
 pub(crate) struct Identity {
     pub(crate) name: String,
+    /// Empty if the client has no region.
+    pub(crate) region: String,
+    pub(crate) consistency: Consistency,
     /// All zeros to accept the masters' cluster id.
     pub(crate) cluster: ClusterId,
     pub(crate) format_versions: FormatVersions,
@@ -33,11 +37,14 @@ pub(crate) struct Identity {
 
 impl Identity {
     /// Builds the identity from the configuration.
-    pub(crate) fn of(config: &ClientConfig, key: PrincipalKey, entropy: &dyn Entropy) -> Self {
+    pub(crate) fn of(options: &ClientOptions, key: PrincipalKey, entropy: &dyn Entropy) -> Self {
+        let config = &options.config;
         let mut client_id = [0; 16];
         entropy.fill(&mut client_id);
         Self {
             name: config.name.clone(),
+            region: options.region.clone(),
+            consistency: options.consistency,
             cluster: config.cluster(),
             format_versions: config.format_versions(),
             key,
@@ -48,7 +55,7 @@ impl Identity {
     /// Returns the handshake identity for a chunkserver.
     pub(crate) fn caller(&self) -> Caller {
         let hello = pb::Hello::new(pb::Role::Client, &self.name, Some(self.cluster), self.format_versions);
-        Caller::new(hello, self.key.clone(), nonce)
+        Caller::new(pb::Hello { region: self.region.clone(), ..hello }, self.key.clone(), nonce)
     }
 
     /// Returns the handshake identity for a master. `session` is 0 on connections that want no pushes; `epoch` is the
@@ -56,7 +63,14 @@ impl Identity {
     pub(crate) fn caller_of_masters(&self, session: u64, epoch: u64) -> Caller {
         let caller = self.caller();
         let client_id = self.client_id.to_vec().into();
-        caller.with_hello(pb::Hello { epoch, node_id: session, client_id, ..caller.hello.clone() })
+        let wants_index = self.consistency != Consistency::Strong;
+        caller.with_hello(pb::Hello {
+            epoch,
+            node_id: session,
+            client_id,
+            wants_index,
+            ..caller.hello.clone()
+        })
     }
 }
 
@@ -69,6 +83,27 @@ pub(crate) fn call<R: Rpc>(
     keep_waiting: impl FnMut() -> bool,
 ) -> Result<R::Reply, CallError> {
     metrics.pass::<R, _>(|| exchange(stream, request, slice, keep_waiting))
+}
+
+/// Like `call`, and passes the body of a reply or a refusal to `inspect`.
+pub(crate) fn call_inspecting<R: Rpc>(
+    metrics: &RpcMetrics,
+    stream: &mut FrameStream,
+    request: &R,
+    slice: Duration,
+    keep_waiting: impl FnMut() -> bool,
+    inspect: impl FnOnce(Bytes),
+) -> Result<R::Reply, CallError> {
+    metrics.pass::<R, _>(|| {
+        let id = stream.send(request, &[], Duration::ZERO)?;
+        stream.reader().set_timeout(Some(slice))?;
+        let frame = wait_for_frame::<R>(stream, id, keep_waiting)?;
+        let result = decode_reply::<R>(stream, &frame);
+        if matches!(result, Ok(_) | Err(CallError::Refused(_))) {
+            inspect(frame.body);
+        }
+        result
+    })
 }
 
 /// Like `call`, for a server that may also be slow to receive the request. `keep_waiting` is called after each `slice`
@@ -108,11 +143,20 @@ pub(crate) fn exchange<R: Rpc>(
 pub(crate) fn wait_for_reply<R: Rpc>(
     stream: &mut FrameStream,
     id: u64,
-    mut keep_waiting: impl FnMut() -> bool,
+    keep_waiting: impl FnMut() -> bool,
 ) -> Result<R::Reply, CallError> {
+    let frame = wait_for_frame::<R>(stream, id, keep_waiting)?;
+    decode_reply::<R>(stream, &frame)
+}
+
+fn wait_for_frame<R: Rpc>(
+    stream: &mut FrameStream,
+    id: u64,
+    mut keep_waiting: impl FnMut() -> bool,
+) -> Result<Frame, CallError> {
     waits::begin_reading(stream.socket().as_fd());
     loop {
-        match receive_reply::<R>(stream, id) {
+        match receive_frame::<R>(stream, id) {
             Err(CallError::Transport(TransportError::TimedOut { .. })) if keep_waiting() => {}
             result => return result,
         }
@@ -122,21 +166,29 @@ pub(crate) fn wait_for_reply<R: Rpc>(
 /// Returns the reply to request `id` if it arrives within the stream's timeout; otherwise the call can be repeated.
 /// Skips pushes and late replies to abandoned requests.
 pub(crate) fn receive_reply<R: Rpc>(stream: &mut FrameStream, id: u64) -> Result<R::Reply, CallError> {
-    let frame = loop {
+    let frame = receive_frame::<R>(stream, id)?;
+    decode_reply::<R>(stream, &frame)
+}
+
+fn receive_frame<R: Rpc>(stream: &mut FrameStream, id: u64) -> Result<Frame, CallError> {
+    loop {
         let frame = stream.reader().receive()?;
         match frame.header.request {
             _ if frame.header.flags & FLAG_REPLY == 0 => {}
             request if request < id => {}
-            request if request == id => break frame,
+            request if request == id => return Ok(frame),
             _ => return Err(unexpected(stream, format!("reply to a request other than {}", R::NAME))),
         }
-    };
+    }
+}
+
+fn decode_reply<R: Rpc>(stream: &mut FrameStream, frame: &Frame) -> Result<R::Reply, CallError> {
     let bad = |stream: &mut FrameStream| unexpected(stream, format!("body in a reply to {}", R::NAME));
     if frame.header.flags & FLAG_ERROR != 0 {
-        let reply = pb::ErrorReply::decode(frame.body).map_err(|_| bad(stream))?;
+        let reply = pb::ErrorReply::decode(frame.body.clone()).map_err(|_| bad(stream))?;
         return Err(CallError::from_reply(reply));
     }
-    R::Reply::decode(frame.body).map_err(|_| bad(stream))
+    R::Reply::decode(frame.body.clone()).map_err(|_| bad(stream))
 }
 
 /// Returns the error for a protocol violation by the peer.

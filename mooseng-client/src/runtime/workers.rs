@@ -14,6 +14,9 @@ type Job = Box<dyn FnOnce() + Send>;
 /// The threads; they end when [`Workers::close`] is called and the queue is empty.
 pub(crate) struct Workers {
     shared: Arc<Shared>,
+    name: String,
+    /// The number of threads started.
+    count: Mutex<usize>,
     queued_max: usize,
     threads: Threads,
 }
@@ -40,12 +43,31 @@ impl std::fmt::Debug for Workers {
 impl Workers {
     /// Starts `count` threads that share a queue of at most `queued_max` jobs.
     pub(crate) fn start(name: &str, count: usize, queued_max: usize) -> io::Result<Self> {
-        let workers = Self { shared: Arc::default(), queued_max, threads: Threads::default() };
-        for number in 0..count {
-            let shared = Arc::clone(&workers.shared);
-            workers.threads.spawn(&format!("{name}-{number}"), move || shared.work())?;
-        }
+        let workers = Self {
+            shared: Arc::default(),
+            name: name.to_owned(),
+            count: Mutex::new(0),
+            queued_max,
+            threads: Threads::default(),
+        };
+        workers.grow_to(count)?;
         Ok(workers)
+    }
+
+    /// Starts threads until there are `count`, unless the pool is closed.
+    pub(crate) fn grow_to(&self, count: usize) -> io::Result<()> {
+        let mut started = lock(&self.count);
+        while *started < count && !lock(&self.shared.queue).is_closed {
+            let shared = Arc::clone(&self.shared);
+            self.threads.spawn(&format!("{}-{started}", self.name), move || shared.work())?;
+            *started += 1;
+        }
+        Ok(())
+    }
+
+    /// Whether a job waits for a thread.
+    pub(crate) fn has_backlog(&self) -> bool {
+        !lock(&self.shared.queue).jobs.is_empty()
     }
 
     /// Queues a job. If the queue is full or closed, drops the job and returns `false`.
@@ -63,6 +85,8 @@ impl Workers {
     /// Stops accepting jobs and waits for the queued ones.
     pub(crate) fn close(&self) {
         self.shared.close();
+        // Wait for a thread that is being started.
+        drop(lock(&self.count));
         self.threads.join();
     }
 }

@@ -91,6 +91,17 @@ impl DelegatedOp {
         matches!(self.what, OpKind::Set { takes_rights_away: true, .. })
     }
 
+    /// Returns an upper bound on its size in a log entry.
+    pub(crate) fn logged_bytes(&self) -> usize {
+        let length = |place: &EntryName| place.1.as_bytes().len();
+        128 + match &self.what {
+            OpKind::Make { place, node, .. } => length(place) + node.target.len(),
+            OpKind::Remove { place, .. } => length(place),
+            OpKind::Move { from, to, .. } => length(from) + length(to),
+            OpKind::Set { .. } => 0,
+        }
+    }
+
     /// Whether the operation changes this object.
     pub(crate) fn concerns(&self, object: InodeId) -> bool {
         let replaced = if let OpKind::Move { replaced, .. } = &self.what { *replaced } else { None };

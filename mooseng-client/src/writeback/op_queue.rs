@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-use mooseng_protocol::limits::{BATCH_MAX, WRITE_BACK_MAX};
+use mooseng_protocol::limits::{BATCH_MAX, LARGE_BATCH_MAX, WRITE_BACK_MAX};
 use mooseng_types::{FsError, InodeId};
 
 use super::dirty_files::DIRTY_FILES_MAX;
@@ -15,19 +15,37 @@ use super::op::{DelegatedOp, OpKind, OpResult, RejectedOp};
 use super::rejections::Rejections;
 use crate::cache::{MetaCache, RequestStamp};
 use crate::lease::AckQueue;
+use crate::rpc::Timers;
 
 /// Maximum queue length; further operations go to the masters directly. Each may involve two directories, and all are
 /// listed for a new leader.
 const WAITING_MAX: usize = (WRITE_BACK_MAX - DIRTY_FILES_MAX) / 2;
+/// The size of a large batch, which must fit into one entry of the masters' log.
+const LARGE_BATCH_BYTES: usize = 160 << 10;
 /// More numbers are reserved when fewer than these are left.
 const NUMBERS_MIN: u64 = 2048;
-/// No further operations are made locally while the masters have not replied for this long. They may soon give a
-/// directory to another client, and two programs could both create the same lock file.
-const WAIT_LIMIT: Duration = Duration::from_millis(200);
 /// How long reserved inode numbers are used. The masters keep a reservation for at least twice as long.
 const NUMBERS_FOR: Duration = Duration::from_hours(12);
 /// After a loss, all operations go to the masters directly for this long.
 const SYNCHRONOUS_FOR: Duration = Duration::from_secs(30);
+
+/// The size of a queue that is sent in large batches.
+#[derive(Debug, Default)]
+struct Backlog {
+    bytes: usize,
+    /// The number of runs of consecutive operations in the same directories.
+    runs: usize,
+    last: Option<[InodeId; 2]>,
+}
+
+impl Backlog {
+    fn add(&mut self, change: &DelegatedOp) {
+        self.bytes += change.logged_bytes();
+        let directories = Some(change.directories());
+        self.runs += usize::from(self.last != directories);
+        self.last = directories;
+    }
+}
 
 /// The queued operations, and the acknowledgements that wait for them.
 #[derive(Debug)]
@@ -50,6 +68,9 @@ pub struct OpQueue<T> {
     /// Each acknowledgement waits until this many operations have reached the masters.
     acks: AckQueue<u64, T>,
     synchronous_until: Duration,
+    timers: Timers,
+    /// Maintained only with large batches.
+    backlog: Backlog,
 }
 
 impl<T> OpQueue<T> {
@@ -68,7 +89,46 @@ impl<T> OpQueue<T> {
             sent: 0,
             acks: AckQueue::new(),
             synchronous_until: Duration::ZERO,
+            timers: Timers::default(),
+            backlog: Backlog::default(),
         }
+    }
+
+    /// Adapts to the cluster's round-trip time.
+    pub fn set_timers(&mut self, timers: Timers) {
+        self.timers = timers;
+        self.measure();
+    }
+
+    fn measure(&mut self) {
+        self.backlog = Backlog::default();
+        if self.timers.has_large_batches() {
+            self.waiting.iter().for_each(|change| self.backlog.add(change));
+        }
+    }
+
+    /// Whether another operation fits. The queue holds at most two large batches, because a recall waits for them.
+    fn has_space(&self) -> bool {
+        match self.timers.has_large_batches() {
+            true => {
+                self.backlog.runs < WAITING_MAX
+                    && self.backlog.bytes < 2 * LARGE_BATCH_BYTES
+                    && self.waiting.len() < 2 * LARGE_BATCH_MAX
+            }
+            false => self.waiting.len() < WAITING_MAX,
+        }
+    }
+
+    /// Returns the number of operations in the next batch.
+    fn batch_len(&self) -> usize {
+        if !self.timers.has_large_batches() {
+            return self.waiting.len().min(BATCH_MAX);
+        }
+        let sums = self.waiting.iter().take(LARGE_BATCH_MAX).scan(0, |sum, change| {
+            *sum += change.logged_bytes();
+            Some(*sum)
+        });
+        sums.take_while(|sum| *sum <= LARGE_BATCH_BYTES).count().max(1)
     }
 
     /// Whether delegated operations are enabled.
@@ -120,8 +180,9 @@ impl<T> OpQueue<T> {
     /// Whether an operation may be made locally.
     #[must_use]
     pub fn may_change(&self, now: Duration) -> bool {
-        let is_responsive = self.waiting.is_empty() || now < self.since + self.delay + WAIT_LIMIT;
-        self.is_on() && is_responsive && self.waiting.len() < WAITING_MAX && now >= self.synchronous_until
+        let is_responsive =
+            self.waiting.is_empty() || now < self.since + self.delay + self.timers.delegation_silence();
+        self.is_on() && is_responsive && self.has_space() && now >= self.synchronous_until
     }
 
     /// Returns the next inode number, if an object may be created locally.
@@ -143,6 +204,9 @@ impl<T> OpQueue<T> {
             }
         }
         let is_urgent = change.is_urgent();
+        if self.timers.has_large_batches() {
+            self.backlog.add(&change);
+        }
         self.waiting.push_back(change);
         let (is_first, are_enough) = (self.waiting.len() == 1, self.waiting.len() == BATCH_MAX);
         if is_first {
@@ -179,7 +243,7 @@ impl<T> OpQueue<T> {
         if self.in_flight > 0 || self.waiting.is_empty() {
             return None;
         }
-        self.in_flight = self.waiting.len().min(BATCH_MAX);
+        self.in_flight = self.batch_len();
         Some(self.waiting.iter().take(self.in_flight).cloned().collect())
     }
 
@@ -201,6 +265,7 @@ impl<T> OpQueue<T> {
         if done > 0 {
             self.since = now;
             self.rejections.head_done();
+            self.measure();
         }
         let is_urgent = self.waiting.len() >= BATCH_MAX || self.waiting.iter().any(DelegatedOp::is_urgent);
         self.due = if is_urgent { Duration::ZERO } else { now + self.delay };
@@ -250,6 +315,7 @@ impl<T> OpQueue<T> {
         self.synchronous_until = now + SYNCHRONOUS_FOR;
         let change = self.waiting.pop_front()?;
         let refused = self.rejections.rejected(change, error, &mut self.waiting);
+        self.measure();
         self.sent += u64::from(refused.as_ref().is_some_and(|refused| refused.is_lost));
         refused
     }
@@ -334,6 +400,34 @@ mod tests {
         assert_eq!((earliest, changes.due()), (2, Some(Duration::ZERO)));
         assert!(make(&mut changes, "n", MS).is_none() && !changes.may_change(MS));
         assert!(!OpQueue::<()>::new(Duration::ZERO).may_change(MS), "the feature is disabled");
+    }
+
+    #[test]
+    fn distant_masters_get_large_batches_of_bounded_size() {
+        for (name, queued, batch) in [("n".to_owned(), 2048, 1024), ("n".repeat(255), 856, 427)] {
+            let mut changes = changes();
+            changes.set_timers(Timers::new(100 * MS));
+            assert_eq!(std::iter::from_fn(|| make(&mut changes, &name, MS)).count(), queued);
+            assert_eq!(changes.begin().unwrap().len(), batch);
+            changes.end(batch, 100 * MS);
+            assert!(changes.may_change(519 * MS) && !changes.may_change(520 * MS));
+        }
+    }
+
+    #[test]
+    fn large_queue_has_no_more_directories_than_a_keep_alive_lists() {
+        let mut changes = changes();
+        changes.set_timers(Timers::new(100 * MS));
+        for raw in 2..2000 {
+            let what = OpKind::Set { change: Default::default(), takes_rights_away: false };
+            if changes.may_change(MS) {
+                changes.changed(
+                    DelegatedOp { inode: InodeId::from_raw(raw), made: TimeNs::from_raw(1), what },
+                    MS,
+                );
+            }
+        }
+        assert_eq!(changes.directories().len(), WAITING_MAX);
     }
 
     #[test]

@@ -1,9 +1,11 @@
 //! The queue of outgoing frames.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mooseng_meta::MetaStore;
 use mooseng_protocol::frame::{self, FLAG_ERROR, FLAG_ONE_WAY, FLAG_PUSH, FLAG_REPLY, Header};
+use mooseng_protocol::pb;
 use mooseng_protocol::rpc::{self, Rpc};
 use mooseng_protocol::status::CallError;
 use prost::Message;
@@ -13,34 +15,60 @@ use crate::conn::ConnId;
 
 /// The service's pending effects for the runtime.
 #[derive(Debug, Default)]
-pub(crate) struct Outbox(Vec<Effect>);
+pub(crate) struct Outbox {
+    effects: Vec<Effect>,
+    /// The connections whose replies end with `index`.
+    indexed: BTreeSet<ConnId>,
+    /// The last entry of the root cell that a reply can reflect.
+    index: pb::ReplyIndex,
+}
 
 impl Outbox {
     pub(super) fn reply(&mut self, conn: ConnId, to: Header, result: Result<&[u8], &CallError>) {
         if to.flags & FLAG_ONE_WAY == 0 {
-            self.0.push(Effect::Frame(conn, reply_frame(to, result)));
+            let index = self.indexed.contains(&conn).then_some(&self.index);
+            self.effects.push(Effect::Frame(conn, indexed_reply_frame(to, result, index)));
         }
     }
 
+    /// Appends the root cell's log position to all further replies on a connection.
+    pub(super) fn append_index(&mut self, conn: ConnId) {
+        self.indexed.insert(conn);
+    }
+
+    /// Whether some connection wants the log position, as those of clients with a weaker consistency level do.
+    pub(super) fn has_indexed(&self) -> bool {
+        !self.indexed.is_empty()
+    }
+
+    /// Records the last entry applied, before any reply reflects it.
+    pub(super) fn set_index(&mut self, epoch: u64, index: u64) {
+        self.index = pb::ReplyIndex { epoch, index };
+    }
+
+    pub(super) fn disconnected(&mut self, conn: ConnId) {
+        self.indexed.remove(&conn);
+    }
+
     pub(super) fn push<R: Rpc>(&mut self, conn: ConnId, message: &R) {
-        self.0.push(Effect::Frame(conn, push_frame(message)));
+        self.effects.push(Effect::Frame(conn, push_frame(message)));
     }
 
     /// Pushes a message to every connected client.
     pub(super) fn announce<R: Rpc>(&mut self, message: &R) {
-        self.0.push(Effect::Announce(push_frame(message)));
+        self.effects.push(Effect::Announce(push_frame(message)));
     }
 
     pub(super) fn cut(&mut self, conn: ConnId) {
-        self.0.push(Effect::Cut(conn));
+        self.effects.push(Effect::Cut(conn));
     }
 
     pub(super) fn scan(&mut self, store: Arc<dyn MetaStore>, scan: Scan) {
-        self.0.push(Effect::Scan(store, scan));
+        self.effects.push(Effect::Scan(store, scan));
     }
 
     pub(super) fn take(&mut self) -> Vec<Effect> {
-        std::mem::take(&mut self.0)
+        std::mem::take(&mut self.effects)
     }
 }
 
@@ -53,12 +81,27 @@ fn push_frame<R: Rpc>(message: &R) -> Vec<u8> {
 /// Returns the reply frame for `to`. A reply that exceeds the frame size, because of data that other clients stored,
 /// becomes an error.
 pub(crate) fn reply_frame(to: Header, result: Result<&[u8], &CallError>) -> Vec<u8> {
-    let header = |flags| Header { flags: FLAG_REPLY | flags, deadline_ms: 0, ..to };
+    indexed_reply_frame(to, result, None)
+}
+
+/// Like [`reply_frame`], and appends `index` to the body. Its fields are unknown to every reply, so decoders skip them.
+fn indexed_reply_frame(
+    to: Header,
+    result: Result<&[u8], &CallError>,
+    index: Option<&pb::ReplyIndex>,
+) -> Vec<u8> {
+    let encode = |flags, body: &[u8]| {
+        let header = Header { flags: FLAG_REPLY | flags, deadline_ms: 0, ..to };
+        match index {
+            Some(index) => frame::encode(header, &[body, &index.encode_to_vec()].concat(), 0),
+            None => frame::encode(header, body, 0),
+        }
+    };
     let refuse = |error: &CallError| {
         // An error's text is bounded, so this one fits.
-        frame::encode(header(FLAG_ERROR), &error.to_reply().encode_to_vec(), 0).unwrap_or_default()
+        encode(FLAG_ERROR, &error.to_reply().encode_to_vec()).unwrap_or_default()
     };
-    match result.map(|body| frame::encode(header(0), body, 0)) {
+    match result.map(|body| encode(0, body)) {
         Ok(Ok(bytes)) => bytes,
         Ok(Err(error)) => {
             tracing::error!(%error, request = rpc::name(to.kind), "a reply exceeds the frame size; sending an error instead");

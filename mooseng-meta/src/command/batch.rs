@@ -7,10 +7,10 @@ use crate::codec::{CodecError, Reader, Writer};
 use crate::response::Response;
 use crate::tables::Tables;
 
-/// Maximum number of changes per batch.
+/// Maximum number of changes per batch below [`FormatVersion::REGIONS`].
 pub const BATCH_MAX: usize = 64;
 
-/// Between 1 and [`BATCH_MAX`] changes to names, attributes and inline content.
+/// Between 1 and [`CommandBatch::LEN_MAX`] changes to names, attributes and inline content.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommandBatch(Vec<Command>);
 
@@ -32,9 +32,12 @@ fn is_batchable(command: &Command) -> bool {
 }
 
 impl CommandBatch {
+    /// Maximum number of changes. A client has one batch in flight, so a long round trip needs large ones.
+    pub const LEN_MAX: usize = 1024;
+
     /// Creates a batch. Returns `EINVAL` if it is empty, too large, or has a command that cannot be batched.
     pub fn new(changes: Vec<Command>) -> Result<Self, FsError> {
-        let counted = (1..=BATCH_MAX).contains(&changes.len());
+        let counted = (1..=Self::LEN_MAX).contains(&changes.len());
         let batch = Self(changes);
         if counted && batch.0.iter().all(is_batchable) { Ok(batch) } else { Err(FsError::Invalid) }
     }
@@ -50,7 +53,8 @@ impl CommandBatch {
     }
 
     pub(super) fn format_version(&self) -> FormatVersion {
-        self.0.iter().map(Command::format_version).fold(FormatVersion::IDENTITY, FormatVersion::max)
+        let lowest = if self.0.len() > BATCH_MAX { FormatVersion::REGIONS } else { FormatVersion::IDENTITY };
+        self.0.iter().map(Command::format_version).fold(lowest, FormatVersion::max)
     }
 
     pub(super) fn payload(&self) -> usize {
@@ -93,7 +97,7 @@ impl CommandBatch {
             return Ok(None);
         }
         let count = r.narrow()?;
-        if !(1..=BATCH_MAX).contains(&count) {
+        if !(1..=Self::LEN_MAX).contains(&count) {
             return Err(CodecError::Value("batch"));
         }
         // Nested batches are rejected to prevent unbounded recursion.

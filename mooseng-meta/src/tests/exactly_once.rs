@@ -65,10 +65,13 @@ fn invalid_batch_is_rejected() {
     let create = || World::create(ROOT, "f", FileKind::File).into();
     let close: Command = ClusterCommand::CloseSession { session: SessionId::from_raw(1) }.into();
     let inner = CommandBatch::new(vec![create()]).unwrap().into();
-    for wrong in [vec![], vec![create(), close], vec![create(), inner], vec![create(); BATCH_MAX + 1]] {
+    let too_long = vec![create(); CommandBatch::LEN_MAX + 1];
+    for wrong in [vec![], vec![create(), close], vec![create(), inner], too_long] {
         assert_eq!(CommandBatch::new(wrong).unwrap_err(), FsError::Invalid);
     }
-    assert!(CommandBatch::new(vec![create(); BATCH_MAX]).is_ok());
+    let version = |count| Command::from(CommandBatch::new(vec![create(); count]).unwrap()).format_version();
+    assert!(version(BATCH_MAX) < mooseng_types::FormatVersion::REGIONS);
+    assert_eq!(version(BATCH_MAX + 1), mooseng_types::FormatVersion::REGIONS);
 }
 
 #[test]

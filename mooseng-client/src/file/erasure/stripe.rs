@@ -206,10 +206,9 @@ impl StripeRead {
 
     /// Marks overdue requests. If all servers are slow, none is marked, because hedging would only add load.
     fn note_late(&mut self, hedging: &mut HedgePolicy, now: Duration) {
-        let delay = hedging.delay();
         for shard in &mut self.shards {
             if let State::Outstanding { since, overdue: overdue @ false, .. } = &mut shard.state
-                && now >= *since + delay
+                && now >= *since + hedging.delay_of(shard.server)
             {
                 if hedging.spend() {
                     *overdue = true;
@@ -224,7 +223,7 @@ impl StripeRead {
     /// Returns the time until the next request is overdue; `None` if all are.
     fn wait(&self, hedging: &HedgePolicy, now: Duration) -> Option<Duration> {
         let until = self.shards.iter().filter_map(|shard| match shard.state {
-            State::Outstanding { since, overdue: false, .. } => Some(since + hedging.delay()),
+            State::Outstanding { since, overdue: false, .. } => Some(since + hedging.delay_of(shard.server)),
             _ => None,
         });
         until.min().map(|until| until.saturating_sub(now))

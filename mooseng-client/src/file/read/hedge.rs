@@ -4,15 +4,18 @@
 //! measured against the others. A late reply raises the mark by 19 steps and a timely one lowers it by one, so it
 //! converges where one reply in twenty is late.
 //!
+//! The servers of each other region share a mark of their own, because their latency says nothing about nearer ones.
+//!
 //! An overdue or unreachable server is avoided until it responds again. A killed server never responds on its own, so a
 //! single read probes it periodically.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mooseng_types::ServerId;
+use mooseng_types::{REGIONS_MAX, ServerId};
 
 use super::Source;
+use crate::rpc::Timers;
 
 /// The initial mark.
 const MARK_FIRST: Duration = Duration::from_millis(25);
@@ -43,7 +46,13 @@ struct Avoided {
 /// Read latency statistics and server health.
 #[derive(Debug)]
 pub struct HedgePolicy {
+    /// The mark of the servers in this client's region, or in none.
     mark: Duration,
+    /// The other regions and their marks.
+    regions: Vec<(String, Duration)>,
+    /// The servers of other regions, each with its position in `regions`.
+    distant: BTreeMap<ServerId, usize>,
+    timers: Timers,
     /// The remaining hedging budget, in replies.
     saved: u32,
     avoided: BTreeMap<ServerId, Avoided>,
@@ -51,17 +60,73 @@ pub struct HedgePolicy {
 
 impl Default for HedgePolicy {
     fn default() -> Self {
-        Self { mark: MARK_FIRST, saved: AT_ONCE * REPLIES_PER_HEDGE, avoided: BTreeMap::new() }
+        Self {
+            mark: MARK_FIRST,
+            regions: Vec::new(),
+            distant: BTreeMap::new(),
+            timers: Timers::default(),
+            saved: AT_ONCE * REPLIES_PER_HEDGE,
+            avoided: BTreeMap::new(),
+        }
     }
 }
 
+/// Returns about twice the mark. It is rounded up to a power of two, so that the socket timeout need not be set for each
+/// read.
+fn delay_at(mark: Duration, longest: Duration) -> Duration {
+    let twice = (mark * 2).clamp(Duration::from_millis(DELAY_MS.0), longest);
+    Duration::from_millis(u64::try_from(twice.as_millis()).unwrap_or(DELAY_MS.1).next_power_of_two())
+}
+
 impl HedgePolicy {
-    /// Returns the hedge delay, about twice the mark. It is rounded up to a power of two, so that the socket timeout
-    /// need not be set for each read.
+    /// Adapts to the cluster's round-trip time.
+    pub fn set_timers(&mut self, timers: Timers) {
+        self.timers = timers;
+    }
+
+    /// Records the region of a server; `None` for this client's own region, or none.
+    pub fn set_region(&mut self, server: ServerId, region: Option<&str>) {
+        self.distant.remove(&server);
+        let Some(region) = region else { return };
+        let position = |regions: &[(String, Duration)]| regions.iter().position(|(name, _)| name == region);
+        let is_full = self.regions.len() >= REGIONS_MAX && position(&self.regions).is_none();
+        if is_full || self.distant.len() >= AVOIDED_MAX {
+            self.regions.clear();
+            self.distant.clear();
+        }
+        let at = position(&self.regions).unwrap_or_else(|| {
+            self.regions.push((region.to_owned(), MARK_FIRST + self.timers.rtt_max()));
+            self.regions.len() - 1
+        });
+        self.distant.insert(server, at);
+    }
+
+    /// Returns the hedge delay for a server, which depends on its region.
+    pub(crate) fn delay_of(&self, server: ServerId) -> Duration {
+        let region = self.distant.get(&server).and_then(|at| self.regions.get(*at));
+        region.map_or_else(|| self.delay(), |(_, mark)| delay_at(*mark, self.longest_distant()))
+    }
+
+    fn longest_distant(&self) -> Duration {
+        Duration::from_millis(DELAY_MS.1) + 2 * self.timers.rtt_max()
+    }
+
+    /// Moves the mark of a server's region after a reply that `took` this long.
+    fn move_mark(&mut self, server: ServerId, took: Duration) {
+        let longest_distant = self.longest_distant();
+        let (mark, longest) = match self.distant.get(&server).and_then(|at| self.regions.get_mut(*at)) {
+            Some((_, mark)) => (mark, longest_distant),
+            None => (&mut self.mark, Duration::from_millis(DELAY_MS.1)),
+        };
+        let step = *mark / STEPS;
+        let moved = if took > *mark { *mark + 19 * step } else { *mark - step };
+        *mark = moved.clamp(MARK_LOWEST, longest);
+    }
+
+    /// Returns the hedge delay for the servers of this client's region.
     #[must_use]
     pub fn delay(&self) -> Duration {
-        let twice = u64::try_from((self.mark * 2).as_millis()).unwrap_or(u64::MAX);
-        Duration::from_millis(twice.clamp(DELAY_MS.0, DELAY_MS.1).next_power_of_two())
+        delay_at(self.mark, Duration::from_millis(DELAY_MS.1))
     }
 
     /// Whether a server is currently avoided.
@@ -99,16 +164,14 @@ impl HedgePolicy {
     pub(crate) fn on_reply(&mut self, server: ServerId, took: Duration) {
         self.responded(server);
         self.saved = (self.saved + 1).min(AT_ONCE * REPLIES_PER_HEDGE);
-        let step = self.mark / STEPS;
-        let moved = if took > self.mark { self.mark + 19 * step } else { self.mark - step };
-        self.mark = moved.clamp(MARK_LOWEST, Duration::from_millis(DELAY_MS.1));
+        self.move_mark(server, took);
     }
 
     /// Records that a read has waited for a server for longer than [`HedgePolicy::delay`].
     pub(crate) fn overdue(&mut self, server: ServerId, now: Duration) {
         self.avoid(server, now);
         // Its reply will not be timed, so count it here; otherwise the slowest replies would be ignored.
-        self.mark = (self.mark + 19 * (self.mark / STEPS)).min(Duration::from_millis(DELAY_MS.1));
+        self.move_mark(server, Duration::MAX);
     }
 
     /// Takes one hedged request from the budget, if available.
@@ -172,6 +235,26 @@ mod tests {
         assert_eq!(feed(100).1, ms(32), "twice 9.5 ms, rounded up");
         assert_eq!(feed(1).1, ms(8));
         assert_eq!(feed(1_000_000).1, ms(256));
+    }
+
+    #[test]
+    fn each_region_has_its_own_delay() {
+        let mut hedging = HedgePolicy::default();
+        hedging.set_timers(Timers::new(ms(300)));
+        let [near, far, also_far] = [2, 3, 4].map(ServerId::from_raw);
+        for (server, region) in [(ONE, None), (near, Some("b")), (far, Some("c")), (also_far, Some("c"))] {
+            hedging.set_region(server, region);
+        }
+        assert!(hedging.delay_of(near) > ms(600), "nothing is measured yet");
+        for _ in 0..5000 {
+            [(ONE, 1), (near, 20), (far, 200)]
+                .into_iter()
+                .for_each(|(server, took)| hedging.on_reply(server, ms(took)));
+        }
+        assert_eq!(
+            [ONE, near, far, also_far].map(|server| hedging.delay_of(server)),
+            [8, 64, 512, 512].map(ms)
+        );
     }
 
     #[test]

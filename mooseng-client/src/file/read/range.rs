@@ -80,8 +80,8 @@ pub struct RangeRead {
     outstanding: Vec<Outstanding>,
     /// The maximum number of concurrent requests.
     at_once: usize,
-    /// The hedge delay; `None` disables hedging.
-    delay: Option<Duration>,
+    /// Whether the copies are equal, so that the read may be hedged.
+    may_hedge: bool,
     /// When to hedge, set once the reader starts waiting.
     more_at: Option<Duration>,
     /// Servers of this round whose copies are in doubt.
@@ -127,7 +127,7 @@ impl RangeRead {
             queue: Vec::new(),
             outstanding: Vec::new(),
             at_once: 1,
-            delay: None,
+            may_hedge: false,
             more_at: None,
             doubtful: Vec::new(),
             last_resort: false,
@@ -179,7 +179,7 @@ impl RangeRead {
         self.queue = order.into_iter().rev().filter_map(holder).collect();
         self.outstanding.clear();
         (self.at_once, self.more_at) = (1, None);
-        self.delay = (!source.in_order).then(|| hedging.delay());
+        self.may_hedge = !source.in_order;
         self.doubtful.clear();
         self.last_resort = false;
         (self.may_recover, self.busy, self.moved, self.found_damage) = (false, false, false, false);
@@ -231,7 +231,7 @@ impl RangeRead {
         if let Some(holder) = self.queue.pop() {
             self.outstanding.push(Outstanding { holder, since: now, overdue: false });
             self.more_at = None;
-            let others = self.delay.is_some() && self.rounds == 1 && !self.queue.is_empty();
+            let others = self.may_hedge && self.rounds == 1 && !self.queue.is_empty();
             let whole = !self.last_resort;
             return Ok(RangeStep::Ask(ReadRequest {
                 place: holder.position,
@@ -285,8 +285,12 @@ impl RangeRead {
 
     /// Returns how long to wait for outstanding requests, or `None` to hedge now.
     fn listen(&mut self, hedging: &mut HedgePolicy, now: Duration) -> Option<Option<Duration>> {
-        let may_hurry = !self.queue.is_empty() && !self.last_resort;
-        let Some(delay) = self.delay.filter(|_| may_hurry) else { return Some(None) };
+        let Some(next) = self.queue.last().filter(|_| self.may_hedge && !self.last_resort) else {
+            return Some(None);
+        };
+        // A copy in another region is worth asking only once the wait exceeds its distance.
+        let asked = self.outstanding.iter().map(|outstanding| hedging.delay_of(outstanding.holder.server));
+        let delay = asked.fold(hedging.delay_of(next.server), Duration::max);
         let at = *self.more_at.get_or_insert(now + delay);
         if now < at {
             return Some(Some(at - now));

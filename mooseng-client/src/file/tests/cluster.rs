@@ -14,7 +14,7 @@ use mooseng_types::{
 use crate::chunk::{ChunkRef, Fault, Grant, Granted, GrantedShards, Located, Opened, Placement};
 use crate::file::{
     Action, Event, EventTime, File, FileOptions, GrantParams, HedgePolicy, Operation, Prepare, RangeRead,
-    RangeStep, ReadReply, ReadRequest, ReadStep, Source, Span, Step,
+    RangeStep, ReadReply, ReadRequest, ReadStep, Source, Span, Step, WriteJob,
 };
 use crate::{ClientError, Result};
 
@@ -259,8 +259,7 @@ impl Cluster {
             }
             Action::Write(job) => {
                 self.log.push("write");
-                let at = job.offset_in_chunk() as usize;
-                let done = self.chain(&job.grant, job.continues, |copy| put(copy, at, &job.piece.data));
+                let done = self.chain(&job.grant, job.continues, |copy| write(copy, &job));
                 Event::Wrote(job, done)
             }
             Action::Adopt(job) => {
@@ -496,6 +495,11 @@ fn put(copy: &mut Copy, at: usize, data: &[u8]) {
         copy.bytes.resize(end, 0);
     }
     copy.bytes[at..end].copy_from_slice(data);
+}
+
+fn write(copy: &mut Copy, job: &WriteJob) {
+    put(copy, job.offset_in_chunk() as usize, &job.piece.data);
+    sync(copy, job.sync);
 }
 
 fn sync(copy: &mut Copy, durable: bool) {

@@ -310,6 +310,13 @@ impl WriteBuffer {
             || self.in_flight.range(from..to).any(|(_, extent)| extent.since <= write)
     }
 
+    /// Like `holds_of_chunk`, apart from a piece that is in flight.
+    pub(crate) fn holds_other(&self, piece: &Piece, index: ChunkIndex, write: u64) -> bool {
+        let (from, to) = (index.start(), index.start() + mooseng_types::CHUNK_SIZE);
+        self.dirty.range(from..to).any(|(_, extent)| extent.since <= write)
+            || self.in_flight.range(from..to).any(|(at, _)| *at != piece.offset)
+    }
+
     /// Discards unsent bytes from `offset` on.
     pub(crate) fn discard_from(&mut self, offset: u64) {
         let mut freed: usize = self.dirty.split_off(&offset).values().map(|extent| extent.data.len()).sum();

@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use mooseng_types::{ChunkCause, ServerId};
 
+use crate::rpc::Timers;
+
 /// The first backoff after a fault; it doubles up to the maximum.
 pub(crate) const PAUSE_FIRST: Duration = Duration::from_millis(5);
 const PAUSE_LONGEST: Duration = Duration::from_millis(400);
 /// How long a busy or stopping server stays in the chain, and how long to wait for another copy when the only one is
 /// damaged or gone. A restart takes less.
 pub(crate) const GRACE: Duration = Duration::from_secs(3);
-/// The grace period for an unreachable server, so that one failed connection costs no copy. A dead process is not
-/// waited for; its copy is re-replicated.
-const GRACE_UNREACHED: Duration = Duration::from_millis(50);
 
 /// The time of the next attempt, and since when attempts have failed.
 #[derive(Debug, Default)]
@@ -34,8 +33,14 @@ impl FailureHistory {
     }
 
     /// Whether the server's grace period is over. Starts the period if needed.
-    pub(crate) fn grace_is_over(&mut self, server: ServerId, cause: ChunkCause, now: Duration) -> bool {
-        let grace = if cause == ChunkCause::Unreachable { GRACE_UNREACHED } else { GRACE };
+    pub(crate) fn grace_is_over(
+        &mut self,
+        server: ServerId,
+        cause: ChunkCause,
+        now: Duration,
+        timers: Timers,
+    ) -> bool {
+        let grace = if cause == ChunkCause::Unreachable { timers.unreachable_grace() } else { GRACE };
         match &mut self.waiting_for {
             Some((other, since, longest)) if *other == server => {
                 // A server that announced its shutdown keeps the longer period once it is unreachable.
@@ -71,13 +76,13 @@ mod tests {
         let (mut failures, cause) = (FailureHistory::default(), ChunkCause::Unreachable);
         let [first, second] = [1, 2].map(ServerId::from_raw);
         let mut now = Duration::ZERO;
-        while !failures.grace_is_over(first, cause, now) {
+        while !failures.grace_is_over(first, cause, now, Timers::default()) {
             failures.pause(now, cause);
             now = failures.not_before;
         }
         failures.pause(now, cause);
         assert!(failures.not_before > now + PAUSE_FIRST);
-        assert!(!failures.grace_is_over(second, cause, now));
+        assert!(!failures.grace_is_over(second, cause, now, Timers::default()));
         assert_eq!(failures.not_before, now + PAUSE_FIRST);
     }
 }

@@ -7,7 +7,7 @@ use mooseng_types::ChunkIndex;
 use super::buffer::Take;
 use super::steps::{Need, Progress, earliest};
 use crate::ClientError;
-use crate::file::{File, Operation, Step, WriteLease};
+use crate::file::{Action, File, Operation, Step, WriteLease};
 
 /// The background operation that sends full pieces until none is left.
 #[derive(Debug, Clone, Copy)]
@@ -16,12 +16,37 @@ pub struct SendFull;
 impl Operation for SendFull {
     type Output = ();
 
+    fn next(&mut self, file: &mut File, now: Duration) -> Step<()> {
+        SendAhead(Take::Full).next(file, now)
+    }
+}
+
+/// A background operation that sends pieces of one kind until none is left.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SendAhead(Take);
+
+impl SendAhead {
+    /// Sends full pieces.
+    pub(crate) const FULL: Self = Self(Take::Full);
+
+    /// Whether a piece waits that this operation could send.
+    pub(crate) fn has_work(self, file: &File) -> bool {
+        file.has_servers() && !file.buffer.waiting_chunks(self.0).is_empty()
+    }
+}
+
+impl Operation for SendAhead {
+    type Output = ();
+
     /// Completes instead of waiting for other operations or a backoff; a flush does the rest.
     fn next(&mut self, file: &mut File, now: Duration) -> Step<()> {
         if let Progress::Do(action) = file.commit_full_encoded(now) {
             return Step::Do(action);
         }
-        match file.send_step(Take::Full, false, now) {
+        if let Some(action) = file.lease_ahead(self.0, now) {
+            return Step::Do(action);
+        }
+        match file.send_step(self.0, false, now) {
             Progress::Do(action) => Step::Do(action),
             Progress::Ready | Progress::Wait(_) => Step::Done(Ok(())),
         }
@@ -72,6 +97,11 @@ impl Flush {
         Self { last: Some(last), ..Self::new(file, true, now) }
     }
 
+    /// Returns the operation with which other threads can send this flush's pieces.
+    pub(crate) fn sender(&self) -> SendAhead {
+        SendAhead(Take::UpTo(self.mark))
+    }
+
     fn covers(&self, index: ChunkIndex) -> bool {
         self.last.is_none_or(|last| index <= last)
     }
@@ -109,6 +139,10 @@ impl Flush {
             None => Take::UpTo(self.mark),
         };
         match file.send_step(which, false, now) {
+            Progress::Do(Action::Write(mut job)) => {
+                job.sync = self.durable && file.may_sync_with(&job, self.mark);
+                Progress::Do(Action::Write(job))
+            }
             // The remaining extents may still grow.
             Progress::Ready if self.only_send && !file.buffer.is_sending() => Progress::Ready,
             // Other operations are sending the rest.

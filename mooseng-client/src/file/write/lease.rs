@@ -7,11 +7,12 @@
 
 mod faults;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mooseng_protocol::limits::FAILED_MAX;
 use mooseng_types::{ByteRanges, CHUNK_SIZE, ChunkId, ChunkVersion, Code, ServerId};
 
 pub(crate) use self::faults::Verdict;
@@ -19,6 +20,10 @@ use super::failures::FailureHistory;
 use crate::chunk::{Grant, Granted, Placement};
 use crate::file::erasure::patch::Patch;
 use crate::file::erasure::pieces::{Pieces, Writable};
+use crate::rpc::Timers;
+
+/// How long a new chunk is kept away from a server that failed it, across regions.
+const AVOIDED_FOR: Duration = Duration::from_secs(10);
 
 /// A step that prepares the copies for a new lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -120,6 +125,12 @@ pub(crate) struct WriteLease {
     pub(crate) pieces: Pieces,
     /// For an erasure-coded chunk, the failed servers, whose shards are rebuilt after the commit.
     given_up: BTreeSet<ServerId>,
+    /// Servers that have failed the new chunk, and when. The masters may reach a region that this client does not.
+    avoided: BTreeMap<ServerId, Duration>,
+    /// A grant has named failed servers. Even if it was refused, the version must rise before the next write, or
+    /// one that is stuck behind a broken link could later overwrite it.
+    must_fence: bool,
+    pub(crate) timers: Timers,
 }
 
 impl WriteLease {
@@ -150,6 +161,9 @@ impl WriteLease {
             patch: None,
             pieces: Pieces::default(),
             given_up: BTreeSet::new(),
+            avoided: BTreeMap::new(),
+            must_fence: false,
+            timers: Timers::default(),
         }
     }
 
@@ -221,6 +235,21 @@ impl WriteLease {
         GrantParams { nothing_written, renew: params.renew || self.copies == Copies::Ending, ..params }
     }
 
+    /// Like `begin_grant`. Across regions, a chunk that may be placed anew also avoids the servers that failed it
+    /// before; it could otherwise alternate between the servers behind one broken link.
+    pub(crate) fn begin_grant_at(&mut self, now: Duration) -> GrantParams {
+        let mut params = self.begin_grant();
+        self.must_fence |= self.timers.is_wan() && !params.failed.is_empty();
+        if self.timers.is_wan() && params.nothing_written && !params.failed.is_empty() {
+            self.avoided.retain(|_, since| now < *since + AVOIDED_FOR);
+            self.avoided.extend(params.failed.iter().map(|server| (*server, now)));
+            let earlier: Vec<_> =
+                self.avoided.keys().filter(|server| !params.failed.contains(server)).collect();
+            params.failed.extend(earlier.into_iter().take(FAILED_MAX.saturating_sub(params.failed.len())));
+        }
+        params
+    }
+
     /// Applies a grant from the masters.
     pub(crate) fn granted(&mut self, granted: Granted) -> GrantEffect {
         let Granted { mut grant, valid_length, inline, fresh, below, .. } = granted;
@@ -266,11 +295,17 @@ impl WriteLease {
             // Adopting a version changes the shards, so they must be synced again.
             self.synced = 0;
         }
+        // Raising the version takes a request of its own: together with a refused one that did take effect, it would
+        // leave a gap.
+        let lacks_fence = std::mem::take(&mut self.must_fence) && self.is_newest(grant.chunk.identity());
         let is_given_up = |at: &&mut Placement| self.given_up.contains(&at.server);
         grant.servers.iter_mut().filter(is_given_up).for_each(|at| at.address.clear());
         self.grant = Some(Arc::new(grant));
         self.phase = Phase::Preparing { running: false };
         self.become_ready();
+        if lacks_fence {
+            (self.params.renew, self.phase) = (true, Phase::Wanted);
+        }
         arrival
     }
 
@@ -312,6 +347,7 @@ impl WriteLease {
     fn succeeded(&mut self) {
         self.failures = FailureHistory::default();
         self.full.clear();
+        self.avoided.clear();
     }
 
     /// Records that the whole chain completed a sync or adoption started at `begun`. `covers` gives the changes and

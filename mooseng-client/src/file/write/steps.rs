@@ -83,7 +83,9 @@ impl File {
             return Progress::Wait(Some(lease.failures.not_before));
         }
         match lease.phase {
-            Phase::Wanted => Progress::Do(Action::Grant(key, GrantParams { piece, ..lease.begin_grant() })),
+            Phase::Wanted => {
+                Progress::Do(Action::Grant(key, GrantParams { piece, ..lease.begin_grant_at(now) }))
+            }
             Phase::Granting | Phase::Preparing { running: true } => Progress::Wait(None),
             Phase::Preparing { running: false } => match (lease.grant.clone(), lease.begin_prepare()) {
                 (Some(grant), Some(step)) => {
@@ -198,7 +200,42 @@ impl File {
         let grant = lease.grant.clone().unwrap_or_else(|| unreachable!("a lease that is held has a grant"));
         let key = LeaseKey { index, number: lease.number };
         let (continues, exists) = (lease.is_unsynced(), lease.confirmed > 0);
-        Action::Write(WriteJob { lease: key, grant, piece, continues, exists, begun: now })
+        let follows = lease.confirmed;
+        Action::Write(WriteJob {
+            lease: key,
+            grant,
+            piece,
+            continues,
+            exists,
+            sync: false,
+            follows,
+            begun: now,
+        })
+    }
+
+    /// Whether a write should also sync its chunk, which saves a round trip: it is the last of the writes up to `mark`,
+    /// and no other is in flight.
+    pub(crate) fn may_sync_with(&self, job: &WriteJob, mark: u64) -> bool {
+        let index = job.lease.index;
+        let is_alone =
+            |lease: &WriteLease| lease.users == 1 && lease.patch.is_none() && lease.code().is_none();
+        self.timers.is_wan()
+            && self.leases.get(&index).is_some_and(is_alone)
+            && !self.buffer.holds_other(&job.piece, index, mark)
+    }
+
+    /// Across regions, advances the lease of a later chunk while earlier pieces are still being sent, so that its round
+    /// trip does not drain the pipeline.
+    pub(crate) fn lease_ahead(&mut self, which: Take, now: Duration) -> Option<Action> {
+        if !self.timers.is_wan() {
+            return None;
+        }
+        self.buffer.waiting_chunks(which).into_iter().find_map(|index| {
+            match self.advance_lease(index, false, now) {
+                Progress::Do(action) => Some(action),
+                Progress::Ready | Progress::Wait(_) => None,
+            }
+        })
     }
 
     /// Drops and reports data that could not be written for too long; keeping it would eventually block every other

@@ -1,6 +1,7 @@
 //! The pool of connections to one chunkserver. Each costs the server two threads, so unused connections expire.
 
 use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use mooseng_protocol::transport::{FrameStream, Socket};
@@ -8,10 +9,8 @@ use mooseng_protocol::transport::{FrameStream, Socket};
 use crate::lock;
 use crate::rpc::liveness::Liveness;
 
-/// Maximum idle connections per server, and separately those with a late reply.
-const IDLE_MAX: usize = 32;
-/// A connection that has not been used for this long is closed.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum idle connections per server, and separately those with a late reply: as many as pieces can be in flight.
+const IDLE_MAX: usize = 64;
 
 /// The unused connections to one server.
 #[derive(Debug, Default)]
@@ -21,6 +20,8 @@ pub(crate) struct ServerConnections {
     /// Connections with an outstanding reply that no caller awaits.
     late: Mutex<Vec<Pooled>>,
     pub(crate) liveness: Mutex<Liveness>,
+    /// Whether the server has named another region than this client's.
+    pub(crate) is_in_other_region: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -69,10 +70,10 @@ impl ServerConnections {
         !ready.is_empty()
     }
 
-    /// Closes the connections that have been unused for [`IDLE_TIMEOUT`]. To be called periodically.
-    pub(crate) fn expire(&self, now: Duration) {
+    /// Closes the connections that have been unused for `timeout`. To be called periodically.
+    pub(crate) fn expire(&self, now: Duration, timeout: Duration) {
         for pool in [&self.idle, &self.late] {
-            lock(pool).retain_mut(|pooled| now < *pooled.idle_since.get_or_insert(now) + IDLE_TIMEOUT);
+            lock(pool).retain_mut(|pooled| now < *pooled.idle_since.get_or_insert(now) + timeout);
         }
     }
 }
@@ -90,6 +91,8 @@ mod tests {
 
     use super::*;
 
+    const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
     #[test]
     fn idle_connections_expire_and_used_one_stays() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -104,10 +107,10 @@ mod tests {
         for second in 0..=IDLE_TIMEOUT.as_secs() {
             assert_eq!(open(), 9);
             server.release(server.take_idle().unwrap());
-            server.expire(Duration::from_secs(second));
+            server.expire(Duration::from_secs(second), IDLE_TIMEOUT);
         }
         assert_eq!(open(), 1);
-        server.expire(2 * IDLE_TIMEOUT);
+        server.expire(2 * IDLE_TIMEOUT, IDLE_TIMEOUT);
         assert_eq!(open(), 0);
     }
 }

@@ -26,10 +26,6 @@ use crate::runtime::{messages, wire};
 
 /// A server that sends nothing for this long has timed out.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for each step of connecting.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The connect timeout when another copy is available.
-const HEDGED_CONNECT_TIMEOUT: Duration = Duration::from_millis(50);
 /// The largest read that arrives with the first bytes of its reply.
 const SHORT: u64 = 16 << 10;
 /// The longest wait for the rest of a frame while another server may answer as well.
@@ -225,13 +221,14 @@ impl<'a> PendingReads<'a> {
         let idle = if may_be_idle { server.take_idle() } else { None };
         let on_idle = idle.and_then(|stream| sent_on(stream).ok());
         let was_idle = on_idle.is_some();
-        let timeout = if wanted.others { HEDGED_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
         let entered = self.client.metrics.enter::<pb::ReadChunkRequest>();
         let sent = match on_idle {
             Some(sent) => Ok(sent),
             None => {
+                let timers = self.client.timers.get();
+                let timeout = if wanted.others { timers.brief_connect() } else { timers.connect() };
                 let keep_waiting = &mut || interrupt::check().is_ok();
-                self.client.dial_while(&placement.address, timeout, keep_waiting).and_then(sent_on)
+                self.client.dial_while(placement, timeout, keep_waiting).and_then(sent_on)
             }
         };
         let (stream, request) = sent.map_err(|error| {

@@ -19,19 +19,33 @@ const SLICE: Duration = Duration::from_millis(50);
 const TRY_MAX: Duration = Duration::from_secs(10);
 /// Timeout of one attempt if no other master can be asked who leads.
 const TRY_ALONE_MAX: Duration = Duration::from_secs(3);
-/// How long to wait for a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Connections opened in advance to a leader that may be in another region.
+const WARM_CONNECTIONS: usize = 4;
 /// Maximum number of idle connections.
 const IDLE_MAX: usize = 32;
 /// How long a request is retried once the client is closing and has stored everything.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a request is retried.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    pub(super) total: Duration,
+    /// The limit while the leader replies that a lease is held.
+    pub(super) lease_held: Duration,
+}
+
+impl From<Duration> for Limits {
+    fn from(total: Duration) -> Self {
+        Self { total, lease_held: total }
+    }
+}
 
 impl MasterClient {
     /// Retries until a reply arrives or the limit passes. Also returns whether an attempt without a reply may have been
     /// applied.
     pub(super) fn attempts<R: Rpc>(
         &self,
-        limit: Duration,
+        limit: Limits,
         what: &'static str,
         make: impl Fn() -> R,
     ) -> (Result<R::Reply>, bool) {
@@ -54,11 +68,11 @@ impl MasterClient {
     fn attempts_since<R: Rpc>(
         &self,
         start: Duration,
-        limit: Duration,
+        limit: Limits,
         what: &'static str,
         make: impl Fn() -> R,
     ) -> (Result<R::Reply>, bool) {
-        let mut retry = Retry::new(what, start, limit);
+        let mut retry = Retry::new(what, start, limit.total).with_held_limit(limit.lease_held);
         let mut lacks_reply = false;
         loop {
             let view = self.watch.view();
@@ -108,7 +122,8 @@ impl MasterClient {
             Err(error) => return (Err(error), false),
         };
         let stream = &mut connection.stream;
-        let outcome = wire::call(&self.metrics, stream, request, SLICE, keep_waiting);
+        let outcome =
+            wire::call_inspecting(&self.metrics, stream, request, SLICE, keep_waiting, |body| self.saw(body));
         match &outcome {
             Err(CallError::Transport(_)) => {
                 *lacks_reply = true;
@@ -130,13 +145,16 @@ impl MasterClient {
         if waited >= longest || self.watch.term() != term {
             return false;
         }
-        self.watch.probe_others(self.session().id, term, now);
+        let timers = self.timers();
+        if !timers.is_wan() || waited >= timers.poll_masters_after() {
+            self.watch.probe_others(self.session().id, term, now);
+        }
         waited < TRY_ALONE_MAX || self.watch.masters().len() == 1 || self.watch.probe_replies() != begun.1
     }
 
     fn dial(&self, view: &LeaderView, begun: (Duration, u64)) -> std::result::Result<Connection, CallError> {
         let caller = self.identity.caller_of_masters(0, self.watch.epoch());
-        let keep_waiting = || self.may_wait(view.term, begun, CONNECT_TIMEOUT);
+        let keep_waiting = || self.may_wait(view.term, begun, self.timers().connect());
         let (stream, reply) =
             self.metrics.pass::<pb::Hello, _>(|| dial::dial(&view.leader, &caller, SLICE, keep_waiting))?;
         if !self.watch.is_current(reply.epoch) {
@@ -148,6 +166,21 @@ impl MasterClient {
             return Err(CallError::NotLeader { leader: named });
         }
         Ok(self.watch.adopt(&view.leader, stream))
+    }
+
+    /// Opens connections to the leader, so that no program waits for their handshakes.
+    pub(crate) fn warm_up(&self) {
+        let view = self.watch.view();
+        lock(&self.idle).retain(|idle| idle.address == view.leader);
+        for _ in 0..WARM_CONNECTIONS {
+            if self.is_closing.load(Ordering::Acquire) || lock(&self.idle).len() >= WARM_CONNECTIONS {
+                return;
+            }
+            // The first caller that needs a connection deals with the failure.
+            let begun = (self.clock.monotonic(), self.watch.probe_replies());
+            let Ok(connection) = self.dial(&view, begun) else { return };
+            self.put_idle(connection);
+        }
     }
 
     fn take_idle(&self, leader: &str) -> Option<Connection> {

@@ -64,7 +64,7 @@ mod tests {
 
     fn caller() -> Caller {
         let key = PrincipalKey::new(&[7; 32]);
-        wire::Identity::of(&crate::config::ClientConfig::default(), key, &SystemEntropy).caller()
+        wire::Identity::of(&crate::config::ClientOptions::default(), key, &SystemEntropy).caller()
     }
 
     #[test]

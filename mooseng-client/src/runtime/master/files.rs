@@ -1,22 +1,17 @@
 //! Open files and their chunks: one typed function for each request.
 
-use std::time::Duration;
-
 use mooseng_protocol::convert::{self, BadMessage};
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::batch_change::Change;
 use mooseng_types::{Attr, ChunkIndex, FsError, InodeId, SetAttr, TimeNs};
 
-use super::MasterClient;
+use super::{Limits, MasterClient};
 use crate::Result;
 use crate::chunk::{Commit, Granted, Located, Opened};
 use crate::file::{GrantParams, InlineJob, LocateJob};
 use crate::rpc::Kind;
 use crate::runtime::dirty_files::SmallFile;
 use crate::runtime::messages;
-
-/// How long one request for a first lease is retried.
-const GRANT_TRY: Duration = Duration::from_secs(1);
 
 /// Returns the combined result of an inline write and its attribute change.
 fn combined_result(inode: InodeId, written: pb::BatchAnswer, set: Option<pb::BatchAnswer>) -> Result<Attr> {
@@ -55,7 +50,11 @@ impl MasterClient {
     ) -> Result<Granted> {
         self.flush_ops()?;
         // If no written data is at risk, the file's core does the waiting, which frees the thread between attempts.
-        let limit = if params.nothing_written { self.retry.min(GRANT_TRY) } else { self.retry };
+        let timers = self.timers();
+        let total = if params.nothing_written { self.retry.min(timers.grant_try()) } else { self.retry };
+        // The leader refuses to drop a region's last copy. The file then tries the server again, which may be back.
+        let may_be_needed = timers.is_wan() && !params.failed.is_empty();
+        let limit = Limits { total, lease_held: if may_be_needed { timers.grant_try() } else { total } };
         let request = |meta| messages::grant(meta, inode, index, params);
         let reply = self.numbered_within(limit, Kind::Bound, "grant a write lease", request)?;
         Ok(messages::granted(reply)?)

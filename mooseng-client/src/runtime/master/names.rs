@@ -140,7 +140,7 @@ impl MasterClient {
     ) -> Result<DirPage> {
         let inode = inode.raw();
         let contents_max = lock(&self.contents).wanted();
-        let reply = self.query("readdir", |session| pb::ReaddirRequest {
+        let mut reply = self.query("readdir", |session| pb::ReaddirRequest {
             inode,
             cookie,
             entries_max,
@@ -148,10 +148,8 @@ impl MasterClient {
             session,
             contents_max,
         })?;
-        self.keep_contents(reply.contents)?;
-        let entries = reply.entries.into_iter().map(dir_entry).collect::<std::result::Result<_, _>>()?;
-        let parent = InodeId::from_raw(reply.parent);
-        Ok(DirPage { entries, end: reply.end, parent, leased: reply.leased })
+        self.keep_contents(std::mem::take(&mut reply.contents))?;
+        Ok(dir_page(reply)?)
     }
 
     pub(crate) fn readlink(&self, inode: InodeId) -> Result<Bytes> {
@@ -211,6 +209,12 @@ fn post_op(directories: Option<pb::Directories>) -> std::result::Result<Option<P
     let attrs = attrs.into_iter().map(Attr::try_from).collect::<std::result::Result<_, _>>()?;
     let others = others.into_iter().map(InodeId::from_raw).collect();
     Ok(Some(PostOpAttrs { attrs, others, delegated: false }))
+}
+
+/// Converts a page of a listing.
+pub(crate) fn dir_page(reply: pb::ReaddirReply) -> std::result::Result<DirPage, BadMessage> {
+    let entries = reply.entries.into_iter().map(dir_entry).collect::<std::result::Result<_, _>>()?;
+    Ok(DirPage { entries, end: reply.end, parent: InodeId::from_raw(reply.parent), leased: reply.leased })
 }
 
 fn dir_entry(entry: pb::DirEntry) -> std::result::Result<DirEntry, BadMessage> {

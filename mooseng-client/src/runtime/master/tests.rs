@@ -12,6 +12,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::{FrameStream, Mux, Socket};
 
 use super::*;
+use crate::config::ClientConfig;
 use crate::runtime::meta_cache::SharedCache;
 
 const CLUSTER_KEY: [u8; 32] = [7; 32];
@@ -137,14 +138,15 @@ fn client(masters: &[&MockMaster]) -> Arc<MasterClient> {
         retry_ms: 30_000,
         ..ClientConfig::default()
     };
+    let options = ClientOptions::from(config.clone());
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let identity =
-        Identity::of(&config, Keyring::derive(&CLUSTER_KEY).of(Role::Client).clone(), &SystemEntropy);
+        Identity::of(&options, Keyring::derive(&CLUSTER_KEY).of(Role::Client).clone(), &SystemEntropy);
     let metrics = RpcMetrics::new(Arc::clone(&clock));
     let meta_cache = Arc::new(SharedCache::new(config.cache_ttl(), Arc::clone(&clock)));
     let op_queue = SharedOpQueue::new(config.name_delay(), meta_cache, Arc::clone(&clock));
     Arc::new(
-        MasterClient::connect(&config, identity, SOON, metrics, op_queue, clock, Arc::new(SystemEntropy))
+        MasterClient::connect(&options, identity, SOON, metrics, op_queue, clock, Arc::new(SystemEntropy))
             .unwrap(),
     )
 }

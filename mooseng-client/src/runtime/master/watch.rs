@@ -16,7 +16,7 @@ use mooseng_protocol::transport::{FrameStream, Mux, Socket};
 use mooseng_types::SessionId;
 
 use crate::lock;
-use crate::rpc::{LeaderHint, LeaderView, Next, Retry};
+use crate::rpc::{LeaderHint, LeaderView, Next, Retry, Timers};
 use crate::runtime::metrics::RpcMetrics;
 
 /// Minimum interval between probe rounds, however many callers wait.
@@ -80,6 +80,10 @@ impl Watch {
     /// Records the master addresses reported by the leader.
     pub(crate) fn set_masters(&self, addresses: &[String]) {
         lock(&self.hint).set_masters(addresses);
+    }
+
+    pub(super) fn set_timers(&self, timers: Timers) {
+        lock(&self.hint).set_timers(timers);
     }
 
     /// Returns all known masters.
@@ -183,6 +187,11 @@ impl Watch {
             mux: Arc::downgrade(mux),
             is_probing: Arc::default(),
         });
+    }
+
+    /// Returns the shared connection to a master.
+    pub(super) fn link(&self, address: &str) -> Option<Arc<Mux>> {
+        lock(&self.links).iter().find(|link| *link.address == *address)?.mux.upgrade()
     }
 
     /// Returns how many probes other masters have replied to.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mooseng_meta::{BATCH_MAX, CommandBatch, DeferredChange, DelegatedOp, Response};
 use mooseng_protocol::convert::BadMessage;
+use mooseng_protocol::limits::LARGE_BATCH_MAX;
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::batch_change::Change as Item;
 use mooseng_protocol::status::CallError;
@@ -18,13 +19,14 @@ use crate::service::dispatch::{Context, at_most};
 use crate::service::reply::{apply_side_effects, mismatched};
 
 const _: () = assert!(BATCH_MAX == mooseng_protocol::limits::BATCH_MAX, "clients rely on this limit");
+const _: () = assert!(CommandBatch::LEN_MAX == LARGE_BATCH_MAX, "clients rely on this limit");
 
 impl TryFrom<pb::BatchRequest> for ChangeRequest {
     type Error = CallError;
 
     /// Ignores the request identity in the individual changes; that of the batch applies.
     fn try_from(it: pb::BatchRequest) -> Result<Self, CallError> {
-        at_most(it.changes.len(), BATCH_MAX, "changes")?;
+        at_most(it.changes.len(), LARGE_BATCH_MAX, "changes")?;
         let (mut commands, mut contexts) = (Vec::new(), Vec::new());
         for change in it.changes {
             let meta = it.meta;

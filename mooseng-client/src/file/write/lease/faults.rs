@@ -76,7 +76,7 @@ impl WriteLease {
             | ChunkCause::Stopping
             | ChunkCause::Unreachable
             | ChunkCause::Silent => {
-                if self.failures.grace_is_over(server, fault.cause, now) {
+                if self.failures.grace_is_over(server, fault.cause, now, self.timers) {
                     self.exclude(server);
                 }
             }
@@ -105,7 +105,9 @@ impl WriteLease {
         };
         let has_capacity = self.given_up.len() < usize::from(code.parity());
         match () {
-            () if is_transient && !(self.failures.grace_is_over(server, cause, now) && has_capacity) => {
+            () if is_transient
+                && !(self.failures.grace_is_over(server, cause, now, self.timers) && has_capacity) =>
+            {
                 Verdict::Again
             }
             () if has_capacity => {
@@ -150,6 +152,7 @@ impl WriteLease {
     /// Records a failed grant request.
     pub(crate) fn not_granted(&mut self, now: Duration) {
         self.phase = Phase::Wanted;
+        self.avoided.clear();
         self.failures.pause(now, ChunkCause::Unreachable);
     }
 
@@ -159,7 +162,7 @@ impl WriteLease {
         let lost = self.is_uncommitted() || self.is_unsynced();
         let (number, failures) = (self.number, std::mem::take(&mut self.failures));
         let (users, closing, syncing) = (self.users, self.closing, self.syncing);
-        *self = Self { users, closing, syncing, failures, ..Self::new(number) };
+        *self = Self { users, closing, syncing, failures, timers: self.timers, ..Self::new(number) };
         lost
     }
 }

@@ -1,0 +1,98 @@
+//! Follower reads: requests to the nearest master at a weaker consistency level, over its control connection, which is
+//! always open. [`ReadRouter`](crate::rpc::ReadRouter) chooses the master.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_env::waits;
+use mooseng_protocol::convert::BadMessage;
+use mooseng_protocol::pb;
+use mooseng_protocol::pb::follower_read_request::Query;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{Consistency, FormatVersion, FsError};
+use prost::Message;
+
+use super::MasterClient;
+use crate::{Result, interrupt, lock};
+
+/// The answer to a follower read.
+#[derive(Debug)]
+pub(crate) struct FollowerAnswer<T> {
+    /// The reply or the refusal.
+    pub(crate) result: std::result::Result<T, FsError>,
+    /// Until when it may be cached, on the clock that includes suspension.
+    pub(crate) until: Duration,
+}
+
+impl MasterClient {
+    /// Whether masters other than the leader may answer reads.
+    pub(crate) fn has_weak_level(&self) -> bool {
+        self.identity.consistency != Consistency::Strong
+    }
+
+    /// Records a new control connection, whose handshake took `latency`.
+    pub(crate) fn reached(&self, address: &str, hello: &pb::HelloReply, latency: Duration) {
+        if self.has_weak_level() && hello.level_highest >= FormatVersion::REGIONS.raw().into() {
+            let is_own_region = !hello.region.is_empty() && hello.region == self.identity.region;
+            lock(&self.router).reached(address, is_own_region, latency);
+        }
+    }
+
+    /// Records the log position at the end of a leader's reply.
+    pub(super) fn saw(&self, body: Bytes) {
+        if self.has_weak_level() {
+            lock(&self.router).saw(pb::ReplyIndex::decode(body).unwrap_or_default());
+        }
+    }
+
+    /// Sends a query to the nearest master that can answer it. Returns `None` if the leader must be asked.
+    pub(crate) fn follower_read<T: Message + Default>(
+        &self,
+        query: &Query,
+    ) -> Result<Option<FollowerAnswer<T>>> {
+        // An eventual read must not wait for the leader.
+        if self.identity.consistency != Consistency::Eventual {
+            self.flush_ops()?;
+        }
+        // An eventual read may ask a master twice.
+        let tries = 2 * lock(&self.router).masters();
+        for _ in 0..tries {
+            let sent = self.clock.unsuspended();
+            let Some(address) = lock(&self.router).route(sent) else { break };
+            let request = lock(&self.router).request(&address, query.clone(), sent);
+            let result = self.ask_follower(&address, &request);
+            let (mut router, now) = (lock(&self.router), self.clock.unsuspended());
+            match result {
+                Some(Ok(reply)) => {
+                    let until = now + router.answered(&address, &reply, sent, now);
+                    drop(router);
+                    let result = match reply.refusal {
+                        0 => Ok(T::decode(reply.reply).map_err(|_| BadMessage { field: "reply" })?),
+                        code => Err(FsError::from_code(code)),
+                    };
+                    return Ok(Some(FollowerAnswer { result, until }));
+                }
+                Some(Err(CallError::NotLeader { .. }))
+                    if request.consistency() != pb::Consistency::Eventual =>
+                {
+                    router.redirected(&address, now);
+                }
+                Some(Err(_)) | None => router.unreachable(&address, now),
+            }
+            interrupt::check()?;
+        }
+        Ok(None)
+    }
+
+    /// Makes one attempt; `None` if there is no connection to the master.
+    fn ask_follower(
+        &self,
+        address: &str,
+        request: &pb::FollowerReadRequest,
+    ) -> Option<std::result::Result<pb::FollowerReadReply, CallError>> {
+        let mux = self.watch.link(address)?;
+        waits::begin();
+        let call = || mux.call(request, &[], self.timers().follower_read());
+        Some(self.metrics.pass::<pb::FollowerReadRequest, _>(call))
+    }
+}

@@ -1,0 +1,35 @@
+//! A follower's requests for the leaseholder's commit index, which tell it how current its state is.
+
+use std::time::Duration;
+
+use mooseng_types::MasterId;
+
+use super::{Effect, Event, Group, PeerMessages, ReadIndex};
+
+impl Group {
+    /// Asks the leader for its commit index. Returns the request's number, or `None` if no other master is known to
+    /// lead. The reply is an [`Event::ReadIndex`]; either message may be lost.
+    pub(crate) fn request_read_index(&mut self) -> Option<u64> {
+        let leader = self.node.leader().filter(|leader| *leader != self.config.id)?;
+        let number = self.entropy.next_u64();
+        self.send_read_index(leader, number, None);
+        Some(number)
+    }
+
+    pub(super) fn receive_read_index(&mut self, now: Duration, ReadIndex { from, number, index }: ReadIndex) {
+        match index {
+            Some(index) => self.events.push(Event::ReadIndex { number, index }),
+            // Without the lease, another leader may have acknowledged changes that this one lacks.
+            None if self.must_serve_reads(now).is_ok() && self.members.get(from).is_some() => {
+                self.send_read_index(from, number, Some(self.state.applied_index()));
+            }
+            None => {}
+        }
+    }
+
+    fn send_read_index(&mut self, to: MasterId, number: u64, index: Option<u64>) {
+        let read_index = Some(ReadIndex { from: self.config.id, number, index });
+        let batch = PeerMessages { read_index, epoch: self.members.epoch, ..self.empty_batch() };
+        self.effects.push(Effect::Send(to, batch));
+    }
+}
