@@ -210,7 +210,7 @@ impl ChunkEngine {
         let store = &self.reporter.store;
         for disk in store.disks().iter().filter(|disk| !disk.failed()) {
             disk.probe();
-            disk.purge_quarantine(now.unix_s);
+            disk.purge_quarantine(disk.expiry_time(now));
         }
         store.disks().iter().for_each(|disk| store.expire_deliveries(now.mono, disk));
         for scrubber in self.reporter.scrubbers.iter() {

@@ -7,6 +7,8 @@
 
 #[cfg(test)]
 pub(crate) mod testing;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,6 +21,7 @@ use mooseng_meta::{MetaState, MetaStore};
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
+use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::TokenKey;
 use mooseng_types::{CellId, MasterId};
@@ -48,6 +51,7 @@ pub struct CoreConfig {
 
 /// An action for the runtime. Effects must be performed in order.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "effects are performed within their turn, and none is kept")]
 pub enum Effect {
     /// An effect of a cell's group.
     Group(CellId, group::Effect),
@@ -101,10 +105,15 @@ impl MasterCore {
 
     /// Advances timers. Must be called at least every 10 ms.
     pub fn tick(&mut self, now: Now) {
+        let (rtt, agreed) = (self.groups.root().rtt_max(), self.groups.root().agreed(now));
         for group in self.groups.iter_mut() {
+            if group.cell() != CellId::ROOT {
+                group.inherit_rtt(rtt);
+            }
             group.tick(now);
             if !group.is_removed() {
-                self.service.tick(group, now);
+                group.poll_clock(agreed);
+                self.service.tick(group, agreed);
             }
             self.touched.insert(group.cell());
         }
@@ -112,6 +121,7 @@ impl MasterCore {
 
     /// Processes the results of this turn's events. All proposals of the turn become one batch.
     pub fn end_turn(&mut self, now: Now) {
+        let now = self.groups.root().agreed(now);
         for WaitingRequest { conn, header, payload: (from, body), .. } in self.service.take_ready(now.mono) {
             self.request(now, &from, conn, header, body);
         }
@@ -264,6 +274,9 @@ impl MasterCore {
 
     /// Handles a request from an authenticated sender. The reply is an effect, produced immediately or after commit.
     pub fn request(&mut self, now: Now, from: &Principal, conn: ConnId, header: Header, body: Bytes) {
+        // Only the report on clocks needs this master's own.
+        let now =
+            if header.kind == pb::ListRegionsRequest::KIND { now } else { self.groups.root().agreed(now) };
         if let Some(cell) = self.service.request(&mut self.groups, now, from, conn, header, body) {
             self.touched.insert(cell);
         }

@@ -5,6 +5,7 @@
 //! network I/O from the runtime as an [`Effect`].
 
 mod apply;
+mod clock;
 mod divergence;
 mod effect;
 mod event;
@@ -16,6 +17,8 @@ mod membership;
 mod message;
 mod peer;
 mod propose;
+mod read_index;
+mod regions;
 #[cfg(test)]
 pub(crate) mod testing;
 mod unready;
@@ -25,14 +28,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_env::Entropy;
-use mooseng_meta::{Membership, MetaState};
+use mooseng_meta::{Command, Membership, MetaState};
 use mooseng_types::{CellId, FormatVersions, MasterId, TimeNs};
 
 pub use self::apply::required_version;
 pub use self::effect::Effect;
 pub use self::groups::Groups;
 pub use self::membership::{Acknowledged, PeerHello};
-pub use self::message::{DivergenceNotice, Join, PeerMessages, View};
+pub use self::message::{DivergenceNotice, Join, PeerMessages, ReadIndex, View};
 pub use self::peer::Peer;
 pub use self::unready::Unready;
 
@@ -45,10 +48,12 @@ pub(crate) use self::membership::change::known_group;
 pub(crate) use self::membership::{JoinRequest, MembershipState};
 pub(crate) use self::propose::{ENTRY_MAX, Proposal, Ticket};
 
+use self::clock::Clocks;
 use self::divergence::digests::Digests;
 use self::flush::Flushing;
 use self::install::Received;
 use self::leaderless::Leaderless;
+use self::regions::Regional;
 use crate::raft::{Message, Node, Output, Recovered, Role};
 
 /// The current time: `mono` for timeouts and leases, `wall` for user-visible timestamps.
@@ -110,6 +115,10 @@ pub struct Group {
     digests: Digests,
     /// The time until which commands wait for an expected new leader.
     successor_until: Duration,
+    /// A command of the group itself, which is proposed with the next batch.
+    own_command: Option<Command>,
+    clocks: Clocks,
+    regional: Regional,
 }
 
 impl Group {
@@ -125,6 +134,8 @@ impl Group {
         let applied = state.applied_index();
         let purged = recovered.purged.0;
         let members = membership::change::group_of(&config, &state, &recovered);
+        let (clocks, regional) =
+            (Clocks::new(&state, now), Regional::new(&config, &state, &recovered.entries));
         let mut node = membership::change::node(&config, &members, applied, recovered, now, &entropy);
         node.set_snapshot_point(Some(applied).filter(|applied| *applied > 0));
         let mut group = Self {
@@ -144,6 +155,9 @@ impl Group {
             received: None,
             digests: Digests::new(),
             successor_until: Duration::ZERO,
+            own_command: None,
+            clocks,
+            regional,
         };
         group.relink();
         group
@@ -154,6 +168,7 @@ impl Group {
         if self.membership.removed {
             return;
         }
+        self.poll_regions(now);
         self.node.tick(now.mono);
         self.check_leader(now.mono);
         self.poll_membership(now.mono);
@@ -166,11 +181,18 @@ impl Group {
         if self.membership.removed || !self.is_of_this_epoch(&batch) {
             return;
         }
+        if let Some(read_index) = batch.read_index {
+            // Such a batch has nothing else.
+            return self.receive_read_index(now, read_index);
+        }
         self.receive_digest(&batch);
+        if let Some(probe) = batch.probe.take() {
+            self.regional.manager.receive(now, *probe);
+        }
         self.node.set_all_have(batch.all_have);
         for message in batch.messages {
             if message.entries.iter().all(|entry| apply::is_readable(entry, self.config.levels)) {
-                self.node.step(now, message);
+                self.node.step_promised(now, message, batch.promise);
             } else {
                 tracing::warn!(
                     from = message.from,
@@ -214,6 +236,7 @@ impl Group {
         for entry in committed {
             self.apply(&entry);
         }
+        self.follow_clock(now.mono);
         true
     }
 
@@ -253,7 +276,8 @@ impl Group {
         let all_have = if self.node.role() == Role::Leader { self.node.all_have() } else { 0 };
         for (to, messages) in by_peer {
             let (digest, epoch) = (self.digests.latest(), self.members.epoch);
-            let batch = PeerMessages { messages, all_have, digest, epoch, ..self.empty_batch() };
+            let promise = Some(self.node.timers().promise());
+            let batch = PeerMessages { messages, all_have, digest, epoch, promise, ..self.empty_batch() };
             self.effects.push(Effect::Send(MasterId::from_raw(to), batch));
         }
     }
@@ -284,12 +308,6 @@ impl Group {
     #[cfg(test)]
     pub(crate) fn upgrade(&mut self, levels: FormatVersions) {
         self.config.levels = levels;
-    }
-
-    /// Returns the round-trip time from which timers derive; zero in a cluster with one site.
-    #[must_use]
-    pub fn rtt_max(&self) -> Duration {
-        self.config.rtt_max.max(self.state.regions().layout.rtt_max)
     }
 
     /// Returns the members, as of the last entry applied.

@@ -16,7 +16,9 @@ mod validate;
 
 pub use message::{Message, SnapshotMeta};
 pub(crate) use node::MESSAGE_MAX;
-pub use node::{ChangeError, MembershipChange, Node, NodeConfig, Output, Persist, ProposeError, Role};
+pub use node::{
+    ChangeError, MembershipChange, Node, NodeConfig, Output, Persist, ProposeError, Role, Timers,
+};
 
 #[doc(hidden)]
 #[expect(deprecated, reason = "released names")]

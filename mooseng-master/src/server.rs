@@ -40,7 +40,7 @@ use mooseng_meta::StoreCache as _;
 use mooseng_protocol::principal::Keyring;
 use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::token::TokenKey;
-use mooseng_types::{CellId, Tuning};
+use mooseng_types::{CellId, RTT_MAX, Tuning};
 
 use self::connections::Connections;
 use self::direct_write::LoadTracker;
@@ -54,6 +54,7 @@ use crate::cache_enhanced::RowCache;
 use crate::config::Config;
 use crate::core::{ConnId, MasterCore, Now};
 use crate::data_dir::{Opened, SEGMENT_BYTES, open};
+use crate::multiregion::raft_multiregion::{KEEP_FACTOR, exchange_limit};
 use crate::raft::Persist;
 use crate::raft::log::LogWriter;
 use crate::store::StorePlace;
@@ -152,7 +153,9 @@ impl Server {
         let listener = Listener::bind(address, poll.registry(), LISTENER)?;
         let inbox = Arc::new(Inbox::new(mio::Waker::new(poll.registry(), WAKER)?));
         let done = Arc::clone(&inbox);
-        let full_max = config.log_keep_bytes.div_ceil(SEGMENT_BYTES as usize) + FULL_SPARE;
+        let is_local = config.region.is_empty() && config.rtt_max.is_zero();
+        let keep_bytes = config.log_keep_bytes.saturating_mul(if is_local { 1 } else { KEEP_FACTOR });
+        let full_max = keep_bytes.div_ceil(SEGMENT_BYTES as usize) + FULL_SPARE;
         let done = move |written| done.written(written);
         let log = LogWriter::start(threads, (segments, full_max), Arc::clone(&clock), done)?;
         let flusher = flusher::start(threads, &inbox, 1 + others.len())?;
@@ -223,19 +226,17 @@ impl Server {
     fn end(mut self, events: &mut Events) -> io::Result<Ended> {
         self.load.end();
         let begun = self.now();
+        let limit = exchange_limit(HAND_OVER_MAX, self.core.groups().root().rtt_max());
         if let Some(to) = self.core.hand_over(begun) {
             tracing::info!(%to, "transferring leadership");
             // Keep running until the new leaders are known, since they may need this master's vote.
-            while self.core.awaits_leaders()
-                && self.clock.monotonic().saturating_sub(begun.mono) < HAND_OVER_MAX
-            {
+            while self.core.awaits_leaders() && self.clock.monotonic().saturating_sub(begun.mono) < limit {
                 self.turn(events)?;
             }
         }
         if self.ended == Ended::Stopped {
             // A flush in progress must finish before the remaining rows can be flushed.
-            while self.core.is_flushing() && self.clock.monotonic().saturating_sub(begun.mono) < HAND_OVER_MAX
-            {
+            while self.core.is_flushing() && self.clock.monotonic().saturating_sub(begun.mono) < limit {
                 self.turn(events)?;
             }
             let now = self.now();
@@ -289,6 +290,7 @@ impl Server {
         for peer_hello in self.peers.take_hellos() {
             self.core.hello_received(&peer_hello);
         }
+        self.peers.set_rtt(self.peer_rtt());
         for peer in self.peers.turn(now.mono, self.poll.registry()) {
             self.core.peer_lost(now, peer);
         }
@@ -304,6 +306,14 @@ impl Server {
         }
         self.core.end_turn(now);
         self.perform()
+    }
+
+    /// Returns the round-trip time that connections to other masters allow for. A master that joins from another region
+    /// does not know the cluster's yet.
+    fn peer_rtt(&self) -> Duration {
+        let root = self.core.groups().root();
+        let is_joining = root.members().members.is_empty() && !root.config().region.is_empty();
+        if is_joining { RTT_MAX } else { root.rtt_max() }
     }
 
     /// Resizes the cache to the cluster setting, if there is one.

@@ -1,6 +1,9 @@
 //! Converts messages between masters to and from the schema, and packs them into frames of bounded size.
 
+mod probe;
 pub mod snapshot;
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_meta::Member;
@@ -10,7 +13,7 @@ use mooseng_protocol::pb;
 use mooseng_types::{CellId, MasterId};
 use prost::Message as _;
 
-use crate::group::{DivergenceNotice, ENTRY_MAX, Join, PeerMessages, View};
+use crate::group::{DivergenceNotice, ENTRY_MAX, Join, PeerMessages, ReadIndex, View};
 use crate::raft::{LogEntry, MESSAGE_MAX, Message, SnapshotMeta};
 
 /// Message bytes per frame. A returning peer is sent many megabytes at once, more than a frame holds. Half the frame
@@ -84,7 +87,19 @@ impl Frames {
 }
 
 fn envelope_to_wire(batch: PeerMessages) -> pb::RaftMessages {
-    let PeerMessages { cell, messages: _, all_have, digest, differs, join, view, epoch } = batch;
+    let PeerMessages {
+        cell,
+        messages: _,
+        all_have,
+        digest,
+        differs,
+        join,
+        view,
+        read_index,
+        epoch,
+        promise,
+        probe,
+    } = batch;
     let (digest_index, digest) = digest.unwrap_or_default();
     pb::RaftMessages {
         messages: Vec::new(),
@@ -110,7 +125,13 @@ fn envelope_to_wire(batch: PeerMessages) -> pb::RaftMessages {
         }),
         epoch,
         cell: cell.raw().into(),
-        ..Default::default()
+        promise_ms: promise.map_or(0, |promise| u32::try_from(promise.as_millis()).unwrap_or(u32::MAX)),
+        probe: probe.map(|probe| probe::to_wire(*probe)),
+        read_index: read_index.map(|it| pb::ReadIndex {
+            from: it.from.raw(),
+            number: it.number,
+            index: it.index,
+        }),
     }
 }
 
@@ -124,10 +145,27 @@ pub fn read(frame: pb::RaftFrame) -> Result<Vec<PeerMessages>, BadMessage> {
 
 fn read_group(batch: pb::RaftMessages) -> Result<PeerMessages, BadMessage> {
     let pb::RaftMessages {
-        messages, all_have, digest_index, digest, differs, join, group, epoch, cell, ..
+        read_index,
+        messages,
+        all_have,
+        digest_index,
+        digest,
+        differs,
+        join,
+        group,
+        epoch,
+        cell,
+        ..
     } = batch;
     Ok(PeerMessages {
         cell: read_cell(cell)?,
+        promise: (batch.promise_ms > 0).then(|| Duration::from_millis(batch.promise_ms.into())),
+        probe: batch.probe.map(probe::read).transpose()?.map(Box::new),
+        read_index: read_index.map(|it| ReadIndex {
+            from: MasterId::from_raw(it.from),
+            number: it.number,
+            index: it.index,
+        }),
         messages: messages.into_iter().map(read_message).collect::<Result<_, _>>()?,
         all_have,
         digest: (digest_index != 0).then_some((digest_index, digest)),
@@ -234,7 +272,10 @@ fn entry_from_wire(entry: pb::RaftEntry) -> Result<LogEntry, BadMessage> {
 
 #[cfg(test)]
 mod tests {
+    use mooseng_types::TimeNs;
+
     use super::*;
+    use crate::multiregion::region_manager::RegionManager;
 
     fn message(index: u64, bytes: usize) -> Message {
         let entry = LogEntry { data: vec![7; bytes].into(), ..Default::default() };
@@ -275,7 +316,14 @@ mod tests {
             differs: Some(DivergenceNotice { index: 64, theirs: 1, majority: 2, member: id }),
             join: Some(Join { id, name: "m".into(), address: "a".into(), lost_group: true }),
             view: Some(View { epoch: 2, index: 9, members: vec![member] }),
+            read_index: Some(ReadIndex { from: id, number: 8, index: Some(0) }),
             epoch: 3,
+            promise: Some(Duration::from_millis(150)),
+            probe: Some(Box::new(RegionManager::new(2, "a".into()).probe(
+                1,
+                Duration::from_secs(3),
+                TimeNs::from_raw(4),
+            ))),
         };
         let all = vec![batch, of(vec![message(1, 9)])];
         let frames = frames(all.clone());

@@ -28,6 +28,20 @@ impl Regions {
         !self.layout.regions.is_empty()
     }
 
+    /// Returns these regions with another layout. If the regions that hold data change, existing chunks must be checked.
+    #[must_use]
+    pub fn configured(&self, layout: RegionLayout, has_chunks: bool) -> Self {
+        let state = match self.state.degraded() {
+            _ if layout.regions.is_empty() => RegionState::Protected,
+            _ if !layout.protects_data() => RegionState::Recovering,
+            Some(region) if layout.holds_data(region) => self.state.clone(),
+            _ if layout.data_regions().eq(self.layout.data_regions()) => self.state.clone(),
+            _ if has_chunks => RegionState::Recovering,
+            _ => RegionState::Protected,
+        };
+        Self { layout, state, generation: self.generation + 1, masters: self.masters.clone() }
+    }
+
     /// Returns the region of the master with this number; empty if it has none.
     #[must_use]
     pub fn of_master(&self, number: u64) -> &str {

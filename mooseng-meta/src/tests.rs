@@ -15,6 +15,7 @@ mod model;
 mod names;
 mod patch;
 mod protection;
+mod region;
 mod replica_index;
 mod setting;
 mod trash;

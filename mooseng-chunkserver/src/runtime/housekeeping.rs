@@ -79,7 +79,7 @@ fn probe_and_purge(service: &Arc<Service>, number: usize, running: &RunningTasks
         let purge = move || {
             store.expire_deliveries(now.mono, &disk);
             if !disk.failed() {
-                disk.purge_quarantine(now.unix_s);
+                disk.purge_quarantine(disk.expiry_time(now));
             }
             done.store(false, Ordering::Release);
         };

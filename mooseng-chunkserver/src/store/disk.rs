@@ -4,6 +4,7 @@ pub(super) mod anchor;
 pub(super) mod change_log;
 pub(super) mod create_log;
 pub(super) mod damaged;
+mod expiry;
 mod mount_marker;
 mod purge;
 mod unsynced;
@@ -78,6 +79,7 @@ pub(crate) struct ChunkDisk {
     /// Held while purging the quarantine for space, so that concurrent callers delete no more than needed. Only threads
     /// that may block on this disk take it.
     purge_lock: Mutex<()>,
+    expiry: Mutex<expiry::ExpiryClock>,
     /// Some copy may have lost data without its sidecar recording that.
     pub(super) unrecorded_loss: AtomicBool,
     damaged: Damaged,
@@ -111,6 +113,7 @@ impl ChunkDisk {
             create_log: CreateLog::new(Arc::clone(&disk), root.join(INCOMING)),
             refused_for_space: AtomicBool::new(false),
             purge_lock: Mutex::default(),
+            expiry: Mutex::default(),
             disk,
             root,
             cluster,

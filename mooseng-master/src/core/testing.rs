@@ -17,7 +17,7 @@ use prost::Message as _;
 
 use super::{ConnId, CoreConfig, Effect, GroupConfig, Limits, MasterCore, Now, ServiceConfig};
 use crate::group::testing::{NOW, config};
-use crate::raft::Recovered;
+use crate::raft::{HardState, Recovered};
 use crate::{group, service};
 
 /// Returns the service configuration for tests.
@@ -57,6 +57,8 @@ pub(crate) fn number(conn: ConnId) -> u64 {
 pub(crate) struct Leader {
     pub(crate) core: MasterCore,
     pub(crate) now: Now,
+    /// How far the wall clock is ahead, in seconds.
+    pub(crate) ahead_s: i64,
     /// Frames that were not replies.
     pub(crate) pushed: Vec<(ConnId, frame::Frame)>,
     /// Connections that it has closed.
@@ -75,7 +77,7 @@ impl Leader {
 
     /// Creates a leader from a core, which may have a recovered log.
     pub(crate) fn with(core: MasterCore) -> Self {
-        let mut leader = Self { core, now: NOW, pushed: Vec::new(), cut: Vec::new() };
+        let mut leader = Self { core, now: NOW, ahead_s: 0, pushed: Vec::new(), cut: Vec::new() };
         while leader.core.groups.root().must_serve_reads(leader.now.mono).is_err() {
             leader.pass(MasterCore::next_tick());
             assert!(leader.now.mono < Duration::from_secs(60), "it does not serve");
@@ -85,6 +87,18 @@ impl Leader {
         leader
     }
 
+    /// Restarts this leader from its store, which must have been flushed. It serves once time has passed.
+    pub(crate) fn restarted(self) -> Self {
+        let state = MetaState::open(Arc::clone(self.core.state().store()), CellId::ROOT).unwrap();
+        let (commit, term) = (state.applied_index(), self.core.node().term());
+        let hard_state = HardState { term, vote: 0, commit };
+        let recovered = Recovered { hard_state, purged: (commit, term), entries: Vec::new() };
+        let config = CoreConfig { group: self.core.groups.root().config().clone(), desk: service_config() };
+        let (key, entropy): (_, Arc<dyn Entropy>) = (TokenKey::new(&[0; 32]), Arc::new(SystemEntropy));
+        let core = MasterCore::new(&config, key, (state, recovered), Vec::new(), self.now.mono, &entropy);
+        Self { core, ..self }
+    }
+
     /// Advances time tick by tick. Returns the replies sent meanwhile.
     pub(crate) fn pass(&mut self, time: Duration) -> Vec<(ConnId, frame::Frame)> {
         let until = self.now.mono + time;
@@ -92,7 +106,7 @@ impl Leader {
         while self.now.mono < until {
             self.now.mono += MasterCore::next_tick();
             let passed = i64::try_from((self.now.mono - NOW.mono).as_nanos()).unwrap();
-            self.now.wall = TimeNs::from_raw(NOW.wall.raw() + passed);
+            self.now.wall = TimeNs::from_raw(NOW.wall.raw() + passed + self.ahead_s * 1_000_000_000);
             self.core.tick(self.now);
             replies.extend(self.perform());
         }

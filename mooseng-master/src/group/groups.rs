@@ -17,7 +17,12 @@ impl Groups {
     /// Creates the set from the root group and the others.
     #[must_use]
     pub fn new(root: Group, others: impl IntoIterator<Item = Group>) -> Self {
-        Self { root, others: others.into_iter().map(|group| (group.cell(), group)).collect() }
+        let mut groups =
+            Self { root, others: others.into_iter().map(|group| (group.cell(), group)).collect() };
+        if groups.root.was_stretched() {
+            groups.iter_mut().for_each(Group::outwait_promises);
+        }
+        groups
     }
 
     /// Returns the group of the root directory.

@@ -14,7 +14,7 @@ use crate::raft::Message;
 #[derive(Debug)]
 pub(super) enum Received {
     /// The snapshot waits until the store that it replaces is idle.
-    Waiting(Message, Arc<dyn MetaStore>),
+    Waiting(Box<Message>, Arc<dyn MetaStore>),
     /// The snapshot has been offered to the consensus core.
     Ready(Box<MetaState>),
 }
@@ -30,7 +30,7 @@ impl Group {
         }
         if self.flushing.is_in_progress() {
             // The old store is still being written; the new one takes its place after that.
-            self.received = Some(Received::Waiting(message, store));
+            self.received = Some(Received::Waiting(Box::new(message), store));
             return;
         }
         let index = message.snapshot_index();
@@ -57,7 +57,7 @@ impl Group {
         if let Some(Received::Waiting(message, store)) =
             self.received.take_if(|received| matches!(received, Received::Waiting(..)))
         {
-            self.snapshot_received(now, message, store);
+            self.snapshot_received(now, *message, store);
         }
     }
 

@@ -1,8 +1,11 @@
 //! The messages that masters exchange about a group.
 
+use std::time::Duration;
+
 use mooseng_meta::Member;
 use mooseng_types::{CellId, MasterId};
 
+use crate::multiregion::region_manager::Probe;
 use crate::raft::Message;
 
 /// A batch of messages to another master.
@@ -22,8 +25,14 @@ pub struct PeerMessages {
     pub join: Option<Join>,
     /// The membership, for a master that is joining or was removed.
     pub view: Option<View>,
+    /// A request for the leaseholder's commit index, or the reply.
+    pub read_index: Option<ReadIndex>,
     /// The epoch of the sender's group, or 0 if it is in none.
     pub epoch: u64,
+    /// How long the sender grants no vote after contact with its leader.
+    pub promise: Option<Duration>,
+    /// A measurement of the link.
+    pub probe: Option<Box<Probe>>,
 }
 
 impl PeerMessages {
@@ -38,9 +47,23 @@ impl PeerMessages {
             differs: None,
             join: None,
             view: None,
+            read_index: None,
             epoch: 0,
+            promise: None,
+            probe: None,
         }
     }
+}
+
+/// A follower's request for the leaseholder's commit index, or the reply to it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ReadIndex {
+    /// The sender.
+    pub from: MasterId,
+    /// Chosen by the follower, and repeated in the reply.
+    pub number: u64,
+    /// In the reply: no change that has completed is later in the log.
+    pub index: Option<u64>,
 }
 
 /// A join request.

@@ -28,6 +28,11 @@ impl Group {
         self.queued.push(proposal);
     }
 
+    /// Queues a command whose outcome nobody awaits, unless one is queued already. It must be safe to apply twice.
+    pub(super) fn propose_own(&mut self, command: Command) {
+        self.own_command.get_or_insert(command);
+    }
+
     /// Proposes a membership change. Unless it is refused immediately, its outcome is reported under `ticket`.
     pub(crate) fn propose_change(
         &mut self,
@@ -43,19 +48,25 @@ impl Group {
     /// Proposes the queued commands once the log is idle.
     pub(super) fn propose_queued(&mut self, now: Now) {
         let busy = self.node.role() == Role::Leader && self.node.is_persisting();
-        if self.queued.is_empty() || busy || self.awaits_successor(now.mono) {
+        if (self.queued.is_empty() && self.own_command.is_none()) || busy || self.awaits_successor(now.mono) {
             return;
         }
+        let prepared = self.prepare_stamps(now);
+        if let Some(command) = self.own_command.take().filter(|_| prepared.is_ok()) {
+            let entry = Entry { stamp: self.stamp(now), request: None, command }.encode();
+            // The need for a refused command is found again.
+            drop(self.propose(entry));
+        }
         for Proposal { request, command, ticket } in std::mem::take(&mut self.queued) {
-            let entry = Entry { stamp: now.wall, request, command }.encode();
-            match self.propose(entry) {
+            let entry = Entry { stamp: self.stamp(now), request, command }.encode();
+            match prepared.clone().and_then(|()| self.propose(entry)) {
                 Ok(index) => drop(self.waiting.insert(index, (self.node.term(), Some(ticket)))),
                 Err(error) => self.events.push(Event::Refused(ticket, error)),
             }
         }
     }
 
-    fn propose(&mut self, entry: Vec<u8>) -> Result<u64, Unready> {
+    pub(super) fn propose(&mut self, entry: Vec<u8>) -> Result<u64, Unready> {
         if entry.len() > ENTRY_MAX {
             return Err(Unready::TooLong { bytes: entry.len() });
         }

@@ -78,9 +78,15 @@ impl Holder {
     }
 
     /// Returns the messages to send over the session's connection now.
-    pub(super) fn due(&mut self, session: SessionId, conn: ConnId, now: Duration) -> Vec<InvalidationBatch> {
+    pub(super) fn due(
+        &mut self,
+        session: SessionId,
+        conn: ConnId,
+        now: Duration,
+        rtt: Duration,
+    ) -> Vec<InvalidationBatch> {
         let from = match self.sent {
-            Some((over, at, up_to)) if over == conn && now.saturating_sub(at) < RESEND_EVERY => up_to,
+            Some((over, at, up_to)) if over == conn && now.saturating_sub(at) < RESEND_EVERY + rtt => up_to,
             _ => 0,
         };
         let events: Vec<&Invalidation> = self.pending.iter().filter(|it| it.number > from).collect();

@@ -172,7 +172,7 @@ impl LeaseTable {
                 continue;
             }
             let Some(conn) = conn(session) else { continue };
-            due.extend(client.due(session, conn, now).into_iter().map(|batch| (conn, batch)));
+            due.extend(client.due(session, conn, now, self.rtt).into_iter().map(|batch| (conn, batch)));
         }
         due
     }

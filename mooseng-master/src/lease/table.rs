@@ -30,6 +30,8 @@ pub(crate) fn epoch_at(level: FormatVersion, requested: u64) -> u64 {
 /// The leases that a leader has granted on the inodes of a cell.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseTable {
+    /// The longest round-trip time to a client, by which an acknowledgement may be delayed.
+    pub(crate) rtt: Duration,
     pub(super) clients: BTreeMap<SessionId, Holder>,
     /// The holders of read leases on each object, with their epochs.
     pub(super) holders: BTreeMap<InodeId, Vec<(SessionId, u64)>>,

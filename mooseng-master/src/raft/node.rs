@@ -15,9 +15,11 @@ mod quorum_first;
 mod snapshot;
 #[cfg(test)]
 mod testing;
+mod timers;
 
 pub use group::{ChangeError, MembershipChange};
 pub use output::{Output, Persist};
+pub use timers::Timers;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -27,13 +29,14 @@ use mooseng_env::Entropy;
 use mooseng_protocol::convert::BadMessage;
 use mooseng_types::MasterId;
 use raft::eraftpb::{self, MessageType};
-use raft::{Config, RawNode, StateRole};
+use raft::{Config, GetEntriesContext, RawNode, StateRole};
 
 use self::lease::Lease;
 use self::quorum_first::QuorumFirst;
-use super::convert::{conf_state, from_log, to_library};
+use self::timers::TickRate;
+use super::convert::{conf_state, from_log, to_library, to_log};
 use super::memory_log::MemoryLog;
-use super::{HardState, Message, Recovered, validate};
+use super::{HardState, LogEntry, Message, Recovered, validate};
 
 /// The duration of one tick of the core's clock.
 const TICK: Duration = Duration::from_millis(10);
@@ -99,8 +102,10 @@ pub enum ProposeError {
 pub struct Node {
     raw: RawNode<MemoryLog>,
     entropy: Arc<dyn Entropy>,
-    heartbeat: Duration,
-    election: Duration,
+    timers: Timers,
+    tick_rate: TickRate,
+    /// The last index of the log at two recent times, the older first.
+    recent_ends: [(Duration, u64); 2],
     last_tick: Duration,
     silent_until: Duration,
     lease: Lease,
@@ -178,14 +183,16 @@ impl Node {
             // The only voter needs no other votes, so it campaigns immediately.
             drop(raw.campaign());
         }
+        let timers = Timers::local(config.heartbeat, config.election, config.keep_bytes);
         Self {
             raw,
             entropy,
-            heartbeat: config.heartbeat,
-            election: config.election,
+            timers,
+            tick_rate: TickRate::new(config),
+            recent_ends: [(now, last); 2],
             last_tick: now,
             silent_until: now + silence,
-            lease: Lease::new(config.election),
+            lease: Lease::new(timers.promise()),
             quorum_first: QuorumFirst::default(),
             last_contact: BTreeMap::new(),
             handed_over: None,
@@ -207,7 +214,7 @@ impl Node {
     pub fn tick(&mut self, now: Duration) {
         let passed = now.saturating_sub(self.last_tick);
         let ticks =
-            (passed.as_millis() / TICK.as_millis()).min(self.heartbeat.as_millis() / TICK.as_millis());
+            (passed.as_millis() / TICK.as_millis()).min(self.timers.heartbeat.as_millis() / TICK.as_millis());
         if ticks == 0 {
             return;
         }
@@ -216,9 +223,12 @@ impl Node {
             if self.role() != Role::Leader && !self.may_campaign(now) {
                 break;
             }
-            self.randomise();
-            self.raw.tick();
+            if self.tick_rate.tick(self.timers.election) {
+                self.randomise();
+                self.raw.tick();
+            }
         }
+        self.sample_log_end(now);
         self.replace_lost_leader(now);
         self.transfer_if_disk_stalled(now);
         self.end_failed_handover();
@@ -228,6 +238,11 @@ impl Node {
     /// Handles a peer's message. Invalid messages, and vote requests in the silent period after a restart, are dropped;
     /// the peer resends what matters.
     pub fn step(&mut self, now: Duration, message: Message) {
+        self.step_promised(now, message, None);
+    }
+
+    /// Like [`Node::step`], for a sender that has stated its [promise](Timers::promise).
+    pub fn step_promised(&mut self, now: Duration, message: Message, promise: Option<Duration>) {
         let Ok(message) = to_library(message) else {
             tracing::warn!("dropped a malformed message of a peer");
             return;
@@ -258,6 +273,7 @@ impl Node {
             }
             // A node requests votes only once its log is durable, so an earlier response is unsolicited.
             MessageType::MsgRequestVoteResponse if !self.is_log_durable() => return,
+            MessageType::MsgHeartbeatResponse => self.record_confirmation(&message, promise),
             _ => {}
         }
         self.step_checked(now, message);
@@ -364,11 +380,18 @@ impl Node {
         self.raw.raft.raft_log.term(index).ok()
     }
 
+    /// Returns the entries after `index`, including those still being written.
+    #[must_use]
+    pub fn entries_after(&self, index: u64) -> Vec<LogEntry> {
+        let entries = self.raw.raft.raft_log.entries(index + 1, None, GetEntriesContext::empty(false));
+        entries.unwrap_or_default().iter().map(to_log).collect()
+    }
+
     /// Draws the election time-out from our own entropy, so that a simulation repeats itself.
     fn randomise(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.election_elapsed == 0 || self.election_timeout_ticks == 0 {
-            let (low, high) = (ticks(self.election), 2 * ticks(self.election));
+            let (low, high) = (ticks(self.tick_rate.configured), 2 * ticks(self.tick_rate.configured));
             let spread = u64::try_from(high - low).unwrap_or(1).max(1);
             self.election_timeout_ticks =
                 low + usize::try_from(self.entropy.next_u64() % spread).unwrap_or(0);

@@ -24,6 +24,7 @@ use prost::Message;
 use super::stream::{READ_MAX, ReadState, Stream};
 use crate::config::Config;
 use crate::group::{Acknowledged, PeerHello};
+use crate::multiregion::raft_multiregion::exchange_limit;
 use crate::wire;
 
 /// Tokens of peers begin here, far above those of accepted connections.
@@ -84,6 +85,8 @@ pub(super) struct Peers {
     links: BTreeMap<u64, Link>,
     caller: Caller,
     next_token: usize,
+    /// The longest round-trip time to a peer.
+    rtt: Duration,
 }
 
 /// This master's state at the time of a handshake.
@@ -97,7 +100,12 @@ pub(super) struct LocalState {
 
 impl Peers {
     pub(super) fn new(caller: Caller) -> Self {
-        Self { links: BTreeMap::new(), caller, next_token: FIRST_TOKEN }
+        Self { links: BTreeMap::new(), caller, next_token: FIRST_TOKEN, rtt: Duration::ZERO }
+    }
+
+    /// Sets the round-trip time that later connections allow for.
+    pub(super) fn set_rtt(&mut self, rtt: Duration) {
+        self.rtt = rtt;
     }
 
     /// Keeps links to exactly these masters.
@@ -153,8 +161,9 @@ impl Peers {
                 lost.push(link.id);
             }
             if link.stream.is_none() && now >= link.try_again {
-                link.dial(registry);
-                link.try_again = now + if link.stream.is_some() { DIAL_MAX } else { RETRY };
+                link.dial(registry, self.rtt);
+                link.try_again =
+                    now + if link.stream.is_some() { exchange_limit(DIAL_MAX, self.rtt) } else { RETRY };
             }
         }
         lost
@@ -207,11 +216,11 @@ impl Link {
         }
     }
 
-    fn dial(&mut self, registry: &Registry) {
+    fn dial(&mut self, registry: &Registry, rtt: Duration) {
         let dialled = || -> io::Result<Stream> {
             let address: SocketAddr = self.address.parse().map_err(io::Error::other)?;
             let socket = Socket::dial(address)?;
-            socket.set_user_timeout(UNACKNOWLEDGED_MAX)?;
+            socket.set_user_timeout(exchange_limit(UNACKNOWLEDGED_MAX, rtt))?;
             Stream::dialled(socket, registry, self.token)
         };
         match dialled() {

@@ -22,6 +22,7 @@ use super::Inbox;
 use super::outgoing::{Outgoing, Wanted};
 use crate::cache_enhanced::RowCache;
 use crate::core::MasterCore;
+use crate::multiregion::raft_multiregion::exchange_limit;
 use crate::raft::Message;
 use crate::snapshot::{SnapshotError, SnapshotFrame, SnapshotReceiver};
 use crate::store::{IncomingStore, StorePlace};
@@ -133,7 +134,7 @@ impl Snapshots {
             return false;
         }
         let Some(address) = core.links().remove(&to) else { return false };
-        self.send(cell, to, address, view, message)
+        self.send(cell, to, address, view, message, group.rtt_max())
     }
 
     /// Sends all rows of a cell's `view` to the master at `address`. Returns whether the sender thread started; it
@@ -145,16 +146,17 @@ impl Snapshots {
         address: String,
         view: Box<dyn StoreView>,
         message: Message,
+        rtt: Duration,
     ) -> bool {
         let (inbox, clock, caller) = (Arc::clone(&self.inbox), Arc::clone(&self.clock), self.caller.clone());
         let started = self.threads.spawn("snapshot-sender", move || {
             let index = message.snapshot_index();
             tracing::info!(%to, %cell, index, "sending a snapshot");
             let begun = clock.monotonic();
-            let sent = FrameStream::connect(&address, &caller, CONNECT_TIMEOUT)
+            let sent = FrameStream::connect(&address, &caller, exchange_limit(CONNECT_TIMEOUT, rtt))
                 .map_err(|source| SnapshotError::Call { rows: 0, source })
                 .and_then(|(mut stream, _)| {
-                    wire::snapshot::send(&mut stream, cell, &*view, message, &|bytes| {
+                    wire::snapshot::send(&mut stream, cell, &*view, message, !rtt.is_zero(), &|bytes| {
                         throttle(&*clock, bytes);
                         !inbox.stopping()
                     })

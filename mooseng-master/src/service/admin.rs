@@ -3,6 +3,7 @@
 pub(crate) mod balance;
 pub(crate) mod classes;
 pub(crate) mod health;
+pub(crate) mod regions;
 pub(crate) mod rescue;
 pub(crate) mod servers;
 pub(crate) mod settings;
@@ -199,7 +200,12 @@ pub(super) fn add_master(
 }
 
 /// Removes a master from the group.
-pub(super) fn remove_master(group: &Group, it: &pb::RemoveMasterRequest) -> Result<Action, CallError> {
+pub(super) fn remove_master(
+    service: &Service,
+    group: &Group,
+    now: Duration,
+    it: &pb::RemoveMasterRequest,
+) -> Result<Action, CallError> {
     group.must_lead()?;
     let member = find(group, &it.master)?;
     if member.id == group.config().id {
@@ -219,7 +225,9 @@ pub(super) fn remove_master(group: &Group, it: &pb::RemoveMasterRequest) -> Resu
             left.len()
         ));
     }
-    let done = format!("{} leaves; {} voters stay, {needed} of them needed", member.name, left.len());
+    let warning = regions::removal_warning(service, group, member, now).unwrap_or_default();
+    let done =
+        format!("{} leaves; {} voters stay, {needed} of them needed{warning}", member.name, left.len());
     change(it.dry_run, MembershipChange::Remove(member.id), member.clone(), done)
 }
 

@@ -13,7 +13,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, ChunkIndex, FormatVersion, InodeId, ServerId, SessionId, Setting};
 use prost::Message;
 
-use super::admin::{self, balance, classes, health, rescue, servers, settings, topology, trash};
+use super::admin::{self, balance, classes, health, regions, rescue, servers, settings, topology, trash};
 use super::scans::Scan;
 use super::{Service, chunkserver, metadata};
 use crate::conn::ConnId;
@@ -86,6 +86,8 @@ pub(crate) enum Context {
     Setting(&'static Setting),
     /// The topology was changed.
     Topology,
+    /// The regions were changed, as these notes describe.
+    Regions(Vec<String>),
     /// The cluster's format version was raised.
     Upgraded(pb::UpgradeReply),
     /// The context of each change in a batch.
@@ -154,7 +156,9 @@ pub(super) fn dispatch(
         pb::RestoreTrashRequest::KIND => trash::restore(groups.root(), now.mono, decode(body)?),
         pb::PurgeTrashRequest::KIND => trash::purge(groups.root(), decode(body)?),
         pb::AddMasterRequest::KIND => admin::add_master(groups.root(), now.mono, &decode(body)?),
-        pb::RemoveMasterRequest::KIND => admin::remove_master(groups.root(), &decode(body)?),
+        pb::RemoveMasterRequest::KIND => {
+            admin::remove_master(service, groups.root(), now.mono, &decode(body)?)
+        }
         pb::TransferLeaderRequest::KIND => {
             admin::transfer_leader(groups.root_mut(), now.mono, &decode(body)?)
         }
@@ -173,6 +177,9 @@ pub(super) fn dispatch(
         kind if (0x0560..=0x056f).contains(&kind) => {
             topology::dispatch(service, groups.root(), now.mono, kind, body)
         }
+        kind if (0x0570..=0x057f).contains(&kind) => {
+            regions::dispatch(service, groups.root(), now, kind, body)
+        }
         pb::HeartbeatRequest::KIND => {
             let tuning = groups.root().state().tuning(service.config.repair.tuning);
             chunkserver::heartbeat(&mut service.registry, groups, tuning, now.mono, conn, decode(body)?)
@@ -185,6 +192,9 @@ pub(super) fn dispatch(
         }
         pb::RegisterServerRequest::KIND => {
             chunkserver::register(&mut service.registry, groups.root(), now.mono, conn, decode(body)?)
+        }
+        pb::FollowerReadRequest::KIND => {
+            service.follower_read(groups.root(), now.mono, (conn, header), decode(body)?)
         }
         kind if kind & 0xff00 == 0x0100 => metadata::dispatch(service, groups, now, from, conn, kind, body),
         kind => Err(CallError::Rejected {

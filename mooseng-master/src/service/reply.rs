@@ -33,8 +33,7 @@ pub(super) fn complete(
         session.is_some_and(|session| service.cell(cell).leases.grant(session, inode, now.mono))
     };
     apply_side_effects(service, group, now.mono, &context, &response);
-    let is_regions = matches!(context, Context::Regions(_));
-    let reply = match (context, unrefused(response, is_regions)?) {
+    Ok(match unrefused(context, response)? {
         (Context::Empty | Context::ClosedSession(_), _) => Vec::new(),
         (Context::Attr | Context::Recalling(..) | Context::Resized(..), Response::Attr(attr)) => {
             attr_reply(attr, leases(service, attr.inode)).encode_to_vec()
@@ -98,8 +97,7 @@ pub(super) fn complete(
             chunkserver::registered(&mut service.registry, group, now.mono, conn, &request, server)
         }
         (_, response) => return Err(mismatched(&response)),
-    };
-    Ok(reply)
+    })
 }
 
 /// Applies the side effects of a response to the service.
@@ -132,11 +130,13 @@ pub(super) fn apply_side_effects(
 }
 
 /// Converts a refusal by the state into the error that the client sees.
-fn unrefused(response: Response, is_regions: bool) -> Result<Response, CallError> {
+fn unrefused(context: Context, response: Response) -> Result<(Context, Response), CallError> {
     match response {
-        Response::Refused(error) if is_regions => Err(regions::not_applied(error)),
+        Response::Refused(error) if matches!(context, Context::Regions(_)) => {
+            Err(regions::not_applied(error))
+        }
         Response::Refused(error) => Err(CallError::Refused(error)),
-        other => Ok(other),
+        other => Ok((context, other)),
     }
 }
 

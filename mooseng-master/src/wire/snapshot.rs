@@ -19,6 +19,9 @@ use crate::snapshot::{Ending, Sent, SnapshotError, SnapshotFrame, frames};
 /// of a master that is stopping.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Row bytes per frame to a distant master, since each frame costs a round trip.
+const DISTANT_FRAME_BYTES: usize = 4 << 20;
+
 /// Sends all rows of `view`; the receiver processes `message` once it has them. Blocks until the receiver has made them
 /// durable, so it needs its own thread. `throttle` receives the size of each acknowledged row frame, may sleep to throttle
 /// the transfer, and returns whether to continue.
@@ -27,31 +30,35 @@ pub(crate) fn send(
     cell: CellId,
     view: &dyn StoreView,
     message: Message,
+    is_distant: bool,
     throttle: &dyn Fn(usize) -> bool,
 ) -> Result<Sent, SnapshotError> {
-    let mut rows = 0;
+    let (mut rows, mut unsent, mut frame_bytes) = (0, pb::SnapshotRows::default(), 0);
     frames(cell, view, message, &mut |frame| {
-        let failed = |source| SnapshotError::Call { rows, source };
-        match frame {
+        let end = match frame {
             SnapshotFrame::Begin(cell, message) => {
                 let (message, cell) = (Some(message_to_wire(message)), cell.raw().into());
-                let begin = pb::SnapshotBegin { message, cell };
-                stream.call(&begin, &[], REPLY_TIMEOUT).map_err(failed)?;
+                let sent = stream.call(&pb::SnapshotBegin { message, cell }, &[], REPLY_TIMEOUT);
+                return sent.map(drop).map_err(|source| SnapshotError::Call { rows, source });
             }
             SnapshotFrame::Rows(part) => {
-                let (count, bytes) =
-                    (part.len(), part.iter().map(|(key, value)| key.len() + value.len()).sum());
-                let row = |(key, value)| pb::SnapshotRow { key, value };
-                let part = pb::SnapshotRows { rows: part.into_iter().map(row).collect() };
-                stream.call(&part, &[], REPLY_TIMEOUT).map_err(failed)?;
-                rows += count as u64;
-                if !throttle(bytes) {
-                    return Err(SnapshotError::Stopped);
-                }
+                let part = part.into_iter().map(|(key, value)| pb::SnapshotRow { key, value });
+                unsent.rows.extend(part.inspect(|row| frame_bytes += row.encoded_len()));
+                None
             }
-            SnapshotFrame::End(Ending { rows, hash }) => {
-                stream.call(&pb::SnapshotEnd { rows, hash }, &[], REPLY_TIMEOUT).map_err(failed)?;
+            SnapshotFrame::End(Ending { rows, hash }) => Some(pb::SnapshotEnd { rows, hash }),
+        };
+        let is_due = !is_distant || end.is_some() || frame_bytes >= DISTANT_FRAME_BYTES;
+        if is_due && !unsent.rows.is_empty() {
+            let part = std::mem::take(&mut unsent);
+            stream.call(&part, &[], REPLY_TIMEOUT).map_err(|source| SnapshotError::Call { rows, source })?;
+            (rows, frame_bytes) = (rows + part.rows.len() as u64, 0);
+            if !throttle(part.rows.iter().map(|row| row.key.len() + row.value.len()).sum()) {
+                return Err(SnapshotError::Stopped);
             }
+        }
+        if let Some(end) = end {
+            stream.call(&end, &[], REPLY_TIMEOUT).map_err(|source| SnapshotError::Call { rows, source })?;
         }
         Ok(())
     })
@@ -125,31 +132,37 @@ mod tests {
 
     #[test]
     fn snapshot_transfers_over_socket() {
-        let rows: Rows = (0..200u8).map(|number| (vec![b'x', number], vec![number; 20_000].into())).collect();
+        assert_eq!([transfer(false) > 16, transfer(true) == 2], [true; 2], "few frames for a distant master");
+    }
+
+    /// Transfers 6 MB, and returns the number of row frames.
+    fn transfer(is_distant: bool) -> usize {
+        let rows: Rows = (0..200u8).map(|number| (vec![b'x', number], vec![number; 30_000].into())).collect();
         let from = store(&rows);
         let data = tempfile::tempdir().unwrap();
         let sink = IncomingStore::begin(&data.path().join("store-1")).unwrap();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let address = listener.local_addr().unwrap();
-        let throttled = RefCell::new(0);
+        let throttled = RefCell::new(Vec::new());
         let (sent, received) = std::thread::scope(|scope| {
             let receiver = scope.spawn(|| {
                 serve(FrameStream::new(Socket::accepted(listener.accept().unwrap().0)).unwrap(), sink)
             });
             let mut stream = FrameStream::new(Socket::connect(address, SOON).unwrap()).unwrap();
             let throttle = |bytes| {
-                *throttled.borrow_mut() += bytes as u64;
+                throttled.borrow_mut().push(bytes as u64);
                 true
             };
-            let sent = send(&mut stream, CellId::ROOT, &*from.view(), message(70), &throttle);
+            let sent = send(&mut stream, CellId::ROOT, &*from.view(), message(70), is_distant, &throttle);
             (sent.unwrap(), receiver.join().unwrap().unwrap())
         });
         assert_eq!((sent.rows, sent.bytes), (received.rows, received.bytes));
-        assert_eq!(throttled.into_inner(), sent.bytes);
+        assert_eq!(throttled.borrow().iter().sum::<u64>(), sent.bytes);
         let mut wanted = all_rows(&*from.view());
         let (key, value) = mooseng_meta::base_row(70, 3);
         wanted.insert(key.to_vec(), value);
         assert!(all_rows(&*received.store.view()) == wanted);
+        throttled.into_inner().len()
     }
 
     /// Sends to a receiver that disconnects after two frames.
@@ -169,7 +182,7 @@ mod tests {
                 }
             });
             let mut stream = FrameStream::new(Socket::connect(address, SOON).unwrap()).unwrap();
-            send(&mut stream, CellId::ROOT, &*from.view(), message(70), throttle)
+            send(&mut stream, CellId::ROOT, &*from.view(), message(70), false, throttle)
         })
     }
 

@@ -6,6 +6,7 @@ use mooseng_meta::{PURGE_MAX, TrashCommand};
 use mooseng_types::{InodeId, TimeNs};
 
 use super::{Round, Worker};
+use crate::group::Now;
 use crate::registry::Disk;
 
 /// Total chunkserver usage at which the objects next to expire are purged early.
@@ -70,7 +71,8 @@ impl Worker for EmptyTrash {
     }
 
     fn work(&mut self, round: &mut Round<'_>) {
-        let due = round.state().trash_ending_by(round.wall, PURGE_MAX);
+        let steady = round.group.steady_time(Now { mono: round.now, wall: round.wall });
+        let due = round.state().trash_ending_by(steady, PURGE_MAX);
         let inodes = if due.is_empty() { self.purge_for_space(round) } else { due };
         if !inodes.is_empty() {
             round.propose(TrashCommand::Purge { inodes });

@@ -24,6 +24,8 @@ pub(crate) const RECALLS_MAX: usize = 4096;
 pub(crate) struct Recalls {
     out: BTreeMap<Recalled, Outstanding>,
     last: u64,
+    /// The longest round-trip time to a client, by which an acknowledgement may be delayed.
+    pub(crate) rtt: Duration,
 }
 
 #[derive(Debug)]
@@ -38,9 +40,9 @@ struct Outstanding {
 }
 
 impl Outstanding {
-    fn is_due(&self, conn: ConnId, now: Duration) -> bool {
+    fn is_due(&self, conn: ConnId, now: Duration, rtt: Duration) -> bool {
         let Some((over, sent)) = self.sent else { return true };
-        let passed = now.saturating_sub(sent);
+        let passed = now.saturating_sub(sent + rtt);
         if self.acknowledged {
             passed >= RESEND_ACKNOWLEDGED_EVERY
         } else {
@@ -83,7 +85,9 @@ impl Recalls {
     ) -> Vec<(ConnId, Recall)> {
         let mut due = Vec::new();
         for (what, out) in &mut self.out {
-            let Some(conn) = conn(out.holder).filter(|conn| out.is_due(*conn, now)) else { continue };
+            let Some(conn) = conn(out.holder).filter(|conn| out.is_due(*conn, now, self.rtt)) else {
+                continue;
+            };
             (out.sent, out.acknowledged) = (Some((conn, now)), false);
             due.push((conn, Recall { session: out.holder, number: out.number, what: *what }));
         }

@@ -12,15 +12,7 @@ use crate::tables::Tables;
 pub(crate) fn configure(t: &mut Tables, generation: u64, layout: &RegionLayout) -> Result<Response, FsError> {
     let old = current(t, generation)?;
     layout.check().map_err(|_| FsError::Invalid)?;
-    let state = match old.state.degraded() {
-        _ if layout.regions.is_empty() => RegionState::Protected,
-        _ if !layout.protects_data() => RegionState::Recovering,
-        Some(region) if layout.holds_data(region) => old.state.clone(),
-        _ if layout.data_regions().eq(old.layout.data_regions()) => old.state.clone(),
-        _ if t.counters.totals.chunks == 0 => RegionState::Protected,
-        _ => RegionState::Recovering,
-    };
-    t.put_regions(Regions { layout: layout.clone(), state, generation: generation + 1, ..old });
+    t.put_regions(old.configured(layout.clone(), t.counters.totals.chunks > 0));
     Ok(Response::Done)
 }
 

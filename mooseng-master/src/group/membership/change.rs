@@ -113,7 +113,7 @@ impl Group {
     /// Transfers leadership to `to`.
     pub(crate) fn hand_over_to(&mut self, now: Duration, to: MasterId) {
         self.node.hand_over(to);
-        self.successor_until = now + self.config.election;
+        self.successor_until = now + self.node.timers().election;
     }
 
     /// Whether a new leader is expected soon, so that redirecting requests would be premature.

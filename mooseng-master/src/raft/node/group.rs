@@ -150,7 +150,7 @@ impl Node {
     pub fn is_active(&self, peer: MasterId) -> bool {
         self.last_contact
             .get(&peer.raw())
-            .is_some_and(|last_contact| self.last_tick < *last_contact + self.election)
+            .is_some_and(|last_contact| self.last_tick < *last_contact + self.timers.election)
     }
 
     /// Records that a message from a peer arrived.
@@ -171,10 +171,19 @@ impl Node {
     #[must_use]
     pub fn has_caught_up(&self, peer: MasterId) -> bool {
         let has = self.matched(peer);
+        let due = if self.timers.is_distant { self.recent_ends[0].1 } else { u64::MAX };
         self.role() == Role::Leader
             && self.is_active(peer)
             && has >= self.raw.store().purged().0.max(1)
-            && has + CATCH_UP_LAG >= self.raw.raft.raft_log.last_index()
+            && has + CATCH_UP_LAG >= due.min(self.last_index())
+    }
+
+    /// Remembers where the log ended up to one election timeout ago. A distant member cannot have later entries yet.
+    pub(super) fn sample_log_end(&mut self, now: Duration) {
+        let [_, newer] = self.recent_ends;
+        if now >= newer.0 + self.timers.election / 2 {
+            self.recent_ends = [newer, (now, self.last_index())];
+        }
     }
 
     /// Returns the best successor: an active voter with the most complete log.
@@ -223,7 +232,7 @@ impl Node {
                 now
             }
         };
-        if self.role() != Role::Leader || now.saturating_sub(since) < self.election * STALL_ELECTIONS {
+        if self.role() != Role::Leader || now.saturating_sub(since) < self.timers.election * STALL_ELECTIONS {
             return;
         }
         let last = self.raw.raft.raft_log.last_index();

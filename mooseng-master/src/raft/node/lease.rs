@@ -8,8 +8,10 @@
 //! - a restarted voter is silent for the longest election time-out;
 //! - a leader that asks another to take over, whose election no voter refuses, gives up its lease for good in that term.
 //!
-//! The leader treats its lease as expired a tenth early, to allow for clock drift.
+//! Timers may differ between masters. Each voter states the length of its promise with its confirmation, and the lease is
+//! only as long as a majority has promised. The leader treats its lease as expired a tenth early, to allow for clock drift.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mooseng_types::MasterId;
@@ -17,15 +19,14 @@ use raft::{CAMPAIGN_TRANSFER, eraftpb};
 
 use super::{Node, Role};
 
-/// The delay between the campaigns of successive voters after the leader is lost.
-const STAGGER: Duration = Duration::from_millis(20);
-/// The interval for repeating a round of campaigns that elected no leader.
-const ROUND: Duration = Duration::from_millis(80);
-
 /// A master's knowledge of the current leader's lease, whether its own or another's.
 #[derive(Debug)]
 pub(super) struct Lease {
     length: Duration,
+    /// The promise assumed of a voter that states none, as earlier releases do.
+    unstated: Duration,
+    /// As leader: each voter's last confirmation.
+    confirmations: BTreeMap<u64, Confirmation>,
     /// As leader: the expiry time of the lease, and its term.
     until: Duration,
     term: u64,
@@ -35,7 +36,23 @@ pub(super) struct Lease {
     beat: u128,
     /// As voter: the time of the last contact with the leader.
     last_contact: Option<Duration>,
+    /// As voter: the end of the promises made before the length last changed.
+    promised_until: Duration,
     lost: Option<Lost>,
+}
+
+/// A voter's reply to a request for the lease.
+#[derive(Clone, Copy, Debug)]
+struct Confirmation {
+    /// The term and time of the request.
+    request: (u64, Duration),
+    promise: Duration,
+}
+
+/// Decodes the term and time in the context of a heartbeat.
+fn request_of(context: &[u8]) -> Option<(u64, Duration)> {
+    let (term, at) = context.split_first_chunk::<8>()?;
+    Some((u64::from_be_bytes(*term), Duration::from_nanos(u64::from_be_bytes(at.try_into().ok()?))))
 }
 
 /// A leader whose connection broke.
@@ -49,9 +66,12 @@ struct Lost {
 }
 
 impl Lease {
-    pub(super) fn new(election: Duration) -> Self {
+    pub(super) fn new(length: Duration) -> Self {
         Self {
-            length: election * 3 / 5,
+            length,
+            unstated: length,
+            confirmations: BTreeMap::new(),
+            promised_until: Duration::ZERO,
             until: Duration::ZERO,
             term: 0,
             asked_in: 0,
@@ -61,6 +81,11 @@ impl Lease {
         }
     }
 
+    pub(super) fn set_length(&mut self, length: Duration) {
+        let until = self.last_contact.map_or(Duration::ZERO, |last_contact| last_contact + self.length);
+        (self.promised_until, self.length) = (self.promised_until.max(until), length);
+    }
+
     pub(super) fn record_leader_contact(&mut self, now: Duration) {
         self.last_contact = Some(now);
         self.lost = None;
@@ -68,7 +93,8 @@ impl Lease {
 
     /// As voter: whether a leader may still rely on this master for its lease.
     fn is_promised(&self, now: Duration) -> bool {
-        self.last_contact.is_some_and(|last_contact| now < last_contact + self.length)
+        now < self.promised_until
+            || self.last_contact.is_some_and(|last_contact| now < last_contact + self.length)
     }
 }
 
@@ -107,7 +133,7 @@ impl Node {
         let Some(mut lost) = self.lease.lost else { return };
         let replaced = self.raw.raft.leader_id != 0 && self.raw.raft.leader_id != lost.leader;
         // By then the regular election timeout has taken over.
-        let late = now.saturating_sub(lost.at) > self.election * 4;
+        let late = now.saturating_sub(lost.at) > self.timers.election * 4;
         if replaced || late || self.role() == Role::Leader || !self.raw.raft.promotable() {
             self.lease.lost = None;
             return;
@@ -125,7 +151,7 @@ impl Node {
             }
             Some(at) if now >= at => {
                 drop(self.raw.campaign());
-                now + ROUND
+                now + self.timers.round
             }
             Some(at) => at,
         };
@@ -138,7 +164,7 @@ impl Node {
         let own = self.raw.raft.id;
         let voters = &self.raw.store().conf_state.voters;
         let before = voters.iter().filter(|voter| **voter != lost && **voter < own).count();
-        STAGGER * u32::try_from(before).unwrap_or(0)
+        self.timers.stagger * u32::try_from(before).unwrap_or(0)
     }
 
     /// Sends a heartbeat if one is due, and requests the lease with it. A new leader requests it as soon as it has
@@ -149,7 +175,7 @@ impl Node {
         if self.role() != Role::Leader {
             return;
         }
-        let beat = now.as_nanos() / self.heartbeat.as_nanos().max(1);
+        let beat = now.as_nanos() / self.timers.heartbeat.as_nanos().max(1);
         let (term, may_ask) = (self.term(), self.raw.raft.commit_to_current_term());
         let is_first = may_ask && self.lease.asked_in != term;
         if !is_first && self.lease.beat == beat {
@@ -164,15 +190,32 @@ impl Node {
         self.raw.read_index(context);
     }
 
-    pub(super) fn take_lease(&mut self, confirmed: &[raft::ReadState]) {
-        let Some(context) =
-            confirmed.last().and_then(|state| <[u8; 16]>::try_from(&state.request_ctx[..]).ok())
-        else {
+    /// Records a voter's reply to a heartbeat, with the promise that it has stated.
+    pub(super) fn record_confirmation(&mut self, reply: &eraftpb::Message, promise: Option<Duration>) {
+        let voters = &self.raw.store().conf_state.voters;
+        let Some(request) = request_of(&reply.context).filter(|_| voters.contains(&reply.from)) else {
             return;
         };
-        let number = |at: usize| context[at..at + 8].iter().fold(0, |n, byte| n << 8 | u64::from(*byte));
-        self.lease.term = number(0);
-        self.lease.until = Duration::from_nanos(number(8)) + self.lease.length * 9 / 10;
+        let confirmation = Confirmation { request, promise: promise.unwrap_or(self.lease.unstated) };
+        let confirmations = &mut self.lease.confirmations;
+        confirmations.retain(|voter, _| voters.contains(voter));
+        if confirmations.get(&reply.from).is_none_or(|known| known.request <= request) {
+            confirmations.insert(reply.from, confirmation);
+        }
+    }
+
+    pub(super) fn take_lease(&mut self, confirmed: &[raft::ReadState]) {
+        let Some((term, at)) = confirmed.last().and_then(|state| request_of(&state.request_ctx)) else {
+            return;
+        };
+        let others =
+            self.lease.confirmations.values().filter(|it| it.request.0 == term && it.request.1 >= at);
+        let mut promises: Vec<Duration> = others.map(|it| it.promise).chain([Duration::MAX]).collect();
+        promises.sort_unstable_by(|one, other| other.cmp(one));
+        // Too few are left only if the membership has just changed; the next heartbeat renews the lease.
+        let Some(promised) = promises.get(self.raw.store().conf_state.voters.len() / 2) else { return };
+        self.lease.term = term;
+        self.lease.until = at + self.lease.length.min(*promised) * 9 / 10;
     }
 }
 
@@ -184,7 +227,7 @@ mod tests {
 
     use super::super::testing::{NOW, campaign, drain_output, from, node};
     use super::*;
-    use crate::raft::Message;
+    use crate::raft::{Message, Timers};
 
     /// Counts the heartbeats that a node has to send to master 3.
     fn beats(node: &mut Node) -> usize {
@@ -205,7 +248,7 @@ mod tests {
         node.step(NOW, from(3, MessageType::MsgRequestVoteResponse, 1));
         drain_output(&mut node);
         assert_eq!(node.role(), Role::Leader);
-        let heartbeat = node.heartbeat;
+        let heartbeat = node.timers.heartbeat;
         let pass = |node: &mut Node, times: Range<u64>| -> Vec<u64> {
             let beat_at = |ms: u64| {
                 let now = Duration::from_millis(ms);
@@ -273,5 +316,49 @@ mod tests {
         node.step(now, Message { context, ..from(3, MessageType::MsgHeartbeatResponse, 1) });
         drain_output(&mut node);
         assert!(node.may_serve_reads(now));
+    }
+
+    fn with_election(node: &mut Node, ms: u64) {
+        node.set_timers(Timers { election: Duration::from_millis(ms), ..node.timers() });
+    }
+
+    #[test]
+    fn lease_never_outlasts_the_voters_promise() {
+        let ms = Duration::from_millis;
+        for (stated, expected) in
+            [(None, 135), (Some(ms(300)), 270), (Some(ms(600)), 540), (Some(ms(900)), 540)]
+        {
+            let mut node = node(3);
+            with_election(&mut node, 1000);
+            campaign(&mut node);
+            node.step(NOW, from(3, MessageType::MsgRequestVoteResponse, 1));
+            drain_output(&mut node);
+            node.step(NOW, Message { index: 1, ..from(3, MessageType::MsgAppendResponse, 1) });
+            drain_output(&mut node);
+            let context = [1u64.to_be_bytes(), [0; 8]].concat().into();
+            node.step_promised(
+                NOW,
+                Message { context, ..from(3, MessageType::MsgHeartbeatResponse, 1) },
+                stated,
+            );
+            drain_output(&mut node);
+            assert!(
+                node.may_serve_reads(ms(expected - 1)) && !node.may_serve_reads(ms(expected)),
+                "{stated:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn voter_keeps_its_promise_when_timers_shrink() {
+        let mut node = node(3);
+        with_election(&mut node, 1000);
+        node.step(NOW, from(1, MessageType::MsgHeartbeat, 1));
+        node.step(NOW, Message { reject: true, ..from(3, MessageType::MsgRequestPreVoteResponse, 2) });
+        with_election(&mut node, 250);
+        node.step(Duration::from_millis(599), from(3, MessageType::MsgRequestVote, 3));
+        assert_eq!(votes(&mut node), [0; 0]);
+        node.step(Duration::from_millis(600), from(3, MessageType::MsgRequestVote, 3));
+        assert_eq!(votes(&mut node), [3]);
     }
 }

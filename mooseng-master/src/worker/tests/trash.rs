@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use mooseng_protocol::pb;
-use mooseng_types::InodeId;
+use mooseng_types::format_version::SUPPORTED;
+use mooseng_types::{FormatVersion, InodeId};
 
 use crate::core::testing::Leader;
 
@@ -11,7 +12,10 @@ const RETENTION: Duration = Duration::from_secs(300);
 
 /// A leader with a chunkserver, and two deleted files in its trash.
 fn with_a_trash() -> (Leader, [InodeId; 2]) {
-    let mut leader = Leader::new();
+    fill_trash(Leader::new())
+}
+
+fn fill_trash(mut leader: Leader) -> (Leader, [InodeId; 2]) {
     leader.serve_chunks(1);
     let class = pb::StorageClass {
         name: "kept".into(),
@@ -68,6 +72,34 @@ fn are_there(leader: &Leader, files: [InodeId; 2]) -> [bool; 2] {
 #[test]
 fn trash_keeps_file_until_expiry() {
     let (mut leader, files) = with_a_trash();
+    pass_with_used(&mut leader, 50, RETENTION - Duration::from_secs(5));
+    assert_eq!(are_there(&leader, files), [true; 2]);
+    pass_with_used(&mut leader, 50, Duration::from_secs(20));
+    assert_eq!(are_there(&leader, files), [false; 2]);
+}
+
+#[test]
+fn clock_step_does_not_change_retention() {
+    const YEAR: i64 = 365 * 86_400;
+    for version in [FormatVersion::RECLAIM, FormatVersion::REGIONS] {
+        let (mut leader, files) = fill_trash(Leader::bootstrapped_by(SUPPORTED.up_to(version).unwrap()));
+        leader.ahead_s = YEAR;
+        pass_with_used(&mut leader, 50, RETENTION - Duration::from_secs(5));
+        assert_eq!(are_there(&leader, files), [true; 2], "{version:?}");
+        pass_with_used(&mut leader, 50, Duration::from_secs(20));
+        assert_eq!(are_there(&leader, files), [false; 2], "{version:?}");
+    }
+}
+
+#[test]
+fn restart_with_a_wrong_clock_keeps_the_trash() {
+    let (mut old, files) = with_a_trash();
+    old.core.flush(old.now.mono);
+    old.pass(Duration::from_millis(10));
+    let mut leader = old.restarted();
+    leader.ahead_s = 365 * 86_400;
+    leader.pass(Duration::from_millis(100));
+    leader.serve_chunks(1);
     pass_with_used(&mut leader, 50, RETENTION - Duration::from_secs(5));
     assert_eq!(are_there(&leader, files), [true; 2]);
     pass_with_used(&mut leader, 50, Duration::from_secs(20));

@@ -1,0 +1,146 @@
+//! Connects a group to its hybrid clock: stamps entries, and provides the steady time by which retention is measured.
+
+use std::time::Duration;
+
+use mooseng_meta::{ClusterCommand, Command, Entry, MetaState};
+use mooseng_types::{FormatVersion, TimeNs};
+
+use super::{Group, Now, Unready};
+use crate::multiregion::hybrid_clock::{Adjustment, CHECKPOINT_EVERY, HybridClock, later};
+
+/// A group's clocks.
+#[derive(Debug)]
+pub(super) struct Clocks {
+    hybrid: HybridClock,
+    /// The term in which this master, as leader, continued the clock from the end of its log.
+    resumed_in: Option<u64>,
+    /// The time of the first tick, from which steady time counts while the log has no clock.
+    first_tick: Option<Now>,
+    /// The earliest time of the next checkpoint.
+    next_checkpoint: Duration,
+}
+
+impl Clocks {
+    pub(super) fn new(state: &MetaState, now: Duration) -> Self {
+        Self {
+            hybrid: HybridClock::new(state.clock(), now),
+            resumed_in: None,
+            first_tick: None,
+            next_checkpoint: now,
+        }
+    }
+}
+
+impl Group {
+    /// Returns the steady time, which no step of a wall clock advances.
+    #[must_use]
+    pub fn steady_time(&self, now: Now) -> TimeNs {
+        if self.has_clock() {
+            return self.clocks.hybrid.steady(now.mono);
+        }
+        let first = self.clocks.first_tick.unwrap_or(now);
+        later(first.wall, now.mono.saturating_sub(first.mono)).min(now.wall)
+    }
+
+    /// Returns how far the log's stamps are ahead of this wall time.
+    pub(crate) fn stamps_ahead(&self, wall: TimeNs) -> Duration {
+        self.clocks.hybrid.ahead(wall)
+    }
+
+    fn has_clock(&self) -> bool {
+        self.state.format_version() >= FormatVersion::REGIONS
+    }
+
+    fn is_stamping(&self) -> bool {
+        self.leads() && self.clocks.resumed_in == Some(self.node.term())
+    }
+
+    /// Follows the applied entries, unless this master has stamped them.
+    pub(super) fn follow_clock(&mut self, now: Duration) {
+        if !self.is_stamping() {
+            self.clocks.hybrid.follow(self.state.clock(), now);
+        }
+    }
+
+    /// Logs a new era or a checkpoint if one is due.
+    pub(crate) fn poll_clock(&mut self, now: Now) {
+        self.clocks.first_tick.get_or_insert(now);
+        let needs_era = self.has_clock() && self.clocks.hybrid.tick(now.mono, now.wall);
+        if !self.has_clock() || self.must_serve_reads(now.mono).is_err() {
+            return;
+        }
+        if needs_era {
+            // A refused entry is tried again with the next tick.
+            drop(self.prepare_stamps(now));
+        } else if now.mono >= self.clocks.next_checkpoint
+            && self.clocks.hybrid.idle(now.mono) >= CHECKPOINT_EVERY
+        {
+            self.clocks.next_checkpoint = now.mono + CHECKPOINT_EVERY;
+            if self.state.has_retention() {
+                self.resume_clock(now.mono);
+                let mut clock = self.clocks.hybrid;
+                let adjustment = clock.checkpoint(now.mono, now.wall);
+                drop(self.adjust_clock(clock, adjustment));
+            }
+        }
+    }
+
+    /// Prepares the clock for a batch of entries. If this fails, none may be proposed.
+    pub(super) fn prepare_stamps(&mut self, now: Now) -> Result<(), Unready> {
+        if !self.has_clock() || !self.leads() {
+            return Ok(());
+        }
+        self.resume_clock(now.mono);
+        let (state, mut clock) = (&self.state, self.clocks.hybrid);
+        let is_applied = self.node.last_index() == state.applied_index();
+        let is_unused = || is_applied && !state.has_retention() && !state.has_reservations();
+        match clock.prepare(now.mono, now.wall, is_unused) {
+            Some(adjustment) => self.adjust_clock(clock, adjustment)?,
+            None => self.clocks.hybrid = clock,
+        }
+        Ok(())
+    }
+
+    /// Returns the stamp of the next entry.
+    pub(super) fn stamp(&mut self, now: Now) -> TimeNs {
+        if self.is_stamping() { self.clocks.hybrid.stamp(now.mono, now.wall) } else { now.wall }
+    }
+
+    /// Proposes an adjustment, and adopts the adjusted clock if the entry is in the log.
+    fn adjust_clock(
+        &mut self,
+        adjusted: HybridClock,
+        Adjustment { stamp, steady }: Adjustment,
+    ) -> Result<(), Unready> {
+        self.propose(
+            Entry { stamp, request: None, command: ClusterCommand::AdjustClock { steady }.into() }.encode(),
+        )?;
+        let back = self.clocks.hybrid.ahead(stamp);
+        if !back.is_zero() {
+            tracing::warn!(
+                seconds = back.as_secs(),
+                "file times were far ahead of the clock; setting them back"
+            );
+        }
+        self.clocks.hybrid = adjusted;
+        Ok(())
+    }
+
+    /// Continues the clock after the last entry of the log, which a new leader has not necessarily applied.
+    fn resume_clock(&mut self, now: Duration) {
+        if self.is_stamping() {
+            return;
+        }
+        let mut log = self.state.clock();
+        let unapplied = self.node.entries_after(self.state.applied_index());
+        for entry in unapplied.iter().filter(|it| it.kind == 0).filter_map(|it| Entry::decode(&it.data).ok())
+        {
+            match entry.command {
+                Command::Cluster(ClusterCommand::AdjustClock { steady }) => log.adjust(entry.stamp, steady),
+                _ => log.observe(entry.stamp),
+            }
+        }
+        self.clocks.hybrid.follow(log, now);
+        self.clocks.resumed_in = Some(self.node.term());
+    }
+}

@@ -1,0 +1,141 @@
+//! Connects a group to its regions: applies the derived timers, exchanges probes, records each master's region, and
+//! moves the leadership. The decisions are in `multiregion`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mooseng_meta::{ClusterCommand, Command, Entry, MetaState, RegionCommand};
+use mooseng_types::{CellId, FormatVersion, MasterId};
+
+use super::{Effect, Group, GroupConfig, Now, PeerMessages};
+use crate::multiregion::raft_multiregion::{self, Candidate, LeaderPlacement};
+use crate::multiregion::region_manager::RegionManager;
+use crate::raft::{LogEntry, Timers};
+
+/// A group's unreplicated state about regions.
+#[derive(Debug)]
+pub(super) struct Regional {
+    pub(super) manager: RegionManager,
+    placement: LeaderPlacement,
+    /// In other groups than the root's: the root group's round-trip time.
+    inherited_rtt: Duration,
+    /// Whether this master may ever have run with timers for a WAN, as of its start.
+    was_stretched: bool,
+}
+
+impl Regional {
+    pub(super) fn new(config: &GroupConfig, state: &MetaState, log: &[LogEntry]) -> Self {
+        let configures = |logged: &LogEntry| {
+            let command = Entry::decode(&logged.data).map(|entry| entry.command);
+            matches!(command, Ok(Command::Cluster(ClusterCommand::Region(RegionCommand::Configure { .. }))))
+        };
+        let was_stretched = !config.region.is_empty()
+            || !config.rtt_max.is_zero()
+            || state.regions().generation > 0
+            || log.iter().filter(|logged| logged.index > state.applied_index()).any(configures);
+        Self {
+            manager: RegionManager::new(config.id.number(), config.region.clone()),
+            placement: LeaderPlacement::default(),
+            inherited_rtt: Duration::ZERO,
+            was_stretched,
+        }
+    }
+}
+
+impl Group {
+    /// Returns the round-trip time from which timers derive; zero in a cluster with one site.
+    #[must_use]
+    pub fn rtt_max(&self) -> Duration {
+        self.config.rtt_max.max(self.state.regions().layout.rtt_max).max(self.regional.inherited_rtt)
+    }
+
+    /// Returns the measured links between the masters. Only the root group measures them.
+    #[must_use]
+    pub fn region_manager(&self) -> &RegionManager {
+        &self.regional.manager
+    }
+
+    /// Returns `now` with the wall time on which the masters agree.
+    pub(crate) fn agreed(&self, now: Now) -> Now {
+        Now { wall: self.regional.manager.agreed_time(now.mono, now.wall), ..now }
+    }
+
+    /// Whether this master may have made promises for a WAN before it started.
+    pub(super) fn was_stretched(&self) -> bool {
+        self.regional.was_stretched
+    }
+
+    /// Lets every promise expire that this master can have made before its restart.
+    pub(super) fn outwait_promises(&mut self) {
+        self.node.extend_silence(raft_multiregion::longest_promise(self.local_timers()));
+    }
+
+    /// Adopts the root group's round-trip time.
+    pub(crate) fn inherit_rtt(&mut self, rtt: Duration) {
+        self.regional.inherited_rtt = rtt;
+    }
+
+    fn local_timers(&self) -> Timers {
+        Timers::local(self.config.heartbeat, self.config.election, self.config.log_keep_bytes)
+    }
+
+    /// Updates the timers and, when a round of probes is due, does the other work. `now` is this master's own time.
+    pub(super) fn poll_regions(&mut self, now: Now) {
+        self.node.set_timers(raft_multiregion::timers(self.local_timers(), self.rtt_max()));
+        let regions = self.state.regions();
+        let is_needed = regions.is_enabled() || !regions.masters.is_empty() || !self.config.region.is_empty();
+        if !is_needed || self.cell() != CellId::ROOT || !self.regional.manager.is_due(now.mono) {
+            return;
+        }
+        let numbers = self.members.members.iter().map(|member| member.id.number());
+        let members: BTreeMap<u64, &str> =
+            numbers.map(|number| (number, regions.of_master(number))).collect();
+        self.regional.manager.set_members(now.mono, &members);
+        for member in self.members.members.iter().filter(|it| it.id.number() != self.config.id.number()) {
+            let probe = Some(Box::new(self.regional.manager.probe(member.id.number(), now.mono, now.wall)));
+            let batch = PeerMessages { probe, epoch: self.members.epoch, ..self.empty_batch() };
+            self.effects.push(Effect::Send(member.id, batch));
+        }
+        if self.must_serve_reads(now.mono).is_err() {
+            return self.regional.placement.reset();
+        }
+        if let Some(command) = self.misplaced_master(now.mono) {
+            self.propose_own(command.into());
+        }
+        self.place_leader(now.mono);
+    }
+
+    /// Returns the command that corrects the recorded region of one master, if any is wrong.
+    fn misplaced_master(&self, now: Duration) -> Option<RegionCommand> {
+        if self.state.format_version() < FormatVersion::REGIONS {
+            return None;
+        }
+        let regions = self.state.regions();
+        let left = regions.masters.keys().filter(|number| self.members.by_number(**number).is_none());
+        let stated = self.members.members.iter().filter_map(|member| {
+            Some((member.id.number(), self.regional.manager.stated_region(member.id.number(), now)?))
+        });
+        let mut wanted = left.map(|number| (*number, "")).chain(stated);
+        let (number, region) = wanted.find(|(number, region)| regions.of_master(*number) != *region)?;
+        Some(RegionCommand::PlaceMaster { number, region: region.into() })
+    }
+
+    fn place_leader(&mut self, now: Duration) {
+        let (regions, Regional { manager, placement, .. }) = (self.state.regions(), &mut self.regional);
+        if !regions.is_enabled() {
+            return placement.reset();
+        }
+        let candidate = |id: MasterId| Candidate {
+            id,
+            region: regions.of_master(id.number()),
+            reach: manager.reach(id.number(), now),
+        };
+        let ready =
+            self.node.voters().into_iter().filter(|id| *id != self.config.id && self.node.has_caught_up(*id));
+        let others: Vec<Candidate<'_>> = ready.map(candidate).collect();
+        if let Some(to) = placement.decide(now, regions, candidate(self.config.id), &others) {
+            tracing::info!(%to, region = regions.of_master(to.number()), "transferring leadership to a better-placed master");
+            self.hand_over_to(now, to);
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Raft across regions: timers for a given round-trip time, the quorum after a region's loss, and the leader's place.
+//! Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use mooseng_meta::Regions;
+use mooseng_types::{MasterId, RTT_MAX};
+
+use crate::raft::Timers;
+
+/// How long a better-placed voter must have been current and connected before it takes over.
+pub const PREFER_AFTER: Duration = Duration::from_secs(30);
+/// How long a voter must have reached more regions than the leader before it takes over. Masters notice the loss of a
+/// whole region at slightly different times, which must not move the leader.
+pub const RECONNECT_AFTER: Duration = Duration::from_secs(2);
+/// Each transfer doubles both delays, up to this many times, until none has been needed for [`CALM_AFTER`].
+const DOUBLINGS_MAX: u32 = 4;
+const CALM_AFTER: Duration = Duration::from_secs(600);
+/// How much more log is kept for absent members in other regions, for which a snapshot is expensive.
+pub const KEEP_FACTOR: usize = 4;
+
+/// Returns the timers for masters that are up to `rtt` apart, given those for one site.
+///
+/// The lease is 54 % of the election timeout. It thus covers the round trip that confirms it, the interval to the next
+/// heartbeat, and one TCP retransmission.
+#[must_use]
+pub fn timers(local: Timers, rtt: Duration) -> Timers {
+    if rtt.is_zero() {
+        return local;
+    }
+    Timers {
+        heartbeat: local.heartbeat + rtt / 6,
+        election: local.election + rtt * 7,
+        stagger: local.stagger + rtt * 2,
+        round: local.round + rtt * 4,
+        keep_bytes: local.keep_bytes.saturating_mul(KEEP_FACTOR),
+        is_distant: true,
+    }
+}
+
+/// Returns the longest promise that a voter with these local timers can ever have made.
+#[must_use]
+pub fn longest_promise(local: Timers) -> Duration {
+    timers(local, RTT_MAX).promise()
+}
+
+/// Returns the time limit for an exchange that takes `local` on one site and up to three round trips: a dial with its
+/// handshake, or a leadership transfer. A fourth is the margin.
+#[must_use]
+pub fn exchange_limit(local: Duration, rtt: Duration) -> Duration {
+    local + rtt * 4
+}
+
+/// Returns the regions without which the other voters are no majority, given each region's number of voters.
+#[must_use]
+pub fn indispensable<'a>(voters: &BTreeMap<&'a str, usize>) -> Vec<&'a str> {
+    let total: usize = voters.values().sum();
+    voters.iter().filter(|(_, count)| total - **count <= total / 2).map(|(region, _)| *region).collect()
+}
+
+/// A voter as a possible leader.
+#[derive(Clone, Copy, Debug)]
+pub struct Candidate<'a> {
+    /// Its id.
+    pub id: MasterId,
+    /// Its region.
+    pub region: &'a str,
+    /// The number of regions with which it has a working link, including its own.
+    pub reach: usize,
+}
+
+/// Decides when the leader hands over to a better-placed voter.
+///
+/// Reaching more regions comes first, because mounts cannot work without the leader. Among voters that reach equally
+/// many, the preferred region ranks above the other data regions, and those above a voter-only or degraded one.
+#[derive(Debug, Default)]
+pub struct LeaderPlacement {
+    /// The voters that are better placed, with whether they reach more regions, and since when.
+    better: BTreeMap<MasterId, (bool, Duration)>,
+    /// The number of recent transfers, and the time of the last.
+    transfers: (u32, Duration),
+}
+
+impl LeaderPlacement {
+    /// Forgets all observations, because this master does not lead.
+    pub fn reset(&mut self) {
+        self.better.clear();
+    }
+
+    /// Returns the voter that should take over now. `others` are the voters that are current and connected.
+    pub fn decide(
+        &mut self,
+        now: Duration,
+        regions: &Regions,
+        leader: Candidate<'_>,
+        others: &[Candidate<'_>],
+    ) -> Option<MasterId> {
+        let score = |it: &Candidate<'_>| (it.reach, rank(regions, it.region));
+        let better = || others.iter().filter(|it| score(it) > score(&leader));
+        let ids: BTreeSet<MasterId> = better().map(|it| it.id).collect();
+        self.better.retain(|id, _| ids.contains(id));
+        if now.saturating_sub(self.transfers.1) >= CALM_AFTER {
+            self.transfers.0 = 0;
+        }
+        let factor = 1 << self.transfers.0.min(DOUBLINGS_MAX);
+        let is_due = |it: &&Candidate<'_>| {
+            let reaches_more = it.reach > leader.reach;
+            let seen = self.better.entry(it.id).or_insert((reaches_more, now));
+            if seen.0 != reaches_more {
+                *seen = (reaches_more, now);
+            }
+            now.saturating_sub(seen.1) >= factor * if reaches_more { RECONNECT_AFTER } else { PREFER_AFTER }
+        };
+        let to = better().filter(is_due).max_by_key(|it| score(it))?.id;
+        self.better.clear();
+        self.transfers = (self.transfers.0.saturating_add(1), now);
+        Some(to)
+    }
+}
+
+fn rank(regions: &Regions, region: &str) -> u8 {
+    match () {
+        () if regions.state.degraded() == Some(region) => 0,
+        () if regions.layout.preferred.as_deref() == Some(region) => 2,
+        () => regions.layout.holds_data(region).into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_types::{Region, RegionState};
+
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    fn regions() -> Regions {
+        let mut regions = Regions::default();
+        regions.layout.regions =
+            ["a", "b", "c"].map(|name| Region { name: name.into(), holds_data: name != "c" }).into();
+        regions.layout.preferred = Some("a".into());
+        regions
+    }
+
+    fn voter(region: &str, reach: usize) -> Candidate<'_> {
+        Candidate { id: MasterId::from_raw(region.as_bytes()[0].into()), region, reach }
+    }
+
+    /// Returns the first second in `seconds` at which the leader hands over, and to which region.
+    fn first_transfer(
+        placement: &mut LeaderPlacement,
+        regions: &Regions,
+        seconds: std::ops::Range<u64>,
+        voters: &[Candidate<'_>],
+    ) -> Option<(u64, char)> {
+        seconds.into_iter().find_map(|s| {
+            let to = placement.decide(Duration::from_secs(s), regions, voters[0], &voters[1..])?;
+            Some((s, char::from(to.raw() as u8)))
+        })
+    }
+
+    #[test]
+    fn lease_covers_round_trip_heartbeat_and_retransmission() {
+        let local = Timers::local(50 * MS, 250 * MS, 1);
+        assert_eq!(timers(local, Duration::ZERO), local);
+        for rtt in (50..=300).map(Duration::from_millis) {
+            let it = timers(local, rtt);
+            assert!(it.promise() * 9 / 10 > rtt + it.heartbeat + 200 * MS, "{rtt:?}");
+            assert!(it.promise() <= longest_promise(local) && it.round > 2 * rtt && it.stagger > rtt);
+        }
+    }
+
+    #[test]
+    fn region_with_half_of_the_voters_is_indispensable() {
+        let of = |counts: &[usize]| {
+            indispensable(&["a", "b", "c"].into_iter().zip(counts.iter().copied()).collect())
+        };
+        assert!(of(&[1, 1, 1]).is_empty() && of(&[2, 2, 1]).is_empty());
+        assert_eq!((of(&[3, 1, 1]), of(&[2, 1, 1]), of(&[1, 2])), (vec!["a"], vec!["a"], vec!["b"]));
+        assert_eq!(of(&[2, 2]), ["a", "b"]);
+    }
+
+    #[test]
+    fn preferred_voter_takes_over_after_an_unbroken_wait() {
+        let (mut it, regions) = (LeaderPlacement::default(), regions());
+        let all = [voter("b", 3), voter("a", 3), voter("c", 3)];
+        assert_eq!(first_transfer(&mut it, &regions, 0..29, &all), None);
+        assert_eq!(first_transfer(&mut it, &regions, 29..30, &[all[0], all[2]]), None);
+        assert_eq!(first_transfer(&mut it, &regions, 30..999, &all), Some((60, 'a')));
+        assert_eq!(
+            first_transfer(&mut it, &regions, 61..999, &all),
+            Some((121, 'a')),
+            "it failed: wait longer"
+        );
+        assert_eq!(first_transfer(&mut it, &regions, 122..999, &[all[1], all[0], all[2]]), None);
+    }
+
+    #[test]
+    fn cut_link_moves_the_leader_once() {
+        let (mut it, regions) = (LeaderPlacement::default(), regions());
+        let [a, b, c] = [voter("a", 2), voter("b", 2), voter("c", 3)];
+        assert_eq!(first_transfer(&mut it, &regions, 0..999, &[a, c]), Some((2, 'c')));
+        assert_eq!(first_transfer(&mut it, &regions, 3..999, &[c, a, b]), None);
+    }
+
+    #[test]
+    fn degraded_region_is_not_preferred() {
+        let state = RegionState::Degraded { region: "a".into(), by_operator: true };
+        let (mut it, regions) = (LeaderPlacement::default(), Regions { state, ..regions() });
+        let voters = [voter("a", 3), voter("b", 3), voter("c", 3)];
+        assert_eq!(first_transfer(&mut it, &regions, 0..999, &voters), Some((30, 'b')));
+    }
+}

@@ -1,0 +1,249 @@
+//! Region requests: the status of the regions and their links, and changes by an operator.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_meta::{Member, MetaState, RegionCommand, Regions};
+use mooseng_protocol::convert::BadMessage;
+use mooseng_protocol::pb;
+use mooseng_protocol::rpc::Rpc as _;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{ClassState, FormatVersion, FsError, REGIONS_MAX, Region, RegionState};
+use prost::Message as _;
+
+use crate::group::{Group, Now};
+use crate::multiregion::placement::protection::check_goal;
+use crate::multiregion::region_manager::LinkHealth;
+use crate::multiregion::region_manager::findings::{Finding, Survey};
+use crate::multiregion::region_manager::layout::{self, Census, Change, Refusal};
+use crate::service::Service;
+use crate::service::dispatch::{Action, Context, at_most, decode, rejected, require_version, respond};
+
+/// Replies to a region request, or returns the command to propose.
+pub(crate) fn dispatch(
+    service: &Service,
+    group: &Group,
+    now: Now,
+    kind: u16,
+    body: Bytes,
+) -> Result<Action, CallError> {
+    match kind {
+        pb::ListRegionsRequest::KIND => respond(&status(service, group, now, group.state().regions())),
+        pb::ChangeRegionsRequest::KIND => change(service, group, now, decode(body)?),
+        kind => rejected(format!("a master does not serve {kind:#x}")),
+    }
+}
+
+fn change(
+    service: &Service,
+    group: &Group,
+    now: Now,
+    it: pb::ChangeRegionsRequest,
+) -> Result<Action, CallError> {
+    group.must_serve_reads(now.mono)?;
+    require_version(group.state(), FormatVersion::REGIONS, "regions")?;
+    let (old, census) = (group.state().regions(), census(service, group, now.mono));
+    let (change, generation) = (read_change(&it)?, old.generation);
+    let set_state = |state: Result<RegionState, Refusal>, note: String| {
+        let state = state.map_err(refused)?;
+        let new = Regions { state: state.clone(), ..old.clone() };
+        Ok::<_, CallError>((RegionCommand::SetState { generation, state }, new, vec![note]))
+    };
+    let (command, new, notes) = match (&it.failover, &it.failback, change == Change::default()) {
+        (Some(region), None, true) => set_state(
+            layout::failover(old, region, &census),
+            format!("writes may leave out region {region}"),
+        )?,
+        (None, Some(region), true) => set_state(
+            layout::failback(old, region, &census),
+            format!("writes include region {region} again"),
+        )?,
+        (None, None, _) => {
+            must_know_masters(group, now.mono)?;
+            let layout =
+                layout::change(&old.layout, &change, &census, group.config().rtt_max).map_err(refused)?;
+            let notes = layout::describe(&old.layout, &layout);
+            let new = old.configured(layout.clone(), group.state().totals().chunks > 0);
+            check_classes(group.state(), &new)?;
+            (RegionCommand::Configure { generation, layout }, new, notes)
+        }
+        _ => return rejected("a failover or failback cannot be combined with another change".into()),
+    };
+    let is_same = (&new.layout, &new.state) == (&old.layout, &old.state);
+    if it.dry_run || is_same {
+        let notes = if is_same { Vec::new() } else { notes };
+        return respond(&pb::RegionsReply { notes, ..status(service, group, now, &new) });
+    }
+    let (command, context) = (Box::new(command.into()), Context::Regions(notes));
+    Ok(Action::Propose { cell: group.cell(), request: None, command, context })
+}
+
+/// Makes a change wait for the first probes of a new member, since the layout is judged by the masters' regions.
+fn must_know_masters(group: &Group, now: Duration) -> Result<(), CallError> {
+    let own = group.config().id.number();
+    let is_new = |member: &&Member| {
+        let number = member.id.number();
+        number != own && group.region_manager().master_link(number, own, now) == LinkHealth::Unknown
+    };
+    match group.members().members.iter().find(is_new).filter(|_| !group.config().region.is_empty()) {
+        Some(member) => {
+            Err(CallError::Unavailable { message: format!("the region of {} is not known yet", member.name) })
+        }
+        None => Ok(()),
+    }
+}
+
+/// Refuses regions across which a storage class in use could not be stored as it asks, unless that is so already.
+fn check_classes(state: &MetaState, new: &Regions) -> Result<(), CallError> {
+    for (_, class) in state.classes().iter().filter(|(id, _)| state.objects_of(*id) != Some(0)) {
+        let goals = ClassState::ALL.into_iter().filter_map(|state| class.explicit_goal(state));
+        let mut possible = goals.filter(|goal| check_goal(goal, state.regions()).is_ok());
+        if let Some(why) = possible.find_map(|goal| check_goal(goal, new).err()) {
+            return rejected(format!(
+                "storage class {} is in use and must be changed first: {why}",
+                class.name
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn read_change(it: &pb::ChangeRegionsRequest) -> Result<Change, BadMessage> {
+    at_most(it.add.len(), 2 * REGIONS_MAX, "add")?;
+    at_most(it.remove.len(), 2 * REGIONS_MAX, "remove")?;
+    let policy = it.on_region_loss.map(pb::LossPolicy::try_from).transpose();
+    Ok(Change {
+        add: it.add.iter().map(|it| Region { name: it.name.clone(), holds_data: it.holds_data }).collect(),
+        remove: it.remove.clone(),
+        preferred: it.preferred.clone(),
+        rtt_max: it.rtt_max_ms.map(|ms| Duration::from_millis(ms.into())),
+        on_region_loss: policy.map_err(|_| BadMessage { field: "on_region_loss" })?.map(Into::into),
+    })
+}
+
+fn refused(refusal: Refusal) -> CallError {
+    CallError::Rejected { message: refusal.to_string() }
+}
+
+/// Returns the reply to an applied change.
+pub(crate) fn changed(service: &Service, group: &Group, now: Now, notes: Vec<String>) -> Vec<u8> {
+    pb::RegionsReply { notes, ..status(service, group, now, group.state().regions()) }.encode_to_vec()
+}
+
+/// Returns the error for a change that the state refused. If the regions changed meanwhile, the sender repeats it.
+pub(crate) fn not_applied(error: FsError) -> CallError {
+    match error {
+        FsError::Stale => CallError::Unavailable { message: "the regions changed meanwhile".into() },
+        error => error.into(),
+    }
+}
+
+/// Returns the region of a master: the one that it states now, or else the recorded one.
+fn region_of<'a>(group: &'a Group, member: &Member, now: Duration) -> &'a str {
+    let number = member.id.number();
+    group.region_manager().stated_region(number, now).unwrap_or(group.state().regions().of_master(number))
+}
+
+/// Counts the nodes in each region, as this master sees them.
+fn census(service: &Service, group: &Group, now: Duration) -> Census {
+    let manager = group.region_manager();
+    let mut census = Census { rtt: manager.longest_rtt(now), ..Census::default() };
+    let own = group.config().id.number();
+    for member in group.members().members.iter().filter(|member| member.voter) {
+        let nodes = census.nodes.entry(region_of(group, member, now).into()).or_default();
+        nodes.voters += 1;
+        nodes.voters_reachable +=
+            usize::from(manager.master_link(member.id.number(), own, now) != LinkHealth::Down);
+    }
+    for (_, server) in service.registry.iter() {
+        let nodes = census.nodes.entry(server.place.region.clone()).or_default();
+        nodes.servers += 1;
+        nodes.servers_up += usize::from(server.is_up(now));
+    }
+    census
+}
+
+/// Returns a warning if, without this master, the loss of one region would leave no majority.
+pub(crate) fn removal_warning(
+    service: &Service,
+    group: &Group,
+    member: &Member,
+    now: Duration,
+) -> Option<String> {
+    let mut census = census(service, group, now);
+    census.nodes.get_mut(region_of(group, member, now)).filter(|_| member.voter)?.voters -= 1;
+    let region =
+        census.indispensable().0.into_iter().find(|it| group.state().regions().layout.get(it).is_some())?;
+    Some(format!("; the loss of region {region} would then leave no majority"))
+}
+
+/// Returns the status of these regions, which are the current ones or those of a dry run.
+fn status(service: &Service, group: &Group, now: Now, regions: &Regions) -> pb::RegionsReply {
+    let (layout, manager, members) = (&regions.layout, group.region_manager(), &group.members().members);
+    let census = census(service, group, now.mono);
+    let names: BTreeMap<u64, &str> = members.iter().map(|it| (it.id.number(), it.name.as_str())).collect();
+    let rtt_max = layout.rtt_max.max(group.config().rtt_max);
+    let stamps_ahead = group.stamps_ahead(group.agreed(now).wall);
+    let survey = Survey { regions, census: &census, manager, names: &names, rtt_max, stamps_ahead };
+    let region = |region: &Region| {
+        let nodes = census.of(&region.name);
+        let masters = members.iter().filter(|member| region_of(group, member, now.mono) == region.name);
+        pb::RegionStatus {
+            name: region.name.clone(),
+            holds_data: region.holds_data,
+            voters: nodes.voters as u32,
+            voters_reachable: nodes.voters_reachable as u32,
+            servers: nodes.servers as u32,
+            servers_up: nodes.servers_up as u32,
+            masters: masters.map(|member| member.name.clone()).collect(),
+        }
+    };
+    let clocks = manager.skews(now.mono, now.wall).into_iter().filter_map(|skew| {
+        let master = (*names.get(&skew.master)?).to_owned();
+        Some(pb::ClockStatus { master, skew_us: skew.ns / 1000, error_us: skew.error.as_micros() as u64 })
+    });
+    let ledger = service.cells.get(&group.cell()).filter(|cell| cell.leads).map(|cell| &cell.ledger);
+    let leader = group.node().leader().and_then(|leader| group.members().get(leader));
+    pb::RegionsReply {
+        regions: layout.regions.iter().map(region).collect(),
+        state: pb::RegionState::of(layout, &regions.state).into(),
+        degraded: regions.state.degraded().unwrap_or_default().into(),
+        by_operator: matches!(regions.state, RegionState::Degraded { by_operator: true, .. }),
+        preferred: layout.preferred.clone().unwrap_or_default(),
+        rtt_max_ms: rtt_max.as_millis() as u32,
+        on_region_loss: pb::LossPolicy::from(layout.on_region_loss).into(),
+        is_leader: group.leads(),
+        leader_region: leader.map_or("", |leader| region_of(group, leader, now.mono)).into(),
+        links: links(group, now, regions),
+        clocks: clocks.collect(),
+        exposed_chunks: ledger.map(|ledger| ledger.dependent.len() as u64),
+        findings: survey.findings(now.mono, now.wall).into_iter().map(finding).collect(),
+        notes: Vec::new(),
+    }
+}
+
+fn links(group: &Group, now: Now, regions: &Regions) -> Vec<pb::LinkStatus> {
+    let (manager, all) = (group.region_manager(), &regions.layout.regions);
+    let pairs = all.iter().flat_map(|from| all.iter().map(move |to| (from.name.as_str(), to.name.as_str())));
+    let link = |(from, to): (&str, &str)| {
+        let health = match manager.link(from, to, now.mono) {
+            LinkHealth::Unknown => pb::LinkHealth::Unknown,
+            LinkHealth::Up => pb::LinkHealth::Up,
+            LinkHealth::Down => pb::LinkHealth::Down,
+        };
+        let rtt = manager.rtt(from, to).filter(|_| health == pb::LinkHealth::Up);
+        pb::LinkStatus {
+            from: from.into(),
+            to: to.into(),
+            health: health.into(),
+            rtt_us: rtt.map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
+            clock_skew_us: manager.link_skew(from, to, now.mono, now.wall).map(|ns| ns / 1000),
+        }
+    };
+    pairs.filter(|(from, to)| from != to).map(link).collect()
+}
+
+fn finding(Finding { id, is_error, message, action }: Finding) -> pb::Finding {
+    pb::Finding { id: id.into(), is_error, message, action }
+}
