@@ -25,7 +25,7 @@ use signal_hook::iterator::Signals;
 use self::daemons::Daemons;
 use self::links::Links;
 pub(crate) use self::system::is_mounted;
-use crate::admin::{self, Masters};
+use crate::admin::{self, Masters, Server};
 use crate::layout::{Layout, LayoutOptions, Mount, RegionOptions};
 use crate::{Target, output, rtt};
 
@@ -173,7 +173,7 @@ fn start(
         Ok(true)
     };
     daemons.start_servers()?;
-    if !wait(daemons, &|| Ok(missing_servers(&masters, layout.chunkservers.len())))? {
+    if !wait(daemons, &|| Ok(missing_servers(&masters, layout)))? {
         return Ok(false);
     }
     if let Some(regions) = &layout.regions
@@ -194,10 +194,14 @@ fn start(
 }
 
 /// `None` once there is a leader and all chunkservers are up.
-fn missing_servers(masters: &Masters, chunkservers: usize) -> Option<String> {
+fn missing_servers(masters: &Masters, layout: &Layout) -> Option<String> {
+    let chunkservers = layout.chunkservers.len();
+    // A new cluster stores its servers' regions only after it has raised its format version.
+    let is_up =
+        |server: &&Server| server.state == "up" && (layout.regions.is_none() || !server.region.is_empty());
     match admin::cluster_status(masters) {
         Ok(status) => {
-            let up = status.servers.iter().filter(|server| server.state == "up").count();
+            let up = status.servers.iter().filter(is_up).count();
             let leader = if status.leader().is_some() { "a" } else { "no" };
             (status.leader().is_none() || up < chunkservers)
                 .then(|| format!("{up} of {chunkservers} chunkservers are up, {leader} leader"))

@@ -66,6 +66,7 @@ impl Deployment {
             self.add_chunkserver(number, region, true)?;
         }
         self.wait_for_servers(6)?;
+        self.wait_for_regions()?;
         let rtt = format!("--rtt-max={}ms", RTT.as_millis());
         self.run(REGIONS[0], &[&["region", "add", &rtt], &REGIONS[..]].concat())?;
         self.wait_protected()?;
@@ -77,6 +78,13 @@ impl Deployment {
         wait::until(LIMIT, "all masters to see all chunkservers", || {
             let status = status::wait_in_sync(LIMIT, || self.mooseng(REGIONS[0]))?;
             Ok(status.masters.iter().all(|master| master.servers_up == Some(count)))
+        })
+    }
+
+    /// Waits until the leader has recorded the region of every chunkserver.
+    pub(super) fn wait_for_regions(&self) -> Result<()> {
+        wait::until(LIMIT, "all chunkservers to report their regions", || {
+            Ok(!self.run(REGIONS[0], &["server", "list", "--json"])?.contains("\"region\": \"\""))
         })
     }
 

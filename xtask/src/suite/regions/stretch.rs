@@ -34,6 +34,7 @@ fn stretch(cluster: &mut Deployment, seed: u64) -> Result<()> {
         cluster.name_region(name)?;
         cluster.wait_for_servers(2)?;
     }
+    cluster.wait_for_regions()?;
     cluster.run(east, &["region", "add", east, "--rtt-max", "0.1s"])?;
     for (id, region) in [(4, west), (5, north)] {
         cluster.add_masters(&[(id, region)], true)?;
