@@ -10,6 +10,7 @@ use mooseng_protocol::frame::{self, Frame, Header};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
+use mooseng_types::format_version::SUPPORTED;
 use mooseng_types::{CellId, MasterId, TimeNs};
 
 use super::testing::{Leader, core, framed, principal};
@@ -52,6 +53,13 @@ impl Wan {
             in_flight: VecDeque::new(),
             replies: Vec::new(),
         };
+        for (from, to) in
+            (0..3).flat_map(|from| (0..3).map(move |to| (from, to))).filter(|(from, to)| from != to)
+        {
+            let hello = pb::Hello::new(pb::Role::Master, REGIONS[from], None, SUPPORTED);
+            let hello = pb::Hello { node_id: wan.cores[from].id().raw(), ..hello };
+            wan.cores[to].welcome(framed(10 + from as u64), &hello).unwrap();
+        }
         wan.pass(15 * SECOND);
         assert_eq!((wan.serving(), wan.cores[2].state().regions().of_master(2)), (Some(0), "b"));
         wan
@@ -220,7 +228,7 @@ fn leader_returns_to_the_preferred_region_after_its_loss() {
 }
 
 #[test]
-fn leader_that_hears_nobody_steps_down() {
+fn leader_without_replies_steps_down() {
     let mut wan = Wan::stretched();
     wan.cut = vec![(1, 0), (2, 0)];
     wan.pass(30 * SECOND);

@@ -28,7 +28,7 @@ impl Group {
         self.queued.push(proposal);
     }
 
-    /// Queues a command whose outcome nobody awaits, unless one is queued already. It must be safe to apply twice.
+    /// Queues a command without a ticket, unless one is queued already. It must be safe to apply twice.
     pub(super) fn propose_own(&mut self, command: Command) {
         self.own_command.get_or_insert(command);
     }
