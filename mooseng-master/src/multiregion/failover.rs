@@ -24,6 +24,8 @@ use mooseng_types::{ChunkIndex, ChunkVersion, InodeId, LossPolicy, RegionState};
 pub const LOST_AFTER: Duration = Duration::from_secs(5);
 /// How long a chain must keep failing after its first report. The writer needed about 2 s to notice the failure.
 const BLOCKED_AFTER: Duration = Duration::from_secs(3);
+/// After this long a failing chain is not tried again, since the attempt would outlast the decision.
+const RETRY_UNTIL: Duration = Duration::from_secs(2);
 /// A new leader declares no region lost before chunkservers have had this long to reach it.
 const LEADER_GRACE: Duration = Duration::from_secs(2);
 /// How long a blocked chain is remembered without another report. A sync may take a minute to fail.
@@ -188,7 +190,12 @@ impl Failover {
             Fault::Server => Some(now),
             Fault::Local | Fault::Link => self.complain(now, blocked),
         };
-        let Some(proven) = proven else { return Advice::Retry };
+        let Some(proven) = proven else {
+            let is_ripe = |it: &Complaint| !within(it.first, now, RETRY_UNTIL);
+            let is_imminent =
+                policy == LossPolicy::Auto && self.complaints.get(&blocked.chunk).is_some_and(is_ripe);
+            return if is_imminent { Advice::Wait } else { Advice::Retry };
+        };
         if blocked.fault == Fault::Link {
             self.unreachable = Some((blocked.region.to_owned(), now));
             let is_imminent = policy == LossPolicy::Auto && within(proven, now, ACT_WITHIN);

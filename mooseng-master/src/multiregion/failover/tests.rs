@@ -55,7 +55,10 @@ impl Timeline {
 
     fn cut_off(&mut self, region: &str) -> Advice {
         assert_eq!(self.blocked(region, Fault::Link, 1), Advice::Retry);
-        self.after(3000);
+        self.after(2500);
+        let expected = if self.policy == LossPolicy::Auto { Advice::Wait } else { Advice::Retry };
+        assert_eq!(self.blocked(region, Fault::Link, 1), expected);
+        self.after(500);
         self.blocked(region, Fault::Link, 1)
     }
 }
@@ -160,7 +163,7 @@ fn real_loss_displaces_a_region_that_is_up() {
 }
 
 #[test]
-fn leader_that_hears_nobody_blames_nobody() {
+fn leader_without_any_contact_blames_no_region() {
     let mut it = Timeline::new(LossPolicy::Auto);
     (0..3).for_each(|region| it.set_up(region, false));
     assert_eq!(it.after(60_000), RegionState::Protected);

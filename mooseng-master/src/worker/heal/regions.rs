@@ -30,7 +30,7 @@ pub(super) fn with_patience<'a>(
             () if rule.state.degraded() == Some(region) => {
                 standing(round.ledger.failover.degraded_since().unwrap_or(round.now) + extra)
             }
-            // Replacing the copies of a region that nobody has declared lost would bypass that decision.
+            // Replacing the copies of a region that has not been declared lost would bypass that decision.
             () if !view.is_up => standing(round.now),
             () => standing(led_since.max(returned)),
         }

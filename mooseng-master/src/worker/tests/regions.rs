@@ -204,8 +204,10 @@ fn stretching_moves_one_copy_of_each_chunk() {
     (0..4).for_each(|index| drop(sites.write(index, &[])));
     register(&mut sites.leader, 4, 'b');
     sites.regions = "aaab";
+    sites.down.insert(4);
     sites.stretch(LossPolicy::Wait);
     assert_eq!(sites.state(), RegionState::Recovering);
+    sites.down.clear();
     sites.pass(40);
     assert_eq!((sites.state(), sites.spread()), (RegionState::Protected, vec!["ab".to_owned(); 4]));
     assert_eq!(sites.fetches, 4);
