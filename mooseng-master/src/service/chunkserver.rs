@@ -68,8 +68,11 @@ pub(super) fn registered(
     it: &pb::RegisterServerRequest,
     server: ServerId,
 ) -> Vec<u8> {
+    // The format version may have risen since a registration without the location was proposed.
+    let row = group.state().servers().into_iter().find(|row| row.server == server);
+    let is_stored = row.is_some_and(|row| place(it).is_ok_and(|place| place == row.place));
     if let Some(server) = registry.heartbeat(server, conn, now, disks(&it.disks)) {
-        server.has_placed = group.state().format_version() >= FormatVersion::CLASSES;
+        server.has_placed = is_stored && group.state().format_version() >= FormatVersion::CLASSES;
         server.scrubbed = scrubbed(&it.disks);
     }
     pb::RegisterServerReply { server: server.raw() }.encode_to_vec()
