@@ -65,6 +65,27 @@ fn requested_lease_is_not_released_unused() {
 }
 
 #[test]
+fn lease_is_not_released_while_distant_copies_are_prepared() {
+    let mut cluster = Cluster::new(2);
+    let (mut a, chunk) = (file(), ChunkIndex::from_raw(0));
+    cluster.open(&mut a);
+    cluster.write(&mut a, 0, &pattern(10_000, 1));
+    close(&mut cluster, 1, &mut a).unwrap();
+    release(&mut cluster, 1, &mut a).unwrap();
+    let mut b = file();
+    b.set_timers(crate::rpc::Timers::FIRST_CONTACT);
+    cluster.open(&mut b);
+    let mut append = Append::new(&b, Bytes::from_static(b"record"), TimeNs::from_raw(3), cluster.now);
+    let Step::Do(grant @ Action::Grant(..)) = append.next(&mut b, cluster.now) else { panic!("no grant") };
+    cluster.step(2, &mut b, grant).unwrap();
+    let Step::Do(cut @ Action::Prepare(..)) = append.next(&mut b, cluster.now) else { panic!("no cut") };
+    assert!(LeaseRelease::recalled(&mut b, chunk, cluster.now).is_none());
+    cluster.step(2, &mut b, cut).unwrap();
+    assert_eq!(cluster.run(2, &mut b, append).unwrap().offset, 10_000);
+    assert!(LeaseRelease::recalled(&mut b, chunk, cluster.now).is_some());
+}
+
+#[test]
 fn idle_lease_is_released_while_another_is_pending() {
     let mut cluster = Cluster::new(2);
     let mut a = file();
