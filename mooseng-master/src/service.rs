@@ -358,6 +358,7 @@ impl Service {
     ) {
         let deadline = proposer.deadline();
         let ticket = self.pending.enter(proposer);
+        self.pending.track(ticket, request.map(|request| request.id.session), &command);
         // Masters of an earlier release could not decode a command above the cluster's format version.
         let known = command.format_version() <= group.state().format_version();
         if let Err(error) = command.check().and(known.then_some(()).ok_or(FsError::NotSupported)) {

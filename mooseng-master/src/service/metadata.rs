@@ -87,6 +87,7 @@ fn read(
             let attr = state.getattr(inode(it.inode))?;
             let by = session(it.session);
             let delegate = it.delegate
+                && !service.pending.is_changed_by_other(attr.inode, by)
                 && (attr.kind == FileKind::File
                     || (state.session_exists(by) && service.may_delegate(state, by, attr.inode, now.mono)));
             let mut access = service.access(state, from, it.session, now);

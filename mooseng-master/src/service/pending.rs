@@ -1,11 +1,12 @@
 //! Tracks the clients and workers that wait for pending proposals.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use mooseng_meta::Command;
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::status::CallError;
-use mooseng_types::CellId;
+use mooseng_types::{CellId, InodeId, SessionId};
 
 use super::dispatch::Context;
 use crate::conn::ConnId;
@@ -38,10 +39,15 @@ impl Proposer {
     }
 }
 
+/// An object that a pending proposal changes, the proposing session, and the proposal's ticket.
+type Change = (InodeId, Option<SessionId>, Ticket);
+
 /// The pending proposals, by ticket. Bounded by the groups' admission limits and the parked requests.
 #[derive(Debug, Default)]
 pub(crate) struct PendingProposals {
-    waiting: BTreeMap<Ticket, Proposer>,
+    /// Each waiter, with the entries that its proposal has in `changing`.
+    waiting: BTreeMap<Ticket, (Proposer, Vec<Change>)>,
+    changing: BTreeSet<Change>,
     last: u64,
 }
 
@@ -50,18 +56,40 @@ impl PendingProposals {
     pub(super) fn enter(&mut self, proposer: Proposer) -> Ticket {
         self.last += 1;
         let ticket = Ticket(self.last);
-        self.waiting.insert(ticket, proposer);
+        self.waiting.insert(ticket, (proposer, Vec::new()));
         ticket
+    }
+
+    /// Records the objects that the proposal with this ticket changes, until it leaves.
+    pub(super) fn track(&mut self, ticket: Ticket, by: Option<SessionId>, command: &Command) {
+        let Some((_, changes)) = self.waiting.get_mut(&ticket) else { return };
+        command.each_object(&mut |inode| {
+            if self.changing.insert((inode, by, ticket)) {
+                changes.push((inode, by, ticket));
+            }
+        });
+    }
+
+    /// Whether a pending proposal of anyone but this session changes the object. It must then not be delegated: that
+    /// change has passed the conflict check, and would void what the session does under the delegation.
+    pub(super) fn is_changed_by_other(&self, inode: InodeId, session: SessionId) -> bool {
+        let last = (inode, Some(SessionId::from_raw(u64::MAX)), Ticket(u64::MAX));
+        let mut changes = self.changing.range((inode, None, Ticket(0))..=last);
+        [changes.next(), changes.next_back()].into_iter().flatten().any(|(_, by, _)| *by != Some(session))
     }
 
     /// Removes and returns the waiter with this ticket.
     pub(super) fn leave(&mut self, ticket: Ticket) -> Option<Proposer> {
-        self.waiting.remove(&ticket)
+        let (proposer, changes) = self.waiting.remove(&ticket)?;
+        for change in &changes {
+            self.changing.remove(change);
+        }
+        Some(proposer)
     }
 
     /// Removes the waiter with this ticket if it waits on `conn`. Returns whether it did.
     pub(super) fn remove_if_from(&mut self, ticket: Ticket, conn: ConnId) -> bool {
-        matches!(self.waiting.get(&ticket), Some(Proposer::Client { conn: at, .. }) if *at == conn)
+        matches!(self.waiting.get(&ticket), Some((Proposer::Client { conn: at, .. }, _)) if *at == conn)
             && self.leave(ticket).is_some()
     }
 }
@@ -78,5 +106,32 @@ impl From<Unready> for CallError {
             | Unready::Overloaded(_)
             | Unready::MembershipChange(_) => Self::Unavailable { message: why.to_string() },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_meta::AttrCommand;
+    use mooseng_types::SetAttr;
+
+    use super::*;
+
+    #[test]
+    fn object_is_changed_by_other_until_the_proposal_leaves() {
+        let mut pending = PendingProposals::default();
+        let ([file, other], [one, two]) = ([5, 6].map(InodeId::from_raw), [1, 2].map(SessionId::from_raw));
+        let command = AttrCommand::SetAttr { inode: file, change: SetAttr::default(), session: None }.into();
+        let tickets = [one, two, one].map(|by| {
+            let (conn, header) = (ConnId::Framed(1), Header::default());
+            let ticket = pending.enter(Proposer::Client { conn, header, context: Context::Empty });
+            pending.track(ticket, Some(by), &command);
+            ticket
+        });
+        assert!(pending.is_changed_by_other(file, one) && !pending.is_changed_by_other(other, one));
+        pending.leave(tickets[1]);
+        assert!(!pending.is_changed_by_other(file, one) && pending.is_changed_by_other(file, two));
+        pending.leave(tickets[0]);
+        pending.leave(tickets[2]);
+        assert!(pending.changing.is_empty());
     }
 }

@@ -19,6 +19,7 @@ impl Service {
     ) -> CreatorRights {
         let wants = creation.wants_content || creation.wants_entries;
         let has_space = wants && self.may_delegate(state, creation.session, creation.parent, now);
+        let is_parent_quiet = !self.pending.is_changed_by_other(creation.parent, creation.session);
         let leases = &mut self.cell(state.cell()).leases;
         if !leases.grant(creation.session, attr.inode, now) {
             return CreatorRights::default();
@@ -35,7 +36,8 @@ impl Service {
             _ => Rights::NONE,
         };
         let object = Rights::CACHE | leases.delegate(creation.session, attr.inode, wanted, now);
-        CreatorRights { object, parent: leases.delegate(creation.session, creation.parent, entries, now) }
+        let parent = leases.delegate(creation.session, creation.parent, entries.when(is_parent_quiet), now);
+        CreatorRights { object, parent }
     }
 
     /// Handles a change of entries. Returns whether all these directories are delegated to the session.
@@ -44,7 +46,8 @@ impl Service {
         names.delegate_to.filter(|_| state.format_version() >= FormatVersion::DELEGATED_OPS).is_some_and(
             |session| {
                 names.directories.iter().all(|directory| {
-                    self.may_delegate(state, session, *directory, now)
+                    !self.pending.is_changed_by_other(*directory, session)
+                        && self.may_delegate(state, session, *directory, now)
                         && self.cell(state.cell()).leases.delegate(session, *directory, right, now) == right
                 })
             },
