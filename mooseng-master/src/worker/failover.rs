@@ -17,6 +17,8 @@ use crate::repair::Availability;
 pub(super) struct FollowRegions {
     /// The layout, the registry's placement version and whether a region was degraded when the last pass began.
     assessed_for: Option<(RegionLayout, (u64, bool))>,
+    /// Whether the cluster was Protected in the last round.
+    was_protected: bool,
 }
 
 impl Worker for FollowRegions {
@@ -43,6 +45,11 @@ impl Worker for FollowRegions {
         if self.assessed_for.as_ref().is_none_or(|(layout, seen)| layout != rule.layout || *seen != version) {
             self.assessed_for = Some((rule.layout.clone(), version));
             round.ledger.sweep_rows();
+        }
+        // The rule forbade removing the lost copies of these chunks, which is their first repair step.
+        if std::mem::replace(&mut self.was_protected, rule.is_protected()) && !rule.is_protected() {
+            let dependent: Vec<_> = round.ledger.dependent.iter().copied().collect();
+            dependent.into_iter().for_each(|chunk| round.ledger.mark(chunk, round.now));
         }
         let seen = Observation {
             state: rule.state,
