@@ -53,6 +53,11 @@ impl MachineClock {
         self.set_by_ms != 0
     }
 
+    /// Returns by how much steps have made the wall clock wrong.
+    pub(crate) fn error(&self) -> Duration {
+        Duration::from_millis(self.set_by_ms.unsigned_abs())
+    }
+
     /// Undoes all wall clock steps.
     pub(crate) fn reset_wall(&mut self) {
         self.wall_offset_ms -= std::mem::take(&mut self.set_by_ms);

@@ -281,7 +281,9 @@ fn print_failure(
     let bug = arguments.bug.map_or_else(String::new, |bug| format!(" --bug {}", bug.name()));
     writeln!(out, "FAILED: cargo run -p mooseng-sim --bin explore -- --seed {seed} {world}{bug}")?;
     for violation in &outcome.violations {
-        writeln!(out, "    {violation:.600}")?;
+        // A history is long, but is needed to understand a single run.
+        let length = if arguments.seed.is_some() { violation.len().min(u16::MAX.into()) } else { 600 };
+        writeln!(out, "    {violation:.length$}")?;
     }
     out.flush()?;
     Ok(())

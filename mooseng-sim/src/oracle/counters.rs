@@ -124,7 +124,7 @@ impl Counters {
         }
         let current = counter.completed_before(from);
         let earlier = counter.last_read.insert(mount, seen).unwrap_or(0);
-        let own = if mount == writer { current } else { 0 };
+        let own = if mount == writer { counter.completed.len() as u64 } else { 0 };
         let mut floors = Vec::new();
         match level {
             Level::Strong => {

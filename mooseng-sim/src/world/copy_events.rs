@@ -4,7 +4,7 @@ use mooseng_types::{CellId, ChunkVersion, ReplicaId, ServerId};
 
 use super::World;
 use crate::invariants::{Appended, CopyEvent, Quarantined};
-use crate::master::{COPIES, REPAIR};
+use crate::master::REPAIR;
 use crate::net::NodeAddr;
 
 impl World {
@@ -29,7 +29,7 @@ impl World {
                 let check = |copies, wanted| {
                     self.verified.check_quarantined(&Quarantined { copies, ..event.clone() }, wanted)
                 };
-                let mut problems = check(full, has_row.then_some(COPIES));
+                let mut problems = check(full, has_row.then(|| self.copies_wanted()));
                 problems
                     .extend(encoded.iter().filter_map(|removed| self.check_layout(event.server, *removed)));
                 problems.extend(check(encoded, None));

@@ -44,6 +44,8 @@ pub(super) struct Stretched {
     pub(super) rtt_max: Duration,
     /// The region in which the operator wants the leader.
     pub(super) preferred: usize,
+    /// Until when the goal is one copy.
+    one_copy_until: Duration,
     /// The regions without power.
     down: BTreeSet<usize>,
     /// The region whose disks were lost, until its copies exist again.
@@ -95,6 +97,11 @@ impl World {
         self.stretched.down.contains(&self.region_of(addr))
     }
 
+    /// Returns the least number of full copies that the goal asks for.
+    pub(super) fn copies_wanted(&self) -> usize {
+        if self.time < self.stretched.one_copy_until { 1 } else { COPIES }
+    }
+
     /// Returns the cluster's state, once regions are configured.
     pub(super) fn region_state(&self) -> Option<&RegionState> {
         let regions = &self.stretched.regions;
@@ -119,9 +126,15 @@ impl World {
     pub(super) fn region_step(&mut self, step: Step) {
         match step {
             Step::Return(region) => self.return_region(region),
-            Step::KeepOneCopy => self.set_goal("1"),
+            Step::KeepOneCopy => {
+                self.stretched.one_copy_until = Duration::MAX;
+                self.set_goal("1");
+            }
             Step::Stretch if self.region_state().is_some() => {
-                self.set_goal(&COPIES.to_string());
+                // A command to remove a surplus copy may still be under way.
+                self.stretched.one_copy_until =
+                    self.stretched.one_copy_until.min(self.time + Duration::from_secs(2));
+                self.change_goal();
                 self.after(Duration::from_secs(2), Event::Fault);
             }
             Step::Stretch => {

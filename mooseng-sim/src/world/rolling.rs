@@ -161,11 +161,8 @@ impl World {
     /// Handles the leader's reply to the operator.
     pub(super) fn operator_reply(&mut self, bytes: &[u8]) {
         let Ok(Some(frame)) = frame::decode(&mut BytesMut::from(bytes)) else { return };
-        if frame.header.kind != pb::UpgradeRequest::KIND {
-            return;
-        }
         if frame.header.flags & FLAG_ERROR == 0 {
-            self.rolling.ready = true;
+            self.rolling.ready |= frame.header.kind == pb::UpgradeRequest::KIND;
         } else if self.detail
             && let Ok(reply) = pb::ErrorReply::decode(frame.body)
         {

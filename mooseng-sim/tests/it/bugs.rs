@@ -86,7 +86,7 @@ detected! {
     count_unfetched_in_merge: CountUnfetched, "overwrite-encoded-chunk", "acked_is_durable";
     misreport_region: MisreportRegion, "region-destroyed", "survives_region";
     skip_remote_copy: SkipRemoteCopy, "operator-declares-loss", "survives_region";
-    local_fetch_timeout: LocalFetchTimeout, "region-destroyed-with-shards", "regions_recover";
+    local_fetch_timeout: LocalFetchTimeout, "region-destroyed", "regions_recover";
     lose_degraded_state: LoseDegradedState, "restart-while-degraded", "one_region_degraded";
     prefer_at_once: PreferAtOnce, "flapping-preferred-region", "leader_is_steady";
     misplace_masters: MisplaceMasters, "session-read-of-stale-master", "leader_is_steady";

@@ -86,4 +86,13 @@ pub(crate) const REGRESSION_SEEDS: &[(u64, Shape)] = &[
     (1123, Shape::Pairs),
     // Two draining servers had the same shard, and the row alternated between them forever.
     (1314, Shape::Pairs),
+    // A server's registration was proposed before the format version rose and applied after, so its region was lost.
+    (8, Shape::Regions),
+    // Appenders in several regions each lost the lease to a recall while they prepared the copies.
+    (16, Shape::Regions),
+    (12, Shape::Tiebreaker),
+    // A file was delegated while another client's change to it was being committed, so a chmod was lost.
+    (38, Shape::Tiebreaker),
+    // A lost copy was found while Protected, when it could not be removed, and its chunk was never assessed again.
+    (29, Shape::Regions),
 ];

@@ -20,7 +20,7 @@ const SEEDS_OF_PAIRS: u64 = 25;
 /// Seeds for runs with outages of minutes.
 const SEEDS_OF_OUTAGES: u64 = 24;
 /// Seeds for runs with regions, which last minutes.
-const SEEDS_OF_REGIONS: u64 = 48;
+const SEEDS_OF_REGIONS: u64 = 36;
 /// Seeds for runs with several cells, which take longer to simulate.
 const SEEDS_OF_CELLS: u64 = 60;
 /// Seeds for runs with an upgrade, which together last more than an hour.

@@ -13,6 +13,9 @@ use crate::world::{CountedEvent, Event, Shape, World};
 /// Every master notices a disruption that lasts this long.
 pub(super) const NOTICED_AFTER: Duration = Duration::from_secs(3);
 
+/// The largest clock error that outlasts the faults. A leader that is a day behind issues expired chunk tokens.
+const LASTING_SKEW_MAX: Duration = Duration::from_secs(3600);
+
 /// What happens to a region.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::world) enum Outage {
@@ -164,17 +167,19 @@ impl World {
         }
     }
 
-    /// Restores all links and regions.
+    /// Restores all links and regions, and corrects the clocks that are far off.
     pub(in crate::world) fn restore_regions(&mut self) {
         let now = self.time;
         let Some(wan) = &mut self.net.wan else { return };
         wan.restore(now);
+        let far_off = self.masters.values_mut().filter(|master| master.clock.error() > LASTING_SKEW_MAX);
+        far_off.for_each(|master| master.clock.reset_wall());
         self.stretched.disruptions.iter_mut().for_each(|(.., span)| span.end = span.end.min(now));
         self.stretched.disruptions.retain(|(.., span)| span.end - span.start >= NOTICED_AFTER);
         (0..REGIONS).for_each(|region| self.return_region(region));
     }
 
-    /// Steps the wall clocks of a region's masters, by up to some seconds, minutes or days. The skew stays.
+    /// Steps the wall clocks of a region's masters, by up to some seconds, minutes or days.
     fn step_clocks(&mut self, region: usize) {
         let most = self.rng.pick(&[3000, 300_000, 200_000_000]).copied().unwrap_or(0);
         let ms = i64::try_from(self.rng.below(2 * most)).unwrap_or(0) - i64::try_from(most).unwrap_or(0);
@@ -194,7 +199,8 @@ impl World {
         });
     }
 
-    fn change_goal(&mut self) {
+    /// Sets a random goal that survives the loss of a region.
+    pub(super) fn change_goal(&mut self) {
         let goals: &[&str] =
             if self.shape == Shape::Regions { &["2", "3", "@2+1", "@4+2"] } else { &["2", "4", "@2+2"] };
         let goal = self.rng.pick(goals).copied().unwrap_or_default();

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use mooseng_protocol::pb;
-use mooseng_types::RegionState;
+use mooseng_types::{CellId, ChunkId, RegionState};
 
 use super::Scenario;
 use super::driver::{Driver, create};
@@ -36,7 +36,13 @@ impl Driver<'_> {
         self.boot(0);
         let leader = self.leader();
         self.world.stretched.preferred = self.world.region_of(NodeAddr::Master(leader));
-        self.world.add_regions(policy);
+        // The leader refuses until it knows the regions of the chunkservers.
+        for _ in 0..20 {
+            if !self.world.is_protected() {
+                self.world.add_regions(policy);
+                self.sleep(500);
+            }
+        }
         self.wait_for("the regions", World::is_protected);
         self.world.stretched.preferred
     }
@@ -64,6 +70,14 @@ fn region_destroyed(driver: &mut Driver<'_>, goal: &str, files: usize) {
     driver.sleep(500);
     let steps = driver.write_files(1..=files);
     driver.run(1, steps);
+    if goal.starts_with('@') {
+        driver.run(1, [ReleaseLeases]);
+        driver.wait_for("the encoding", |world| {
+            let chunks =
+                world.state_of(CellId::ROOT).map(|state| state.chunks(ChunkId::from_raw(0), usize::MAX));
+            chunks.is_some_and(|chunks| chunks.iter().all(|(_, row)| row.layout.code().is_some()))
+        });
+    }
     driver.world.lose_region(0, Outage::Destruction, UNTIL_RESTORED);
     let steps = driver.write_files(files + 1..=files + 1);
     driver.run(1, [steps, vec![Step::ReadBack, ReleaseLeases]].concat());
