@@ -18,7 +18,8 @@ use crate::{shell, wait};
 
 const LIMIT: Duration = Duration::from_secs(300);
 const SMALL_BYTES: usize = 20 << 10;
-const SMALL_FILES: usize = 15;
+/// Enough to use every pair of chunkservers, each of which pays for a handshake at first.
+const SMALL_FILES: usize = 30;
 const CREATES: usize = 10_000;
 const STATS: usize = 500;
 const STREAM_MIB: usize = 512;
@@ -26,8 +27,9 @@ const STREAM_MIB: usize = 512;
 const CLASSES: [(&str, &str); 2] = [("two", "%east,%west"), ("three", "%east,%west,%north")];
 
 /// The figures: name, unit and target.
-const FIGURES: [(&str, &str, &str); 10] = [
+const FIGURES: [(&str, &str, &str); 11] = [
     ("synced 20 KiB file, from the leader's region", "round trips", "<= 4"),
+    ("  the 30 files before, which open connections", "round trips", ""),
     ("delegated creates, from another region", "1/s", ">= 2000"),
     ("bounded stat, from another region", "ms", "< 2"),
     ("sequential write and fsync", "MB/s", ""),
@@ -72,9 +74,10 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
 }
 
 /// Returns the values of [`FIGURES`], with the loads divided by `divisor`.
-fn round(far: &mut Proxied, near: &Proxied, number: u32, divisor: usize) -> Result<[f64; 10]> {
+fn round(far: &mut Proxied, near: &Proxied, number: u32, divisor: usize) -> Result<[f64; 11]> {
     far.lead_from("east")?;
     near.lead_from("east")?;
+    let first = synced_file(&far.mount_point("east").join(format!("first-{number}")))?;
     let small = synced_file(&far.mount_point("east").join(format!("small-{number}")))?;
     let name = format!("names-{number}");
     let creates = creates(&far.mount_point("west").join(&name), CREATES / divisor)?;
@@ -90,7 +93,19 @@ fn round(far: &mut Proxied, near: &Proxied, number: u32, divisor: usize) -> Resu
     };
     let stall = failover(far, number)?;
     let (write_ratio, repair_ratio) = (write / plain_write, repair / plain_repair);
-    Ok([small, creates, stat, write, plain_write, write_ratio, repair, plain_repair, repair_ratio, stall])
+    Ok([
+        small,
+        first,
+        creates,
+        stat,
+        write,
+        plain_write,
+        write_ratio,
+        repair,
+        plain_repair,
+        repair_ratio,
+        stall,
+    ])
 }
 
 /// Sorts the values.

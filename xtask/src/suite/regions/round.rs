@@ -10,6 +10,8 @@ use crate::{shell, wait};
 const WRITE_LIMIT: Duration = Duration::from_secs(60);
 /// Twice the target, which the benchmark measures; this suite shares its machine with others.
 const STALL_MAX: Duration = Duration::from_secs(20);
+/// The ends of a cut link take turns if both append to chunks that have their copies at those ends.
+const END_STALL_MAX: Duration = Duration::from_secs(100);
 /// Longer than a region's loss takes to be declared.
 const DECLARE_TIME: Duration = Duration::from_secs(8);
 
@@ -31,12 +33,14 @@ fn run(cluster: &mut dyn Stretched, fault: Fault, round: u64, seed: u64) -> Resu
     writers.iter_mut().try_for_each(|(_, writer)| writer.wait_for(3, WRITE_LIMIT))?;
     cluster.begin(fault)?;
     let survivors = survivors(cluster, fault)?;
-    let mut stall = Duration::ZERO;
-    for (_, writer) in writers.iter_mut().filter(|(region, _)| survivors.contains(region)) {
-        writer.wait_for_progress(WRITE_LIMIT)?;
-        stall = stall.max(writer.synced().stall);
+    let mut stalls = Vec::new();
+    for (region, writer) in writers.iter_mut().filter(|(region, _)| survivors.contains(region)) {
+        let limit = if ends(fault).contains(region) { END_STALL_MAX } else { STALL_MAX };
+        writer.wait_for_progress(limit + WRITE_LIMIT)?;
+        let stall = writer.synced().stall;
+        ensure!(stall < limit, "the writer in {region} stalled for {} ms", stall.as_millis());
+        stalls.push(format!("{region} {} ms", stall.as_millis()));
     }
-    ensure!(stall < STALL_MAX, "a writer in a surviving region stalled for {} ms", stall.as_millis());
     check_health(cluster, fault, survivors[0])?;
     audit(cluster, survivors[0], &writers).context("during the fault")?;
     let killed = if let Fault::Kill(region) = fault { Some(region) } else { None };
@@ -55,8 +59,8 @@ fn run(cluster: &mut dyn Stretched, fault: Fault, round: u64, seed: u64) -> Resu
     audit(cluster, returned, &writers).context("after the fault")?;
     let files: u64 = writers.iter().map(|(_, writer)| writer.synced().files).sum();
     println!(
-        "regions: {fault:?}: {files} synced files intact; {survivors:?} stalled for {} ms; protected {} s after its end",
-        stall.as_millis(),
+        "regions: {fault:?}: {files} synced files intact; stalls: {}; protected {} s after its end",
+        stalls.join(", "),
         healed.as_secs()
     );
     Ok(())
@@ -83,12 +87,17 @@ fn survivors(cluster: &dyn Stretched, fault: Fault) -> Result<Vec<&'static str>>
     }
 }
 
-/// `health` must name a lost region, and both ends of a cut link.
-fn check_health(cluster: &dyn Stretched, fault: Fault, from: &str) -> Result<()> {
-    let named = match fault {
+/// The ends of a cut link, or twice the lost region.
+fn ends(fault: Fault) -> [&'static str; 2] {
+    match fault {
         Fault::Kill(lost) | Fault::Isolate(lost) => [lost, lost],
         Fault::Cut(one, other) | Fault::CutOneWay(one, other) => [one, other],
-    };
+    }
+}
+
+/// `health` must name a lost region, and both ends of a cut link.
+fn check_health(cluster: &dyn Stretched, fault: Fault, from: &str) -> Result<()> {
+    let named = ends(fault);
     let health = shell::finish(cluster.mooseng(from).arg("health"), WRITE_LIMIT)?;
     let names_it = |line: &str| line.contains(" REGION_") && named.iter().all(|region| line.contains(region));
     ensure!(
