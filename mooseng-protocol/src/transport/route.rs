@@ -43,7 +43,7 @@ impl Route {
     #[must_use]
     pub fn decode(source: SocketAddr, proxy: SocketAddr) -> Option<Self> {
         let SocketAddr::V4(source) = source else { return None };
-        let [127, from @ 1.., high, low] = source.ip().octets() else { return None };
+        let [127, from @ 1..=255, high, low] = source.ip().octets() else { return None };
         let route = Self { from, to: region_of(proxy)?, port: u16::from_be_bytes([high, low]) };
         (route.from != route.to && route.port != proxy.port()).then_some(route)
     }

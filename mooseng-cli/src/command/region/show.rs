@@ -121,6 +121,10 @@ fn holds(holds_data: bool) -> String {
 
 /// The state, and what it means for the data.
 pub(super) fn describe_state(status: &RegionStatus) -> String {
+    let silent = status.regions.iter().find(|it| it.holds_data && it.servers > 0 && it.servers_up == 0);
+    if let Some(region) = silent.filter(|_| status.degraded.is_none()) {
+        return format!("{}, but {} is unreachable and not yet declared lost", status.state, region.name);
+    }
     let meaning = match (status.state, &status.degraded) {
         (_, Some(region)) => {
             let by = if status.by_operator { "an operator" } else { "the leader" };
