@@ -308,6 +308,11 @@ impl File {
         !self.buffer.waiting_chunks(Take::Full).is_empty()
     }
 
+    /// Whether background threads are sending data, or are about to, and nothing has failed.
+    pub(crate) fn is_streaming(&self) -> bool {
+        (self.buffer.is_sending() || self.has_full_piece()) && !self.is_stalled()
+    }
+
     /// Returns the initial error cursor for a new open file.
     #[must_use]
     pub fn error_cursor(&self) -> ErrorCursor {

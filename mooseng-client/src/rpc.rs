@@ -13,5 +13,6 @@ pub use self::backoff::Backoff;
 pub use self::ids::RequestIds;
 pub use self::leader::{LeaderHint, LeaderView};
 pub use self::retry::{Kind, Next, Retry};
+pub(crate) use self::router::LogPosition;
 pub use self::router::ReadRouter;
 pub use self::timers::Timers;

@@ -5,8 +5,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_protocol::pb;
-use mooseng_protocol::pb::follower_read_request::Query;
 use mooseng_types::{Attr, FsError, InodeId, SetAttr, SetTime, XATTR_VALUE_MAX};
 
 use super::Client;
@@ -214,11 +212,8 @@ impl Client {
         if self.is_bare(inode) {
             return Err(FsError::NoAttribute.into());
         }
-        let query = || {
-            Query::GetXattr(pb::GetXattrRequest { inode: inode.raw(), name: Bytes::copy_from_slice(name) })
-        };
-        match self.follower_value::<pb::GetXattrReply>(inode, query)? {
-            Some(reply) => Ok(reply.value),
+        match self.ask_follower(inode, || self.masters.follower_get_xattr(inode, name))? {
+            Some(found) => Ok(found.value),
             None => self.masters.get_xattr(inode, name),
         }
     }
@@ -233,9 +228,8 @@ impl Client {
         if self.is_bare(inode) {
             return Ok(Vec::new());
         }
-        let query = || Query::ListXattr(pb::ListXattrRequest { inode: inode.raw() });
-        match self.follower_value::<pb::ListXattrReply>(inode, query)? {
-            Some(reply) => Ok(reply.names),
+        match self.ask_follower(inode, || self.masters.follower_list_xattr(inode))? {
+            Some(found) => Ok(found.value),
             None => self.masters.list_xattr(inode),
         }
     }

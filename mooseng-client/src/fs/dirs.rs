@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use mooseng_protocol::pb;
 use mooseng_types::InodeId;
 
 use super::Client;
@@ -67,9 +66,7 @@ impl Client {
 
     fn fetch_page(&self, inode: InodeId, cookie: u64, entries_max: u32, plus: bool) -> Result<FetchedPage> {
         let requested_at = self.meta_cache.stamp();
-        let request =
-            pb::ReaddirRequest { inode: inode.raw(), cookie, entries_max, plus, ..Default::default() };
-        match self.follower_page(request, requested_at)? {
+        match self.ask_follower(inode, || self.masters.follower_readdir(inode, cookie, entries_max, plus))? {
             Some(Answered { value: page, until }) => {
                 Ok(FetchedPage { page, requested_at, origin: Origin::Follower(until) })
             }

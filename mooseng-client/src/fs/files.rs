@@ -215,6 +215,11 @@ impl Client {
                 return Ok(permit);
             }
             interrupt::check()?;
+            // A flush ends only when nothing is in flight, which leaves a long link idle.
+            let may_drain = self.clock.monotonic() < start + self.masters.timers().buffer_drain();
+            if may_drain && inode.enter(self).file.is_streaming() {
+                continue;
+            }
             // The next sync reports any failure to send.
             self.send_all(inode, growing);
             if let Some(permit) = self.write_budget.acquire(bytes, Duration::ZERO) {

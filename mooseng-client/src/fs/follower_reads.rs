@@ -6,18 +6,12 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use mooseng_protocol::convert;
-use mooseng_protocol::pb;
-use mooseng_protocol::pb::follower_read_request::Query;
 use mooseng_types::{Attr, FileName, FsError, InodeId};
-use prost::Message;
 
 use super::Client;
 use crate::Result;
 use crate::cache::{LookupResult, RequestStamp};
-use crate::runtime::master::{FollowerAnswer, dir_page};
-use crate::types::DirPage;
+use crate::runtime::master::{FollowerAnswer, FollowerRead};
 
 /// A follower's reply, and until when the kernel may cache it.
 #[derive(Debug)]
@@ -40,54 +34,40 @@ impl Client {
         if self.meta_cache.enter().lookup(parent, name.as_bytes(), requested_at.at) != LookupResult::Unknown {
             return Ok(None);
         }
-        let name = Bytes::copy_from_slice(name.as_bytes());
-        let query = Query::Lookup(pb::LookupRequest { parent: parent.raw(), name, ..Default::default() });
-        let Some(found) = self.ask_follower::<pb::AttrReply>(parent, &query, requested_at)? else {
-            return Ok(None);
-        };
-        Ok(self.unless_newer_here(convert::attr(found.value.attr)?, found.until, requested_at))
+        match self.accept(parent, self.masters.follower_lookup(parent, name)?, requested_at) {
+            Some(FollowerAnswer { result, until }) => {
+                Ok(self.unless_newer_here(result?, until, requested_at))
+            }
+            None => Ok(None),
+        }
     }
 
     /// Returns an object's attributes, and how long the kernel may cache them.
     pub(crate) fn follower_getattr(&self, inode: InodeId) -> Result<Option<(Attr, Duration)>> {
-        if !self.may_ask_follower(inode) || self.cached_attr(inode).is_some() {
+        if !self.masters.has_weak_level() || self.cached_attr(inode).is_some() {
             return Ok(None);
         }
         let requested_at = self.meta_cache.stamp();
-        let query = Query::GetAttr(pb::GetAttrRequest { inode: inode.raw(), ..Default::default() });
-        let Some(found) = self.ask_follower::<pb::AttrReply>(inode, &query, requested_at)? else {
-            return Ok(None);
-        };
-        let attr = Some(convert::attr(found.value.attr)?).filter(|attr| attr.nlink > 0);
-        Ok(attr.and_then(|attr| self.unless_newer_here(attr, found.until, requested_at)))
+        let found = self.ask_follower(inode, || self.masters.follower_get_attr(inode))?;
+        let found = found.filter(|found| found.value.nlink > 0);
+        Ok(found.and_then(|found| self.unless_newer_here(found.value, found.until, requested_at)))
     }
 
-    /// Returns a page of a directory. Its attributes must pass through [`Client::newest`].
-    pub(super) fn follower_page(
-        &self,
-        request: pb::ReaddirRequest,
-        requested_at: RequestStamp,
-    ) -> Result<Option<Answered<DirPage>>> {
-        let directory = InodeId::from_raw(request.inode);
-        if !self.may_ask_follower(directory) {
-            return Ok(None);
-        }
-        let Some(found) = self.ask_follower(directory, &Query::Readdir(request), requested_at)? else {
-            return Ok(None);
-        };
-        Ok(Some(Answered { value: dir_page(found.value)?, until: found.until }))
-    }
-
-    /// Returns the reply to a query for a link target or extended attributes.
-    pub(super) fn follower_value<T: Message + Default>(
+    /// Runs a follower read of an object. Attributes in the result must pass through [`Client::newest`].
+    pub(super) fn ask_follower<T>(
         &self,
         inode: InodeId,
-        query: impl FnOnce() -> Query,
-    ) -> Result<Option<T>> {
+        read: impl FnOnce() -> FollowerRead<T>,
+    ) -> Result<Option<Answered<T>>> {
         if !self.may_ask_follower(inode) {
             return Ok(None);
         }
-        Ok(self.ask_follower(inode, &query(), self.meta_cache.stamp())?.map(|found| found.value))
+        let requested_at = self.meta_cache.stamp();
+        match self.accept(inode, read()?, requested_at) {
+            // The caller has got the inode from somewhere, so it may be newer than the follower's state.
+            None | Some(FollowerAnswer { result: Err(FsError::NotFound), .. }) => Ok(None),
+            Some(FollowerAnswer { result, until }) => Ok(Some(Answered { value: result?, until })),
+        }
     }
 
     /// Returns this client's own view of an object if it has one, and otherwise the attributes from a follower.
@@ -104,24 +84,15 @@ impl Client {
         }
     }
 
-    fn ask_follower<T: Message + Default>(
+    /// Drops an answer about an object that has changed here meanwhile, and applies the configured cache timeouts.
+    fn accept<T>(
         &self,
         inode: InodeId,
-        query: &Query,
+        answer: Option<FollowerAnswer<T>>,
         requested_at: RequestStamp,
-    ) -> Result<Option<Answered<T>>> {
-        let Some(FollowerAnswer { result, until }) = self.masters.follower_read(query)? else {
-            return Ok(None);
-        };
-        match result {
-            _ if self.meta_cache.is_any_changed_since(&[inode], requested_at) => Ok(None),
-            Ok(value) => {
-                Ok(Some(Answered { value, until: until.max(requested_at.at + self.config.cache_ttl()) }))
-            }
-            // The caller has got the inode from somewhere, so it may be newer than the follower's state.
-            Err(FsError::NotFound) if !matches!(query, Query::Lookup(_)) => Ok(None),
-            Err(refusal) => Err(refusal.into()),
-        }
+    ) -> Option<FollowerAnswer<T>> {
+        let answer = answer.filter(|_| !self.meta_cache.is_any_changed_since(&[inode], requested_at))?;
+        Some(FollowerAnswer { until: answer.until.max(requested_at.at + self.config.cache_ttl()), ..answer })
     }
 
     /// Returns the attributes to report and their remaining lifetime; `None` if only the leader can tell.

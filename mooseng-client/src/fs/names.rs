@@ -4,8 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_protocol::pb;
-use mooseng_protocol::pb::follower_read_request::Query;
 use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId};
 
 use super::Client;
@@ -299,9 +297,8 @@ impl Client {
 
     /// The target of a symbolic link.
     pub fn readlink(&self, inode: InodeId) -> Result<Bytes> {
-        let query = || Query::Readlink(pb::ReadlinkRequest { inode: inode.raw() });
-        match self.follower_value::<pb::ReadlinkReply>(inode, query)? {
-            Some(reply) => Ok(reply.target),
+        match self.ask_follower(inode, || self.masters.follower_readlink(inode))? {
+            Some(found) => Ok(found.value),
             None => self.masters.readlink(inode),
         }
     }

@@ -8,16 +8,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_protocol::pb;
 use mooseng_types::Consistency;
 
-/// The part of the staleness bound that is left to the kernel, which rounds cache timeouts up to its clock tick.
+/// The part of the staleness bound that is reserved for the kernel, which rounds cache timeouts up to its clock tick.
 const KERNEL_MARGIN: Duration = Duration::from_millis(20);
 /// How long a master is passed over; doubles up to the maximum.
 const PAUSE_FIRST: Duration = Duration::from_millis(500);
 const PAUSE_LONGEST: Duration = Duration::from_secs(4);
 /// Maximum number of tracked masters; the most distant is dropped first.
 const MASTERS_MAX: usize = 32;
+
+/// A position in the masters' log. A forced recovery starts a new epoch, in which indexes may repeat.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) struct LogPosition {
+    pub(crate) epoch: u64,
+    pub(crate) index: u64,
+}
 
 /// A master that serves follower reads.
 #[derive(Debug)]
@@ -47,8 +53,8 @@ impl Candidate {
 pub struct ReadRouter {
     level: Consistency,
     max_staleness: Duration,
-    /// The highest epoch and log index that any reply has reflected.
-    seen: (u64, u64),
+    /// The highest position that any reply has reflected.
+    seen: LogPosition,
     /// The last reply of a leader had no index, because it runs an earlier release.
     lacks_index: bool,
     /// Nearest first.
@@ -61,7 +67,7 @@ impl ReadRouter {
     #[must_use]
     pub fn new(level: Consistency, max_staleness: Duration) -> Self {
         let max_staleness = max_staleness.saturating_sub(KERNEL_MARGIN);
-        Self { level, max_staleness, seen: (0, 0), lacks_index: false, masters: Vec::new() }
+        Self { level, max_staleness, seen: LogPosition::default(), lacks_index: false, masters: Vec::new() }
     }
 
     /// Records a new connection to a master, and how long its handshake took.
@@ -84,10 +90,20 @@ impl ReadRouter {
         self.masters.len()
     }
 
-    /// Records the position of a leader's reply or refusal. Must be called before the caller learns the result.
-    pub fn saw(&mut self, position: pb::ReplyIndex) {
+    /// Records the position of a leader's reply or refusal; its index is 0 if the reply had none.
+    pub(crate) fn leader_replied(&mut self, position: LogPosition) {
         self.lacks_index = position.index == 0;
-        self.seen = self.seen.max((position.epoch, position.index));
+        self.seen = self.seen.max(position);
+    }
+
+    /// Returns the highest position seen.
+    pub(crate) fn seen(&self) -> LogPosition {
+        self.seen
+    }
+
+    /// Returns the bound that masters must meet.
+    pub(crate) fn max_staleness(&self) -> Duration {
+        self.max_staleness
     }
 
     /// Returns the master to ask, or `None` for an ordinary request to the leader.
@@ -102,50 +118,32 @@ impl ReadRouter {
         self.masters.iter().find(is_usable).map(|master| Arc::clone(&master.address))
     }
 
-    /// Builds the request for a master that [`ReadRouter::route`] has chosen.
-    #[must_use]
-    pub fn request(
-        &self,
-        address: &str,
-        query: pb::follower_read_request::Query,
-        now: Duration,
-    ) -> pb::FollowerReadRequest {
-        let is_behind =
-            || self.masters.iter().any(|master| *master.address == *address && now < master.behind_until);
-        let consistency = match self.level {
-            Consistency::Strong => pb::Consistency::Strong,
-            Consistency::Bounded => pb::Consistency::Bounded,
-            Consistency::Eventual if is_behind() => pb::Consistency::Eventual,
-            Consistency::Session | Consistency::Eventual => pb::Consistency::Session,
-        };
-        pb::FollowerReadRequest {
-            consistency: consistency.into(),
-            seen: Some(pb::ReplyIndex { epoch: self.seen.0, index: self.seen.1 }),
-            max_staleness_ms: u32::try_from(self.max_staleness.as_millis()).unwrap_or(u32::MAX),
-            query: Some(query),
+    /// Returns the level at which to ask a master.
+    pub(crate) fn level_for(&self, address: &str, now: Duration) -> Consistency {
+        let is_behind = |master: &Candidate| *master.address == *address && now < master.behind_until;
+        match self.level {
+            Consistency::Eventual if !self.masters.iter().any(is_behind) => Consistency::Session,
+            level => level,
         }
     }
 
-    /// Records the answer to a request that was sent at `sent`. Returns how long it may be cached from now on.
-    pub fn answered(
-        &mut self,
-        address: &str,
-        reply: &pb::FollowerReadReply,
-        sent: Duration,
-        now: Duration,
-    ) -> Duration {
-        let applied = reply.applied.unwrap_or_default();
-        self.seen = self.seen.max((applied.epoch, applied.index));
+    /// Records that a master has answered from its state at this position.
+    pub(crate) fn follower_replied(&mut self, address: &str, applied: LogPosition, now: Duration) {
+        self.seen = self.seen.max(applied);
         if let Some(master) = self.master(address).filter(|master| now >= master.behind_until) {
             master.pause = PAUSE_FIRST;
         }
-        let age = match (self.level, reply.age_us) {
-            (Consistency::Bounded, Some(age_us)) => Duration::from_micros(age_us),
+    }
+
+    /// Returns how long an answer may be cached, given its age at the master and the time since it was requested.
+    pub(crate) fn cache_time(&self, age: Option<Duration>, elapsed: Duration) -> Duration {
+        let age = match (self.level, age) {
+            (Consistency::Bounded, Some(age)) => age,
             (Consistency::Eventual, _) => Duration::ZERO,
             (Consistency::Strong | Consistency::Session | Consistency::Bounded, _) => return Duration::ZERO,
         };
-        // A tenth is left for clock drift.
-        (self.max_staleness.saturating_sub(age) * 9 / 10).saturating_sub(now.saturating_sub(sent))
+        // A tenth is reserved for clock drift.
+        (self.max_staleness.saturating_sub(age) * 9 / 10).saturating_sub(elapsed)
     }
 
     /// Records that a master refused a read because it is too far behind.
@@ -181,13 +179,8 @@ mod tests {
         router
     }
 
-    fn request(router: &ReadRouter, now: Duration) -> pb::FollowerReadRequest {
-        router.request("own", pb::follower_read_request::Query::GetAttr(Default::default()), now)
-    }
-
-    fn reply(index: u64, age_ms: Option<u64>) -> pb::FollowerReadReply {
-        let applied = Some(pb::ReplyIndex { epoch: 1, index });
-        pb::FollowerReadReply { applied, age_us: age_ms.map(|ms| ms * 1000), ..Default::default() }
+    fn at(epoch: u64, index: u64) -> LogPosition {
+        LogPosition { epoch, index }
     }
 
     #[test]
@@ -216,22 +209,21 @@ mod tests {
     #[test]
     fn requests_carry_highest_position() {
         let mut router = router(Consistency::Session);
-        let seen = |router: &ReadRouter| request(router, MS).seen.map(|seen| (seen.epoch, seen.index));
-        router.saw(pb::ReplyIndex { epoch: 1, index: 40 });
-        router.saw(pb::ReplyIndex { epoch: 1, index: 30 });
-        assert_eq!(seen(&router), Some((1, 40)), "a late reply lowers nothing");
-        router.answered("own", &reply(50, None), MS, MS);
-        assert_eq!(seen(&router), Some((1, 50)));
-        router.saw(pb::ReplyIndex { epoch: 2, index: 7 });
-        assert_eq!(seen(&router), Some((2, 7)), "a forced recovery may shorten the log");
+        router.leader_replied(at(1, 40));
+        router.leader_replied(at(1, 30));
+        assert_eq!(router.seen(), at(1, 40), "a late reply lowers nothing");
+        router.follower_replied("own", at(1, 50), MS);
+        assert_eq!(router.seen(), at(1, 50));
+        router.leader_replied(at(2, 7));
+        assert_eq!(router.seen(), at(2, 7), "a forced recovery may shorten the log");
     }
 
     #[test]
     fn leader_without_indexes_gets_all_reads() {
         let mut router = router(Consistency::Session);
-        router.saw(pb::ReplyIndex::default());
+        router.leader_replied(LogPosition::default());
         assert_eq!(router.route(MS), None);
-        router.saw(pb::ReplyIndex { epoch: 1, index: 9 });
+        router.leader_replied(at(1, 9));
         assert!(router.route(MS).is_some());
     }
 
@@ -245,7 +237,7 @@ mod tests {
             (Consistency::Session, Some(0), 0),
             (Consistency::Eventual, None, 890),
         ] {
-            let ttl = router(level).answered("own", &reply(1, age_ms), 5 * MS, 15 * MS);
+            let ttl = router(level).cache_time(age_ms.map(Duration::from_millis), 10 * MS);
             assert_eq!(ttl, ttl_ms * MS, "{level} {age_ms:?}");
         }
     }
@@ -253,10 +245,10 @@ mod tests {
     #[test]
     fn eventual_read_stays_with_lagging_master() {
         let mut router = router(Consistency::Eventual);
-        assert_eq!(request(&router, MS).consistency(), pb::Consistency::Session);
+        assert_eq!(router.level_for("own", MS), Consistency::Session);
         router.redirected("own", MS);
         assert_eq!(router.route(MS).as_deref(), Some("own"));
-        assert_eq!(request(&router, MS).consistency(), pb::Consistency::Eventual);
-        assert_eq!(request(&router, MS + PAUSE_FIRST).consistency(), pb::Consistency::Session);
+        assert_eq!(router.level_for("own", MS), Consistency::Eventual);
+        assert_eq!(router.level_for("own", MS + PAUSE_FIRST), Consistency::Session);
     }
 }

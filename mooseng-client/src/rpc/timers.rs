@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use mooseng_protocol::pb;
 use mooseng_types::RTT_MAX;
 
 /// Pieces in flight within one site, and across the longest link.
@@ -30,13 +29,9 @@ impl Timers {
         Self { rtt: rtt_max.min(RTT_MAX), has_regions: !rtt_max.is_zero() }
     }
 
-    /// Derives the timers from the regions in a session reply.
-    #[must_use]
-    pub fn from_wire(map: Option<&pb::RegionMap>) -> Self {
-        map.map_or_else(Self::default, |map| Self {
-            has_regions: !map.regions.is_empty(),
-            ..Self::new(map.rtt_max())
-        })
+    /// Derives the timers from a round-trip time that the masters are configured with before the cluster has regions.
+    pub(crate) fn without_regions(rtt_max: Duration) -> Self {
+        Self { has_regions: false, ..Self::new(rtt_max) }
     }
 
     /// Returns the configured round-trip time.
@@ -120,6 +115,12 @@ impl Timers {
         self.plus(200, 2)
     }
 
+    /// Returns how long a writer leaves a full buffer to the background threads. They may need a lease, a connection and
+    /// a write before they free any of it.
+    pub(crate) fn buffer_drain(self) -> Duration {
+        self.plus(0, 8)
+    }
+
     /// Returns how long a listing waits for a prefetched page before it requests the page itself, because the fetcher
     /// thread may be waiting for a chunkserver.
     pub(crate) fn prefetched_page(self) -> Duration {
@@ -162,7 +163,7 @@ mod tests {
 
     #[test]
     fn single_site_has_no_allowance() {
-        let timers = Timers::from_wire(None);
+        let timers = Timers::new(Duration::ZERO);
         assert_eq!(in_ms(timers), [1000, 50, 50, 300, 500, 1000, 250, 1500, 50, 200, 20, 10_000]);
         assert_eq!((timers, timers.is_wan(), timers.pieces_in_flight()), (Timers::default(), false, 8));
     }
@@ -180,8 +181,7 @@ mod tests {
 
     #[test]
     fn excessive_round_trip_time_is_capped() {
-        let map = pb::RegionMap { rtt_max_ms: u32::MAX, ..Default::default() };
-        assert_eq!(Timers::from_wire(Some(&map)), Timers::FIRST_CONTACT);
+        assert_eq!(Timers::without_regions(Duration::MAX), Timers::FIRST_CONTACT);
         let pieces = |ms| Timers::new(Duration::from_millis(ms)).pieces_in_flight();
         assert_eq!([100, 300].map(pieces), [48, 64]);
     }

@@ -27,8 +27,7 @@ use mooseng_protocol::rpc::Rpc;
 use mooseng_types::{FsError, SessionId};
 
 use self::attempts::Limits;
-pub(crate) use self::followers::FollowerAnswer;
-pub(crate) use self::names::dir_page;
+pub(crate) use self::followers::{FollowerAnswer, FollowerRead};
 use self::watch::Connection;
 pub(crate) use self::watch::Watch;
 use super::metrics::RpcMetrics;

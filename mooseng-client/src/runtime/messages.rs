@@ -2,6 +2,7 @@
 //! functions to run the actions of a file's core.
 
 pub mod names;
+mod regions;
 
 use std::sync::Arc;
 

@@ -155,6 +155,7 @@ impl SharedOpQueue {
         &self,
         change: impl FnOnce(&mut MetaCache, &OpQueue<Ack>, OpTime) -> Option<(DelegatedOp, T)>,
     ) -> Option<T> {
+        self.await_space();
         // Hold both locks, so that a recall of the directory finds every change made in it.
         let mut cache = self.meta_cache.enter();
         let when = OpTime { asked: self.meta_cache.stamp(), wall: self.clock.wall() };
@@ -169,6 +170,16 @@ impl SharedOpQueue {
             self.due.notify_all();
         }
         Some(result)
+    }
+
+    /// Waits briefly while the queue is full of large batches.
+    fn await_space(&self) {
+        let mut state = lock(&self.state);
+        while state.changes.is_in_flight()
+            && let Some(time) = state.changes.wait_for_space(self.meta_cache.now())
+        {
+            state = self.batch_done.wait_timeout(state, time).unwrap_or_else(PoisonError::into_inner).0;
+        }
     }
 
     /// Whether to request a delegation for this file or directory.

@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_env::waits;
-use mooseng_protocol::convert::BadMessage;
+use mooseng_protocol::convert::{self, BadMessage};
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::follower_read_request::Query;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{Consistency, FormatVersion, FsError};
+use mooseng_types::{Attr, Consistency, FileName, FormatVersion, FsError, InodeId};
 use prost::Message;
 
 use super::MasterClient;
+use super::names::dir_page;
+use crate::types::DirPage;
 use crate::{Result, interrupt, lock};
 
 /// The answer to a follower read.
@@ -24,7 +26,49 @@ pub(crate) struct FollowerAnswer<T> {
     pub(crate) until: Duration,
 }
 
+/// The outcome of a follower read; `None` if the leader must be asked.
+pub(crate) type FollowerRead<T> = Result<Option<FollowerAnswer<T>>>;
+
 impl MasterClient {
+    pub(crate) fn follower_lookup(&self, parent: InodeId, name: &FileName) -> FollowerRead<Attr> {
+        let name = Bytes::copy_from_slice(name.as_bytes());
+        let query = Query::Lookup(pb::LookupRequest { parent: parent.raw(), name, ..Default::default() });
+        self.follower_read(&query, |reply: pb::AttrReply| convert::attr(reply.attr))
+    }
+
+    pub(crate) fn follower_get_attr(&self, inode: InodeId) -> FollowerRead<Attr> {
+        let query = Query::GetAttr(pb::GetAttrRequest { inode: inode.raw(), ..Default::default() });
+        self.follower_read(&query, |reply: pb::AttrReply| convert::attr(reply.attr))
+    }
+
+    pub(crate) fn follower_readdir(
+        &self,
+        inode: InodeId,
+        cookie: u64,
+        entries_max: u32,
+        plus: bool,
+    ) -> FollowerRead<DirPage> {
+        let request =
+            pb::ReaddirRequest { inode: inode.raw(), cookie, entries_max, plus, ..Default::default() };
+        self.follower_read(&Query::Readdir(request), dir_page)
+    }
+
+    pub(crate) fn follower_readlink(&self, inode: InodeId) -> FollowerRead<Bytes> {
+        let query = Query::Readlink(pb::ReadlinkRequest { inode: inode.raw() });
+        self.follower_read(&query, |reply: pb::ReadlinkReply| Ok(reply.target))
+    }
+
+    pub(crate) fn follower_get_xattr(&self, inode: InodeId, name: &[u8]) -> FollowerRead<Bytes> {
+        let query =
+            Query::GetXattr(pb::GetXattrRequest { inode: inode.raw(), name: Bytes::copy_from_slice(name) });
+        self.follower_read(&query, |reply: pb::GetXattrReply| Ok(reply.value))
+    }
+
+    pub(crate) fn follower_list_xattr(&self, inode: InodeId) -> FollowerRead<Vec<Bytes>> {
+        let query = Query::ListXattr(pb::ListXattrRequest { inode: inode.raw() });
+        self.follower_read(&query, |reply: pb::ListXattrReply| Ok(reply.names))
+    }
+
     /// Whether masters other than the leader may answer reads.
     pub(crate) fn has_weak_level(&self) -> bool {
         self.identity.consistency != Consistency::Strong
@@ -45,11 +89,12 @@ impl MasterClient {
         }
     }
 
-    /// Sends a query to the nearest master that can answer it. Returns `None` if the leader must be asked.
-    pub(crate) fn follower_read<T: Message + Default>(
+    /// Sends a query to the nearest master that can answer it.
+    fn follower_read<R: Message + Default, T>(
         &self,
         query: &Query,
-    ) -> Result<Option<FollowerAnswer<T>>> {
+        parse: impl FnOnce(R) -> std::result::Result<T, BadMessage>,
+    ) -> FollowerRead<T> {
         // An eventual read must not wait for the leader.
         if self.identity.consistency != Consistency::Eventual {
             self.flush_ops()?;
@@ -67,7 +112,7 @@ impl MasterClient {
                     let until = now + router.answered(&address, &reply, sent, now);
                     drop(router);
                     let result = match reply.refusal {
-                        0 => Ok(T::decode(reply.reply).map_err(|_| BadMessage { field: "reply" })?),
+                        0 => Ok(parse(R::decode(reply.reply).map_err(|_| BadMessage { field: "reply" })?)?),
                         code => Err(FsError::from_code(code)),
                     };
                     return Ok(Some(FollowerAnswer { result, until }));

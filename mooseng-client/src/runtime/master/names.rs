@@ -212,7 +212,7 @@ fn post_op(directories: Option<pb::Directories>) -> std::result::Result<Option<P
 }
 
 /// Converts a page of a listing.
-pub(crate) fn dir_page(reply: pb::ReaddirReply) -> std::result::Result<DirPage, BadMessage> {
+pub(super) fn dir_page(reply: pb::ReaddirReply) -> std::result::Result<DirPage, BadMessage> {
     let entries = reply.entries.into_iter().map(dir_entry).collect::<std::result::Result<_, _>>()?;
     Ok(DirPage { entries, end: reply.end, parent: InodeId::from_raw(reply.parent), leased: reply.leased })
 }
