@@ -30,6 +30,13 @@ pub(crate) enum Event {
     Refused(Ticket, Unready),
     /// A snapshot has replaced the state.
     Installed,
+    /// The leaseholder has replied to this master's request for its commit index.
+    ReadIndex {
+        /// The number of the request.
+        number: u64,
+        /// The commit index.
+        index: u64,
+    },
     /// A flush has completed.
     Flushed,
     /// This master has become the leader.

@@ -8,7 +8,8 @@ mod settings;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_meta::{BATCH_MAX, ClusterCommand, Entry, MetaState};
+use mooseng_meta::{ClusterCommand, Entry, MetaState};
+use mooseng_protocol::limits::LARGE_BATCH_MAX;
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::batch_change::Change as Item;
 use mooseng_protocol::status::CallError;
@@ -206,7 +207,7 @@ fn invalid_batch_is_refused_before_proposal() {
     assert!(leader.call(1, &empty).is_err());
     empty.changes.push(pb::BatchChange::default());
     assert!(leader.call(1, &empty).is_err());
-    assert!(leader.call(1, &batch(session, 1, &["a"; BATCH_MAX], "a")).is_err());
+    assert!(leader.call(1, &batch(session, 1, &["a"; LARGE_BATCH_MAX], "a")).is_err());
     assert_eq!(leader.core.state().applied_index(), before);
     let old = FormatVersions::new(FormatVersion::FIRST, FormatVersion::FIRST).unwrap();
     let mut leader = Leader::bootstrapped_by(old);
