@@ -29,10 +29,20 @@ pub(crate) fn service_config() -> ServiceConfig {
 /// Returns a core with an empty store.
 pub(crate) fn core(group: GroupConfig, recovered: Recovered) -> MasterCore {
     let state = MetaState::open(Arc::new(MemoryStore::new()), CellId::ROOT).unwrap();
+    core_of(group, (state, recovered), NOW.mono)
+}
+
+fn core_of(group: GroupConfig, root: (MetaState, Recovered), now: Duration) -> MasterCore {
     let key = TokenKey::new(&[0; 32]);
     let entropy: Arc<dyn Entropy> = Arc::new(SystemEntropy);
     let config = CoreConfig { group, desk: service_config() };
-    MasterCore::new(&config, key, (state, recovered), Vec::new(), NOW.mono, &entropy)
+    MasterCore::new(&config, key, root, Vec::new(), now, &entropy)
+}
+
+/// Returns the frame that an effect sends, if any.
+pub(crate) fn frame_of(effect: Effect) -> Option<(ConnId, frame::Frame)> {
+    let Effect::Desk(service::Effect::Frame(conn, bytes)) = effect else { return None };
+    Some((conn, frame::decode(&mut BytesMut::from(&bytes[..])).unwrap().unwrap()))
 }
 
 /// Returns a principal with this role.
@@ -93,9 +103,7 @@ impl Leader {
         let (commit, term) = (state.applied_index(), self.core.node().term());
         let hard_state = HardState { term, vote: 0, commit };
         let recovered = Recovered { hard_state, purged: (commit, term), entries: Vec::new() };
-        let config = CoreConfig { group: self.core.groups.root().config().clone(), desk: service_config() };
-        let (key, entropy): (_, Arc<dyn Entropy>) = (TokenKey::new(&[0; 32]), Arc::new(SystemEntropy));
-        let core = MasterCore::new(&config, key, (state, recovered), Vec::new(), self.now.mono, &entropy);
+        let core = core_of(self.core.groups.root().config().clone(), (state, recovered), self.now.mono);
         Self { core, ..self }
     }
 
@@ -130,13 +138,12 @@ impl Leader {
                         store.write(&batch);
                         self.core.flushed(self.now, CellId::ROOT);
                     }
-                    Effect::Desk(service::Effect::Frame(conn, bytes)) => {
-                        let frame = frame::decode(&mut BytesMut::from(&bytes[..])).unwrap().unwrap();
+                    Effect::Desk(service::Effect::Cut(conn)) => self.cut.push(conn),
+                    effect => {
+                        let Some((conn, frame)) = frame_of(effect) else { continue };
                         let pushed = frame.header.flags & frame::FLAG_PUSH != 0;
                         if pushed { self.pushed.push((conn, frame)) } else { replies.push((conn, frame)) }
                     }
-                    Effect::Desk(service::Effect::Cut(conn)) => self.cut.push(conn),
-                    _ => {}
                 }
             }
         }

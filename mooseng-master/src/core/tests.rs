@@ -4,23 +4,23 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use mooseng_meta::{Batch, MemoryStore, MetaStore, base_row};
-use mooseng_protocol::frame::{self, Frame, Header};
+use mooseng_protocol::frame::{Frame, Header};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_types::format_version::SUPPORTED;
 use mooseng_types::{CellId, MasterId, TimeNs};
 
-use super::testing::{Leader, core, framed, principal};
+use super::testing::{Leader, core, frame_of, framed, principal};
 use super::{Effect, GroupConfig, MasterCore, Now};
 use crate::group::PeerMessages;
 use crate::group::testing::{config, voter};
 use crate::multiregion::hybrid_clock::{NEW_ERA_AFTER, later};
 use crate::multiregion::raft_multiregion::PREFER_AFTER;
 use crate::raft::{Message, Recovered};
-use crate::{group, service, wire};
+use crate::{group, wire};
 
 const REGIONS: [&str; 3] = ["a", "b", "c"];
 const SECOND: Duration = Duration::from_secs(1);
@@ -140,10 +140,7 @@ impl Wan {
                     Effect::Send(to, batch) if !self.cut.contains(&(at, index(to))) => {
                         self.in_flight.push_back((self.now + self.rtt / 2, index(to), batch));
                     }
-                    Effect::Desk(service::Effect::Frame(_, bytes)) => {
-                        self.replies.extend(frame::decode(&mut BytesMut::from(&bytes[..])).unwrap());
-                    }
-                    _ => {}
+                    effect => self.replies.extend(frame_of(effect).map(|(_, frame)| frame)),
                 }
             }
         }
