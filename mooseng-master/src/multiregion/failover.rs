@@ -38,6 +38,8 @@ const ACT_WITHIN: Duration = Duration::from_secs(2);
 const BACK_AFTER: Duration = Duration::from_secs(3);
 /// The first and the longest wait for a region that only chains failed to reach. It doubles with each relapse.
 const RETRY_AFTER: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(80));
+/// The least time for which one end of a cut link stays the loser. It lets the other end's writers try again.
+const TURN_MIN: Duration = Duration::from_secs(4);
 /// A region that is lost again within this time of its return has relapsed.
 const RELAPSE_WITHIN: Duration = Duration::from_secs(30);
 
@@ -89,8 +91,18 @@ pub enum Fault {
     Local,
     /// The server is up, but the chain does not reach it.
     Link,
+    /// Like `Link`, and the masters have lost contact over that link too.
+    Cut,
     /// The server is down. It may be restarting, or its whole region may be lost.
     Absent,
+}
+
+impl Fault {
+    /// Whether a link between regions seems to be at fault.
+    #[must_use]
+    pub fn is_between_regions(self) -> bool {
+        matches!(self, Self::Link | Self::Cut)
+    }
 }
 
 /// A writer that can continue only with a chain in one region.
@@ -188,7 +200,7 @@ impl Failover {
         let proven = match blocked.fault {
             Fault::Absent => return Advice::Wait,
             Fault::Server => Some(now),
-            Fault::Local | Fault::Link => self.complain(now, blocked),
+            Fault::Local | Fault::Link | Fault::Cut => self.complain(now, blocked),
         };
         let Some(proven) = proven else {
             let is_ripe = |it: &Complaint| !within(it.first, now, RETRY_UNTIL);
@@ -196,7 +208,7 @@ impl Failover {
                 policy == LossPolicy::Auto && self.complaints.get(&blocked.chunk).is_some_and(is_ripe);
             return if is_imminent { Advice::Wait } else { Advice::Retry };
         };
-        if blocked.fault == Fault::Link {
+        if blocked.fault.is_between_regions() {
             self.unreachable = Some((blocked.region.to_owned(), now));
             let is_imminent = policy == LossPolicy::Auto && within(proven, now, ACT_WITHIN);
             return if is_imminent { Advice::Wait } else { Advice::Retry };
@@ -217,7 +229,9 @@ impl Failover {
             let oldest = *oldest.0;
             self.complaints.remove(&oldest);
         }
-        let new = || Complaint { committed, region: region.to_owned(), first: now, last: now, proven: None };
+        // A second witness replaces the second attempt, which a change of leader would otherwise repeat.
+        let first = if blocked.fault == Fault::Cut { now.saturating_sub(RETRY_UNTIL) } else { now };
+        let new = || Complaint { committed, region: region.to_owned(), first, last: now, proven: None };
         let it = self.complaints.entry(chunk).or_insert_with(new);
         if it.committed != committed || it.region != region || !within(it.last, now, REMEMBER_FOR) {
             *it = new();
@@ -305,7 +319,7 @@ impl Failover {
         let has_served = outage.serving_since.is_some_and(|since| !within(since, now, BACK_AFTER));
         // The two ends of a cut link take turns, so that neither waits for good. Each turn ends with its chunks
         // copied to a third region.
-        let has_had_turn = seen.chunks == Chunks::Clean && !within(outage.since, now, first);
+        let has_had_turn = seen.chunks == Chunks::Clean && !within(outage.since, now, TURN_MIN);
         let displaces = |it: &RegionView<'_>| Some(it.name) == lost && (!it.is_up || has_had_turn);
         (has_served && has_paused)
             || (is_up && seen.regions.iter().filter(|it| it.name != outage.region).any(displaces))

@@ -50,7 +50,7 @@ impl Service {
                     current.iter().filter(is_lost).filter(|it| !chain.failed.contains(it)).collect();
                 chain.failed.extend(more);
             } else if let Some(server) = outside().next().filter(|_| writer == lost)
-                && self.fault(state, (chunk, row), writer, *server, now) == Fault::Link
+                && self.fault(state, (chunk, row), writer, *server, now).is_between_regions()
             {
                 // The state keeps the chain as it is. The complaint may get this region its turn.
                 let region = registry.region_of(*server).to_owned();
@@ -75,7 +75,7 @@ impl Service {
         let Some((fault, server)) = faults.max() else { return Ok(()) };
         let region = registry.region_of(server).to_owned();
         let blocked = Blocked { chunk: chain.at, committed: row.committed, region: &region, fault };
-        // Replacements that keep failing to reach a region count against it, but a single server is just avoided.
+        // Replacements that keep failing to reach a region count against it, but a server or a known cut is just avoided.
         if can_replace && fault != Fault::Link {
             return Ok(());
         }
@@ -162,9 +162,12 @@ impl Service {
             // A new copy is reported late, or was never created because the link is down.
             None => known.reported && (!row.is_uncommitted() || known.disks.iter().any(|disk| disk.failed)),
         };
+        let mut chain =
+            row.layout.replicas(chunk).map(|(other, _)| self.registry.region_of(other)).chain([writer]);
         match () {
             () if has_failed => Fault::Server,
             () if region == writer => Fault::Local,
+            () if chain.any(|other| self.registry.links.is_down(other, region)) => Fault::Cut,
             () => Fault::Link,
         }
     }

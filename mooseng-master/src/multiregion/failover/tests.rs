@@ -133,6 +133,15 @@ fn ends_of_a_cut_link_take_turns_once_no_chunk_is_exposed() {
 }
 
 #[test]
+fn cut_that_the_masters_confirm_needs_no_second_attempt() {
+    let mut it = Timeline::new(LossPolicy::Auto);
+    assert_eq!(it.blocked("b", Fault::Cut, 1), Advice::Wait);
+    assert_eq!(it.after(1000), RegionState::Protected);
+    assert_eq!(it.blocked("b", Fault::Cut, 1), Advice::Wait);
+    assert_eq!(it.after(100), degraded("b"));
+}
+
+#[test]
 fn invisible_cut_is_retried_less_and_less_often() {
     let mut it = Timeline::new(LossPolicy::Auto);
     for pause_ms in [10_000, 20_000, 40_000, 80_000, 80_000] {
