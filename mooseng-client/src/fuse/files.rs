@@ -88,7 +88,7 @@ impl FuseFs {
         thread: u32,
     ) -> Result<(Attr, FileHandle, FopenFlags)> {
         let exclusive = flags.0 & libc::O_EXCL != 0;
-        // A follower may have missed the name. The kernel neither truncates a file that it believes new nor checks its
+        // A follower may have missed the name. The kernel neither truncates a file that it treats as new nor checks its
         // permissions, so it must look again, at the leader.
         let may_retry =
             !exclusive && self.client.masters.has_weak_level() && !self.stale_retries.has(thread, self.now());

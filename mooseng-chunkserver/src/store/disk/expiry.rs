@@ -5,7 +5,7 @@ use crate::time::Now;
 /// A larger difference between the progress of the two clocks is a step of the wall clock.
 const STEP_MIN_S: u64 = 5;
 
-/// Holds back expiry after a forward step, until the copies that were in quarantine then have had their time.
+/// Defers expiry after a forward step, until the copies that were in quarantine then have had their time.
 #[derive(Debug, Default)]
 pub(super) struct ExpiryClock {
     last: Option<Now>,
@@ -45,7 +45,7 @@ mod tests {
         let mut at = |mono, unix_s| clock.advance(Now { mono: Duration::from_secs(mono), unix_s }, || 1100);
         assert_eq!([at(0, 1000), at(1, 1001)], [1000, 1001]);
         assert_eq!([at(2, 9002), at(100, 9100)], [1002, 1100], "the copy gets its full time");
-        assert_eq!(at(101, 9101), 9101, "later copies are not held back");
+        assert_eq!(at(101, 9101), 9101, "later copies are not deferred");
     }
 
     #[test]
