@@ -121,7 +121,7 @@ fn unknown_entry_or_row_format_is_refused() {
     store.write(&Batch { applied_index: 0, rows: [root].into() });
     drop(store);
     let error = refusal(&config);
-    assert!(error.contains(UNREADABLE) && error.contains("format 8 is not known"), "{error}");
+    assert!(error.contains(UNREADABLE) && error.contains("unknown format 8"), "{error}");
 }
 
 #[test]
