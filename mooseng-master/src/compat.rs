@@ -155,6 +155,12 @@ impl Sessions {
         heard => touch(self: &mut Self, id: SessionId, now: Duration);
         doubt => mark_unconfirmed(self: &mut Self, id: SessionId);
     }
+
+    #[deprecated(note = "use `due_to_end`")]
+    #[doc(hidden)]
+    pub fn expired(&self, now: Duration, timeout: Duration) -> Vec<SessionId> {
+        self.due_to_end(now, timeout, Duration::ZERO)
+    }
 }
 
 #[cfg(test)]

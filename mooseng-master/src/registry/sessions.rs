@@ -233,7 +233,7 @@ impl Sessions {
 
     /// Sessions that are to end: those that another mount has replaced, those that are silent and lapsed more than `reclaim` ago, and the
     /// oldest of too many lapsed ones.
-    pub fn expired(&self, now: Duration, timeout: Duration, reclaim: Duration) -> Vec<SessionId> {
+    pub fn due_to_end(&self, now: Duration, timeout: Duration, reclaim: Duration) -> Vec<SessionId> {
         let mut by_age: Vec<_> = self.sessions.iter().collect();
         by_age.sort_by_key(|(_, session)| session.lapse.map(|_| session.lapsed_for(now)));
         let active = by_age.iter().filter(|(_, session)| session.lapse.is_none()).count();
@@ -298,9 +298,9 @@ mod tests {
         assert!(!sessions.all_confirmed());
         sessions.list_open(a, 7, [InodeId::from_raw(9)]);
         assert!(!sessions.all_confirmed());
-        assert_eq!(sessions.expired(10 * SECOND, 5 * SECOND, Duration::ZERO), [a, b]);
+        assert_eq!(sessions.due_to_end(10 * SECOND, 5 * SECOND, Duration::ZERO), [a, b]);
         sessions.touch(a, 9 * SECOND);
-        assert_eq!(sessions.expired(10 * SECOND, 5 * SECOND, Duration::ZERO), [b]);
+        assert_eq!(sessions.due_to_end(10 * SECOND, 5 * SECOND, Duration::ZERO), [b]);
         sessions.closed(b);
         assert!(sessions.all_confirmed());
         assert!(sessions.is_open(InodeId::from_raw(9)));
@@ -319,20 +319,20 @@ mod tests {
         sessions.resumed(connected, ConnId::Framed(3), SECOND);
         [dead, alive, connected].into_iter().for_each(|id| sessions.replaced(id));
         assert_eq!(
-            sessions.expired(2 * SECOND, 60 * SECOND, Duration::ZERO),
+            sessions.due_to_end(2 * SECOND, 60 * SECOND, Duration::ZERO),
             [],
             "this leader is too young to know"
         );
         sessions.resumed(alive, ConnId::Framed(2), 2 * SECOND);
-        assert_eq!(sessions.expired(4 * SECOND, 60 * SECOND, Duration::ZERO), [dead]);
+        assert_eq!(sessions.due_to_end(4 * SECOND, 60 * SECOND, Duration::ZERO), [dead]);
         sessions.disconnected(ConnId::Framed(2), 100 * SECOND);
         sessions.replaced(alive);
         assert_eq!(
-            sessions.expired(101 * SECOND, 600 * SECOND, Duration::ZERO),
+            sessions.due_to_end(101 * SECOND, 600 * SECOND, Duration::ZERO),
             [dead],
             "it may be on its way back"
         );
-        assert_eq!(sessions.expired(103 * SECOND, 600 * SECOND, Duration::ZERO), [dead, alive]);
+        assert_eq!(sessions.due_to_end(103 * SECOND, 600 * SECOND, Duration::ZERO), [dead, alive]);
     }
 
     #[test]
@@ -345,8 +345,8 @@ mod tests {
         assert_eq!(sessions.timed_out(11 * SECOND, timeout), [id]);
         sessions.lapsed(id, Duration::ZERO, 11 * SECOND);
         assert!(sessions.is_open(file) && sessions.all_confirmed());
-        assert_eq!(sessions.expired(110 * SECOND, timeout, reclaim), []);
-        assert_eq!(sessions.expired(111 * SECOND, timeout, reclaim), [id]);
+        assert_eq!(sessions.due_to_end(110 * SECOND, timeout, reclaim), []);
+        assert_eq!(sessions.due_to_end(111 * SECOND, timeout, reclaim), [id]);
         sessions.reclaimed(id, 111 * SECOND);
         assert!(!sessions.all_confirmed() && sessions.timed_out(112 * SECOND, timeout).is_empty());
     }
@@ -357,7 +357,7 @@ mod tests {
         let ids = (0..=LAPSED_MAX as u32).map(|number| (number, SessionId::from_raw(number.into())));
         sessions.begin(Duration::ZERO, ids.clone().map(|(_, id)| (id, [0; 16])));
         ids.for_each(|(number, id)| sessions.lapsed(id, number * SECOND, Duration::ZERO));
-        let expired = sessions.expired(11 * SECOND, 10 * SECOND, Duration::MAX);
+        let expired = sessions.due_to_end(11 * SECOND, 10 * SECOND, Duration::MAX);
         assert_eq!(expired, [SessionId::from_raw(LAPSED_MAX as u64)]);
     }
 }

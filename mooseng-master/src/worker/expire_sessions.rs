@@ -21,7 +21,7 @@ impl Worker for ExpireSessions {
     fn work(&mut self, round: &mut Round<'_>) {
         let can_lapse = round.state().format_version() >= FormatVersion::RECLAIM;
         let reclaim = if can_lapse { round.limits.tuning.session_reclaim } else { Duration::ZERO };
-        for session in round.sessions.expired(round.now, self.timeout, reclaim) {
+        for session in round.sessions.due_to_end(round.now, self.timeout, reclaim) {
             tracing::info!(%session, "closing an expired session");
             round.sessions.closed(session);
             round.propose(ClusterCommand::CloseSession { session });
