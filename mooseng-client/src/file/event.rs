@@ -123,6 +123,9 @@ impl File {
             self.take_attr(attr, at.request_stamp(), at.reply_stamp(), false);
         }
         if let GrantEffect::Reset { lost } = arrival {
+            if lost {
+                self.drop_acked_length(key.index);
+            }
             self.fence_chunk(key.index);
             // Appended data was placed at the old end of the file, which may have moved or been lost.
             let appended = (lost || !is_unchanged) && self.buffer.discard_chunk(key.index, true);

@@ -19,7 +19,11 @@ fn append_is_dropped_with_preceding_lost_data() {
     cluster.servers.get_mut(&1).unwrap().down = true;
     drop(fsync(&mut cluster, 1, &mut a));
     assert!(matches!(sync_error(&mut a, &mut mark), Some(ClientError::Lost(Loss::LeaseTaken))));
-    assert_eq!(cluster.read(1, &mut a, 0, 2 * MIB as u64).unwrap().len(), MIB, "it lies behind a hole");
+    assert_eq!(
+        cluster.read(1, &mut a, 0, 2 * MIB as u64).unwrap().len(),
+        0,
+        "neither append extends the file"
+    );
 }
 
 #[test]

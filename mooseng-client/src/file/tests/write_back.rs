@@ -96,6 +96,23 @@ fn conflicting_dirty_data_is_rescued_after_lapse() {
     assert_eq!(cluster.read(1, &mut a, 0, 10_000).unwrap(), new);
 }
 
+#[test]
+fn lost_data_does_not_extend_another_clients_file() {
+    let (mut cluster, new) = (Cluster::new(2), pattern(9000, 2));
+    let (mut a, mut b) = (opened(&mut cluster), opened(&mut cluster));
+    write(&mut cluster, &mut a, 0, &pattern(20_000, 1));
+    let send = Flush::only_send(&a, cluster.now);
+    cluster.run(1, &mut a, send).unwrap();
+    write(&mut cluster, &mut a, 20_000, &pattern(10_000, 1));
+    cluster.end_lease(1, mooseng_types::ChunkIndex::of_offset(0).unwrap());
+    write(&mut cluster, &mut b, 0, &new);
+    release_all(&mut cluster, &mut b);
+    a.session_lapsed(1);
+    drop(fsync(&mut cluster, 1, &mut a));
+    assert!(a.damage().is_some());
+    assert_eq!(cluster.attr().size, 9000);
+}
+
 fn release_all(cluster: &mut Cluster, file: &mut File) {
     fsync(cluster, 2, file).unwrap();
     release(cluster, 2, file).unwrap();

@@ -106,6 +106,16 @@ impl File {
         self.hide_dropped();
     }
 
+    /// Keeps the lost data of this chunk from extending the file at the next commit.
+    pub(crate) fn drop_acked_length(&mut self, index: ChunkIndex) {
+        if self.acked_end.checked_sub(1).and_then(ChunkIndex::of_offset) != Some(index) {
+            return;
+        }
+        let is_needed = self.leases.iter().any(|(other, lease)| *other < index && lease.is_uncommitted());
+        self.acked_end = if is_needed { index.start() } else { 0 };
+        self.hide_dropped();
+    }
+
     /// Hides the length, time and cached pages of dropped dirty data from programs.
     pub(crate) fn hide_dropped(&mut self) {
         if self.buffer.is_empty() && self.acked_end == 0 {
