@@ -124,7 +124,7 @@ impl File {
         }
         if let GrantEffect::Reset { lost } = arrival {
             if lost {
-                self.drop_acked_length(key.index);
+                self.drop_acked_length();
             }
             self.fence_chunk(key.index);
             // Appended data was placed at the old end of the file, which may have moved or been lost.
@@ -187,7 +187,9 @@ impl File {
                 if let Some(patch) = &mut lease.patch {
                     patch.confirm(job.offset_in_chunk(), job.piece.data.len());
                 }
-                self.acked_end = self.acked_end.max(job.piece.offset + job.piece.data.len() as u64);
+                let end = job.piece.offset + job.piece.data.len() as u64;
+                lease.acked_end = lease.acked_end.max(end);
+                self.acked_end = self.acked_end.max(end);
                 if job.lease.index.raw() == 0 {
                     self.content.set_layout(Layout::Chunks);
                 }
@@ -330,8 +332,8 @@ impl File {
         }
         if job.is_final {
             self.mtime = None;
-            self.acked_end = 0;
         }
+        self.drop_acked_length();
         if lost {
             let taken = refusal == FsError::LeaseLost;
             self.losses.note(if taken { Loss::LeaseTaken } else { Loss::Refused(refusal) });
@@ -391,6 +393,7 @@ impl File {
         self.content.invalidate_locations();
         self.content.touch();
         self.acked_end = 0;
+        self.leases.values_mut().for_each(|lease| lease.acked_end = 0);
         // An emptied file may be written with a different access pattern.
         self.streams |= attr.size == 0;
         if attr.size == 0 {

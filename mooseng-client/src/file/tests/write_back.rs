@@ -113,6 +113,20 @@ fn lost_data_does_not_extend_another_clients_file() {
     assert_eq!(cluster.attr().size, 9000);
 }
 
+#[test]
+fn lost_chunk_does_not_extend_the_file_past_an_earlier_chunk() {
+    let mut cluster = Cluster::new(2);
+    let (mut a, second) = (opened(&mut cluster), mooseng_types::CHUNK_SIZE);
+    write(&mut cluster, &mut a, 0, &pattern(20_000, 1));
+    write(&mut cluster, &mut a, second, &pattern(20_000, 1));
+    let send = Flush::only_send(&a, cluster.now);
+    cluster.run(1, &mut a, send).unwrap();
+    cluster.end_lease(1, mooseng_types::ChunkIndex::of_offset(second).unwrap());
+    drop(fsync(&mut cluster, 1, &mut a));
+    assert!(a.damage().is_some());
+    assert_eq!(cluster.attr().size, 20_000);
+}
+
 fn release_all(cluster: &mut Cluster, file: &mut File) {
     fsync(cluster, 2, file).unwrap();
     release(cluster, 2, file).unwrap();

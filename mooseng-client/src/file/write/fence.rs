@@ -106,14 +106,14 @@ impl File {
         self.hide_dropped();
     }
 
-    /// Keeps the lost data of this chunk from extending the file at the next commit.
-    pub(crate) fn drop_acked_length(&mut self, index: ChunkIndex) {
-        if self.acked_end.checked_sub(1).and_then(ChunkIndex::of_offset) != Some(index) {
-            return;
+    /// Keeps lost data from extending the file at the next commit. Called after a lease was reset.
+    pub(crate) fn drop_acked_length(&mut self) {
+        let uncommitted = self.leases.values().filter(|lease| lease.is_uncommitted());
+        let supported = uncommitted.map(|lease| lease.acked_end).max().unwrap_or(0);
+        if supported < self.acked_end {
+            self.acked_end = supported;
+            self.hide_dropped();
         }
-        let is_needed = self.leases.iter().any(|(other, lease)| *other < index && lease.is_uncommitted());
-        self.acked_end = if is_needed { index.start() } else { 0 };
-        self.hide_dropped();
     }
 
     /// Hides the length, time and cached pages of dropped dirty data from programs.

@@ -106,6 +106,8 @@ pub(crate) struct WriteLease {
     pub(crate) confirmed: u64,
     pub(crate) synced: u64,
     pub(crate) committed: u64,
+    /// The highest file offset that the chain has acknowledged under this lease.
+    pub(crate) acked_end: u64,
     /// A sync or an adoption is in flight.
     pub(crate) syncing: bool,
     /// The lease is being released; no new work starts under it.
@@ -150,6 +152,7 @@ impl WriteLease {
             confirmed: 0,
             synced: 0,
             committed: 0,
+            acked_end: 0,
             syncing: false,
             closing: false,
             failures: FailureHistory::default(),
@@ -269,7 +272,7 @@ impl WriteLease {
             GrantEffect::Continues
         } else {
             let lost = self.is_uncommitted() || self.is_unsynced();
-            (self.confirmed, self.synced, self.committed) = (0, 0, 0);
+            (self.confirmed, self.synced, self.committed, self.acked_end) = (0, 0, 0, 0);
             (self.adopted, self.prepared, self.pieces) = (None, false, Pieces::default());
             self.interrupted.clear();
             self.given_up.clear();

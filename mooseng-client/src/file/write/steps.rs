@@ -447,6 +447,7 @@ impl File {
     pub(crate) fn lose_all(&mut self, key: LeaseKey, cause: ChunkCause) {
         if self.lease(key).is_some_and(WriteLease::reset) {
             self.losses.note(Loss::Unwritable(cause));
+            self.drop_acked_length();
         }
         self.given_up = (self.given_up.0 + 1, Some((key.index, cause)));
         self.lose_chunk(key.index, Loss::Unwritable(cause));
