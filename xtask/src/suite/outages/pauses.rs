@@ -17,8 +17,6 @@ use crate::{shell, wait};
 /// Longer than the session timeout.
 const PAUSE: Duration = Duration::from_secs(13);
 const LIMIT: Duration = Duration::from_secs(60);
-/// Writes 2 MB through a shell builtin, so that no other process closes the descriptor.
-const BULK: &str = "printf '%2000000s' '' >&3";
 /// The last changes have to be still on the client when it stops.
 const LONGEST_DELAYS: &str = "name_delay_ms = 500\nclose_delay_ms = 500";
 
@@ -27,6 +25,9 @@ pub(super) fn run(cluster: &Cluster) -> Result<()> {
     let (a, b) = (paused.point(), cluster.mount_point());
     steady_log(a, b)?;
     small_and_large_writer(a, b)?;
+    paused.stop()?;
+    let paused =
+        ExtraMount::start(cluster, "mount-lapsed", &format!("{LONGEST_DELAYS}\ndirty_expire_ms = 60000"))?;
     long_pause(&paused, b)?;
     paused.stop()?;
     // After a loss, a mount writes everything back at each close for a while.
@@ -67,15 +68,26 @@ fn long_pause(paused: &ExtraMount, b: &Path) -> Result<()> {
         let mut program = Program::start(paused.point(), &format!("{before}; echo ready; read go; {after}"))?;
         program.line().map(|_| program)
     };
+    // A redirection in the shell would close a descriptor, which commits the data before the pause.
+    let writer = |name: &str, content: &str, outcome: &str| {
+        let feed = format!("{{ printf {content}; echo ready >&3; read go; }}");
+        let script = format!("exec 3>&1; {outcome} {feed} | dd of={name} bs=64k conv=fsync 2>/dev/null");
+        let mut program = Program::start(paused.point(), &script)?;
+        program.line().map(|_| program)
+    };
     let mut programs = [
         start(
             "printf '%9000s' '' > gone; sync gone; exec 4< gone; rm gone; sync .",
             "test $(wc -c <&4) = 9000",
         )?,
-        start(&format!("exec 3> alone; {BULK}"), "sync alone")?,
-        start(&format!("exec 3> contested; {BULK}"), "! sync contested 2>/dev/null")?,
-        start("exec 3> tiny; printf stale >&3", "! sync tiny 2>/dev/null")?,
+        writer("alone", "'%2000000s' ''", "")?,
+        writer("contested", "'%2000000s' ''", "!")?,
+        writer("tiny", "stale", "!")?,
     ];
+    for (name, size) in [("alone", 2_000_000), ("contested", 2_000_000), ("tiny", 5)] {
+        let is_written = || fs::metadata(paused.point().join(name)).is_ok_and(|meta| meta.len() == size);
+        wait::until(LIMIT, "dd to pass on its input", || Ok(is_written()))?;
+    }
     paused.signal(Signal::STOP);
     let overwritten = wait::sleep(PAUSE).and_then(|()| {
         ["contested", "tiny"].into_iter().try_for_each(|name| {
