@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use mooseng_types::{CHUNK_SIZE, ChunkCause, ChunkIndex, INLINE_MAX, PATCH_RANGES_MAX};
+use mooseng_types::{ChunkCause, ChunkIndex, INLINE_MAX, PATCH_RANGES_MAX};
 
 use super::buffer::{PIECE_SIZE, Piece, Take};
 use super::lease::{GrantParams, Phase, Verdict, WriteLease};
@@ -361,9 +361,13 @@ impl File {
             return Progress::Ready;
         }
         // The bytes of other chunks are not part of the file yet.
-        let last = only.and_then(|only| only.iter().max());
-        let end = last.map_or(u64::MAX, |index| index.start() + CHUNK_SIZE);
+        let end = if only.is_some() { self.acked_end_of(&indexes) } else { u64::MAX };
         Progress::Do(self.commit_job(&indexes, self.committable_size().min(end), release))
+    }
+
+    /// Returns the end of the acknowledged data in these chunks.
+    fn acked_end_of(&self, indexes: &[ChunkIndex]) -> u64 {
+        indexes.iter().filter_map(|index| Some(self.leases.get(index)?.acked_end)).max().unwrap_or(0)
     }
 
     /// Returns the file length that committable data supports.
@@ -389,7 +393,7 @@ impl File {
             }
         }
         // A partial commit extends the file only as far as its own chunks.
-        let end = batch.last().filter(|_| !is_final).map_or(u64::MAX, |index| index.start() + CHUNK_SIZE);
+        let end = if is_final { u64::MAX } else { self.acked_end_of(batch) };
         (job.commit.size_at_least, job.commit.mtime) = (size_at_least.min(end), self.mtime);
         self.changing = true;
         Action::Commit(job)
