@@ -39,6 +39,8 @@ impl FormatVersion {
     pub const RECLAIM: Self = Self(13);
     /// Regions, and the replicated clock that stamps entries and measures retention times.
     pub const REGIONS: Self = Self(14);
+    /// The event log, the eviction of sessions, and join tokens.
+    pub const OPERATIONS: Self = Self(15);
 
     /// The format version with this number; for codecs.
     #[must_use]
@@ -74,7 +76,7 @@ pub struct FormatVersions {
 
 /// The format versions of this release.
 pub const SUPPORTED: FormatVersions =
-    FormatVersions { lowest: FormatVersion::FIRST, highest: FormatVersion::REGIONS };
+    FormatVersions { lowest: FormatVersion::FIRST, highest: FormatVersion::OPERATIONS };
 
 impl FormatVersions {
     /// A range; `None` if it is empty or holds the format version 0.
