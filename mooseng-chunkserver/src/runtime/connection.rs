@@ -221,7 +221,10 @@ impl Connection {
         let disk = admin.disk(&service.store)?;
         let job = move || match admin.execute(&service.store, &service.scrubbers, &service.disk_set) {
             Ok(DiskReply::Done) => outbox.reply(in_flight, Reply::Done),
-            Ok(DiskReply::List(list)) => outbox.reply(in_flight, Reply::Disks(list)),
+            Ok(DiskReply::List(mut list)) => {
+                list.door = Some((&service.rpc_metrics.snapshot()).into());
+                outbox.reply(in_flight, Reply::Disks(list));
+            }
             Err(error) => outbox.refuse(in_flight, &error),
         };
         self.run_on_disk(disk, job)

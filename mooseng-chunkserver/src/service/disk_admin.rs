@@ -68,7 +68,9 @@ impl DiskAdmin {
         disk_set: &DiskSet,
     ) -> Result<DiskReply, CallError> {
         let Self::Set { root, state, force } = self else {
-            return Ok(DiskReply::List(pb::ListDisksReply { disks: disk_status(store, scrubbers) }));
+            // The runtime adds its RPC metrics.
+            let list = pb::ListDisksReply { disks: disk_status(store, scrubbers), door: None };
+            return Ok(DiskReply::List(list));
         };
         let (number, disk) = find(store, root)?;
         let scrubber = scrubbers.get(number);

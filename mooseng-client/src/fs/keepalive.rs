@@ -265,6 +265,7 @@ impl KeepAlive<'_> {
             session: session.id.raw(),
             read_epoch,
             recent_losses,
+            traffic: Some(self.masters.metrics().traffic()),
             ..Default::default()
         };
         if list || client.opens().has_unlisted() {

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use mooseng_env::Clock;
+use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::rpc_metrics::{self, ByteCounters, InFlight, Outcome, Snapshot};
 use mooseng_protocol::status::CallError;
@@ -60,6 +61,13 @@ impl RpcMetrics {
     /// Returns the counters of chunk data transferred.
     pub(crate) fn moved(&self) -> &ByteCounters {
         self.metrics.byte_counters()
+    }
+
+    /// Returns the chunk data transferred so far, for a keep-alive.
+    pub(crate) fn traffic(&self) -> pb::Traffic {
+        let moved = self.metrics.byte_counters().read();
+        let clock_ms = u64::try_from(self.clock.monotonic().as_millis()).unwrap_or(u64::MAX);
+        pb::Traffic { read_bytes: moved.received, written_bytes: moved.sent, clock_ms }
     }
 
     /// Returns the current metrics.

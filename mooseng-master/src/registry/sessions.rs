@@ -41,6 +41,18 @@ struct Session {
     lapse: Option<Lapse>,
     /// Write-back failures that its client reports.
     losses: u64,
+    traffic: Option<Traffic>,
+}
+
+/// The chunk data that a client has transferred, as of its last keep-alive.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Traffic {
+    /// Bytes read since the client started.
+    pub read_bytes: u64,
+    /// Bytes written since then.
+    pub written_bytes: u64,
+    /// The client's monotonic clock at that moment.
+    pub clock_ms: u64,
 }
 
 /// A session had been lapsed for `before` at the time `at`.
@@ -64,6 +76,7 @@ impl Session {
             files,
             lapse: None,
             losses: 0,
+            traffic: None,
         }
     }
 
@@ -145,6 +158,19 @@ impl Sessions {
         if let Some(session) = self.sessions.get_mut(&id) {
             session.losses = losses;
         }
+    }
+
+    /// Records the byte counters that a client reports.
+    pub fn set_traffic(&mut self, id: SessionId, traffic: Traffic) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.traffic = Some(traffic);
+        }
+    }
+
+    /// The byte counters that a client last reported to this leader.
+    #[must_use]
+    pub fn traffic(&self, id: SessionId) -> Option<Traffic> {
+        self.sessions.get(&id)?.traffic
     }
 
     /// The recent write-back failures of an active session.

@@ -27,7 +27,7 @@ use crate::conn::ConnId;
 use crate::group::{Groups, Now};
 use crate::lease::{Access, Rights, TERM, epoch_at};
 use crate::registry::Registry;
-use crate::registry::sessions::Sessions;
+use crate::registry::sessions::{Sessions, Traffic};
 use crate::wire::read_cell;
 
 /// The maximum size of one file's content in a listing, so that all fit into a frame. A chunk with many shards and
@@ -368,6 +368,9 @@ fn resume_session(
     let cell = service.cell(group.cell());
     cell.sessions.resumed(id, conn, now);
     cell.sessions.set_losses(id, it.recent_losses);
+    if let Some(pb::Traffic { read_bytes, written_bytes, clock_ms }) = it.traffic {
+        cell.sessions.set_traffic(id, Traffic { read_bytes, written_bytes, clock_ms });
+    }
     if it.list_follows {
         cell.sessions.list_open(id, it.as_of, it.open_inodes.iter().map(|raw| inode(*raw)));
     }

@@ -40,7 +40,9 @@ impl ByteCounters {
         self.shortcut.fetch_add(bytes as u64, Relaxed);
     }
 
-    pub(super) fn read(&self) -> ByteCounts {
+    /// Returns the current counts.
+    #[must_use]
+    pub fn read(&self) -> ByteCounts {
         let [received, sent, shortcut] =
             [&self.received, &self.sent, &self.shortcut].map(|bytes| bytes.load(Relaxed));
         ByteCounts { received, sent, shortcut }

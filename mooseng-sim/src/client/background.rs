@@ -50,6 +50,7 @@ impl Process {
                 }),
                 read_epoch,
                 recent_losses: 0,
+                traffic: None,
                 delegated: if is_listed {
                     [self.dirty_files(), self.dirty_directories()].concat()
                 } else {
