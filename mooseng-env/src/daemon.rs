@@ -22,6 +22,8 @@ pub fn start_logging(json: bool) {
     let filter = EnvFilter::try_from_env("MOOSENG_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
     let builder =
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).with_target(false);
+    // Reporting a failed write to standard error would panic, so a full log disk would stop the daemon.
+    let builder = builder.log_internal_errors(false);
     let started = if json { builder.json().try_init() } else { builder.with_ansi(false).try_init() };
     drop(started);
 }
