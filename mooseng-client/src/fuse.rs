@@ -15,6 +15,7 @@ mod invalidate;
 mod listings;
 mod privileges;
 mod reply;
+mod root;
 mod short_read;
 mod stale;
 mod unreported;
@@ -22,7 +23,8 @@ mod unreported;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use fuser::{InitFlags, KernelConfig, Version};
+use fuser::{INodeNo, InitFlags, KernelConfig, Version};
+use mooseng_types::InodeId;
 
 pub(crate) use self::adapter::Adapter;
 use self::bypass::Bypass;
@@ -36,6 +38,7 @@ use self::invalidate::Kernel;
 pub(crate) use self::invalidate::pages;
 use self::listings::Listings;
 use self::reply::Reply;
+pub(crate) use self::root::Root;
 use self::stale::StaleRetries;
 pub(crate) use self::unreported::{Scope, Unreported};
 use crate::fs::Client;
@@ -66,6 +69,7 @@ const CAPABILITIES: [InitFlags; 8] = [
 #[derive(Debug)]
 pub(crate) struct FuseFs {
     client: Arc<Client>,
+    root: Root,
     files: Handles<OpenFile>,
     dirs: Handles<Mutex<OpenDir>>,
     listings: Listings,
@@ -88,11 +92,11 @@ pub(crate) struct FuseFs {
 }
 
 impl FuseFs {
-    pub(crate) fn new(client: Arc<Client>) -> Self {
+    pub(crate) fn new(client: Arc<Client>, root: Root) -> Self {
         let attr_timeout = Duration::from_millis(client.config().attr_timeout_ms);
         let entry_timeout = Duration::from_millis(client.config().entry_timeout_ms);
         let longest_ttl = attr_timeout.max(entry::SHORT_TTL).max(client.follower_ttl_max);
-        let kernel = Arc::new(Kernel::new(longest_ttl, Arc::clone(&client.clock)));
+        let kernel = Arc::new(Kernel::new(root, longest_ttl, Arc::clone(&client.clock)));
         let (files, dirs, listings) = (Handles::new(), Handles::new(), Listings::default());
         let polling = Polling::new(Duration::from_micros(client.config().poll_us.into()));
         let (stale_retries, dispatcher) =
@@ -102,6 +106,7 @@ impl FuseFs {
             calls: Calls::new(client.config().threads, Arc::clone(&client.clock)),
             unreported: Arc::default(),
             client,
+            root,
             files,
             dirs,
             listings,
@@ -116,6 +121,11 @@ impl FuseFs {
             kernel_leases,
             writes_back: false,
         }
+    }
+
+    /// Returns the inode that the kernel means by a node id.
+    fn id(&self, node: INodeNo) -> InodeId {
+        self.root.inode(node)
     }
 
     /// Returns the handle for kernel cache invalidation.

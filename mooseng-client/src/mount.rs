@@ -162,7 +162,7 @@ fn start_session(
     // The additional thread keeps reading while all others wait for servers.
     options.n_threads = Some(config.threads + 1);
     options.clone_fd = true;
-    let fs = FuseFs::new(Arc::clone(client));
+    let fs = FuseFs::new(Arc::clone(client), crate::fuse::Root(mooseng_types::InodeId::ROOT));
     let (kernel, dispatcher, calls, unreported) = (fs.kernel(), fs.dispatcher(), fs.calls(), fs.unreported());
     // After mounting, resolving the path would send a request to this very process.
     let resolved =

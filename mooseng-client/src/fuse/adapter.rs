@@ -20,7 +20,7 @@ use mooseng_types::{FileKind, NAME_MAX, SetAttr};
 
 use super::caller::Ids;
 use super::calls::{self, Call, Kind};
-use super::convert::{self, file_name, id, kind_of_mode, set_time, unlabelled};
+use super::convert::{self, file_name, kind_of_mode, set_time, unlabelled};
 use super::dir::OpenDir;
 use super::files::Write;
 use super::privileges::Cause;
@@ -44,12 +44,26 @@ impl Adapter {
         Self(Arc::new(fs))
     }
 
+    fn on(&self, req: &Request, kind: Kind, object: INodeNo) -> calls::Request {
+        self.between(req, kind, [object; 2])
+    }
+
+    fn between(&self, req: &Request, kind: Kind, objects: [INodeNo; 2]) -> calls::Request {
+        let objects = objects.map(|node| self.0.id(node));
+        calls::Request { id: req.request_id().0, thread: req.pid(), kind, objects, is_direct: false }
+    }
+
     /// Makes a directory entry for a new object that is not opened.
     fn make(&self, req: &Request, parent: INodeNo, name: &OsStr, node: NewNode, reply: ReplyEntry) {
-        self.0.serve(on(req, Kind::Change, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
-            let created = file_name(name).and_then(|name| fs.client.make(id(parent), &name, &node));
-            fs.entry(parent, name, created, call);
-        });
+        self.0.serve(
+            self.on(req, Kind::Change, parent),
+            reply,
+            [name.as_bytes()],
+            move |fs, call, [name]| {
+                let created = file_name(name).and_then(|name| fs.client.make(fs.id(parent), &name, &node));
+                fs.entry(parent, name, created, call);
+            },
+        );
     }
 
     /// Rejects a request without calling the client.
@@ -65,7 +79,7 @@ impl Adapter {
         if (size as usize) < control::VALUE_MAX {
             return self.reject(reply, Errno::ERANGE);
         }
-        self.0.serve(on(req, Kind::Sync, MOUNT), reply, [], |fs, call, []| {
+        self.0.serve(self.on(req, Kind::Sync, MOUNT), reply, [], |fs, call, []| {
             match (fs.sync_mount(), call.take()) {
                 (Ok(()), Some(reply)) => reply.data(control::SYNCED.as_bytes()),
                 (Err(crate::ClientError::Interrupted), Some(reply)) => reply.error(Errno::EINTR),
@@ -77,20 +91,6 @@ impl Adapter {
                 (Ok(()), None) => {}
             }
         });
-    }
-}
-
-fn on(req: &Request, kind: Kind, object: INodeNo) -> calls::Request {
-    between(req, kind, [object; 2])
-}
-
-fn between(req: &Request, kind: Kind, objects: [INodeNo; 2]) -> calls::Request {
-    calls::Request {
-        id: req.request_id().0,
-        thread: req.pid(),
-        kind,
-        objects: objects.map(id),
-        is_direct: false,
     }
 }
 
@@ -139,15 +139,15 @@ impl Filesystem for Adapter {
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let thread = req.pid();
-        self.0.serve(on(req, Kind::Query, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
+        self.0.serve(self.on(req, Kind::Query, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
             fs.lookup(parent, name, thread, call);
         });
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
         let thread = req.pid();
-        self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            fs.getattr(id(ino), thread, call);
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+            fs.getattr(fs.id(ino), thread, call);
         });
     }
 
@@ -184,15 +184,15 @@ impl Filesystem for Adapter {
             mtime.is_some() && change == SetAttr { mtime: change.mtime, ..SetAttr::default() };
         let kind = if self.0.writes_back && sets_only_mtime { Kind::WriteBack } else { Kind::Change };
         let ids = Ids::of(req);
-        self.0.serve(on(req, kind, ino), reply, [], move |fs, call, []| {
-            let reduced = cause.map_or(Ok(mode), |cause| fs.reduced_mode(id(ino), cause, ids));
+        self.0.serve(self.on(req, kind, ino), reply, [], move |fs, call, []| {
+            let reduced = cause.map_or(Ok(mode), |cause| fs.reduced_mode(fs.id(ino), cause, ids));
             let result = reduced.and_then(|mode| {
                 change.mode = mode;
                 // An empty change still asks for the attributes.
                 if change == SetAttr::default() {
-                    fs.client.getattr(id(ino))
+                    fs.client.getattr(fs.id(ino))
                 } else {
-                    fs.client.setattr(id(ino), change)
+                    fs.client.setattr(fs.id(ino), change)
                 }
             });
             call.finish(result, |reply, attr| {
@@ -202,8 +202,8 @@ impl Filesystem for Adapter {
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
-        self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            call.finish(fs.client.readlink(id(ino)), |reply, target| reply.data(&target));
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+            call.finish(fs.client.readlink(fs.id(ino)), |reply, target| reply.data(&target));
         });
     }
 
@@ -238,19 +238,29 @@ impl Filesystem for Adapter {
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.0.serve(on(req, Kind::Change, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
-            let removed = file_name(name).and_then(|name| fs.client.unlink(id(parent), &name));
-            fs.names_changed(parent);
-            empty(removed, call);
-        });
+        self.0.serve(
+            self.on(req, Kind::Change, parent),
+            reply,
+            [name.as_bytes()],
+            move |fs, call, [name]| {
+                let removed = file_name(name).and_then(|name| fs.client.unlink(fs.id(parent), &name));
+                fs.names_changed(parent);
+                empty(removed, call);
+            },
+        );
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.0.serve(on(req, Kind::Change, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
-            let removed = file_name(name).and_then(|name| fs.client.rmdir(id(parent), &name));
-            fs.names_changed(parent);
-            empty(removed, call);
-        });
+        self.0.serve(
+            self.on(req, Kind::Change, parent),
+            reply,
+            [name.as_bytes()],
+            move |fs, call, [name]| {
+                let removed = file_name(name).and_then(|name| fs.client.rmdir(fs.id(parent), &name));
+                fs.names_changed(parent);
+                empty(removed, call);
+            },
+        );
     }
 
     fn symlink(
@@ -283,19 +293,19 @@ impl Filesystem for Adapter {
             RenameFlags::RENAME_EXCHANGE => RenameMode::Exchange,
             _ => return self.reject(reply, Errno::EINVAL),
         };
-        let request = between(req, Kind::Change, [parent, newparent]);
+        let request = self.between(req, Kind::Change, [parent, newparent]);
         self.0.serve(
             request,
             reply,
             [name.as_bytes(), newname.as_bytes()],
             move |fs, call, [name, newname]| {
                 let result = file_name(name).and_then(|name| {
-                    fs.client.rename((id(parent), &name), (id(newparent), &file_name(newname)?), mode)
+                    fs.client.rename((fs.id(parent), &name), (fs.id(newparent), &file_name(newname)?), mode)
                 });
                 fs.names_changed(parent);
                 fs.names_changed(newparent);
                 if fs.kernel_leases && result.is_ok() {
-                    let names = [(id(newparent), newname), (id(parent), name)];
+                    let names = [(fs.id(newparent), newname), (fs.id(parent), name)];
                     let moved = if mode == RenameMode::Exchange { &names[..] } else { &names[..1] };
                     fs.client.meta_cache.kernel_lease_renamed(moved);
                 }
@@ -305,21 +315,22 @@ impl Filesystem for Adapter {
     }
 
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
-        let request = between(req, Kind::Change, [ino, newparent]);
+        let request = self.between(req, Kind::Change, [ino, newparent]);
         self.0.serve(request, reply, [newname.as_bytes()], move |fs, call, [newname]| {
-            let result = file_name(newname).and_then(|name| fs.client.link(id(ino), id(newparent), &name));
+            let result =
+                file_name(newname).and_then(|name| fs.client.link(fs.id(ino), fs.id(newparent), &name));
             fs.entry(newparent, newname, result, call);
         });
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let thread = req.pid();
-        self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
             let opened = fs.open_file(ino, flags, thread);
             if let Some(Ok((handle, _))) =
                 call.deliver(opened, |reply, (handle, how)| reply.opened(handle, how))
             {
-                fs.undo_open(id(ino), handle, flags);
+                fs.undo_open(fs.id(ino), handle, flags);
             }
         });
     }
@@ -337,20 +348,32 @@ impl Filesystem for Adapter {
         reply: ReplyCreate,
     ) {
         let thread = req.pid();
-        self.0.serve(on(req, Kind::Change, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
-            let node = node(owner, FileKind::File, mode);
-            let created = fs.create_file(parent, name, &node, OpenFlags(flags), thread);
-            fs.names_changed(parent);
-            let late = call.deliver(created, |reply, (attr, handle, how)| {
-                // The kernel takes one timeout for both.
-                let (of_attributes, of_name) = fs.timeouts(&attr, Some((id(parent), name)), Duration::MAX);
-                let generation = Generation(attr.generation);
-                reply.created(&of_attributes.min(of_name), &fs.record_attr(&attr), generation, handle, how);
-            });
-            if let Some(Ok((attr, handle, _))) = late {
-                fs.undo_open(attr.inode, handle, OpenFlags(flags));
-            }
-        });
+        self.0.serve(
+            self.on(req, Kind::Change, parent),
+            reply,
+            [name.as_bytes()],
+            move |fs, call, [name]| {
+                let node = node(owner, FileKind::File, mode);
+                let created = fs.create_file(parent, name, &node, OpenFlags(flags), thread);
+                fs.names_changed(parent);
+                let late = call.deliver(created, |reply, (attr, handle, how)| {
+                    // The kernel takes one timeout for both.
+                    let (of_attributes, of_name) =
+                        fs.timeouts(&attr, Some((fs.id(parent), name)), Duration::MAX);
+                    let generation = Generation(attr.generation);
+                    reply.created(
+                        &of_attributes.min(of_name),
+                        &fs.record_attr(&attr),
+                        generation,
+                        handle,
+                        how,
+                    );
+                });
+                if let Some(Ok((attr, handle, _))) = late {
+                    fs.undo_open(attr.inode, handle, OpenFlags(flags));
+                }
+            },
+        );
     }
 
     fn read(
@@ -408,7 +431,7 @@ impl Filesystem for Adapter {
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, _owner: LockOwner, reply: ReplyEmpty) {
-        self.0.serve(on(req, Kind::Flush, ino), reply, [], move |fs, call, []| {
+        self.0.serve(self.on(req, Kind::Flush, ino), reply, [], move |fs, call, []| {
             // The client itself repeats the error of a close at the handle's next close or sync.
             let flushed = fs.files.get(fh).and_then(|file| fs.client.flush(&file));
             empty(flushed.and_then(|()| fs.unreported.peek(Scope::Handle(fh.0))), call);
@@ -416,7 +439,7 @@ impl Filesystem for Adapter {
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        self.0.serve(on(req, Kind::Sync, ino), reply, [], move |fs, call, []| {
+        self.0.serve(self.on(req, Kind::Sync, ino), reply, [], move |fs, call, []| {
             let synced = fs.files.get(fh).and_then(|file| fs.client.fsync(&file));
             fs.finish_sync(call, Scope::Handle(fh.0), synced);
         });
@@ -434,7 +457,7 @@ impl Filesystem for Adapter {
     ) {
         // No program waits for it, and an unanswered release takes a place in the kernel's background queue.
         reply.ok();
-        self.0.serve(on(req, Kind::Release, ino), Sent, [], move |fs, _, []| fs.release(fh, flags));
+        self.0.serve(self.on(req, Kind::Release, ino), Sent, [], move |fs, _, []| fs.release(fh, flags));
     }
 
     fn fallocate(
@@ -451,9 +474,9 @@ impl Filesystem for Adapter {
             return self.reject(reply, Errno::EOPNOTSUPP);
         }
         let ids = Ids::of(req);
-        self.0.serve(on(req, Kind::Change, ino), reply, [], move |fs, call, []| {
+        self.0.serve(self.on(req, Kind::Change, ino), reply, [], move |fs, call, []| {
             let allocated = fs.files.get(fh).and_then(|file| {
-                fs.clear_set_id(id(ino), Cause::Allocate, ids)?;
+                fs.clear_set_id(fs.id(ino), Cause::Allocate, ids)?;
                 fs.client.fallocate(&file, offset, length)
             });
             empty(allocated, call);
@@ -466,13 +489,13 @@ impl Filesystem for Adapter {
             // The kernel then opens directories by itself and caches their listings.
             return reply.error(Errno::ENOSYS);
         }
-        let dir = OpenDir::new(id(ino));
+        let dir = OpenDir::new(self.0.id(ino));
         reply.opened(self.0.dirs.add(Arc::new(Mutex::new(dir))), FopenFlags::empty());
     }
 
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
         let thread = req.pid();
-        self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
             let listed = fs.list((thread, ino, fh), offset, false, |entry| {
                 let (kind, name) = (convert::file_type(entry.kind), OsStr::from_bytes(entry.name));
                 call.fill(!entry.is_dot(), |reply| reply.add(entry.ino, entry.cookie, kind, name))
@@ -491,7 +514,7 @@ impl Filesystem for Adapter {
         reply: ReplyDirectoryPlus,
     ) {
         let thread = req.pid();
-        self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
             let listed = fs.list((thread, ino, fh), offset, true, |entry| {
                 let Some(attr) = &entry.attr else { return false };
                 let (name, generation) = (OsStr::from_bytes(entry.name), Generation(attr.generation));
@@ -518,13 +541,13 @@ impl Filesystem for Adapter {
     }
 
     fn fsyncdir(&self, req: &Request, ino: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        self.0.serve(on(req, Kind::Sync, ino), reply, [], move |fs, call, []| {
-            fs.finish_sync(call, Scope::Directory(id(ino)), fs.client.sync_directory(id(ino)));
+        self.0.serve(self.on(req, Kind::Sync, ino), reply, [], move |fs, call, []| {
+            fs.finish_sync(call, Scope::Directory(fs.id(ino)), fs.client.sync_directory(fs.id(ino)));
         });
     }
 
     fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        self.0.serve(on(req, Kind::Query, ino), reply, [], |fs, call, []| {
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], |fs, call, []| {
             call.finish(fs.client.statfs(), |reply, stats| {
                 let free = stats.free_bytes / STAT_BLOCK;
                 let block = STAT_BLOCK as u32;
@@ -557,11 +580,11 @@ impl Filesystem for Adapter {
             _ => return self.reject(reply, Errno::EINVAL),
         };
         self.0.serve(
-            on(req, Kind::Change, ino),
+            self.on(req, Kind::Change, ino),
             reply,
             [name.as_bytes(), value],
             move |fs, call, [name, value]| {
-                empty(fs.client.setxattr(id(ino), name, value, mode), call);
+                empty(fs.client.setxattr(fs.id(ino), name, value, mode), call);
             },
         );
     }
@@ -574,14 +597,14 @@ impl Filesystem for Adapter {
             return self.sync_mount(req, size, reply);
         }
         if name == control::STATUS {
-            let request = on(req, Kind::Query, MOUNT);
+            let request = self.on(req, Kind::Query, MOUNT);
             return self
                 .0
                 .serve(request, reply, [], move |fs, call, []| xattr_bytes(Ok(fs.status()), size, call));
         }
-        self.0.serve(on(req, Kind::Query, ino), reply, [name.as_bytes()], move |fs, call, [name]| {
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [name.as_bytes()], move |fs, call, [name]| {
             xattr_bytes(
-                fs.client.getxattr(id(ino), name).map_err(|error| unlabelled(name, error)),
+                fs.client.getxattr(fs.id(ino), name).map_err(|error| unlabelled(name, error)),
                 size,
                 call,
             );
@@ -589,8 +612,8 @@ impl Filesystem for Adapter {
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            let names = fs.client.listxattr(id(ino)).map(|names| {
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+            let names = fs.client.listxattr(fs.id(ino)).map(|names| {
                 names.iter().flat_map(|name| name.iter().copied().chain([0])).collect::<Vec<u8>>()
             });
             xattr_bytes(names, size, call);
@@ -598,8 +621,8 @@ impl Filesystem for Adapter {
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.0.serve(on(req, Kind::Change, ino), reply, [name.as_bytes()], move |fs, call, [name]| {
-            empty(fs.client.removexattr(id(ino), name), call);
+        self.0.serve(self.on(req, Kind::Change, ino), reply, [name.as_bytes()], move |fs, call, [name]| {
+            empty(fs.client.removexattr(fs.id(ino), name), call);
         });
     }
 }

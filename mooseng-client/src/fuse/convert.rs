@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{Errno, FileAttr, FileType, INodeNo, TimeOrNow};
-use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId, SetTime, TimeNs};
+use mooseng_types::{Attr, FileKind, FileName, FsError, SetTime, TimeNs};
 
 use crate::{ClientError, Result};
 
@@ -23,10 +23,6 @@ pub(super) fn unlabelled(name: &[u8], error: ClientError) -> ClientError {
 
 pub(super) fn file_name(name: &[u8]) -> Result<FileName> {
     Ok(FileName::parse(name)?)
-}
-
-pub(super) fn id(ino: INodeNo) -> InodeId {
-    InodeId::from_raw(ino.0)
 }
 
 pub(super) fn file_type(kind: FileKind) -> FileType {

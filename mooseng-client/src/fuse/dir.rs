@@ -12,7 +12,6 @@ use mooseng_env::waits;
 use mooseng_types::{Attr, FileKind, InodeId, TimeNs};
 
 use super::FuseFs;
-use super::convert::id;
 use super::entry::{KERNEL_LEASE_TTL, SHORT_TTL};
 use crate::cache::{KernelLease, RequestStamp};
 use crate::fs::{Client, FetchedPage};
@@ -120,7 +119,7 @@ impl FuseFs {
         plus: bool,
         mut add: impl FnMut(&Listed<'_>) -> bool,
     ) -> Result<()> {
-        let (thread, directory, handle) = (at.0, id(at.1), at.2);
+        let (thread, directory, handle) = (at.0, self.id(at.1), at.2);
         if !self.kernel_leases {
             return self.list_from(&mut lock(&*self.dirs.get(handle)?), offset, plus, add);
         }
@@ -162,8 +161,10 @@ impl FuseFs {
             offset = DOT;
         }
         if offset == DOT {
+            let is_root = dir.inode == self.root.0;
             let (page, _) = self.page(dir, DOT_DOT, plus)?;
-            if add(&dot(page.page.parent, DOT_DOT, b"..", plus)) {
+            let parent = if is_root { self.root.0 } else { page.page.parent };
+            if add(&dot(parent, DOT_DOT, b"..", plus)) {
                 return Ok(());
             }
             offset = DOT_DOT;

@@ -6,7 +6,7 @@ use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry};
 use mooseng_types::{Attr, FileKind, FsError, InodeId};
 
 use super::calls::Call;
-use super::convert::{file_attr, file_name, id};
+use super::convert::{file_attr, file_name};
 use super::stale::RetryPath;
 use super::{FuseFs, dir};
 use crate::Result;
@@ -36,7 +36,7 @@ impl FuseFs {
         let is_retry = self.stale_retries.has(thread, self.now());
         let from_follower = match is_retry || !self.client.masters.has_weak_level() {
             true => Ok(None),
-            false => file_name(name).and_then(|name| self.client.follower_lookup(id(parent), &name)),
+            false => file_name(name).and_then(|name| self.client.follower_lookup(self.id(parent), &name)),
         };
         if let Some(found) = from_follower.transpose() {
             return call.finish(found, |reply, (attr, ttl)| {
@@ -46,10 +46,10 @@ impl FuseFs {
         }
         let found = file_name(name).and_then(|name| {
             if !is_retry {
-                return self.client.lookup_current(id(parent), &name);
+                return self.client.lookup_current(self.id(parent), &name);
             }
             // Prefetched entries may be stale too.
-            let attr = self.client.lookup(id(parent), &name)?;
+            let attr = self.client.lookup(self.id(parent), &name)?;
             self.stale_retries.found(thread, attr);
             Ok((attr, Duration::ZERO))
         });
@@ -81,6 +81,10 @@ impl FuseFs {
             return Ok(known);
         }
         let result = self.client.getattr(inode).map(|attr| (attr, Duration::MAX));
+        if inode == self.root.0 && result.as_ref().is_err_and(|error| error.is(FsError::NotFound)) {
+            // Another client has removed the mounted subdirectory. Syncing and unmounting still need to open it.
+            return Ok((Attr { nlink: 0, ..dir::bare_directory(inode) }, Duration::ZERO));
+        }
         let is_gone = match &result {
             // A program may stat an open directory that was removed, and the client does not track such opens.
             Ok((attr, _)) => {
@@ -132,8 +136,8 @@ impl FuseFs {
 
     /// Handles a change of names in a directory, before the program gets the reply.
     pub(super) fn names_changed(&self, directory: INodeNo) {
-        if self.kernel_leases && self.client.meta_cache.may_miss_change(id(directory)) {
-            self.kernel.invalidate_own_change(id(directory));
+        if self.kernel_leases && self.client.meta_cache.may_miss_change(self.id(directory)) {
+            self.kernel.invalidate_own_change(self.id(directory));
         }
     }
 
@@ -152,7 +156,7 @@ impl FuseFs {
     /// Replies that the name does not exist. The kernel caches this under a kernel lease.
     pub(super) fn absent(&self, parent: INodeNo, name: &[u8], call: &Call<'_, ReplyEntry>) {
         let Some(reply) = call.take() else { return };
-        if !self.client.meta_cache.kernel_lease_negative(id(parent), name) {
+        if !self.client.meta_cache.kernel_lease_negative(self.id(parent), name) {
             return reply.error(Errno::ENOENT);
         }
         // Inode number 0 denotes a negative entry.
@@ -169,7 +173,7 @@ impl FuseFs {
         call: &Call<'_, ReplyEntry>,
     ) {
         call.finish(result, |reply, (attr, ttl)| {
-            let (of_attributes, of_name) = self.timeouts(&attr, Some((id(parent), name)), ttl);
+            let (of_attributes, of_name) = self.timeouts(&attr, Some((self.id(parent), name)), ttl);
             let file_attr = self.record_attr(&attr);
             let generation = Generation(attr.generation);
             // A cached name would expose these attributes to the next program too.

@@ -8,7 +8,7 @@ use mooseng_types::{Attr, FsError, InodeId};
 use super::FuseFs;
 use super::caller::Ids;
 use super::calls::Call;
-use super::convert::{file_name, id};
+use super::convert::file_name;
 use super::privileges::Cause;
 use super::unreported::Scope;
 use crate::file::Pages;
@@ -29,12 +29,12 @@ pub(super) struct Write {
 
 impl FuseFs {
     fn open_current(&self, ino: INodeNo, only_reads: bool, thread: u32) -> Result<Arc<OpenFile>> {
-        if self.stale_retries.again(thread, id(ino), self.now()).is_some() {
+        if self.stale_retries.again(thread, self.id(ino), self.now()).is_some() {
             // The kernel does not retry again once it has found an object.
             self.stale_retries.end(thread);
-            return self.client.open(id(ino));
+            return self.client.open(self.id(ino));
         }
-        self.client.open_named(id(ino), only_reads).inspect_err(|error| {
+        self.client.open_named(self.id(ino), only_reads).inspect_err(|error| {
             if error.is(FsError::Stale) {
                 self.stale_retries.note(thread, self.now());
             }
@@ -49,7 +49,7 @@ impl FuseFs {
     ) -> Result<(FileHandle, FopenFlags)> {
         let only_reads = flags.acc_mode() == OpenAccMode::O_RDONLY;
         let file = self.open_current(ino, only_reads, thread)?;
-        let mut open_flags = self.cache_flags(id(ino), flags);
+        let mut open_flags = self.cache_flags(self.id(ino), flags);
         if let Some((attr, pages)) = file.as_opened() {
             // Check this before the kernel cache state: an invalidation that finishes in between is marked as doubted
             // there.
@@ -93,7 +93,7 @@ impl FuseFs {
         let may_retry =
             !exclusive && self.client.masters.has_weak_level() && !self.stale_retries.has(thread, self.now());
         let (attr, file) =
-            match self.client.create(id(parent), &file_name(name)?, node, exclusive || may_retry) {
+            match self.client.create(self.id(parent), &file_name(name)?, node, exclusive || may_retry) {
                 Err(error) if may_retry && error.is(FsError::Exists) => {
                     self.stale_retries.note(thread, self.now());
                     return Err(FsError::Stale.into());

@@ -21,6 +21,7 @@ use mooseng_env::{Clock, waits};
 use mooseng_types::{Attr, InodeId};
 
 use self::notify::InvalidationScope;
+use super::root::Root;
 use crate::file::Pages;
 use crate::lock;
 use crate::runtime::kernel_leases::KernelCache;
@@ -57,14 +58,15 @@ struct SentAttr {
 #[derive(Debug)]
 pub(crate) struct Kernel {
     device: OnceLock<OwnedFd>,
+    root: Root,
     shards: [Mutex<Shard>; SHARDS],
     timeout: Duration,
     clock: Arc<dyn Clock>,
 }
 
 impl Kernel {
-    pub(super) fn new(timeout: Duration, clock: Arc<dyn Clock>) -> Self {
-        Self { device: OnceLock::new(), shards: Default::default(), timeout, clock }
+    pub(super) fn new(root: Root, timeout: Duration, clock: Arc<dyn Clock>) -> Self {
+        Self { device: OnceLock::new(), root, shards: Default::default(), timeout, clock }
     }
 
     /// Sets the FUSE device; called once, after the mount.
@@ -157,7 +159,7 @@ impl Kernel {
         let Some(device) = self.device.get() else { return false };
         // The kernel may first wait for one of our replies.
         waits::begin();
-        notify::invalidate(device, inode, scope).is_ok()
+        self.root.nodes(inode).filter(|node| notify::invalidate(device, *node, scope).is_ok()).count() > 0
     }
 }
 
@@ -173,9 +175,11 @@ impl KernelCache for Kernel {
 
     fn invalidate_name(&self, directory: InodeId, name: &[u8]) {
         let Some(device) = self.device.get() else { return };
-        if let Err(error) = notify::expire_name(device, directory, name) {
-            // The kernel has not cached the name.
-            tracing::trace!(%directory, %error, "no dentry to invalidate");
+        for node in self.root.nodes(directory) {
+            if let Err(error) = notify::expire_name(device, node, name) {
+                // The kernel has not cached the name.
+                tracing::trace!(%directory, %error, "no dentry to invalidate");
+            }
         }
     }
 }
@@ -211,7 +215,7 @@ mod tests {
 
     #[test]
     fn remotely_changed_size_is_untrusted_while_cached() {
-        let kernel = Kernel::new(SECOND, Arc::new(mooseng_env::SystemClock::default()));
+        let kernel = Kernel::new(Root(InodeId::ROOT), SECOND, Arc::new(mooseng_env::SystemClock::default()));
         kernel.record_attr(&attr(1, 0), SECOND);
         assert!(kernel.opens(&attr(1, 0), Pages::Unknown, SECOND), "the kernel has these attributes");
         assert!(!kernel.opens(&attr(2, 9), Pages::Unknown, SECOND), "the kernel has another size");
@@ -227,7 +231,7 @@ mod tests {
 
     #[test]
     fn open_racing_page_invalidation_distrusts_pages() {
-        let kernel = Kernel::new(SECOND, Arc::new(mooseng_env::SystemClock::default()));
+        let kernel = Kernel::new(Root(InodeId::ROOT), SECOND, Arc::new(mooseng_env::SystemClock::default()));
         kernel.record_attr(&attr(2, 9), SECOND);
         assert!(kernel.opens(&attr(2, 9), Pages::Old, SECOND), "the pages are dropped before any read");
         assert!(!kernel.opens(&attr(2, 9), Pages::Right, SECOND), "the pages may still be cached");
@@ -236,7 +240,7 @@ mod tests {
 
     #[test]
     fn locally_changed_size_is_trusted() {
-        let kernel = Kernel::new(SECOND, Arc::new(mooseng_env::SystemClock::default()));
+        let kernel = Kernel::new(Root(InodeId::ROOT), SECOND, Arc::new(mooseng_env::SystemClock::default()));
         kernel.record_attr(&attr(1, 0), SECOND);
         assert!(kernel.opens(&attr(2, 9), Pages::Right, SECOND));
         assert!(kernel.opens(&attr(2, 9), Pages::Right, SECOND), "the invalidation proves nothing");

@@ -4,7 +4,7 @@
 use std::io;
 use std::os::fd::AsFd;
 
-use mooseng_types::InodeId;
+use fuser::INodeNo;
 
 /// The first protocol version that can expire a dentry (Linux 6.2). In earlier ones, invalidation unmounts anything
 /// mounted on or below it.
@@ -26,13 +26,13 @@ pub(crate) enum InvalidationScope {
 }
 
 /// Invalidates an inode. Returns `NotFound` if the kernel does not know it.
-pub(crate) fn invalidate(device: impl AsFd, inode: InodeId, scope: InvalidationScope) -> io::Result<()> {
+pub(crate) fn invalidate(device: impl AsFd, inode: INodeNo, scope: InvalidationScope) -> io::Result<()> {
     send(device, &inval_inode_message(inode, scope))
 }
 
 /// Expires a dentry. Returns `NotFound` if the kernel does not know it. Waits for programs that are changing the
 /// directory.
-pub(crate) fn expire_name(device: impl AsFd, directory: InodeId, name: &[u8]) -> io::Result<()> {
+pub(crate) fn expire_name(device: impl AsFd, directory: INodeNo, name: &[u8]) -> io::Result<()> {
     send(device, &expire_message(directory, name))
 }
 
@@ -52,10 +52,10 @@ fn begin(code: i32, body_bytes: usize) -> Vec<u8> {
 }
 
 /// `struct fuse_notify_inval_inode_out`.
-fn inval_inode_message(inode: InodeId, scope: InvalidationScope) -> Vec<u8> {
+fn inval_inode_message(inode: INodeNo, scope: InvalidationScope) -> Vec<u8> {
     let offset: i64 = if scope == InvalidationScope::Attributes { -1 } else { 0 };
     let mut message = begin(FUSE_NOTIFY_INVAL_INODE, 24);
-    message.extend(inode.raw().to_ne_bytes());
+    message.extend(inode.0.to_ne_bytes());
     message.extend(offset.to_ne_bytes());
     // A length of 0 means up to the end.
     message.extend(0_i64.to_ne_bytes());
@@ -63,9 +63,9 @@ fn inval_inode_message(inode: InodeId, scope: InvalidationScope) -> Vec<u8> {
 }
 
 /// `struct fuse_notify_inval_entry_out` and the name.
-fn expire_message(directory: InodeId, name: &[u8]) -> Vec<u8> {
+fn expire_message(directory: INodeNo, name: &[u8]) -> Vec<u8> {
     let mut message = begin(FUSE_NOTIFY_INVAL_ENTRY, 16 + name.len() + 1);
-    message.extend(directory.raw().to_ne_bytes());
+    message.extend(directory.0.to_ne_bytes());
     message.extend((name.len() as u32).to_ne_bytes());
     message.extend(FUSE_EXPIRE_ONLY.to_ne_bytes());
     message.extend(name);
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     #[cfg(target_endian = "little")]
     fn notifications_match_kernel_layout() {
-        let inode = InodeId::from_raw(7);
+        let inode = INodeNo(7);
         let golden = b"\x24\0\0\0\x03\0\0\0\0\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x03\0\0\0\x01\0\0\0abc\0";
         assert_eq!(expire_message(inode, b"abc"), golden);
         let golden = b"\x28\0\0\0\x02\0\0\0\0\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0";
