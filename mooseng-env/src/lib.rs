@@ -11,6 +11,8 @@ pub mod daemon;
 pub mod disk;
 pub mod entropy;
 pub mod fd_passing;
+pub mod http;
+pub mod metrics;
 pub mod secret;
 mod signal;
 pub mod standby;

@@ -6,6 +6,7 @@
 //! same for `enter` and `leave`.
 
 mod byte_counters;
+mod export;
 mod message;
 mod rejections;
 mod snapshot;

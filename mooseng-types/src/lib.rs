@@ -16,6 +16,7 @@ pub mod geometry;
 pub mod goal;
 pub mod id;
 pub mod label;
+pub mod metrics;
 pub mod name;
 pub mod region;
 pub mod replica;

@@ -1,0 +1,76 @@
+//! The metrics that every daemon has: its identity, readiness and use of resources.
+
+use std::time::{Duration, SystemTime};
+
+use mooseng_types::metrics::Samples;
+use rustix::time::{ClockId, clock_gettime};
+
+use super::Daemon;
+use crate::daemon::open_files_limit;
+
+mooseng_types::define_metrics! {
+    METRICS:
+    INFO = Gauge "mooseng_build_info" [daemon, name, version] "Always 1. The labels identify the process.";
+    READY = Gauge "mooseng_ready" [daemon] "1 if `/readyz` succeeds.";
+    STARTED = Gauge "process_start_time_seconds" [] "The start of the process, in Unix time.";
+    CPU = Counter "process_cpu_seconds_total" [] "User and system CPU time.";
+    MEMORY = Gauge "process_resident_memory_bytes" [] "Resident memory.";
+    FDS = Gauge "process_open_fds" [] "Open file descriptors.";
+    FDS_MAX = Gauge "process_max_fds" [] "The limit on open file descriptors.";
+}
+
+pub(super) struct Process {
+    daemon: Daemon,
+    name: String,
+    started: Duration,
+}
+
+impl Process {
+    pub(super) fn new(daemon: Daemon, name: &str) -> Self {
+        Self { daemon, name: name.to_owned(), started: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default() }
+    }
+
+    pub(super) fn collect(&self, is_ready: bool, samples: &mut Samples) {
+        samples.set(&INFO, &[self.daemon.name(), &self.name, env!("CARGO_PKG_VERSION")], true);
+        samples.set(&READY, &[self.daemon.name()], is_ready);
+        samples.set(&STARTED, &[], self.started);
+        samples.set(
+            &CPU,
+            &[],
+            Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default(),
+        );
+        samples.set(&FDS_MAX, &[], open_files_limit());
+        if let Some(bytes) = resident_bytes() {
+            samples.set(&MEMORY, &[], bytes);
+        }
+        if let Some(open) = open_descriptors() {
+            samples.set(&FDS, &[], open);
+        }
+    }
+}
+
+fn resident_bytes() -> Option<u64> {
+    // The file contains the process's name, which may not be UTF-8.
+    let status = std::fs::read("/proc/self/status").ok()?;
+    let status = String::from_utf8_lossy(&status);
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
+}
+
+/// Since Linux 6.2 the directory's size is the number, which saves listing it.
+fn open_descriptors() -> Option<u64> {
+    const DIRECTORY: &str = "/proc/self/fd";
+    let size = std::fs::metadata(DIRECTORY).ok()?.len();
+    if size > 0 { Some(size) } else { Some(std::fs::read_dir(DIRECTORY).ok()?.count() as u64) }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_types::metrics::{manual_table, table_under};
+
+    #[test]
+    fn manual_lists_exactly_these_metrics() {
+        let manual = include_str!("../../../docs/metrics.md");
+        assert_eq!(table_under(manual, "### Process metrics"), manual_table(super::METRICS));
+    }
+}
