@@ -2,6 +2,7 @@
 
 mod admin;
 mod command;
+mod exit;
 mod layout;
 mod output;
 mod rtt;
@@ -116,7 +117,10 @@ struct DaemonArgs {
 }
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli: Cli = match exit::parse(std::env::args_os()) {
+        Ok(cli) => cli,
+        Err(code) => return code,
+    };
     let done = match cli.command {
         Command::Daemon(daemon) => return run_daemon(daemon),
         Command::Up(args) => up::run(&cli.target, &args),
@@ -138,13 +142,7 @@ fn main() -> ExitCode {
         Command::Fsck(args) => command::fsck::run(&cli.target, &args),
         Command::Key(args) => command::key::run(&args),
     };
-    match done {
-        Ok(code) => code,
-        Err(error) => {
-            output::error(&error);
-            ExitCode::FAILURE
-        }
-    }
+    exit::finish(done)
 }
 
 fn run_daemon(daemon: Daemon) -> ExitCode {

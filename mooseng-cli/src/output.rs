@@ -1,43 +1,92 @@
 //! All CLI output. Results go to standard output, as a table or as JSON from the same value. Errors go to standard
 //! error, as one line with the remedy.
-#![expect(clippy::print_stderr, reason = "this module does all printing")]
+
+mod escape;
+mod progress;
 
 use std::io::Write as _;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
+use anyhow::Context as _;
 use mooseng_types::TimeNs;
-use serde::Serialize;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
 
-/// Prints a line of text.
+pub(crate) use self::escape::{json_path, name, path, printable, raw_name, unescape};
+pub(crate) use self::progress::{Progress, duration};
+
+/// The `schema` of JSON output. New keys keep the number; any other change raises it.
+const SCHEMA: u32 = 1;
+
+static HAS_DOCUMENT: AtomicBool = AtomicBool::new(false);
+
+/// Prints text. Control characters other than newline and tab are escaped.
 pub(crate) fn line(text: &str) {
+    let text = escape::printable_except(text, &['\n', '\t']);
     // The reader may have closed the pipe.
-    drop(writeln!(std::io::stdout(), "{text}"));
+    progress::suspend(|| drop(writeln!(std::io::stdout(), "{text}")));
 }
 
 /// Prints an error.
 pub(crate) fn error(error: &anyhow::Error) {
-    eprintln!("mooseng: {error:#}");
+    note(&format!("{error:#}"));
 }
 
 /// Prints a notice to standard error.
 pub(crate) fn note(text: &str) {
-    eprintln!("mooseng: {text}");
+    let text = escape::printable_except(text, &['\n']);
+    progress::suspend(|| drop(writeln!(std::io::stderr(), "mooseng: {text}")));
 }
 
-/// Prints a value as JSON.
+/// Prints an object as the command's only JSON document.
 pub(crate) fn json(value: &impl Serialize) -> anyhow::Result<()> {
-    line(&serde_json::to_string_pretty(value)?);
+    line(&json_text(value)?);
+    HAS_DOCUMENT.store(true, Ordering::Relaxed);
     Ok(())
 }
 
-/// Prints a value as one line of JSON.
+/// Whether [`json`] has printed a document, which nothing may follow.
+pub(crate) fn has_document() -> bool {
+    HAS_DOCUMENT.load(Ordering::Relaxed)
+}
+
+/// Formats an object as indented JSON, with a `schema`.
+pub(crate) fn json_text(value: &impl Serialize) -> anyhow::Result<String> {
+    finish_json(serde_json::to_string_pretty(value)?, &format!("\n  \"schema\": {SCHEMA}"))
+}
+
+/// Prints an object as one line of a JSON stream.
 pub(crate) fn json_line(value: &impl Serialize) -> anyhow::Result<()> {
-    line(&serde_json::to_string(value)?);
+    line(&finish_json(serde_json::to_string(value)?, &format!("\"schema\":{SCHEMA}"))?);
     Ok(())
+}
+
+/// Inserts `schema` into an object that has none, and escapes the characters that JSON allows but a terminal acts on.
+fn finish_json(text: String, schema: &str) -> anyhow::Result<String> {
+    #[derive(Deserialize)]
+    struct Keys {
+        schema: Option<IgnoredAny>,
+    }
+    let members = text.strip_prefix('{').context("JSON output must be an object")?;
+    let mut finished = String::from("{");
+    if serde_json::from_str::<Keys>(&text)?.schema.is_none() {
+        finished.extend([schema, if members == "}" { "" } else { "," }]);
+    }
+    for letter in members.chars() {
+        if letter != '\n' && escape::is_unsafe(letter) {
+            finished.push_str(&format!("\\u{:04x}", u32::from(letter)));
+        } else {
+            finished.push(letter);
+        }
+    }
+    Ok(finished)
 }
 
 /// Prints a table with a header, each column as wide as its widest cell.
 pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) {
+    let rows: Vec<Vec<String>> =
+        rows.iter().map(|row| row.iter().map(|cell| printable(cell)).collect()).collect();
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
         cells.chain([head.get(column).map_or(0, |h| h.len())]).max().unwrap_or(0)
@@ -48,7 +97,7 @@ pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) {
         line(padded.join("  ").trim_end());
     };
     render(&mut head.iter().copied());
-    for row in rows {
+    for row in &rows {
         render(&mut row.iter().map(String::as_str));
     }
 }
@@ -62,15 +111,6 @@ pub(crate) fn table_with_optional(head: &[&str], optional: &str, mut rows: Vec<V
         rows.iter_mut().for_each(|row| drop(row.remove(column)));
     }
     table(&head, &rows);
-}
-
-/// Escapes control characters in an untrusted name.
-pub(crate) fn name(name: &str) -> String {
-    let mut shown = String::with_capacity(name.len());
-    for letter in name.chars() {
-        if letter.is_control() { shown.extend(letter.escape_default()) } else { shown.push(letter) }
-    }
-    shown
 }
 
 /// Formats a size: 1.5 GiB.
@@ -91,7 +131,20 @@ pub(crate) fn time(time: TimeNs) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn json_has_one_schema_and_no_control_characters() {
+        let parsed = |value| serde_json::from_str::<serde_json::Value>(&json_text(&value).unwrap()).unwrap();
+        let name = "a\n\u{7f}\u{9b}\u{202e}";
+        assert_eq!(parsed(json!({})), json!({"schema": 1}));
+        assert_eq!(parsed(json!({"schema": 2})), json!({"schema": 2}));
+        assert_eq!(parsed(json!({"a": {"schema": name}})), json!({"schema": 1, "a": {"schema": name}}));
+        assert!(json_text(&json!({"a": name})).unwrap().contains(r"a\n\u007f\u009b\u202e"));
+        assert!(json_text(&json!([1])).is_err());
+    }
 
     #[test]
     fn bytes_use_largest_unit() {

@@ -1,0 +1,119 @@
+//! The exit codes of all commands, and how a command's error is reported. `docs/cli.md` has the same table.
+
+use std::ffi::OsString;
+use std::fmt;
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use serde::Serialize;
+
+use crate::output;
+
+/// Whether the command line has `--json`.
+static WANTS_JSON: AtomicBool = AtomicBool::new(false);
+
+/// How a command ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Exit {
+    Done = 0,
+    /// The command failed or was refused, or a check found a problem.
+    Failed = 1,
+    /// The command line or a configuration file is invalid.
+    Usage = 2,
+    /// The masters have no leader, or none of them is reachable.
+    NoLeader = 3,
+    /// The cluster's health has warnings.
+    Warnings = 4,
+    /// The cluster's health has errors.
+    Errors = 5,
+    /// Ctrl-C ended a wait.
+    Interrupted = 130,
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        Self::from(exit as u8)
+    }
+}
+
+impl Exit {
+    /// Gives an error this exit code. Context that is added later keeps it.
+    pub(crate) fn error(self, error: anyhow::Error) -> anyhow::Error {
+        Classified { exit: self, message: format!("{error:#}") }.into()
+    }
+
+    /// Returns the exit code of an error.
+    pub(crate) fn of(error: &anyhow::Error) -> Self {
+        error.chain().find_map(|cause| cause.downcast_ref::<Classified>()).map_or(Self::Failed, |it| it.exit)
+    }
+}
+
+#[derive(Debug)]
+struct Classified {
+    exit: Exit,
+    message: String,
+}
+
+impl fmt::Display for Classified {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Classified {}
+
+#[derive(Serialize)]
+struct ErrorReport<'a> {
+    error: &'a str,
+    code: Exit,
+    exit_code: u8,
+}
+
+/// Parses the command line. Prints the help, the version or the usage error, and then returns the exit code.
+pub(crate) fn parse<T: clap::Parser>(args: impl IntoIterator<Item = OsString>) -> Result<T, ExitCode> {
+    let args: Vec<OsString> = args.into_iter().collect();
+    let wants_json = args.iter().take_while(|word| *word != "--").any(|word| word == "--json");
+    WANTS_JSON.store(wants_json, Ordering::Relaxed);
+    T::try_parse_from(args).map_err(|error| {
+        // The reader may have closed the pipe.
+        drop(error.print());
+        if !error.use_stderr() {
+            return Exit::Done.into();
+        }
+        let text = error.to_string();
+        let first: Vec<&str> = text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
+        report(first.join(" ").trim_start_matches("error: "), Exit::Usage)
+    })
+}
+
+/// Reports a command's error, and returns the exit code.
+pub(crate) fn finish(done: anyhow::Result<ExitCode>) -> ExitCode {
+    done.unwrap_or_else(|error| {
+        output::error(&error);
+        report(&format!("{error:#}"), Exit::of(&error))
+    })
+}
+
+/// With `--json`, prints the error object, unless standard output already holds a complete document.
+fn report(error: &str, code: Exit) -> ExitCode {
+    if WANTS_JSON.load(Ordering::Relaxed) && !output::has_document() {
+        // Strings and numbers always serialize.
+        drop(output::json_line(&ErrorReport { error, code, exit_code: code as u8 }));
+    }
+    code.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use anyhow::anyhow;
+
+    use super::*;
+
+    #[test]
+    fn code_survives_context() {
+        let error = Exit::NoLeader.error(anyhow!("inner").context("middle")).context("outer");
+        assert_eq!((Exit::of(&error), format!("{error:#}")), (Exit::NoLeader, "outer: middle: inner".into()));
+        assert_eq!(Exit::of(&anyhow!("other")), Exit::Failed);
+    }
+}
