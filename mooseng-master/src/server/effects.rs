@@ -70,8 +70,8 @@ impl Server {
             // Facade requests have no format versions.
             service::Effect::Cut(ConnId::Facade(_)) => {}
             service::Effect::Announce(bytes) => self.connections.announce(&bytes),
-            service::Effect::Scan(store, scan) => {
-                scan::start(&self.threads, &self.inbox, store, scan, self.core.state().cell());
+            service::Effect::Scan(store, scan, rows) => {
+                scan::start(&self.threads, &self.inbox, store, scan, rows, self.core.state().cell());
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Scans of the metadata, on a thread of their own.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use mooseng_env::Threads;
@@ -17,11 +18,12 @@ pub(super) fn start(
     inbox: &Arc<Inbox>,
     store: Arc<dyn MetaStore>,
     scan: Scan,
+    rows: Arc<AtomicU64>,
     cell: CellId,
 ) {
     let to = Arc::clone(inbox);
     let started = threads.spawn("scan", move || {
-        let view = UntilStopped { view: store.view(), inbox: Arc::clone(&to) };
+        let view = UntilStopped { view: store.view(), inbox: Arc::clone(&to), rows };
         let found = scan.read(Arc::new(view), cell);
         to.scanned(match found {
             _ if to.stopping() => Err(CallError::Unavailable { message: "this master is stopping".into() }),
@@ -38,11 +40,16 @@ pub(super) fn start(
 struct UntilStopped {
     view: Box<dyn StoreView>,
     inbox: Arc<Inbox>,
+    /// Counts the rows read, for progress reports.
+    rows: Arc<AtomicU64>,
 }
 
 impl StoreView for UntilStopped {
     fn scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
-        self.view.scan(from, &mut |key, value| !self.inbox.stopping() && visit(key, value));
+        self.view.scan(from, &mut |key, value| {
+            self.rows.fetch_add(u64::from(Scan::counts(key)), Ordering::Relaxed);
+            !self.inbox.stopping() && visit(key, value)
+        });
     }
 
     fn get(&self, key: &[u8]) -> Option<Bytes> {

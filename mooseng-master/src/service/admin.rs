@@ -82,6 +82,7 @@ pub(super) fn cluster_status(service: &Service, groups: &Groups, now: Duration) 
         joining: joining(group, now),
         level: state.format_version().raw().into(),
         workers: cell.iter().flat_map(|cell| cell.workers.status()).map(worker).collect(),
+        scan: service.scans.progress(),
         cells: groups.iter().map(cell_status).collect(),
         door: Some((&service.metrics.snapshot()).into()),
         cache: state.cache().map(StoreCache::counts).unwrap_or_default().into_iter().map(cache).collect(),

@@ -1,6 +1,7 @@
 //! The effects that the service asks the runtime to perform.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use mooseng_meta::MetaStore;
 
@@ -16,6 +17,7 @@ pub enum Effect {
     Cut(ConnId),
     /// Notify every connected client that this master has become the leader.
     Announce(Vec<u8>),
-    /// Run this scan on a current or later view of the store, and report the result.
-    Scan(Arc<dyn MetaStore>, Scan),
+    /// Run this scan on a current or later view of the store, and report the result. The counter takes the number of
+    /// rows read for which [`Scan::counts`] holds.
+    Scan(Arc<dyn MetaStore>, Scan, Arc<AtomicU64>),
 }

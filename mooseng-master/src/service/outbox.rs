@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use mooseng_meta::MetaStore;
 use mooseng_protocol::frame::{self, FLAG_ERROR, FLAG_ONE_WAY, FLAG_PUSH, FLAG_REPLY, Header};
@@ -63,8 +64,8 @@ impl Outbox {
         self.effects.push(Effect::Cut(conn));
     }
 
-    pub(super) fn scan(&mut self, store: Arc<dyn MetaStore>, scan: Scan) {
-        self.effects.push(Effect::Scan(store, scan));
+    pub(super) fn scan(&mut self, store: Arc<dyn MetaStore>, scan: Scan, rows: Arc<AtomicU64>) {
+        self.effects.push(Effect::Scan(store, scan, rows));
     }
 
     pub(super) fn take(&mut self) -> Vec<Effect> {

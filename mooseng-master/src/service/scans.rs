@@ -2,6 +2,7 @@
 //! separate thread while the event loop continues.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use mooseng_meta::{
@@ -63,6 +64,12 @@ impl Scan {
         }
     }
 
+    /// Whether a row counts as progress: inodes, directory entries and chunks, whose numbers are known in advance.
+    #[must_use]
+    pub fn counts(key: &[u8]) -> bool {
+        matches!(key.first(), Some(b'i' | b'd' | b'c'))
+    }
+
     /// Scans the rows of this cell's store. This can be slow.
     pub fn read(&self, view: Arc<dyn StoreView>, cell: CellId) -> Result<ScanResult, FormatError> {
         match self {
@@ -89,6 +96,9 @@ pub(crate) struct Scans {
     waiting: Vec<Waiting>,
     /// The recipients of the running scan's result; empty if none is running.
     running: Vec<(ConnId, Header)>,
+    /// The kind of the running scan and the rows that it will read, if they can be estimated.
+    expected: Option<(&'static str, u64)>,
+    rows: Arc<AtomicU64>,
 }
 
 #[derive(Debug)]
@@ -134,7 +144,20 @@ impl Scans {
         // Identical requests share one scan.
         let served = self.waiting.extract_if(.., |it| it.scan == scan);
         self.running = served.map(|it| (it.conn, it.header)).collect();
-        out.scan(Arc::clone(group.state().store()), scan);
+        let totals = group.state().totals();
+        self.expected = match scan {
+            Scan::Check => Some(("check", 2 * totals.inodes + totals.chunks)),
+            Scan::Names(_) => Some(("names", totals.inodes)),
+            Scan::Trash(_) => None,
+        };
+        self.rows = Arc::default();
+        out.scan(Arc::clone(group.state().store()), scan, Arc::clone(&self.rows));
+    }
+
+    /// Returns the progress of the running scan.
+    pub(super) fn progress(&self) -> Option<pb::ScanProgress> {
+        let (kind, rows_expected) = self.expected.filter(|_| !self.running.is_empty())?;
+        Some(pb::ScanProgress { kind: kind.into(), rows: self.rows.load(Ordering::Relaxed), rows_expected })
     }
 
     /// Replies with the result of a scan, or its failure.
@@ -271,7 +294,7 @@ mod tests {
         let [needed] = &effects[..] else { panic!("{effects:?}") };
         flush(&mut core, now, needed);
         let begun = end_turn(&mut core, now);
-        let [ForService(service::Effect::Scan(store, scan))] = &begun[..] else { panic!("{begun:?}") };
+        let [ForService(service::Effect::Scan(store, scan, _))] = &begun[..] else { panic!("{begun:?}") };
         assert_eq!(request(&mut core, now, 2, &pb::CheckRequest {}).len(), 0);
         core.scanned(now, Ok(scan.read(store.view().into(), CellId::ROOT).unwrap()));
         let after = end_turn(&mut core, now);
@@ -298,12 +321,12 @@ mod tests {
         let [needed] = &effects[..] else { panic!("{effects:?}") };
         flush(&mut core, now, needed);
         let begun = end_turn(&mut core, now);
-        let [ForService(service::Effect::Scan(store, scan))] = &begun[..] else { panic!("{begun:?}") };
+        let [ForService(service::Effect::Scan(store, scan, _))] = &begun[..] else { panic!("{begun:?}") };
         assert!(request(&mut core, now, 2, &pb::CheckRequest {}).is_empty());
         assert!(request(&mut core, now, 3, &names(2)).is_empty());
         core.scanned(now, Ok(scan.read(store.view().into(), CellId::ROOT).unwrap()));
         let after = end_turn(&mut core, now);
-        assert!(matches!(after[1], ForService(service::Effect::Scan(_, Scan::Check))), "{after:?}");
+        assert!(matches!(after[1], ForService(service::Effect::Scan(_, Scan::Check, _))), "{after:?}");
 
         let one =
             |length| Names { inode: InodeId::ROOT, exists: true, links: 1, paths: vec![vec![b'x'; length]] };
