@@ -1,17 +1,32 @@
-//! Parses TOML configuration files into structs. An error is one line that gives the file, the problem and a remedy.
+//! The loader of all TOML files. An error is one line that gives the file, the problem and a remedy.
 //!
-//! The caller validates the meaning of the values.
+//! The loader takes values as people write them: with units, with or without quotes, in any letter case. The caller
+//! validates their meaning.
 
-use std::fmt;
+mod check;
+mod lenient;
+#[cfg(test)]
+mod tests;
+mod unit;
+
+use std::fmt::{self, Write as _};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use mooseng_types::format_version::SUPPORTED;
 use mooseng_types::{FormatVersion, FormatVersions};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use self::check::{address, check_directory, check_local, cluster_id, masters, warn_of_unknown_hosts};
+pub use self::lenient::keys;
+use self::unit::Unit;
 #[expect(deprecated, reason = "re-exports deprecated names")]
 #[doc(hidden)]
 pub use crate::compat::levels;
+
+/// The size limit of a file: ample for 256 classes or 256 disks, and parsed in milliseconds.
+pub const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A one-line configuration error, which only an operator can fix.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -87,17 +102,61 @@ impl fmt::Display for ConfigError {
 
 /// Reads the file at `path` and gives its text to `parse`.
 pub fn load<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T, ConfigError>) -> Result<T, ConfigError> {
-    let text = std::fs::read_to_string(path)
-        .map_err(|error| ConfigError::new(error.to_string(), "name a readable file with --config"));
+    let text = crate::text::read(path, FILE_BYTES_MAX)
+        .map_err(|error| ConfigError::new(error.to_string(), "name a readable text file"));
     text.and_then(|text| parse(&text)).map_err(|error| error.in_file(path))
 }
 
 /// Parses TOML text into a struct; the error names the line.
 pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, ConfigError> {
-    toml::from_str(text).map_err(|error| {
-        let line = error.span().map_or(1, |span| 1 + text[..span.start].matches('\n').count());
-        ConfigError::Syntax { line, problem: error.message().replace('\n', " ") }
+    lenient::parse(text).map_err(|error| {
+        let before = text.get(..error.at.unwrap_or(0)).unwrap_or(text);
+        let line = 1 + before.matches('\n').count();
+        // Word processors and web pages put these in, and they look right.
+        let lookalike = text.lines().nth(line - 1).and_then(|line| {
+            line.split('#')
+                .next()?
+                .chars()
+                .find(|c| matches!(c, '\u{a0}' | '\u{200b}' | '\u{2018}'..='\u{201f}'))
+        });
+        let hint = lookalike.map_or_else(String::new, |c| {
+            format!(" (the line has U+{:04X}; type plain quotes and spaces)", u32::from(c))
+        });
+        ConfigError::Syntax { line, problem: error.problem.replace(char::is_control, " ") + &hint }
     })
+}
+
+/// Formats a configuration as a file that gives the same values, with one key on each line.
+#[must_use]
+pub fn show(config: &impl Serialize) -> String {
+    let table = match toml::Table::try_from(config) {
+        Ok(table) => table,
+        Err(error) => return format!("# the values cannot be written as TOML: {error}\n"),
+    };
+    let mut text = String::new();
+    for (key, value) in &table {
+        let number = value.as_integer().and_then(|number| u64::try_from(number).ok()).filter(|it| *it > 0);
+        let quantity = number.zip(Unit::of(key)).and_then(|(number, (_, unit))| unit.show(number));
+        let comment = quantity.map_or_else(String::new, |quantity| format!("  # {quantity}"));
+        // Writing to a string cannot fail.
+        writeln!(text, "{key} = {value}{comment}").unwrap_or_default();
+    }
+    text
+}
+
+/// Prints [`show`] on standard output, for `--check-config`.
+pub fn print(config: &impl Serialize) {
+    // The reader may have closed the pipe.
+    drop(std::io::stdout().write_all(show(config).as_bytes()));
+}
+
+/// Reports a doubtful setting in the log, or on standard error if there is no log yet.
+pub fn warn(message: &str) {
+    if tracing::dispatcher::has_been_set() {
+        tracing::warn!("{message}");
+    } else {
+        drop(writeln!(std::io::stderr(), "warning: {message}"));
+    }
 }
 
 /// Returns this release's format versions up to `format_version_max`, which a configuration may set to delay an upgrade.
@@ -106,67 +165,4 @@ pub fn format_versions(level_max: Option<u16>) -> Result<FormatVersions, ConfigE
     SUPPORTED
         .up_to(FormatVersion::from_raw(highest))
         .ok_or_else(|| ConfigError::value("format_version_max", format!("this release supports {SUPPORTED}")))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[derive(Debug, serde::Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Settings {
-        copies: u8,
-    }
-
-    fn error_of(bytes: &[u8]) -> String {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("node.toml");
-        std::fs::write(&path, bytes).unwrap();
-        let message = load(&path, parse::<Settings>).unwrap_err().to_string();
-        assert!(!message.contains('\n'), "{message}");
-        message.strip_prefix(&format!("{}: ", path.display())).expect("the file is named first").to_owned()
-    }
-
-    #[test]
-    fn file_parses_into_struct() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("node.toml");
-        std::fs::write(&path, "# two\ncopies = 2\n").unwrap();
-        assert_eq!(load(&path, parse::<Settings>).unwrap().copies, 2);
-    }
-
-    #[test]
-    fn error_names_file_line_and_remedy() {
-        let unknown = error_of(b"copies = 2\n\nkopies = 3");
-        assert!(unknown.starts_with("line 3: unknown field `kopies`"), "{unknown}");
-        assert!(unknown.ends_with(": correct it or remove the key"), "{unknown}");
-        assert!(error_of(b"copies = 'two'").starts_with("line 1: invalid type"));
-        assert!(error_of(b"\0\0 = [").starts_with("line 1: "));
-        assert!(error_of(b"\xff\xfe").ends_with("UTF-8: name a readable file with --config"));
-    }
-
-    #[test]
-    fn unreadable_file_is_named() {
-        let dir = tempfile::tempdir().unwrap();
-        for path in [dir.path().to_owned(), dir.path().join("absent.toml")] {
-            let message = load(&path, parse::<Settings>).unwrap_err().to_string();
-            assert!(message.starts_with(&format!("{}: ", path.display())), "{message}");
-            assert!(message.ends_with("name a readable file with --config"), "{message}");
-        }
-    }
-
-    #[test]
-    fn nested_file_error_keeps_inner_name() {
-        let inner = ConfigError::value("copies", "give 1 to 9").in_file(Path::new("/inner"));
-        let outer = inner.in_file(Path::new("/outer"));
-        assert_eq!(outer.to_string(), "/inner: copies: give 1 to 9");
-    }
-
-    #[test]
-    fn level_max_caps_supported_versions() {
-        assert_eq!(format_versions(None), Ok(SUPPORTED));
-        assert_eq!(format_versions(Some(1)).unwrap().highest(), FormatVersion::FIRST);
-        assert_eq!(format_versions(Some(SUPPORTED.highest().raw())), Ok(SUPPORTED));
-        assert!(format_versions(Some(0)).unwrap_err().to_string().contains("format_version_max"));
-    }
 }

@@ -11,11 +11,13 @@ pub mod daemon;
 pub mod disk;
 pub mod entropy;
 pub mod fd_passing;
+pub mod host;
 pub mod http;
 pub mod metrics;
 pub mod secret;
 mod signal;
 pub mod standby;
+pub mod text;
 pub mod threads;
 pub mod waits;
 

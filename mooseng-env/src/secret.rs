@@ -5,13 +5,17 @@ use std::fmt;
 use std::fs::{OpenOptions, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use zeroize::{Zeroize as _, Zeroizing};
 
-use crate::config::ConfigError;
+use crate::config::{self, ConfigError};
+use crate::text;
 
 const SIZE: usize = 32;
+/// The size limit of a key file: the digits in UTF-16, with room for comments.
+const FILE_BYTES_MAX: u64 = 2048;
 
 /// The advice shown for an unusable `key_file`.
 pub const REMEDY: &str = "copy the cluster's key from a master, or correct key_file";
@@ -29,10 +33,12 @@ impl Secret {
         secret
     }
 
-    /// Parses 64 hexadecimal digits, ignoring surrounding whitespace.
+    /// Parses 64 hexadecimal digits, ignoring whitespace and comments from `#` to the end of the line.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let digits = text.trim().as_bytes();
+        let lines = text.lines().filter_map(|line| line.split('#').next());
+        let mut digits = Zeroizing::new(Vec::with_capacity(text.len()));
+        digits.extend(lines.flat_map(str::split_whitespace).flat_map(str::bytes));
         if digits.len() != 2 * SIZE {
             return None;
         }
@@ -45,9 +51,16 @@ impl Secret {
         Some(Self(bytes))
     }
 
-    /// Reads a configured key file. `remedy` is the advice shown if the file is unusable.
+    /// Reads a configured key file. `remedy` is the advice shown if the file is unusable. A file that every user can read
+    /// draws a warning.
     pub fn load(path: &Path, remedy: &str) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path).map(Zeroizing::new);
+        let secret = Self::read(path, remedy)?;
+        warn_once_if_exposed(path);
+        Ok(secret)
+    }
+
+    fn read(path: &Path, remedy: &str) -> Result<Self, ConfigError> {
+        let text = text::read(path, FILE_BYTES_MAX).map(Zeroizing::new);
         let secret = text.map_err(|error| ConfigError::new(error.to_string(), remedy)).and_then(|text| {
             Self::parse(&text).ok_or_else(|| ConfigError::new("not 64 hexadecimal digits", remedy))
         });
@@ -70,7 +83,7 @@ impl Secret {
     pub fn would_overwrite(&self, path: &Path) -> io::Result<bool> {
         match std::fs::metadata(path) {
             Ok(found) if found.is_file() && found.len() > 0 => {
-                Ok(!Self::load(path, "").is_ok_and(|other| other.bytes() == self.bytes()))
+                Ok(!Self::read(path, "").is_ok_and(|other| other.bytes() == self.bytes()))
             }
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(false),
@@ -81,6 +94,26 @@ impl Secret {
     #[must_use]
     pub fn bytes(&self) -> &[u8; SIZE] {
         &self.0
+    }
+}
+
+/// Returns the warning for a file that every user can read. A group may read it, since that is how a key of root's is
+/// shared with a daemon.
+fn exposure(path: &Path) -> Option<String> {
+    let found = std::fs::metadata(path).ok().filter(std::fs::Metadata::is_file)?;
+    let (mode, path) = (found.permissions().mode() & 0o777, path.display());
+    (mode & 0o004 != 0).then(|| {
+        format!("other users can read the key file {path} (mode {mode:04o}): run `chmod 600 {path}`")
+    })
+}
+
+/// A command may load its key for every request.
+fn warn_once_if_exposed(path: &Path) {
+    static LAST: Mutex<Option<PathBuf>> = Mutex::new(None);
+    let Some(warning) = exposure(path) else { return };
+    let last = LAST.lock().unwrap_or_else(PoisonError::into_inner).replace(path.to_owned());
+    if last.as_deref() != Some(path) {
+        config::warn(&warning);
     }
 }
 
@@ -129,6 +162,28 @@ mod tests {
         }
         std::fs::write(&path, format!("{}\n", "5a".repeat(32))).unwrap();
         assert_eq!(Secret::load(&path, REMEDY).unwrap().bytes(), &[0x5a; SIZE]);
+    }
+
+    #[test]
+    fn key_file_may_come_from_any_editor() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = format!("\u{feff}# cluster key\r\n{}\r\n5A5A\r\n", "5a".repeat(30));
+        for bytes in [text.encode_utf16().flat_map(u16::to_le_bytes).collect(), text.into_bytes()] {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(Secret::load(file.path(), REMEDY).unwrap().bytes(), &[0x5a; SIZE]);
+        }
+        assert!(
+            Secret::load(Path::new("/dev/zero"), REMEDY).unwrap_err().to_string().contains("limit of 2KiB")
+        );
+    }
+
+    #[test]
+    fn only_world_readable_key_file_draws_warning() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (mode, warns) in [(0o600, false), (0o640, false), (0o644, true)] {
+            std::fs::set_permissions(&file, Permissions::from_mode(mode)).unwrap();
+            assert_eq!(exposure(file.path()).is_some_and(|it| it.contains("chmod 600")), warns, "{mode:o}");
+        }
     }
 
     #[test]

@@ -49,7 +49,7 @@ impl FromStr for Consistency {
     type Err = ConsistencyError;
 
     fn from_str(text: &str) -> Result<Self, ConsistencyError> {
-        let level = Self::ALL.into_iter().find(|level| level.name() == text);
+        let level = Self::ALL.into_iter().find(|level| level.name().eq_ignore_ascii_case(text.trim()));
         level.ok_or_else(|| ConsistencyError(text.to_owned()))
     }
 }

@@ -4,11 +4,13 @@
 //! Everything here is a value. Nothing reads a clock, a file or a socket, and nothing is serialised from here:
 //! the wire (`mooseng-protocol`) and the disk (`mooseng-meta`, `mooseng-chunkserver`) have encodings of their own.
 
+pub mod address;
 pub mod attr;
 pub mod class;
 pub mod code;
 mod compat;
 pub mod consistency;
+mod decimal;
 pub mod error;
 pub mod fault;
 pub mod format_version;
@@ -21,6 +23,7 @@ pub mod name;
 pub mod region;
 pub mod replica;
 pub mod size;
+pub mod switch;
 pub mod time;
 pub mod topology;
 pub mod tuning;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 #[doc(hidden)]
 pub use crate::compat::NoTime;
+use crate::decimal::Decimal;
 
 /// Nanoseconds since 1970-01-01 UTC; negative before it. Spans the years 1677 to 2262.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -52,38 +53,63 @@ impl TimeNs {
 
 /// An invalid duration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a time is a number and ms, s, m, h, d or w, as in 90s")]
+#[error("a time is a number and ms, s, m, h, d or w, as in 90s, 1.5d or 1h30m")]
 pub struct ParseDurationError;
 
-/// Parses a number followed by `ms`, `s`, `m`, `h`, `d` or `w`.
+/// The names of each unit, and its nanoseconds.
+const UNITS: [(&[&str], u64); 7] = [
+    (&["us", "\u{b5}s", "\u{3bc}s", "usec"], 1_000),
+    (&["ms", "msec", "millisecond", "milliseconds"], 1_000_000),
+    (&["s", "sec", "secs", "second", "seconds"], 1_000_000_000),
+    (&["m", "min", "mins", "minute", "minutes"], 60_000_000_000),
+    (&["h", "hr", "hrs", "hour", "hours"], 3_600_000_000_000),
+    (&["d", "day", "days"], 86_400_000_000_000),
+    (&["w", "week", "weeks"], 604_800_000_000_000),
+];
+
+/// Parses `0`, or numbers that each have a unit, largest first: `90s`, `1.5d`, `1h 30min`. The units are `us`, `ms`,
+/// `s`, `m`, `h`, `d` and `w`, or their full names, in any letter case. Only `M` is refused: it may mean months.
 ///
 /// # Errors
 ///
 /// [`ParseDurationError`] if the text is malformed.
 pub fn parse(text: &str) -> Result<Duration, ParseDurationError> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let number: u64 = digits.parse().map_err(|_| ParseDurationError)?;
-    let unit_ms: u64 = match &text[digits.len()..] {
-        "ms" => 1,
-        "s" => 1000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => 24 * 3_600_000,
-        "w" => 7 * 24 * 3_600_000,
-        _ => return Err(ParseDurationError),
-    };
-    Ok(Duration::from_millis(number.saturating_mul(unit_ms)))
+    if text.trim() == "0" {
+        return Ok(Duration::ZERO);
+    }
+    let (mut rest, mut total_ns, mut last_ns) = (text, 0_u128, u64::MAX);
+    loop {
+        let (number, unit, after) = Decimal::with_unit(rest).ok_or(ParseDurationError)?;
+        let is_unit = |name: &&str| name.eq_ignore_ascii_case(unit) && unit != "M";
+        let found = UNITS.iter().find(|(names, ns)| names.iter().any(is_unit) && *ns < last_ns);
+        last_ns = found.ok_or(ParseDurationError)?.1;
+        total_ns += number.times(last_ns);
+        if after.is_empty() {
+            break;
+        }
+        rest = after;
+    }
+    // Callers convert the result to milliseconds.
+    let longest = Duration::from_millis(u64::MAX);
+    let seconds = u64::try_from(total_ns / 1_000_000_000).unwrap_or(u64::MAX);
+    Ok(Duration::new(seconds, (total_ns % 1_000_000_000) as u32).min(longest))
+}
+
+/// Formats a duration in the largest unit that divides it, as [`parse`] accepts. Nanoseconds are dropped.
+#[must_use]
+pub fn show(duration: Duration) -> String {
+    let ns = duration.as_micros() * 1000;
+    let divides = |(_, unit): &&(&[&str], u64)| ns > 0 && ns.is_multiple_of(u128::from(*unit));
+    match UNITS.iter().rev().find(divides) {
+        Some(([name, ..], unit)) => format!("{}{name}", ns / u128::from(*unit)),
+        _ => "0s".to_owned(),
+    }
 }
 
 /// Formats seconds in the largest unit that divides them, as [`parse`] accepts.
 #[must_use]
 pub fn seconds(seconds: u32) -> String {
-    const UNITS: [(u32, &str); 4] = [(7 * 86_400, "w"), (86_400, "d"), (3600, "h"), (60, "m")];
-    let divides = |(unit, _): &&(u32, &str)| seconds > 0 && seconds.is_multiple_of(*unit);
-    match UNITS.iter().find(divides) {
-        Some((unit, name)) => format!("{}{name}", seconds / unit),
-        None => format!("{seconds}s"),
-    }
+    show(Duration::from_secs(seconds.into()))
 }
 
 #[cfg(test)]
@@ -99,8 +125,19 @@ mod tests {
             assert_eq!(seconds(expected_seconds), text);
         }
         assert_eq!(parse("15ms"), Ok(Duration::from_millis(15)));
-        for wrong in ["", "90", "s", "90y", "-1s", "1.5h", "9\u{e9}"] {
-            assert!(parse(wrong).is_err(), "{wrong}");
+        assert_eq!(show(Duration::from_micros(1500)), "1500us");
+    }
+
+    #[test]
+    fn common_spellings_are_accepted() {
+        for text in ["1h30m", "1.5h", "1.5H", " 1 hour 30 MIN ", "90m", "5400s", "5_400_000ms"] {
+            assert_eq!(parse(text), Ok(Duration::from_secs(5400)), "{text}");
+        }
+        assert_eq!(["1.5d", "1d12h", "0"].map(parse), [129_600, 129_600, 0].map(Duration::from_secs).map(Ok));
+        assert_eq!(parse("18446744073709551615w"), Ok(Duration::from_millis(u64::MAX)));
+        for wrong in ["", "90", "s", "90y", "-1s", "1,5h", "1h30", "1 000s", "1m1h", "1h1h", "6M", "9\u{e9}"]
+        {
+            assert_eq!(parse(wrong), Err(ParseDurationError), "{wrong}");
         }
     }
 

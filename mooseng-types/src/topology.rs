@@ -64,11 +64,11 @@ impl Topology {
         let mut sites = Vec::new();
         for (number, line) in (1..).zip(text.lines()) {
             let wrong = |problem: String| TopologyError { line: number, problem };
-            let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
+            let mut words = words(line.split('#').next().unwrap_or_default()).into_iter();
             let Some(addresses) = words.next() else { continue };
-            let addresses = Addresses::parse(addresses).map_err(wrong)?;
+            let addresses = Addresses::parse(&addresses).map_err(wrong)?;
             let path = words.next().ok_or_else(|| wrong("missing location after the addresses".into()))?;
-            let site = Site::parse(path).map_err(wrong)?;
+            let site = Site::parse(&path).map_err(wrong)?;
             if let Some(more) = words.next() {
                 return Err(wrong(format!("{more:?} follows the location, which must not contain spaces")));
             }
@@ -98,6 +98,28 @@ impl Topology {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
+}
+
+/// Splits a line into its addresses, its path and anything after them. Spaces around the `-` of a range, the `/` of a
+/// network and the `|` of a path are dropped.
+fn words(line: &str) -> Vec<String> {
+    let mut words: Vec<String> = Vec::new();
+    let mut rest = line.split_whitespace().peekable();
+    while let Some(word) = rest.next() {
+        let continues = match words.as_slice() {
+            // A rack's name may start with either.
+            [addresses] => {
+                addresses.ends_with(['-', '/']) || word.starts_with(['-', '/']) && rest.peek().is_some()
+            }
+            [_, path] => path.ends_with(SEPARATOR) || word.starts_with(SEPARATOR),
+            _ => false,
+        };
+        match words.last_mut() {
+            Some(last) if continues => last.push_str(word),
+            _ => words.push(word.to_owned()),
+        }
+    }
+    words
 }
 
 /// The canonical form, used for storage and display.
@@ -247,6 +269,13 @@ mod tests {
         let shown = "* 1\n10.0.0.0/8 north|r1\n10.1.0.0/16 north|r2|left\n10.1.2.3 south|r9\n10.2.0.5-10.2.0.9 r7\nfd00::/16 north|r6\n";
         assert_eq!(topology.to_string(), shown);
         assert_eq!(site(&Topology::default(), "10.0.0.1"), "nowhere");
+    }
+
+    #[test]
+    fn spaces_around_separators_are_dropped() {
+        let text = "10.0.0.1 - 10.0.0.9\tr2\n10.1.0.0 /16 north | r1\n10.2.0.1- 10.2.0.3 r3\n10.3.0.1 -x\n";
+        let shown = "10.0.0.1-10.0.0.9 r2\n10.1.0.0/16 north|r1\n10.2.0.1-10.2.0.3 r3\n10.3.0.1 -x\n";
+        assert_eq!(Topology::parse(text).unwrap().to_string(), shown);
     }
 
     #[test]

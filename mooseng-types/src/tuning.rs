@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::{size, time};
+use crate::{size, switch, time};
 
 /// Maximum length of a setting's name in bytes.
 pub const SETTING_NAME_MAX: usize = 64;
@@ -189,7 +189,9 @@ impl Setting {
     ///
     /// [`SettingError::Name`], listing the known settings, if there is none.
     pub fn named(name: &str) -> Result<&'static Self, SettingError> {
-        let found = SETTINGS.iter().find(|setting| setting.name == name || setting.display_name() == name);
+        let wanted = name.trim().to_ascii_lowercase().replace('-', "_");
+        let found =
+            SETTINGS.iter().find(|setting| setting.name == wanted || setting.display_name() == wanted);
         found.ok_or_else(|| SettingError::Name { name: name.chars().take(SETTING_NAME_MAX).collect() })
     }
 
@@ -239,29 +241,25 @@ impl Setting {
             value: value.chars().take(SETTING_VALUE_MAX).collect(),
             allowed: self.allowed(),
         };
+        let word = value.trim().to_ascii_lowercase();
         match self.field {
-            Field::Switch(field) => {
-                *field(tuning) = match value {
-                    "on" => true,
-                    "off" => false,
-                    _ => return Err(refused()),
-                }
-            }
+            Field::Switch(field) => *field(tuning) = switch::parse(value).ok_or_else(refused)?,
             Field::Percent(field) => {
-                let percent = value.strip_suffix('%').unwrap_or(value).parse::<u64>().ok();
+                let percent = word.strip_suffix('%').unwrap_or(&word).trim_end().parse::<u64>().ok();
                 let percent = percent.filter(|percent| (1..=100).contains(percent));
                 *field(tuning) = percent.ok_or_else(refused)?;
             }
             Field::Rate(field) => {
-                *field(tuning) = match value {
+                *field(tuning) = match word.as_str() {
                     "unlimited" | "0" => 0,
-                    rate => {
-                        size::parse(rate).ok().filter(|rate| *rate >= REPAIR_RATE_MIN).ok_or_else(refused)?
-                    }
+                    rate => size::parse(rate.strip_suffix("/s").unwrap_or(rate))
+                        .ok()
+                        .filter(|rate| *rate >= REPAIR_RATE_MIN)
+                        .ok_or_else(refused)?,
                 }
             }
             Field::Memory(field) => {
-                *field(tuning) = match value {
+                *field(tuning) = match word.as_str() {
                     "configured" | "0" => 0,
                     bytes => size::parse(bytes)
                         .ok()
@@ -335,13 +333,13 @@ mod tests {
     fn invalid_value_changes_nothing_and_lists_allowed_values() {
         let mut tuning = Tuning::DEFAULT;
         for (name, value, error) in [
-            ("balance", "yes", "balance cannot be \"yes\": give on or off"),
+            ("balance", "maybe", "balance cannot be \"maybe\": give on or off"),
             ("balance_percent", "0%", "balance_percent cannot be \"0%\": give 1% to 100%"),
             ("balance_percent", "101", "balance_percent cannot be \"101\": give 1% to 100%"),
             (
                 "repair_rate",
-                "64MB",
-                "repair_rate cannot be \"64MB\": give unlimited, or 8MiB or more, as in 64MiB",
+                "64Mbit",
+                "repair_rate cannot be \"64Mbit\": give unlimited, or 8MiB or more, as in 64MiB",
             ),
             (
                 "repair_rate",
@@ -370,6 +368,25 @@ mod tests {
         assert_eq!(tuning, Tuning::DEFAULT);
         let unknown = Setting::named("balanse").unwrap_err().to_string();
         assert!(unknown.starts_with("no setting is called \"balanse\": there are balance, balance_percent"));
+    }
+
+    #[test]
+    fn common_spellings_have_one_canonical_form() {
+        for (name, values, canonical) in [
+            ("repair_rate", &["67108864", "64M", "64mib", "64 MiB/s"][..], "64MiB"),
+            ("Repair-Rate", &["1.5GiB"], "1536MiB"),
+            ("quarantine", &["1.5d", "1d12h"], "36h"),
+            ("quarantine", &["0"], "0s"),
+            ("balance", &["ON", "true"], "on"),
+            ("balance", &["false", "No"], "off"),
+            ("balance_percent", &["7", "7 %"], "7%"),
+        ] {
+            for value in values {
+                let (setting, mut tuning) = (Setting::named(name).unwrap(), Tuning::DEFAULT);
+                setting.set(&mut tuning, value).unwrap();
+                assert_eq!(setting.get(tuning), canonical, "{value}");
+            }
+        }
     }
 
     #[test]

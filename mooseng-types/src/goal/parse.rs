@@ -200,7 +200,7 @@ impl<'a> Parser<'a> {
     fn distinguish(&mut self) -> Result<Distinguish, GoalError> {
         if self.takes(b'[') {
             let at = self.at;
-            let found = match self.run(|b| b.is_ascii_uppercase()) {
+            let found = match self.run(|b| b.is_ascii_alphabetic()).to_ascii_uppercase().as_str() {
                 "IP" | "I" => Distinguish::Host,
                 "RACK" | "R" => Distinguish::Rack,
                 "REGION" => Distinguish::Region,
@@ -239,7 +239,7 @@ impl<'a> Parser<'a> {
     fn strictness(&mut self) -> Result<Strictness, GoalError> {
         self.peek();
         let at = self.at;
-        let name = self.run(|b| b.is_ascii_lowercase());
+        let name = self.run(|b| b.is_ascii_alphabetic());
         Strictness::parse(name).ok_or_else(|| self.back_to(at).expected("loose, std or strict"))
     }
 }

@@ -33,12 +33,12 @@ impl Strictness {
         }
     }
 
-    /// Parses a policy's name or its MooseFS letter.
+    /// Parses a policy's name or its MooseFS letter, in any letter case.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        match text {
+        match text.to_ascii_lowercase().as_str() {
             "loose" | "l" => Some(Self::Loose),
-            "std" | "d" => Some(Self::Standard),
+            "std" | "standard" | "d" => Some(Self::Standard),
             "strict" | "s" => Some(Self::Strict),
             _ => None,
         }

@@ -1,0 +1,68 @@
+//! Checks and canonical forms for the keys that several configuration files have.
+
+use std::io;
+use std::net::UdpSocket;
+use std::path::Path;
+
+use mooseng_types::ClusterId;
+use mooseng_types::address::{self, Address, MASTER_PORT};
+
+use super::ConfigError;
+use crate::host;
+
+/// Parses the address under `key`, and replaces `text` with its canonical form.
+pub fn address(key: &'static str, text: &mut String, default_port: u16) -> Result<Address, ConfigError> {
+    let parsed =
+        Address::parse(text, default_port).map_err(|error| ConfigError::value(key, error.to_string()))?;
+    *text = parsed.to_string();
+    Ok(parsed)
+}
+
+/// Returns the canonical form of the key `masters`.
+pub fn masters(list: &[String]) -> Result<Vec<String>, ConfigError> {
+    address::parse_list(list, MASTER_PORT).map_err(|error| ConfigError::value("masters", error.to_string()))
+}
+
+/// Returns the canonical form of a cluster id, which may be written as a UUID. An invalid one is returned trimmed.
+#[must_use]
+pub fn cluster_id(text: &str) -> String {
+    let text = text.trim();
+    ClusterId::parse(&text.replace('-', "")).map_or_else(|| text.to_owned(), |id| id.to_string())
+}
+
+/// Checks that the address under `key` belongs to this machine. Its port may be in use, by the running daemon.
+pub fn check_local(key: &'static str, address: &str) -> Result<(), ConfigError> {
+    let mut socket = host::resolve_first(address)
+        .map_err(|error| ConfigError::value(key, format!("{address}: {error}: correct the host name")))?;
+    socket.set_port(0);
+    match UdpSocket::bind(socket) {
+        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
+            let problem =
+                format!("{} is not an address of this machine; `ip address` lists them", socket.ip());
+            Err(ConfigError::value(key, problem))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Warns of each address under `key` that cannot be looked up. A daemon starts nevertheless, and keeps trying.
+pub fn warn_of_unknown_hosts<'a>(key: &str, addresses: impl IntoIterator<Item = &'a String>) {
+    for address in addresses {
+        if let Err(error) = host::resolve(address) {
+            super::warn(&format!("{key}: {address}: {error}"));
+        }
+    }
+}
+
+/// Checks that the path under `key` is a directory, or could be created as one.
+pub fn check_directory(key: &'static str, path: &Path) -> Result<(), ConfigError> {
+    if path.as_os_str().is_empty() {
+        return Err(ConfigError::value(key, "give a directory"));
+    }
+    match path.ancestors().find_map(|path| Some((path, path.metadata().ok()?))) {
+        Some((file, found)) if !found.is_dir() => {
+            Err(ConfigError::value(key, format!("{} is not a directory", file.display())))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,105 @@
+//! Reads text files that people wrote, with any editor on any system.
+//!
+//! A file is UTF-8 or UTF-16, with or without a byte-order mark, and its lines end in LF, CRLF or CR.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use mooseng_types::size;
+use zeroize::Zeroizing;
+
+/// Enough for a key file, so that reading one leaves no copy behind in a buffer that has grown.
+const FIRST_READ: usize = 4096;
+
+/// Returns the text of a file, with LF as line end. At most `limit_bytes` and one byte are read.
+pub fn read(path: &Path, limit_bytes: u64) -> io::Result<String> {
+    let mut bytes = Zeroizing::new(Vec::with_capacity(FIRST_READ));
+    File::open(path)?.take(limit_bytes.saturating_add(1)).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > limit_bytes {
+        let problem = format!("the file is larger than the limit of {}", size::show(limit_bytes));
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, problem));
+    }
+    decode(&bytes).map_err(|problem| io::Error::new(io::ErrorKind::InvalidData, problem))
+}
+
+fn decode(bytes: &[u8]) -> Result<String, String> {
+    let (encoding, mark) = Encoding::for_bom(bytes).unwrap_or(match bytes {
+        [1..=127, 0, ..] => (UTF_16LE, 0),
+        [0, 1..=127, ..] => (UTF_16BE, 0),
+        _ => (UTF_8, 0),
+    });
+    let (text, is_malformed) = encoding.decode_without_bom_handling(&bytes[mark..]);
+    let text = Zeroizing::new(text.into_owned());
+    let mut lines = String::with_capacity(text.len());
+    // Ctrl-Z ends a file on DOS.
+    let pieces = text.trim_end_matches('\u{1a}').split("\r\n").flat_map(|piece| piece.split(['\r', '\n']));
+    for (number, line) in (1..).zip(pieces) {
+        if line.contains('\0') {
+            return Err(format!("line {number} has a zero byte, so this is not a text file"));
+        }
+        // Any other character set would be a guess, which only in a comment does no harm.
+        if is_malformed && line.find('\u{fffd}').is_some_and(|at| !opens_comment(&line[..at])) {
+            return Err(format!("line {number} is not valid {}; save the file as UTF-8", encoding.name()));
+        }
+        if number > 1 {
+            lines.push('\n');
+        }
+        // Concatenated files have further byte-order marks.
+        lines.push_str(line.trim_start_matches('\u{feff}'));
+    }
+    Ok(lines)
+}
+
+/// Whether the start of a line has a `#` outside of quotes.
+fn opens_comment(start: &str) -> bool {
+    let mut quote = None;
+    start.chars().any(|c| {
+        match quote {
+            None if c == '"' || c == '\'' => quote = Some(c),
+            Some(open) if c == open => quote = None,
+            _ => {}
+        }
+        quote.is_none() && c == '#'
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn encodings_and_line_ends_give_the_same_text() {
+        let plain = "a = \"\u{e9}\"\n\nb = 2\n";
+        for end in ["\n", "\r\n", "\r"] {
+            for mark in ["", "\u{feff}"] {
+                let text = format!("{mark}{}", plain.replace('\n', end));
+                let little = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+                let big = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+                for bytes in [little, big, text.into_bytes()] {
+                    assert_eq!(decode(&bytes).as_deref(), Ok(plain), "{bytes:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn other_character_sets_are_taken_only_in_comments() {
+        assert_eq!(decode(b"a = 1 # gr\xf6\xdfer").unwrap(), "a = 1 # gr\u{fffd}\u{fffd}er");
+        assert_eq!(
+            decode(b"\na = \"#\xe9\"").unwrap_err(),
+            "line 2 is not valid UTF-8; save the file as UTF-8"
+        );
+        assert!(decode(b"\x7fELF\x02\0").unwrap_err().contains("not a text file"));
+    }
+
+    #[test]
+    fn reading_stops_at_the_limit() {
+        let error = read(Path::new("/dev/zero"), 1024).unwrap_err();
+        assert_eq!(error.to_string(), "the file is larger than the limit of 1KiB");
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "1234").unwrap();
+        assert_eq!(read(file.path(), 4).unwrap(), "1234");
+    }
+}
