@@ -13,6 +13,7 @@ mod content;
 mod deferred;
 mod delegated;
 mod entry;
+mod join_token;
 mod name;
 mod region;
 mod repair;
@@ -27,6 +28,7 @@ pub use self::cluster::ClusterCommand;
 pub use self::content::ContentCommand;
 pub use self::deferred::DeferredChange;
 pub use self::delegated::DelegatedOp;
+pub use self::join_token::TokenCommand;
 pub use self::name::NameCommand;
 pub use self::region::RegionCommand;
 pub use self::repair::RepairCommand;
@@ -97,6 +99,9 @@ mod tag {
     pub(super) const SET_REGION_STATE: u8 = 78;
     pub(super) const PLACE_MASTER: u8 = 79;
     pub(super) const ADJUST_CLOCK: u8 = 80;
+    pub(super) const CREATE_JOIN_TOKEN: u8 = 100;
+    pub(super) const REDEEM_JOIN_TOKEN: u8 = 101;
+    pub(super) const REVOKE_JOIN_TOKEN: u8 = 102;
 }
 
 /// One entry of the log that changes the namespace.

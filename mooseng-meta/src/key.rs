@@ -4,6 +4,7 @@
 //! m  property                store format (f), applied index (a), counters (c), bootstrap settings (s), membership (m),
 //!                            base entry (b), rolling hash (d), format version (l), build progress of table h (h),
 //!                            runtime settings (v), topology (t), regions (r), clock (k)
+//! mn token                   join token
 //! i  inode                   inode
 //! d  parent hash name        directory entry; hash is the readdir cookie
 //! f  inode index             chunk of a file
@@ -196,6 +197,13 @@ pub(crate) const RESERVATIONS: &[u8] = b"p";
 
 pub(crate) fn reservation(first: InodeId) -> [u8; 9] {
     one(b'p', first.raw())
+}
+
+/// The key prefix of all join tokens.
+pub(crate) const JOIN_TOKENS: &[u8] = b"mn";
+
+pub(crate) fn join_token(id: u64) -> Vec<u8> {
+    [JOIN_TOKENS, &id.to_be_bytes()].concat()
 }
 
 pub(crate) fn dead_chunk(chunk: ChunkId) -> [u8; 9] {

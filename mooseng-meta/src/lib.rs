@@ -16,6 +16,7 @@ mod compat;
 mod counters;
 mod digest;
 mod inode;
+pub mod join_token;
 pub mod key;
 pub mod layout;
 mod lease_conflict;
@@ -52,8 +53,9 @@ pub use codec::CodecError;
 pub use command::{
     AttrCommand, BATCH_MAX, ClassCommand, ClusterCommand, Command, CommandBatch, CommittedChunk,
     ContentCommand, DeferredChange, DelegatedOp, Entry, LeaseChanges, NameCommand, PURGE_MAX, RegionCommand,
-    RenameMode, RepairCommand, Request, SET_CLASS_MAX, TrashCommand, XattrMode,
+    RenameMode, RepairCommand, Request, SET_CLASS_MAX, TokenCommand, TrashCommand, XattrMode,
 };
+pub use join_token::{JoinToken, TokenUse};
 pub use key::BASE;
 pub use layout::{Layout, Stripe};
 pub use membership::{Member, Membership};

@@ -8,6 +8,7 @@ pub(crate) mod create;
 pub(crate) mod grant;
 pub(crate) mod index;
 pub(crate) mod inline;
+pub(crate) mod join_token;
 pub(crate) mod lapse;
 pub(crate) mod lease;
 pub(crate) mod lost_found;

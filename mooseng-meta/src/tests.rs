@@ -8,6 +8,7 @@ mod delegated;
 mod digest;
 mod exactly_once;
 mod format_version;
+mod join_token;
 mod lapse;
 mod lease;
 mod membership;

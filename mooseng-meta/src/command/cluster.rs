@@ -5,7 +5,7 @@ use mooseng_types::{
     ChunkId, ChunkIndex, ClusterId, FormatVersion, FsError, InodeId, ServerId, SessionId, TimeNs, Topology,
 };
 
-use super::{Command, LeaseChanges, RegionCommand, tag};
+use super::{Command, LeaseChanges, RegionCommand, TokenCommand, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::{index, lapse, member, reserve, setting};
 use crate::response::Response;
@@ -97,6 +97,8 @@ pub enum ClusterCommand {
     },
     /// Changes the regions.
     Region(RegionCommand),
+    /// Changes the join tokens.
+    JoinToken(TokenCommand),
     /// Relates the entry's stamp to steady time. This is the only entry whose stamp may set the clock back.
     AdjustClock {
         /// The steady time at the entry's stamp.
@@ -125,6 +127,7 @@ impl ClusterCommand {
             | Self::ForgetServer { .. } => FormatVersion::CLASSES,
             Self::SetValue { .. } | Self::SetTopology { .. } => FormatVersion::ADMINISTRATION,
             Self::IndexChunks { .. } => FormatVersion::IDENTITY,
+            Self::JoinToken(_) => FormatVersion::OPERATIONS,
             Self::ReserveInodes => FormatVersion::DELEGATED_OPS,
             Self::LapseSession { .. } | Self::RevokeLease { .. } => FormatVersion::RECLAIM,
             Self::Region(_) | Self::AdjustClock { .. } => FormatVersion::REGIONS,
@@ -152,6 +155,7 @@ impl ClusterCommand {
             | Self::ForgetServer { .. }
             | Self::SetValue { .. }
             | Self::Region(_)
+            | Self::JoinToken(_)
             | Self::AdjustClock { .. }
             | Self::SetTopology { .. } => LeaseChanges::None,
         }
@@ -183,6 +187,7 @@ impl ClusterCommand {
             Self::SetValue { name, value } => setting::set(t, name, value.as_deref()),
             Self::SetTopology { topology } => Ok(member::set_topology(t, topology)),
             Self::Region(command) => command.run(t),
+            Self::JoinToken(command) => command.run(t),
             Self::AdjustClock { steady } => member::adjust_clock(t, stamp, *steady),
         }
     }
@@ -250,6 +255,7 @@ impl ClusterCommand {
                 w.topology(topology);
             }
             Self::Region(command) => command.encode(w),
+            Self::JoinToken(command) => command.encode(w),
             Self::AdjustClock { steady } => {
                 w.u8(tag::ADJUST_CLOCK);
                 w.time(*steady);
@@ -283,6 +289,7 @@ impl ClusterCommand {
             tag::FORGET_SERVER => Self::ForgetServer { server: r.server()? },
             tag::SET_VALUE => Self::SetValue { name: r.text()?, value: r.option(Reader::text)? },
             tag::SET_TOPOLOGY => Self::SetTopology { topology: r.topology()? },
+            tag::CREATE_JOIN_TOKEN..=tag::REVOKE_JOIN_TOKEN => Self::JoinToken(TokenCommand::decode(tag, r)?),
             tag::ADJUST_CLOCK => Self::AdjustClock { steady: r.time()? },
             _ => return Ok(RegionCommand::decode(tag, r)?.map(Self::Region)),
         }))

@@ -4,6 +4,7 @@ use mooseng_types::{FormatVersion, RequestId, SessionId, TimeNs, Topology, Tunin
 
 use crate::clock::LogClock;
 use crate::codec::v1::row::decode;
+use crate::join_token::JoinToken;
 use crate::key;
 use crate::regions::Regions;
 use crate::response::Response;
@@ -71,6 +72,18 @@ impl MetaState {
     #[must_use]
     pub fn regions(&self) -> &Regions {
         &self.tables.regions
+    }
+
+    /// Returns the join token with this id.
+    #[must_use]
+    pub fn join_token(&self, id: u64) -> Option<JoinToken> {
+        self.tables.join_token(id)
+    }
+
+    /// Returns all join tokens, including those that can no longer be used.
+    #[must_use]
+    pub fn join_tokens(&self) -> Vec<JoinToken> {
+        self.tables.join_tokens()
     }
 
     /// Returns the replicated clock.

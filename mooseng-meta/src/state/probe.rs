@@ -7,6 +7,7 @@ use crate::codec::CodecError;
 use crate::codec::v1::row::chunk::DeadChunk;
 use crate::codec::v1::row::{Indexed, Number, Reserved, RowValue};
 use crate::inode::{Dentry, InodeRow};
+use crate::join_token::JoinToken;
 use crate::key;
 use crate::response::Response;
 use crate::server::ServerRow;
@@ -36,6 +37,7 @@ const TABLES: &[(&[u8], Decoder)] = &[
     (b"y", decodes::<StorageClass>),
     (b"w", decodes::<TrashRow>),
     (key::RESERVATIONS, decodes::<Reserved>),
+    (key::JOIN_TOKENS, decodes::<JoinToken>),
     (&key::INDEXED, decodes::<Indexed>),
     (&key::VALUES, decodes::<NamedValues>),
     (&key::TOPOLOGY, decodes::<Topology>),

@@ -11,6 +11,7 @@
 
 pub(crate) mod chunk;
 pub(crate) mod class;
+mod join_token;
 mod region;
 mod trash;
 

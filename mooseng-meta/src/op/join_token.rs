@@ -1,0 +1,82 @@
+//! Creates, redeems and revokes join tokens.
+
+use mooseng_types::{FormatVersion, FsError};
+
+use crate::codec::v1::row::decode;
+use crate::join_token::{JOIN_HOST_MAX, JOIN_TOKENS_MAX, JOIN_USES_MAX, JoinToken, TokenUse};
+use crate::key;
+use crate::response::Response;
+use crate::tables::Tables;
+
+/// How long an expired token stays listed, unless the table is full.
+const EXPIRED_KEPT_S: u64 = 24 * 3600;
+
+/// Adds a token. If the table is full, expired and revoked tokens make way.
+pub(crate) fn create(t: &mut Tables, token: &JoinToken) -> Result<Response, FsError> {
+    if t.format_version < FormatVersion::OPERATIONS {
+        return Err(FsError::NotSupported);
+    }
+    if !(1..=JOIN_USES_MAX).contains(&token.uses_max) || !token.uses.is_empty() {
+        return Err(FsError::Invalid);
+    }
+    if let Some(existing) = t.join_token(token.id) {
+        return if existing.roles == token.roles { Ok(Response::Done) } else { Err(FsError::Exists) };
+    }
+    let all = t.join_tokens();
+    let is_full = all.len() >= JOIN_TOKENS_MAX;
+    let is_obsolete = |old: &&JoinToken| {
+        token.created.seconds_since(old.expires) >= EXPIRED_KEPT_S
+            || (is_full && (old.revoked || old.expires <= token.created))
+    };
+    let obsolete: Vec<u64> = all.iter().filter(is_obsolete).map(|old| old.id).collect();
+    if is_full && obsolete.is_empty() {
+        return Err(FsError::NoSpace);
+    }
+    obsolete.into_iter().for_each(|id| t.rows.delete(&key::join_token(id)));
+    Ok(put(t, token))
+}
+
+/// Records a use, and reserves a master number that no other use has.
+pub(crate) fn redeem(t: &mut Tables, id: u64, by: &TokenUse) -> Result<Response, FsError> {
+    let mut token = t.join_token(id).ok_or(FsError::NotFound)?;
+    let earlier = token.uses.iter().position(|used| used.node_key == by.node_key);
+    match () {
+        () if by.host.len() > JOIN_HOST_MAX => return Err(FsError::Invalid),
+        () if token.revoked => return Err(FsError::NotPermitted),
+        () if earlier.is_none() && token.is_used_up() => return Err(FsError::InUse),
+        () => {}
+    }
+    let master = match earlier.map_or(0, |at| token.uses[at].master) {
+        0 if by.master > 0 => {
+            let reserved = t.join_tokens().iter().flat_map(|it| &it.uses).map(|used| used.master).max();
+            reserved.unwrap_or(0).checked_add(1).ok_or(FsError::NoSpace)?.max(by.master)
+        }
+        kept => kept,
+    };
+    match earlier {
+        Some(at) => token.uses[at].master = master,
+        None => token.uses.push(TokenUse { master, ..by.clone() }),
+    }
+    Ok(put(t, &token))
+}
+
+/// Revokes a token. Its row stays, so that a machine that presents it learns why it is refused.
+pub(crate) fn revoke(t: &mut Tables, id: u64) -> Result<Response, FsError> {
+    let token = t.join_token(id).ok_or(FsError::NotFound)?;
+    Ok(put(t, &JoinToken { revoked: true, ..token }))
+}
+
+fn put(t: &mut Tables, token: &JoinToken) -> Response {
+    t.rows.put(&key::join_token(token.id), token.encode());
+    Response::Done
+}
+
+impl Tables {
+    pub(crate) fn join_token(&self, id: u64) -> Option<JoinToken> {
+        self.row(&key::join_token(id))
+    }
+
+    pub(crate) fn join_tokens(&self) -> Vec<JoinToken> {
+        self.rows.collect(key::JOIN_TOKENS, &[], usize::MAX, decode)
+    }
+}
