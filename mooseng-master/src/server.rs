@@ -35,8 +35,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use mio::{Events, Poll, Token};
-use mooseng_env::{Clock, Entropy, SystemEntropy, Threads};
+use mooseng_env::{Clock, Entropy, SystemEntropy, Threads, nonce};
 use mooseng_meta::StoreCache as _;
+use mooseng_protocol::grpc::{ADMIN, Gateway, Relay};
 use mooseng_protocol::principal::Keyring;
 use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::token::TokenKey;
@@ -113,6 +114,8 @@ pub struct Server {
     last_tick: Duration,
     scratch: Vec<u8>,
     ended: Ended,
+    /// Dropped after the connections, on which its calls wait.
+    gateway: Gateway,
 }
 
 /// The reason why a master stopped serving.
@@ -170,6 +173,7 @@ impl Server {
         let entropy: Arc<dyn Entropy> = Arc::new(SystemEntropy);
         let core = MasterCore::new(&config.core(id, lost_group), key, root, others, now, &entropy);
         Ok(Self {
+            gateway: Gateway::new(Relay::new(ADMIN, &keys, config.levels, core.service.metrics(), nonce)),
             metrics: core.service.metrics(),
             core,
             clock,

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use mooseng_env::{Clock, Threads, nonce};
 use mooseng_protocol::frame::Frame;
+use mooseng_protocol::grpc::{Gateway, is_http2};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Principal, Role};
 use mooseng_protocol::rpc_metrics::RpcMetrics;
@@ -49,6 +50,8 @@ pub(crate) struct Service {
     pub(crate) keys: Keyring,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) greeting: pb::HelloReply,
+    /// Serves the connections that carry gRPC.
+    pub(crate) gateway: Gateway,
     /// RPC metrics.
     pub(crate) rpc_metrics: Arc<RpcMetrics>,
     /// Client request latency.
@@ -77,13 +80,16 @@ pub(crate) fn serve(
     socket: Arc<Socket>,
     on_authenticated: impl FnOnce(Role, &Arc<Outbox>),
 ) {
-    let mut stream = match FrameStream::new(socket) {
+    let mut stream = match FrameStream::new(Arc::clone(&socket)) {
         Ok(stream) => stream,
         Err(error) => return tracing::debug!(%error, "connection lost before its first frame"),
     };
     let greet = |hello: &pb::Hello| greet(hello, &service.greeting).map(|()| service.greeting.clone());
     let principal = match stream.welcome(&service.keys, nonce(), greet) {
         Ok(principal) => principal,
+        Err(AcceptError::Stranger(_)) if is_http2(stream.reader().buffered()) => {
+            return service.gateway.adopt(socket, stream.reader().buffered());
+        }
         Err(AcceptError::Stranger(error)) => {
             return service.rpc_metrics.rejections().unauthenticated(&stream.reader().peer(), &error);
         }

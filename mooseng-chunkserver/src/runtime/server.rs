@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use mooseng_env::daemon::{open_files_limit, raise_open_files};
 use mooseng_env::{Clock, Disk, FsDisk, SystemClock, SystemEntropy, Threads, nonce};
+use mooseng_protocol::grpc::{CHUNKSERVER_ADMIN, Gateway, Relay};
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Role};
@@ -79,6 +80,8 @@ impl ChunkServer {
         let caller = Caller::new(hello, keys.of(Role::Chunkserver).clone(), nonce);
         let pools = start_pools(&config)?;
         let scrubbers = Arc::new(Scrubbers::new(&store, config.scrub_period()));
+        let rpc_metrics = Arc::<RpcMetrics>::default();
+        let relay = Relay::new(CHUNKSERVER_ADMIN, &keys, config.levels()?, Arc::clone(&rpc_metrics), nonce);
         let service = Arc::new(Service {
             store,
             disk_set,
@@ -91,7 +94,8 @@ impl ChunkServer {
             keys,
             clock,
             greeting,
-            rpc_metrics: Arc::default(),
+            gateway: Gateway::new(relay),
+            rpc_metrics,
             clients: Arc::default(),
             balance_percent: AtomicU64::new(0),
         });
@@ -140,6 +144,7 @@ impl ChunkServer {
             return;
         }
         self.connections.stop(&self.listener);
+        self.service.gateway.stop();
         self.fetcher.stop();
         self.events.stop();
         self.threads.join();

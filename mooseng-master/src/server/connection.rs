@@ -5,9 +5,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use mio::event::Event;
 use mio::{Registry, Token};
 use mooseng_protocol::frame::{BODY_MAX, Frame};
+use mooseng_protocol::grpc::is_http2;
 use mooseng_protocol::handshake::{Acceptor, HandshakeStep, OPENING_MAX};
 use mooseng_protocol::principal::{Keyring, Principal, Role};
 use mooseng_protocol::status::CallError;
@@ -104,6 +106,16 @@ impl Connection {
     /// Reads as [`Stream::fill`] does.
     pub(super) fn fill(&mut self, scratch: &mut [u8], limit: usize) -> ReadState {
         self.stream.fill(scratch, limit)
+    }
+
+    /// Whether the peer has begun gRPC instead of the handshake.
+    pub(super) fn speaks_http2(&self) -> bool {
+        self.principal.is_none() && is_http2(self.stream.input())
+    }
+
+    /// Returns the socket and the bytes that were read from it and not consumed.
+    pub(super) fn into_socket(self) -> (Socket, BytesMut) {
+        self.stream.into_socket()
     }
 
     /// Returns the next complete frame. Invalid bytes or a frame with a payload close the connection, since no node

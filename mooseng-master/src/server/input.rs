@@ -39,6 +39,9 @@ impl Server {
         let Some(connection) = self.connections.get(token) else { return };
         let limit = if connection.principal().is_some() { READ_MAX } else { OPENING_MAX };
         let rest = connection.fill(&mut self.scratch, limit);
+        if connection.speaks_http2() {
+            return self.pass_to_gateway(token);
+        }
         while let Some(frame) = self.connections.get(token).and_then(Connection::next_frame) {
             self.enter(now, token, frame);
         }
@@ -46,6 +49,13 @@ impl Server {
             ReadState::Nothing => {}
             ReadState::More => drop(self.readable.insert(token)),
             ReadState::End => self.close(token),
+        }
+    }
+
+    fn pass_to_gateway(&mut self, token: Token) {
+        if let Some(connection) = self.connections.remove(token, self.poll.registry()) {
+            let (socket, received) = connection.into_socket();
+            self.gateway.adopt(Arc::new(socket), &received);
         }
     }
 

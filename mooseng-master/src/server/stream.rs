@@ -71,6 +71,16 @@ impl Stream {
         &self.socket
     }
 
+    /// The bytes that were read and not consumed.
+    pub(super) fn input(&self) -> &[u8] {
+        &self.input
+    }
+
+    /// Returns the socket and the bytes that were read and not consumed.
+    pub(super) fn into_socket(self) -> (Socket, BytesMut) {
+        (self.socket, self.input)
+    }
+
     /// Handles a poll event.
     pub(super) fn event(&mut self, event: &Event) {
         self.may_write |= event.is_writable();
