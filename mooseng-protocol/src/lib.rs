@@ -5,6 +5,7 @@
 //! - [`frame`]: the fixed 32-byte header, limits before allocation, an incremental decoder. No I/O.
 //! - [`transport`]: frames over blocking sockets: [`transport::FrameStream`] for one caller at a time,
 //!   [`transport::Mux`] for many in flight, with push.
+//! - [`grpc`]: the administration services over gRPC, on the same port as frames.
 //! - [`status`]: what a failed call means, and whether to send it again.
 //! - [`rpc_metrics`]: RPC metrics, which count and time requests by kind.
 //! - [`token`]: the capability that grants a client access to a chunk.
@@ -23,6 +24,7 @@ mod compat;
 pub mod convert;
 pub mod frame;
 pub mod group_entry;
+pub mod grpc;
 pub mod handshake;
 mod hello;
 pub mod limits;

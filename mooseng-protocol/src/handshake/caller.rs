@@ -14,7 +14,7 @@ use crate::status::CallError;
 pub struct Caller {
     /// The Hello to send. Each connection gets a new nonce.
     pub hello: pb::Hello,
-    key: PrincipalKey,
+    pub(crate) key: PrincipalKey,
     new_nonce: fn() -> Nonce,
 }
 

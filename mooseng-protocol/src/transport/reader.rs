@@ -109,6 +109,12 @@ impl FrameReader {
         !self.input.is_empty()
     }
 
+    /// The bytes that were read from the socket and not consumed. They include those of an invalid frame.
+    #[must_use]
+    pub fn buffered(&self) -> &[u8] {
+        &self.input
+    }
+
     /// Reads available payload bytes into `into`, waiting if there are none. Returns 0 only if `into` is empty or the
     /// payload has ended. It can be called again after a timeout without losing data.
     pub fn read_some_payload(&mut self, into: &mut [u8]) -> Result<usize, TransportError> {

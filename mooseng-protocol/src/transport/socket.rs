@@ -110,6 +110,11 @@ impl Socket {
         Ok(peer)
     }
 
+    /// This side's address.
+    pub fn local_address(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()
+    }
+
     /// Whether reads and writes return at once with `WouldBlock` where they would wait.
     pub fn set_nonblocking(&self, nonblocking: bool) -> io::Result<()> {
         self.0.set_nonblocking(nonblocking)
