@@ -7,6 +7,7 @@ mod regions;
 mod rpc_metrics;
 mod scrub;
 mod status;
+mod transport;
 
 use std::time::Duration;
 
@@ -18,7 +19,6 @@ use mooseng_protocol::pb;
 use mooseng_protocol::principal::PrincipalKey;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
-use mooseng_protocol::transport::FrameStream;
 use mooseng_types::format_version::SUPPORTED;
 
 use crate::Target;
@@ -30,8 +30,8 @@ pub(crate) use chunks::{ChunkHealth, chunk_health, condition_name};
 pub(crate) use copies::{Chunk, Copy, chunks};
 pub(crate) use regions::{RegionSettings, RegionStatus, region_status};
 pub(crate) use status::{ClusterStatus, Master, Server, cluster_status};
+pub(crate) use transport::Transport;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a leader is waited for.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,13 +48,19 @@ const KEY_FILE: &str = "/etc/mooseng/admin.key";
 pub(crate) struct Masters {
     pub(crate) addresses: Vec<String>,
     caller: Caller,
+    transport: Transport,
 }
 
 impl Masters {
     /// Creates a client for the masters at these addresses.
     pub(crate) fn new(addresses: Vec<String>, key: PrincipalKey) -> Self {
         let hello = pb::Hello::new(pb::Role::Admin, "mooseng", None, SUPPORTED);
-        Self { addresses, caller: Caller::new(hello, key, nonce) }
+        Self { addresses, caller: Caller::new(hello, key, nonce), transport: Transport::default() }
+    }
+
+    /// Selects the transport of all calls, to masters and chunkservers.
+    pub(crate) fn over(self, transport: Transport) -> Self {
+        Self { transport, ..self }
     }
 
     /// Adds the masters listed in `status`. Its leader comes first, so that calls do not wait for unreachable masters.
@@ -75,7 +81,7 @@ impl Masters {
     }
 
     fn call<R: Rpc>(&self, address: &str, request: &R, timeout: Duration) -> Result<R::Reply, CallError> {
-        FrameStream::connect(address, &self.caller, CONNECT_TIMEOUT)?.0.call(request, &[], timeout)
+        self.transport.call(&self.caller, address, request, timeout)
     }
 }
 
@@ -83,11 +89,16 @@ impl Masters {
 pub(crate) fn masters(target: &Target) -> anyhow::Result<Masters> {
     let addresses =
         if target.master.is_empty() { masters_in_data_dir(target)? } else { target.master.clone() };
+    Ok(Masters::new(addresses, admin_key(target)?).over(target.transport))
+}
+
+/// Reads the administrator's key that the command line names.
+pub(crate) fn admin_key(target: &Target) -> anyhow::Result<PrincipalKey> {
     let in_data = target.data.as_ref().filter(|_| target.master.is_empty()).map(|data| data.join(ADMIN_KEY));
     let path = target.key_file.clone().or(in_data).unwrap_or_else(|| KEY_FILE.into());
     let remedy =
         "pass the administrator key with --key-file; `mooseng key admin` derives it from the cluster key";
-    Ok(Masters::new(addresses, PrincipalKey::new(Secret::load(&path, remedy)?.bytes())))
+    Ok(PrincipalKey::new(Secret::load(&path, remedy)?.bytes()))
 }
 
 fn masters_in_data_dir(target: &Target) -> anyhow::Result<Vec<String>> {

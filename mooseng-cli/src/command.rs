@@ -8,6 +8,7 @@ pub(crate) mod config;
 pub(crate) mod disk;
 pub(crate) mod file;
 pub(crate) mod fsck;
+pub(crate) mod grpc;
 pub(crate) mod health;
 pub(crate) mod key;
 pub(crate) mod link;

@@ -25,7 +25,7 @@ use crate::output;
 pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) address: String,
-    /// A master's gRPC address; empty for other daemons.
+    /// The `grpc_listen` of a master that an earlier release created; otherwise empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) grpc_address: String,
     /// The number of its region.
@@ -145,22 +145,19 @@ impl Layout {
         ensure!((1..=9).contains(&copies), "--copies must be 1 to 9");
         regions.iter().try_for_each(|regions| regions.check(masters, chunkservers))?;
         // The nodes of each kind take the regions in turn.
-        let node = |kind: &str, number: u64, sites: Option<u8>, port: u64, grpc: Option<u64>| {
+        let node = |kind: &str, number: u64, sites: Option<u8>, port: u64| {
             let region = sites.map(|count| ((number - 1) % u64::from(count)) as u8 + 1);
             let host = region.map_or(Ipv4Addr::LOCALHOST, Route::region_address);
-            let address = |port: u64| format!("{host}:{}", u64::from(base) + port);
-            let grpc_address = grpc.map(address).unwrap_or_default();
-            Node { name: format!("{kind}-{number}"), address: address(port), grpc_address, region }
+            let address = format!("{host}:{}", u64::from(base) + port);
+            Node { name: format!("{kind}-{number}"), address, grpc_address: String::new(), region }
         };
         let mut id = [0; 16];
         SystemEntropy.fill(&mut id);
         let layout = Self {
             cluster_id: ClusterId::from_bytes(id).to_string(),
             copies,
-            masters: (1..=masters).map(|n| node("master", n, sites, n - 1, Some(n + 9))).collect(),
-            chunkservers: (1..=chunkservers)
-                .map(|n| node("chunkserver", n, data_sites, n + 19, None))
-                .collect(),
+            masters: (1..=masters).map(|n| node("master", n, sites, n - 1)).collect(),
+            chunkservers: (1..=chunkservers).map(|n| node("chunkserver", n, data_sites, n + 19)).collect(),
             regions,
         };
         ensure!(
@@ -369,6 +366,7 @@ struct MasterConfig {
     id: u64,
     data: PathBuf,
     listen: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
     grpc_listen: String,
     cluster_id: String,
     key_file: PathBuf,

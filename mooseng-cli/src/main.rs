@@ -39,6 +39,9 @@ pub(crate) struct Target {
     /// Read the administrator's key from this file [default: DIR/admin.key, or /etc/mooseng/admin.key]
     #[arg(long, global = true, env = "MOOSENG_KEY_FILE", value_name = "FILE")]
     key_file: Option<PathBuf>,
+    /// Call masters and chunkservers with this protocol
+    #[arg(long, global = true, env = "MOOSENG_TRANSPORT", value_enum, ignore_case = true, default_value_t)]
+    transport: admin::Transport,
 }
 
 #[derive(Debug, Subcommand)]
@@ -91,6 +94,9 @@ enum Command {
     Fsck(command::fsck::FsckArgs),
     /// Derive a client or administrator key from the cluster key
     Key(command::key::KeyArgs),
+    /// Issue tokens for programs that call the cluster over gRPC
+    #[command(subcommand)]
+    Grpc(command::grpc::GrpcCommand),
     /// Run one daemon in the foreground
     #[command(subcommand)]
     Daemon(Daemon),
@@ -140,6 +146,7 @@ fn main() -> ExitCode {
         Command::Sync(args) => command::mount::sync(&args),
         Command::Umount(args) => command::mount::umount(&args),
         Command::Fsck(args) => command::fsck::run(&cli.target, &args),
+        Command::Grpc(command) => command::grpc::run(&cli.target, &command),
         Command::Key(args) => command::key::run(&args),
     };
     exit::finish(done)

@@ -14,14 +14,25 @@ fn layout_is_created_once_and_reloaded() {
     assert_eq!((created.masters.len(), created.chunkservers.len(), created.copies), (3, 6, 2));
     let mut addresses: Vec<_> =
         created.masters.iter().chain(&created.chunkservers).map(|node| &node.address).collect();
-    addresses.extend(created.masters.iter().map(|node| &node.grpc_address));
     addresses.sort();
     addresses.dedup();
-    assert_eq!(addresses.len(), 12, "no two daemons share an address");
+    assert_eq!(addresses.len(), 9, "no two daemons share an address");
     assert_eq!(Layout::load_or_create(dir.path(), &options()).unwrap(), created);
     let other = LayoutOptions { masters: Some(1), ..options() };
     let error = Layout::load_or_create(dir.path(), &other).unwrap_err().to_string();
     assert!(error.contains("3 masters"), "{error}");
+}
+
+#[test]
+fn only_an_existing_layout_has_grpc_listen() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut layout = Layout::load_or_create(dir.path(), &options()).unwrap();
+    let config = |layout: &Layout| layout.master_config(dir.path(), 1, &layout.masters[0]).unwrap();
+    assert!(!config(&layout).contains("grpc_listen"));
+    layout.masters[0].grpc_address = "127.0.0.1:9431".into();
+    write(&dir.path().join(LAYOUT_FILE), &toml::to_string(&layout).unwrap()).unwrap();
+    let existing = Layout::load_or_create(dir.path(), &options()).unwrap();
+    assert!(config(&existing).contains("grpc_listen = \"127.0.0.1:9431\""));
 }
 
 #[test]
