@@ -14,6 +14,7 @@ pub mod fd_passing;
 pub mod host;
 pub mod http;
 pub mod metrics;
+pub mod restart;
 pub mod secret;
 mod signal;
 pub mod standby;

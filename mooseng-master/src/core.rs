@@ -282,6 +282,14 @@ impl MasterCore {
         }
     }
 
+    /// Handles a join request, whose sender is not authenticated. The reply is an effect.
+    pub fn join(&mut self, now: Now, conn: ConnId, header: Header, body: Bytes) {
+        let root = self.groups.root_mut();
+        self.touched.insert(root.cell());
+        let now = root.agreed(now);
+        self.service.join(root, now, conn, header, body);
+    }
+
     /// Handles the result of a scan, or its failure.
     pub fn scanned(&mut self, now: Now, found: Result<ScanResult, CallError>) {
         let root = self.groups.root_mut();

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use anyhow::{Context as _, bail};
 use clap::Parser;
 use mooseng_env::daemon::{DirLock, disable_huge_pages, notify, raise_open_files, start_logging};
+use mooseng_env::restart;
 use mooseng_env::{Clock, SystemClock, Threads};
-use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tokio::sync::oneshot;
 
@@ -43,7 +43,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     start_logging(config.json_logs);
-    match serve(&config) {
+    match serve(&config).and_then(|()| restart::finish().context("restart")) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => fail(&error, 1),
     }
@@ -57,6 +57,7 @@ fn fail(error: &anyhow::Error, code: u8) -> ExitCode {
 
 fn serve(config: &Config) -> anyhow::Result<()> {
     let _lock = claim(&config.data)?;
+    restart::enable().context("prepare for restarts")?;
     raise_open_files();
     disable_huge_pages();
     while serve_once(config)? == Ended::LostLog {
@@ -66,7 +67,7 @@ fn serve(config: &Config) -> anyhow::Result<()> {
 }
 
 fn serve_once(config: &Config) -> anyhow::Result<Ended> {
-    let signals = Signals::new([SIGTERM, SIGINT])?;
+    let signals = Signals::new(restart::SIGNALS)?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let threads = Arc::new(Threads::default());
     let server = Server::open(config, clock, &threads)?;
@@ -76,9 +77,8 @@ fn serve_once(config: &Config) -> anyhow::Result<Ended> {
     let handle = signals.handle();
     threads.spawn("signals", move || {
         let mut signals = signals;
-        if signals.forever().next().is_some() {
+        if restart::wait_for_shutdown(signals.forever()) {
             tracing::info!("stopping");
-            notify("STOPPING=1");
             crate::store::stop_retrying();
             on_signal.stop();
         }

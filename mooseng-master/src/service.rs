@@ -5,6 +5,7 @@
 //! - `metadata`, `chunkserver` and `admin`: the handlers for clients, chunkservers and administrators; `scans`: full scans.
 //! - `leases` and `write_leases`: connect requests to inode leases and to chunk write leases.
 //! - `follower_reads`: reads at the weaker consistency levels, which any master answers.
+//! - `join`: join tokens, and the machines that present them.
 //! - `protection`: the rule of regions for write grants.
 //! - `space`: free-space checks; `tokens`: chunk access tokens; `outbox`: outgoing frames.
 
@@ -14,6 +15,7 @@ mod dispatch;
 mod effect;
 mod events;
 mod follower_reads;
+mod join;
 mod leases;
 mod metadata;
 mod outbox;

@@ -13,6 +13,7 @@
 //! - [`limits`]: how much one request may carry.
 //! - [`group_entry`]: the log entries that change the master group.
 //! - [`principal`]: the identity of a sender; [`handshake`]: mutual authentication. No I/O.
+//! - [`join`]: join tokens, and the exchange in which a new machine obtains its keys.
 //! - [`recall`]: the leader's lease recalls.
 //! - [`convert`]: conversion between messages and `mooseng-types`.
 
@@ -27,6 +28,7 @@ pub mod group_entry;
 pub mod grpc;
 pub mod handshake;
 mod hello;
+pub mod join;
 pub mod limits;
 pub mod principal;
 pub mod recall;

@@ -51,6 +51,7 @@ rpcs! {
     // These belong to the handshake, so no role may send them afterwards.
     0x0001 Hello [] => Challenge,
     0x0002 Proof [] => Welcome,
+    0x0010 JoinRequest [] => JoinReply,
 
     0x0101 OpenSessionRequest [Client] => OpenSessionReply,
     0x0102 ResumeSessionRequest [Client] => ResumeSessionReply,
@@ -139,6 +140,10 @@ rpcs! {
     0x0561 SetTopologyRequest [Admin] => TopologyReply,
     0x0570 ListRegionsRequest [Client Admin] => RegionsReply,
     0x0571 ChangeRegionsRequest [Admin] => RegionsReply,
+    0x05b0 CreateJoinTokenRequest [Admin] => JoinTokenStatus,
+    0x05b1 ListJoinTokensRequest [Admin] => ListJoinTokensReply,
+    0x05b2 RevokeJoinTokenRequest [Admin] => JoinTokenStatus,
+    0x05b8 RestartRequest [Admin] => RestartReply,
 }
 
 #[cfg(test)]

@@ -86,6 +86,10 @@ impl TokenKey {
         Self(Zeroizing::new(*secret))
     }
 
+    pub(crate) fn bytes(&self) -> &[u8; 32] {
+        &self.0
+    }
+
     /// The signed bytes of `token`.
     #[must_use]
     pub fn sign(&self, token: &Token) -> [u8; TOKEN_SIZE] {

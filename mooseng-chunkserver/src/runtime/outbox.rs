@@ -105,6 +105,8 @@ pub(crate) enum Reply {
     Done,
     /// To a quarantine listing.
     Quarantine(pb::ListQuarantineReply),
+    /// To a restart request.
+    Restart(pb::RestartReply),
     /// To a disk listing.
     Disks(pb::ListDisksReply),
     /// To a request for a short-circuit descriptor.
@@ -329,6 +331,7 @@ impl Outbox {
             Reply::Truncate => self.lock_writer().send(header, &pb::TruncateChunkReply {}, &[]),
             Reply::Done => self.lock_writer().send(header, &pb::Empty {}, &[]),
             Reply::Quarantine(reply) => self.lock_writer().send(header, &reply, &[]),
+            Reply::Restart(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Disks(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::ShortCircuit(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Read(reply, None) => self.lock_writer().send(header, &reply, &[]),

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
-use signal_hook::consts::{SIGINT, SIGTERM};
+use mooseng_env::restart;
 use signal_hook::iterator::Signals;
 
 use crate::config::Config;
@@ -56,12 +56,11 @@ fn serve_until_signal(arguments: &Arguments) -> Result<(), StartError> {
         return Ok(());
     }
     mooseng_env::daemon::start_logging(config.json_logs);
-    let signals = Signals::new([SIGTERM, SIGINT]);
+    let signals = restart::enable().and_then(|()| Signals::new(restart::SIGNALS));
     let mut signals = signals.map_err(StartError::io("listen for signals"))?;
     let server = ChunkServer::start(config)?;
     mooseng_env::daemon::notify("READY=1");
-    signals.forever().next();
-    mooseng_env::daemon::notify("STOPPING=1");
+    restart::wait_for_shutdown(signals.forever());
     server.stop();
-    Ok(())
+    restart::finish().map_err(StartError::io("restart"))
 }

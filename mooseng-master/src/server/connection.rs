@@ -29,6 +29,8 @@ pub(super) struct Connection {
     /// The peer's identity, once authenticated.
     principal: Option<Arc<Principal>>,
     in_flight: InFlight,
+    /// Whether the peer has sent a join request instead of authenticating.
+    joining: bool,
     ending: bool,
     broken: bool,
 }
@@ -50,6 +52,7 @@ impl Connection {
             opening,
             principal: None,
             in_flight: InFlight::default(),
+            joining: false,
             ending: false,
             broken: false,
         })
@@ -85,6 +88,15 @@ impl Connection {
     /// Handles a handshake frame from an unauthenticated peer.
     pub(super) fn hear(&mut self, keys: &Keyring, frame: &Frame) -> Result<HandshakeStep, CallError> {
         self.opening.receive(keys, frame.header.kind, &frame.body)
+    }
+
+    /// Notes a join request. Returns `false` for any but the first, which bounds the work that a peer can cause.
+    pub(super) fn begin_join(&mut self) -> bool {
+        !std::mem::replace(&mut self.joining, true)
+    }
+
+    pub(super) fn is_joining(&self) -> bool {
+        self.joining
     }
 
     /// Whether the handshake has timed out.

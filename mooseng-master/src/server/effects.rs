@@ -3,7 +3,10 @@
 use std::io;
 
 use mio::Token;
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
 use mooseng_types::CellId;
+use prost::Message as _;
 
 use super::snapshots::switch_store;
 use super::{Ended, Server, conn_of, scan};
@@ -12,6 +15,14 @@ use crate::data_dir::{record_lost_log, take_out_of_service};
 use crate::raft::Persist;
 use crate::raft::log::Work;
 use crate::{group, service, wire};
+
+/// Asks the process to restart if it is this instance.
+fn restart(instance: u64) -> Result<pb::RestartReply, CallError> {
+    let embedded = || CallError::Rejected { message: "this master is part of another program".into() };
+    let status = mooseng_env::restart::request(instance).ok_or_else(embedded)?;
+    let version = env!("CARGO_PKG_VERSION").into();
+    Ok(pb::RestartReply { instance: status.instance, refusal: status.refusal, version })
+}
 
 impl Server {
     pub(super) fn perform(&mut self) -> io::Result<()> {
@@ -69,6 +80,13 @@ impl Server {
             }
             // Facade requests have no format versions.
             service::Effect::Cut(ConnId::Facade(_)) => {}
+            service::Effect::Restart(conn, header, instance) => {
+                let reply = restart(instance).map(|reply| reply.encode_to_vec());
+                self.perform_for_service(service::Effect::Frame(
+                    conn,
+                    service::reply_frame(header, reply.as_deref()),
+                ));
+            }
             service::Effect::Announce(bytes) => self.connections.announce(&bytes),
             service::Effect::Scan(store, scan, rows) => {
                 scan::start(&self.threads, &self.inbox, store, scan, rows, self.core.state().cell());
@@ -106,7 +124,7 @@ impl Server {
             if connection.is_master() {
                 self.snapshots.closed(token);
             }
-            if connection.principal().is_none() {
+            if connection.principal().is_none() && !connection.is_joining() {
                 self.metrics.rejections().unauthenticated(&connection.peer(), &"it did not authenticate");
             }
             let now = self.now();

@@ -79,7 +79,7 @@ impl Server {
     fn frame(&mut self, now: Now, token: Token, frame: Frame) {
         let Some(connection) = self.connections.get(token) else { return };
         let Some(principal) = connection.principal().map(Arc::clone) else {
-            return self.greet(token, &frame);
+            return self.greet(now, token, &frame);
         };
         let header = frame.header;
         let is_peer = connection.is_master();
@@ -101,8 +101,11 @@ impl Server {
     }
 
     /// Handles a frame from an unauthenticated peer.
-    fn greet(&mut self, token: Token, frame: &Frame) {
+    fn greet(&mut self, now: Now, token: Token, frame: &Frame) {
         let Some(connection) = self.connections.get(token) else { return };
+        if frame.header.kind == pb::JoinRequest::KIND && connection.begin_join() {
+            return self.core.join(now, conn_of(token), frame.header, frame.body.clone());
+        }
         let peer = connection.peer();
         let result = match connection.hear(&self.keys, frame) {
             Ok(HandshakeStep::Challenge(challenge)) => Ok(challenge.encode_to_vec()),

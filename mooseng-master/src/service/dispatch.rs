@@ -14,6 +14,7 @@ use mooseng_types::{CellId, ChunkIndex, FormatVersion, InodeId, ServerId, Sessio
 use prost::Message;
 
 use super::admin::{self, balance, classes, health, regions, rescue, servers, settings, topology, trash};
+use super::join::{self, TokenReply};
 use super::scans::Scan;
 use super::{Service, chunkserver, metadata};
 use crate::conn::ConnId;
@@ -84,6 +85,8 @@ pub(crate) enum Context {
     Purged,
     /// A setting was changed.
     Setting(&'static Setting),
+    /// A join token was created, used or revoked.
+    JoinToken(TokenReply),
     /// The topology was changed.
     Topology,
     /// The regions were changed, as these notes describe.
@@ -179,6 +182,11 @@ pub(super) fn dispatch(
         }
         kind if (0x0570..=0x057f).contains(&kind) => {
             regions::dispatch(service, groups.root(), now, kind, body)
+        }
+        0x05b0..=0x05b7 => join::dispatch(groups.root(), now, header.kind, body),
+        pb::RestartRequest::KIND => {
+            service.out.restart(conn, header, decode::<pb::RestartRequest>(body)?.instance);
+            Ok(Action::Later(CellId::ROOT))
         }
         pb::HeartbeatRequest::KIND => {
             let tuning = groups.root().state().tuning(service.config.repair.tuning);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use mooseng_meta::MetaStore;
+use mooseng_protocol::frame::Header;
 
 use super::Scan;
 use crate::conn::ConnId;
@@ -13,6 +14,8 @@ use crate::conn::ConnId;
 pub enum Effect {
     /// Send a reply or a push over a connection.
     Frame(ConnId, Vec<u8>),
+    /// Restart the process if it is this instance, and reply to the request.
+    Restart(ConnId, Header, u64),
     /// Close this connection.
     Cut(ConnId),
     /// Notify every connected client that this master has become the leader.

@@ -60,6 +60,10 @@ impl Outbox {
         self.effects.push(Effect::Announce(push_frame(message)));
     }
 
+    pub(super) fn restart(&mut self, conn: ConnId, to: Header, instance: u64) {
+        self.effects.push(Effect::Restart(conn, to, instance));
+    }
+
     pub(super) fn cut(&mut self, conn: ConnId) {
         self.effects.push(Effect::Cut(conn));
     }

@@ -12,6 +12,7 @@ use prost::Message as _;
 
 use super::admin::{classes, regions, settings, topology};
 use super::dispatch::Context;
+use super::join;
 use super::metadata::{self, batch};
 use super::{Service, chunkserver};
 use crate::conn::ConnId;
@@ -91,6 +92,7 @@ pub(super) fn complete(
             topology::reply(&service.registry, &group.state().topology()).encode_to_vec()
         }
         (Context::Regions(notes), Response::Done) => regions::changed(service, group, now, notes),
+        (Context::JoinToken(wanted), Response::Done) => join::reply(service, group, now, &wanted)?,
         (Context::Upgraded(reply), Response::Done) => reply.encode_to_vec(),
         (Context::Changed(done), Response::Done) => pb::MembershipReply { done }.encode_to_vec(),
         (Context::Registered(request), Response::Server(server)) => {
@@ -135,6 +137,7 @@ fn unrefused(context: Context, response: Response) -> Result<(Context, Response)
         Response::Refused(error) if matches!(context, Context::Regions(_)) => {
             Err(regions::not_applied(error))
         }
+        Response::Refused(error) if matches!(context, Context::JoinToken(_)) => Err(join::refusal(error)),
         Response::Refused(error) => Err(CallError::Refused(error)),
         other => Ok((context, other)),
     }

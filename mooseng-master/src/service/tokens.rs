@@ -21,6 +21,11 @@ impl Tokens {
         Self { key }
     }
 
+    /// Returns the cluster key.
+    pub(super) fn key(&self) -> &TokenKey {
+        &self.key
+    }
+
     /// Returns a token for a session to read a chunk at `version` or later.
     pub(super) fn for_reading(
         &self,

@@ -99,6 +99,9 @@ impl World {
             service::Effect::Scan(..) => {
                 self.report_violation(format!("master {id} started a scan without a request"))
             }
+            service::Effect::Restart(..) => {
+                self.report_violation(format!("master {id} restarted without a request"))
+            }
             service::Effect::Cut(conn) => self.disconnect(id, conn),
             // The simulated client finds a new leader by asking.
             service::Effect::Announce(_) => {}

@@ -1,0 +1,254 @@
+//! Join tokens: their administration, and the requests of machines that present one.
+//!
+//! A join request arrives on an unauthenticated connection. Until it has proved its token, its sender learns nothing,
+//! not even who leads. Keys are released only after the use of the token is committed.
+
+use bytes::Bytes;
+use mooseng_meta::join_token::{JOIN_HOST_MAX, JOIN_TOKENS_MAX, JOIN_USES_MAX};
+use mooseng_meta::{JoinToken, Member, TokenCommand, TokenUse};
+use mooseng_protocol::frame::Header;
+use mooseng_protocol::join::{Application, Issuer, Roles};
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::Role;
+use mooseng_protocol::rpc::Rpc as _;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{FormatVersion, FsError, TimeNs};
+use prost::Message as _;
+
+use super::Service;
+use super::dispatch::{Action, Context, decode, rejected, require_version, respond};
+use super::pending::Proposer;
+use crate::conn::ConnId;
+use crate::group::{Group, Now};
+
+/// The longest life of a token.
+const TTL_MAX_S: u64 = 30 * 24 * 3600;
+/// The number of machines named in a token's status.
+const HOSTS_LISTED: usize = 8;
+const REMEDY: &str = "create a new one with `mooseng cluster token`";
+
+/// What a committed token command is answered with.
+#[derive(Debug)]
+pub(crate) enum TokenReply {
+    /// The status of this token.
+    Status(u64),
+    /// This machine's keys.
+    Grant(Box<Application>),
+}
+
+/// Replies to an administrator's request, or returns the command to propose.
+pub(super) fn dispatch(group: &Group, now: Now, kind: u16, body: Bytes) -> Result<Action, CallError> {
+    group.must_serve_reads(now.mono)?;
+    require_version(group.state(), FormatVersion::OPERATIONS, "join tokens")?;
+    let (id, command) = match kind {
+        pb::ListJoinTokensRequest::KIND => {
+            let mut tokens = group.state().join_tokens();
+            tokens.sort_by_key(|token| token.created);
+            let tokens = tokens.iter().map(|token| status(token, now.wall)).collect();
+            return respond(&pb::ListJoinTokensReply { tokens });
+        }
+        pb::CreateJoinTokenRequest::KIND => {
+            let token = new_token(&decode(body)?, now.wall)?;
+            (token.id, TokenCommand::Create(token))
+        }
+        pb::RevokeJoinTokenRequest::KIND => {
+            let id = decode::<pb::RevokeJoinTokenRequest>(body)?.id;
+            if group.state().join_token(id).is_none() {
+                return rejected(format!("there is no token {id:016x}: mooseng cluster token list"));
+            }
+            (id, TokenCommand::Revoke { id })
+        }
+        kind => return rejected(format!("a master does not serve {kind:#x}")),
+    };
+    let (command, context) = (Box::new(command.into()), Context::JoinToken(TokenReply::Status(id)));
+    Ok(Action::Propose { cell: group.cell(), request: None, command, context })
+}
+
+fn new_token(it: &pb::CreateJoinTokenRequest, now: TimeNs) -> Result<JoinToken, CallError> {
+    let Some(roles) = Roles::from_wire(&it.roles) else {
+        return rejected("a token needs one or more of the roles master, chunkserver and client".into());
+    };
+    if !(1..=TTL_MAX_S).contains(&it.ttl_s) {
+        return rejected("a token lasts from a second to 30 days".into());
+    }
+    if !(1..=JOIN_USES_MAX).contains(&it.uses) {
+        return rejected(format!("a token admits 1 to {JOIN_USES_MAX} machines"));
+    }
+    Ok(JoinToken {
+        id: it.id,
+        roles: roles.bits(),
+        created: now,
+        expires: now.plus_ms(it.ttl_s * 1000),
+        uses_max: it.uses,
+        revoked: false,
+        uses: Vec::new(),
+    })
+}
+
+fn status(token: &JoinToken, now: TimeNs) -> pb::JoinTokenStatus {
+    let state = match () {
+        () if token.revoked => "revoked",
+        () if token.is_used_up() => "used",
+        () if token.expires <= now => "expired",
+        () => "valid",
+    };
+    let listed = &token.uses[token.uses.len().saturating_sub(HOSTS_LISTED)..];
+    pb::JoinTokenStatus {
+        id: token.id,
+        roles: Roles::from_bits(token.roles.into()).map(Roles::to_wire).unwrap_or_default(),
+        state: state.into(),
+        created_ns: token.created.raw(),
+        expires_ns: token.expires.raw(),
+        uses: u32::try_from(token.uses.len()).unwrap_or(u32::MAX),
+        uses_max: token.uses_max,
+        hosts: listed.iter().map(|used| used.host.clone()).collect(),
+    }
+}
+
+/// Decides whether the machine with this key may use the token now. Returns its earlier use, if this is a retry.
+fn admit<'a>(
+    token: &'a JoinToken,
+    node_key: &[u8; 32],
+    now: TimeNs,
+) -> Result<Option<&'a TokenUse>, CallError> {
+    let earlier = token.use_by(node_key);
+    match () {
+        () if token.revoked => Err(refusal(FsError::NotPermitted)),
+        () if earlier.is_none() && token.is_used_up() => Err(refusal(FsError::InUse)),
+        () if token.expires <= now => rejected(format!("the token has expired: {REMEDY}")),
+        () => Ok(earlier),
+    }
+}
+
+/// Explains why a token command is refused.
+pub(super) fn refusal(error: FsError) -> CallError {
+    let message = match error {
+        FsError::NotFound => format!("the token has expired, or was never registered: {REMEDY}"),
+        FsError::NotPermitted => format!("the token was revoked: {REMEDY}"),
+        FsError::InUse => format!("the token has already been used: {REMEDY}"),
+        FsError::NoSpace => format!("{JOIN_TOKENS_MAX} tokens have not expired yet: revoke some of them"),
+        other => return other.into(),
+    };
+    CallError::Rejected { message }
+}
+
+/// Builds the reply to a token command that has been applied.
+pub(super) fn reply(
+    service: &Service,
+    group: &Group,
+    now: Now,
+    wanted: &TokenReply,
+) -> Result<Vec<u8>, CallError> {
+    let token = |id| group.state().join_token(id).ok_or_else(|| refusal(FsError::NotFound));
+    let application = match wanted {
+        TokenReply::Status(id) => return Ok(status(&token(*id)?, now.wall).encode_to_vec()),
+        TokenReply::Grant(application) => application,
+    };
+    let token = token(application.token.id)?;
+    let used = admit(&token, &application.node_key, now.wall)?.ok_or_else(|| refusal(FsError::InUse))?;
+    let peer = |member: &Member| pb::JoinPeer {
+        id: member.id.number(),
+        name: member.name.clone(),
+        address: member.address.clone(),
+    };
+    let grant = pb::JoinGrant {
+        cluster_id: Bytes::copy_from_slice(&service.config.cluster.bytes()),
+        masters: group.members().members.iter().map(peer).collect(),
+        master_id: used.master.into(),
+        rtt_max_ms: group.rtt_max().as_millis() as u32,
+        ..Default::default()
+    };
+    tracing::info!(token = format!("{:016x}", token.id), host = ?used.host, roles = %application.wanted, "a machine joins");
+    Ok(Issuer::new(service.tokens.key()).seal(application, grant)?.encode_to_vec())
+}
+
+/// Returns a number above that of every master known here.
+fn unused_number(group: &Group, now: Now) -> Result<u16, CallError> {
+    let members = group.members().members.iter().map(|member| member.id.number());
+    let joining = group.membership().pending_joins(now.mono).map(|request| request.id.number());
+    let configured = group.config().peers.iter().map(|peer| peer.id);
+    let highest = members.chain(joining).chain(configured).max().unwrap_or(0);
+    u16::try_from(highest.saturating_add(1)).or_else(|_| {
+        rejected("a master has the number 65535, so none is left: add this master by hand".into())
+    })
+}
+
+impl Service {
+    /// Handles a join request from an unauthenticated peer.
+    pub(crate) fn join(&mut self, group: &mut Group, now: Now, conn: ConnId, header: Header, body: Bytes) {
+        let verified = decode(body).and_then(|request| Issuer::new(self.tokens.key()).verify(&request));
+        if let Err(error) = &verified {
+            self.metrics.rejections().unauthenticated(&"a joining machine", error);
+        }
+        let decided =
+            verified.and_then(|it| Ok((redemption(group, now, &it)?, TokenReply::Grant(Box::new(it)))));
+        match decided {
+            Ok((Some(command), wanted)) => {
+                let proposer = Proposer::Client { conn, header, context: Context::JoinToken(wanted) };
+                self.propose(group, now.mono, proposer, None, command.into());
+            }
+            Ok((None, wanted)) => {
+                let reply = reply(self, group, now, &wanted);
+                self.out.reply(conn, header, reply.as_deref());
+            }
+            Err(error) => self.out.reply(conn, header, Err(&error)),
+        }
+    }
+}
+
+/// Returns the command that records the use; `None` if an earlier request has recorded it.
+fn redemption(group: &Group, now: Now, application: &Application) -> Result<Option<TokenCommand>, CallError> {
+    group.must_serve_reads(now.mono)?;
+    let id = application.token.id;
+    let token = group.state().join_token(id).filter(|it| it.roles == application.token.roles.bits());
+    let token = token.ok_or_else(|| refusal(FsError::NotFound))?;
+    let is_master = application.wanted.has(Role::Master);
+    if admit(&token, &application.node_key, now.wall)?.is_some_and(|used| used.master > 0 || !is_master) {
+        return Ok(None);
+    }
+    let master = if is_master { unused_number(group, now)? } else { 0 };
+    let host = application.host[..application.host.floor_char_boundary(JOIN_HOST_MAX)].to_owned();
+    Ok(Some(TokenCommand::Redeem { id, by: TokenUse { node_key: application.node_key, host, master } }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request() -> pb::CreateJoinTokenRequest {
+        pb::CreateJoinTokenRequest { id: 1, roles: Roles::ALL.to_wire(), ttl_s: 60, uses: 1 }
+    }
+
+    #[test]
+    fn only_a_retry_may_repeat_a_use_and_only_until_expiry() {
+        let at = |seconds| TimeNs::from_timespec(seconds, 0);
+        let mut token = new_token(&request(), at(100)).unwrap();
+        let outcome =
+            |token: &JoinToken, machine: u8, seconds| match admit(token, &[machine; 32], at(seconds)) {
+                Ok(earlier) => format!("retry {}", earlier.is_some()),
+                Err(error) => error.to_string(),
+            };
+        assert_eq!(outcome(&token, 1, 159), "retry false");
+        assert!(outcome(&token, 1, 160).contains("expired"));
+        token.uses.push(TokenUse { node_key: [1; 32], host: String::new(), master: 0 });
+        assert_eq!(outcome(&token, 1, 159), "retry true");
+        assert!(outcome(&token, 2, 159).contains("already been used"));
+        assert!(outcome(&token, 1, 160).contains("expired"));
+        token.revoked = true;
+        assert!(outcome(&token, 1, 159).contains("revoked"));
+    }
+
+    #[test]
+    fn token_limits_are_enforced() {
+        for wrong in [
+            pb::CreateJoinTokenRequest { roles: vec![pb::Role::Admin.into()], ..request() },
+            pb::CreateJoinTokenRequest { roles: Vec::new(), ..request() },
+            pb::CreateJoinTokenRequest { ttl_s: 0, ..request() },
+            pb::CreateJoinTokenRequest { ttl_s: u64::MAX, ..request() },
+            pb::CreateJoinTokenRequest { uses: 0, ..request() },
+            pb::CreateJoinTokenRequest { uses: JOIN_USES_MAX + 1, ..request() },
+        ] {
+            assert!(new_token(&wrong, TimeNs::from_raw(0)).is_err(), "{wrong:?}");
+        }
+    }
+}
