@@ -6,7 +6,7 @@ use quick_cache::sync::Cache;
 
 use crate::kernel::{Kernel, OutputMode, Recipe};
 use crate::matrix::Matrix;
-use crate::{DATA_MAX, PARITY_MAX};
+use crate::{DATA_MAX, PARITY_MAX, totals};
 
 /// The number of cached decoding recipes: more than exist for 4+2, and enough for those in use at one time.
 const RECIPES_MAX: usize = 256;
@@ -106,6 +106,7 @@ impl ErasureCoder {
         check_count(data.len(), self.k)?;
         check_count(parity.len(), self.m)?;
         common_length(data.iter().map(|shard| shard.len()).chain(parity.iter().map(|shard| shard.len())))?;
+        totals::count(0, parity.iter().map(|shard| shard.len()).sum());
         self.parity.compute(self.kernel, data, parity, OutputMode::Overwrite);
         Ok(())
     }
@@ -123,6 +124,9 @@ impl ErasureCoder {
         common_length(
             available.iter().map(|(_, shard)| shard.len()).chain(wanted.iter().map(|(_, shard)| shard.len())),
         )?;
+        let length = wanted.first().map_or(0, |(_, shard)| shard.len());
+        let data_shards = wanted.iter().filter(|(index, _)| *index < self.k).count();
+        totals::count(data_shards * length, (wanted.len() - data_shards) * length);
         // A recipe expects shards in index order.
         let mut inputs: Vec<_> = available.to_vec();
         inputs.sort_unstable_by_key(|(index, _)| *index);

@@ -12,10 +12,12 @@ mod field;
 mod kernel;
 mod matrix;
 mod sketch;
+mod totals;
 
 pub use coder::{CodingError, ErasureCoder};
 pub use kernel::Kernel;
 pub use sketch::{Agreement, Sketch, Sketcher, compare};
+pub use totals::{computed_parity_bytes, rebuilt_data_bytes};
 
 /// The maximum number of data shards.
 pub const DATA_MAX: usize = 32;
