@@ -42,6 +42,8 @@ pub use error::{ClientError, Loss, Unreadable};
 pub use fs::Client;
 pub use fs::inode::OpenFile;
 pub use mount::{ControlError, is_dead_mount, run, sync_mount, unmount};
+#[doc(hidden)]
+pub use mount::{MOUNTED, UnmountMode, command, mount_source, unmount_unsynced};
 pub use runtime::messages;
 pub use types::{Caller, DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMode};
 

@@ -1,58 +1,57 @@
 //! The mount daemon: parses arguments, mounts, and waits for a stop signal.
 
+mod args;
+mod background;
 mod control;
+mod options;
 mod point;
+mod source;
 mod stop;
 mod table;
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::os::fd::AsFd as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
-use clap::Parser;
+use clap::{CommandFactory as _, Parser as _};
 use fuser::{MountOption, Session, SessionACL};
-use mooseng_env::{Threads, daemon};
+use mooseng_env::{Clock as _, SystemClock, Threads, config, daemon};
 use mooseng_protocol::principal::PrincipalKey;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-pub use self::control::{ControlError, sync_mount, unmount};
+use self::args::{Args, Settings};
+pub use self::background::MOUNTED;
+pub use self::control::{ControlError, UnmountMode, mount_source, sync_mount, unmount, unmount_unsynced};
 pub use self::point::is_dead_mount;
+use self::source::Source;
 use self::stop::{Event, Mount};
 use crate::config::{ClientConfig, ClientOptions, MountFlag};
+use crate::error::ClientError;
 use crate::fs::Client;
-use crate::fuse::{Adapter, FuseFs, pages};
+use crate::fuse::{Adapter, FuseFs, Root, pages};
 use crate::runtime::kernel_leases::KernelLeases;
 
-/// Mount a MooseNG file system and serve it until it is unmounted or stopped by a signal.
-#[derive(Debug, Parser)]
-#[command(name = "mooseng-mount", version)]
-struct Args {
-    /// TOML configuration file; see examples/mooseng-mount.toml.
-    #[arg(long)]
-    config: Option<PathBuf>,
-    /// Check the configuration and exit.
-    #[arg(long)]
-    check_config: bool,
-    /// Master addresses, "host:port,host:port"; overrides the configuration file.
-    #[arg(long, value_delimiter = ',')]
-    masters: Vec<String>,
-    /// How long to keep trying to save unwritten data after SIGTERM, in seconds; 0 waits indefinitely.
-    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
-    stop_timeout: u32,
-    /// Directory to mount on; overrides `mount_point` in the configuration file.
-    mount_point: Option<PathBuf>,
-}
+/// The pause between two attempts to reach the leader.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
+/// The first kernel whose `mount(2)` takes the option `subtype`.
+const SUBTYPE_SINCE: (u32, u32) = (5, 4);
 
-impl Args {
-    fn stop_timeout(&self) -> Option<Duration> {
-        (self.stop_timeout > 0).then(|| Duration::from_secs(self.stop_timeout.into()))
-    }
+/// No leader was found while mounting.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct NoLeader(String);
+
+/// Describes the daemon's command line, for its manual page.
+#[doc(hidden)]
+#[must_use]
+pub fn command() -> clap::Command {
+    Args::command()
 }
 
 /// Runs the mount daemon with these arguments (the first is the program's name). Exits with 0 after a clean shutdown, 1
@@ -65,17 +64,22 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
         }
     };
-    let (options, key) = match configure(&args) {
+    let (settings, key) = match configure(&args) {
         Ok(configured) => configured,
         Err(error) => return report_error(&error, 2),
     };
     if args.check_config {
+        // The reader may have closed the pipe.
+        drop(write!(io::stdout(), "{}", config::show(&settings.client)));
         return ExitCode::SUCCESS;
     }
-    daemon::start_logging(options.config.json_logs);
+    daemon::start_logging(settings.client.config.json_logs);
     daemon::raise_open_files();
-    match serve(options, key, args.stop_timeout()) {
+    let detach = settings.detach;
+    match serve(settings, &key) {
         Ok(()) => ExitCode::SUCCESS,
+        // `mooseng mount` has an exit code for it.
+        Err(error) if detach && error.is::<NoLeader>() => report_error(&error, 3),
         Err(error) => report_error(&error, 1),
     }
 }
@@ -86,44 +90,65 @@ fn report_error(error: &anyhow::Error, code: u8) -> ExitCode {
     ExitCode::from(code)
 }
 
-fn configure(args: &Args) -> anyhow::Result<(ClientOptions, PrincipalKey)> {
-    let mut options = match &args.config {
-        Some(path) => ClientOptions::read(path)?,
-        None => ClientOptions::default(),
-    };
-    let config = &mut options.config;
-    if !args.masters.is_empty() {
-        config.masters.clone_from(&args.masters);
+fn configure(args: &Args) -> anyhow::Result<(Settings, PrincipalKey)> {
+    let settings = args.settings()?;
+    let key = settings.client.config.read_key()?;
+    if args.check_config {
+        settings.client.check_files()?;
     }
-    if let Some(mount_point) = &args.mount_point {
-        config.mount_point.clone_from(mount_point);
-    }
-    config.check()?;
-    let key = config.read_key()?;
-    Ok((options, key))
+    Ok((settings, key))
 }
 
-fn serve(
-    mut options: ClientOptions,
-    key: PrincipalKey,
-    stop_timeout: Option<Duration>,
-) -> anyhow::Result<()> {
+fn serve(settings: Settings, key: &PrincipalKey) -> anyhow::Result<()> {
+    let Settings { client: mut options, source, log_file, mount_timeout, stop_timeout, detach } = settings;
     let config = &mut options.config;
-    point::check(&config.mount_point)?;
+    config.mount_point = point::check(&config.mount_point)?;
     config.instance = instance(&config.mount_point);
-    let masters = config.masters.join(", ");
-    let client = Client::connect_with_options(options, key)
-        .map_err(|error| anyhow!("{error}; start the masters, or correct `masters` (now {masters})"))?;
+    let log = match &log_file {
+        Some(path) => Some(background::open_log(path)?),
+        None => detach.then(|| background::open_default_log(&config.mount_point)).transpose()?,
+    };
+    let client = connect(&options, key, mount_timeout)?;
     let (events, received) = sync_channel(stop::EVENTS_MAX);
     let threads = Threads::default();
-    let started = watch_signals(&threads, events.clone())
-        .and_then(|signals| Ok((signals, start_session(&client, &threads, events.clone())?)));
+    let started = source.resolve(&client).and_then(|root| {
+        let signals = watch_signals(&threads, events.clone())?;
+        Ok((signals, start_session(&client, (&source, Root(root)), &threads, events.clone())?))
+    });
     let (signals, mount) = started.inspect_err(|_| drop(client.close()))?;
-    tracing::info!(mount_point = %client.config().mount_point.display(), "mounted");
+    let detached = if detach { background::detach() } else { Ok(()) };
+    if let Err(error) = log.as_ref().map_or(Ok(()), background::redirect_log).and(detached) {
+        tracing::error!(%error, "failed to go to the background; unmounting");
+        drop(events.try_send(Event::Signal));
+    }
+    let config = client.config();
+    tracing::info!(source = source.name(&config.masters), mount_point = %config.mount_point.display(), "mounted");
     daemon::notify("READY=1");
     let outcome = mount.wait_and_stop(&threads, (events, &received), stop_timeout);
     signals.close();
     outcome
+}
+
+/// Connects, and tries again until `timeout` while there is no leader.
+fn connect(options: &ClientOptions, key: &PrincipalKey, timeout: Duration) -> anyhow::Result<Arc<Client>> {
+    let clock = SystemClock::default();
+    let deadline = clock.monotonic().saturating_add(timeout);
+    loop {
+        let error = match Client::connect_with_options(options.clone(), key.clone()) {
+            Ok(client) => return Ok(client),
+            Err(error) => error,
+        };
+        let masters = options.config.masters.join(", ");
+        let message = format!("{error}; start the masters, or correct `masters` (now {masters})");
+        if !matches!(error, ClientError::GaveUp { .. }) {
+            return Err(anyhow!(message));
+        }
+        if clock.monotonic() >= deadline {
+            return Err(NoLeader(message).into());
+        }
+        tracing::warn!(%error, "found no leader; trying again");
+        clock.sleep(RECONNECT_PAUSE);
+    }
 }
 
 /// Identifies this mount point on this machine. Host names are not unique, but machine ids are.
@@ -150,6 +175,7 @@ fn watch_signals(
 
 fn start_session(
     client: &Arc<Client>,
+    (source, mounted): (&Source, Root),
     threads: &Threads,
     events: SyncSender<Event>,
 ) -> anyhow::Result<Mount> {
@@ -158,15 +184,14 @@ fn start_session(
     let root = rustix::process::geteuid().is_root();
     let mut options = fuser::Config::default();
     options.mount_options = mount_options(config);
+    let release = rustix::system::uname().release().to_string_lossy().into_owned();
+    options.mount_options.extend(name_options(source.name(&config.masters), &release));
     options.acl = if root || config.allow_other { SessionACL::All } else { SessionACL::Owner };
     // The additional thread keeps reading while all others wait for servers.
     options.n_threads = Some(config.threads + 1);
     options.clone_fd = true;
-    let fs = FuseFs::new(Arc::clone(client), crate::fuse::Root(mooseng_types::InodeId::ROOT));
+    let fs = FuseFs::new(Arc::clone(client), mounted);
     let (kernel, dispatcher, calls, unreported) = (fs.kernel(), fs.dispatcher(), fs.calls(), fs.unreported());
-    // After mounting, resolving the path would send a request to this very process.
-    let resolved =
-        mount_point.canonicalize().with_context(|| format!("resolve {}", mount_point.display()))?;
     let mut session = Session::new(Adapter::new(fs), mount_point, &options)
         .map_err(|error| point::explain(mount_point, &error, config.allow_other && !root))?;
     kernel.connect(session.as_fd())?;
@@ -184,7 +209,7 @@ fn start_session(
     let monitored = Arc::clone(&calls);
     threads.spawn("fuse-monitor", move || monitored.monitor())?;
     let unmounter = Mutex::new(session.unmount_callable());
-    let entry = table::at(&resolved);
+    let entry = table::at(mount_point);
     entry.iter().for_each(|entry| point::raise_read_ahead(&entry.device));
     let ended = Arc::clone(client);
     threads.spawn("fuse", move || {
@@ -197,12 +222,19 @@ fn start_session(
     Ok(Mount { client: Arc::clone(client), calls, unreported, unmounter, entry })
 }
 
+/// Returns the options that set the source and the type in the mount table.
+fn name_options(source: String, kernel_release: &str) -> Vec<MountOption> {
+    let mut numbers = kernel_release.split(['.', '-']).map(|number| number.parse().unwrap_or(0));
+    if (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < SUBTYPE_SINCE {
+        // The type may be just `fuse`, so the source has to identify the file system.
+        return vec![MountOption::FSName("mooseng".into()), MountOption::Subtype("mooseng".into())];
+    }
+    // fuser passes `MountOption::Subtype` only to fusermount3, which root does not use.
+    vec![MountOption::FSName(source), MountOption::CUSTOM("subtype=mooseng".into())]
+}
+
 fn mount_options(config: &ClientConfig) -> Vec<MountOption> {
-    let mut options = vec![
-        MountOption::FSName("mooseng".into()),
-        MountOption::Subtype("mooseng".into()),
-        MountOption::DefaultPermissions,
-    ];
+    let mut options = vec![MountOption::DefaultPermissions];
     if config.read_only {
         options.push(MountOption::RO);
     }
@@ -235,6 +267,14 @@ mod tests {
         assert!(!all.contains(&MountOption::NoAtime));
     }
 
+    #[test]
+    fn source_is_shown_where_the_kernel_has_subtypes() {
+        let source = |release| name_options("m1:/a".into(), release).remove(0);
+        assert_eq!(source("6.1.0-18-amd64"), MountOption::FSName("m1:/a".into()));
+        assert_eq!(source("5.10-rc1"), MountOption::FSName("m1:/a".into()));
+        assert_eq!(source("4.19.0"), MountOption::FSName("mooseng".into()));
+    }
+
     fn code(args: &[&str]) -> ExitCode {
         run(args.iter().map(OsString::from))
     }
@@ -248,7 +288,7 @@ mod tests {
         assert_eq!(code(&check), ExitCode::from(2), "there is no key");
         std::fs::write(&key, "5a".repeat(32)).unwrap();
         assert_eq!(code(&check), ExitCode::SUCCESS);
-        assert_eq!(code(&["mooseng-mount", "--masters", "nowhere", "--check-config"]), ExitCode::from(2));
+        assert_eq!(code(&["mooseng-mount", "--masters", "no where:x", "--check-config"]), ExitCode::from(2));
         assert_eq!(code(&["mooseng-mount", "--config", "/does/not/exist"]), ExitCode::from(2));
         assert_eq!(code(&["mooseng-mount", "--unknown"]), ExitCode::from(2));
     }

@@ -1,5 +1,6 @@
 //! Syncs and unmounts a mount from another process. The daemon's side is `fuse/control.rs`.
 
+use std::ffi::OsString;
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -100,6 +101,38 @@ pub fn unmount(path: &Path) -> Result<PathBuf> {
     Ok(point)
 }
 
+/// How [`unmount_unsynced`] treats a mount that is in use.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default)]
+pub struct UnmountMode {
+    /// Detaches it, and lets programs go on using it.
+    pub lazy: bool,
+    /// Fails the calls in progress.
+    pub force: bool,
+}
+
+/// Unmounts without asking the daemon, which then saves the data that it has received.
+#[doc(hidden)]
+pub fn unmount_unsynced(path: &Path, mode: UnmountMode) -> Result<()> {
+    let (resolved, point) = locate(path)?;
+    if resolved != point {
+        return Err(ControlError::NotMountPoint(point));
+    }
+    let mut flags = UnmountFlags::empty();
+    flags.set(UnmountFlags::DETACH, mode.lazy);
+    flags.set(UnmountFlags::FORCE, mode.force);
+    unmount_with(&point, flags)
+}
+
+/// Returns the source and the canonical path of the MooseNG mount at `path`, without a request to its daemon.
+#[doc(hidden)]
+#[must_use]
+pub fn mount_source(path: &Path) -> Option<(OsString, PathBuf)> {
+    let (resolved, point) = locate(path).ok()?;
+    let entry = table::at(&point).filter(|entry| entry.is_mooseng && resolved == point)?;
+    Some((entry.source, point))
+}
+
 /// The canonical form of `path`, and its mount point.
 fn locate(path: &Path) -> Result<(PathBuf, PathBuf)> {
     let file = retry_on_intr(|| rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()))?;
@@ -153,11 +186,16 @@ fn read_attribute(directory: &OwnedFd, name: &str) -> Result<String> {
 
 /// Unmounts lazily.
 fn detach(point: &Path) -> Result<()> {
-    match rustix::mount::unmount(point, UnmountFlags::DETACH) {
+    unmount_with(point, UnmountFlags::DETACH)
+}
+
+fn unmount_with(point: &Path, flags: UnmountFlags) -> Result<()> {
+    match rustix::mount::unmount(point, flags) {
         Err(Errno::PERM) => {}
         detached => return Ok(detached?),
     }
-    let run = Command::new("fusermount3").args(["-u", "-z", "--"]).arg(point).stdin(Stdio::null()).output();
+    let how = if flags.contains(UnmountFlags::DETACH) { "-uz" } else { "-u" };
+    let run = Command::new("fusermount3").args([how, "--"]).arg(point).stdin(Stdio::null()).output();
     let output = run.map_err(|error| io::Error::other(format!("run fusermount3: {error}")))?;
     if output.status.success() {
         return Ok(());

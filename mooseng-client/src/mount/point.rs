@@ -1,18 +1,20 @@
 //! Mount point checks, with one-line errors that include a remedy.
 
-use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use anyhow::{Context as _, anyhow, bail};
+use rustix::fs::Access;
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
+
+use super::table;
 
 /// The kernel's read-ahead in KiB; its default for FUSE is an eighth of our largest request.
 const READ_AHEAD_KB: &str = "2048";
 
-/// Checks that `path` can be mounted on. As root, removes a dead mount first.
-pub(super) fn check(path: &Path) -> anyhow::Result<()> {
+/// Checks that `path` can be mounted on, and returns its canonical form. As root, removes a dead mount first.
+pub(super) fn check(path: &Path) -> anyhow::Result<PathBuf> {
     if !Path::new("/dev/fuse").exists() {
         bail!("/dev/fuse is missing: load the module (modprobe fuse), or give the container the device");
     }
@@ -30,14 +32,22 @@ pub(super) fn check(path: &Path) -> anyhow::Result<()> {
     if !metadata.is_dir() {
         bail!("{publish} is not a directory: name one to mount at");
     }
-    let above = path.canonicalize().ok().and_then(|path| fs::metadata(path.parent()?).ok());
-    if above.is_some_and(|above| above.dev() != metadata.dev()) {
-        bail!("{publish} is in use: something is mounted there (fusermount3 -u {publish} takes it away)");
+    let resolved = path.canonicalize().with_context(|| format!("resolve {publish}"))?;
+    if let Some(entry) = table::at(&resolved).filter(|entry| !entry.is_automount) {
+        let source = entry.source.display();
+        bail!("{publish} is in use: {source} is mounted there; unmount it, or name another directory");
     }
-    if !rustix::process::geteuid().is_root() && !has_fusermount() {
-        bail!("fusermount3 is missing: install the package fuse3, or mount as root");
+    if !rustix::process::geteuid().is_root() {
+        if !has_fusermount() {
+            bail!("fusermount3 is missing: install the package fuse3, or mount as root");
+        }
+        if rustix::fs::access("/dev/fuse", Access::READ_OK | Access::WRITE_OK).is_err() {
+            bail!(
+                "this user may not open /dev/fuse: ask for access to it (usually mode 0666), or mount as root"
+            );
+        }
     }
-    Ok(())
+    Ok(resolved)
 }
 
 /// Whether the path is a mount whose daemon has died.
@@ -49,7 +59,9 @@ pub fn is_dead_mount(path: &Path) -> bool {
 
 fn has_fusermount() -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
+    // mount(8) removes `PATH` from a user's environment.
     std::env::split_paths(&path)
+        .chain(["/bin".into()])
         .any(|dir| dir.join("fusermount3").exists() || dir.join("fusermount").exists())
 }
 

@@ -14,7 +14,10 @@ pub(super) struct Entry {
     /// "major:minor", which identifies the file system.
     pub(super) device: String,
     pub(super) point: PathBuf,
+    pub(super) source: OsString,
     pub(super) is_mooseng: bool,
+    /// Whether it is the trigger of an automounter, which the real file system is mounted over.
+    pub(super) is_automount: bool,
 }
 
 /// The topmost mount at a canonical path.
@@ -37,12 +40,14 @@ fn parse(line: &[u8]) -> Option<Entry> {
     let fields: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
     let text = |at: usize| str::from_utf8(fields.get(at)?).ok();
     let separator = fields.iter().position(|field| *field == b"-")?;
-    // Without fusermount3 the type has no subtype.
+    // The type has no subtype on old kernels, and if root mounted with an earlier release.
     let kind = (text(separator + 1), text(separator + 2));
     Some(Entry {
         id: text(0)?.parse().ok()?,
         device: text(2)?.to_owned(),
         point: unescape(fields.get(4)?),
+        source: unescape(fields.get(separator + 2)?).into(),
+        is_automount: kind.0 == Some("autofs"),
         is_mooseng: matches!(kind, (Some("fuse.mooseng"), _) | (Some("fuse"), Some("mooseng"))),
     })
 }
@@ -68,9 +73,21 @@ mod tests {
     #[test]
     fn mountinfo_line_is_parsed() {
         let line = "36 35 0:52 / /mnt/a\\040b\\134040 rw shared:1 - fuse.mooseng mooseng rw";
-        let entry = Entry { id: 36, device: "0:52".into(), point: "/mnt/a b\\040".into(), is_mooseng: true };
+        let entry = Entry {
+            id: 36,
+            device: "0:52".into(),
+            point: "/mnt/a b\\040".into(),
+            source: "mooseng".into(),
+            is_mooseng: true,
+            is_automount: false,
+        };
         assert_eq!(parse(line.as_bytes()), Some(entry));
-        for (kind, is_mooseng) in [("fuse mooseng", true), ("fuse other", false), ("ext4 mooseng", false)] {
+        for (kind, is_mooseng) in [
+            ("fuse.mooseng m1:/a", true),
+            ("fuse mooseng", true),
+            ("fuse other", false),
+            ("ext4 mooseng", false),
+        ] {
             let line = line.replace("fuse.mooseng mooseng", kind);
             assert_eq!(parse(line.as_bytes()).unwrap().is_mooseng, is_mooseng, "{kind}");
         }

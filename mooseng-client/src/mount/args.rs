@@ -1,0 +1,126 @@
+//! The daemon's command line, and the settings that result from it and from the configuration file.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Parser;
+
+use super::options::Options;
+use super::source::Source;
+use crate::config::{ClientConfig, ClientOptions};
+
+/// The file that `mooseng cluster init` and `mooseng join` write.
+const INSTALLED_CONFIG: &str = "/etc/mooseng/mount.toml";
+
+/// Mount a MooseNG file system and serve it until it is unmounted or stopped by a signal.
+#[derive(Debug, Parser)]
+#[command(name = "mooseng-mount", version)]
+pub(super) struct Args {
+    /// TOML configuration file; see examples/mooseng-mount.toml.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Check the configuration, print the effective values and exit.
+    #[arg(long)]
+    pub(super) check_config: bool,
+    /// Master addresses, "host[:port],host[:port]"; overrides the configuration file.
+    #[arg(long, value_delimiter = ',')]
+    masters: Vec<String>,
+    /// What to mount, as for `mooseng mount`. The configuration file then defaults to /etc/mooseng/mount.toml.
+    #[arg(long, value_name = "MASTERS[:/SUBDIR]", value_parser = Source::parse, conflicts_with = "masters")]
+    source: Option<Source>,
+    /// Comma-separated mount options; see mount.mooseng(8).
+    #[arg(short, long, value_delimiter = ',')]
+    options: Vec<String>,
+    /// How long to keep trying to save unwritten data after SIGTERM, in seconds; 0 waits indefinitely.
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    stop_timeout: u32,
+    /// Leave the terminal once mounted; for `mooseng mount`.
+    #[arg(long, hide = true)]
+    detach: bool,
+    /// Directory to mount on; overrides `mount_point` in the configuration file.
+    mount_point: Option<PathBuf>,
+}
+
+/// Everything that the daemon needs to start, except its key.
+#[derive(Debug)]
+pub(super) struct Settings {
+    pub(super) client: ClientOptions,
+    pub(super) source: Source,
+    pub(super) log_file: Option<PathBuf>,
+    pub(super) mount_timeout: Duration,
+    pub(super) stop_timeout: Option<Duration>,
+    pub(super) detach: bool,
+}
+
+impl Args {
+    pub(super) fn settings(&self) -> anyhow::Result<Settings> {
+        let mut options = Options::parse(&self.options)?;
+        let source = self.source.clone().unwrap_or_default();
+        let masters = if self.masters.is_empty() { source.masters.clone() } else { self.masters.join(",") };
+        if !masters.is_empty() {
+            options.overrides.retain(|(key, _)| key != "masters");
+            options.overrides.push(("masters".into(), masters));
+        }
+        let named = options.config.clone().or_else(|| self.config.clone());
+        let uses_defaults = named.is_none() && self.source.is_some();
+        let file = if uses_defaults { default_config() } else { named };
+        let mut client = ClientOptions::load(file.as_deref(), &options.overrides)?;
+        let config = &mut client.config;
+        options.apply_flags(config);
+        if let Some(mount_point) = &self.mount_point {
+            config.mount_point.clone_from(mount_point);
+        }
+        if uses_defaults
+            && config.client_key_file == ClientConfig::default().client_key_file
+            && let Some(key) = users_file("client.key")
+        {
+            config.client_key_file = key;
+        }
+        Ok(Settings {
+            client,
+            source,
+            mount_timeout: options.mount_timeout(),
+            log_file: options.log_file,
+            stop_timeout: (self.stop_timeout > 0).then(|| Duration::from_secs(self.stop_timeout.into())),
+            detach: self.detach,
+        })
+    }
+}
+
+fn default_config() -> Option<PathBuf> {
+    users_file("mount.toml").or_else(|| Path::new(INSTALLED_CONFIG).exists().then(|| INSTALLED_CONFIG.into()))
+}
+
+/// Returns a file in `~/.config/mooseng`, if it exists and the user is not root.
+fn users_file(name: &str) -> Option<PathBuf> {
+    Some(users_directory("XDG_CONFIG_HOME", ".config")?.join(name)).filter(|path| path.exists())
+}
+
+/// Returns our directory within an XDG base directory; `None` for root, who uses those of the system.
+pub(super) fn users_directory(variable: &str, default: &str) -> Option<PathBuf> {
+    if rustix::process::geteuid().is_root() {
+        return None;
+    }
+    let named = std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
+    Some(named.or_else(|| Some(std::env::home_dir()?.join(default)))?.join("mooseng"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn source_and_options_override_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("mount.toml");
+        std::fs::write(&file, "masters = [\"old:1\"]\nthreads = 2\npoll_us = 0").unwrap();
+        let options = format!("config={},threads=3,write_buffer_bytes=8MiB,ro", file.display());
+        let args = Args::parse_from(["mooseng-mount", "--source", "a,b:7:/x", "-o", &options, "/mnt/x"]);
+        let config = args.settings().unwrap().client.config;
+        assert_eq!(config.masters, ["a:9421", "b:7"]);
+        assert_eq!((config.threads, config.poll_us, config.write_buffer_bytes), (3, 0, 8 << 20));
+        assert!(config.read_only && config.mount_point == Path::new("/mnt/x"));
+        let error = Args::parse_from(["mooseng-mount", "-o", "thredas=3"]).settings().unwrap_err();
+        assert!(error.to_string().contains("thredas"), "{error}");
+    }
+}
