@@ -39,7 +39,7 @@ pub use engine::{BytesRead, ChunkEngine};
 pub use error::StartError;
 pub use repair::delivery::{Deliveries, Delivery};
 pub use repair::fetch::{Fetch, FetchError};
-pub use runtime::program::run;
+pub use runtime::program::{command, run};
 pub use runtime::server::ChunkServer;
 pub use service::completion::{Completion, blame, fault};
 pub use service::request::{Request, Tokens};

@@ -12,6 +12,7 @@ pub(crate) mod grpc;
 pub(crate) mod health;
 pub(crate) mod key;
 pub(crate) mod link;
+pub(crate) mod manual;
 pub(crate) mod mount;
 pub(crate) mod region;
 pub(crate) mod scrub;

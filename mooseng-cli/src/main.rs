@@ -4,7 +4,9 @@ mod admin;
 mod command;
 mod exit;
 mod layout;
+mod mount_tools;
 mod output;
+mod programs;
 mod rtt;
 mod up;
 
@@ -12,7 +14,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory as _, Parser, Subcommand};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -86,6 +88,8 @@ enum Command {
     /// List, restore and purge deleted files and directories
     #[command(subcommand)]
     Trash(command::trash::TrashCommand),
+    /// Mount a cluster or one of its directories, and return when it is ready
+    Mount(command::mount::start::StartArgs),
     /// Wait until everything written through a mount is durable; the kernel does not pass sync(1) to FUSE
     Sync(command::mount::MountArgs),
     /// Make everything written through a mount durable, and unmount it
@@ -97,6 +101,10 @@ enum Command {
     /// Issue tokens for programs that call the cluster over gRPC
     #[command(subcommand)]
     Grpc(command::grpc::GrpcCommand),
+    /// Print the completion script for a shell
+    Completions(command::manual::CompletionsArgs),
+    /// Write the manual pages to a directory
+    Man(command::manual::ManArgs),
     /// Run one daemon in the foreground
     #[command(subcommand)]
     Daemon(Daemon),
@@ -123,7 +131,11 @@ struct DaemonArgs {
 }
 
 fn main() -> ExitCode {
-    let cli: Cli = match exit::parse(std::env::args_os()) {
+    let args: Vec<OsString> = std::env::args_os().collect();
+    if let Some(program) = programs::named(&args) {
+        return (program.run)(args);
+    }
+    let cli: Cli = match exit::parse(args) {
         Ok(cli) => cli,
         Err(code) => return code,
     };
@@ -143,6 +155,9 @@ fn main() -> ExitCode {
         Command::Class(command) => command::class::run(&cli.target, &command),
         Command::File(command) => command::file::run(&cli.target, &command),
         Command::Trash(command) => command::trash::run(&cli.target, &command),
+        Command::Completions(args) => command::manual::completions(&args, Cli::command()),
+        Command::Man(args) => command::manual::man(&args, Cli::command(), programs::commands()),
+        Command::Mount(args) => command::mount::start::run(&args),
         Command::Sync(args) => command::mount::sync(&args),
         Command::Umount(args) => command::mount::umount(&args),
         Command::Fsck(args) => command::fsck::run(&cli.target, &args),
@@ -163,8 +178,6 @@ fn run_daemon(daemon: Daemon) -> ExitCode {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
 
     #[test]

@@ -29,6 +29,13 @@ struct Args {
     check_config: bool,
 }
 
+/// Describes the daemon's command line, for its manual page.
+#[doc(hidden)]
+#[must_use]
+pub fn command() -> clap::Command {
+    <Args as clap::CommandFactory>::command()
+}
+
 /// Runs a master as the main function of the process. Exit code 2 means a configuration error.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args = match Args::try_parse_from(args) {

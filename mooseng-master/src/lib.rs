@@ -45,4 +45,4 @@ mod write_lease;
 
 #[doc(hidden)]
 pub use compat::{desk, sessions};
-pub use daemon::run;
+pub use daemon::{command, run};

@@ -25,6 +25,13 @@ struct Arguments {
     check_config: bool,
 }
 
+/// Describes the daemon's command line, for its manual page.
+#[doc(hidden)]
+#[must_use]
+pub fn command() -> clap::Command {
+    <Arguments as clap::CommandFactory>::command()
+}
+
 /// Runs a chunkserver with command-line arguments (program name first) until `SIGTERM` or `SIGINT`. Exits with 0 after
 /// a clean shutdown, 2 for a configuration error and 1 for any other error; errors are one line on standard error.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {

@@ -1,5 +1,7 @@
 //! `mooseng sync` and `mooseng umount`. They talk to the mount on this machine, and need no master and no key.
 
+pub(crate) mod start;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
