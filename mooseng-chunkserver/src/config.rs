@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use mooseng_env::config::{self, ConfigError};
 use mooseng_env::secret::{self, Secret};
-use mooseng_types::{ClusterId, FormatVersions, Labels};
+use mooseng_types::address::CHUNKSERVER_PORT;
+use mooseng_types::{ClusterId, FormatVersions, Label, Labels};
 
 /// The configuration of a chunkserver; `examples/mooseng-chunkserver.toml` explains each key.
-#[derive(Clone, PartialEq, Eq, Debug, serde::Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, serde::Deserialize, serde::Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// The name in logs and reports.
+    /// The name in logs and reports; empty for the name that the server chose at its first start.
     pub name: String,
     /// The directory that holds this server's identity.
     pub data: PathBuf,
@@ -57,7 +58,7 @@ pub struct Config {
 impl Default for Config {
     fn default() -> Self {
         Self {
-            name: "chunkserver-1".into(),
+            name: String::new(),
             data: "/var/lib/mooseng/chunkserver".into(),
             disks: vec!["/var/lib/mooseng/chunks".into()],
             listen: "127.0.0.1:9422".into(),
@@ -83,7 +84,8 @@ impl Default for Config {
 impl Config {
     /// Reads and checks a configuration.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        let config: Self = config::parse(text)?;
+        let mut config: Self = config::parse(text)?;
+        config.normalize()?;
         config.check()?;
         Ok(config)
     }
@@ -93,11 +95,44 @@ impl Config {
         config::load(path, Self::parse)
     }
 
+    /// Gives addresses, labels and the cluster id their canonical form.
+    pub(crate) fn normalize(&mut self) -> Result<(), ConfigError> {
+        let listen = config::address("listen", &mut self.listen, CHUNKSERVER_PORT)?;
+        if !self.advertise.is_empty() {
+            config::advertise(&mut self.advertise, &listen)?;
+        } else if listen.is_wildcard() {
+            let problem =
+                format!("nobody can connect to {listen}, the listen address: give this machine's address");
+            return Err(ConfigError::value("advertise", problem));
+        }
+        self.masters = config::masters(&self.masters)?;
+        self.cluster_id = config::cluster_id(&self.cluster_id);
+        let words = self.labels.iter().flat_map(|item| item.split([',', ';', ' ']));
+        self.labels = words.filter(|word| !word.is_empty()).map(label).collect::<Result<_, _>>()?;
+        Ok(())
+    }
+
+    /// Checks the configuration against this machine, without changing anything.
+    pub(crate) fn check_machine(&self) -> Result<(), ConfigError> {
+        self.read_key()?;
+        if self.masters.is_empty() {
+            return Err(ConfigError::value("masters", "list the masters' addresses"));
+        }
+        config::check_directory("data", &self.data)?;
+        self.disks.iter().try_for_each(|disk| config::check_directory("disks", disk))?;
+        config::check_local("listen", &self.listen)?;
+        config::warn_if_unreachable(&self.listen, &self.advertise);
+        config::warn_of_unknown_hosts("advertise", Some(&self.advertise).filter(|it| !it.is_empty()));
+        config::warn_of_unknown_hosts("masters", &self.masters);
+        Ok(())
+    }
+
     /// Performs the checks that need no I/O.
     pub fn check(&self) -> Result<(), ConfigError> {
+        self.clone().normalize()?;
         let bad = |key, problem: String| Err(ConfigError::value(key, problem));
-        if self.name.is_empty() || self.name.len() > 255 {
-            return bad("name", "give a name of 1 to 255 bytes".into());
+        if self.name.len() > 255 {
+            return bad("name", "give a name of at most 255 bytes".into());
         }
         if self.disks.is_empty() || self.disks.len() > 256 {
             return bad("disks", "name 1 to 256 directories for chunks".into());
@@ -109,15 +144,6 @@ impl Config {
             if self.disks[..i].contains(disk) || *disk == self.data {
                 return bad("disks", format!("{} is named twice, remove one", disk.display()));
             }
-        }
-        for (key, address) in [("listen", &self.listen), ("advertise", &self.advertise)] {
-            let may_be_empty = key == "advertise";
-            if !(is_address(address) || may_be_empty && address.is_empty()) {
-                return bad(key, format!("\"{address}\" is not host:port"));
-            }
-        }
-        if let Some(master) = self.masters.iter().find(|master| !is_address(master)) {
-            return bad("masters", format!("\"{master}\" is not host:port"));
         }
         if self.masters.len() > 16 {
             return bad("masters", "a cluster has at most 16".into());
@@ -169,8 +195,19 @@ impl Config {
     }
 }
 
-fn is_address(text: &str) -> bool {
-    text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
+/// Returns a label in its canonical case. Distinct capitals are refused: in MooseFS, `AB` is the labels `A` and `B`.
+fn label(word: &str) -> Result<String, ConfigError> {
+    if word.len() == 1 || word.len() > Label::LENGTH_MAX {
+        return Ok(word.to_owned());
+    }
+    let lower = word.to_ascii_lowercase();
+    if word.char_indices().all(|(at, c)| c.is_ascii_uppercase() && !word[..at].contains(c)) {
+        let letters: Vec<String> = word.chars().map(String::from).collect();
+        let problem =
+            format!("{word:?} is ambiguous: write {lower:?} for a word, or {letters:?} for letters");
+        return Err(ConfigError::value("labels", problem));
+    }
+    Ok(lower)
 }
 
 #[cfg(test)]
@@ -184,22 +221,41 @@ mod tests {
     }
 
     #[test]
+    fn common_spellings_are_normalized() {
+        let text = "listen = '*:7'\nadvertise = 'Moose'\nmasters = ['a:1,b']\nlabels = ['SSD', 'NVMe', 'A, b']\n\
+                    reserve_bytes = '4GiB'\nrack = 1";
+        let expected = Config {
+            listen: "0.0.0.0:7".into(),
+            advertise: "moose:7".into(),
+            masters: vec!["a:1".into(), "b:9421".into()],
+            labels: ["ssd", "nvme", "A", "b"].map(String::from).into(),
+            reserve_bytes: 4_294_967_296,
+            rack: "1".into(),
+            ..Config::default()
+        };
+        assert_eq!(Config::parse(text).unwrap(), expected);
+        assert_eq!(Config::parse(&config::show(&expected)).unwrap(), expected);
+    }
+
+    #[test]
     fn invalid_config_error_is_one_line_naming_key() {
         for (text, expected) in [
             ("nmae = 'x'", "unknown field `nmae`"),
-            ("\nname = 7", "line 2"),
-            ("listen = 'here'", "listen: \"here\" is not host:port"),
+            ("\nname = [7]", "line 2"),
+            ("listen = 9422", "listen: \"9422\" is not host or host:port"),
+            ("listen = '0.0.0.0:1'", "advertise: nobody can connect to 0.0.0.0:1"),
+            ("advertise = '::'", "advertise: nobody can connect"),
             ("disks = []", "disks: name 1"),
             ("disks = ['/a', '/a']", "named twice"),
             ("disks = ['a']", "absolute"),
-            ("masters = ['m']", "masters:"),
+            ("masters = ['m:x']", "masters:"),
             ("cluster_id = 'xyz'", "cluster_id:"),
             ("io_threads_per_disk = 0", "io_threads_per_disk:"),
             ("heartbeat_ms = 1", "heartbeat_ms:"),
             ("scrub_days = 366", "scrub_days:"),
             ("fetches = 0", "fetches:"),
-            ("name = ''", "name:"),
-            ("labels = ['SSD']", "labels: \"SSD\" is not a valid label"),
+            ("labels = ['s/d']", "labels: \"s/d\" is not a valid label"),
+            ("labels = ['AB']", "write \"ab\" for a word, or [\"A\", \"B\"] for letters"),
         ] {
             let error = Config::parse(text).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");

@@ -1,6 +1,7 @@
 //! Stores the identity of the server and the ownership of its disks. Both are written once and checked at every start,
 //! so that two servers or clusters never share a disk.
 
+pub(crate) mod first_start;
 mod legacy;
 
 use std::io;
@@ -16,6 +17,8 @@ use crate::store::IDENTITY_FILE;
 /// The files in the server's own directory.
 const CLUSTER_ID_FILE: &str = "cluster-id";
 const SERVER_UUID_FILE: &str = "server-uuid";
+/// It exists once a master of the cluster has accepted this server.
+pub(crate) const EPOCH_FILE: &str = "masters-epoch";
 
 /// A server's permanent random 16-byte id, printed like a cluster id.
 pub(crate) type ServerUuid = ClusterId;
@@ -39,23 +42,11 @@ impl Identity {
         configured: Option<ClusterId>,
     ) -> Result<Self, StartError> {
         let lock = lock(disk, data)?;
-        let cluster = match (read_id(disk, &data.join(CLUSTER_ID_FILE))?, configured) {
-            (Some(known), Some(other)) if known != other => {
-                return Err(StartError::named(format!(
-                    "data: {} belongs to cluster {known}, cluster_id says {other}: correct one of them",
-                    data.display()
-                )));
-            }
-            (Some(known), _) => known,
-            (None, Some(new)) => {
-                write_id(disk, &data.join(CLUSTER_ID_FILE), new)?;
-                new
-            }
-            (None, None) => {
-                let what = "cluster_id: needed at the first start, give the digits that the master shows";
-                return Err(StartError::named(what.into()));
-            }
-        };
+        let known = read_id(disk, &data.join(CLUSTER_ID_FILE))?;
+        let cluster = choose_cluster(data, known, configured)?;
+        if known.is_none() {
+            write_id(disk, &data.join(CLUSTER_ID_FILE), cluster)?;
+        }
         let uuid_path = data.join(SERVER_UUID_FILE);
         let uuid = match read_id(disk, &uuid_path)? {
             Some(uuid) => uuid,
@@ -80,6 +71,24 @@ impl Identity {
         let lock = lock(disk, root)?;
         mark_disk(disk, entropy, root, self.cluster, self.uuid)?;
         Ok(lock)
+    }
+}
+
+/// Returns the server's cluster, given the id stored in `data` and the one in the configuration.
+fn choose_cluster(
+    data: &Path,
+    known: Option<ClusterId>,
+    configured: Option<ClusterId>,
+) -> Result<ClusterId, StartError> {
+    match (known, configured) {
+        (Some(known), Some(other)) if known != other => Err(StartError::named(format!(
+            "data: {} belongs to cluster {known}, cluster_id says {other}: correct one of them",
+            data.display()
+        ))),
+        (Some(cluster), _) | (None, Some(cluster)) => Ok(cluster),
+        (None, None) => Err(StartError::named(
+            "cluster_id: needed at the first start, give the digits that the master shows".into(),
+        )),
     }
 }
 

@@ -18,7 +18,10 @@ use mooseng_types::{FormatVersion, FormatVersions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use self::check::{address, check_directory, check_local, cluster_id, masters, warn_of_unknown_hosts};
+pub use self::check::{
+    address, advertise, check_directory, check_local, cluster_id, listen_address, masters,
+    warn_if_unreachable, warn_of_unknown_hosts,
+};
 pub use self::lenient::keys;
 use self::unit::Unit;
 #[expect(deprecated, reason = "re-exports deprecated names")]
@@ -109,7 +112,16 @@ pub fn load<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T, ConfigError>) 
 
 /// Parses TOML text into a struct; the error names the line.
 pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, ConfigError> {
-    lenient::parse(text).map_err(|error| {
+    parse_with(text, &[])
+}
+
+/// As [`parse`], with keys and values from the command line that replace those in the text. The last one wins.
+pub fn parse_with<T: DeserializeOwned>(text: &str, overrides: &[(String, String)]) -> Result<T, ConfigError> {
+    lenient::parse(text, overrides).map_err(|error| {
+        let problem = error.problem.replace(char::is_control, " ");
+        if error.at.is_some_and(|at| at > text.len()) {
+            return ConfigError::new(problem, "correct or remove the option");
+        }
         let before = text.get(..error.at.unwrap_or(0)).unwrap_or(text);
         let line = 1 + before.matches('\n').count();
         // Word processors and web pages put these in, and they look right.
@@ -122,7 +134,7 @@ pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, ConfigError> {
         let hint = lookalike.map_or_else(String::new, |c| {
             format!(" (the line has U+{:04X}; type plain quotes and spaces)", u32::from(c))
         });
-        ConfigError::Syntax { line, problem: error.problem.replace(char::is_control, " ") + &hint }
+        ConfigError::Syntax { line, problem: problem + &hint }
     })
 }
 

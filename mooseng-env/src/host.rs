@@ -19,8 +19,3 @@ pub fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     found.sort_by_key(SocketAddr::is_ipv6);
     if found.is_empty() { Err(io::ErrorKind::AddrNotAvailable.into()) } else { Ok(found) }
 }
-
-/// Looks up `host:port`, and returns the address to listen on.
-pub fn resolve_first(address: &str) -> io::Result<SocketAddr> {
-    Ok(resolve(address)?[0])
-}

@@ -1,26 +1,30 @@
 //! Parses and validates `mooseng-master.toml`.
 
 mod obsolete;
+mod peers;
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mooseng_env::config::{self, ConfigError};
 use mooseng_env::secret::{self, Secret};
 use mooseng_protocol::limits::TEXT_MAX;
+use mooseng_types::address::Address;
 use mooseng_types::{ClusterId, FormatVersions, MasterId, RTT_MAX, region};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::cache_config::CacheConfig;
 use crate::core::{CoreConfig, GroupConfig, Limits, ServiceConfig};
 pub use crate::group::Peer;
 
+/// The default port of `grpc_listen`.
+const GRPC_PORT: u16 = 9431;
+
 /// The raw configuration file. Every key is optional; `examples/mooseng-master.toml` shows the defaults.
-#[derive(Clone, PartialEq, Debug, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConfigFile {
-    /// The name shown in logs and status.
+    /// The name shown in logs and status; empty for the name in `peers`, or else `master-ID`.
     pub name: String,
     /// This master's number in `peers`, from 1 to 65535.
     pub id: u64,
@@ -28,6 +32,8 @@ pub struct ConfigFile {
     pub data: PathBuf,
     /// The listen address for clients, chunkservers and other masters.
     pub listen: String,
+    /// The address to which others connect; empty for the one in `peers`, or else `listen`.
+    pub advertise: String,
     /// The gRPC listen address. Empty disables gRPC.
     pub grpc_listen: String,
     /// 32 hexadecimal digits, the same in the whole cluster.
@@ -65,10 +71,11 @@ pub struct ConfigFile {
 impl Default for ConfigFile {
     fn default() -> Self {
         Self {
-            name: "master-1".into(),
+            name: String::new(),
             id: 1,
             data: "/var/lib/mooseng/master".into(),
             listen: "127.0.0.1:9421".into(),
+            advertise: String::new(),
             grpc_listen: String::new(),
             cluster_id: String::new(),
             key_file: "/etc/mooseng/cluster.key".into(),
@@ -137,6 +144,32 @@ impl Config {
         config::load(path, |text| ConfigFile::parse(text)?.check())
     }
 
+    /// As [`Config::load`], and also checks the file against this machine. Returns the effective values.
+    pub(crate) fn check(path: &Path) -> Result<ConfigFile, ConfigError> {
+        config::load(path, |text| {
+            let mut file = ConfigFile::parse(text)?;
+            file.normalize()?;
+            let checked = file.clone().check()?;
+            config::check_directory("data", &file.data)?;
+            config::check_local("listen", &file.listen)?;
+            config::warn_of_unknown_hosts("peers", file.peers.iter().map(|peer| &peer.address));
+            checked.warn_of_addresses();
+            Ok(file)
+        })
+    }
+
+    /// Warns if other machines are unlikely to reach this master at the address that it announces.
+    pub(crate) fn warn_of_addresses(&self) {
+        let Some(own) = self.peers.iter().find(|peer| peer.id == u64::from(self.number)) else { return };
+        if Address::parse(&own.address, 0).is_ok_and(|address| address.is_wildcard()) {
+            config::warn(
+                "advertise: listen is a wildcard address; give this machine's address before adding masters",
+            );
+        } else {
+            config::warn_if_unreachable(&self.listen, &own.address);
+        }
+    }
+
     /// Returns the core's configuration. `lost_group` means that this master belonged to a group whose state it has
     /// lost.
     pub(crate) fn core(&self, id: MasterId, lost_group: bool) -> CoreConfig {
@@ -172,34 +205,32 @@ impl ConfigFile {
         config::parse(text)
     }
 
-    fn check(mut self) -> Result<Config, ConfigError> {
-        if self.peers.is_empty() {
-            self.peers.push(Peer { id: self.id, name: self.name.clone(), address: self.listen.clone() });
-        }
-        self.peers.sort_by_key(|peer| peer.id);
-        let number = u16::try_from(self.id).ok().filter(|number| *number > 0);
-        let number = number.ok_or_else(|| ConfigError::value("id", "give 1 to 65535"))?;
-        self.check_peers()?;
-        self.check_region()?;
-        let grpc = Some(&self.grpc_listen).filter(|address| !address.is_empty());
-        let own = [("listen", &self.listen)].into_iter().chain(grpc.map(|address| ("grpc_listen", address)));
-        for (key, address) in own.chain(self.peers.iter().map(|peer| ("address in peers", &peer.address))) {
-            ensure(address.parse::<SocketAddr>().is_ok(), key, || {
-                format!(
-                    "{address:?} must be an IP address and a port, such as \"10.0.0.1:9421\" (host names are not looked up)"
-                )
+    /// Fills in the defaults that depend on other keys, and gives addresses their canonical form.
+    fn normalize(&mut self) -> Result<(), ConfigError> {
+        self.cluster_id = config::cluster_id(&self.cluster_id);
+        self.cells = self.cells.max(1);
+        if !self.grpc_listen.is_empty() {
+            let is_loopback = config::address("grpc_listen", &mut self.grpc_listen, GRPC_PORT)?.is_loopback();
+            ensure(is_loopback, "grpc_listen", || {
+                "give a loopback address, such as \"127.0.0.1:9431\": gRPC callers are not authenticated"
+                    .into()
             })?;
         }
-        ensure(grpc.is_none_or(|address| is_loopback(address)), "grpc_listen", || {
-            "give a loopback address, such as \"127.0.0.1:9431\": gRPC callers are not authenticated".into()
-        })?;
+        peers::normalize(self)
+    }
+
+    fn check(mut self) -> Result<Config, ConfigError> {
+        let number = u16::try_from(self.id).ok().filter(|number| *number > 0);
+        let number = number.ok_or_else(|| ConfigError::value("id", "give 1 to 65535"))?;
+        self.normalize()?;
+        self.check_region()?;
         let names = self.peers.iter().map(|peer| &peer.name).chain([&self.name]);
         ensure(names.map(String::len).max() <= Some(TEXT_MAX), "name", || {
             format!("give names of {TEXT_MAX} bytes at most")
         })?;
         ensure((1..=9).contains(&self.copies), "copies", || "give 1 to 9".into())?;
         ensure(self.heartbeat_ms >= 10, "heartbeat_ms", || "give at least 10".into())?;
-        ensure(self.election_ms >= 3 * self.heartbeat_ms, "election_ms", || {
+        ensure(self.election_ms >= self.heartbeat_ms.saturating_mul(3), "election_ms", || {
             "give at least three times heartbeat_ms".into()
         })?;
         ensure(self.session_timeout_ms >= 1000, "session_timeout_ms", || "give at least 1000".into())?;
@@ -228,7 +259,7 @@ impl ConfigFile {
                 .map_err(|error| ConfigError::value("cache_bytes", error.to_string()))?,
             log_keep_bytes: self.log_keep_bytes,
             levels: config::format_versions(self.level_max)?,
-            cells: self.cells.max(1),
+            cells: self.cells,
             json_logs: self.json_logs,
         })
     }
@@ -240,20 +271,6 @@ impl ConfigFile {
         }
         ensure(Duration::from_millis(self.rtt_max_ms) <= RTT_MAX, "rtt_max_ms", || "give 0 to 300".into())
     }
-
-    fn check_peers(&self) -> Result<(), ConfigError> {
-        ensure(self.peers.iter().any(|peer| peer.id == self.id), "peers", || {
-            format!("list this master, id {}", self.id)
-        })?;
-        ensure(self.peers.windows(2).all(|two| two[0].id != two[1].id), "peers", || {
-            "two peers have the same id: give each a unique one".into()
-        })?;
-        ensure(self.peers.len() <= 16, "peers", || "list 16 masters at most".into())
-    }
-}
-
-fn is_loopback(address: &str) -> bool {
-    address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
 }
 
 fn ensure(holds: bool, key: &'static str, problem: impl FnOnce() -> String) -> Result<(), ConfigError> {
@@ -272,6 +289,12 @@ mod tests {
     }
 
     #[test]
+    fn sizes_and_times_take_units() {
+        let file = ConfigFile::parse("cache_bytes = '64MiB'\nsession_timeout = '1m'\nid = '2'").unwrap();
+        assert_eq!((file.cache_bytes, file.session_timeout_ms, file.id), (67_108_864, 60_000, 2));
+    }
+
+    #[test]
     fn errors_name_the_invalid_key() {
         let unknown = ConfigFile::parse("nmae = \"x\"").unwrap_err().to_string();
         assert!(unknown.contains("nmae"), "{unknown}");
@@ -281,8 +304,8 @@ mod tests {
         assert!(check(ConfigFile::default()).contains("cluster_id"));
         assert!(check(ConfigFile { copies: 0, ..ConfigFile::default() }).contains("copies"));
         assert!(check(ConfigFile { id: 65_536, ..ConfigFile::default() }).contains("65535"));
-        let named = ConfigFile { listen: "moose.example:9421".into(), ..ConfigFile::default() };
-        assert!(check(named).contains("listen: \"moose.example:9421\" must be an IP address"));
+        let port_only = ConfigFile { listen: "9421".into(), ..ConfigFile::default() };
+        assert!(check(port_only).contains("listen: \"9421\" is not host or host:port"));
         let open = ConfigFile { grpc_listen: "0.0.0.0:9431".into(), ..ConfigFile::default() };
         assert!(check(open).contains("grpc_listen: give a loopback address"));
         assert!(check(ConfigFile { region: "a b".into(), ..ConfigFile::default() }).contains("region name"));

@@ -24,7 +24,7 @@ struct Args {
     /// Read the configuration from this file.
     #[arg(long)]
     config: PathBuf,
-    /// Check the configuration and exit.
+    /// Check the configuration, print its effective values and exit.
     #[arg(long)]
     check_config: bool,
 }
@@ -42,14 +42,21 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(args) => args,
         Err(error) => error.exit(),
     };
+    if args.check_config {
+        return match Config::check(&args.config) {
+            Ok(effective) => {
+                mooseng_env::config::print(&effective);
+                ExitCode::SUCCESS
+            }
+            Err(error) => fail(&error.into(), 2),
+        };
+    }
     let config = match Config::load(&args.config) {
         Ok(config) => config,
         Err(error) => return fail(&error.into(), 2),
     };
-    if args.check_config {
-        return ExitCode::SUCCESS;
-    }
     start_logging(config.json_logs);
+    config.warn_of_addresses();
     match serve(&config).and_then(|()| restart::finish().context("restart")) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => fail(&error, 1),

@@ -11,6 +11,7 @@
 //! DATA/damaged-N/       the files of an earlier incarnation, kept for inspection
 //! ```
 
+mod identity;
 mod legacy;
 #[cfg(test)]
 mod tests;
@@ -24,7 +25,7 @@ use anyhow::{Context as _, bail, ensure};
 use mooseng_env::{Disk, Entropy, FsDisk};
 use mooseng_meta::MetaState;
 use mooseng_meta::legacy::LoggedEntry;
-use mooseng_types::{CellId, ClusterId, FormatVersions, MasterId};
+use mooseng_types::{CellId, FormatVersions, MasterId};
 
 use crate::cache_enhanced::{HotRows, RowCache};
 use crate::config::Config;
@@ -76,6 +77,7 @@ pub(crate) fn open(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Ope
     {
         reset_directory(data).context("move aside a log that lacks acknowledged entries")?;
     }
+    identity::release_if_unused(config, entropy)?;
     match try_open(config, entropy) {
         Err(error) if config.peers.len() > 1 && is_damage(&error) => {
             let aside = move_aside(data).context("move a damaged log and its store aside")?;
@@ -167,7 +169,7 @@ fn check_readable(state: &MetaState, log: &Recovered) -> anyhow::Result<()> {
 
 fn open_files(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> {
     let data = &config.data;
-    let id = identity(data, config.cluster, config.number, entropy)?;
+    let id = identity::load_or_create(data, config.cluster, config.number, entropy)?;
     std::fs::create_dir_all(data.join("log"))
         .with_context(|| format!("create {}", data.join("log").display()))?;
     // A killed process may have left unsynced directory entries, on which the following steps depend.
@@ -247,36 +249,6 @@ fn reconcile_log(
         state.applied_index()
     );
     Ok((state, recovered))
-}
-
-/// Returns the member id of this directory. A new directory is a new incarnation of its master, since the votes and
-/// acknowledgements of an earlier one are unknown.
-fn identity(data: &Path, cluster: ClusterId, number: u16, entropy: &dyn Entropy) -> anyhow::Result<MasterId> {
-    let path = data.join(CLUSTER_ID);
-    match std::fs::read_to_string(&path) {
-        Ok(found) => {
-            let words: Vec<&str> = found.split_whitespace().collect();
-            let id = words.last().and_then(|id| id.parse().ok()).map(MasterId::from_raw);
-            let ours = id.filter(|id| id.number() == u64::from(number) && words[0] == cluster.to_string());
-            ours.with_context(|| {
-                format!(
-                    "{} belongs to cluster {}, not to {cluster} master {number}: point `data` at this master's own directory, or at an empty one",
-                    data.display(),
-                    found.trim()
-                )
-            })
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let incarnation = u32::try_from(entropy.next_u64() >> 33).unwrap_or(1).max(1);
-            let id = MasterId::new(number, incarnation);
-            let text = format!("{cluster} master {}\n", id.raw());
-            FsDisk
-                .write_whole(&path, text.as_bytes())
-                .with_context(|| format!("write {}", path.display()))?;
-            Ok(id)
-        }
-        Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
-    }
 }
 
 fn refuse_if_out_of_service(data: &Path) -> anyhow::Result<()> {

@@ -18,6 +18,7 @@ mod in_flight;
 mod inbox;
 mod input;
 mod listener;
+mod lookup;
 mod outgoing;
 mod peers;
 mod scan;
@@ -152,7 +153,7 @@ impl Server {
     ) -> io::Result<Self> {
         let Opened { id, root, others, segments, place, cache, hot, lost_group } = opened;
         let poll = Poll::new()?;
-        let address: SocketAddr = config.listen.parse().map_err(io::Error::other)?;
+        let address = mooseng_env::config::listen_address(&config.listen)?;
         let listener = Listener::bind(address, poll.registry(), LISTENER)?;
         let inbox = Arc::new(Inbox::new(mio::Waker::new(poll.registry(), WAKER)?));
         let done = Arc::clone(&inbox);
@@ -182,7 +183,7 @@ impl Server {
             connections: Connections::new(FIRST_CONNECTION),
             keys,
             readable: BTreeSet::new(),
-            peers: Peers::new(to_peer),
+            peers: Peers::new(to_peer, Arc::clone(threads)),
             log,
             unwritten: None,
             load: LoadTracker::default(),

@@ -9,9 +9,7 @@ use mooseng_env::Disk;
 use mooseng_protocol::status::CallError;
 
 use crate::error::StartError;
-
-/// The file in the server's own directory.
-const EPOCH_FILE: &str = "masters-epoch";
+use crate::identity::EPOCH_FILE;
 
 /// The highest epoch seen, stored in [`EPOCH_FILE`] as decimal digits and a line feed.
 #[derive(Debug)]

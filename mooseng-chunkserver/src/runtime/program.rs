@@ -11,6 +11,7 @@ use signal_hook::iterator::Signals;
 
 use crate::config::Config;
 use crate::error::StartError;
+use crate::identity::first_start;
 use crate::runtime::server::ChunkServer;
 
 /// Run a MooseNG chunkserver, which stores file data on local disks
@@ -20,7 +21,7 @@ struct Arguments {
     /// Read the configuration from this TOML file
     #[arg(long, value_name = "FILE", default_value = "/etc/mooseng/mooseng-chunkserver.toml")]
     config: PathBuf,
-    /// Check the configuration file and exit
+    /// Check the configuration file, print its effective values and exit
     #[arg(long)]
     check_config: bool,
 }
@@ -57,9 +58,11 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 fn serve_until_signal(arguments: &Arguments) -> Result<(), StartError> {
-    let config = Config::read(&arguments.config)?;
+    let mut config = Config::read(&arguments.config)?;
     if arguments.check_config {
-        config.read_key()?;
+        config.check_machine().map_err(|error| error.in_file(&arguments.config))?;
+        first_start::preview(&mooseng_env::FsDisk, &mut config)?;
+        mooseng_env::config::print(&config);
         return Ok(());
     }
     mooseng_env::daemon::start_logging(config.json_logs);

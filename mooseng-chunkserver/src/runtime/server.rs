@@ -22,7 +22,7 @@ use crate::control::heartbeat::{Reporter, Topology};
 use crate::copy_events::CopyEvents;
 use crate::disk_set::DiskSet;
 use crate::error::StartError;
-use crate::identity::{Identity, ServerUuid};
+use crate::identity::{ServerUuid, first_start};
 use crate::runtime::connection::Service;
 use crate::runtime::connection_table::Connections;
 use crate::runtime::descriptors::Descriptors;
@@ -54,13 +54,13 @@ pub struct ChunkServer {
 
 impl ChunkServer {
     /// Starts a chunkserver. It is serving on return, and connects to the masters in the background.
-    pub fn start(config: Config) -> Result<Self, StartError> {
+    pub fn start(mut config: Config) -> Result<Self, StartError> {
+        config.normalize()?;
         config.check()?;
         let secret = config.read_key()?;
         let keys = Keyring::derive(secret.bytes());
         let disk: Arc<dyn Disk> = Arc::new(FsDisk);
-        let identity =
-            Identity::load(&*disk, &SystemEntropy, &config.data, ClusterId::parse(&config.cluster_id))?;
+        let identity = first_start::open(&*disk, &SystemEntropy, &mut config)?;
         let epoch = Epoch::load(Arc::clone(&disk), &config.data)?;
         let (uuid, cluster) = (identity.uuid, identity.cluster);
         let (disk_set, states) =
@@ -233,7 +233,7 @@ fn start_pools(config: &Config) -> Result<Vec<IoPool>, StartError> {
 }
 
 fn listen(address: &str) -> Result<TcpListener, StartError> {
-    TcpListener::bind(address).map_err(|error| {
+    mooseng_env::config::listen_address(address).and_then(TcpListener::bind).map_err(|error| {
         StartError::named(format!(
             "listen: {address}: {error}: stop what uses the port, or choose another address"
         ))

@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 use crate::support::CLUSTER;
 
 pub(crate) fn write_config(dir: &Path, listen: &str) -> String {
-    std::fs::write(dir.join("key"), "42".repeat(32)).unwrap();
+    mooseng_env::secret::Secret::take(&mut [0x42; 32]).save(&dir.join("key")).unwrap();
     let shown = dir.display();
     format!(
         "data = '{shown}/data'\ndisks = ['{shown}/disk']\nlisten = '{listen}'\nkey_file = '{shown}/key'\n\
@@ -38,11 +38,13 @@ fn bad_config_prints_one_line_and_exits_2() {
         (format!("{good}colour = 1\n"), "unknown field `colour`"),
         (good.replace("key'", "no-key'"), "copy the cluster's key"),
         (good.replace("127.0.0.1:0", &busy), "choose another address"),
-        (good.replace(&format!("cluster_id = '{CLUSTER}'"), ""), ""),
+        (good.replace(&format!("cluster_id = '{CLUSTER}'"), ""), "needed at the first start"),
     ] {
+        let config = config.replace("masters = []", "masters = '127.0.0.1'");
         let output =
             command(dir.path(), &config).stdin(Stdio::null()).arg("--check-config").output().unwrap();
-        if expected == "choose another address" || expected.is_empty() {
+        if expected == "choose another address" {
+            assert!(String::from_utf8_lossy(&output.stdout).contains("masters = [\"127.0.0.1:9421\"]"));
             assert!(output.status.success(), "{}", stderr_text(&output));
             continue;
         }
@@ -53,6 +55,7 @@ fn bad_config_prints_one_line_and_exits_2() {
     let output = command(dir.path(), &good.replace("127.0.0.1:0", &busy)).output().unwrap();
     assert_eq!(output.status.code(), Some(2), "{}", stderr_text(&output));
     assert!(stderr_text(&output).lines().last().unwrap().contains("choose another address"));
+    std::fs::write(dir.path().join("data/masters-epoch"), "1\n").unwrap();
     let other = good.replace(CLUSTER, &"ab".repeat(16));
     let output = command(dir.path(), &other).output().unwrap();
     assert_eq!(output.status.code(), Some(2));

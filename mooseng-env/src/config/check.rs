@@ -1,7 +1,7 @@
 //! Checks and canonical forms for the keys that several configuration files have.
 
 use std::io;
-use std::net::UdpSocket;
+use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 
 use mooseng_types::ClusterId;
@@ -30,9 +30,42 @@ pub fn cluster_id(text: &str) -> String {
     ClusterId::parse(&text.replace('-', "")).map_or_else(|| text.to_owned(), |id| id.to_string())
 }
 
+/// Looks up `host:port`, and returns the address to listen on.
+pub fn listen_address(address: &str) -> io::Result<SocketAddr> {
+    let socket = host::resolve(address)?[0];
+    // Debian maps a machine's own name to 127.0.1.1.
+    if socket.ip().is_loopback() && Address::parse(address, 0).is_ok_and(|written| !written.is_loopback()) {
+        super::warn(&format!(
+            "{address} is {} here, which other machines cannot reach: correct /etc/hosts, or listen on 0.0.0.0",
+            socket.ip()
+        ));
+    }
+    Ok(socket)
+}
+
+/// Checks the key `advertise`, which has the port of `listen` by default, and replaces it with its canonical form.
+pub fn advertise(text: &mut String, listen: &Address) -> Result<Address, ConfigError> {
+    let parsed = address("advertise", text, listen.port())?;
+    if parsed.is_wildcard() || parsed.port() == 0 {
+        return Err(ConfigError::value(
+            "advertise",
+            format!("nobody can connect to {parsed}: give this machine's address"),
+        ));
+    }
+    Ok(parsed)
+}
+
+/// Warns if a server is announced to other machines, but listens only on loopback. Only a proxy makes that work.
+pub fn warn_if_unreachable(listen: &str, advertised: &str) {
+    let is_loopback = |text| Address::parse(text, 0).is_ok_and(|address| address.is_loopback());
+    if is_loopback(listen) && !advertised.is_empty() && !is_loopback(advertised) {
+        super::warn(&format!("listen: {listen} is a loopback address, but others connect to {advertised}"));
+    }
+}
+
 /// Checks that the address under `key` belongs to this machine. Its port may be in use, by the running daemon.
 pub fn check_local(key: &'static str, address: &str) -> Result<(), ConfigError> {
-    let mut socket = host::resolve_first(address)
+    let mut socket = listen_address(address)
         .map_err(|error| ConfigError::value(key, format!("{address}: {error}: correct the host name")))?;
     socket.set_port(0);
     match UdpSocket::bind(socket) {

@@ -56,13 +56,19 @@ impl de::Error for Error {
     }
 }
 
-/// Parses TOML text.
-pub(super) fn parse<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
-    let table = DeTable::parse(text).map_err(|error| Error {
+/// Parses TOML text. The offsets of the overrides lie past its end.
+pub(super) fn parse<T: DeserializeOwned>(text: &str, overrides: &[(String, String)]) -> Result<T, Error> {
+    let syntax = |error: toml::de::Error| Error {
         at: error.span().map(|span| span.start),
         problem: error.message().into(),
-    })?;
-    let root = Spanned::new(table.span(), DeValue::Table(table.into_inner()));
+    };
+    let mut table = DeTable::parse(text).map_err(syntax)?.into_inner();
+    for (at, (key, value)) in (text.len() + 1..).zip(overrides) {
+        table.remove(key.as_str());
+        let value = DeValue::String(value.as_str().into());
+        table.insert(Spanned::new(at..at, key.as_str().into()), Spanned::new(at..at, value));
+    }
+    let root = Spanned::new(0..text.len(), DeValue::Table(table));
     T::deserialize(Value { text, value: &root, unit: None, needs_unit: false })
 }
 
@@ -219,18 +225,21 @@ impl<'de> Deserializer<'de> for Value<'_> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         let DeValue::Table(table) = self.value.get_ref() else { return self.deserialize_any(visitor) };
+        let mut in_order: Vec<_> = table.iter().collect();
+        in_order.sort_by_key(|(written, _)| written.span().start);
         let mut entries: Vec<Entry<'_>> = Vec::new();
-        for (written, value) in table {
+        for (written, value) in in_order {
             let at = written.span().start;
             let (key, has_unit) = find_key(written.get_ref(), keys);
-            if keys.contains(&key) && entries.iter().any(|entry| entry.key == key) {
+            if at > self.text.len() {
+                entries.retain(|entry| entry.key != key);
+            } else if keys.contains(&key) && entries.iter().any(|entry| entry.key == key) {
                 return Err(Error { at: Some(at), problem: format!("{key} is given twice") });
             }
             let unit = Unit::of(key).map(|(_, unit)| unit);
             let needs_unit = !has_unit && matches!(unit, Some(Unit::Time(_)));
             entries.push(Entry { key, at, value: Value { value, unit, needs_unit, ..self } });
         }
-        entries.sort_by_key(|entry| entry.at);
         visitor.visit_map(Entries { entries: entries.into_iter(), current: None })
     }
 

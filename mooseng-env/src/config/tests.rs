@@ -129,6 +129,17 @@ fn doubtful_values_are_refused() {
 }
 
 #[test]
+fn last_override_wins() {
+    let with = |pairs: &[(&str, &str)]| {
+        let pairs: Vec<_> = pairs.iter().map(|&(key, value)| (key.into(), value.into())).collect();
+        parse_with::<Every>("copies = 1\nretry_ms = 1\nrack = 'r'", &pairs)
+    };
+    let config = with(&[("copies", "2"), ("retry", "2s"), ("copies", "3")]).unwrap();
+    assert_eq!((config.copies, config.retry_ms, config.rack.as_str()), (3, 2000, "r"));
+    assert!(with(&[("copies", "x")]).unwrap_err().to_string().starts_with("copies: \"x\" is invalid"));
+}
+
+#[test]
 fn shown_values_parse_back() {
     let config: Every = parse("cache = '64M'\nlabels = ['a\"', 'b']\nretry = '90s'").unwrap();
     let shown = show(&config);

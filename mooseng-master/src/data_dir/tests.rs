@@ -61,6 +61,21 @@ fn refusal(config: &Config) -> String {
 }
 
 #[test]
+fn mistyped_cluster_id_binds_only_a_used_directory() {
+    let (dir, used) = legacy_master(1);
+    let cluster = mooseng_types::ClusterId::from_bytes([7; 16]);
+    let id = open(&used, &SystemEntropy).unwrap().id;
+    assert!(refusal(&Config { cluster, ..used.clone() }).contains("correct `cluster_id`"));
+    assert_eq!(open(&used, &SystemEntropy).unwrap().id, id);
+
+    let new = Config { data: dir.path().join("new"), ..used };
+    fs::create_dir(&new.data).unwrap();
+    drop(open(&Config { cluster, number: 2, ..new.clone() }, &SystemEntropy).unwrap());
+    let opened = open(&new, &SystemEntropy).unwrap();
+    assert_eq!((opened.id.number(), opened.lost_group), (1, false));
+}
+
+#[test]
 fn legacy_conversion_is_deterministic() {
     let masters = [1, 2, 3].map(legacy_master);
     let last = |config| open(config, &SystemEntropy).unwrap().root.1.entries.last().unwrap().index;

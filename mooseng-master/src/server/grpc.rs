@@ -3,7 +3,6 @@
 //!
 //! The authenticated service on the master's own port is [`mooseng_protocol::grpc::Gateway`].
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use mooseng_protocol::grpc::{ADMIN, Backend, Handler, METADATA, Method, Router};
@@ -82,6 +81,6 @@ pub(crate) fn serve(
 
 /// Binds the facade's address.
 pub(crate) fn bind(address: &str) -> std::io::Result<std::net::TcpListener> {
-    let address: SocketAddr = address.parse().map_err(std::io::Error::other)?;
+    let address = mooseng_env::config::listen_address(address)?;
     std::net::TcpListener::bind(address)
 }

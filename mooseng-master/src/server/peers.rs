@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mio::event::Event;
 use mio::{Registry, Token};
-use mooseng_env::nonce;
+use mooseng_env::{Threads, nonce};
 use mooseng_protocol::frame::{self, BODY_MAX, FLAG_ERROR, FLAG_ONE_WAY, Frame, Header};
 use mooseng_protocol::handshake::{AwaitingChallenge, AwaitingWelcome, Caller};
 use mooseng_protocol::pb;
@@ -21,6 +22,7 @@ use mooseng_protocol::transport::Socket;
 use mooseng_types::{CellId, MasterId};
 use prost::Message;
 
+use super::lookup::Lookup;
 use super::stream::{READ_MAX, ReadState, Stream};
 use crate::config::Config;
 use crate::group::{Acknowledged, PeerHello};
@@ -66,6 +68,7 @@ enum Stage {
 struct Link {
     id: MasterId,
     address: String,
+    lookup: Lookup,
     token: Token,
     stream: Option<Stream>,
     stage: Stage,
@@ -84,6 +87,8 @@ pub(super) struct Peers {
     /// The links by configured number, since a new incarnation of a master has the address of the old one.
     links: BTreeMap<u64, Link>,
     caller: Caller,
+    /// Runs the lookups of host names.
+    threads: Arc<Threads>,
     next_token: usize,
     /// The longest round-trip time to a peer.
     rtt: Duration,
@@ -99,8 +104,8 @@ pub(super) struct LocalState {
 }
 
 impl Peers {
-    pub(super) fn new(caller: Caller) -> Self {
-        Self { links: BTreeMap::new(), caller, next_token: FIRST_TOKEN, rtt: Duration::ZERO }
+    pub(super) fn new(caller: Caller, threads: Arc<Threads>) -> Self {
+        Self { links: BTreeMap::new(), caller, threads, next_token: FIRST_TOKEN, rtt: Duration::ZERO }
     }
 
     /// Sets the round-trip time that later connections allow for.
@@ -161,7 +166,11 @@ impl Peers {
                 lost.push(link.id);
             }
             if link.stream.is_none() && now >= link.try_again {
-                link.dial(registry, self.rtt);
+                match link.lookup.next(&link.address, now, &self.threads) {
+                    Ok(Some(address)) => link.dial(address, registry, self.rtt),
+                    Ok(None) => {}
+                    Err(error) => link.log_unreachable(&error.to_string()),
+                }
                 link.try_again =
                     now + if link.stream.is_some() { exchange_limit(DIAL_MAX, self.rtt) } else { RETRY };
             }
@@ -205,6 +214,7 @@ impl Link {
         Self {
             id,
             address,
+            lookup: Lookup::default(),
             token,
             stream: None,
             stage: Stage::Dialled,
@@ -216,9 +226,8 @@ impl Link {
         }
     }
 
-    fn dial(&mut self, registry: &Registry, rtt: Duration) {
+    fn dial(&mut self, address: SocketAddr, registry: &Registry, rtt: Duration) {
         let dialled = || -> io::Result<Stream> {
-            let address: SocketAddr = self.address.parse().map_err(io::Error::other)?;
             let socket = Socket::dial(address)?;
             socket.set_user_timeout(exchange_limit(UNACKNOWLEDGED_MAX, rtt))?;
             Stream::dialled(socket, registry, self.token)
@@ -388,7 +397,8 @@ mod tests {
         let (listener, waiting) = busy_listener();
         let mut poll = Poll::new().unwrap();
         let id = MasterId::from_raw(2);
-        let mut peers = Peers::new(Caller::new(pb::Hello::default(), PrincipalKey::new(&[7; 32]), nonce));
+        let mut peers =
+            Peers::new(Caller::new(pb::Hello::default(), PrincipalKey::new(&[7; 32]), nonce), Arc::default());
         let address = listener.local_addr().unwrap().to_string();
         peers.relink(&BTreeMap::from([(id, address)]), poll.registry());
         assert_eq!(peers.turn(Duration::ZERO, poll.registry()), []);
