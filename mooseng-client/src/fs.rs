@@ -5,6 +5,7 @@ mod client;
 mod dirs;
 mod dirty_files;
 mod executor;
+mod file_requests;
 mod files;
 mod follower_reads;
 pub(crate) mod inode;

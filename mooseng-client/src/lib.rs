@@ -5,7 +5,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `types`, [`chunk`] | shared types |
+//! | `types`, [`chunk`], `file_request` | shared types |
 //! | [`rpc`] | pure: the leader hint, retries, request numbers and server liveness |
 //! | [`lease`] | pure: the rights on an inode, recalls and open files |
 //! | [`cache`] | pure: cached attributes, entries and listings, and kernel leases |
@@ -21,6 +21,7 @@ mod compat;
 mod config;
 mod error;
 pub mod file;
+mod file_request;
 mod fs;
 mod fuse;
 mod interrupt;
@@ -39,6 +40,7 @@ pub use compat::ConfigError;
 pub use compat::session;
 pub use config::{ClientConfig, ClientOptions, FsyncMode};
 pub use error::{ClientError, Loss, Unreadable};
+pub use file_request::{FileRequest, FileRequestError};
 pub use fs::Client;
 pub use fs::inode::OpenFile;
 pub use mount::{ControlError, is_dead_mount, run, sync_mount, unmount};

@@ -27,8 +27,8 @@ use super::privileges::Cause;
 use super::reply::Sent;
 use super::unreported::Scope;
 use super::{FuseFs, control, short_read};
-use crate::Result;
 use crate::types::{Caller, NewNode, RenameMode, XattrMode};
+use crate::{FileRequest, Result};
 
 /// The block size that `statfs(2)` reports.
 const STAT_BLOCK: u64 = 4096;
@@ -573,6 +573,12 @@ impl Filesystem for Adapter {
         if is_acl(name) || name == control::STATUS || name == control::SYNC {
             return self.reject(reply, Errno::EOPNOTSUPP);
         }
+        if let Some(request) = FileRequest::parse(name.as_bytes()) {
+            let uid = req.uid();
+            return self.0.serve(self.on(req, Kind::Change, ino), reply, [], move |fs, call, []| {
+                empty(fs.client.apply_to(fs.id(ino), uid, &request), call);
+            });
+        }
         let mode = match flags {
             0 => XattrMode::Any,
             libc::XATTR_CREATE => XattrMode::Create,
@@ -592,6 +598,12 @@ impl Filesystem for Adapter {
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         if is_acl(name) {
             return self.reject(reply, Errno::EOPNOTSUPP);
+        }
+        if let Some(request) = FileRequest::parse(name.as_bytes()) {
+            let uid = req.uid();
+            return self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+                xattr_bytes(fs.client.ask_about(fs.id(ino), uid, &request), size, call);
+            });
         }
         if name == control::SYNC {
             return self.sync_mount(req, size, reply);

@@ -257,6 +257,11 @@ impl MasterClient {
         Ok(())
     }
 
+    /// Sends an administrative request, which needs no number because repeating it is harmless.
+    pub(crate) fn relay<R: Rpc + Clone>(&self, request: &R) -> Result<R::Reply> {
+        self.query(R::NAME, |_| request.clone())
+    }
+
     /// Sends a read-only request.
     fn query<R: Rpc>(&self, what: &'static str, make: impl Fn(u64) -> R) -> Result<R::Reply> {
         self.flush_ops()?;

@@ -1,0 +1,142 @@
+//! Administrative requests about one file, which a mount relays to the masters for the file's owner.
+//!
+//! A request is the name of a virtual extended attribute. Reading it returns the leader's reply; for a change, that of
+//! a dry run. Writing it makes the change, so the kernel refuses changes on a read-only mount. The daemon's side is
+//! `fs/file_requests.rs`.
+
+use std::io;
+use std::path::Path;
+
+use rustix::fs::XattrFlags;
+use rustix::io::{Errno, retry_on_intr};
+
+pub(crate) const PREFIX: &str = "system.mooseng.file.";
+/// The kernel's limit on the value of an attribute.
+pub(crate) const VALUE_MAX: usize = 64 << 10;
+/// The first byte of a value that holds a protobuf reply.
+pub(crate) const REPLY: u8 = 0;
+/// The first byte of a value that holds an error message.
+pub(crate) const ERROR: u8 = 1;
+/// The value if the masters do not take the request from a client.
+pub(crate) const FORBIDDEN: u8 = 2;
+
+/// A request about a file, directory or other object on a mount.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FileRequest {
+    /// A page of the file's chunks: a `ListChunksReply`.
+    Chunks {
+        /// The first chunk index.
+        from_index: u32,
+    },
+    /// The numbers and names of the chunkservers: a `ClusterStatusReply` with nothing else.
+    Servers,
+    /// The storage class: an `ExplainClassReply` with only its `objects`.
+    Class,
+    /// Sets the storage class: a `SetClassReply`.
+    SetClass(String),
+    /// Accepts the best remaining copy of a chunk: a `RescueChunkReply`.
+    Rescue {
+        /// The chunk's index in the file.
+        index: u32,
+        /// Whether to go on although an offline server may have a complete copy.
+        force: bool,
+    },
+}
+
+/// Why a mount did not carry out a [`FileRequest`].
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum FileRequestError {
+    /// The caller is neither root nor the owner.
+    #[error("it belongs to another user")]
+    NotOwner,
+    /// The daemon is from an earlier release.
+    #[error("the mount daemon is too old for this command")]
+    Unsupported,
+    /// The masters are from an earlier release, which takes the request only from an administrator.
+    #[error("the masters are too old to take this command from a mount")]
+    MastersTooOld,
+    /// The masters refused the request.
+    #[error("{0}")]
+    Refused(String),
+    /// A system call has failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl From<Errno> for FileRequestError {
+    fn from(errno: Errno) -> Self {
+        match errno {
+            Errno::PERM => Self::NotOwner,
+            Errno::NODATA | Errno::OPNOTSUPP => Self::Unsupported,
+            other => Self::Io(other.into()),
+        }
+    }
+}
+
+impl FileRequest {
+    /// Returns the leader's reply about the object at `path`, without changing anything. Follows no final link.
+    pub fn ask<R: prost::Message + Default>(&self, path: &Path) -> Result<R, FileRequestError> {
+        let mut value = vec![0; VALUE_MAX];
+        let length = retry_on_intr(|| rustix::fs::lgetxattr(path, self.attribute(), &mut value[..]))?;
+        match value[..length].split_first() {
+            Some((&REPLY, reply)) => Ok(R::decode(reply).map_err(io::Error::other)?),
+            Some((&ERROR, text)) => {
+                Err(FileRequestError::Refused(String::from_utf8_lossy(text).into_owned()))
+            }
+            Some((&FORBIDDEN, _)) => Err(FileRequestError::MastersTooOld),
+            _ => Err(FileRequestError::Unsupported),
+        }
+    }
+
+    /// Makes a change, and returns the reply of the dry run that precedes it.
+    pub fn apply<R: prost::Message + Default>(&self, path: &Path) -> Result<R, FileRequestError> {
+        // This also keeps an old daemon from storing the attribute.
+        let reply = self.ask(path)?;
+        rustix::fs::lsetxattr(path, self.attribute(), &[], XattrFlags::empty())?;
+        Ok(reply)
+    }
+
+    fn attribute(&self) -> String {
+        match self {
+            Self::Chunks { from_index } => format!("{PREFIX}chunks.{from_index}"),
+            Self::Servers => format!("{PREFIX}servers"),
+            Self::Class => format!("{PREFIX}class"),
+            Self::SetClass(name) => format!("{PREFIX}set-class.{name}"),
+            Self::Rescue { index, force: false } => format!("{PREFIX}rescue.{index}"),
+            Self::Rescue { index, force: true } => format!("{PREFIX}force-rescue.{index}"),
+        }
+    }
+
+    pub(crate) fn parse(attribute: &[u8]) -> Option<Self> {
+        let request = str::from_utf8(attribute).ok()?.strip_prefix(PREFIX)?;
+        Some(match request.split_once('.').unwrap_or((request, "")) {
+            ("chunks", index) => Self::Chunks { from_index: index.parse().ok()? },
+            ("servers", "") => Self::Servers,
+            ("class", "") => Self::Class,
+            ("set-class", name) => Self::SetClass(name.to_owned()),
+            ("rescue", index) => Self::Rescue { index: index.parse().ok()?, force: false },
+            ("force-rescue", index) => Self::Rescue { index: index.parse().ok()?, force: true },
+            _ => return None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_round_trip_through_attribute_names() {
+        let rescue = |force| FileRequest::Rescue { index: 7, force };
+        let named = [FileRequest::Servers, FileRequest::Class, FileRequest::SetClass("a.b".into())];
+        let numbered = [FileRequest::Chunks { from_index: 9 }, rescue(false), rescue(true)];
+        for request in named.into_iter().chain(numbered) {
+            assert_eq!(FileRequest::parse(request.attribute().as_bytes()), Some(request));
+        }
+        for other in ["user.class", "system.mooseng.file.chunks.x", "system.mooseng.file.class.1"] {
+            assert_eq!(FileRequest::parse(other.as_bytes()), None);
+        }
+    }
+}
