@@ -5,8 +5,11 @@ mod copies;
 mod names;
 mod regions;
 mod rpc_metrics;
+mod scans;
 mod scrub;
+mod select;
 mod status;
+mod survey;
 mod transport;
 
 use std::time::Duration;
@@ -22,13 +25,16 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::format_version::SUPPORTED;
 
 use crate::Target;
+use crate::exit::Exit;
 use crate::layout::{ADMIN_KEY, Layout};
+use crate::output::Progress;
 
 #[cfg(test)]
 pub(crate) use chunks::{ChunkCount, ConditionCount};
 pub(crate) use chunks::{ChunkHealth, chunk_health, condition_name};
 pub(crate) use copies::{Chunk, Copy, chunks};
 pub(crate) use regions::{RegionSettings, RegionStatus, region_status};
+pub(crate) use scans::call_scan;
 pub(crate) use status::{ClusterStatus, Master, Server, cluster_status};
 pub(crate) use transport::Transport;
 
@@ -124,7 +130,7 @@ pub(crate) fn call_leader_within<R: Rpc>(
 ) -> anyhow::Result<R::Reply> {
     let clock = SystemClock::default();
     let mut addresses = masters.addresses.clone();
-    let mut last = None;
+    let (mut last, mut waiting) = (None, None);
     while clock.monotonic() < LEADER_TIMEOUT {
         let mut next = 0;
         while let Some(address) = addresses.get(next).cloned() {
@@ -141,10 +147,14 @@ pub(crate) fn call_leader_within<R: Rpc>(
                 Err(error) => return Err(error.into()),
             }
         }
+        waiting.get_or_insert_with(|| Progress::new("waiting for a leader", ""));
         clock.sleep(RETRY_PAUSE);
     }
     let why = last.map_or_else(String::new, |error| format!(" ({:#})", anyhow::Error::from(error)));
-    bail!("no leader among {}{why}: check that a majority of the masters is running", addresses.join(", "))
+    let asked = addresses.join(", ");
+    let error =
+        anyhow::anyhow!("no leader among {asked}{why}: check that a majority of the masters is running");
+    Err(Exit::NoLeader.error(error))
 }
 
 /// Adds a discovered master.

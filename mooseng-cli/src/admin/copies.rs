@@ -49,7 +49,7 @@ pub(crate) struct Copy {
 }
 
 impl Chunk {
-    fn new(it: pb::ChunkStatus, servers: &BTreeMap<u32, String>) -> Self {
+    pub(crate) fn new(it: pb::ChunkStatus, servers: &BTreeMap<u32, String>) -> Self {
         let conditions = it.conditions().map(condition_name).collect();
         let copy = |copy: pb::CopyPlace| Copy {
             server: copy.server,
@@ -98,7 +98,7 @@ impl Chunk {
             let uncounted = if copy.counted { "" } else { " (not counted)" };
             let verified = if copy.verified { " verified" } else { "" };
             let shard = if copy.shard > 0 { format!("shard {} ", copy.shard) } else { String::new() };
-            format!("{}:{shard}{}{verified}{uncounted}", copy.name, copy.state)
+            format!("{}:{shard}{}{verified}{uncounted}", output::name(&copy.name), copy.state)
         };
         self.copies.iter().map(place).collect::<Vec<_>>().join(", ")
     }
@@ -113,12 +113,15 @@ pub(crate) fn chunks(
 ) -> anyhow::Result<()> {
     let servers = cluster_status(masters)?.servers.into_iter().map(|server| (server.id, server.name));
     let servers: BTreeMap<u32, String> = servers.collect();
-    let mut batch = Vec::new();
+    let (mut batch, mut listed) = (Vec::new(), 0);
+    let mut progress = output::Progress::new("listing", "chunks");
     loop {
         let reply = call_leader(masters, &request)?;
         if let Some(last) = reply.chunks.last() {
             (request.after, request.from_index) = (last.chunk, last.index.saturating_add(1));
         }
+        listed += reply.chunks.len() as u64;
+        progress.update(listed, None);
         batch.extend(reply.chunks.into_iter().map(|chunk| Chunk::new(chunk, &servers)));
         if reply.end || batch.len() >= BATCH {
             let mut full = std::mem::take(&mut batch);

@@ -1,23 +1,20 @@
 //! Looks up file names by inode. The leader scans all directory entries for this in the background.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use mooseng_protocol::pb;
 use serde::Serialize;
 
-use super::{Masters, call_leader_within};
+use super::{Masters, call_scan};
 use crate::output;
 
 /// The leader's limit per request.
 const INODES_MAX: usize = 10_000;
-/// The timeout: the leader scans all entries, possibly after finishing another scan.
-const TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The names of a file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub(crate) struct File {
-    /// Its first paths from the root; for a file in the trash, its last path.
+    /// Its first paths from the root; for a file in the trash, its last path. They are escaped for JSON.
     pub(crate) paths: Vec<String>,
     /// The link count; 0 if it was deleted and is still open, in the trash or gone.
     pub(crate) links: u32,
@@ -32,9 +29,9 @@ impl File {
             _ if self.gone => "deleted since it was listed".into(),
             [] if self.links == 0 => "deleted but still open".into(),
             [] => format!("a file with {} names", self.links),
-            [last, ..] if self.links == 0 => format!("{}, in the trash", output::name(last)),
-            [only] if self.links == 1 => output::name(only),
-            [first, ..] => format!("{} (1 of {} names)", output::name(first), self.links),
+            [last, ..] if self.links == 0 => format!("{}, in the trash", output::printable(last)),
+            [only] if self.links == 1 => output::printable(only),
+            [first, ..] => format!("{} (1 of {} names)", output::printable(first), self.links),
         }
     }
 }
@@ -49,7 +46,7 @@ pub(crate) fn find_names(
     let mut remaining = &inodes[..];
     while !remaining.is_empty() {
         let batch = remaining.iter().copied().take(INODES_MAX).collect();
-        let reply = call_leader_within(masters, &pb::FindNamesRequest { inodes: batch }, TIMEOUT)?;
+        let reply = call_scan(masters, &pb::FindNamesRequest { inodes: batch }, "finding file names")?;
         anyhow::ensure!(!reply.objects.is_empty(), "the leader returned no file names");
         // The leader omits the last ones if the reply would be too long.
         remaining = remaining.get(reply.objects.len()..).unwrap_or_default();
@@ -59,7 +56,7 @@ pub(crate) fn find_names(
 }
 
 fn file(it: &pb::ObjectNames) -> File {
-    let paths = it.paths.iter().map(|path| String::from_utf8_lossy(path).into_owned());
+    let paths = it.paths.iter().map(|path| output::raw_name(path));
     File { paths: paths.collect(), links: it.links, gone: !it.exists }
 }
 
@@ -78,6 +75,6 @@ mod tests {
         assert_eq!(describe(true, 0, &[]), "deleted but still open");
         assert_eq!(describe(true, 0, &["/a/b"]), "/a/b, in the trash");
         assert_eq!(describe(false, 0, &[]), "deleted since it was listed");
-        assert_eq!(describe(true, 1, &["/a\nb\u{1b}[1m"]), "/a\\nb\\u{1b}[1m");
+        assert_eq!(describe(true, 1, &["/a\nb\u{1b}[1m"]), r"/a\x0ab\x1b[1m");
     }
 }

@@ -3,20 +3,17 @@
 //! Masters discovered through others are queried too. A master's report about itself takes precedence; membership comes
 //! from the leader of the latest epoch.
 
-use std::time::Duration;
-
-use anyhow::bail;
+use anyhow::Context as _;
 use mooseng_protocol::pb;
-use mooseng_protocol::status::CallError;
 use mooseng_types::ClusterId;
 use serde::Serialize;
 
+use super::Masters;
 use super::rpc_metrics::RpcMetrics;
 use super::scrub::Scrub;
-use super::{Masters, add_address};
-
-/// The reply timeout, short so that a stalled master is shown as unreachable.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+use super::select::{is_named, select};
+use super::survey::{Patience, survey};
+use crate::exit::Exit;
 
 /// The cluster, as status shows it.
 #[derive(Debug, Serialize)]
@@ -160,33 +157,40 @@ impl ClusterStatus {
         self.joining.iter().find(|it| is_named(it.id, &it.name, master))
     }
 
-    /// Finds a chunkserver by name or number.
+    /// Finds a chunkserver by name or number, and refuses a word that could mean several.
     pub(crate) fn find_server(&self, word: &str) -> anyhow::Result<&Server> {
-        let named: Vec<&Server> =
-            self.servers.iter().filter(|it| is_named(it.id.into(), &it.name, word)).collect();
-        match named.as_slice() {
-            [server] => Ok(server),
-            [] => {
-                let names: Vec<&str> = self.servers.iter().map(|it| it.name.as_str()).collect();
-                bail!("unknown chunkserver {word}; known chunkservers: {}", names.join(", "))
-            }
-            [first, ..] => bail!(
-                "{} chunkservers are named {word}: use an id such as {} (see mooseng server list)",
-                named.len(),
-                first.id
-            ),
+        let nodes: Vec<(u64, &str)> =
+            self.servers.iter().map(|it| (it.id.into(), it.name.as_str())).collect();
+        let id = select("chunkserver", &nodes, word).map_err(|error| self.in_doubt(error))?;
+        self.servers.iter().find(|it| u64::from(it.id) == id).context("unknown chunkserver")
+    }
+
+    /// Returns a word by which the leader finds exactly the member or joining master that `word` names. An unknown word
+    /// stays as it is, because the leader knows better.
+    pub(crate) fn master_word(&self, word: &str) -> anyhow::Result<String> {
+        let members =
+            self.masters.iter().filter(|it| it.role != "removed").map(|it| (it.id, it.name.as_str()));
+        let nodes: Vec<(u64, &str)> =
+            members.chain(self.joining.iter().map(|it| (it.id, it.name.as_str()))).collect();
+        if !nodes.iter().any(|(id, name)| is_named(*id, name, word)) {
+            return Ok(word.to_owned());
         }
+        let id = select("master", &nodes, word)?;
+        let is_unique =
+            |word: &String| nodes.iter().all(|(other, name)| *other == id || !is_named(*other, name, word));
+        let names = nodes.iter().filter(|(other, _)| *other == id).map(|(_, name)| (*name).to_owned());
+        Ok(names.chain([id.to_string()]).find(is_unique).unwrap_or_else(|| format!("id:{id}")))
+    }
+
+    /// Only the leader knows all nodes.
+    fn in_doubt(&self, error: anyhow::Error) -> anyhow::Error {
+        if self.leader().is_some() { error } else { Exit::NoLeader.error(error.context("no leader")) }
     }
 
     /// Returns the addresses of all masters.
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.masters.iter().map(|master| master.address.clone()).collect()
     }
-}
-
-/// Whether the name or number of a master or a chunkserver is `word`.
-fn is_named(id: u64, name: &str, word: &str) -> bool {
-    name == word || id.to_string() == word
 }
 
 /// One master's reply.
@@ -222,35 +226,13 @@ impl MasterReply {
 
 /// Returns the leader's view of the cluster, or else any master's. Masters that do not reply are marked unreachable.
 pub(crate) fn cluster_status(masters: &Masters) -> anyhow::Result<ClusterStatus> {
-    let mut addresses = masters.addresses.clone();
-    let mut replies = Vec::new();
-    let mut last = None;
-    let mut next = 0;
-    while let Some(address) = addresses.get(next).cloned() {
-        next += 1;
-        match masters.call(&address, &pb::ClusterStatusRequest {}, REPLY_TIMEOUT) {
-            Ok(reply) => {
-                reply.masters.iter().for_each(|member| add_address(&mut addresses, &member.address));
-                replies.push(MasterReply::new(reply, &address));
-            }
-            // Keep a refusal over other errors, because it shows that the master is running.
-            Err(_) if matches!(last, Some(CallError::Rejected { .. })) => {}
-            Err(error) => last = Some(error),
-        }
-    }
-    match merge(&replies) {
-        Some(status) => Ok(status),
-        None => {
-            if let Some(CallError::Rejected { message }) = last {
-                bail!("the masters at {} rejected the request: {message}", masters.addresses.join(", "));
-            }
-            let why = last.map_or_else(String::new, |error| format!(" ({:#})", anyhow::Error::from(error)));
-            bail!(
-                "no master is reachable at {}{why}: check that the cluster is running",
-                masters.addresses.join(", ")
-            )
-        }
-    }
+    status_with(masters, Patience::Full)
+}
+
+fn status_with(masters: &Masters, patience: Patience) -> anyhow::Result<ClusterStatus> {
+    let replies =
+        survey(masters, patience)?.into_iter().map(|(address, reply)| MasterReply::new(reply, &address));
+    merge(&replies.collect::<Vec<_>>()).context("no master has replied")
 }
 
 fn merge(replies: &[MasterReply]) -> Option<ClusterStatus> {

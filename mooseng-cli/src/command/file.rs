@@ -1,9 +1,12 @@
 //! `mooseng file`: inspects and changes individual files and directories of a mounted MooseNG.
 
+mod access;
 mod chunks;
 mod class;
+mod du;
 pub(crate) mod objects;
 mod repair;
+mod walk;
 
 use std::process::ExitCode;
 
@@ -16,8 +19,10 @@ use crate::Target;
 pub(crate) enum FileCommand {
     /// Show the chunks of files and the locations of their copies
     Info(chunks::ChunksArgs),
-    /// Check that all chunks of files are available and meet their goal; exit with 1 if not
+    /// Check that all chunks of files or trees are available and meet their goal; exit with 1 if not
     Check(chunks::ChunksArgs),
+    /// Show the length of trees, and the space that their copies take
+    Du(du::DuArgs),
     /// Recover a file whose chunks have no good copy; data missing from the remaining copies is lost
     Repair(repair::RepairArgs),
     /// Show or set the storage class of files and directories
@@ -28,6 +33,7 @@ pub(crate) fn run(target: &Target, command: &FileCommand) -> anyhow::Result<Exit
     match command {
         FileCommand::Info(args) => chunks::info(target, args),
         FileCommand::Check(args) => chunks::check(target, args),
+        FileCommand::Du(args) => du::run(target, args),
         FileCommand::Repair(args) => repair::run(target, args),
         FileCommand::Class(args) => class::run(target, args),
     }

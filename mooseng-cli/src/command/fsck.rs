@@ -1,7 +1,6 @@
 //! `mooseng fsck`: has the leader check the consistency of the metadata.
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::Args;
 use mooseng_protocol::pb;
@@ -10,9 +9,6 @@ use serde::Serialize;
 use crate::Target;
 use crate::admin;
 use crate::output;
-
-/// The timeout; the check reads all metadata once.
-const TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Arguments of `fsck`.
 #[derive(Debug, Args)]
@@ -31,7 +27,7 @@ struct Report {
 
 /// Exits with 0 if the metadata is consistent, otherwise 1.
 pub(crate) fn run(target: &Target, args: &FsckArgs) -> anyhow::Result<ExitCode> {
-    let reply = admin::call_leader_within(&admin::masters(target)?, &pb::CheckRequest {}, TIMEOUT)?;
+    let reply = admin::call_scan(&admin::masters(target)?, &pb::CheckRequest {}, "checking the metadata")?;
     let report = Report { violations: reply.violations, inodes: reply.inodes, chunks: reply.chunks };
     if args.json {
         output::json(&report)?;

@@ -115,7 +115,7 @@ pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode>
     ));
     match &chunk.file {
         Some(file) if file.links as usize == file.paths.len() && file.links > 0 => {
-            file.paths.iter().for_each(|path| output::line(&format!("file: {}", output::name(path))));
+            file.paths.iter().for_each(|path| output::line(&format!("file: {}", output::printable(path))));
         }
         Some(file) => output::line(&format!("file: {}", file.describe())),
         None => {}

@@ -1,5 +1,6 @@
 //! `mooseng class explain`: where a new chunk would go, and why.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -9,7 +10,7 @@ use serde::Serialize;
 
 use crate::Target;
 use crate::admin;
-use crate::command::file::objects;
+use crate::command::file::objects::Object;
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -52,7 +53,8 @@ struct Copy {
 }
 
 pub(super) fn run(target: &Target, args: &ExplainArgs) -> anyhow::Result<ExitCode> {
-    let inode = objects::inode_of(&args.path)?;
+    let object = Object::at(&args.path)?;
+    let inode = object.stat.ino();
     let masters = admin::masters(target)?;
     let reply = admin::call_leader(&masters, &pb::ExplainClassRequest { inodes: vec![inode] })?;
     let copy = |it: pb::ChosenServer| Copy {
@@ -68,7 +70,7 @@ pub(super) fn run(target: &Target, args: &ExplainArgs) -> anyhow::Result<ExitCod
     };
     let explained = Explanation {
         schema: 1,
-        path: args.path.display().to_string(),
+        path: output::json_path(&object.path),
         inode,
         class: reply.objects.into_iter().next().map_or_else(String::new, |object| object.class),
         goal: reply.goal,
@@ -86,7 +88,13 @@ pub(super) fn run(target: &Target, args: &ExplainArgs) -> anyhow::Result<ExitCod
 }
 
 fn print(it: &Explanation) {
-    output::line(&format!("{}: class {}, goal {} ({})", it.path, it.class, it.goal, it.strictness));
+    output::line(&format!(
+        "{}: class {}, goal {} ({})",
+        output::printable(&it.path),
+        it.class,
+        it.goal,
+        it.strictness
+    ));
     let or_none = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
     let row = |copy: &Copy| {
         vec![

@@ -1,23 +1,23 @@
 //! `mooseng file info` and `mooseng file check`: show the chunks of files, their copies and their health.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use clap::Args;
-use mooseng_protocol::pb;
 use serde::Serialize;
 
-use super::objects;
-use crate::Target;
-use crate::admin::{self, Chunk, Masters};
-use crate::output;
+use super::access::Access;
+use super::objects::Object;
+use super::walk::{Skipped, in_parallel, walk};
+use crate::admin::{self, Chunk};
+use crate::{Target, output};
 
 /// Arguments of `file info` and `file check`.
 #[derive(Debug, Args)]
 pub(crate) struct ChunksArgs {
-    /// Files on a mounted MooseNG
+    /// Files on a mounted MooseNG; for `check`, also directories
     #[arg(required = true)]
     paths: Vec<PathBuf>,
     /// Print JSON, one object per line
@@ -39,20 +39,42 @@ pub(super) struct File {
     pub(super) chunks: Vec<Chunk>,
 }
 
+/// The last line of the check of a directory.
+#[derive(Debug, Serialize)]
+struct TreeReport {
+    path: String,
+    #[serde(rename = "well")]
+    healthy: bool,
+    files: u64,
+    unhealthy_files: u64,
+    /// Objects that could not be examined.
+    skipped: u64,
+}
+
 impl File {
-    pub(super) fn query(masters: &Masters, path: &Path) -> anyhow::Result<Self> {
-        let inode = objects::inode_of(path)?;
-        let found = fs::symlink_metadata(path).with_context(|| path.display().to_string())?;
-        ensure!(found.is_file(), "{} is not a regular file and has no chunks", path.display());
-        let mut chunks = Vec::new();
-        let request = pb::ListChunksRequest { inode, ..Default::default() };
-        admin::chunks(masters, request, false, |more| {
-            chunks.extend(more);
-            Ok(())
-        })?;
+    pub(super) fn query(access: &Access<'_>, object: &Object) -> anyhow::Result<Self> {
+        let Object { path, stat } = object;
+        ensure!(stat.is_file(), "{} is not a regular file and has no chunks", output::path(path));
+        let chunks = access.chunks(object)?;
         let healthy = chunks.iter().all(Chunk::is_healthy);
-        let path = path.display().to_string();
-        Ok(Self { schema: 1, path, inode, size_bytes: found.len(), healthy, chunks })
+        let path = output::json_path(path);
+        Ok(Self { schema: 1, path, inode: stat.ino(), size_bytes: stat.len(), healthy, chunks })
+    }
+
+    /// Shows the verdict and the unhealthy chunks.
+    fn print_check(&self, json: bool) -> anyhow::Result<()> {
+        if json {
+            return output::json_line(self);
+        }
+        let bad = self.chunks.iter().filter(|chunk| !chunk.is_healthy());
+        let verdict = if self.healthy {
+            "healthy".into()
+        } else {
+            format!("UNHEALTHY: {} chunks", bad.clone().count())
+        };
+        output::line(&format!("{}, {verdict}", self.head()));
+        show(&mut bad.into_iter());
+        Ok(())
     }
 
     fn head(&self) -> String {
@@ -63,15 +85,15 @@ impl File {
             many => format!("{many} chunks"),
         };
         let size = output::bytes(self.size_bytes);
-        format!("{}: inode {}, {size}, {content}", output::name(&self.path), self.inode)
+        format!("{}: inode {}, {size}, {content}", output::printable(&self.path), self.inode)
     }
 }
 
 /// Shows the chunks. Exits with 0 regardless of their health.
 pub(super) fn info(target: &Target, args: &ChunksArgs) -> anyhow::Result<ExitCode> {
-    let masters = admin::masters(target)?;
+    let access = Access::new(target);
     for path in &args.paths {
-        let file = File::query(&masters, path)?;
+        let file = File::query(&access, &Object::at(path)?)?;
         if args.json {
             output::json_line(&file)?;
             continue;
@@ -82,26 +104,57 @@ pub(super) fn info(target: &Target, args: &ChunksArgs) -> anyhow::Result<ExitCod
     Ok(ExitCode::SUCCESS)
 }
 
-/// Shows only unhealthy chunks. Exits with 1 if there are any.
+/// Shows only unhealthy chunks, and of a directory only the unhealthy files. Exits with 1 if there are any.
 pub(super) fn check(target: &Target, args: &ChunksArgs) -> anyhow::Result<ExitCode> {
-    let masters = admin::masters(target)?;
-    let mut all_healthy = true;
+    let access = Access::new(target);
+    let (mut all_healthy, mut skipped) = (true, Skipped::default());
     for path in &args.paths {
-        let file = File::query(&masters, path)?;
-        all_healthy &= file.healthy;
-        if args.json {
-            output::json_line(&file)?;
-            continue;
+        let object = Object::at(path)?;
+        if object.stat.is_dir() {
+            let report = check_tree(&access, &object, args.json)?;
+            all_healthy &= report.unhealthy_files == 0;
+            skipped.0 += report.skipped;
+        } else {
+            let file = File::query(&access, &object)?;
+            all_healthy &= file.healthy;
+            file.print_check(args.json)?;
         }
-        let bad = file.chunks.iter().filter(|chunk| !chunk.is_healthy()).count();
-        let verdict = if bad == 0 { "healthy".into() } else { format!("UNHEALTHY: {bad} chunks") };
-        output::line(&format!("{}, {verdict}", file.head()));
-        show(&mut file.chunks.iter().filter(|chunk| !chunk.is_healthy()));
     }
-    if !all_healthy && !admin::chunk_health(&masters)?.complete {
+    if !all_healthy
+        && let Some(masters) = access.named_masters()
+        && !admin::chunk_health(masters)?.complete
+    {
         output::note("the leader has not checked all chunks yet; try again later");
     }
+    skipped.require_none()?;
     Ok(if all_healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn check_tree(access: &Access<'_>, root: &Object, json: bool) -> anyhow::Result<TreeReport> {
+    let (mut files, mut unhealthy_files, mut skipped) = (0, 0, Skipped::default());
+    walk(root, "checking", &mut skipped, |batch, skipped| {
+        let regular: Vec<&Object> = batch.iter().filter(|it| it.stat.is_file()).collect();
+        for file in in_parallel(&regular, |object| File::query(access, object)) {
+            let Some(file) = skipped.filter(file)? else { continue };
+            files += 1;
+            if !file.healthy {
+                unhealthy_files += 1;
+                file.print_check(json)?;
+            }
+        }
+        Ok(())
+    })?;
+    let (path, skipped) = (output::json_path(&root.path), skipped.0);
+    let report =
+        TreeReport { path, healthy: unhealthy_files + skipped == 0, files, unhealthy_files, skipped };
+    if json {
+        output::json_line(&report)?;
+    } else {
+        let verdict =
+            if unhealthy_files == 0 { "all healthy".into() } else { format!("{unhealthy_files} UNHEALTHY") };
+        output::line(&format!("{}: {files} files checked, {verdict}", output::path(&root.path)));
+    }
+    Ok(report)
 }
 
 fn show(chunks: &mut dyn Iterator<Item = &Chunk>) {

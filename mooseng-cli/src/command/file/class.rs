@@ -1,19 +1,18 @@
 //! `mooseng file class`: shows or sets the storage class of files and directories.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
+use mooseng_client::FileRequestError;
 use mooseng_protocol::pb;
 use serde::Serialize;
 
-use super::objects::{self, Tree};
-use crate::Target;
-use crate::admin::{self, Masters};
-use crate::output;
-
-/// Maximum objects per request; the limit of one command.
-const OBJECTS_MAX: usize = 1024;
+use super::access::Access;
+use super::objects::Object;
+use super::walk::{Skipped, in_parallel, walk};
+use crate::{Target, admin, output};
 
 #[derive(Debug, Args)]
 pub(crate) struct ClassArgs {
@@ -53,23 +52,19 @@ struct Changed<'a> {
 }
 
 pub(super) fn run(target: &Target, args: &ClassArgs) -> anyhow::Result<ExitCode> {
-    let masters = admin::masters(target)?;
-    let mut done = (0, 0);
+    let access = Access::new(target);
+    let (mut done, mut skipped) = ((0, 0), Skipped::default());
     for path in &args.paths {
-        let inode = objects::inode_of(path)?;
-        if !args.recursive {
-            process_batch(&masters, args, &[(path.clone(), inode)], &mut done)?;
-            continue;
+        let root = Object::at(path)?;
+        let mut visit = |batch: &[Object], skipped: &mut Skipped| match &args.set {
+            Some(class) => set(&access, batch, class, args.dry_run, skipped, &mut done),
+            None => show(&access, batch, args.json, skipped),
+        };
+        if args.recursive {
+            walk(&root, "walking", &mut skipped, visit)?;
+        } else {
+            visit(&[root], &mut skipped)?;
         }
-        let mut batch = Vec::with_capacity(OBJECTS_MAX);
-        for found in Tree::below(path)? {
-            batch.push(found?);
-            if batch.len() == OBJECTS_MAX {
-                process_batch(&masters, args, &batch, &mut done)?;
-                batch.clear();
-            }
-        }
-        process_batch(&masters, args, &batch, &mut done)?;
     }
     if let Some(class) = &args.set {
         let ((objects, changed), dry_run) = (done, args.dry_run);
@@ -87,37 +82,57 @@ pub(super) fn run(target: &Target, args: &ClassArgs) -> anyhow::Result<ExitCode>
             );
         }
     }
+    skipped.require_none()?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Shows or changes some objects, and counts those seen and those changed.
-fn process_batch(
-    masters: &Masters,
-    args: &ClassArgs,
-    objects: &[(PathBuf, u64)],
+/// Changes the class of some objects, and counts those seen and those changed.
+fn set(
+    access: &Access<'_>,
+    objects: &[Object],
+    class: &str,
+    dry_run: bool,
+    skipped: &mut Skipped,
     (seen, changed): &mut (u64, u64),
 ) -> anyhow::Result<()> {
-    if objects.is_empty() {
-        return Ok(());
-    }
-    let inodes: Vec<u64> = objects.iter().map(|(_, inode)| *inode).collect();
-    *seen += inodes.len() as u64;
-    if let Some(class) = &args.set {
-        let request = pb::SetClassRequest { name: class.clone(), inodes, dry_run: args.dry_run };
+    // An administrator needs only one request.
+    if let Some(masters) = access.named_masters() {
+        let inodes = objects.iter().map(|it| it.stat.ino()).collect();
+        let request = pb::SetClassRequest { name: class.into(), inodes, dry_run };
         *changed += u64::from(admin::call_leader(masters, &request)?.changed);
+        *seen += objects.len() as u64;
         return Ok(());
     }
-    let reply = admin::call_leader(masters, &pb::ExplainClassRequest { inodes })?;
-    for ((path, inode), object) in objects.iter().zip(&reply.objects) {
-        // The object was removed meanwhile.
-        if object.class.is_empty() {
-            continue;
+    for result in in_parallel(&objects.iter().collect::<Vec<_>>(), |it| access.set_class(it, class, dry_run))
+    {
+        match result {
+            // The leader refuses the class, whatever the object.
+            Err(error) if matches!(error.downcast_ref(), Some(FileRequestError::Refused(_))) => {
+                return Err(error);
+            }
+            result => {
+                let count = skipped.filter(result)?;
+                *seen += u64::from(count.is_some());
+                *changed += u64::from(count.unwrap_or(0));
+            }
         }
-        if args.json {
-            let (path, class) = (path.display().to_string(), object.class.as_str());
-            output::json_line(&ObjectClass { path, inode: *inode, class })?;
+    }
+    Ok(())
+}
+
+fn show(access: &Access<'_>, objects: &[Object], json: bool, skipped: &mut Skipped) -> anyhow::Result<()> {
+    let classes = in_parallel(&objects.iter().collect::<Vec<_>>(), |it| access.class(it));
+    for (Object { path, stat }, class) in objects.iter().zip(classes) {
+        // An object that was removed meanwhile has no class.
+        let Some(class) = skipped.filter(class)?.filter(|class| !class.is_empty()) else { continue };
+        if json {
+            output::json_line(&ObjectClass {
+                path: output::json_path(path),
+                inode: stat.ino(),
+                class: &class,
+            })?;
         } else {
-            output::line(&format!("{}: {}", path.display(), object.class));
+            output::line(&format!("{}: {class}", output::path(path)));
         }
     }
     Ok(())

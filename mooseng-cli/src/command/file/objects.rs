@@ -1,71 +1,63 @@
 //! Resolves paths on a mounted MooseNG to inodes. A mount shows the masters' inode numbers.
 
+use std::ffi::OsString;
 use std::fs;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
+
+use crate::output;
 
 /// `FUSE_SUPER_MAGIC` of `statfs(2)`.
 const FUSE: u64 = 0x6573_5546;
 
-/// Returns the inode of a path, without following a final symbolic link. The masters know it afterwards, because
-/// `statfs` makes the mount send its pending changes first.
-pub(crate) fn inode_of(path: &Path) -> anyhow::Result<u64> {
-    let found = fs::symlink_metadata(path).with_context(|| path.display().to_string())?;
-    // A symbolic link may point elsewhere, so check its directory.
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let place = if found.is_symlink() { parent } else { path };
-    let system = rustix::fs::statfs(place).with_context(|| path.display().to_string())?;
-    ensure!(
-        u64::try_from(system.f_type).is_ok_and(|kind| kind == FUSE),
-        "{} is not on a mounted MooseNG",
-        path.display()
-    );
-    Ok(found.ino())
+/// A file, directory or other object.
+#[derive(Debug)]
+pub(crate) struct Object {
+    pub(crate) path: PathBuf,
+    pub(crate) stat: fs::Metadata,
 }
 
-/// Walks a path and everything below it on the same file system, parents first. The walk is depth-first, so it stores
-/// only the siblings along the current path.
-pub(super) struct Tree {
-    device: u64,
-    pending: Vec<PathBuf>,
-}
-
-impl Tree {
-    pub(super) fn below(root: &Path) -> anyhow::Result<Self> {
-        let found = fs::symlink_metadata(root).with_context(|| root.display().to_string())?;
-        Ok(Self { device: found.dev(), pending: vec![root.to_owned()] })
-    }
-
-    fn step(&mut self, path: PathBuf) -> anyhow::Result<Option<(PathBuf, u64)>> {
-        let found = match fs::symlink_metadata(&path) {
-            Ok(found) if found.dev() == self.device => found,
-            Ok(_) => return Ok(None),
-            // The entry was removed meanwhile.
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error).with_context(|| path.display().to_string()),
-        };
-        if found.is_dir() {
-            for entry in fs::read_dir(&path).with_context(|| path.display().to_string())? {
-                self.pending.push(entry.with_context(|| path.display().to_string())?.path());
-            }
-        }
-        Ok(Some((path, found.ino())))
+impl Object {
+    /// Finds the object at a typed path, without following a final symbolic link. The masters know it afterwards,
+    /// because `statfs` makes the mount send its pending changes first.
+    pub(crate) fn at(typed: &Path) -> anyhow::Result<Self> {
+        let path = choose(typed, |path| path.symlink_metadata().is_ok())?;
+        let stat = fs::symlink_metadata(&path).with_context(|| output::path(&path))?;
+        // A symbolic link may point elsewhere, so check its directory.
+        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let place = if stat.is_symlink() { parent } else { &path };
+        let system = rustix::fs::statfs(place).with_context(|| output::path(&path))?;
+        ensure!(
+            u64::try_from(system.f_type).is_ok_and(|kind| kind == FUSE),
+            "{} is not on a mounted MooseNG",
+            output::path(&path)
+        );
+        Ok(Self { path, stat })
     }
 }
 
-impl Iterator for Tree {
-    type Item = anyhow::Result<(PathBuf, u64)>;
+/// Returns the inode at a typed path.
+pub(crate) fn inode_of(typed: &Path) -> anyhow::Result<u64> {
+    Ok(Object::at(typed)?.stat.ino())
+}
 
-    fn next(&mut self) -> Option<Self::Item> {
-        while let Some(path) = self.pending.pop() {
-            if let Some(found) = self.step(path).transpose() {
-                return Some(found);
-            }
-        }
-        None
+/// Takes a typed path literally or as an escaped name, whichever exists. Refuses it if both do.
+pub(crate) fn choose(typed: &Path, exists: impl Fn(&Path) -> bool) -> anyhow::Result<PathBuf> {
+    let unescaped = PathBuf::from(OsString::from_vec(output::unescape(typed.as_os_str().as_bytes())));
+    if unescaped == typed || !exists(&unescaped) {
+        return Ok(typed.to_owned());
     }
+    if exists(typed) {
+        bail!(
+            "{0} is ambiguous: for the name with a backslash, type '{1}'; for the other, let the shell expand $'{0}'",
+            typed.display(),
+            output::path(typed)
+        );
+    }
+    Ok(unescaped)
 }
 
 #[cfg(test)]
@@ -73,18 +65,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn walk_visits_entries_once_without_following_symlinks() {
-        let dir = tempfile::tempdir().unwrap();
-        fs::create_dir_all(dir.path().join("a/b")).unwrap();
-        fs::write(dir.path().join("a/b/file"), "x").unwrap();
-        std::os::unix::fs::symlink(dir.path(), dir.path().join("a/up")).unwrap();
-        let found: Vec<PathBuf> = Tree::below(dir.path()).unwrap().map(|found| found.unwrap().0).collect();
-        let mut wanted = ["", "a", "a/b", "a/up", "a/b/file"].map(|path| dir.path().join(path)).to_vec();
-        wanted[0] = dir.path().to_owned();
-        let (mut found_sorted, first) = (found.clone(), found[0].clone());
-        found_sorted.sort();
-        wanted.sort();
-        assert_eq!((found_sorted, first), (wanted, dir.path().to_owned()));
+    fn typed_path_is_literal_or_escaped() {
+        let among = |names: &[&str]| {
+            choose(Path::new(r"a\x0a"), |path| names.iter().any(|name| path == Path::new(name))).ok()
+        };
+        assert_eq!(among(&["a\n"]), Some("a\n".into()));
+        assert_eq!(among(&[r"a\x0a"]), Some(r"a\x0a".into()));
+        assert_eq!(among(&[]), Some(r"a\x0a".into()));
+        assert_eq!(among(&["a\n", r"a\x0a"]), None);
     }
 
     #[test]

@@ -4,12 +4,14 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use mooseng_protocol::pb;
 use serde::Serialize;
 
+use super::access::Access;
 use super::chunks::File;
+use super::objects::Object;
 use crate::Target;
-use crate::{admin, output};
+use crate::exit::Exit;
+use crate::output::{self, Progress};
 
 #[derive(Debug, Args)]
 pub(crate) struct RepairArgs {
@@ -43,20 +45,22 @@ struct Repaired<'a> {
 
 /// Exit code 1 if something cannot be repaired.
 pub(super) fn run(target: &Target, args: &RepairArgs) -> anyhow::Result<ExitCode> {
-    let masters = admin::masters(target)?;
+    let access = Access::new(target);
+    let mut progress = Progress::new("repairing", "files");
     let mut done = true;
-    for path in &args.paths {
-        let file = File::query(&masters, path)?;
+    for (number, path) in (0..).zip(&args.paths) {
+        progress.update(number, Some(args.paths.len() as u64));
+        let object = Object::at(path)?;
+        let file = File::query(&access, &object)?;
         let bad: Vec<_> = file.chunks.iter().filter(|chunk| chunk.live < chunk.data_shards.max(1)).collect();
         if bad.is_empty() && !args.json {
             let verdict =
                 "every chunk has a good copy or enough shards, as far as reads and scrubs have found";
-            output::line(&format!("{}: {verdict}", output::name(&file.path)));
+            output::line(&format!("{}: {verdict}", output::printable(&file.path)));
         }
         for chunk in bad {
             let (force, dry_run) = (args.force, args.dry_run);
-            let request = pb::RescueChunkRequest { chunk: chunk.chunk, force, dry_run };
-            let (chunkserver, message) = match admin::call_leader(&masters, &request) {
+            let (chunkserver, message) = match access.rescue(&object, chunk, force, dry_run) {
                 Ok(reply) => {
                     let server = chunk.copies.iter().find(|copy| copy.server == reply.server);
                     let lost = match reply.in_doubt {
@@ -68,6 +72,7 @@ pub(super) fn run(target: &Target, args: &RepairArgs) -> anyhow::Result<ExitCode
                     };
                     (server.map(|copy| copy.name.as_str()), lost)
                 }
+                Err(error) if Exit::of(&error) == Exit::NoLeader => return Err(error),
                 Err(error) => {
                     done = false;
                     (None, format!("{error:#}"))
@@ -91,7 +96,7 @@ pub(super) fn run(target: &Target, args: &RepairArgs) -> anyhow::Result<ExitCode
                 Some(name) => format!("accepted the copy on {name}: "),
                 None => "not repaired: ".into(),
             };
-            output::line(&format!("{}, chunk {index}: {what}{message}", output::name(&file.path)));
+            output::line(&format!("{}, chunk {index}: {what}{message}", output::printable(&file.path)));
         }
     }
     Ok(if done { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -1,0 +1,37 @@
+//! Calls for which the leader scans the metadata, with their progress.
+
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::thread;
+use std::time::Duration;
+
+use mooseng_protocol::rpc::Rpc;
+
+use super::survey::{Patience, survey};
+use super::{Masters, call_leader_within};
+use crate::output::Progress;
+
+/// The leader may have to finish another scan first.
+const TIMEOUT: Duration = Duration::from_secs(3600);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Calls the leader, and shows the progress of its scan meanwhile.
+pub(crate) fn call_scan<R: Rpc>(masters: &Masters, request: &R, label: &str) -> anyhow::Result<R::Reply> {
+    let (running, ended) = sync_channel::<()>(0);
+    thread::scope(|scope| {
+        if Progress::is_shown() {
+            scope.spawn(move || {
+                let mut progress = Progress::new(label, "rows");
+                while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    // The call itself reports a failure.
+                    let replies = survey(masters, Patience::Quick).unwrap_or_default();
+                    if let Some(scan) = replies.into_iter().find_map(|(_, reply)| reply.scan) {
+                        progress.update(scan.rows, Some(scan.rows_expected));
+                    }
+                }
+            });
+        }
+        let reply = call_leader_within(masters, request, TIMEOUT);
+        drop(running);
+        reply
+    })
+}
