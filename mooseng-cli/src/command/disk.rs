@@ -4,6 +4,7 @@ mod drain;
 mod list;
 mod set;
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::bail;
@@ -11,6 +12,7 @@ use clap::{Args, Subcommand};
 use mooseng_protocol::pb;
 use serde::Serialize;
 
+use super::file::objects;
 use crate::Target;
 use crate::admin::{self, Masters, Server};
 
@@ -119,8 +121,8 @@ fn disks(masters: &Masters, server: &Server) -> anyhow::Result<Vec<Disk>> {
 /// Finds one disk of a server.
 fn find(masters: &Masters, server: &Server, selector: &DiskSelector) -> anyhow::Result<Disk> {
     let all = disks(masters, server)?;
-    let named = |disk: &&Disk| disk.disk.trim_end_matches('/') == selector.disk.trim_end_matches('/');
-    let Some(disk) = all.iter().find(named) else {
+    let at = |path: &Path| all.iter().find(|disk| Path::new(&disk.disk) == path);
+    let Some(disk) = at(&objects::choose(Path::new(&selector.disk), |path| at(path).is_some())?) else {
         let known: Vec<&str> = all.iter().map(|disk| disk.disk.as_str()).collect();
         bail!("{} has no disk {}; its disks: {}", server.name, selector.disk, known.join(", "));
     };

@@ -172,7 +172,7 @@ pub(super) fn add_master(
     it: &pb::AddMasterRequest,
 ) -> Result<Action, CallError> {
     group.must_lead()?;
-    let named = |name: &str, id: MasterId| it.master == name || it.master == id.number().to_string();
+    let named = |name: &str, id: MasterId| is_named(&it.master, name, id);
     if let Some(member) = group.members().members.iter().find(|member| named(&member.name, member.id)) {
         return rejected(format!("{} is in the group already", member.name));
     }
@@ -293,11 +293,19 @@ fn upgraded(before: FormatVersion, level: FormatVersion) -> pb::UpgradeReply {
     pb::UpgradeReply { level_before: before.raw().into(), level: level.raw().into() }
 }
 
+fn is_named(word: &str, name: &str, id: MasterId) -> bool {
+    word == name || word.strip_prefix("id:").unwrap_or(word) == id.number().to_string()
+}
+
 fn find<'a>(group: &'a Group, master: &str) -> Result<&'a Member, CallError> {
-    let named = |member: &&Member| member.name == master || member.id.number().to_string() == master;
+    let named = |member: &&Member| is_named(master, &member.name, member.id);
+    let found: Vec<&Member> = group.members().members.iter().filter(named).collect();
+    if found.windows(2).any(|pair| pair[0].id.number() != pair[1].id.number()) {
+        return rejected(format!("{master} names several masters: give a number as id:N"));
+    }
     let names =
         || group.members().members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
-    group.members().members.iter().find(named).ok_or_else(|| CallError::Rejected {
+    found.first().copied().ok_or_else(|| CallError::Rejected {
         message: format!("no master of the group is called {master}: there are {}", names()),
     })
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
 use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::pb;
@@ -18,7 +18,8 @@ use signal_hook::consts::SIGINT;
 
 use crate::Target;
 use crate::admin::{self, ClusterStatus, Master, Masters};
-use crate::output;
+use crate::exit::Exit;
+use crate::output::{self, Progress};
 
 /// The status polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -34,8 +35,6 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Entries that a learner may lag and still count as caught up, since some are always in flight.
 const LAG_ENTRIES_MAX: u64 = 64;
-/// The exit code after Ctrl-C.
-const INTERRUPTED: u8 = 130;
 
 #[derive(Debug, Args)]
 pub(crate) struct AddArgs {
@@ -122,19 +121,18 @@ pub(super) fn add(target: &Target, args: &AddArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::masters(target)?;
     let status = wait_for_join_request(&masters, &args.name, &interrupted)?;
     if interrupted.load(Ordering::Relaxed) {
-        output::note("interrupted; nothing was changed");
-        return Ok(ExitCode::from(INTERRUPTED));
+        return Err(Exit::Interrupted.error(anyhow!("interrupted; nothing was changed")));
     }
     let masters = masters.with_discovered(&status);
-    let request =
-        pb::AddMasterRequest { master: args.name.clone(), learner: args.learner, dry_run: args.dry_run };
+    let name = status.master_word(&args.name)?;
+    let request = pb::AddMasterRequest { master: name.clone(), learner: args.learner, dry_run: args.dry_run };
     let done = admin::call_leader(&masters, &request)?.done;
     let report = ChangeReport { done, dry_run: args.dry_run, master: None, took_ms: None };
     if args.dry_run || args.no_wait {
         return report.print_result(args.json);
     }
     output::note(&report.done);
-    let wait = Joining { masters: &masters, args, interrupted: &interrupted };
+    let wait = Joining { masters: &masters, name: &name, args, interrupted: &interrupted };
     match wait.wait_until_caught_up()? {
         Some((master, took)) => {
             let what = if args.learner { "a learner and has caught up" } else { "a voter" };
@@ -142,13 +140,10 @@ pub(super) fn add(target: &Target, args: &AddArgs) -> anyhow::Result<ExitCode> {
             ChangeReport { done, dry_run: false, master: Some(master), took_ms: Some(millis(took)) }
                 .print_result(args.json)
         }
-        None => {
-            output::note(&format!(
-                "stopped waiting; {} is still joining (see `mooseng cluster status`)",
-                args.name
-            ));
-            Ok(ExitCode::from(INTERRUPTED))
-        }
+        None => Err(Exit::Interrupted.error(anyhow!(
+            "stopped waiting; {} is still joining (see `mooseng cluster status`)",
+            args.name
+        ))),
     }
 }
 
@@ -173,6 +168,7 @@ fn wait_for_join_request(masters: &Masters, name: &str, stop: &AtomicBool) -> an
 /// A master that is joining the group.
 struct Joining<'a> {
     masters: &'a Masters,
+    name: &'a str,
     args: &'a AddArgs,
     interrupted: &'a AtomicBool,
 }
@@ -182,10 +178,11 @@ impl Joining<'_> {
     fn wait_until_caught_up(&self) -> anyhow::Result<Option<(Master, Duration)>> {
         let clock = SystemClock::default();
         let mut last_progress = None;
+        let mut progress = Progress::new(&format!("{} is catching up", self.name), "entries");
         loop {
             // A brief period without a leader is not an error.
             let status = admin::cluster_status(self.masters).ok();
-            let found = status.as_ref().and_then(|status| Some((status.find(&self.args.name)?, status)));
+            let found = status.as_ref().and_then(|status| Some((status.find(self.name)?, status)));
             if let Some((master, status)) = found {
                 let commit = status.leader().map_or(u64::MAX, |leader| leader.commit_index);
                 if is_caught_up(master, commit, self.args.learner) {
@@ -193,7 +190,8 @@ impl Joining<'_> {
                 }
                 let due =
                     last_progress.is_none_or(|at| clock.monotonic().saturating_sub(at) >= PROGRESS_INTERVAL);
-                if due && commit < u64::MAX {
+                progress.update(master.applied_index, Some(commit).filter(|commit| *commit < u64::MAX));
+                if due && commit < u64::MAX && !Progress::is_shown() {
                     last_progress = Some(clock.monotonic());
                     let (name, role, applied) = (&master.name, &master.role, master.applied_index);
                     output::note(&format!("{name}: {role}, applied {applied} of {commit} entries"));
@@ -223,7 +221,8 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitC
     let masters = admin::masters(target)?;
     let status = admin::cluster_status(&masters)?;
     let masters = masters.with_discovered(&status);
-    let leads = status.leader().zip(status.find(&args.name)).filter(|(leader, it)| leader.id == it.id);
+    let master = status.master_word(&args.name)?;
+    let leads = status.leader().zip(status.find(&master)).filter(|(leader, it)| leader.id == it.id);
     if let Some((leader, _)) = leads.filter(|_| args.transfer) {
         let name = leader.name.clone();
         let (to, took) = transfer_leadership(&masters, "", args.dry_run)?;
@@ -233,7 +232,7 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitC
         }
         output::note(&format!("transferred leadership from {name} to {to} in {} ms", millis(took)));
     }
-    let request = pb::RemoveMasterRequest { master: args.name.clone(), dry_run: args.dry_run };
+    let request = pb::RemoveMasterRequest { master, dry_run: args.dry_run };
     let clock = SystemClock::default();
     let reply = loop {
         match admin::call_leader(&masters, &request) {
@@ -254,7 +253,7 @@ pub(super) fn transfer(target: &Target, args: &TransferArgs) -> anyhow::Result<E
     let masters = admin::masters(target)?;
     let status = admin::cluster_status(&masters)?;
     let masters = masters.with_discovered(&status);
-    let (to, took) = transfer_leadership(&masters, &args.name, args.dry_run)?;
+    let (to, took) = transfer_leadership(&masters, &status.master_word(&args.name)?, args.dry_run)?;
     if args.dry_run {
         let done = format!("transfer leadership to {to}");
         return ChangeReport { done, dry_run: true, master: None, took_ms: None }.print_result(args.json);
@@ -285,7 +284,8 @@ fn transfer_leadership(masters: &Masters, to: &str, dry_run: bool) -> anyhow::Re
                 )
             }
             None if took > TRANSFER_TIMEOUT => {
-                bail!("leadership transfer to {to} timed out, and there is no leader")
+                let error = anyhow!("leadership transfer to {to} timed out, and there is no leader");
+                return Err(Exit::NoLeader.error(error));
             }
             _ => clock.sleep(TRANSFER_POLL_INTERVAL),
         }

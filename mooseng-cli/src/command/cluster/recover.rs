@@ -15,10 +15,8 @@ use mooseng_protocol::principal::{Keyring, Role};
 use serde::Serialize;
 
 use crate::admin::{self, Masters};
+use crate::exit::Exit;
 use crate::output;
-
-/// The exit code for a configuration or usage error.
-const USAGE_ERROR: u8 = 2;
 
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {
@@ -124,13 +122,7 @@ impl PlanReport {
 }
 
 pub(super) fn run(args: &RecoverArgs) -> anyhow::Result<ExitCode> {
-    let config = match Config::load(&args.config) {
-        Ok(config) => config,
-        Err(error) => {
-            output::error(&error.into());
-            return Ok(ExitCode::from(USAGE_ERROR));
-        }
-    };
+    let config = Config::load(&args.config).map_err(|error| Exit::Usage.error(error.into()))?;
     let plan = recover::plan(&config)?;
     let mut report = PlanReport::new(&config, &plan);
     if plan.is_alone() {
@@ -152,10 +144,7 @@ pub(super) fn run(args: &RecoverArgs) -> anyhow::Result<ExitCode> {
     ensure_group_is_down(&config, &plan)?;
     let lines = report.lines().into_iter().chain(report.warning());
     lines.for_each(|line| output::note(&line));
-    if let Err(error) = confirm(&report.cluster_id, args.cluster.as_deref()) {
-        output::error(&error);
-        return Ok(ExitCode::from(USAGE_ERROR));
-    }
+    confirm(&report.cluster_id, args.cluster.as_deref()).map_err(|error| Exit::Usage.error(error))?;
     recover::recover(&config, &plan)?;
     report.done = true;
     if args.json {

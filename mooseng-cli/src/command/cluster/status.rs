@@ -8,6 +8,7 @@ use serde::Serialize;
 use crate::Target;
 use crate::admin::{self, ClusterStatus};
 use crate::command::health;
+use crate::exit::Exit;
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -42,7 +43,7 @@ pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<ExitCode
             }
         }
     }
-    Ok(if leader.is_some() { ExitCode::SUCCESS } else { ExitCode::from(3) })
+    Ok(if leader.is_some() { Exit::Done } else { Exit::NoLeader }.into())
 }
 
 fn print(status: &ClusterStatus) {
@@ -60,7 +61,7 @@ fn print(status: &ClusterStatus) {
             let (copies, labels) = (s.chunks.to_string(), s.labels.join(","));
             let region = output::name(&s.region);
             vec![
-                s.name.clone(),
+                output::name(&s.name),
                 region,
                 s.state.clone(),
                 s.address.clone(),
@@ -90,7 +91,7 @@ fn print_masters(status: &ClusterStatus) {
         .iter()
         .map(|m| {
             vec![
-                m.name.clone(),
+                output::name(&m.name),
                 output::name(&m.region),
                 m.role.clone(),
                 m.address.clone(),

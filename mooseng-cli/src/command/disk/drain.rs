@@ -1,6 +1,5 @@
 //! `mooseng disk drain`.
 
-use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use serde::Serialize;
 use super::{Disk, DiskSelector, disks, find, look_up, set_state};
 use crate::Target;
 use crate::admin::{Masters, Server};
-use crate::output;
+use crate::output::{self, Progress};
 
 /// The progress polling interval.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -85,7 +84,8 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
 
 /// Waits until the disk is safe to pull.
 fn wait(masters: &Masters, server: &Server, selector: &DiskSelector) -> anyhow::Result<Disk> {
-    let clock = SystemClock::default();
+    let (clock, mut progress) = (SystemClock::default(), Progress::new("draining", "copies"));
+    let mut first = None;
     loop {
         let disk = find(masters, server, selector)?;
         if disk.state != "draining" {
@@ -94,9 +94,8 @@ fn wait(masters: &Masters, server: &Server, selector: &DiskSelector) -> anyhow::
         if disk.safe_to_pull {
             return Ok(disk);
         }
-        if std::io::stderr().is_terminal() {
-            output::note(&format!("{} copies left", disk.copies));
-        }
+        let first = *first.get_or_insert(disk.copies);
+        progress.update(first.saturating_sub(disk.copies), Some(first));
         clock.sleep(INTERVAL);
     }
 }

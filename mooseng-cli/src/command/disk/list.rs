@@ -63,8 +63,8 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> 
 
 fn row(it: &Disk) -> Vec<String> {
     vec![
-        it.name.clone(),
-        it.disk.clone(),
+        output::name(&it.name),
+        output::name(&it.disk),
         it.describe_state(),
         it.copies.to_string(),
         output::bytes(it.free_bytes),
@@ -83,8 +83,8 @@ pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode>
         Ok(seconds) => output::time(TimeNs::from_raw(seconds.saturating_mul(1_000_000_000))),
     };
     let rows = [
-        ("chunkserver", disk.name.clone()),
-        ("disk", disk.disk.clone()),
+        ("chunkserver", output::name(&disk.name)),
+        ("disk", output::name(&disk.disk)),
         ("state", disk.describe_state()),
         ("copies", disk.copies.to_string()),
         ("free", output::bytes(disk.free_bytes)),

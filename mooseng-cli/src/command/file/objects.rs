@@ -24,18 +24,22 @@ impl Object {
     /// Finds the object at a typed path, without following a final symbolic link. The masters know it afterwards,
     /// because `statfs` makes the mount send its pending changes first.
     pub(crate) fn at(typed: &Path) -> anyhow::Result<Self> {
-        let path = choose(typed, |path| path.symlink_metadata().is_ok())?;
-        let stat = fs::symlink_metadata(&path).with_context(|| output::path(&path))?;
+        Self::exactly_at(&choose(typed, |path| path.symlink_metadata().is_ok())?)
+    }
+
+    /// The same for a path that is not escaped.
+    pub(crate) fn exactly_at(path: &Path) -> anyhow::Result<Self> {
+        let stat = fs::symlink_metadata(path).with_context(|| output::path(path))?;
         // A symbolic link may point elsewhere, so check its directory.
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let place = if stat.is_symlink() { parent } else { &path };
-        let system = rustix::fs::statfs(place).with_context(|| output::path(&path))?;
+        let place = if stat.is_symlink() { parent } else { path };
+        let system = rustix::fs::statfs(place).with_context(|| output::path(path))?;
         ensure!(
             u64::try_from(system.f_type).is_ok_and(|kind| kind == FUSE),
             "{} is not on a mounted MooseNG",
-            output::path(&path)
+            output::path(path)
         );
-        Ok(Self { path, stat })
+        Ok(Self { path: path.to_owned(), stat })
     }
 }
 

@@ -6,6 +6,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::admin::{self, RegionSettings, RegionStatus};
+use crate::exit::Exit;
 use crate::{Target, output};
 
 const NO_REGIONS: &str = "the cluster has no regions; docs/regions.md shows how to stretch it";
@@ -61,7 +62,7 @@ pub(super) fn list(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode>
         output::line("");
         output::line(&describe_settings(&status.settings));
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(exit(&status))
 }
 
 pub(super) fn status(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode> {
@@ -73,11 +74,15 @@ pub(super) fn status(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCod
     } else {
         print(&status);
     }
+    Ok(exit(&status))
+}
+
+fn exit(status: &RegionStatus) -> ExitCode {
     if status.from_leader {
-        return Ok(ExitCode::SUCCESS);
+        return ExitCode::SUCCESS;
     }
     output::note("no leader is reachable, so this status may be out of date");
-    Ok(ExitCode::from(3))
+    Exit::NoLeader.into()
 }
 
 fn print(status: &RegionStatus) {

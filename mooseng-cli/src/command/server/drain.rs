@@ -1,8 +1,7 @@
 //! `mooseng server drain`.
 
-use std::io::IsTerminal as _;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::bail;
 use clap::Args;
@@ -12,7 +11,7 @@ use serde::Serialize;
 
 use crate::Target;
 use crate::admin::{self, Masters};
-use crate::output;
+use crate::output::{self, Progress};
 
 /// The progress polling interval.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -99,7 +98,7 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
 
 /// Waits until no chunk counts a copy on the server.
 fn wait(masters: &Masters, id: u32) -> anyhow::Result<()> {
-    let (clock, begun) = (SystemClock::default(), Instant::now());
+    let (clock, mut progress) = (SystemClock::default(), Progress::new("draining", "copies"));
     let mut first = None;
     loop {
         let status = admin::cluster_status(masters)?;
@@ -113,30 +112,7 @@ fn wait(masters: &Masters, id: u32) -> anyhow::Result<()> {
             return Ok(());
         }
         let first = *first.get_or_insert(server.chunks);
-        if std::io::stderr().is_terminal() {
-            output::note(&progress(first, server.chunks, begun.elapsed()));
-        }
+        progress.update(first.saturating_sub(server.chunks), Some(first));
         clock.sleep(INTERVAL);
-    }
-}
-
-/// Formats the progress and the estimated time remaining.
-fn progress(first: u64, left: u64, elapsed: Duration) -> String {
-    let moved = first.saturating_sub(left);
-    let rate = moved as f64 / elapsed.as_secs_f64().max(f64::EPSILON);
-    if moved == 0 {
-        return format!("{left} copies left");
-    }
-    format!("{left} copies left, {rate:.0}/s, about {:.0} s remaining", left as f64 / rate)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn progress_shows_rate_and_remaining_time() {
-        assert_eq!(progress(100, 100, Duration::from_secs(1)), "100 copies left");
-        assert_eq!(progress(100, 60, Duration::from_secs(10)), "60 copies left, 4/s, about 15 s remaining");
     }
 }

@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::Target;
 use crate::admin::{self, Server};
+use crate::exit::Exit;
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -23,22 +24,27 @@ struct Json<'a> {
 }
 
 pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> {
-    let mut servers = admin::cluster_status(&admin::masters(target)?)?.servers;
+    let status = admin::cluster_status(&admin::masters(target)?)?;
+    let exit = if status.leader().is_some() { Exit::Done } else { Exit::NoLeader };
+    if exit == Exit::NoLeader {
+        output::note("no leader is reachable, so this list may be out of date");
+    }
+    let mut servers = status.servers;
     servers.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
     if args.json {
         output::json(&Json { schema: 1, servers: &servers })?;
-        return Ok(ExitCode::SUCCESS);
+        return Ok(exit.into());
     }
     let rows: Vec<Vec<String>> = servers.iter().map(row).collect();
     let head = ["ID", "CHUNKSERVER", "REGION", "STATE", "MODE", "COPIES", "FREE", "TOTAL", "LABELS"];
     output::table_with_optional(&head, "REGION", rows);
-    Ok(ExitCode::SUCCESS)
+    Ok(exit.into())
 }
 
 fn row(it: &Server) -> Vec<String> {
     vec![
         it.id.to_string(),
-        it.name.clone(),
+        output::name(&it.name),
         output::name(&it.region),
         it.state.clone(),
         mode(it),

@@ -3,18 +3,14 @@
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::Context as _;
 use mooseng_protocol::pb;
-use mooseng_types::{FileKind, TimeNs};
+use mooseng_types::{FileKind, InodeId, TimeNs};
 
-use crate::admin::{Masters, call_leader_within};
-use crate::command::file::objects;
+use crate::admin::{Masters, call_scan};
+use crate::command::file::objects::{self, Object};
 use crate::output;
-
-/// The timeout; the leader may have to finish another metadata scan first.
-const TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A deleted object.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,7 +36,7 @@ impl Deleted {
 
     /// Formats its path for display.
     pub(super) fn display_path(&self) -> String {
-        output::name(&String::from_utf8_lossy(&self.path))
+        output::printable(&output::raw_name(&self.path))
     }
 
     /// Whether it was at or below `path`.
@@ -70,7 +66,7 @@ impl From<pb::TrashedObject> for Deleted {
 pub(super) fn of(masters: &Masters) -> anyhow::Result<Vec<Deleted>> {
     let (mut from, mut all) = (0, Vec::new());
     loop {
-        let reply = call_leader_within(masters, &pb::ListTrashRequest { from }, TIMEOUT)?;
+        let reply = call_scan(masters, &pb::ListTrashRequest { from }, "listing the trash")?;
         all.extend(reply.objects.into_iter().map(Deleted::from));
         if reply.next <= from {
             return Ok(all);
@@ -79,25 +75,40 @@ pub(super) fn of(masters: &Masters) -> anyhow::Result<Vec<Deleted>> {
     }
 }
 
-/// Converts a path to one from the file system root. A path on a mounted MooseNG is taken relative to its mount point;
-/// any other path is used as it is.
-pub(super) fn from_root(path: &Path) -> anyhow::Result<Vec<u8>> {
-    let whole = std::path::absolute(path).with_context(|| path.display().to_string())?;
-    let Some(there) = whole.ancestors().find(|above| above.symlink_metadata().is_ok()) else {
+/// Converts a typed path to one from the file system root. It is taken literally or as an escaped name, whichever
+/// matches something in `all`.
+pub(super) fn select(masters: &Masters, all: &[Deleted], typed: &Path) -> anyhow::Result<Vec<u8>> {
+    let matches = |path: &Path| {
+        from_root(masters, path).is_ok_and(|path| all.iter().any(|it| it.is_at_or_below(&path)))
+    };
+    from_root(masters, &objects::choose(typed, matches)?)
+}
+
+/// A path on a mounted MooseNG is taken relative to the mounted directory; any other path is used as it is.
+fn from_root(masters: &Masters, path: &Path) -> anyhow::Result<Vec<u8>> {
+    let whole = std::path::absolute(path).with_context(|| output::path(path))?;
+    let there = whole.ancestors().find(|above| above.symlink_metadata().is_ok());
+    let Some(there) = there.filter(|there| Object::exactly_at(there).is_ok()) else {
         return Ok(whole.as_os_str().as_bytes().to_vec());
     };
-    if objects::inode_of(there).is_err() {
-        return Ok(whole.as_os_str().as_bytes().to_vec());
-    }
     let mount = mount_point(there)?;
-    let below = whole.strip_prefix(mount).with_context(|| whole.display().to_string())?;
-    Ok([b"/", below.as_os_str().as_bytes()].concat())
+    let below = whole.strip_prefix(&mount).with_context(|| output::path(&whole))?;
+    let top = mount.metadata().with_context(|| output::path(&mount))?.ino();
+    let mut prefix = Vec::new();
+    if top != InodeId::ROOT.raw() {
+        let reply =
+            call_scan(masters, &pb::FindNamesRequest { inodes: vec![top] }, "finding the mounted directory")?;
+        let found = reply.objects.first().and_then(|it| it.paths.first());
+        prefix =
+            found.with_context(|| format!("the directory at {} was removed", output::path(&mount)))?.to_vec();
+    }
+    Ok([&prefix[..], b"/", below.as_os_str().as_bytes()].concat())
 }
 
 /// The highest directory above a path on the same file system.
 fn mount_point(path: &Path) -> anyhow::Result<PathBuf> {
     let device = |path: &Path| path.symlink_metadata().map(|found| found.dev());
-    let here = device(path).with_context(|| path.display().to_string())?;
+    let here = device(path).with_context(|| output::path(path))?;
     let same = path.ancestors().take_while(|above| device(above).is_ok_and(|device| device == here));
     Ok(same.last().unwrap_or(path).to_owned())
 }
@@ -134,6 +145,10 @@ pub(super) mod tests {
 
     #[test]
     fn unmounted_path_is_relative_to_root() {
-        assert_eq!(from_root(Path::new("/dir/that is not there")).unwrap(), b"/dir/that is not there");
+        let masters = Masters::new(Vec::new(), mooseng_protocol::principal::PrincipalKey::new(&[0; 32]));
+        let all = [deleted(5, "/no such dir/a\nb", (1, false))];
+        let select = |typed| select(&masters, &all, Path::new(typed)).unwrap();
+        assert_eq!(select("/dir/that is not there"), b"/dir/that is not there");
+        assert_eq!(select(r"/no such dir/a\x0ab"), b"/no such dir/a\nb");
     }
 }

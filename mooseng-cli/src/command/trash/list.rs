@@ -31,8 +31,9 @@ struct Listed<'a> {
 }
 
 pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> {
-    let below = args.path.as_deref().map(contents::from_root).transpose()?;
-    let mut found = contents::of(&admin::masters(target)?)?;
+    let masters = admin::masters(target)?;
+    let mut found = contents::of(&masters)?;
+    let below = args.path.as_deref().map(|path| contents::select(&masters, &found, path)).transpose()?;
     found.retain(|it| below.as_ref().is_none_or(|path| it.is_at_or_below(path)));
     found.sort_by(|one, other| (one.deleted, &one.path).cmp(&(other.deleted, &other.path)));
     if args.json {
@@ -40,7 +41,7 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> 
             output::json_line(&Listed {
                 schema: 1,
                 inode: it.inode,
-                path: &String::from_utf8_lossy(&it.path),
+                path: &output::raw_name(&it.path),
                 is_directory: it.is_directory,
                 length_bytes: it.length_bytes,
                 uid: it.uid,

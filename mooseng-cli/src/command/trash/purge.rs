@@ -38,12 +38,15 @@ struct Purged {
 }
 
 pub(super) fn run(target: &Target, args: &PurgeArgs) -> anyhow::Result<ExitCode> {
-    let below: Vec<_> = args.paths.iter().map(|path| contents::from_root(path)).collect::<Result<_, _>>()?;
     let masters = admin::masters(target)?;
     let mut found = contents::of(&masters)?;
+    let below = args.paths.iter().map(|path| contents::select(&masters, &found, path));
+    let below: Vec<_> = below.collect::<Result<_, _>>()?;
     found.retain(|it| args.all || below.iter().any(|path| it.is_at_or_below(path)));
     if !args.dry_run {
-        for some in found.chunks(INODES_MAX) {
+        let mut progress = output::Progress::new("purging", "objects");
+        for (number, some) in found.chunks(INODES_MAX).enumerate() {
+            progress.update((number * INODES_MAX) as u64, Some(found.len() as u64));
             let inodes = some.iter().map(|it| it.inode).collect();
             admin::call_leader(&masters, &pb::PurgeTrashRequest { inodes })?;
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use anyhow::{Context as _, bail, ensure};
@@ -48,10 +49,11 @@ struct Restored<'a> {
 }
 
 pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
-    let paths: Vec<_> = args.paths.iter().map(|path| contents::from_root(path)).collect::<Result<_, _>>()?;
     let to = args.to.as_deref().map(objects::inode_of).transpose()?;
     let masters = admin::masters(target)?;
     let all = contents::of(&masters)?;
+    let paths = args.paths.iter().map(|path| contents::select(&masters, &all, path));
+    let paths: Vec<_> = paths.collect::<Result<_, _>>()?;
     let wanted = match args.inode {
         Some(inode) => all.iter().filter(|it| it.inode == inode).collect(),
         None => newest(&all, &paths),
@@ -65,7 +67,7 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCod
         let error = outcome.err().map(|error| format!("{error:#}"));
         failed += usize::from(error.is_some());
         if args.json {
-            let path = &String::from_utf8_lossy(&it.path);
+            let path = &output::raw_name(&it.path);
             output::json_line(&Restored { schema: 1, inode: it.inode, path, dry_run: args.dry_run, error })?;
         } else if let Some(error) = error {
             output::note(&format!("{}: {error}", it.display_path()));
@@ -106,10 +108,19 @@ impl Restorer<'_> {
     /// Restores the directories in order, then the files. Returns the result for each.
     fn restore_all(&mut self, wanted: &[&Deleted]) -> Vec<anyhow::Result<()>> {
         // Find each file's target directory; directories are restored in this loop.
+        let progress = Mutex::new((output::Progress::new("restoring", "objects"), 0));
+        let count_one = || {
+            let (progress, done) = &mut *progress.lock().unwrap_or_else(PoisonError::into_inner);
+            *done += 1;
+            progress.update(*done, Some(wanted.len() as u64));
+        };
         let mut targets: Vec<(&Deleted, anyhow::Result<Option<u64>>)> = Vec::with_capacity(wanted.len());
         for it in wanted {
             let place =
                 if it.is_directory { self.directory(it).map(|_| None) } else { self.parent(it).map(Some) };
+            if !matches!(place, Ok(Some(_))) {
+                count_one();
+            }
             targets.push((it, place));
         }
         let this = &*self;
@@ -117,10 +128,9 @@ impl Restorer<'_> {
             for some in targets.chunks_mut(wanted.len().div_ceil(CONCURRENCY).max(1)) {
                 scope.spawn(|| {
                     some.iter_mut().for_each(|(it, place)| {
-                        if let Ok(Some(parent)) = place
-                            && let Err(error) = this.restore(it, *parent)
-                        {
-                            *place = Err(error);
+                        if let Ok(Some(parent)) = *place {
+                            *place = this.restore(it, parent).map(Some);
+                            count_one();
                         }
                     })
                 });
