@@ -66,6 +66,11 @@ pub trait Disk: Send + Sync + Debug + 'static {
     fn space(&self, path: &Path) -> io::Result<(u64, u64)>;
     /// Returns the id of the device that `path` is on; it differs where something else is mounted.
     fn device(&self, path: &Path) -> io::Result<u64>;
+    /// Identifies the file system of `path` among those of all machines, until the next boot. Directories with the same
+    /// id share their space. `None` if it cannot be determined.
+    fn volume(&self, _path: &Path) -> Option<u64> {
+        None
+    }
     /// Identifies the period in which all writes to the file system of `path` have been kept, except for failed
     /// write-backs. Each boot and each mount starts a new one. `None` if it cannot be determined.
     fn kept_since(&self, path: &Path) -> Option<String>;

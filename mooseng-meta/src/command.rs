@@ -99,6 +99,7 @@ mod tag {
     pub(super) const SET_REGION_STATE: u8 = 78;
     pub(super) const PLACE_MASTER: u8 = 79;
     pub(super) const ADJUST_CLOCK: u8 = 80;
+    pub(super) const RECORD_EVENTS: u8 = 90;
     pub(super) const CREATE_JOIN_TOKEN: u8 = 100;
     pub(super) const REDEEM_JOIN_TOKEN: u8 = 101;
     pub(super) const REVOKE_JOIN_TOKEN: u8 = 102;

@@ -22,6 +22,8 @@
 //! y  class                   storage class     z  class  its object count
 //! w  inode                   trash: a deleted object that can be restored
 //! e  time inode              trash expiry
+//! je number                  event             jn         number of the latest event
+//! js subject                 last recorded state of a subject of events
 //! p  inode                   range of inode numbers reserved for delegated creates
 //! ```
 
@@ -204,6 +206,20 @@ pub(crate) const JOIN_TOKENS: &[u8] = b"mn";
 
 pub(crate) fn join_token(id: u64) -> Vec<u8> {
     [JOIN_TOKENS, &id.to_be_bytes()].concat()
+}
+
+/// The key prefix of all events.
+pub(crate) const EVENTS: &[u8] = b"je";
+pub(crate) const LAST_EVENT: &[u8] = b"jn";
+/// The key prefix of the subjects' last recorded states.
+pub(crate) const EVENT_SUBJECTS: &[u8] = b"js";
+
+pub(crate) fn event(number: u64) -> Vec<u8> {
+    [EVENTS, &number.to_be_bytes()].concat()
+}
+
+pub(crate) fn event_subject(subject: &str) -> Vec<u8> {
+    [EVENT_SUBJECTS, subject.as_bytes()].concat()
 }
 
 pub(crate) fn dead_chunk(chunk: ChunkId) -> [u8; 9] {

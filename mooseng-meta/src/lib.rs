@@ -15,6 +15,7 @@ pub mod command;
 mod compat;
 mod counters;
 mod digest;
+pub mod event;
 mod inode;
 pub mod join_token;
 pub mod key;

@@ -5,6 +5,7 @@ pub(crate) mod attr;
 pub(crate) mod class;
 pub(crate) mod commit;
 pub(crate) mod create;
+pub(crate) mod event;
 pub(crate) mod grant;
 pub(crate) mod index;
 pub(crate) mod inline;

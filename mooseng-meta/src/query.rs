@@ -4,6 +4,7 @@ mod chunk;
 mod class;
 mod cluster;
 mod directory;
+mod event;
 mod lease;
 mod object;
 mod replica_index;

@@ -6,6 +6,7 @@ mod content;
 mod deferred;
 mod delegated;
 mod digest;
+mod event;
 mod exactly_once;
 mod format_version;
 mod join_token;

@@ -64,6 +64,14 @@ impl Disk for FsDisk {
         Ok(fs::metadata(path)?.dev())
     }
 
+    fn volume(&self, path: &Path) -> Option<u64> {
+        // Unlike the machine id or a file system's UUID, the boot id differs between copies of one image, and is the
+        // same in all containers of a host.
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let boot = u128::from_str_radix(&boot.trim().replace('-', ""), 16).ok()?;
+        Some((boot >> 64) as u64 ^ boot as u64 ^ self.device(path).ok()?)
+    }
+
     fn kept_since(&self, path: &Path) -> Option<String> {
         super::mounted::name(path)
     }

@@ -7,7 +7,8 @@ use mooseng_types::{
 
 use super::{Command, LeaseChanges, RegionCommand, TokenCommand, tag};
 use crate::codec::{CodecError, Reader, Writer};
-use crate::op::{index, lapse, member, reserve, setting};
+use crate::event::EventRecord;
+use crate::op::{event, index, lapse, member, reserve, setting};
 use crate::response::Response;
 use crate::server::{ServerMode, ServerPlace};
 use crate::tables::Tables;
@@ -95,6 +96,11 @@ pub enum ClusterCommand {
         /// Machine locations by address.
         topology: Topology,
     },
+    /// Appends to the event log.
+    RecordEvents {
+        /// At most [`RECORDS_MAX`](crate::event::RECORDS_MAX) records.
+        records: Vec<EventRecord>,
+    },
     /// Changes the regions.
     Region(RegionCommand),
     /// Changes the join tokens.
@@ -131,6 +137,7 @@ impl ClusterCommand {
             Self::ReserveInodes => FormatVersion::DELEGATED_OPS,
             Self::LapseSession { .. } | Self::RevokeLease { .. } => FormatVersion::RECLAIM,
             Self::Region(_) | Self::AdjustClock { .. } => FormatVersion::REGIONS,
+            Self::RecordEvents { .. } => FormatVersion::OPERATIONS,
             Self::Bootstrap { .. }
             | Self::OpenSession { .. }
             | Self::CloseSession { .. }
@@ -157,6 +164,7 @@ impl ClusterCommand {
             | Self::Region(_)
             | Self::JoinToken(_)
             | Self::AdjustClock { .. }
+            | Self::RecordEvents { .. }
             | Self::SetTopology { .. } => LeaseChanges::None,
         }
     }
@@ -186,6 +194,7 @@ impl ClusterCommand {
             Self::ForgetServer { server } => member::forget_server(t, *server),
             Self::SetValue { name, value } => setting::set(t, name, value.as_deref()),
             Self::SetTopology { topology } => Ok(member::set_topology(t, topology)),
+            Self::RecordEvents { records } => event::record(t, stamp, records),
             Self::Region(command) => command.run(t),
             Self::JoinToken(command) => command.run(t),
             Self::AdjustClock { steady } => member::adjust_clock(t, stamp, *steady),
@@ -254,6 +263,10 @@ impl ClusterCommand {
                 w.u8(tag::SET_TOPOLOGY);
                 w.topology(topology);
             }
+            Self::RecordEvents { records } => {
+                w.u8(tag::RECORD_EVENTS);
+                w.each(records, Writer::event_record);
+            }
             Self::Region(command) => command.encode(w),
             Self::JoinToken(command) => command.encode(w),
             Self::AdjustClock { steady } => {
@@ -290,6 +303,7 @@ impl ClusterCommand {
             tag::SET_VALUE => Self::SetValue { name: r.text()?, value: r.option(Reader::text)? },
             tag::SET_TOPOLOGY => Self::SetTopology { topology: r.topology()? },
             tag::CREATE_JOIN_TOKEN..=tag::REVOKE_JOIN_TOKEN => Self::JoinToken(TokenCommand::decode(tag, r)?),
+            tag::RECORD_EVENTS => Self::RecordEvents { records: r.list(Reader::event_record)? },
             tag::ADJUST_CLOCK => Self::AdjustClock { steady: r.time()? },
             _ => return Ok(RegionCommand::decode(tag, r)?.map(Self::Region)),
         }))

@@ -1,6 +1,6 @@
 //! Cluster queries: sessions, servers, settings and totals.
 
-use mooseng_types::{FormatVersion, RequestId, SessionId, TimeNs, Topology, Tuning};
+use mooseng_types::{ChunkId, FormatVersion, RequestId, SessionId, TimeNs, Topology, Tuning};
 
 use crate::clock::LogClock;
 use crate::codec::v1::row::decode;
@@ -28,6 +28,13 @@ impl MetaState {
     #[must_use]
     pub fn session_exists(&self, session: SessionId) -> bool {
         self.tables.windows.contains_key(&session)
+    }
+
+    /// Returns up to `limit` of the chunks whose write leases the session holds.
+    #[must_use]
+    pub fn write_leases_of(&self, session: SessionId, limit: usize) -> Vec<ChunkId> {
+        let chunk = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, 9));
+        self.tables.rows.collect(&key::leases(session), &[], limit, chunk)
     }
 
     /// When the session lapsed, in steady time; `None` if it is active or has ended.

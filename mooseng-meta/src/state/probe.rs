@@ -5,6 +5,7 @@ use mooseng_types::{StorageClass, Topology};
 use crate::chunk::ChunkRow;
 use crate::codec::CodecError;
 use crate::codec::v1::row::chunk::DeadChunk;
+use crate::codec::v1::row::event::{StoredEvent, StoredState};
 use crate::codec::v1::row::{Indexed, Number, Reserved, RowValue};
 use crate::inode::{Dentry, InodeRow};
 use crate::join_token::JoinToken;
@@ -36,6 +37,8 @@ const TABLES: &[(&[u8], Decoder)] = &[
     (b"v", decodes::<ServerRow>),
     (b"y", decodes::<StorageClass>),
     (b"w", decodes::<TrashRow>),
+    (key::EVENTS, decodes::<StoredEvent>),
+    (key::EVENT_SUBJECTS, decodes::<StoredState>),
     (key::RESERVATIONS, decodes::<Reserved>),
     (key::JOIN_TOKENS, decodes::<JoinToken>),
     (&key::INDEXED, decodes::<Indexed>),

@@ -11,6 +11,7 @@
 
 pub(crate) mod chunk;
 pub(crate) mod class;
+pub(crate) mod event;
 mod join_token;
 mod region;
 mod trash;

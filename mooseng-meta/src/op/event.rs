@@ -1,0 +1,59 @@
+//! Appends to the event log.
+
+use mooseng_types::{FormatVersion, FsError, TimeNs};
+
+use crate::codec::v1::row::Number;
+use crate::codec::v1::row::event::{StoredEvent, StoredState};
+use crate::event::{EVENTS_MAX, Event, EventRecord, RECORDS_MAX, SubjectState, TEXT_MAX};
+use crate::key;
+use crate::response::Response;
+use crate::tables::Tables;
+
+/// Stores the records in order.
+pub(crate) fn record(t: &mut Tables, stamp: TimeNs, records: &[EventRecord]) -> Result<Response, FsError> {
+    if t.format_version < FormatVersion::OPERATIONS {
+        return Err(FsError::NotSupported);
+    }
+    if records.len() > RECORDS_MAX
+        || records.iter().flat_map(EventRecord::texts).any(|it| it.len() > TEXT_MAX)
+    {
+        return Err(FsError::Invalid);
+    }
+    for EventRecord { event, subject } in records {
+        let is_new = subject.as_ref().is_none_or(|subject| set_state(t, subject));
+        if let Some(event) = event.as_ref().filter(|_| is_new) {
+            append(t, stamp, event);
+        }
+    }
+    Ok(Response::Done)
+}
+
+/// Stores a subject's state. Returns whether it has changed.
+fn set_state(t: &mut Tables, SubjectState { key, state }: &SubjectState) -> bool {
+    let key = key::event_subject(key);
+    if t.row::<StoredState>(&key).map(|row| row.0).unwrap_or_default() == *state {
+        return false;
+    }
+    if state.is_empty() {
+        t.rows.delete(&key);
+    } else {
+        t.rows.put(&key, StoredState(state.clone()).encode().into());
+    }
+    true
+}
+
+fn append(t: &mut Tables, stamp: TimeNs, event: &Event) {
+    let number = t.last_event() + 1;
+    t.rows.put(key::LAST_EVENT, Number(number).encode().into());
+    t.rows.put(&key::event(number), StoredEvent(stamp, event.clone()).encode().into());
+    if number > EVENTS_MAX {
+        t.rows.delete(&key::event(number - EVENTS_MAX));
+    }
+}
+
+impl Tables {
+    /// Returns the number of the latest event; 0 if there is none.
+    pub(crate) fn last_event(&self) -> u64 {
+        self.row(key::LAST_EVENT).map_or(0, |Number(number)| number)
+    }
+}
