@@ -1,5 +1,6 @@
 //! The runtime: the sockets, threads and clocks that drive the rest of the crate.
 
+mod cluster_clock;
 pub(crate) mod connection;
 pub(crate) mod connection_table;
 pub(crate) mod descriptors;

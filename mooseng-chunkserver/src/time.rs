@@ -7,6 +7,6 @@ use std::time::Duration;
 pub struct Now {
     /// The monotonic clock.
     pub mono: Duration,
-    /// The wall clock, in seconds since the epoch.
+    /// The wall time, in seconds since the epoch.
     pub unix_s: u64,
 }

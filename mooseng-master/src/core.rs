@@ -267,6 +267,11 @@ impl MasterCore {
         self.service.located(conn, address);
     }
 
+    /// Reports the total and free bytes of the disk that holds the metadata.
+    pub fn set_disk_space(&mut self, space: (u64, u64)) {
+        self.groups.root_mut().set_disk_space(space);
+    }
+
     /// Handles a closed connection.
     pub fn closed(&mut self, now: Now, conn: ConnId) {
         self.service.closed(now.mono, conn);

@@ -39,5 +39,5 @@ pub(crate) use self::grant::{Creation, CreatorRights, EntryChange};
 pub(crate) use self::holder::InvalidationBatch;
 pub(crate) use self::reservations::{RESERVATION_BYTES, Reservations};
 pub(crate) use self::rights::Rights;
-pub(crate) use self::table::{LeaseTable, TERM, epoch_at};
+pub(crate) use self::table::{FENCE, LeaseTable, TERM, epoch_at};
 pub(crate) use self::waiters::{Waiters, WaitingReply, WaitingRequest, Waits};

@@ -3,7 +3,9 @@
 //!
 //! [`sessions`] tracks clients in the same way, and `versions` the format versions that connected nodes support.
 
+mod capacity;
 mod chunkserver;
+pub(crate) mod lag;
 mod regions;
 pub mod sessions;
 pub(crate) mod versions;
@@ -39,6 +41,19 @@ pub struct Disk {
     pub quarantine_bytes: u64,
     /// Whether it is closed to new copies.
     pub closed: bool,
+    /// Identifies its file system, which other disks may share; 0 if unknown.
+    pub volume: u64,
+}
+
+/// The description of a disk, for the event log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DiskLabel {
+    /// Its directory.
+    pub path: String,
+    /// `failed`, `read-only`, `draining` or `removed`; empty if it is in full use.
+    pub state: &'static str,
+    /// Why it has failed.
+    pub reason: String,
 }
 
 /// The scrub status of a server, determined by its least recently scrubbed disk.
@@ -46,7 +61,7 @@ pub struct Disk {
 pub struct Scrubbed {
     /// The duration of a pass in seconds; 0 if scrubbing is off or not reported.
     pub period_s: u64,
-    /// When the last pass ended or, if none has, when the first began, by the server's wall clock. 0 if none has begun.
+    /// When the last pass ended or, if none has, when the first began, in seconds since the epoch. 0 if none has begun.
     pub since_unix_s: u64,
     /// Whether every disk has completed a pass.
     pub complete: bool,

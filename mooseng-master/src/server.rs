@@ -10,6 +10,7 @@
 mod connection;
 mod connections;
 mod direct_write;
+mod disk_space;
 mod effects;
 mod facade;
 mod flusher;
@@ -46,6 +47,7 @@ use mooseng_types::{CellId, RTT_MAX, Tuning};
 
 use self::connections::Connections;
 use self::direct_write::LoadTracker;
+use self::disk_space::DiskSpace;
 use self::facade::Facade;
 use self::flusher::Flush;
 use self::listener::Listener;
@@ -107,6 +109,7 @@ pub struct Server {
     /// Dropping this stops the cache warm-up thread.
     _warm_up: SyncSender<()>,
     data: PathBuf,
+    disk_space: DiskSpace,
     /// The stores of received snapshots that are not yet installed.
     incoming: BTreeMap<CellId, PathBuf>,
     inbox: Arc<Inbox>,
@@ -196,6 +199,7 @@ impl Server {
             hot,
             _warm_up: warm_up,
             data: config.data.clone(),
+            disk_space: DiskSpace::start(threads, config.data.clone())?,
             incoming: BTreeMap::new(),
             inbox,
             threads: Arc::clone(threads),
@@ -307,7 +311,7 @@ impl Server {
                 self.accept();
             }
             self.core.tick(now);
-            self.size_cache(now.mono);
+            self.check_sizes(now.mono);
         }
         self.core.end_turn(now);
         self.perform()
@@ -321,12 +325,13 @@ impl Server {
         if is_joining { RTT_MAX } else { root.rtt_max() }
     }
 
-    /// Resizes the cache to the cluster setting, if there is one.
-    fn size_cache(&mut self, now: Duration) {
+    /// Resizes the cache to the cluster setting, if there is one, and passes on the disk's free space.
+    fn check_sizes(&mut self, now: Duration) {
         if now.saturating_sub(self.cache_checked) < CACHE_CHECK_EVERY {
             return;
         }
         self.cache_checked = now;
+        self.core.set_disk_space(self.disk_space.latest());
         let wanted = self.core.groups().root().state().tuning(Tuning::DEFAULT).cache_bytes;
         self.cache.resize((wanted > 0).then_some(wanted));
     }

@@ -6,14 +6,17 @@
 //! - `leases` and `write_leases`: connect requests to inode leases and to chunk write leases.
 //! - `follower_reads`: reads at the weaker consistency levels, which any master answers.
 //! - `join`: join tokens, and the machines that present them.
+//! - `audit`: records administrators' changes as events; `eviction`: ends sessions at their request.
 //! - `protection`: the rule of regions for write grants.
 //! - `space`: free-space checks; `tokens`: chunk access tokens; `outbox`: outgoing frames.
 
 mod admin;
+mod audit;
 mod chunkserver;
 mod dispatch;
 mod effect;
 mod events;
+mod eviction;
 mod follower_reads;
 mod join;
 mod leases;
@@ -29,7 +32,7 @@ pub(crate) mod tests;
 mod tokens;
 mod write_leases;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,6 +51,7 @@ use mooseng_types::{CellId, ChunkId, ClusterId, FormatVersions, FsError, MasterI
 
 use self::chunkserver::ReportScope;
 use self::dispatch::{Action, Context};
+use self::eviction::Eviction;
 use self::follower_reads::FollowerReads;
 use self::outbox::Outbox;
 use self::pending::{PendingProposals, Proposer};
@@ -58,6 +62,7 @@ use crate::group::{Acknowledged, Group, Groups, Now, Proposal};
 use crate::lease::{LeaseTable, Reservations, Waiters};
 use crate::multiregion::placement::Place;
 use crate::registry::Registry;
+use crate::registry::lag::CommitHistory;
 use crate::registry::sessions::Sessions;
 use crate::registry::versions::{NodeVersions, Survey};
 use crate::repair::{Ledger, Urgency};
@@ -111,6 +116,8 @@ pub struct Service {
     pending: PendingProposals,
     scans: Scans,
     follower_reads: FollowerReads,
+    /// The root group's commit index over time, while this master leads it.
+    commits: CommitHistory,
     cells: BTreeMap<CellId, CellState>,
     out: Outbox,
     /// RPC metrics, which the runtime updates.
@@ -122,6 +129,7 @@ pub struct Service {
 #[derive(Debug)]
 pub(crate) struct CellState {
     sessions: Sessions,
+    evictions: VecDeque<Eviction>,
     parked: Parked,
     recalls: Recalls,
     leases: LeaseTable,
@@ -139,6 +147,7 @@ impl CellState {
         let workers = Supervisor::new(config.cluster, config.copies, config.session_timeout, config.repair);
         Self {
             sessions: Sessions::default(),
+            evictions: VecDeque::new(),
             parked: Parked::default(),
             recalls: Recalls::default(),
             leases: LeaseTable::default(),
@@ -170,6 +179,7 @@ impl Service {
             pending: PendingProposals::default(),
             scans: Scans::default(),
             follower_reads: FollowerReads::default(),
+            commits: CommitHistory::default(),
             cells: BTreeMap::new(),
             out: Outbox::default(),
             metrics: Arc::default(),
@@ -208,12 +218,16 @@ impl Service {
                 self.send_command(now, command);
             }
         }
+        self.poll_evictions(group, now.mono);
         self.recall_for_quiesce(group.state(), now.mono);
         self.poll_parked(group, now.mono);
         self.poll_recalls(group.cell(), now.mono);
         self.poll_invalidations(group.cell(), now.mono);
         if group.cell() == CellId::ROOT {
             self.tick_follower_reads(group, now.mono);
+            if group.leads() {
+                self.commits.sample(now.mono, group.node().commit_index());
+            }
         }
     }
 
@@ -288,6 +302,7 @@ impl Service {
     pub(crate) fn closed(&mut self, now: Duration, conn: ConnId) {
         self.registry.closed(conn);
         for cell in self.cells.values_mut() {
+            cell.sessions.remember_address(conn, self.versions.address(conn));
             cell.sessions.disconnected(conn, now);
             cell.parked.retain(|ticket| !self.pending.remove_if_from(ticket, conn));
             cell.waiters.disconnected(conn);
@@ -330,6 +345,7 @@ impl Service {
                     self.defer_request(cell, now.mono, from, (conn, header, body), waits);
                     return None;
                 }
+                let context = audit::audited(from, groups.root().state(), &command, context);
                 let proposer = Proposer::Client { conn, header, context };
                 self.propose(groups.get_mut(cell)?, now.mono, proposer, request, *command);
                 Some(cell)

@@ -14,6 +14,7 @@ mod failover;
 mod heal;
 mod index_chunks;
 mod reap_orphans;
+mod record_events;
 mod supervisor;
 #[cfg(test)]
 mod tests;

@@ -14,6 +14,7 @@
 //! - [`group_entry`]: the log entries that change the master group.
 //! - [`principal`]: the identity of a sender; [`handshake`]: mutual authentication. No I/O.
 //! - [`join`]: join tokens, and the exchange in which a new machine obtains its keys.
+//! - [`health`]: the health conditions, and how they follow from the masters' replies.
 //! - [`recall`]: the leader's lease recalls.
 //! - [`convert`]: conversion between messages and `mooseng-types`.
 
@@ -27,6 +28,7 @@ pub mod frame;
 pub mod group_entry;
 pub mod grpc;
 pub mod handshake;
+pub mod health;
 mod hello;
 pub mod join;
 pub mod limits;

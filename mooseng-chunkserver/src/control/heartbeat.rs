@@ -125,6 +125,8 @@ impl HeartbeatState {
                 server,
                 disks: disk_status(&reporter.store, &reporter.scrubbers),
                 address: reporter.address.clone(),
+                // The runtime, which has the clocks, fills it in.
+                clock_skew_ms: 0,
                 door: self
                     .beats
                     .is_multiple_of(RPC_METRICS_EVERY)

@@ -19,6 +19,7 @@ use mooseng_types::ChunkCause;
 use crate::copy_events::CopyEvents;
 use crate::disk_set::DiskSet;
 use crate::repair::client_latency::ClientLatency;
+use crate::runtime::cluster_clock::ClusterClock;
 use crate::runtime::io_pool::IoPool;
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
 use crate::runtime::round_trip::RoundTrip;
@@ -49,6 +50,7 @@ pub(crate) struct Service {
     pub(crate) key: TokenKey,
     pub(crate) keys: Keyring,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) cluster_clock: ClusterClock,
     pub(crate) greeting: pb::HelloReply,
     /// Serves the connections that carry gRPC.
     pub(crate) gateway: Gateway,
@@ -66,10 +68,9 @@ impl Service {
         self.pools.get(self.store.disk_index(chunk))
     }
 
-    /// Reads the monotonic and wall clocks.
+    /// Returns the monotonic time and the masters' wall time.
     pub(crate) fn now(&self) -> Now {
-        let unix_s = u64::try_from(self.clock.wall().raw() / 1_000_000_000).unwrap_or(0);
-        Now { mono: self.clock.monotonic(), unix_s }
+        self.cluster_clock.now(&*self.clock)
     }
 }
 

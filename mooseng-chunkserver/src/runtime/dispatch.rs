@@ -44,6 +44,11 @@ impl Dispatcher {
         });
     }
 
+    /// Returns the service on which the commands act.
+    pub(crate) fn service(&self) -> &Service {
+        &self.service
+    }
+
     /// Derives the network timers from a master's description of the regions.
     pub(crate) fn learn_regions(&self, regions: Option<&pb::RegionMap>) {
         self.service.round_trip.learn(regions);

@@ -76,10 +76,11 @@ fn probe_and_purge(service: &Arc<Service>, number: usize, running: &RunningTasks
     if !running.purging.swap(true, Ordering::AcqRel) {
         let (disk, done) = (Arc::clone(disk), Arc::clone(&running.purging));
         let (store, now) = (Arc::clone(&service.store), service.now());
+        let deletion_time = service.cluster_clock.deletion_time(&*service.clock);
         let purge = move || {
             store.expire_deliveries(now.mono, &disk);
             if !disk.failed() {
-                disk.purge_quarantine(disk.expiry_time(now));
+                disk.purge_quarantine(deletion_time.map_or(0, |time| disk.expiry_time(time)));
             }
             done.store(false, Ordering::Release);
         };

@@ -14,6 +14,7 @@ use mooseng_protocol::transport::Mux;
 
 use crate::control::epoch::Epoch;
 use crate::control::heartbeat::{HeartbeatState, MasterMessage, Reporter};
+use crate::runtime::connection::Service;
 use crate::runtime::dispatch::Dispatcher;
 
 /// Maximum number of masters in a cluster.
@@ -124,9 +125,15 @@ fn exchange(context: &LinkContext, mux: &Mux) -> Result<(), CallError> {
             MasterMessage::Register(request) => {
                 heartbeat_state.on_register_reply(reporter, mux.call(&request, &[], CALL_TIMEOUT))?
             }
-            MasterMessage::Beat(request) => {
+            MasterMessage::Beat(mut request) => {
+                let Service { clock, cluster_clock, .. } = context.dispatcher.service();
+                request.clock_skew_ms = cluster_clock.skew_ms();
+                let sent = clock.monotonic();
                 let mut reply = mux.call(&request, &[], CALL_TIMEOUT)?;
                 context.epoch.observe(reply.epoch)?;
+                if reply.leader {
+                    cluster_clock.learn(&**clock, sent, reply.wall_ns);
+                }
                 heartbeat_state.on_heartbeat_reply(reporter, &reply);
                 if reply.leader {
                     context.dispatcher.apply_settings(&reply);

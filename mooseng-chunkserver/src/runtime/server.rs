@@ -23,6 +23,7 @@ use crate::copy_events::CopyEvents;
 use crate::disk_set::DiskSet;
 use crate::error::StartError;
 use crate::identity::{ServerUuid, first_start};
+use crate::runtime::cluster_clock::ClusterClock;
 use crate::runtime::connection::Service;
 use crate::runtime::connection_table::Connections;
 use crate::runtime::descriptors::Descriptors;
@@ -97,6 +98,7 @@ impl ChunkServer {
             gateway: Gateway::new(relay),
             rpc_metrics,
             clients: Arc::default(),
+            cluster_clock: ClusterClock::default(),
             balance_percent: AtomicU64::new(0),
         });
         let fetcher =

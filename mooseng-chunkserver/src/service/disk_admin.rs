@@ -179,6 +179,8 @@ pub(crate) fn disk_status(store: &Store, scrubbers: &Scrubbers) -> Vec<pb::DiskS
             damaged_found: scrub.damaged_found,
             state: state.into(),
             reason: disk.reason(),
+            volume: disk.volume(),
+            scrub_paused: scrub.paused,
             scrub_period_s: scrubbers.get(number).map_or(0, Scrubber::period_s),
         }
     };

@@ -71,6 +71,8 @@ pub(crate) struct ChunkDisk {
     fingerprint: Mutex<Option<Fingerprint>>,
     total_bytes: AtomicU64,
     free_bytes: AtomicU64,
+    /// Identifies its file system; 0 if unknown.
+    volume: AtomicU64,
     copies: AtomicU64,
     incoming: AtomicU64,
     pub(super) quarantine: Quarantine,
@@ -125,6 +127,7 @@ impl ChunkDisk {
             fingerprint: Mutex::default(),
             total_bytes: AtomicU64::new(0),
             free_bytes: AtomicU64::new(0),
+            volume: AtomicU64::new(0),
             copies: AtomicU64::new(0),
             incoming: AtomicU64::new(0),
             unrecorded_loss: AtomicBool::new(false),
@@ -135,6 +138,7 @@ impl ChunkDisk {
     pub(super) fn prepare(&self) -> io::Result<()> {
         let fingerprint = self.read_fingerprint()?;
         *self.lock_fingerprint() = Some(fingerprint);
+        self.volume.store(self.disk.volume(&self.root).unwrap_or(0), Ordering::Relaxed);
         self.anchored.attach(&self.root.join(IDENTITY_FILE))?;
         for low in 0..=255 {
             self.disk.create_dir_all(&self.root.join(format!("{low:02x}")))?;
@@ -212,6 +216,11 @@ impl ChunkDisk {
     /// Returns the total and free bytes as last measured.
     pub(crate) fn space(&self) -> (u64, u64) {
         (self.total_bytes.load(Ordering::Relaxed), self.free_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Returns the id of its file system, which other disks and servers may share; 0 if unknown.
+    pub(crate) fn volume(&self) -> u64 {
+        self.volume.load(Ordering::Relaxed)
     }
 
     /// Describes the disk, with index `disk`, for placement. Returns `None` if it accepts no new copies.

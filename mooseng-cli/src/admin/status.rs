@@ -382,7 +382,7 @@ mod tests {
             commit_index: 90,
             applied_index: 90,
             voter: !["learner", "joining"].contains(&role),
-            region: String::new(),
+            ..Default::default()
         }
     }
 

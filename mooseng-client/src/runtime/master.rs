@@ -218,7 +218,7 @@ impl MasterClient {
         if self.session().id != expired || self.renewals() != renewals {
             return Ok(());
         }
-        tracing::warn!(session = %expired, "the session has timed out; reclaiming it");
+        tracing::warn!(session = %expired, "the session has timed out or was evicted; reclaiming it");
         self.lapses.fetch_add(1, Ordering::AcqRel);
         // The client requests read leases later, when it reports its open files.
         self.open_session(0)?;

@@ -14,6 +14,11 @@ pub(crate) const ENTRY_MAX: usize = 256 << 10;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct Ticket(pub(crate) u64);
 
+impl Ticket {
+    /// The ticket of a proposal for whose outcome nobody waits. It is never issued.
+    pub(crate) const UNAWAITED: Self = Self(0);
+}
+
 /// A command to be proposed with the next batch.
 #[derive(Debug)]
 pub(crate) struct Proposal {

@@ -55,6 +55,17 @@ impl Group {
         &self.regional.manager
     }
 
+    /// Whether the cluster or any of its masters names a region.
+    pub(crate) fn knows_regions(&self) -> bool {
+        let regions = self.state.regions();
+        regions.is_enabled() || !regions.masters.is_empty() || !self.config.region.is_empty()
+    }
+
+    /// Sets the total and free bytes of this master's metadata disk.
+    pub(crate) fn set_disk_space(&mut self, space: (u64, u64)) {
+        self.regional.manager.set_disk_space(space);
+    }
+
     /// Returns `now` with the wall time on which the masters agree.
     pub(crate) fn agreed(&self, now: Now) -> Now {
         Now { wall: self.regional.manager.agreed_time(now.mono, now.wall), ..now }
@@ -83,7 +94,8 @@ impl Group {
     pub(super) fn poll_regions(&mut self, now: Now) {
         self.node.set_timers(raft_multiregion::timers(self.local_timers(), self.rtt_max()));
         let regions = self.state.regions();
-        let is_needed = regions.is_enabled() || !regions.masters.is_empty() || !self.config.region.is_empty();
+        // The probes also carry the clocks and the free space that the health check compares.
+        let is_needed = self.knows_regions() || self.state.format_version() >= FormatVersion::OPERATIONS;
         if !is_needed || self.cell() != CellId::ROOT || !self.regional.manager.is_due(now.mono) {
             return;
         }

@@ -43,6 +43,17 @@ impl Delegations {
         live.map(|it| (it.session, it.rights)).reduce(|(session, rights), (_, more)| (session, rights | more))
     }
 
+    /// Returns the number of inodes on which each session has an unexpired delegation.
+    pub(super) fn count_by_session(&self, now: Duration) -> BTreeMap<SessionId, u64> {
+        let has_content = |inode| self.content.by_inode.get(inode).is_some_and(|it| now < it.until);
+        let others = self.attributes.by_inode.iter().filter(|(inode, _)| !has_content(*inode));
+        let mut counts = BTreeMap::new();
+        for (_, delegation) in self.content.by_inode.iter().chain(others).filter(|(_, it)| now < it.until) {
+            *counts.entry(delegation.session).or_default() += 1;
+        }
+        counts
+    }
+
     /// Records a delegation, unless there are already `limit` of its kind.
     pub(super) fn insert(
         &mut self,

@@ -13,7 +13,7 @@ use super::pushes::Pushes;
 /// How long a client may use its read leases after sending a resume that succeeded.
 pub(crate) const TERM: Duration = Duration::from_secs(2);
 /// How long the leader honors read leases after that resume arrived. This allows clock rates to differ by a fifth.
-pub(super) const FENCE: Duration = Duration::from_millis(2500);
+pub(crate) const FENCE: Duration = Duration::from_millis(2500);
 /// The maximum number of read leases per session. A session that exceeds it must start a new epoch.
 pub(super) const LEASES_MAX: usize = 1 << 18;
 /// The initial time for which a directory is not leased after a read lease on it was recalled.
@@ -129,6 +129,16 @@ impl LeaseTable {
         self.delegations.remove_session(session);
         self.inherited.remove(&session);
         self.sweep();
+    }
+
+    /// Returns the number of valid read leases of a session.
+    pub(crate) fn read_leases(&self, session: SessionId, now: Duration) -> usize {
+        self.clients.get(&session).filter(|client| client.is_live(now)).map_or(0, |client| client.leases)
+    }
+
+    /// Returns the number of objects that are delegated to each session.
+    pub(crate) fn delegations_by_session(&self, now: Duration) -> BTreeMap<SessionId, u64> {
+        self.delegations.count_by_session(now)
     }
 
     /// Whether some session may hold leases from an earlier leader.

@@ -45,6 +45,8 @@ pub struct Probe {
     pub echo: Option<(Duration, Duration)>,
     /// The sender's measurements.
     pub links: Vec<LinkReport>,
+    /// The total and free bytes of the sender's metadata disk; 0 if unknown.
+    pub disk_space: (u64, u64),
 }
 
 /// The link from another master to the reporting one.
@@ -128,13 +130,15 @@ pub struct RegionManager {
     region: String,
     peers: BTreeMap<u64, Peer>,
     next_probe: Duration,
+    /// The total and free bytes of this master's metadata disk.
+    disk_space: (u64, u64),
 }
 
 impl RegionManager {
     /// Creates the view of the master with this number and region.
     #[must_use]
     pub fn new(number: u64, region: String) -> Self {
-        Self { number, region, peers: BTreeMap::new(), next_probe: Duration::ZERO }
+        Self { number, region, peers: BTreeMap::new(), next_probe: Duration::ZERO, disk_space: (0, 0) }
     }
 
     /// Returns whether a round of probes is due, and if so schedules the next.
@@ -167,6 +171,7 @@ impl RegionManager {
             sent: now,
             wall,
             echo: self.peers.get(&to).and_then(echo),
+            disk_space: self.disk_space,
             links: self
                 .peers
                 .keys()
@@ -187,6 +192,20 @@ impl RegionManager {
         }
         peer.region.clone_from(&probe.region);
         (peer.since, peer.last) = (now, Some(probe));
+    }
+
+    /// Sets the total and free bytes of this master's metadata disk, which its probes carry.
+    pub fn set_disk_space(&mut self, space: (u64, u64)) {
+        self.disk_space = space;
+    }
+
+    /// Returns the total and free bytes of a master's metadata disk; 0 if it has not stated them just now.
+    #[must_use]
+    pub fn disk_space(&self, number: u64, now: Duration) -> (u64, u64) {
+        if number == self.number {
+            return self.disk_space;
+        }
+        self.peers.get(&number).and_then(|peer| peer.fresh(now)).map_or((0, 0), |probe| probe.disk_space)
     }
 
     /// Returns the region that a master has stated just now.

@@ -10,7 +10,7 @@ use mooseng_meta::{ServerMode, ServerPlace};
 use mooseng_protocol::rpc_metrics::{RequestStats, Snapshot};
 use mooseng_types::{CHUNK_SIZE, ChunkId, ReplicaId, ServerId};
 
-use super::{Copy, Disk, Scrubbed};
+use super::{Copy, Disk, DiskLabel, Scrubbed};
 use crate::conn::ConnId;
 use crate::multiregion::placement::{Candidate, Place};
 
@@ -41,6 +41,10 @@ pub struct KnownServer {
     pub heard: Option<Duration>,
     /// Its disks.
     pub disks: Vec<Disk>,
+    /// Their descriptions, in the same order.
+    pub disk_labels: Vec<DiskLabel>,
+    /// How far its wall clock is ahead of the masters', as it has measured.
+    pub clock_skew_ms: i64,
     /// When its copies were last checked.
     pub scrubbed: Scrubbed,
     /// Its last reported RPC metrics.

@@ -5,6 +5,7 @@
 mod open_files;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use mooseng_types::{ChunkIndex, InodeId, SessionId};
@@ -41,6 +42,10 @@ struct Session {
     lapse: Option<Lapse>,
     /// Write-back failures that its client reports.
     losses: u64,
+    /// The source address of its last closed connection.
+    address: Option<IpAddr>,
+    /// Whether it is about to be evicted, so that its leases must not be renewed.
+    evicted: bool,
     traffic: Option<Traffic>,
 }
 
@@ -76,6 +81,8 @@ impl Session {
             files,
             lapse: None,
             losses: 0,
+            address: None,
+            evicted: false,
             traffic: None,
         }
     }
@@ -177,6 +184,44 @@ impl Sessions {
     #[must_use]
     pub fn losses(&self, id: SessionId) -> u64 {
         self.sessions.get(&id).filter(|session| session.lapse.is_none()).map_or(0, |session| session.losses)
+    }
+
+    /// Marks a session as about to be evicted, or removes the mark.
+    pub fn set_evicted(&mut self, id: SessionId, evicted: bool) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.evicted = evicted;
+        }
+    }
+
+    /// Whether the session is about to be evicted.
+    #[must_use]
+    pub fn is_evicted(&self, id: SessionId) -> bool {
+        self.sessions.get(&id).is_some_and(|session| session.evicted)
+    }
+
+    /// Keeps the source address of a connection that is closing, for the sessions that use it.
+    pub fn remember_address(&mut self, conn: ConnId, address: Option<IpAddr>) {
+        for session in self.sessions.values_mut().filter(|session| session.conn == Some(conn)) {
+            session.address = address.or(session.address);
+        }
+    }
+
+    /// Returns the source address of the session's last closed connection.
+    #[must_use]
+    pub fn last_address(&self, id: SessionId) -> Option<IpAddr> {
+        self.sessions.get(&id)?.address
+    }
+
+    /// Returns the time since the session was last heard from.
+    #[must_use]
+    pub fn idle(&self, id: SessionId, now: Duration) -> Duration {
+        self.sessions.get(&id).map_or(Duration::ZERO, |session| now.saturating_sub(session.heard))
+    }
+
+    /// Returns the session's open files, or `None` until it has sent them to this leader.
+    #[must_use]
+    pub fn open_files(&self, id: SessionId) -> Option<impl ExactSizeIterator<Item = InodeId>> {
+        Some(self.sessions.get(&id).filter(|session| session.listed)?.files.inodes())
     }
 
     /// Removes an ended session.

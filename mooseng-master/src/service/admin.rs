@@ -2,10 +2,12 @@
 
 pub(crate) mod balance;
 pub(crate) mod classes;
+pub(crate) mod event_log;
 pub(crate) mod health;
 pub(crate) mod regions;
 pub(crate) mod rescue;
 pub(crate) mod servers;
+pub(crate) mod sessions;
 pub(crate) mod settings;
 pub(crate) mod topology;
 pub(crate) mod trash;
@@ -16,13 +18,14 @@ use bytes::Bytes;
 use mooseng_meta::{Member, ServerMode, StoreCache, TableCounts};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{FormatVersion, MasterId};
+use mooseng_types::{FormatVersion, MasterId, ServerId};
 
 use super::Service;
 
 use super::dispatch::{Action, Context, rejected, respond};
-use crate::group::{Group, Groups};
+use crate::group::{Group, Groups, Now};
 use crate::raft::MembershipChange;
+use crate::registry::KnownServer;
 use crate::worker::WorkerStatus;
 
 /// The maximum number of orphans counted. Counting more would take too long between two heartbeats.
@@ -30,12 +33,50 @@ const ORPHANS_COUNTED: usize = 10_000;
 
 /// Returns the cluster status as seen by this master. Any master replies: a follower knows the masters and the servers
 /// connected to it, and the leader knows everything.
-pub(super) fn cluster_status(service: &Service, groups: &Groups, now: Duration) -> Result<Action, CallError> {
+pub(super) fn cluster_status(
+    service: &Service,
+    groups: &Groups,
+    Now { mono: now, wall }: Now,
+) -> Result<Action, CallError> {
     let group = groups.root();
     let cell = service.cells.get(&group.cell());
     let state = group.state();
     let totals = state.totals();
-    let servers = service.registry.iter().map(|(id, server)| pb::ServerStatus {
+    let servers = service.registry.iter().map(|server| server_status(service, groups, now, server)).collect();
+    let (total_bytes, free_bytes) = service.registry.capacity(now);
+    let sessions =
+        if group.leads() { cell.map_or(0, |cell| cell.sessions.len()) } else { state.sessions().len() };
+    respond(&pb::ClusterStatusReply {
+        cluster_id: Bytes::copy_from_slice(&service.config.cluster.bytes()),
+        masters: masters(service, group, now),
+        total_bytes: Some(total_bytes),
+        free_bytes: Some(free_bytes),
+        wall_ns: Some(wall.raw()),
+        servers,
+        sessions: sessions as u64,
+        inodes: totals.inodes,
+        used_bytes: totals.used_bytes,
+        chunks: totals.chunks,
+        orphans: state.orphans(ORPHANS_COUNTED).len() as u64,
+        epoch: group.members().epoch,
+        joining: joining(group, now),
+        level: state.format_version().raw().into(),
+        workers: cell.iter().flat_map(|cell| cell.workers.status()).map(worker).collect(),
+        scan: service.scans.progress(),
+        cells: groups.iter().map(cell_status).collect(),
+        door: Some((&service.metrics.snapshot()).into()),
+        cache: state.cache().map(StoreCache::counts).unwrap_or_default().into_iter().map(cache).collect(),
+    })
+}
+
+fn server_status(
+    service: &Service,
+    groups: &Groups,
+    now: Duration,
+    (id, server): (ServerId, &KnownServer),
+) -> pb::ServerStatus {
+    let (total_bytes, free_bytes) = server.capacity();
+    pb::ServerStatus {
         id: id.raw(),
         name: server.name.clone(),
         address: server.address.clone(),
@@ -43,8 +84,9 @@ pub(super) fn cluster_status(service: &Service, groups: &Groups, now: Duration) 
         region: server.place.region.clone(),
         rack: server.place.rack.clone(),
         state: if server.is_up(now) { "up" } else { "down" }.into(),
-        total_bytes: server.total_bytes(),
-        free_bytes: server.free_bytes(),
+        total_bytes,
+        free_bytes,
+        clock_skew_ms: server.clock_skew_ms,
         chunks: server.disks.iter().map(|disk| disk.copies).fold(0, u64::saturating_add),
         disks: server.disks.len() as u64,
         disks_failed: server.disks.iter().filter(|disk| disk.failed).count() as u64,
@@ -65,28 +107,7 @@ pub(super) fn cluster_status(service: &Service, groups: &Groups, now: Duration) 
             since_unix_s: server.scrubbed.since_unix_s,
             complete: server.scrubbed.complete,
         }),
-    });
-    let servers = servers.collect();
-    let sessions =
-        if group.leads() { cell.map_or(0, |cell| cell.sessions.len()) } else { state.sessions().len() };
-    respond(&pb::ClusterStatusReply {
-        cluster_id: Bytes::copy_from_slice(&service.config.cluster.bytes()),
-        masters: masters(group),
-        servers,
-        sessions: sessions as u64,
-        inodes: totals.inodes,
-        used_bytes: totals.used_bytes,
-        chunks: totals.chunks,
-        orphans: state.orphans(ORPHANS_COUNTED).len() as u64,
-        epoch: group.members().epoch,
-        joining: joining(group, now),
-        level: state.format_version().raw().into(),
-        workers: cell.iter().flat_map(|cell| cell.workers.status()).map(worker).collect(),
-        scan: service.scans.progress(),
-        cells: groups.iter().map(cell_status).collect(),
-        door: Some((&service.metrics.snapshot()).into()),
-        cache: state.cache().map(StoreCache::counts).unwrap_or_default().into_iter().map(cache).collect(),
-    })
+    }
 }
 
 fn cache(counts: TableCounts) -> pb::CacheStatus {
@@ -117,7 +138,7 @@ fn worker(status: &WorkerStatus) -> pb::WorkerStatus {
     }
 }
 
-fn masters(group: &Group) -> Vec<pb::MasterStatus> {
+fn masters(service: &Service, group: &Group, now: Duration) -> Vec<pb::MasterStatus> {
     let leader = group.node().leader();
     let leads = group.leads();
     let status = |member: &Member| {
@@ -131,6 +152,9 @@ fn masters(group: &Group) -> Vec<pb::MasterStatus> {
             _ => "follower",
         };
         let own = id == group.config().id;
+        let (disk_total_bytes, disk_free_bytes) = group.region_manager().disk_space(id.number(), now);
+        let lag =
+            if leads && !own { service.commits.lag(now, group.node().matched(id)) } else { Duration::ZERO };
         pb::MasterStatus {
             id: id.number(),
             name: member.name.clone(),
@@ -140,6 +164,9 @@ fn masters(group: &Group) -> Vec<pb::MasterStatus> {
             commit_index: group.node().commit_index(),
             applied_index: if own { group.state().applied_index() } else { group.node().matched(id) },
             voter: member.voter,
+            disk_total_bytes,
+            disk_free_bytes,
+            lag_ms: u64::try_from(lag.as_millis()).unwrap_or(u64::MAX),
             region: group.state().regions().of_master(id.number()).to_owned(),
         }
     };

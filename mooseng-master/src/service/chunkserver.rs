@@ -17,8 +17,8 @@ use prost::Message as _;
 use super::dispatch::{Action, Context, at_most, respond};
 use super::reply::{master_addresses, region_map};
 use crate::conn::ConnId;
-use crate::group::{Group, Groups};
-use crate::registry::{Copy, Disk, Registry, Report, Scrubbed};
+use crate::group::{Group, Groups, Now};
+use crate::registry::{Copy, Disk, DiskLabel, Registry, Report, Scrubbed};
 
 /// Registers a server, or recognizes one that is already registered.
 pub(super) fn register(
@@ -83,7 +83,7 @@ pub(super) fn heartbeat(
     registry: &mut Registry,
     groups: &Groups,
     tuning: Tuning,
-    now: Duration,
+    Now { mono: now, wall }: Now,
     conn: ConnId,
     it: pb::HeartbeatRequest,
 ) -> Result<Action, CallError> {
@@ -96,6 +96,8 @@ pub(super) fn heartbeat(
         });
     };
     server.scrubbed = scrubbed(&it.disks);
+    server.disk_labels = it.disks.iter().map(disk_label).collect();
+    server.clock_skew_ms = it.clock_skew_ms;
     // RPC metrics are sent only occasionally; the last report is kept.
     if let Some(metrics) = it.door {
         server.record_metrics(metrics.into(), pb::ReadChunkRequest::KIND);
@@ -116,6 +118,7 @@ pub(super) fn heartbeat(
         fetch_gives_way: tuning.repair_gives_way,
         balance_percent: if tuning.balance { tuning.balance_percent } else { 0 },
         regions: region_map(groups.root()),
+        wall_ns: Some(wall.raw()),
     })
 }
 
@@ -199,6 +202,18 @@ fn scrubbed(disks: &[pb::DiskStatus]) -> Scrubbed {
     }
 }
 
+fn disk_label(disk: &pb::DiskStatus) -> DiskLabel {
+    let state = match disk.state() {
+        pb::DiskState::Removed => "removed",
+        _ if disk.failed => "failed",
+        pb::DiskState::ReadWrite => "",
+        pb::DiskState::ReadOnly => "read-only",
+        pb::DiskState::Draining => "draining",
+    };
+    let cut = |text: &str| text.chars().take(TEXT_MAX).collect();
+    DiskLabel { path: cut(&disk.path), state, reason: cut(&disk.reason) }
+}
+
 fn disks(disks: &[pb::DiskStatus]) -> Vec<Disk> {
     let disk = |disk: &pb::DiskStatus| {
         // A disk that accepts no new copies counts as full.
@@ -210,6 +225,7 @@ fn disks(disks: &[pb::DiskStatus]) -> Vec<Disk> {
             copies: disk.chunks,
             quarantine_bytes: disk.quarantine_bytes,
             closed: disk.state() != pb::DiskState::ReadWrite,
+            volume: disk.volume,
         }
     };
     disks.iter().map(disk).collect()

@@ -3,6 +3,7 @@
 //! [`dispatch`] replies to reads immediately, and turns changes into a [`Command`] to propose.
 
 use bytes::Bytes;
+use mooseng_meta::event::Event;
 use mooseng_meta::{Command, Member, MetaState, Request};
 use mooseng_protocol::convert::{BadMessage, request_id};
 use mooseng_protocol::frame::Header;
@@ -95,6 +96,10 @@ pub(crate) enum Context {
     Upgraded(pb::UpgradeReply),
     /// The context of each change in a batch.
     Batch(Vec<Context>),
+    /// A change that the event log records, with its own context.
+    Audited(Box<(Event, Context)>),
+    /// The finished reply to a change, which waits only until its event is recorded.
+    Recorded(Vec<u8>),
     /// Reserved inode numbers.
     Reserved,
 }
@@ -139,7 +144,7 @@ pub(super) fn dispatch(
     body: Bytes,
 ) -> Result<Action, CallError> {
     match header.kind {
-        pb::ClusterStatusRequest::KIND => admin::cluster_status(service, groups, now.mono),
+        pb::ClusterStatusRequest::KIND => admin::cluster_status(service, groups, now),
         pb::CheckRequest::KIND => {
             let root = groups.root_mut();
             service.scans.request(root, now.mono, (conn, header), Scan::Check, &mut service.out)?;
@@ -188,9 +193,10 @@ pub(super) fn dispatch(
             service.out.restart(conn, header, decode::<pb::RestartRequest>(body)?.instance);
             Ok(Action::Later(CellId::ROOT))
         }
+        kind if (0x0590..=0x059f).contains(&kind) => activity(service, groups, now, (conn, header), body),
         pb::HeartbeatRequest::KIND => {
             let tuning = groups.root().state().tuning(service.config.repair.tuning);
-            chunkserver::heartbeat(&mut service.registry, groups, tuning, now.mono, conn, decode(body)?)
+            chunkserver::heartbeat(&mut service.registry, groups, tuning, now, conn, decode(body)?)
         }
         pb::ChunkReportRequest::KIND => {
             let report: pb::ChunkReportRequest = decode(body)?;
@@ -208,6 +214,24 @@ pub(super) fn dispatch(
         kind => Err(CallError::Rejected {
             message: format!("a master does not serve {} ({kind:#x})", rpc::name(kind)),
         }),
+    }
+}
+
+/// Routes the requests about sessions and events.
+fn activity(
+    service: &mut Service,
+    groups: &Groups,
+    now: Now,
+    (conn, header): (ConnId, Header),
+    body: Bytes,
+) -> Result<Action, CallError> {
+    match header.kind {
+        pb::ListSessionsRequest::KIND => admin::sessions::list(service, groups, now.mono, &decode(body)?),
+        pb::EvictSessionRequest::KIND => {
+            service.begin_eviction(groups, now.mono, (conn, header), &decode(body)?)
+        }
+        pb::ListEventsRequest::KIND => admin::event_log::list(groups.root(), now.mono, &decode(body)?),
+        kind => rejected(format!("a master does not serve {kind:#x}")),
     }
 }
 

@@ -7,11 +7,13 @@ use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, ChunkId, FormatVersion, InodeId, SessionId};
 
+use super::dispatch::Context;
 use super::pending::Proposer;
-use super::{Service, reply};
-use crate::group::{Event, Group, Now, Ticket, Unready};
+use super::{Service, audit, reply};
+use crate::group::{Event, Group, Now, Proposal, Ticket, Unready};
 use crate::lease::{Reservations, Waits};
 use crate::registry::Registry;
+use crate::registry::lag::CommitHistory;
 use crate::repair::{Ledger, ReservedVersion};
 
 impl Service {
@@ -56,7 +58,8 @@ impl Service {
                 cell.leads = false;
                 cell.ledger = Ledger::default();
                 cell.recalls.end();
-                let waiters = cell.waiters.take_all();
+                let evictions = std::mem::take(&mut cell.evictions).into_iter().map(|it| it.caller);
+                let waiters = cell.waiters.take_all().into_iter().chain(evictions);
                 for ticket in cell.parked.take_all() {
                     self.fail(ticket, &error);
                 }
@@ -156,7 +159,7 @@ impl Service {
     /// changed inodes.
     fn complete(
         &mut self,
-        group: &Group,
+        group: &mut Group,
         now: Now,
         ticket: Ticket,
         applied: (Response, Option<SessionId>, &[InodeId]),
@@ -164,8 +167,27 @@ impl Service {
     ) {
         match self.pending.leave(ticket) {
             Some(Proposer::Client { conn, header, context }) => {
+                let (record, context) = match context {
+                    Context::Audited(audited) => (audit::command(group.state(), audited.0), audited.1),
+                    context => (None, context),
+                };
                 let reply = reply::complete(self, group, now, conn, context, applied);
-                self.reply_to_change(group.cell(), (conn, header), reply, waits);
+                match (record.filter(|_| group.cell() == CellId::ROOT), reply) {
+                    (Some(command), Ok(body)) if waits.is_empty() => {
+                        let ticket = self.pending.enter(Proposer::Client {
+                            conn,
+                            header,
+                            context: Context::Recorded(body),
+                        });
+                        group.enqueue(Proposal { request: None, command, ticket });
+                    }
+                    (record, reply) => {
+                        if let Some(command) = record.filter(|_| reply.is_ok()) {
+                            group.enqueue(Proposal { request: None, command, ticket: Ticket::UNAWAITED });
+                        }
+                        self.reply_to_change(group.cell(), (conn, header), reply, waits);
+                    }
+                }
             }
             Some(Proposer::Worker(cell, worker)) => self.cell(cell).workers.applied(worker, &applied.0),
             None => {}
@@ -174,7 +196,12 @@ impl Service {
 
     pub(super) fn refuse(&mut self, ticket: Ticket, why: &Unready) {
         match self.pending.leave(ticket) {
-            Some(Proposer::Client { conn, header, .. }) => {
+            // The change itself has been applied.
+            Some(Proposer::Client { conn, header, context: Context::Recorded(body) }) => {
+                self.out.reply(conn, header, Ok(&body));
+            }
+            Some(Proposer::Client { conn, header, context }) => {
+                self.cancel_eviction(&context);
                 self.out.reply(conn, header, Err(&why.clone().into()));
             }
             Some(Proposer::Worker(cell, worker)) => self.cell(cell).workers.refused(worker, why),
@@ -212,6 +239,7 @@ impl Service {
         cell.ledger.begin();
         cell.recalls.begin(group.node().term());
         if group.cell() == CellId::ROOT {
+            self.commits = CommitHistory::default();
             let leader_address = group.config().address.clone();
             self.out.announce(&pb::LeaderChanged { leader_address });
         }

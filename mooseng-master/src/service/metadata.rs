@@ -114,7 +114,9 @@ fn read(
             let names = state_of(groups, it.inode, now)?.listxattr(inode(it.inode))?;
             respond(&pb::ListXattrReply { names })
         }
-        pb::StatFsRequest::KIND => statfs(&service.registry, state_of(groups, InodeId::ROOT.raw(), now)?),
+        pb::StatFsRequest::KIND => {
+            statfs(&service.registry, state_of(groups, InodeId::ROOT.raw(), now)?, now.mono)
+        }
         pb::OpenRequest::KIND => {
             let it: pb::OpenRequest = decode(body)?;
             let state = state_of(groups, it.inode, now)?;
@@ -366,6 +368,9 @@ fn resume_session(
     at_most(it.open_inodes.len(), OPEN_MAX, "open_inodes")?;
     at_most(it.delegated.len(), WRITE_BACK_MAX, "delegated")?;
     let cell = service.cell(group.cell());
+    if cell.sessions.is_evicted(id) {
+        return Err(CallError::Unavailable { message: "the session is being evicted".into() });
+    }
     cell.sessions.resumed(id, conn, now);
     cell.sessions.set_losses(id, it.recent_losses);
     if let Some(pb::Traffic { read_bytes, written_bytes, clock_ms }) = it.traffic {
@@ -431,16 +436,13 @@ fn readdir(
     respond(&pb::ReaddirReply { entries, end: listing.end, parent: listing.parent.raw(), leased, contents })
 }
 
-fn statfs(registry: &Registry, state: &MetaState) -> Result<Action, CallError> {
+fn statfs(registry: &Registry, state: &MetaState, now: Duration) -> Result<Action, CallError> {
     let totals = state.totals();
     let copies = u64::from(state.settings().map_or(1, |settings| settings.copies)).max(1);
-    let total_bytes =
-        registry.iter().map(|(_, server)| server.total_bytes()).fold(0, u64::saturating_add) / copies;
-    let free_bytes =
-        registry.iter().map(|(_, server)| server.free_bytes()).fold(0, u64::saturating_add) / copies;
+    let (total_bytes, free_bytes) = registry.capacity(now);
     respond(&pb::StatFsReply {
-        total_bytes,
-        free_bytes,
+        total_bytes: total_bytes / copies,
+        free_bytes: free_bytes / copies,
         inodes: totals.inodes,
         used_bytes: totals.used_bytes,
     })

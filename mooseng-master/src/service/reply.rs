@@ -93,6 +93,7 @@ pub(super) fn complete(
         }
         (Context::Regions(notes), Response::Done) => regions::changed(service, group, now, notes),
         (Context::JoinToken(wanted), Response::Done) => join::reply(service, group, now, &wanted)?,
+        (Context::Recorded(body), _) => body,
         (Context::Upgraded(reply), Response::Done) => reply.encode_to_vec(),
         (Context::Changed(done), Response::Done) => pb::MembershipReply { done }.encode_to_vec(),
         (Context::Registered(request), Response::Server(server)) => {

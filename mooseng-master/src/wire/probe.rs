@@ -25,6 +25,8 @@ pub(super) fn to_wire(probe: Probe) -> pb::LinkProbe {
         region: probe.region,
         sent_us: micros(probe.sent),
         wall_ns: probe.wall.raw(),
+        disk_total_bytes: probe.disk_space.0,
+        disk_free_bytes: probe.disk_space.1,
         echo_us: probe.echo.map(|(sent, _)| micros(sent)),
         held_us: probe.echo.map_or(0, |(_, held)| micros(held)),
         links: probe.links.into_iter().map(link).collect(),
@@ -46,6 +48,7 @@ pub(super) fn read(probe: pb::LinkProbe) -> Result<Probe, BadMessage> {
         region: probe.region,
         sent: Duration::from_micros(probe.sent_us),
         wall: TimeNs::from_raw(probe.wall_ns),
+        disk_space: (probe.disk_total_bytes, probe.disk_free_bytes),
         echo: probe.echo_us.map(|sent| (Duration::from_micros(sent), Duration::from_micros(probe.held_us))),
         links: probe.links.into_iter().map(link).collect(),
     })

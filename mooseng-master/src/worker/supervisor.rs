@@ -15,6 +15,7 @@ use super::failover::FollowRegions;
 use super::heal::Heal;
 use super::index_chunks::IndexChunks;
 use super::reap_orphans::ReapOrphans;
+use super::record_events::RecordEvents;
 use super::{Jobs, Round, ServerCommand, Worker, WorkerContext, refusal};
 use crate::group::{Group, Now, Unready};
 use crate::repair::Limits;
@@ -84,6 +85,7 @@ impl Supervisor {
             Box::new(EndMaintenance),
             Box::new(Balance::default()),
             Box::new(FollowRegions::default()),
+            Box::new(RecordEvents::default()),
         ];
         let slot = |worker: Box<dyn Worker + Send>| {
             let status = WorkerStatus { name: worker.name(), ..WorkerStatus::default() };

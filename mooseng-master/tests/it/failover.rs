@@ -211,8 +211,12 @@ fn open_files_and_write_leases_survive_failover() {
     };
     client.call(&resume(writer, vec![unlinked, written])).unwrap();
     other_client.call(&resume(other, vec![])).unwrap();
-    let heartbeat =
-        pb::HeartbeatRequest { server: server_id, disks: server.disks, address: server.address, door: None };
+    let heartbeat = pb::HeartbeatRequest {
+        server: server_id,
+        disks: server.disks,
+        address: server.address,
+        ..Default::default()
+    };
     client.call(&heartbeat).unwrap();
     // Once every session has reported, unopened orphans are reaped. One reaping round passes before this request is
     // answered.

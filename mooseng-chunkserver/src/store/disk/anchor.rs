@@ -91,6 +91,10 @@ impl Disk for AnchoredDisk {
         self.disk.device(path)
     }
 
+    fn volume(&self, path: &Path) -> Option<u64> {
+        self.disk.volume(path)
+    }
+
     fn kept_since(&self, path: &Path) -> Option<String> {
         self.disk.kept_since(path)
     }

@@ -210,7 +210,7 @@ impl Survey<'_> {
             let (seconds, way) =
                 (skew.ns.unsigned_abs() as f64 / 1e9, if skew.ns > 0 { "ahead of" } else { "behind" });
             let message = format!("the clock of {name} is {seconds:.1}s {way} the other masters");
-            warning("clock_skew", message, "synchronise its clock; file times and access tokens depend on it")
+            warning("clock_skew", message, "run NTP on it; file times depend on the clocks of the masters")
         });
         let ahead = (self.stamps_ahead > AHEAD_MAX).then(|| {
             let message = format!("new file times are {}s ahead of the clock", self.stamps_ahead.as_secs());

@@ -56,6 +56,10 @@ impl OpenFiles {
         }
     }
 
+    pub(crate) fn inodes(&self) -> impl ExactSizeIterator<Item = InodeId> {
+        self.open.keys().copied()
+    }
+
     pub(crate) fn is_open(&self, inode: InodeId) -> bool {
         self.open.contains_key(&inode)
     }

@@ -148,7 +148,9 @@ fn region_of<'a>(group: &'a Group, member: &Member, now: Duration) -> &'a str {
 /// Counts the nodes in each region, as this master sees them.
 fn census(service: &Service, group: &Group, now: Duration) -> Census {
     let manager = group.region_manager();
-    let mut census = Census { rtt: manager.longest_rtt(now), ..Census::default() };
+    // Within one site a long round trip shows a busy master, not a slow link.
+    let rtt = if group.knows_regions() { manager.longest_rtt(now) } else { Duration::ZERO };
+    let mut census = Census { rtt, ..Census::default() };
     let own = group.config().id.number();
     for member in group.members().members.iter().filter(|member| member.voter) {
         let nodes = census.nodes.entry(region_of(group, member, now).into()).or_default();

@@ -4,12 +4,13 @@
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{ChunkId, ChunkVersion, Code, FormatVersion, ServerId};
+use prost::Message as _;
 
 use crate::group::{Groups, Now};
 use crate::registry::Registry;
 use crate::repair::{ChunkState, ChunkView, CopyState, Inspector, ShardView};
-use crate::service::Service;
 use crate::service::dispatch::{Action, rejected, require_version, respond};
+use crate::service::{Service, audit};
 
 /// The reply while the masters try a block-level repair.
 const REBUILDING: &str =
@@ -66,7 +67,14 @@ pub(crate) fn accept(
     }
     let version = state.version().map_or(0, |version| version.raw());
     let in_doubt = matches!(state, CopyState::InDoubt { .. });
-    respond(&pb::RescueChunkReply { server: server.raw(), version, in_doubt })
+    let reply = pb::RescueChunkReply { server: server.raw(), version, in_doubt };
+    if it.dry_run || groups.root().must_take_changes().is_err() {
+        return respond(&reply);
+    }
+    let message =
+        format!("version {version} of {chunk} on {} was accepted for lack of a good copy", name(server));
+    let event = audit::event("admin", &chunk.to_string(), &message);
+    Ok(audit::reply_after(groups.root(), event, reply.encode_to_vec()))
 }
 
 /// Chooses the most complete copy. A copy in doubt has all synced data, and the first such copy is the one that readers

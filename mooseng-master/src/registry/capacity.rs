@@ -1,0 +1,56 @@
+//! Sums the space of disks, counting a file system once however many disks or servers share it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{Disk, KnownServer, Registry};
+
+impl Registry {
+    /// Returns the total and the free bytes of all working disks.
+    #[must_use]
+    pub fn capacity(&self, now: Duration) -> (u64, u64) {
+        sum(self
+            .servers
+            .values()
+            .flat_map(|server| server.disks.iter().map(move |disk| (server.is_up(now), disk))))
+    }
+}
+
+impl KnownServer {
+    /// Returns the total and the free bytes of its working disks.
+    #[must_use]
+    pub fn capacity(&self) -> (u64, u64) {
+        sum(self.disks.iter().map(|disk| (true, disk)))
+    }
+}
+
+/// Sums disks, each with whether its report is current. Of those that share a file system, the one with the most free
+/// space counts, because the others' reserves or modes only keep them from using it.
+fn sum<'a>(disks: impl Iterator<Item = (bool, &'a Disk)>) -> (u64, u64) {
+    let mut volumes = BTreeMap::new();
+    for (position, (is_current, disk)) in disks.enumerate().filter(|(_, (_, disk))| !disk.failed) {
+        let report = (is_current, disk.free_bytes, disk.total_bytes);
+        // A disk on an unknown file system shares it with none.
+        let volume = (disk.volume, if disk.volume == 0 { position } else { 0 });
+        let best = volumes.entry(volume).or_insert(report);
+        *best = report.max(*best);
+    }
+    volumes.into_values().fold((0, 0), |(total, free), (_, more_free, more_total)| {
+        (total.saturating_add(more_total), free.saturating_add(more_free))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_file_system_counts_once() {
+        let disk = |volume, free_bytes| Disk { volume, total_bytes: 100, free_bytes, ..Disk::default() };
+        let of = |disks: &[(bool, Disk)]| sum(disks.iter().map(|(is_current, disk)| (*is_current, disk)));
+        assert_eq!(of(&[(true, disk(1, 40)), (true, disk(1, 41)), (true, disk(2, 5))]), (200, 46));
+        assert_eq!(of(&[(true, disk(0, 40)), (true, disk(0, 40))]), (200, 80), "they are not identified");
+        assert_eq!(of(&[(false, disk(1, 90)), (true, disk(1, 10))]), (100, 10), "the first is outdated");
+        assert_eq!(of(&[(true, Disk { failed: true, ..disk(1, 90) }), (true, disk(1, 10))]), (100, 10));
+    }
+}

@@ -1,0 +1,79 @@
+//! Lists the clients' sessions.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use mooseng_meta::{MetaState, SessionRow};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::InodeId;
+
+use super::health::led;
+use crate::group::Groups;
+use crate::service::dispatch::{Action, respond};
+use crate::service::{CellState, Service};
+
+/// The maximum number of sessions in one reply, and of inodes and write leases per session.
+const LIST_MAX: usize = 1000;
+
+/// Returns a page of the sessions of the cells that this master leads.
+pub(crate) fn list(
+    service: &Service,
+    groups: &Groups,
+    now: Duration,
+    it: &pb::ListSessionsRequest,
+) -> Result<Action, CallError> {
+    let is_wanted =
+        |row: &SessionRow| row.session.raw() > it.after && (it.only == 0 || row.session.raw() == it.only);
+    let mut sessions = Vec::new();
+    for (group, cell) in led(service, groups, now)? {
+        let delegations = cell.leases.delegations_by_session(now);
+        for row in group.state().sessions().into_iter().filter(is_wanted).take(LIST_MAX - sessions.len()) {
+            let delegations = delegations.get(&row.session).copied().unwrap_or(0);
+            let status = status(service, (group.state(), cell), now, row, it.only != 0);
+            sessions.push(pb::SessionStatus { delegations, ..status });
+        }
+    }
+    respond(&pb::ListSessionsReply { end: sessions.len() < LIST_MAX, sessions })
+}
+
+fn status(
+    service: &Service,
+    (state, cell): (&MetaState, &CellState),
+    now: Duration,
+    SessionRow { session, name, .. }: SessionRow,
+    with_inodes: bool,
+) -> pb::SessionStatus {
+    let (conn, sessions) = (cell.sessions.conn(session), &cell.sessions);
+    let address = conn.and_then(|conn| service.versions.address(conn)).or(sessions.last_address(session));
+    let chunks = state.write_leases_of(session, LIST_MAX);
+    let listed = if with_inodes { LIST_MAX } else { 0 };
+    let written: BTreeSet<u64> =
+        chunks.iter().take(listed).filter_map(|chunk| Some(state.chunk(*chunk)?.inode.raw())).collect();
+    let state = match conn {
+        _ if !state.session_is_active(session) => "lapsed",
+        Some(_) => "active",
+        None => "disconnected",
+    };
+    pb::SessionStatus {
+        session: session.raw(),
+        name,
+        address: address.map(|address| address.to_canonical().to_string()).unwrap_or_default(),
+        region: conn.map_or("", |conn| service.versions.region(conn)).into(),
+        state: state.into(),
+        idle_ms: u64::try_from(sessions.idle(session, now).as_millis()).unwrap_or(u64::MAX),
+        open_files: sessions.open_files(session).map(|files| files.len() as u64),
+        read_leases: cell.leases.read_leases(session, now) as u64,
+        write_leases: chunks.len() as u64,
+        recent_losses: sessions.losses(session),
+        open_inodes: sessions
+            .open_files(session)
+            .into_iter()
+            .flatten()
+            .take(listed)
+            .map(InodeId::raw)
+            .collect(),
+        written_inodes: written.into_iter().collect(),
+        ..Default::default()
+    }
+}

@@ -1,0 +1,105 @@
+//! Derives the cluster's health from the masters' replies. Pure.
+//!
+//! The command line and the leader's metrics both call [`findings`], so they agree. It also accepts the replies of
+//! earlier releases, which lack some fields.
+
+mod conditions;
+mod data;
+mod nodes;
+
+pub use self::conditions::{CONDITIONS, Condition, condition};
+pub use self::nodes::is_scrub_overdue;
+
+use crate::pb;
+
+/// How urgent a finding is.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Severity {
+    /// It needs attention.
+    Warning,
+    /// Service is affected, or will be by one more failure.
+    Error,
+}
+
+impl Severity {
+    /// Returns `warning` or `error`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Warning => "warning",
+            Self::Error => "error",
+        }
+    }
+
+    fn error_if(is_error: bool) -> Self {
+        if is_error { Self::Error } else { Self::Warning }
+    }
+}
+
+/// One occurrence of a condition. Its texts contain names as their owners chose them; escape them for display.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Finding {
+    /// The id of the condition.
+    pub id: String,
+    /// How urgent it is.
+    pub severity: Severity,
+    /// What is wrong.
+    pub message: String,
+    /// What to do.
+    pub action: String,
+    /// The command to run next.
+    pub command: String,
+}
+
+impl Finding {
+    /// Creates a finding with the remedy of its condition. A later release may report a condition that is unknown here.
+    fn new(id: &str, severity: Severity, message: String) -> Self {
+        let (action, command) =
+            condition(id).map_or(("", "mooseng cluster status"), |it| (it.remedy, it.command));
+        Self {
+            id: id.to_ascii_uppercase(),
+            severity,
+            message,
+            action: action.into(),
+            command: command.into(),
+        }
+    }
+
+    fn warning(id: &str, message: String) -> Self {
+        Self::new(id, Severity::Warning, message)
+    }
+}
+
+/// The replies from which the findings follow. A reply is `None` if no master can give it.
+#[derive(Clone, Copy, Debug)]
+pub struct Replies<'a> {
+    /// The leader's status, or without a leader any master's.
+    pub status: &'a pb::ClusterStatusReply,
+    /// The chunk totals.
+    pub chunks: Option<&'a pb::ChunkHealthReply>,
+    /// The storage classes.
+    pub classes: Option<&'a pb::ListClassesReply>,
+    /// The regions and the masters' clocks.
+    pub regions: Option<&'a pb::RegionsReply>,
+    /// The caller's wall clock, which counts only if the status has no time.
+    pub now_unix_s: u64,
+}
+
+/// Returns all problems, errors first.
+#[must_use]
+pub fn findings(replies: &Replies<'_>) -> Vec<Finding> {
+    let status = replies.status;
+    let wall_s = status.wall_ns.and_then(|ns| u64::try_from(ns / 1_000_000_000).ok());
+    let mut found = nodes::masters(&status.masters);
+    found
+        .extend(status.servers.iter().flat_map(|it| nodes::server(it, wall_s.unwrap_or(replies.now_unix_s))));
+    found.extend(replies.regions.iter().flat_map(|reply| &reply.findings).map(|it| Finding {
+        action: it.action.clone(),
+        ..Finding::new(&it.id, Severity::error_if(it.is_error), it.message.clone())
+    }));
+    found.extend(replies.classes.iter().flat_map(|reply| &reply.classes).flat_map(data::class));
+    found.extend(replies.chunks.into_iter().flat_map(data::chunks));
+    found.extend(replies.chunks.into_iter().flat_map(data::clients));
+    found.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+    found
+}

@@ -1,0 +1,171 @@
+//! The catalogue of health conditions. A test holds the table in `docs/health.md` equal to it.
+
+/// A kind of problem.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Condition {
+    /// The stable identifier, for monitoring.
+    pub id: &'static str,
+    /// When it is reported, and what follows from it.
+    pub meaning: &'static str,
+    /// What an operator should do.
+    pub remedy: &'static str,
+    /// The command to run next.
+    pub command: &'static str,
+}
+
+/// Returns the condition with this id, in any letter case.
+#[must_use]
+pub fn condition(id: &str) -> Option<&'static Condition> {
+    CONDITIONS.iter().find(|condition| condition.id.eq_ignore_ascii_case(id))
+}
+
+/// All conditions.
+pub const CONDITIONS: &[Condition] = &[
+    Condition {
+        id: "NO_LEADER",
+        meaning: "No master leads, so no request is served. No data is lost.",
+        remedy: "Start a majority of the voting masters, or repair the network between them. Force a recovery only if the majority is lost for good.",
+        command: "mooseng cluster status",
+    },
+    Condition {
+        id: "MASTER_DOWN",
+        meaning: "A voting master does not reply. This is an error if one more failure would stop the cluster.",
+        remedy: "Start it, or replace it.",
+        command: "mooseng cluster status",
+    },
+    Condition {
+        id: "MASTER_LAGGING",
+        meaning: "A master has lacked a committed log entry for more than 10 s. It cannot take over until it has caught up.",
+        remedy: "Wait if it has just started or is receiving a snapshot. Otherwise check its process, its disk and its network link.",
+        command: "mooseng cluster status",
+    },
+    Condition {
+        id: "METADATA_DISK_FULL",
+        meaning: "The disk of a master's data directory has less than 10 % and less than 5 GiB free. Below 5 % and 512 MiB this is an error. A master stops when it cannot write its log.",
+        remedy: "Free space on that disk, or enlarge it. Delete nothing in the data directory.",
+        command: "mooseng cluster status",
+    },
+    Condition {
+        id: "CLOCK_SKEW",
+        meaning: "The clock of a master or a chunkserver differs from the masters' time by more than a second, or file times are more than a minute ahead of it.",
+        remedy: "Run NTP on that machine. Data is not at risk, but times in logs and on files may be wrong.",
+        command: "timedatectl timesync-status",
+    },
+    Condition {
+        id: "SERVER_DOWN",
+        meaning: "A chunkserver that is not in maintenance does not reply.",
+        remedy: "Start it. If it stays down, its copies are re-replicated, and you can then remove it.",
+        command: "mooseng server list",
+    },
+    Condition {
+        id: "DISK_FAILED",
+        meaning: "A chunkserver has taken a disk out of service.",
+        remedy: "Its copies are re-replicated automatically. Replace the disk, or mount and enable it again.",
+        command: "mooseng disk list",
+    },
+    Condition {
+        id: "SCRUB_OVERDUE",
+        meaning: "A disk has not completed a scrub pass for twice the scrub period, so damage may go unnoticed.",
+        remedy: "Resume the scrub if it is paused. Otherwise the disk is too slow or too busy: raise scrub_days, or store fewer copies on it.",
+        command: "mooseng scrub status",
+    },
+    Condition {
+        id: "CHUNKS_MISSING",
+        meaning: "A chunk has no readable copy.",
+        remedy: "Bring back the servers or disks that hold it. If they are lost, repair the file or restore it from a backup.",
+        command: "mooseng chunk list --missing",
+    },
+    Condition {
+        id: "CHUNKS_ENDANGERED",
+        meaning: "A chunk has one readable copy, and its goal is higher.",
+        remedy: "Stop no further server. Repair starts within 8 s if servers with free space are up.",
+        command: "mooseng chunk list --endangered",
+    },
+    Condition {
+        id: "CHUNKS_UNDER_GOAL",
+        meaning: "A chunk has fewer copies than its goal.",
+        remedy: "Repair starts after repair_delay if servers with free space are up.",
+        command: "mooseng chunk list --undergoal",
+    },
+    Condition {
+        id: "CHUNKS_IN_DOUBT",
+        meaning: "A copy may lack writes, because its server lost power or its writer died, or a chunk's shards are inconsistent.",
+        remedy: "The leader replaces such copies. If the condition persists, compare the file with a backup.",
+        command: "mooseng chunk list --in-doubt",
+    },
+    Condition {
+        id: "CHUNKS_NOT_COUNTED",
+        meaning: "The leader has not examined all chunks since its election, or since a server came or went. The other chunk conditions may be incomplete.",
+        remedy: "Wait until it has finished.",
+        command: "mooseng health",
+    },
+    Condition {
+        id: "CLASS_UNFULFILLED",
+        meaning: "The running servers cannot satisfy a storage class that is in use.",
+        remedy: "Start or add servers with its labels, or change the class.",
+        command: "mooseng class list",
+    },
+    Condition {
+        id: "WRITE_BACK_FAILED",
+        meaning: "Within the last hour, a mount could not store data or a name change that it had accepted.",
+        remedy: "Restore or rewrite the files that the mount's log names.",
+        command: "mooseng session list",
+    },
+    Condition {
+        id: "LOST_AND_FOUND",
+        meaning: "A mount saved data in /lost+found, after a conflict with another client or the end of its session.",
+        remedy: "As root, move the files back or delete them.",
+        command: "mooseng events --kind session",
+    },
+    Condition {
+        id: "REGION_LOST",
+        meaning: "None of a region's nodes replies, or none of its chunkservers.",
+        remedy: "Restore the region. If writes wait for it, declare a failover.",
+        command: "mooseng region status",
+    },
+    Condition {
+        id: "REGION_DEGRADED",
+        meaning: "Writes leave out a region, so new data may not survive the loss of another.",
+        remedy: "Restore the region. After a failover by an operator, declare a failback.",
+        command: "mooseng region status",
+    },
+    Condition {
+        id: "REGION_RECOVERING",
+        meaning: "Some chunks may still depend on one region.",
+        remedy: "Wait for repair. If it lasts, check each region's free space.",
+        command: "mooseng region status",
+    },
+    Condition {
+        id: "REGION_LINK",
+        meaning: "The masters of two regions do not reach each other.",
+        remedy: "Repair the link.",
+        command: "mooseng region status",
+    },
+    Condition {
+        id: "REGION_LATENCY",
+        meaning: "A link between masters is slower than the timers allow.",
+        remedy: "Check the network, or raise the limit with region set --rtt-max.",
+        command: "mooseng region status",
+    },
+    Condition {
+        id: "REGION_LAYOUT",
+        meaning: "The loss of one region would cost the majority or data.",
+        remedy: "Spread the voters over three regions, and the chunkservers over at least two.",
+        command: "mooseng region list",
+    },
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn manual_lists_exactly_these_conditions() {
+        let manual = include_str!("../../../docs/health.md").lines().skip_while(|it| *it != "## Conditions");
+        let table = manual.skip_while(|line| !line.starts_with("|-")).skip(1);
+        let listed: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();
+        let row =
+            |it: &Condition| format!("| `{}` | {} | {} | `{}` |", it.id, it.meaning, it.remedy, it.command);
+        assert_eq!(listed, CONDITIONS.iter().map(row).collect::<Vec<_>>());
+    }
+}

@@ -1,0 +1,93 @@
+//! Finds the problems of chunks, storage classes and clients' changes.
+
+use super::{Finding, Severity};
+use crate::pb::{self, ChunkCondition};
+
+/// The chunk conditions that are problems, and how each is reported after the count.
+const CHUNKS: [(ChunkCondition, &str, Severity, &str); 4] = [
+    (ChunkCondition::Missing, "CHUNKS_MISSING", Severity::Error, "are unreadable: no copy is available"),
+    (ChunkCondition::Endangered, "CHUNKS_ENDANGERED", Severity::Error, "have one copy left"),
+    (ChunkCondition::UnderGoal, "CHUNKS_UNDER_GOAL", Severity::Warning, "have fewer copies than their goal"),
+    (
+        ChunkCondition::InDoubt,
+        "CHUNKS_IN_DOUBT",
+        Severity::Warning,
+        "have a copy that may lack the last writes before its server stopped",
+    ),
+];
+
+pub(super) fn chunks(health: &pb::ChunkHealthReply) -> Vec<Finding> {
+    let counted = CHUNKS.into_iter().filter_map(|(condition, id, severity, text)| {
+        let count =
+            health.conditions.iter().find(|it| it.condition == i32::from(condition) && it.chunks > 0)?;
+        Some(Finding::new(id, severity, format!("{} chunks {text}", count.chunks)))
+    });
+    let message =
+        "the leader has not checked all chunks yet, after an election or a chunkserver state change";
+    counted
+        .chain((!health.complete).then(|| Finding::warning("CHUNKS_NOT_COUNTED", message.into())))
+        .collect()
+}
+
+/// Reports changes that clients accepted but could not store as made.
+pub(super) fn clients(health: &pb::ChunkHealthReply) -> Vec<Finding> {
+    let lost = health.losses.iter().map(|pb::ClientLosses { client, count }| {
+        let message =
+            format!("client \"{client}\" could not store {count} accepted changes within the last hour");
+        Finding::warning("WRITE_BACK_FAILED", message)
+    });
+    let kept = (health.lost_and_found > 0).then(|| {
+        let entries = health.lost_and_found;
+        Finding::warning(
+            "LOST_AND_FOUND",
+            format!("/lost+found has {entries} entries from changes that could not be applied"),
+        )
+    });
+    lost.chain(kept).collect()
+}
+
+/// Checks one class. Unused classes are ignored.
+pub(super) fn class(status: &pb::ClassStatus) -> Vec<Finding> {
+    let name = status.class.as_ref().map_or("", |class| class.name.as_str());
+    let missed = status.fits.iter().filter(|fit| !fit.is_met && status.objects != Some(0));
+    let finding = |fit: &pb::ClassFit| {
+        let message = format!(
+            "storage class {name}, {} ({}): {} of {} copies can be placed on a matching server; {} online servers match",
+            fit.state, fit.goal, fit.placed, fit.copies, fit.matching
+        );
+        Finding::warning("CLASS_UNFULFILLED", message)
+    };
+    missed.map(finding).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn findings_have_ids_and_severities() {
+        let count = |(condition, chunks): (ChunkCondition, u64)| pb::ConditionCount {
+            condition: condition.into(),
+            chunks,
+        };
+        let counts =
+            [(ChunkCondition::Missing, 0), (ChunkCondition::Endangered, 2), (ChunkCondition::UnderGoal, 9)];
+        let healthy = pb::ChunkHealthReply { complete: true, ..Default::default() };
+        assert_eq!(chunks(&healthy), []);
+        let found = chunks(&pb::ChunkHealthReply { conditions: counts.map(count).into(), ..healthy });
+        let found: Vec<_> = found.iter().map(|it| (it.id.as_str(), it.severity)).collect();
+        assert_eq!(found, [("CHUNKS_ENDANGERED", Severity::Error), ("CHUNKS_UNDER_GOAL", Severity::Warning)]);
+    }
+
+    #[test]
+    fn unused_class_is_not_reported() {
+        let fit =
+            |is_met| pb::ClassFit { state: "keep".into(), goal: "2A".into(), is_met, ..Default::default() };
+        let found = |objects, fits: &[bool]| {
+            let fits = fits.iter().copied().map(fit).collect();
+            class(&pb::ClassStatus { id: 4, class: None, objects, fits }).len()
+        };
+        assert_eq!((found(Some(3), &[true, false]), found(None, &[false, false])), (1, 2));
+        assert_eq!((found(Some(0), &[false]), found(Some(3), &[true])), (0, 0));
+    }
+}

@@ -1,0 +1,120 @@
+//! Finds the problems of masters and chunkservers.
+
+use super::{Finding, Severity};
+use crate::pb;
+
+/// A master that has lacked a committed entry for longer is lagging. Even a distant one needs less than a second.
+const LAG_MAX_MS: u64 = 10_000;
+/// The largest tolerated skew of a chunkserver's clock, as for masters.
+const SKEW_MAX_MS: u64 = 1000;
+const DAY_S: u64 = 86_400;
+
+pub(super) fn masters(masters: &[pb::MasterStatus]) -> Vec<Finding> {
+    let is_down = |master: &pb::MasterStatus| master.voter && master.role == "unreachable";
+    let voters = masters.iter().filter(|master| master.voter).count();
+    let reachable = voters - masters.iter().filter(|master| is_down(master)).count();
+    let spare = reachable.saturating_sub(voters / 2 + 1);
+    let mut found = Vec::new();
+    if !masters.iter().any(|master| master.role == "leader") {
+        let message = format!("no master leads; {reachable} of {voters} voters reply");
+        found.push(Finding::new("NO_LEADER", Severity::Error, message));
+    }
+    for master in masters {
+        let pb::MasterStatus { name, address, .. } = master;
+        if is_down(master) {
+            let message =
+                format!("{name} at {address} is unreachable; the quorum tolerates {spare} more failures");
+            found.push(Finding::new("MASTER_DOWN", Severity::error_if(spare == 0), message));
+        } else if master.lag_ms > LAG_MAX_MS {
+            let message = format!("{name} is at least {}s behind the leader", master.lag_ms / 1000);
+            found.push(Finding::warning("MASTER_LAGGING", message));
+        }
+        let (total, free) = (master.disk_total_bytes, master.disk_free_bytes);
+        found.extend(disk_severity(total, free).map(|severity| {
+            let message =
+                format!("the metadata disk of {name} has {} of {} MiB free", free >> 20, total >> 20);
+            Finding::new("METADATA_DISK_FULL", severity, message)
+        }));
+    }
+    found
+}
+
+/// Judges a metadata disk by both share and amount, so that neither a small nor a large disk warns without need.
+fn disk_severity(total_bytes: u64, free_bytes: u64) -> Option<Severity> {
+    let is_error = free_bytes < (total_bytes / 20).min(512 << 20);
+    (free_bytes < (total_bytes / 10).min(5 << 30)).then_some(Severity::error_if(is_error))
+}
+
+pub(super) fn server(server: &pb::ServerStatus, now_unix_s: u64) -> Vec<Finding> {
+    let pb::ServerStatus { name, address, disks, disks_failed, clock_skew_ms, .. } = server;
+    let (mut found, is_up) = (Vec::new(), server.state == "up");
+    if !is_up && server.mode() != pb::ServerMode::Maintenance {
+        found
+            .push(Finding::warning("SERVER_DOWN", format!("chunkserver {name} at {address} is unreachable")));
+    }
+    if *disks_failed > 0 {
+        found.push(Finding::warning(
+            "DISK_FAILED",
+            format!("{disks_failed} of {disks} disks of {name} failed"),
+        ));
+    }
+    if is_up && clock_skew_ms.unsigned_abs() > SKEW_MAX_MS {
+        let seconds = clock_skew_ms.unsigned_abs() as f64 / 1e3;
+        let way = if *clock_skew_ms > 0 { "ahead of" } else { "behind" };
+        found.push(Finding::warning(
+            "CLOCK_SKEW",
+            format!("the clock of {name} is {seconds:.1}s {way} the masters"),
+        ));
+    }
+    if let Some(scrub) =
+        server.scrub.filter(|it| is_up && is_scrub_overdue(it.period_s, it.since_unix_s, now_unix_s))
+    {
+        let what = if scrub.complete { "the last scrub pass ended" } else { "the first scrub pass began" };
+        let (days, period) = ((now_unix_s - scrub.since_unix_s) / DAY_S, scrub.period_s / DAY_S);
+        let message = format!("{name}: {what} {days} days ago; the scrub period is {period} days");
+        found.push(Finding::warning("SCRUB_OVERDUE", message));
+    }
+    found
+}
+
+/// Whether more than two periods have passed since the last pass ended, or since the first began.
+#[must_use]
+pub fn is_scrub_overdue(period_s: u64, since_unix_s: u64, now_unix_s: u64) -> bool {
+    period_s > 0 && since_unix_s > 0 && now_unix_s.saturating_sub(since_unix_s) > period_s.saturating_mul(2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scrub_is_overdue_after_two_periods() {
+        assert!(!is_scrub_overdue(100, 1000, 1200) && is_scrub_overdue(100, 1000, 1201));
+        assert!(!is_scrub_overdue(0, 1000, 9999), "scrubbing is disabled");
+        assert!(!is_scrub_overdue(100, 0, 9999), "none has begun");
+        assert!(!is_scrub_overdue(100, 9999, 1000), "the server's clock was ahead");
+    }
+
+    #[test]
+    fn metadata_disk_must_be_low_in_share_and_amount() {
+        let judge = |total_mib: u64, free_mib: u64| disk_severity(total_mib << 20, free_mib << 20);
+        let (warning, error) = (Some(Severity::Warning), Some(Severity::Error));
+        assert_eq!([100, 99, 50, 49].map(|free| judge(1000, free)), [None, warning, warning, error]);
+        assert_eq!([5120, 5119, 512, 511].map(|free| judge(1 << 20, free)), [None, warning, warning, error]);
+        assert_eq!(judge(0, 0), None, "it is not reported");
+    }
+
+    #[test]
+    fn last_tolerated_master_failure_is_an_error() {
+        let found = |roles: &[&str]| -> Vec<Severity> {
+            let master =
+                |role: &&str| pb::MasterStatus { role: (*role).into(), voter: true, ..Default::default() };
+            masters(&roles.iter().map(master).collect::<Vec<_>>()).iter().map(|it| it.severity).collect()
+        };
+        assert_eq!(found(&["leader", "follower", "unreachable"]), [Severity::Error]);
+        assert_eq!(
+            found(&["leader", "follower", "follower", "follower", "unreachable"]),
+            [Severity::Warning]
+        );
+    }
+}
