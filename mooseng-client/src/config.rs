@@ -1,5 +1,6 @@
 //! Settings for a mount or a program that uses the library.
 
+mod flags;
 mod options;
 
 use std::path::{Path, PathBuf};
@@ -10,12 +11,12 @@ use mooseng_env::secret::Secret;
 use mooseng_protocol::principal::PrincipalKey;
 use mooseng_types::format_version::SUPPORTED;
 use mooseng_types::{ClusterId, FormatVersions};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 pub use self::options::ClientOptions;
 
 /// What a returned `fsync` promises.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FsyncMode {
     /// The data is on the disks of every live copy.
@@ -26,7 +27,7 @@ pub enum FsyncMode {
 
 /// Kernel mount flags. By default device files and set-id bits are ignored (`nodev`, `nosuid`, see `mount(8)`), as is
 /// appropriate for a file system that others can write to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MountFlag {
     /// Allows access to devices.
@@ -42,12 +43,12 @@ pub enum MountFlag {
 }
 
 /// The settings of a client.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClientConfig {
     /// The client's name in the masters' logs.
     pub name: String,
-    /// The masters, each as "host:port"; one reachable master is enough to start.
+    /// The masters, each as "host" or "host:port"; one reachable master is enough to start.
     pub masters: Vec<String>,
     /// The mount point.
     pub mount_point: PathBuf,
@@ -88,6 +89,7 @@ pub struct ClientConfig {
     pub entry_timeout_ms: u64,
     /// How long a call is retried before it fails with `EIO` and its dirty data is dropped, in milliseconds (a soft
     /// mount). The default, [`ClientConfig::RETRY_FOREVER`], waits out any outage (a hard mount).
+    #[serde(skip_serializing_if = "is_forever")]
     pub retry_ms: u64,
     /// Allows access by users other than the one who mounted; always on for root.
     pub allow_other: bool,
@@ -180,11 +182,8 @@ impl ClientConfig {
     /// Checks that the values make sense together.
     pub fn check(&self) -> Result<(), ConfigError> {
         let bad = |key, problem: String| Err(ConfigError::value(key, problem));
-        if self.masters.is_empty() {
-            return bad("masters", "specify at least one, as \"host:port\"".into());
-        }
-        if let Some(wrong) = self.masters.iter().find(|address| !has_port(address)) {
-            return bad("masters", format!("{wrong:?} is not \"host:port\""));
+        if config::masters(&self.masters)?.is_empty() {
+            return bad("masters", "specify at least one, as \"host\" or \"host:port\"".into());
         }
         if !self.cluster_id.is_empty() && ClusterId::parse(&self.cluster_id).is_none() {
             return bad("cluster_id", "32 hexadecimal digits, or leave it empty".into());
@@ -223,8 +222,9 @@ impl ClientConfig {
     }
 }
 
-fn has_port(address: &str) -> bool {
-    address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
+/// TOML has no such number, and the default says the same.
+fn is_forever(retry_ms: &u64) -> bool {
+    *retry_ms == ClientConfig::RETRY_FOREVER
 }
 
 #[cfg(test)]
@@ -250,14 +250,14 @@ mod tests {
         for (text, expected) in [
             ("mastres = []", "mastres"),
             ("masters = []", "masters"),
-            ("masters = [\"host\"]", "host:port"),
+            ("masters = [\"host:port\"]", "host:port"),
             ("threads = 0", "threads"),
             ("close_delay_ms = 501", "at most 500"),
             ("name_delay_ms = 501", "at most 500"),
             ("cluster_id = \"xyz\"", "cluster_id"),
             ("write_buffer_bytes = 1", "write_buffer_bytes"),
             ("fsync = \"never\"", "never"),
-            ("options = [\"exec\"]", "exec"),
+            ("options = [\"exce\"]", "exce"),
         ] {
             let error = ClientConfig::parse(text).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");

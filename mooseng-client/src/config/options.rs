@@ -6,29 +6,33 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::path::Path;
+use std::sync::LazyLock;
 
 use mooseng_env::config::{self, ConfigError};
 use mooseng_types::{Consistency, region};
 use serde::de::value::{MapAccessDeserializer, StrDeserializer};
 use serde::de::{DeserializeSeed, Error as _, MapAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::flags::Flags;
 use super::{ClientConfig, MountFlag};
 
 const DIRTY_EXPIRE_MS: RangeInclusive<u64> = 100..=3_600_000;
 const MAX_STALENESS_MS: RangeInclusive<u64> = 100..=3_600_000;
 
 /// A [`ClientConfig`] and the settings that it does not have.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ClientOptions {
     /// The basic settings.
+    #[serde(flatten)]
     pub config: ClientConfig,
     /// Written data is committed and synced within this many milliseconds, as long as the servers answer.
     pub dirty_expire_ms: u64,
     /// The region that this client runs in; empty if it has none.
     pub region: String,
     /// How current names and attributes must be.
+    #[serde(serialize_with = "by_name")]
     pub consistency: Consistency,
     /// With [`Consistency::Bounded`], how old names and attributes may be, in milliseconds. With
     /// [`Consistency::Eventual`], how long they are cached.
@@ -56,10 +60,47 @@ impl Default for ClientOptions {
 impl ClientOptions {
     /// Parses and checks a TOML text.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        let mut options: Self = config::parse(text)?;
-        options.config.read_only |= options.config.options.contains(&MountFlag::Ro);
+        Self::parse_with(text, &[])
+    }
+
+    fn parse_with(text: &str, overrides: &[(String, String)]) -> Result<Self, ConfigError> {
+        let mut options: Self = config::parse_with(text, overrides)?;
+        options.normalize()?;
         options.check()?;
         Ok(options)
+    }
+
+    /// Gives addresses and the cluster id their canonical form.
+    pub(crate) fn normalize(&mut self) -> Result<(), ConfigError> {
+        self.config.read_only |= self.config.options.contains(&MountFlag::Ro);
+        self.config.masters = config::masters(&self.config.masters)?;
+        self.config.cluster_id = config::cluster_id(&self.config.cluster_id);
+        Ok(())
+    }
+
+    /// Reads the settings of a mount from an optional file, and from keys and values that replace those in it. The name
+    /// is empty unless one of them gives it.
+    pub(crate) fn load(file: Option<&Path>, overrides: &[(String, String)]) -> Result<Self, ConfigError> {
+        #[derive(Deserialize)]
+        struct Named {
+            name: Option<String>,
+        }
+        let parse = |text: &str| {
+            let mut options = Self::parse_with(text, overrides)?;
+            options.config.name = config::parse_with::<Named>(text, overrides)?.name.unwrap_or_default();
+            Ok(options)
+        };
+        match file {
+            Some(path) => config::load(path, parse),
+            None => parse(""),
+        }
+    }
+
+    /// Checks the settings against this machine, for `--check-config`.
+    pub(crate) fn check_files(&self) -> Result<(), ConfigError> {
+        self.config.read_key()?;
+        config::warn_of_unknown_hosts("masters", &self.config.masters);
+        config::check_directory("mount_point", &self.config.mount_point)
     }
 
     /// Reads and checks a configuration file.
@@ -95,10 +136,20 @@ impl ClientOptions {
     }
 }
 
+fn by_name<S: Serializer>(level: &Consistency, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(level.name())
+}
+
+/// The keys of the file, from which the loader recognises other spellings.
+static KEYS: LazyLock<Vec<&str>> = LazyLock::new(|| {
+    let own = OPTION_KEYS.iter().map(|(name, _)| *name);
+    config::keys::<ClientConfig>().iter().copied().chain(own).collect()
+});
+
 // `#[serde(flatten)]` would accept unknown keys and lose the line numbers of errors.
 impl<'de> Deserialize<'de> for ClientOptions {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(OptionsVisitor)
+        deserializer.deserialize_struct("ClientOptions", KEYS.as_slice(), OptionsVisitor)
     }
 }
 
@@ -113,8 +164,12 @@ impl<'de> Visitor<'de> for OptionsVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<ClientOptions, A::Error> {
         let mut options = ClientOptions::default();
-        let rest = ConfigKeys { map, options: &mut options };
+        let mut flags = None;
+        let rest = ConfigKeys { map, options: &mut options, flags: &mut flags };
         options.config = ClientConfig::deserialize(MapAccessDeserializer::new(rest))?;
+        if let Some(flags) = flags {
+            flags.apply(&mut options.config);
+        }
         Ok(options)
     }
 }
@@ -123,6 +178,7 @@ impl<'de> Visitor<'de> for OptionsVisitor {
 struct ConfigKeys<'a, A> {
     map: A,
     options: &'a mut ClientOptions,
+    flags: &'a mut Option<Flags>,
 }
 
 impl<'de, A: MapAccess<'de>> MapAccess<'de> for ConfigKeys<'_, A> {
@@ -136,6 +192,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for ConfigKeys<'_, A> {
                 Some(Key::Option(key, unused)) => {
                     match key {
                         OptionKey::DirtyExpire => self.options.dirty_expire_ms = self.map.next_value()?,
+                        OptionKey::Flags => *self.flags = Some(self.map.next_value()?),
                         OptionKey::Region => self.options.region = self.map.next_value()?,
                         OptionKey::Consistency => {
                             self.options.consistency = self.map.next_value::<Level>()?.0
@@ -159,7 +216,17 @@ enum Key<K, V> {
     Option(OptionKey, K),
 }
 
+const OPTION_KEYS: &[(&str, OptionKey)] = &[
+    ("dirty_expire_ms", OptionKey::DirtyExpire),
+    ("region", OptionKey::Region),
+    ("consistency", OptionKey::Consistency),
+    ("max_staleness_ms", OptionKey::MaxStaleness),
+    ("options", OptionKey::Flags),
+];
+
+#[derive(Clone, Copy)]
 enum OptionKey {
+    Flags,
     DirtyExpire,
     Region,
     Consistency,
@@ -181,12 +248,10 @@ impl<'de, K: DeserializeSeed<'de>> DeserializeSeed<'de> for KeySeed<K> {
     type Value = Key<K, K::Value>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
-        match String::deserialize(deserializer)?.as_str() {
-            "dirty_expire_ms" => Ok(Key::Option(OptionKey::DirtyExpire, self.0)),
-            "region" => Ok(Key::Option(OptionKey::Region, self.0)),
-            "consistency" => Ok(Key::Option(OptionKey::Consistency, self.0)),
-            "max_staleness_ms" => Ok(Key::Option(OptionKey::MaxStaleness, self.0)),
-            other => self.0.deserialize(StrDeserializer::new(other)).map(Key::Config),
+        let written = String::deserialize(deserializer)?;
+        match OPTION_KEYS.iter().find(|(name, _)| *name == written) {
+            Some((_, key)) => Ok(Key::Option(*key, self.0)),
+            None => self.0.deserialize(StrDeserializer::new(&written)).map(Key::Config),
         }
     }
 }
@@ -215,6 +280,25 @@ mod tests {
     }
 
     #[test]
+    fn common_spellings_are_shown_canonically() {
+        let text = "masters = 'A, b:1'\ndirty_expire = '2s'\nread_ahead_bytes = '1M'\nfsync = 'Memory'\n\
+                    consistency = 'SESSION'\nlocal_reads = 'off'";
+        let options = ClientOptions::parse(text).unwrap();
+        let shown = config::show(&options);
+        for line in [
+            "masters = [\"a:9421\", \"b:1\"]",
+            "dirty_expire_ms = 2000  # 2s",
+            "read_ahead_bytes = 1048576  # 1MiB",
+            "fsync = \"memory\"",
+            "consistency = \"session\"",
+            "local_reads = false",
+        ] {
+            assert!(shown.lines().any(|shown| shown == line), "{line}: {shown}");
+        }
+        assert_eq!(ClientOptions::parse(&shown).unwrap(), options);
+    }
+
+    #[test]
     fn error_names_line_or_range() {
         for (text, expected) in [
             ("dirty_expire_ms = 0", "100 to 3600000"),
@@ -223,7 +307,7 @@ mod tests {
             ("consistency = \"weak\"", "strong, session, bounded or eventual"),
             ("consistency = \"bounded\"\nattr_timeout_ms = 1", "remove attr_timeout_ms"),
             ("consistency = \"eventual\"\nexclusive = true", "must see its own changes"),
-            ("threads = 3\ndirty_expire_ms = \"5s\"", "line 2"),
+            ("threads = 3\ndirty_expire_ms = \"soon\"", "line 2"),
             ("dirty_expire_ms = 700\n\nthreds = 3", "line 3: unknown field `threds`"),
         ] {
             let error = ClientOptions::parse(text).unwrap_err().to_string();

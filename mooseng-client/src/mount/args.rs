@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Parser;
+use mooseng_types::time;
 
 use super::options::Options;
 use super::source::Source;
@@ -31,9 +32,9 @@ pub(super) struct Args {
     /// Comma-separated mount options; see mount.mooseng(8).
     #[arg(short, long, value_delimiter = ',')]
     options: Vec<String>,
-    /// How long to keep trying to save unwritten data after SIGTERM, in seconds; 0 waits indefinitely.
-    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
-    stop_timeout: u32,
+    /// How long to keep trying to save unwritten data after SIGTERM, such as 90s or 5m; 0 waits indefinitely.
+    #[arg(long, value_name = "TIME", value_parser = seconds, default_value = "60s")]
+    stop_timeout: Duration,
     /// Leave the terminal once mounted; for `mooseng mount`.
     #[arg(long, hide = true)]
     detach: bool,
@@ -70,6 +71,9 @@ impl Args {
         if let Some(mount_point) = &self.mount_point {
             config.mount_point.clone_from(mount_point);
         }
+        if config.name.is_empty() {
+            config.name = default_name(&config.mount_point);
+        }
         if uses_defaults
             && config.client_key_file == ClientConfig::default().client_key_file
             && let Some(key) = users_file("client.key")
@@ -81,10 +85,23 @@ impl Args {
             source,
             mount_timeout: options.mount_timeout(),
             log_file: options.log_file,
-            stop_timeout: (self.stop_timeout > 0).then(|| Duration::from_secs(self.stop_timeout.into())),
+            stop_timeout: Some(self.stop_timeout).filter(|timeout| !timeout.is_zero()),
             detach: self.detach,
         })
     }
+}
+
+/// Returns `HOST:DIRECTORY`, which no other mount has.
+fn default_name(mount_point: &Path) -> String {
+    let directory = std::path::absolute(mount_point).unwrap_or_else(|_| mount_point.to_owned());
+    let mut name = format!("{}:{}", mooseng_env::host::name(), directory.display());
+    name.truncate(name.floor_char_boundary(mooseng_protocol::limits::TEXT_MAX));
+    name
+}
+
+/// Parses a duration, or a number of seconds.
+fn seconds(text: &str) -> Result<Duration, time::ParseDurationError> {
+    text.parse::<u32>().map_or_else(|_| time::parse(text), |seconds| Ok(Duration::from_secs(seconds.into())))
 }
 
 fn default_config() -> Option<PathBuf> {
@@ -117,6 +134,7 @@ mod tests {
         let options = format!("config={},threads=3,write_buffer_bytes=8MiB,ro", file.display());
         let args = Args::parse_from(["mooseng-mount", "--source", "a,b:7:/x", "-o", &options, "/mnt/x"]);
         let config = args.settings().unwrap().client.config;
+        assert_eq!(config.name, format!("{}:/mnt/x", mooseng_env::host::name()));
         assert_eq!(config.masters, ["a:9421", "b:7"]);
         assert_eq!((config.threads, config.poll_us, config.write_buffer_bytes), (3, 0, 8 << 20));
         assert!(config.read_only && config.mount_point == Path::new("/mnt/x"));
