@@ -1,10 +1,11 @@
-//! The project's task runner: `cargo xtask verify`, `fix`, `tidy`, `test`, `bench` and `fuzz`.
+//! The project's task runner: `cargo xtask verify`, `fix`, `tidy`, `test`, `bench`, `fuzz` and `dist`.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
 mod bench;
 mod cargo;
 mod chunks;
 mod cluster;
+mod dist;
 mod extra_mount;
 mod fixture;
 mod fuzz;
@@ -50,6 +51,8 @@ enum Task {
     Bench(bench::BenchArgs),
     /// Fuzz every decoder.
     Fuzz(fuzz::FuzzArgs),
+    /// Build the Debian package and the tarball.
+    Dist(dist::DistArgs),
     /// Write the data fixture of an earlier release with that release's binary.
     Fixture {
         /// The commit of the release.
@@ -98,6 +101,7 @@ fn run(task: Task) -> Result<ExitCode> {
         Task::Test(args) => test::run(&root, &args)?,
         Task::Bench(args) => bench::run(&root, &args)?,
         Task::Fuzz(args) => fuzz::run(&root, &args)?,
+        Task::Dist(args) => dist::run(&root, &args)?,
         Task::Fixture { release } => fixture::write(&root, &release)?,
         Task::Suite(SuiteArgs { name, binary, scratch, port_base, rounds, seed, full }) => {
             let context = Context { root, binary, scratch, port_base, full, rounds, seed };

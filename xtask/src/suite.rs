@@ -18,6 +18,7 @@ mod killed_mounts;
 mod load;
 mod membership;
 mod outages;
+mod package;
 mod pjdfstest;
 mod power_cuts;
 mod prometheus;
@@ -146,7 +147,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 29] = [
+pub(crate) const SUITES: [Suite; 30] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
@@ -172,6 +173,7 @@ pub(crate) const SUITES: [Suite; 29] = [
     suite("outages", Idle, |_| minutes(10), outages::run),
     suite("heal", Idle, |context| minutes(context.scale(8, 20)), heal::run),
     suite("release_data", Idle, |_| minutes(8), release_data::run),
+    suite("package", Idle, |context| minutes(context.scale(10, 75)), package::run),
     suite("dead_mount", Idle, |_| minutes(4), dead_mount::run),
     suite("prometheus", Idle, |_| minutes(10), prometheus::run),
     suite("classes", Idle, |_| minutes(8), classes::run),

@@ -5,6 +5,7 @@
 mod borders;
 mod cycles;
 mod header;
+mod includes;
 mod layering;
 mod length;
 mod links;
@@ -55,7 +56,7 @@ impl fmt::Display for Finding {
 
 type Rule = fn(&Tree) -> Vec<Finding>;
 
-const RULES: [(&str, Rule); 13] = [
+const RULES: [(&str, Rule); 14] = [
     ("orphans", orphans::check),
     ("names", names::check),
     ("length", length::check),
@@ -68,6 +69,7 @@ const RULES: [(&str, Rule); 13] = [
     ("schema", schema::check),
     ("sockets", sockets::check),
     ("links", links::check),
+    ("includes", includes::check),
     ("paths", paths::check),
 ];
 

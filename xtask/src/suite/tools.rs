@@ -21,7 +21,7 @@ pub(crate) struct Program {
     pub(crate) optional_for: &'static [&'static str],
 }
 
-pub(crate) const PROGRAMS: [Program; 12] = [
+pub(crate) const PROGRAMS: [Program; 13] = [
     Program { name: "dpipe", package: "vdeplug", required_by: &["regions_packets"], optional_for: &[] },
     Program { name: "fio", package: "fio", required_by: &[], optional_for: &["smoke"] },
     Program { name: "git", package: "git", required_by: &["smoke", "rolling_upgrade"], optional_for: &[] },
@@ -46,6 +46,7 @@ pub(crate) const PROGRAMS: [Program; 12] = [
     },
     Program { name: "rsync", package: "rsync", required_by: &[], optional_for: &["smoke"] },
     Program { name: "sqlite3", package: "sqlite3", required_by: &["outages"], optional_for: &["smoke"] },
+    Program { name: "systemd-analyze", package: "systemd", required_by: &["package"], optional_for: &[] },
     Program { name: "tar", package: "tar", required_by: &["counts", "release_data"], optional_for: &[] },
     Program { name: "vde_plug", package: "vdeplug", required_by: &["regions_packets"], optional_for: &[] },
     Program {

@@ -1,0 +1,104 @@
+//! Installs the release files as an administrator would, starts a cluster from the units, and mounts it.
+
+mod machine;
+mod mounts;
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+
+use self::machine::Machine;
+use super::{Context, Outcome};
+use crate::dist::Dist;
+use crate::{cargo, shell};
+
+pub(super) fn run(context: &Context) -> Result<Outcome> {
+    if let Some(reason) = Machine::obstacle() {
+        return Ok(Outcome::Skipped(reason));
+    }
+    let output = std::path::absolute(context.scratch.join("dist"))?;
+    let binary = std::path::absolute(&context.binary)?;
+    let dist = Dist { root: &context.root, binary: &binary, output: &output, is_quick: true };
+    dist.deb()?;
+    dist.tarball()?;
+    let machine = Machine::boot(&context.root, &output)?;
+    use_packages(&machine).map_err(|error| error.context(machine.logs()))?;
+    drop(machine);
+    if context.full {
+        build_from_source(&context.root, &std::path::absolute(&context.scratch)?)?;
+    }
+    Ok(Outcome::Passed)
+}
+
+fn use_packages(machine: &Machine) -> Result<()> {
+    println!("package: install the .deb");
+    // Container images tell dpkg to leave out manuals.
+    machine.run("dpkg --no-triggers --path-include='/*' --install /run/packages/*.deb")?;
+    check_files(machine, "/usr")?;
+    machine.run("mooseng cluster init --copies 1 && systemctl start mooseng-web.service")?;
+    check_units(machine, "/usr")?;
+    mounts::check(machine)?;
+
+    println!("package: replace it with the tarball");
+    machine.run("dpkg --no-triggers --purge mooseng")?;
+    machine.run("! test -e /usr/bin/mooseng && ! test -L /sbin/mount.mooseng && ! pgrep -u mooseng")?;
+    machine.run("cd /run/packages && tar -xf *.tar.gz && ./mooseng-*/install.sh")?;
+    check_files(machine, "/usr/local")?;
+    machine.run("systemctl start mooseng-master.service mooseng-chunkserver.service mooseng-web.service")?;
+    check_units(machine, "/usr/local")?;
+    machine.run("mount -a -t mooseng && cmp /run/sample /mnt/all/sample && umount /mnt/all")?;
+    machine.run("/run/packages/mooseng-*/install.sh --remove")?;
+    machine.expect("find /usr/local /sbin/ -name '*mooseng*' ! -type d", "")?;
+    machine.run("test -s /etc/mooseng/cluster.key && test -d /var/lib/mooseng/master").map(drop)
+}
+
+fn check_files(machine: &Machine, prefix: &str) -> Result<()> {
+    for name in ["mooseng-master", "mooseng-chunkserver", "mooseng-mount", "mount.mooseng", "umount.mooseng"]
+    {
+        machine.expect(&format!("{name} --version | cut -d' ' -f1"), name)?;
+        machine.expect(&format!("readlink -f $(command -v {name})"), &format!("{prefix}/bin/mooseng"))?;
+        machine.run(&format!("zgrep -q OPTIONS {prefix}/share/man/man8/{name}.8.gz"))?;
+    }
+    let script = format!(
+        "cd {prefix}/share
+         zgrep -q config man/man1/mooseng-mount.1.gz
+         test -s man/man1/mooseng.1.gz -a -s man/man1/mooseng-cluster-init.1.gz -a -s man/man1/mooseng-web.1.gz
+         test -s zsh/*/_mooseng -a -s fish/vendor_completions.d/mooseng.fish
+         test -s doc/mooseng/examples/mooseng-master.toml
+         test -s mooseng/prometheus/alerts.yml -a -s mooseng/grafana/mooseng.json
+         bash -c '. bash-completion/completions/mooseng; COMP_WORDS=(mooseng umo); COMP_CWORD=1
+                  _mooseng mooseng umo mooseng; echo $COMPREPLY'"
+    );
+    machine.expect(&script, "umount")?;
+    machine.expect(
+        &format!(
+            "systemd-analyze verify --man=no {prefix}/lib/systemd/system/mooseng-* 2>&1 | sed -n /mooseng/p"
+        ),
+        "",
+    )
+}
+
+/// Checks that the three services run as their user, from their units' command lines.
+fn check_units(machine: &Machine, prefix: &str) -> Result<()> {
+    machine.until("mooseng file check / && ss -Hltn 'sport = 9425' | grep -q .")?;
+    let expected = format!(
+        "{prefix}/bin/mooseng web\n\
+         {prefix}/bin/mooseng-chunkserver --config /etc/mooseng/chunkserver.toml\n\
+         {prefix}/bin/mooseng-master --config /etc/mooseng/master.toml"
+    );
+    machine.expect("ps -u mooseng -ww -o args= | sort", &expected)
+}
+
+/// Verifies every crate's package, and runs the README's `cargo install` line on this repository's last commit.
+fn build_from_source(root: &Path, scratch: &Path) -> Result<()> {
+    cargo::run(root, &["package", "--workspace", "--locked", "--allow-dirty"])?;
+    let readme = std::fs::read_to_string(root.join("README.md"))?;
+    let line = readme.lines().find_map(|line| line.strip_prefix("cargo install --git ")).unwrap_or_default();
+    let arguments: Vec<&str> = line.split_whitespace().skip(1).take_while(|word| *word != "#").collect();
+    ensure!(!arguments.is_empty(), "the README has no line `cargo install --git URL CRATE`");
+    let mut install = cargo::command(scratch, &["install", "--debug", "--git"]);
+    install.arg(format!("file://{}", root.display())).args(arguments).arg("--root").arg(scratch);
+    shell::visible(install.arg("--target-dir").arg(scratch.join("target")), 2 * cargo::BUILD_LIMIT)?;
+    shell::stdout(Command::new(scratch.join("bin/mooseng")).args(["daemon", "master", "--version"])).map(drop)
+}
