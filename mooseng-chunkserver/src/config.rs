@@ -216,7 +216,7 @@ mod tests {
 
     #[test]
     fn example_file_matches_defaults() {
-        let example = include_str!("../../examples/mooseng-chunkserver.toml");
+        let example = include_str!("../testdata/mooseng-chunkserver.toml");
         assert_eq!(Config::parse(example).unwrap(), Config::default());
     }
 

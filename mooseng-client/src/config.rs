@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn example_config_matches_defaults() {
-        let example = include_str!("../../examples/mooseng-mount.toml");
+        let example = include_str!("../testdata/mooseng-mount.toml");
         assert_eq!(ClientConfig::parse(example).unwrap(), ClientConfig::default());
     }
 

@@ -283,8 +283,7 @@ mod tests {
 
     #[test]
     fn example_matches_defaults() {
-        let example: ConfigFile =
-            ConfigFile::parse(include_str!("../../examples/mooseng-master.toml")).unwrap();
+        let example: ConfigFile = ConfigFile::parse(include_str!("../testdata/mooseng-master.toml")).unwrap();
         assert_eq!(example, ConfigFile::default());
     }
 

@@ -262,7 +262,7 @@ mod tests {
 
     #[test]
     fn example_options_match_defaults() {
-        let example = include_str!("../../../examples/mooseng-mount.toml");
+        let example = include_str!("../../testdata/mooseng-mount.toml");
         assert_eq!(ClientOptions::parse(example).unwrap(), ClientOptions::default());
     }
 

@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn manual_lists_exactly_these_metrics() {
-        let manual = include_str!("../../../docs/metrics.md");
+        let manual = include_str!("../../testdata/metrics.md");
         assert_eq!(table_under(manual, "### Process metrics"), manual_table(super::METRICS));
     }
 }

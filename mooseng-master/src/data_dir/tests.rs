@@ -12,7 +12,7 @@ use super::*;
 use crate::raft::Persist;
 use crate::store::IncomingStore;
 
-const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/fixtures/113c388.tar.gz");
+const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/113c388.tar.gz");
 
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 

@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn manual_lists_exactly_these_conditions() {
-        let manual = include_str!("../../../docs/health.md").lines().skip_while(|it| *it != "## Conditions");
+        let manual = include_str!("../../testdata/health.md").lines().skip_while(|it| *it != "## Conditions");
         let table = manual.skip_while(|line| !line.starts_with("|-")).skip(1);
         let listed: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();
         let row =
