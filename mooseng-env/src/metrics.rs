@@ -6,7 +6,7 @@
 mod process;
 mod text;
 
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::Router;
@@ -19,7 +19,7 @@ use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
 use tokio::sync::Semaphore;
 
 use self::process::Process;
-use crate::config::ConfigError;
+use crate::config::{self, ConfigError};
 use crate::http::HttpServer;
 
 /// The environment variable that replaces the default of `metrics_listen`.
@@ -56,6 +56,15 @@ impl Daemon {
             Self::Mount => "127.0.0.1:9417",
         }
     }
+
+    /// Checks a value of `metrics_listen`, and gives it its canonical form.
+    pub fn normalize_listen(self, listen: &mut String) -> Result<(), ConfigError> {
+        if listen.is_empty() {
+            return Ok(());
+        }
+        let port = self.default_listen().parse::<SocketAddr>().map_or(0, |default| default.port());
+        config::address("metrics_listen", listen, port).map(drop)
+    }
 }
 
 /// What a daemon reports. Neither method may wait for a disk or a peer.
@@ -85,18 +94,6 @@ impl std::fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Endpoint").field("server", &self.server).finish_non_exhaustive()
     }
-}
-
-/// Checks a value of `metrics_listen`.
-pub fn check_listen(listen: &str) -> Result<(), ConfigError> {
-    let is_address = |(host, port): (&str, &str)| !host.is_empty() && port.parse::<u16>().is_ok();
-    if listen.is_empty() || listen.rsplit_once(':').is_some_and(is_address) {
-        return Ok(());
-    }
-    Err(ConfigError::value(
-        "metrics_listen",
-        format!("{listen:?} is not host:port; \"\" disables the endpoint"),
-    ))
 }
 
 impl Endpoint {
