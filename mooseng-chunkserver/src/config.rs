@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mooseng_env::config::{self, ConfigError};
+use mooseng_env::metrics::Daemon;
 use mooseng_env::secret::{self, Secret};
 use mooseng_types::address::CHUNKSERVER_PORT;
 use mooseng_types::{ClusterId, FormatVersions, Label, Labels};
@@ -40,6 +41,8 @@ pub struct Config {
     pub fetches: usize,
     /// Total fetch bandwidth in bytes per second; 0 for unlimited.
     pub fetch_bytes_per_s: u64,
+    /// The address of `/metrics`, `/livez` and `/readyz`; empty for none.
+    pub metrics_listen: String,
     /// Whether to log in JSON.
     pub json_logs: bool,
     /// Interval between heartbeats to each master.
@@ -71,6 +74,7 @@ impl Default for Config {
             scrub_days: 7,
             fetches: 4,
             fetch_bytes_per_s: 0,
+            metrics_listen: Daemon::Chunkserver.default_listen().into(),
             json_logs: false,
             heartbeat_ms: 500,
             labels: Vec::new(),
@@ -105,6 +109,7 @@ impl Config {
                 format!("nobody can connect to {listen}, the listen address: give this machine's address");
             return Err(ConfigError::value("advertise", problem));
         }
+        Daemon::Chunkserver.normalize_listen(&mut self.metrics_listen)?;
         self.masters = config::masters(&self.masters)?;
         self.cluster_id = config::cluster_id(&self.cluster_id);
         let words = self.labels.iter().flat_map(|item| item.split([',', ';', ' ']));

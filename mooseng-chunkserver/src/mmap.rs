@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize, compiler_fence};
 
 use mooseng_env::DiskFile;
+use mooseng_types::metrics::Counter;
 
 /// Whether [`on_bus_error`] is installed. Without it nothing is mapped.
 static IS_GUARDED: LazyLock<bool> = LazyLock::new(install_handler);
@@ -29,6 +30,9 @@ struct Mapping {
     length: usize,
 }
 
+/// The bytes that this process has read in place.
+pub(crate) static MAPPED_BYTES: Counter = Counter::new();
+
 /// Like [`read_mapped`], but only for data in the page cache; `pread(2)` is faster from disk.
 pub(crate) fn read_cached<T>(
     file: &dyn DiskFile,
@@ -37,7 +41,7 @@ pub(crate) fn read_cached<T>(
     read: impl FnOnce(&[u8]) -> T,
 ) -> Option<T> {
     let cached = file.fd().filter(|_| file.is_cached(offset, length as u64))?;
-    read_mapped(cached, offset, length, read)
+    read_mapped(cached, offset, length, read).inspect(|_| MAPPED_BYTES.add(length as u64))
 }
 
 /// Applies `read` to `length` bytes of `file` at `offset`, which must be page-aligned. `read` must access the bytes

@@ -3,12 +3,14 @@
 mod cluster_clock;
 pub(crate) mod connection;
 pub(crate) mod connection_table;
+mod counters;
 pub(crate) mod descriptors;
 pub(crate) mod dispatch;
 pub(crate) mod fetcher;
 pub(crate) mod housekeeping;
 pub(crate) mod io_pool;
 pub(crate) mod master_link;
+mod metrics;
 pub(crate) mod outbox;
 mod pipeline;
 pub(crate) mod program;

@@ -82,6 +82,12 @@ pub fn table_under(text: &str, heading: &str) -> String {
 pub struct Counter(AtomicU64);
 
 impl Counter {
+    /// Creates a counter at zero.
+    #[must_use]
+    pub const fn new() -> Self {
+        Self(AtomicU64::new(0))
+    }
+
     /// Adds to the total.
     pub fn add(&self, amount: u64) {
         self.0.fetch_add(amount, Relaxed);

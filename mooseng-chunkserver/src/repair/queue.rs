@@ -106,6 +106,11 @@ impl<O> FetchQueue<O> {
         }
     }
 
+    /// Returns the numbers of queued and of running commands.
+    pub(crate) fn counts(&self) -> (usize, usize) {
+        (self.waiting.len(), self.running.len())
+    }
+
     /// Drops all queued commands.
     pub(crate) fn clear(&mut self) {
         self.waiting.clear();

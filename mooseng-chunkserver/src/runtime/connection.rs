@@ -20,6 +20,7 @@ use crate::copy_events::CopyEvents;
 use crate::disk_set::DiskSet;
 use crate::repair::client_latency::ClientLatency;
 use crate::runtime::cluster_clock::ClusterClock;
+use crate::runtime::counters::Counters;
 use crate::runtime::io_pool::IoPool;
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
 use crate::runtime::round_trip::RoundTrip;
@@ -56,6 +57,7 @@ pub(crate) struct Service {
     pub(crate) gateway: Gateway,
     /// RPC metrics.
     pub(crate) rpc_metrics: Arc<RpcMetrics>,
+    pub(crate) counters: Counters,
     /// Client request latency.
     pub(crate) clients: Arc<ClientLatency>,
     /// Allowed difference in disk usage, in percentage points, as set by the leader; 0 for unlimited.
@@ -230,6 +232,7 @@ impl Connection {
             Ok(DiskReply::Done) => outbox.reply(in_flight, Reply::Done),
             Ok(DiskReply::List(mut list)) => {
                 list.door = Some((&service.rpc_metrics.snapshot()).into());
+                list.repair = Some(service.counters.repair());
                 outbox.reply(in_flight, Reply::Disks(list));
             }
             Err(error) => outbox.refuse(in_flight, &error),

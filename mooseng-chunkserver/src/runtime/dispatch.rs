@@ -37,6 +37,8 @@ impl Dispatcher {
     /// Applies the cluster-wide settings from a heartbeat reply.
     pub(crate) fn apply_settings(&self, reply: &pb::HeartbeatReply) {
         self.learn_regions(reply.regions.as_ref());
+        let now_us = self.service.clock.monotonic().as_micros() as u64;
+        self.service.counters.leader_replied_us.store(now_us, Ordering::Relaxed);
         self.service.balance_percent.store(reply.balance_percent, Ordering::Relaxed);
         self.fetcher.set_limits(ThrottleLimits {
             bytes_per_s: reply.fetch_bytes_per_s,

@@ -112,6 +112,11 @@ impl Fetcher {
         self.start_queued();
     }
 
+    /// Returns the numbers of queued and of running fetches.
+    pub(crate) fn pending(&self) -> (usize, usize) {
+        self.lock().queue.counts()
+    }
+
     /// Runs a network thread until [`Self::stop`].
     pub(crate) fn work(self: &Arc<Self>) {
         loop {
@@ -163,6 +168,7 @@ impl Fetcher {
                 Ok(None) => self.lock().queue.finished(lane, replica),
                 Err(error) => {
                     tracing::warn!(copy = %replica, error = error_chain(&error), "failed to fetch a copy; the leader will schedule it again");
+                    self.service.counters.fetches_failed.add(1);
                     self.lock().queue.finished(lane, replica);
                 }
             }
@@ -186,6 +192,7 @@ impl Fetcher {
         match self.receive(&mut transfer, &pool.write_buffers) {
             Ok(piece) => {
                 let (bytes, awaited) = (piece.bytes.len() as u64, transfer.fetch.is_awaited());
+                self.service.counters.fetched_bytes.add(bytes);
                 self.on_disk(transfer, move |this, mut transfer| {
                     match transfer.fetch.take(&piece.reply, &piece.bytes) {
                         Ok(false) => this.requeue(transfer),
@@ -241,7 +248,10 @@ impl Fetcher {
     fn end(self: &Arc<Self>, transfer: Transfer, ended: Result<(), FetchError>) {
         let Transfer { fetch, disk, streams, .. } = transfer;
         if ended.is_ok() {
+            self.service.counters.fetches_done.add(1);
             self.keep_idle(streams);
+        } else {
+            self.service.counters.fetches_failed.add(1);
         }
         let (copy, length, source) = (fetch.replica(), fetch.length(), fetch.source().to_owned());
         drop(fetch);

@@ -26,12 +26,14 @@ use crate::identity::{ServerUuid, first_start};
 use crate::runtime::cluster_clock::ClusterClock;
 use crate::runtime::connection::Service;
 use crate::runtime::connection_table::Connections;
+use crate::runtime::counters::Counters;
 use crate::runtime::descriptors::Descriptors;
 use crate::runtime::dispatch::Dispatcher;
 use crate::runtime::fetcher::Fetcher;
 use crate::runtime::housekeeping::run_housekeeping;
 use crate::runtime::io_pool::IoPool;
 use crate::runtime::master_link::{self, LinkContext};
+use crate::runtime::metrics::Monitor;
 use crate::runtime::round_trip::RoundTrip;
 use crate::runtime::write_chain::WriteChain;
 use crate::scrub::scrubber::Scrubbers;
@@ -49,6 +51,7 @@ pub struct ChunkServer {
     connections: Arc<Connections>,
     listener: Arc<TcpListener>,
     address: SocketAddr,
+    heartbeat: Duration,
     threads: Threads,
     stopped: AtomicBool,
 }
@@ -97,6 +100,7 @@ impl ChunkServer {
             greeting,
             gateway: Gateway::new(relay),
             rpc_metrics,
+            counters: Counters::default(),
             clients: Arc::default(),
             cluster_clock: ClusterClock::default(),
             balance_percent: AtomicU64::new(0),
@@ -119,6 +123,7 @@ impl ChunkServer {
             connections: Arc::new(Connections::new(descriptors.connections)),
             listener: Arc::new(listener),
             address,
+            heartbeat: context.heartbeat,
             threads: Threads::default(),
             stopped: AtomicBool::new(false),
         };
@@ -131,6 +136,12 @@ impl ChunkServer {
     #[must_use]
     pub fn rpc_metrics(&self) -> &RpcMetrics {
         &self.service.rpc_metrics
+    }
+
+    /// Returns the source of the server's metrics and readiness.
+    pub(crate) fn monitor(&self) -> Arc<Monitor> {
+        let (service, fetcher) = (Arc::clone(&self.service), Arc::clone(&self.fetcher));
+        Arc::new(Monitor { service, fetcher, heartbeat: self.heartbeat })
     }
 
     /// Returns the listen address.

@@ -68,8 +68,8 @@ impl DiskAdmin {
         disk_set: &DiskSet,
     ) -> Result<DiskReply, CallError> {
         let Self::Set { root, state, force } = self else {
-            // The runtime adds its RPC metrics.
-            let list = pb::ListDisksReply { disks: disk_status(store, scrubbers), door: None };
+            // The runtime adds its counters.
+            let list = pb::ListDisksReply { disks: disk_status(store, scrubbers), ..Default::default() };
             return Ok(DiskReply::List(list));
         };
         let (number, disk) = find(store, root)?;

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mooseng_env::{Disk, disk::OpenMode};
+use mooseng_types::metrics::Counter;
 use mooseng_types::{ClusterId, ReplicaId};
 
 use self::anchor::{AnchoredDisk, out_of_files};
@@ -87,6 +88,10 @@ pub(crate) struct ChunkDisk {
     damaged: Damaged,
     pub(super) change_log: ChangeLog,
     pub(super) create_log: CreateLog,
+    /// Copies moved aside as damaged since the server started.
+    pub(crate) damaged_copies: Counter,
+    /// Bytes verified by scrubbing or on request since then.
+    pub(crate) verified_bytes: Counter,
 }
 
 /// Distinguishes a disk from a replacement and from an empty mount point.
@@ -131,6 +136,8 @@ impl ChunkDisk {
             copies: AtomicU64::new(0),
             incoming: AtomicU64::new(0),
             unrecorded_loss: AtomicBool::new(false),
+            damaged_copies: Counter::new(),
+            verified_bytes: Counter::new(),
         }
     }
 
@@ -423,6 +430,7 @@ impl ChunkDisk {
 
     /// Moves a copy's remaining files to `damaged/` and reports it lost. It stays broken across restarts.
     pub(super) fn move_aside(&self, replica: ReplicaId, why: &str) {
+        self.damaged_copies.add(1);
         self.damaged.mark(replica);
         self.move_to_damaged(replica, false);
         tracing::error!(

@@ -131,6 +131,7 @@ impl Verification {
         drop(permit);
         let (sums, sketcher) = read.map_err(|source| self.chunk.read_failed(source))?;
         if sums == checksums {
+            self.chunk.disk().verified_bytes.add(to - from);
             (self.at, self.sketcher) = (to, sketcher);
             return Ok(VerifyStatus::InProgress);
         }

@@ -1,0 +1,111 @@
+//! The chunkserver's metrics and readiness. They come from memory, so a hung disk does not delay them.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use mooseng_env::metrics::{Daemon, Source};
+use mooseng_protocol::pb;
+use mooseng_types::metrics::Samples;
+
+use crate::mmap::MAPPED_BYTES;
+use crate::runtime::connection::Service;
+use crate::runtime::fetcher::Fetcher;
+use crate::service::disk_admin::disk_status;
+
+/// How long after a due heartbeat a server without a reply from the leader is still ready. It outlasts a failover.
+const LEADER_GRACE: Duration = Duration::from_secs(5);
+
+mooseng_types::define_metrics! {
+    METRICS:
+    RECEIVED = Counter "mooseng_chunkserver_received_bytes_total" [] "Chunk data received in requests.";
+    SENT = Counter "mooseng_chunkserver_sent_bytes_total" [] "Chunk data sent in replies.";
+    ZERO_COPY = Counter "mooseng_chunkserver_zero_copy_bytes_total" [path] "Data sent with `sendfile`, or verified and encoded in place with `mmap`.";
+    ERASURE = Counter "mooseng_chunkserver_erasure_bytes_total" [shard] "`parity` computed, and `data` rebuilt from other shards.";
+    FETCHED = Counter "mooseng_repair_fetched_bytes_total" [] "Data fetched for repair, rebalancing, draining and encoding.";
+    FETCHES = Counter "mooseng_repair_fetches_total" [outcome] "Fetches of a copy or shard that are `done` or have `failed`.";
+    FETCHES_PENDING = Gauge "mooseng_repair_fetches_pending" [state] "Fetches that are `queued` or `running`.";
+    CAPACITY = Gauge "mooseng_disk_capacity_bytes" [disk] "The size of the disk's file system.";
+    FREE = Gauge "mooseng_disk_free_bytes" [disk] "Its free space, excluding the reserve.";
+    COPIES = Gauge "mooseng_disk_copies" [disk] "The copies and shards on it.";
+    QUARANTINE = Gauge "mooseng_disk_quarantine_bytes" [disk] "The size of its quarantine.";
+    FAILED = Gauge "mooseng_disk_failed" [disk] "1 if it has failed.";
+    DAMAGED = Counter "mooseng_disk_damaged_copies_total" [disk] "Copies moved aside as damaged, whether a read or a scrub found them.";
+    VERIFIED = Counter "mooseng_scrub_verified_bytes_total" [disk] "Data verified by scrubbing or on the leader's request.";
+    PROGRESS = Gauge "mooseng_scrub_progress_ratio" [disk] "The progress of the current pass, from 0 to 1.";
+    COMPLETED = Gauge "mooseng_scrub_completed_timestamp_seconds" [disk] "The end of the last pass, in Unix time; 0 if none has ended.";
+    PERIOD = Gauge "mooseng_scrub_period_seconds" [disk] "The planned duration of a pass; 0 if scrubbing is disabled.";
+}
+
+/// The parts of a running server that the monitoring endpoint reads.
+pub(crate) struct Monitor {
+    pub(crate) service: Arc<Service>,
+    pub(crate) fetcher: Arc<Fetcher>,
+    pub(crate) heartbeat: Duration,
+}
+
+impl Source for Monitor {
+    fn collect(&self, samples: &mut Samples) {
+        let (rpc, counters) = (self.service.rpc_metrics.snapshot(), &self.service.counters);
+        rpc.export(Daemon::Chunkserver.name(), samples);
+        samples.set(&RECEIVED, &[], rpc.moved.received);
+        samples.set(&SENT, &[], rpc.moved.sent);
+        samples.set(&ZERO_COPY, &["sendfile"], rpc.moved.shortcut);
+        samples.set(&ZERO_COPY, &["mmap"], MAPPED_BYTES.get());
+        samples.set(&ERASURE, &["parity"], mooseng_erasure::computed_parity_bytes());
+        samples.set(&ERASURE, &["data"], mooseng_erasure::rebuilt_data_bytes());
+        samples.set(&FETCHED, &[], counters.fetched_bytes.get());
+        samples.set(&FETCHES, &["done"], counters.fetches_done.get());
+        samples.set(&FETCHES, &["failed"], counters.fetches_failed.get());
+        let (queued, running) = self.fetcher.pending();
+        samples.set(&FETCHES_PENDING, &["queued"], queued);
+        samples.set(&FETCHES_PENDING, &["running"], running);
+        self.collect_disks(samples);
+    }
+
+    fn readiness(&self) -> Result<(), &'static str> {
+        let Service { store, events, counters, clock, .. } = &*self.service;
+        let replied = Duration::from_micros(counters.leader_replied_us.load(Ordering::Relaxed));
+        match () {
+            () if events.stopping() => Err("stopping"),
+            () if store.disks().iter().all(|disk| disk.failed()) => Err("no usable disk"),
+            () if replied.is_zero() || clock.monotonic() > replied + self.heartbeat + LEADER_GRACE => {
+                Err("no contact with a leader")
+            }
+            () => Ok(()),
+        }
+    }
+}
+
+impl Monitor {
+    fn collect_disks(&self, samples: &mut Samples) {
+        let Service { store, scrubbers, .. } = &*self.service;
+        for (status, disk) in disk_status(store, scrubbers).iter().zip(store.disks()) {
+            if status.state() == pb::DiskState::Removed {
+                continue;
+            }
+            let labels = [status.path.as_str()];
+            samples.set(&CAPACITY, &labels, status.total_bytes);
+            samples.set(&FREE, &labels, status.free_bytes);
+            samples.set(&COPIES, &labels, status.chunks);
+            samples.set(&QUARANTINE, &labels, status.quarantine_bytes);
+            samples.set(&FAILED, &labels, status.failed);
+            samples.set(&DAMAGED, &labels, disk.damaged_copies.get());
+            samples.set(&VERIFIED, &labels, disk.verified_bytes.get());
+            samples.set(&PROGRESS, &labels, f64::from(status.scrub_done_permille) / 1000.0);
+            samples.set(&COMPLETED, &labels, status.last_complete_unix_s);
+            samples.set(&PERIOD, &labels, status.scrub_period_s);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_types::metrics::{manual_table, table_under};
+
+    #[test]
+    fn manual_lists_exactly_these_metrics() {
+        let manual = include_str!("../../testdata/metrics.md");
+        assert_eq!(table_under(manual, "### Chunkserver metrics"), manual_table(super::METRICS));
+    }
+}
