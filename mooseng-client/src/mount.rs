@@ -3,6 +3,7 @@
 mod args;
 mod background;
 mod control;
+mod metrics;
 mod options;
 mod point;
 mod source;
@@ -21,6 +22,7 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use clap::{CommandFactory as _, Parser as _};
 use fuser::{MountOption, Session, SessionACL};
+use mooseng_env::metrics::{Daemon, Endpoint};
 use mooseng_env::{Clock as _, SystemClock, Threads, config, daemon};
 use mooseng_protocol::principal::PrincipalKey;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -28,6 +30,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use self::args::{Args, Settings};
 pub use self::background::MOUNTED;
 pub use self::control::{ControlError, UnmountMode, mount_source, sync_mount, unmount, unmount_unsynced};
+use self::metrics::Monitor;
 pub use self::point::is_dead_mount;
 use self::source::Source;
 use self::stop::{Event, Mount};
@@ -108,6 +111,9 @@ fn serve(settings: Settings, key: &PrincipalKey) -> anyhow::Result<()> {
         Some(path) => Some(background::open_log(path)?),
         None => detach.then(|| background::open_default_log(&config.mount_point)).transpose()?,
     };
+    let start_endpoint = || Endpoint::start(Daemon::Mount, &options.config.name, &options.metrics_listen);
+    // The endpoint logs its address, so it waits until a log file is in use.
+    let endpoint = log.is_none().then(start_endpoint);
     let client = connect(&options, key, mount_timeout)?;
     let (events, received) = sync_channel(stop::EVENTS_MAX);
     let threads = Threads::default();
@@ -121,6 +127,8 @@ fn serve(settings: Settings, key: &PrincipalKey) -> anyhow::Result<()> {
         tracing::error!(%error, "failed to go to the background; unmounting");
         drop(events.try_send(Event::Signal));
     }
+    let endpoint = endpoint.unwrap_or_else(start_endpoint);
+    endpoint.attach(Arc::new(Monitor { client: Arc::clone(&client), calls: Arc::clone(&mount.calls) }));
     let config = client.config();
     tracing::info!(source = source.name(&config.masters), mount_point = %config.mount_point.display(), "mounted");
     daemon::notify("READY=1");

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use mooseng_env::config::{self, ConfigError};
+use mooseng_env::metrics::Daemon;
 use mooseng_types::{Consistency, region};
 use serde::de::value::{MapAccessDeserializer, StrDeserializer};
 use serde::de::{DeserializeSeed, Error as _, MapAccess, Visitor};
@@ -37,6 +38,8 @@ pub struct ClientOptions {
     /// With [`Consistency::Bounded`], how old names and attributes may be, in milliseconds. With
     /// [`Consistency::Eventual`], how long they are cached.
     pub max_staleness_ms: u64,
+    /// The address at which the mount daemon serves `/metrics`, `/livez` and `/readyz`; empty for none.
+    pub metrics_listen: String,
 }
 
 impl From<ClientConfig> for ClientOptions {
@@ -47,6 +50,7 @@ impl From<ClientConfig> for ClientOptions {
             region: String::new(),
             consistency: Consistency::Strong,
             max_staleness_ms: 5000,
+            metrics_listen: Daemon::Mount.default_listen().into(),
         }
     }
 }

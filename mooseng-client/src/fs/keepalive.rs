@@ -279,6 +279,7 @@ impl KeepAlive<'_> {
             let is_leader = *control.address == *leader;
             match result {
                 Ok(reply) => {
+                    self.masters.kept_alive();
                     client.set_timers(Timers::from_wire(reply.regions.as_ref()));
                     self.masters.watch().set_masters(&reply.masters);
                     self.masters.watch().claimed_under(term, &control.address);

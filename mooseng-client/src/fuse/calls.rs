@@ -16,6 +16,7 @@ use std::time::Duration;
 use fuser::Errno;
 use mooseng_env::{Clock, Signal, Threads};
 use mooseng_types::InodeId;
+use mooseng_types::metrics::Histogram;
 
 use self::table::{Condition, Key, Place, Table};
 pub(crate) use self::table::{Kind, Phase, Request};
@@ -34,6 +35,9 @@ const BUSY_TICK: Duration = Duration::from_millis(20);
 /// Its period otherwise. Requests do not wake it.
 const IDLE_TICK: Duration = Duration::from_millis(200);
 
+/// The classes of requests that are timed separately.
+const CLASSES: [&str; 7] = ["query", "read", "change", "write_back", "flush", "sync", "release"];
+
 type Job = Box<dyn FnOnce() + Send>;
 
 /// The requests in progress, and the threads that serve and watch them.
@@ -46,6 +50,8 @@ pub(crate) struct Calls {
     /// Signalled when an interrupt arrives or the mount stops.
     interrupted: Signal,
     workers: Threads,
+    /// In the order of [`CLASSES`].
+    latencies: [Histogram; CLASSES.len()],
     clock: Arc<dyn Clock>,
 }
 
@@ -61,6 +67,8 @@ pub(super) struct Ticket {
     key: Key,
     token: Interrupt,
     is_blocked: bool,
+    class: usize,
+    received: Duration,
     /// Whether it must be passed to [`Calls::offload`].
     pub(super) needs_worker: bool,
 }
@@ -90,6 +98,7 @@ impl Calls {
             queued: Signal::default(),
             interrupted: Signal::default(),
             workers: Threads::default(),
+            latencies: Default::default(),
             clock,
         })
     }
@@ -105,12 +114,20 @@ impl Calls {
             reply.error(if request.kind == Kind::Change { Errno::EROFS } else { Errno::ENOTCONN });
             return None;
         }
+        let (class, received) = (class_of(&request.kind, &reply), now);
         let (key, token) = state.table.insert(request, reply, now);
         loop {
             match state.table.admit(key, bytes, now) {
                 Ok(place) => {
                     let is_blocked = state.table.is_blocked(key);
-                    return Some(Ticket { key, token, is_blocked, needs_worker: place != Place::Reader });
+                    return Some(Ticket {
+                        key,
+                        token,
+                        is_blocked,
+                        class,
+                        received,
+                        needs_worker: place != Place::Reader,
+                    });
                 }
                 Err(until) => state = wait(&self.ended, state, until.saturating_sub(now)),
             }
@@ -133,6 +150,17 @@ impl Calls {
         if let Some(reply) = unsent {
             reply.error(Errno::EINTR);
         }
+        self.latencies[ticket.class].record(self.clock.monotonic().saturating_sub(ticket.received));
+    }
+
+    /// Returns the latency of the ended requests, by class.
+    pub(crate) fn latencies(&self) -> impl Iterator<Item = (&'static str, &Histogram)> {
+        CLASSES.into_iter().zip(&self.latencies)
+    }
+
+    /// Returns the shutdown phase.
+    pub(crate) fn phase(&self) -> Phase {
+        lock(&self.state).table.phase()
     }
 
     /// Runs `job` on a worker; the job must call [`Calls::run`].
@@ -231,7 +259,7 @@ impl Calls {
     }
 
     /// How many requests have been received, and how many of them are in progress.
-    pub(super) fn counts(&self) -> (u64, usize) {
+    pub(crate) fn counts(&self) -> (u64, usize) {
         let state = lock(&self.state);
         (state.table.received(), state.table.in_progress())
     }
@@ -265,6 +293,20 @@ impl Calls {
             state = wait(&self.ended, state, POLL_INTERVAL);
         }
         Ok(())
+    }
+}
+
+/// Returns a request's index in [`CLASSES`].
+fn class_of(kind: &Kind, reply: &AnyReply) -> usize {
+    match (kind, reply) {
+        // A read that bypasses the page cache has the kind of a query.
+        (Kind::ReadPage | Kind::ReadPages(_), _) | (Kind::Query, AnyReply::Data(_)) => 1,
+        (Kind::Query, _) => 0,
+        (Kind::Change, _) => 2,
+        (Kind::WriteBack, _) => 3,
+        (Kind::Flush, _) => 4,
+        (Kind::Sync, _) => 5,
+        (Kind::Release, _) => 6,
     }
 }
 

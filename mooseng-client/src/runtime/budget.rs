@@ -57,7 +57,7 @@ impl Budget {
         }
     }
 
-    #[cfg(test)]
+    /// Returns the bytes in use.
     pub(crate) fn used(&self) -> usize {
         *lock(&self.used)
     }

@@ -78,6 +78,8 @@ pub(crate) struct MasterClient {
     lapses: AtomicU64,
     /// Incremented after the client has reclaimed or replaced its session.
     renewals: AtomicU64,
+    /// When a leader last answered a keep-alive, or else opened the session, in milliseconds.
+    kept_alive_ms: AtomicU64,
     is_closing: AtomicBool,
     supports_deferred: AtomicBool,
     /// Delegated operations that must reach the masters before any other request.
@@ -124,6 +126,7 @@ impl MasterClient {
             sessions_lost: AtomicU64::new(0),
             lapses: AtomicU64::new(0),
             renewals: AtomicU64::new(0),
+            kept_alive_ms: AtomicU64::new(0),
             is_closing: AtomicBool::new(false),
             supports_deferred: AtomicBool::new(false),
             op_queue,
@@ -133,6 +136,7 @@ impl MasterClient {
             entropy,
         };
         client.open_session(MetaCache::FIRST_EPOCH)?;
+        client.kept_alive();
         client.retry = Duration::from_millis(config.retry_ms);
         client.set_timers(client.session().timers);
         Ok(client)
@@ -168,6 +172,16 @@ impl MasterClient {
     /// Returns how often the masters have reported that the session timed out.
     pub(crate) fn lapses(&self) -> u64 {
         self.lapses.load(Ordering::Acquire)
+    }
+
+    /// Records that a leader has confirmed the session.
+    pub(crate) fn kept_alive(&self) {
+        self.kept_alive_ms.store(self.now().as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// Returns the time since a leader last confirmed the session.
+    pub(crate) fn leader_silence(&self) -> Duration {
+        self.now().saturating_sub(Duration::from_millis(self.kept_alive_ms.load(Ordering::Relaxed)))
     }
 
     /// How often the session has been reclaimed or replaced.

@@ -1,0 +1,73 @@
+//! The mount's metrics and readiness. They never call a server, so they answer during an outage.
+
+use std::sync::Arc;
+
+use mooseng_env::metrics::{Daemon, Source};
+use mooseng_types::metrics::Samples;
+
+use crate::fs::Client;
+use crate::fuse::{Calls, Phase};
+
+mooseng_types::define_metrics! {
+    METRICS:
+    DURATION = Histogram "mooseng_mount_request_duration_seconds" [kind] "The latency of the kernel's requests: `query`, `read` (also of links), `change` (also writes), `write_back` from the page cache, `flush`, `sync` and `release`.";
+    IN_PROGRESS = Gauge "mooseng_mount_requests_in_progress" [] "The kernel's requests that have not ended.";
+    READ = Counter "mooseng_mount_read_bytes_total" [] "Chunk data read, including short-circuit reads.";
+    WRITTEN = Counter "mooseng_mount_written_bytes_total" [] "Chunk data sent, including parity. Further copies do not count.";
+    ZERO_COPY = Counter "mooseng_mount_zero_copy_bytes_total" [path] "Data read from a local chunkserver's files: `short_circuit`.";
+    ERASURE = Counter "mooseng_mount_erasure_bytes_total" [shard] "`parity` computed, and `data` rebuilt in degraded reads.";
+    BUFFERED = Gauge "mooseng_mount_write_buffer_bytes" [] "The part of `write_buffer_bytes` in use.";
+    WAIT = Gauge "mooseng_mount_master_wait_seconds" [] "How long the oldest pending request has waited for the masters.";
+    CONTACT = Gauge "mooseng_mount_leader_silence_seconds" [] "The time since the leader last answered a keep-alive.";
+    LAPSES = Counter "mooseng_mount_session_timeouts_total" [] "Times that the session timed out.";
+    LOST = Counter "mooseng_mount_sessions_lost_total" [] "Sessions that could not be reclaimed, and lost their leases.";
+    FAILURES = Gauge "mooseng_mount_recent_write_back_failures" [] "Write-back failures that no program could be told of. It returns to 0 an hour after the last.";
+}
+
+/// The parts of a mount that the monitoring endpoint reads.
+pub(super) struct Monitor {
+    pub(super) client: Arc<Client>,
+    pub(super) calls: Arc<Calls>,
+}
+
+impl Source for Monitor {
+    fn collect(&self, samples: &mut Samples) {
+        let (rpc, masters) = (self.client.requests(), &self.client.masters);
+        rpc.export(Daemon::Mount.name(), samples);
+        for (kind, latency) in self.calls.latencies() {
+            samples.set(&DURATION, &[kind], latency.value());
+        }
+        samples.set(&IN_PROGRESS, &[], self.calls.counts().1);
+        samples.set(&READ, &[], rpc.moved.received);
+        samples.set(&WRITTEN, &[], rpc.moved.sent);
+        samples.set(&ZERO_COPY, &["short_circuit"], rpc.moved.shortcut);
+        samples.set(&ERASURE, &["parity"], mooseng_erasure::computed_parity_bytes());
+        samples.set(&ERASURE, &["data"], mooseng_erasure::rebuilt_data_bytes());
+        samples.set(&BUFFERED, &[], self.client.write_budget.used());
+        samples.set(&WAIT, &[], masters.longest_wait());
+        samples.set(&CONTACT, &[], masters.leader_silence());
+        samples.set(&LAPSES, &[], masters.lapses());
+        samples.set(&LOST, &[], masters.sessions_lost());
+        samples.set(&FAILURES, &[], masters.op_queue().incidents.recent(masters.now()));
+    }
+
+    fn readiness(&self) -> Result<(), &'static str> {
+        let masters = &self.client.masters;
+        match () {
+            () if self.calls.phase() != Phase::Serving => Err("stopping"),
+            () if masters.leader_silence() > masters.session().timeout => Err("no contact with a leader"),
+            () => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_types::metrics::{manual_table, table_under};
+
+    #[test]
+    fn manual_lists_exactly_these_metrics() {
+        let manual = include_str!("../../testdata/metrics.md");
+        assert_eq!(table_under(manual, "### Mount metrics"), manual_table(super::METRICS));
+    }
+}
