@@ -5,6 +5,7 @@
 
 mod daemons;
 pub(crate) mod links;
+mod metrics;
 mod proxy;
 mod regions;
 mod relocate;
@@ -88,6 +89,7 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
     relocate::relocate(&data, &layout)?;
     layout.write_keys(&data)?;
     layout.write_configs(&data, &mount)?;
+    metrics::write_targets(&data, &layout, &mount)?;
     let mut daemons = Daemons::new(&data, &layout, &mount)?;
     let mounts = layout.mounts(&mount);
     // With regions, `mount` is no mount point itself, but another cluster may have it.
@@ -215,6 +217,7 @@ fn stop_requested(signals: &mut Signals) -> bool {
 }
 
 fn announce(data: &Path, mounts: &[Mount], layout: &Layout) {
+    let targets = metrics::targets_path(data);
     let data = data.display();
     output::line(&format!("cluster {} is up", layout.cluster_id));
     for node in layout.masters.iter().chain(&layout.chunkservers) {
@@ -226,6 +229,7 @@ fn announce(data: &Path, mounts: &[Mount], layout: &Layout) {
     }
     output::line(&format!("  data {data}"));
     output::line(&format!("  logs {data}/log"));
+    output::line(&format!("  metrics targets {}", output::path(&targets)));
     mounts.iter().for_each(|mount| output::line(&format!("  mounted at {}", mount.point.display())));
     output::line("try:");
     // Use this executable's path, since it may not be in `PATH`.

@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use mooseng_env::metrics::LISTEN_VARIABLE;
 use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::transport::PROXY_VARIABLE;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
@@ -28,6 +29,8 @@ struct Daemon {
     kind: &'static str,
     region: Option<u8>,
     proxy: Option<SocketAddr>,
+    /// The default of its `metrics_listen`.
+    metrics: Option<SocketAddr>,
     mount_point: Option<PathBuf>,
     child: Option<Child>,
 }
@@ -46,11 +49,13 @@ impl Daemons {
             fs::create_dir_all(data.join(dir))
                 .with_context(|| format!("create {}", data.join(dir).display()))?;
         }
+        let metrics = super::metrics::addresses(layout, mount);
         let daemon = |name: &str, kind, region, mount_point| Daemon {
             name: name.to_owned(),
             kind,
             region,
             proxy: layout.proxy(region),
+            metrics: metrics.get(name).copied(),
             mount_point,
             child: None,
         };
@@ -150,6 +155,7 @@ impl Daemons {
         let child = Command::new(std::env::current_exe().context("locate the mooseng executable")?)
             .env_remove(PROXY_VARIABLE)
             .envs(daemon.proxy.map(|proxy| (PROXY_VARIABLE, proxy.to_string())))
+            .envs(daemon.metrics.map(|address| (LISTEN_VARIABLE, address.to_string())))
             .args(["daemon", daemon.kind, "--config"])
             .arg(config_path(&self.data, name))
             // A separate process group keeps Ctrl-C from the daemons, so that `up` stops them in order.
