@@ -79,7 +79,7 @@ impl ClientOptions {
         self.config.read_only |= self.config.options.contains(&MountFlag::Ro);
         self.config.masters = config::masters(&self.config.masters)?;
         self.config.cluster_id = config::cluster_id(&self.config.cluster_id);
-        Ok(())
+        Daemon::Mount.normalize_listen(&mut self.metrics_listen)
     }
 
     /// Reads the settings of a mount from an optional file, and from keys and values that replace those in it. The name
@@ -201,6 +201,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for ConfigKeys<'_, A> {
                         OptionKey::Consistency => {
                             self.options.consistency = self.map.next_value::<Level>()?.0
                         }
+                        OptionKey::MetricsListen => self.options.metrics_listen = self.map.next_value()?,
                         OptionKey::MaxStaleness => self.options.max_staleness_ms = self.map.next_value()?,
                     }
                     seed = unused;
@@ -225,6 +226,7 @@ const OPTION_KEYS: &[(&str, OptionKey)] = &[
     ("region", OptionKey::Region),
     ("consistency", OptionKey::Consistency),
     ("max_staleness_ms", OptionKey::MaxStaleness),
+    ("metrics_listen", OptionKey::MetricsListen),
     ("options", OptionKey::Flags),
 ];
 
@@ -235,6 +237,7 @@ enum OptionKey {
     Region,
     Consistency,
     MaxStaleness,
+    MetricsListen,
 }
 
 /// A consistency level, read by its name.
