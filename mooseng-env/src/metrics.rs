@@ -134,6 +134,11 @@ impl Endpoint {
         Self { shared, server: server.ok() }
     }
 
+    /// Changes the daemon's name, for one that finds it only in its data.
+    pub fn rename(&self, name: &str) {
+        name.clone_into(&mut self.shared.process.name());
+    }
+
     /// Reports this source from now on.
     pub fn attach(&self, source: Arc<dyn Source>) {
         *self.shared.source.lock().unwrap_or_else(PoisonError::into_inner) = Some(source);

@@ -69,18 +69,13 @@ fn serve_until_signal(arguments: &Arguments) -> Result<(), StartError> {
     mooseng_env::daemon::start_logging(config.json_logs);
     let signals = restart::enable().and_then(|()| Signals::new(restart::SIGNALS));
     let mut signals = signals.map_err(StartError::io("listen for signals"))?;
-    let endpoint = start_endpoint(config.clone());
+    let endpoint = Endpoint::start(Daemon::Chunkserver, &config.name, &config.metrics_listen);
     let server = ChunkServer::start(config)?;
-    endpoint.attach(server.monitor());
+    let monitor = server.monitor();
+    endpoint.rename(&monitor.service.greeting.name);
+    endpoint.attach(monitor);
     mooseng_env::daemon::notify("READY=1");
     restart::wait_for_shutdown(signals.forever());
     server.stop();
     restart::finish().map_err(StartError::io("restart"))
-}
-
-/// Starts the monitoring endpoint, which answers while the disks are scanned.
-fn start_endpoint(mut config: Config) -> Endpoint {
-    // This only finds the default name. The server reports any error when it starts.
-    drop(first_start::preview(&mooseng_env::FsDisk, &mut config));
-    Endpoint::start(Daemon::Chunkserver, &config.name, &config.metrics_listen)
 }

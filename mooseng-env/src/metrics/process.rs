@@ -1,5 +1,6 @@
 //! The metrics that every daemon has: its identity, readiness and use of resources.
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use mooseng_types::metrics::Samples;
@@ -21,17 +22,25 @@ mooseng_types::define_metrics! {
 
 pub(super) struct Process {
     daemon: Daemon,
-    name: String,
+    name: Mutex<String>,
     started: Duration,
 }
 
 impl Process {
     pub(super) fn new(daemon: Daemon, name: &str) -> Self {
-        Self { daemon, name: name.to_owned(), started: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default() }
+        Self {
+            daemon,
+            name: Mutex::new(name.to_owned()),
+            started: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(),
+        }
+    }
+
+    pub(super) fn name(&self) -> MutexGuard<'_, String> {
+        self.name.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn collect(&self, is_ready: bool, samples: &mut Samples) {
-        samples.set(&INFO, &[self.daemon.name(), &self.name, env!("CARGO_PKG_VERSION")], true);
+        samples.set(&INFO, &[self.daemon.name(), &self.name(), env!("CARGO_PKG_VERSION")], true);
         samples.set(&READY, &[self.daemon.name()], is_ready);
         samples.set(&STARTED, &[], self.started);
         samples.set(
