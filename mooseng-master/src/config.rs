@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use mooseng_env::config::{self, ConfigError};
+use mooseng_env::metrics::Daemon;
 use mooseng_env::secret::{self, Secret};
 use mooseng_protocol::limits::TEXT_MAX;
 use mooseng_types::address::Address;
@@ -36,6 +37,8 @@ pub struct ConfigFile {
     pub advertise: String,
     /// The gRPC listen address. Empty disables gRPC.
     pub grpc_listen: String,
+    /// The address of `/metrics`, `/livez` and `/readyz`; empty for none.
+    pub metrics_listen: String,
     /// 32 hexadecimal digits, the same in the whole cluster.
     pub cluster_id: String,
     /// File with the secret that masters and chunkservers share: 64 hexadecimal digits.
@@ -77,6 +80,7 @@ impl Default for ConfigFile {
             listen: "127.0.0.1:9421".into(),
             advertise: String::new(),
             grpc_listen: String::new(),
+            metrics_listen: Daemon::Master.default_listen().into(),
             cluster_id: String::new(),
             key_file: "/etc/mooseng/cluster.key".into(),
             peers: Vec::new(),
@@ -108,6 +112,8 @@ pub struct Config {
     pub listen: String,
     /// The gRPC listen address.
     pub grpc_listen: Option<String>,
+    /// The address of `/metrics`, `/livez` and `/readyz`; empty for none.
+    pub metrics_listen: String,
     /// The cluster id.
     pub cluster: ClusterId,
     /// The secret that masters and chunkservers share.
@@ -216,6 +222,7 @@ impl ConfigFile {
                     .into()
             })?;
         }
+        Daemon::Master.normalize_listen(&mut self.metrics_listen)?;
         peers::normalize(self)
     }
 
@@ -260,6 +267,7 @@ impl ConfigFile {
             log_keep_bytes: self.log_keep_bytes,
             levels: config::format_versions(self.level_max)?,
             cells: self.cells,
+            metrics_listen: self.metrics_listen,
             json_logs: self.json_logs,
         })
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, bail};
 use clap::Parser;
 use mooseng_env::daemon::{DirLock, disable_huge_pages, notify, raise_open_files, start_logging};
+use mooseng_env::metrics::{Daemon, Endpoint};
 use mooseng_env::restart;
 use mooseng_env::{Clock, SystemClock, Threads};
 use signal_hook::iterator::Signals;
@@ -74,17 +75,19 @@ fn serve(config: &Config) -> anyhow::Result<()> {
     restart::enable().context("prepare for restarts")?;
     raise_open_files();
     disable_huge_pages();
-    while serve_once(config)? == Ended::LostLog {
+    let endpoint = Endpoint::start(Daemon::Master, &config.name, &config.metrics_listen);
+    while serve_once(config, &endpoint)? == Ended::LostLog {
         tracing::warn!("restarting as a new incarnation of this master");
     }
     Ok(())
 }
 
-fn serve_once(config: &Config) -> anyhow::Result<Ended> {
+fn serve_once(config: &Config, endpoint: &Endpoint) -> anyhow::Result<Ended> {
     let signals = Signals::new(restart::SIGNALS)?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let threads = Arc::new(Threads::default());
     let server = Server::open(config, clock, &threads)?;
+    endpoint.attach(server.monitor());
     let inbox = server.inbox();
     let stop_grpc = start_grpc(config, &threads, Arc::clone(&inbox))?;
     let on_signal = Arc::clone(&inbox);
@@ -100,6 +103,7 @@ fn serve_once(config: &Config) -> anyhow::Result<Ended> {
     tracing::info!(name = config.name, listen = config.listen, cluster = %config.cluster, "serving");
     notify("READY=1");
     let served = server.run();
+    endpoint.detach();
     handle.close();
     drop(stop_grpc);
     threads.join();

@@ -22,6 +22,7 @@
 
 mod backoff;
 mod conflict;
+mod counts;
 mod delegations;
 mod grant;
 mod holder;
@@ -35,6 +36,7 @@ mod tests;
 mod waiters;
 
 pub(crate) use self::conflict::{Access, may_be_delegated};
+pub(crate) use self::counts::LeaseCounts;
 pub(crate) use self::grant::{Creation, CreatorRights, EntryChange};
 pub(crate) use self::holder::InvalidationBatch;
 pub(crate) use self::reservations::{RESERVATION_BYTES, Reservations};

@@ -20,6 +20,7 @@ mod inbox;
 mod input;
 mod listener;
 mod lookup;
+mod metrics;
 mod outgoing;
 mod peers;
 mod scan;
@@ -37,6 +38,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use mio::{Events, Poll, Token};
+use mooseng_env::metrics::Source;
 use mooseng_env::{Clock, Entropy, SystemEntropy, Threads, nonce};
 use mooseng_meta::StoreCache as _;
 use mooseng_protocol::grpc::{ADMIN, Gateway, Relay};
@@ -51,6 +53,7 @@ use self::disk_space::DiskSpace;
 use self::facade::Facade;
 use self::flusher::Flush;
 use self::listener::Listener;
+use self::metrics::Monitor;
 use self::peers::{LocalState, Peers};
 use self::snapshots::{Incoming, Snapshots};
 use self::warm_up::Hot;
@@ -85,6 +88,7 @@ pub struct Server {
     core: MasterCore,
     /// The RPC metrics, recorded without involving the request handlers.
     metrics: Arc<RpcMetrics>,
+    monitor: Arc<Monitor>,
     clock: Arc<dyn Clock>,
     poll: Poll,
     listener: Listener,
@@ -165,7 +169,7 @@ impl Server {
         let full_max = keep_bytes.div_ceil(SEGMENT_BYTES as usize) + FULL_SPARE;
         let done = move |written| done.written(written);
         let log = LogWriter::start(threads, (segments, full_max), Arc::clone(&clock), done)?;
-        let flusher = flusher::start(threads, &inbox, 1 + others.len())?;
+        let (flusher, flushes) = flusher::start(threads, &inbox, &clock, 1 + others.len())?;
         let keys = Keyring::derive(config.secret.bytes());
         let to_peer = peers::caller(config, id, &keys);
         let incoming = Incoming { place: place.clone(), cache: cache.clone(), levels: config.levels };
@@ -179,6 +183,12 @@ impl Server {
         Ok(Self {
             gateway: Gateway::new(Relay::new(ADMIN, &keys, config.levels, core.service.metrics(), nonce)),
             metrics: core.service.metrics(),
+            monitor: Arc::new(Monitor::new(
+                Arc::clone(&clock),
+                core.service.metrics(),
+                log.latency(),
+                flushes,
+            )),
             core,
             clock,
             poll,
@@ -213,6 +223,12 @@ impl Server {
     /// Returns the listen address.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.listener.address()
+    }
+
+    /// Returns the source of the master's metrics and readiness.
+    #[must_use]
+    pub fn monitor(&self) -> Arc<dyn Source> {
+        Arc::clone(&self.monitor) as _
     }
 
     /// Returns the inbox through which other threads reach the loop.

@@ -8,6 +8,7 @@
 //! - `join`: join tokens, and the machines that present them.
 //! - `audit`: records administrators' changes as events; `eviction`: ends sessions at their request.
 //! - `protection`: the rule of regions for write grants.
+//! - `report`: the state that monitoring exports.
 //! - `space`: free-space checks; `tokens`: chunk access tokens; `outbox`: outgoing frames.
 
 mod admin;
@@ -25,6 +26,7 @@ mod outbox;
 mod pending;
 mod protection;
 mod reply;
+mod report;
 mod scans;
 mod space;
 #[cfg(test)]
@@ -72,6 +74,7 @@ use crate::write_lease::{Parked, Recalls, blocking_lease};
 pub use self::effect::Effect;
 
 pub(crate) use self::outbox::reply_frame;
+pub(crate) use self::report::Report;
 pub use self::scans::{Scan, ScanResult};
 
 pub use crate::repair::Limits;

@@ -54,6 +54,11 @@ impl Delegations {
         counts
     }
 
+    /// Returns the number of delegations, including expired ones.
+    pub(super) fn len(&self) -> usize {
+        self.content.by_inode.len() + self.attributes.by_inode.len()
+    }
+
     /// Records a delegation, unless there are already `limit` of its kind.
     pub(super) fn insert(
         &mut self,

@@ -66,6 +66,7 @@ impl LeaseTable {
                 return false;
             }
             is_notified = true;
+            self.invalidations += 1;
             client.leases = client.leases.saturating_sub(is_recalled.into());
             self.unacknowledged.insert((inode, session), client.invalidate(inode, pushed.clone()));
             !is_recalled
@@ -110,6 +111,7 @@ impl LeaseTable {
                 holders.retain(|(other, _)| *other != session);
                 client.leases = client.leases.saturating_sub(before - holders.len());
             }
+            self.invalidations += 1;
             client.invalidate(inode, Vec::new())
         });
         waits.add_ack(session, client.epoch, number);

@@ -53,6 +53,8 @@ pub(crate) struct LeaseTable {
     inherited_until: Duration,
     /// Sessions that did not respond to an invalidation in time.
     pub(super) unresponsive: Vec<SessionId>,
+    /// The number of invalidations since the process started.
+    pub(super) invalidations: u64,
 }
 
 impl LeaseTable {
@@ -63,6 +65,7 @@ impl LeaseTable {
             inherited_until: now + FENCE,
             directory_backoff: Backoff::begin(now),
             file_backoff: Backoff::begin(now),
+            invalidations: self.invalidations,
             ..Self::default()
         };
     }

@@ -4,9 +4,10 @@ use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
-use mooseng_env::Threads;
+use mooseng_env::{Clock, Threads};
 use mooseng_meta::{Batch, MetaStore};
 use mooseng_types::CellId;
+use mooseng_types::metrics::Histogram;
 
 use super::inbox::Inbox;
 
@@ -14,14 +15,23 @@ use super::inbox::Inbox;
 pub(super) type Flush = (CellId, Arc<dyn MetaStore>, Arc<Batch>);
 
 /// Starts the thread, with a queue of one batch per group. It exits when the sender is dropped and its work is done.
-pub(super) fn start(threads: &Threads, inbox: &Arc<Inbox>, groups: usize) -> io::Result<SyncSender<Flush>> {
+/// Also returns the latency of its writes.
+pub(super) fn start(
+    threads: &Threads,
+    inbox: &Arc<Inbox>,
+    clock: &Arc<dyn Clock>,
+    groups: usize,
+) -> io::Result<(SyncSender<Flush>, Arc<Histogram>)> {
     let (flusher, batches) = sync_channel::<Flush>(groups);
-    let done = Arc::clone(inbox);
+    let latency = Arc::<Histogram>::default();
+    let (done, clock, writes) = (Arc::clone(inbox), Arc::clone(clock), Arc::clone(&latency));
     threads.spawn("flusher", move || {
         for (cell, store, batch) in batches {
+            let begun = clock.monotonic();
             store.write(&batch);
+            writes.record(clock.monotonic().saturating_sub(begun));
             done.flushed(cell);
         }
     })?;
-    Ok(flusher)
+    Ok((flusher, latency))
 }

@@ -24,6 +24,8 @@ pub(crate) const RECALLS_MAX: usize = 4096;
 pub(crate) struct Recalls {
     out: BTreeMap<Recalled, Outstanding>,
     last: u64,
+    /// The number of recalls since the process started.
+    begun: u64,
     /// The longest round-trip time to a client, by which an acknowledgement may be delayed.
     pub(crate) rtt: Duration,
 }
@@ -57,6 +59,11 @@ impl Recalls {
         self.last = self.last.max(term << 32);
     }
 
+    /// Returns the number of outstanding recalls, and of all since the process started.
+    pub(crate) fn counts(&self) -> (usize, u64) {
+        (self.out.len(), self.begun)
+    }
+
     /// Drops all recalls when this master loses leadership.
     pub(crate) fn end(&mut self) {
         self.out.clear();
@@ -72,6 +79,7 @@ impl Recalls {
             return false;
         }
         self.last += 1;
+        self.begun += 1;
         let out = Outstanding { number: self.last, holder, wanted: now, sent: None, acknowledged: false };
         self.out.insert(what, out);
         true

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use mooseng_env::{Clock, Threads};
 use mooseng_types::CellId;
+use mooseng_types::metrics::Histogram;
 
 use super::segments::{Holder, Segments};
 use crate::raft::Persist;
@@ -74,6 +75,7 @@ pub struct Log {
     waiting: AtomicUsize,
     /// The number of batches since the last slow one.
     quick: AtomicU32,
+    latency: Arc<Histogram>,
 }
 
 impl LogWriter {
@@ -87,7 +89,14 @@ impl LogWriter {
     ) -> io::Result<Self> {
         let (queue, work) = sync_channel(QUEUE_MAX);
         let (waiting, quick) = (AtomicUsize::new(0), AtomicU32::new(0));
-        let log = Arc::new(Log { segments: Mutex::new(segments), full_max, clock, waiting, quick });
+        let log = Arc::new(Log {
+            segments: Mutex::new(segments),
+            full_max,
+            clock,
+            waiting,
+            quick,
+            latency: Arc::default(),
+        });
         let to_write = Arc::clone(&log);
         threads.spawn("log-writer", move || or_stop(to_write.write_until_closed(&work, done)))?;
         Ok(Self { queue, log })
@@ -97,6 +106,12 @@ impl LogWriter {
     #[must_use]
     pub fn log(&self) -> Arc<Log> {
         Arc::clone(&self.log)
+    }
+
+    /// Returns the latency of appends, including their sync.
+    #[must_use]
+    pub fn latency(&self) -> Arc<Histogram> {
+        Arc::clone(&self.log.latency)
     }
 
     /// Submits work for a group. Blocks while the queue is full.
@@ -147,7 +162,9 @@ impl Log {
     fn append(&self, segments: &mut Segments, batches: &[(CellId, Persist)]) -> io::Result<()> {
         let begun = self.clock.monotonic();
         segments.append(batches)?;
-        let quick = self.clock.monotonic().saturating_sub(begun) <= QUICK;
+        let took = self.clock.monotonic().saturating_sub(begun);
+        self.latency.record(took);
+        let quick = took <= QUICK;
         let before = if quick { self.quick.load(Ordering::Relaxed) } else { 0 };
         self.quick.store(before.saturating_add(u32::from(quick)), Ordering::Relaxed);
         Ok(())

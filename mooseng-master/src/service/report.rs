@@ -1,0 +1,70 @@
+//! A report of this master's state for monitoring. The event loop only copies; another thread interprets it.
+
+use bytes::Bytes;
+use mooseng_protocol::frame::Header;
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::{Principal, Role};
+use mooseng_protocol::rpc::Rpc;
+
+use super::Service;
+use super::dispatch::{Action, dispatch};
+use crate::conn::ConnId;
+use crate::group::{Groups, Now};
+use crate::lease::LeaseCounts;
+
+/// The state of a master at one moment. Raft and leases are those of the root cell.
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    pub(crate) now_unix_s: u64,
+    pub(crate) leads: bool,
+    pub(crate) has_leader: bool,
+    pub(crate) term: u64,
+    pub(crate) last_index: u64,
+    pub(crate) commit_index: u64,
+    pub(crate) applied_index: u64,
+    pub(crate) leases: LeaseCounts,
+    /// Recalls of chunk write leases: outstanding, and begun since the start.
+    pub(crate) write_recalls: (usize, u64),
+    /// Requests and replies that wait for a recall.
+    pub(crate) waiting: usize,
+    /// The encoded replies to the requests of `mooseng health`. Only a leader that may serve reads has all of them.
+    pub(crate) status: Option<Vec<u8>>,
+    pub(crate) chunks: Option<Vec<u8>>,
+    pub(crate) classes: Option<Vec<u8>>,
+    pub(crate) regions: Option<Vec<u8>>,
+}
+
+impl Service {
+    /// Returns a report. It changes nothing, and does not count in the RPC metrics.
+    pub(crate) fn report(&mut self, groups: &mut Groups, now: Now) -> Report {
+        let from = Principal { role: Role::Admin, name: "metrics".into(), node: 0, client: None };
+        let mut ask = |kind: u16| {
+            // These requests have empty bodies, and are answered at once.
+            let header = Header { kind, ..Header::default() };
+            match dispatch(self, groups, now, &from, ConnId::Facade(u64::MAX), header, Bytes::new()) {
+                Ok(Action::Reply(reply)) => Some(reply),
+                _ => None,
+            }
+        };
+        let (status, chunks) = (ask(pb::ClusterStatusRequest::KIND), ask(pb::ChunkHealthRequest::KIND));
+        let (classes, regions) = (ask(pb::ListClassesRequest::KIND), ask(pb::ListRegionsRequest::KIND));
+        let (group, node) = (groups.root(), groups.root().node());
+        let cell = self.cell(group.cell());
+        Report {
+            now_unix_s: u64::try_from(now.wall.timespec().0).unwrap_or(0),
+            leads: group.leads(),
+            has_leader: node.leader().is_some(),
+            term: node.term(),
+            last_index: node.last_index(),
+            commit_index: node.commit_index(),
+            applied_index: group.state().applied_index(),
+            leases: cell.leases.counts(now.mono),
+            write_recalls: cell.recalls.counts(),
+            waiting: cell.waiters.replies.len() + cell.waiters.requests.len() + cell.parked.requests.len(),
+            status,
+            chunks,
+            classes,
+            regions,
+        }
+    }
+}
