@@ -17,18 +17,18 @@ use self::server::{Prometheus, get};
 use super::erasure_coding::enable_erasure_coding;
 use super::{Context, Outcome, PORTS_PER_CLUSTER};
 use crate::cluster::Cluster;
-use crate::regions::proxied::Proxied;
+use crate::regions::Proxied;
 use crate::{shell, wait};
 
 const LIMIT: Duration = Duration::from_secs(120);
 const FILE_BYTES: usize = 2 << 20;
 
 /// What the load must have caused, beyond the mere existence of a series.
-const EFFECTS: [&str; 20] = [
+const EFFECTS: [&str; 21] = [
     "sum(up) == 12",
     "sum(mooseng_raft_is_leader) == 1",
     "count(mooseng_cluster_capacity_bytes > 0) == 1",
-    "mooseng_cluster_sessions == 3",
+    "mooseng_cluster_sessions == 4",
     "mooseng_raft_log_write_duration_seconds_count > 0",
     "mooseng_raft_leader_changes_total > 0",
     "mooseng_metadata_cache_hits_total + mooseng_metadata_cache_misses_total > 0",
@@ -40,6 +40,7 @@ const EFFECTS: [&str; 20] = [
     "sum(mooseng_chunkserver_received_bytes_total) >= 4 * 2^20",
     "mooseng_chunkserver_zero_copy_bytes_total{path='sendfile'} > 0",
     "mooseng_chunkserver_zero_copy_bytes_total{path='mmap'} > 0",
+    "mooseng_mount_zero_copy_bytes_total{path='short_circuit'} > 0",
     "mooseng_chunkserver_erasure_bytes_total{shard='parity'} > 0",
     "mooseng_repair_fetched_bytes_total > 0 and on (instance) mooseng_repair_fetches_total{outcome='done'} > 0",
     "mooseng_scrub_verified_bytes_total > 0",
@@ -58,23 +59,28 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     for words in [["check", "rules", "alerts.yml"], ["test", "rules", "alerts-test.yml"]] {
         shell::stdout(Command::new("promtool").args(words).current_dir(&shipped))?;
     }
-    let mut cluster = Proxied::start(&context.options(), Duration::from_millis(10))?.cluster;
-    let targets_file = cluster.data().join("prometheus-targets.json");
+    let mut regions = Proxied::start(&context.options(), Duration::from_millis(10))?;
+    let targets_file = regions.cluster.data().join("prometheus-targets.json");
     let (cluster_id, targets) = read_targets(&targets_file)?;
     let port = context.port_base + PORTS_PER_CLUSTER;
     let prometheus = Prometheus::start(&shipped, &targets_file, &context.scratch.join("prometheus"), port)?;
     targets.values().try_for_each(|address| await_status(address, 200))?;
 
+    // This mount reads through sockets. It must start although its metrics address is taken.
+    let settings = format!("local_reads = false\nmetrics_listen = {:?}", targets["mount-west"]);
+    let remote = regions.mount("west", "remote", &settings)?;
+    let cluster = &mut regions.cluster;
     let mut expressions = dashboard_expressions(&context.root, &cluster_id)?;
     expressions.extend(alert_expressions(&shipped)?);
     expressions.extend(EFFECTS.map(String::from));
     println!("prometheus: {} expressions on {} targets", expressions.len(), targets.len());
-    load_until_data(&cluster, &prometheus, expressions)?;
+    load_until_data(cluster, remote.point(), &prometheus, expressions)?;
+    remote.stop()?;
     check_endpoints(context, &targets)?;
     every_condition_has_an_alert(&prometheus, &shipped)?;
-    dead_server_raises_its_alert(&cluster, &prometheus)?;
+    dead_server_raises_its_alert(cluster, &prometheus)?;
     drop(prometheus);
-    endpoints_answer_without_a_leader(&cluster, &targets)?;
+    endpoints_answer_without_a_leader(cluster, &targets)?;
     cluster.stop()?;
     Ok(Outcome::Passed)
 }
@@ -127,7 +133,12 @@ fn alert_expressions(shipped: &Path) -> Result<Vec<String>> {
 
 /// Writes in one region and reads in another, until every expression has returned data. Rates need changes between
 /// scrapes.
-fn load_until_data(cluster: &Cluster, prometheus: &Prometheus, mut pending: Vec<String>) -> Result<()> {
+fn load_until_data(
+    cluster: &Cluster,
+    remote: &Path,
+    prometheus: &Prometheus,
+    mut pending: Vec<String>,
+) -> Result<()> {
     let (east, west) = (cluster.mount_point().join("east"), cluster.mount_point().join("west"));
     let content: Vec<u8> = (0..FILE_BYTES).map(|at| (at % 251) as u8).collect();
     let write = |name: &str, length: usize| -> Result<()> {
@@ -147,7 +158,9 @@ fn load_until_data(cluster: &Cluster, prometheus: &Prometheus, mut pending: Vec<
         wait::sleep(Duration::from_secs(1))?;
         if round == 2 {
             // Only a copy that has not just been written is sent zero-copy.
-            ensure!(fs::read(west.join("plain"))? == content, "the mounts read different data");
+            for mount in [&west, remote] {
+                ensure!(fs::read(mount.join("plain"))? == content, "the mounts read different data");
+            }
             shell::stdout(&mut cluster.mooseng(&["scrub", "start"]))?;
         }
         if prometheus.has_data("count_over_time(up[5m]) > 2")? {

@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -11,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use crate::{shell, wait};
+use crate::wait;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -50,7 +49,7 @@ impl Prometheus {
             "--web.listen-address",
             &address,
         ]);
-        command.current_dir(directory).stdin(Stdio::null()).stderr(File::create(&log)?).process_group(0);
+        command.current_dir(directory).stdin(Stdio::null()).stderr(File::create(&log)?);
         let mut server = Self { child: command.spawn().context("start prometheus")?, address };
         wait::until(LIMIT, "Prometheus to be ready", || {
             ensure!(server.child.try_wait()?.is_none(), "Prometheus ended: {}", fs::read_to_string(&log)?);
@@ -77,6 +76,7 @@ impl Prometheus {
 
 impl Drop for Prometheus {
     fn drop(&mut self) {
-        shell::kill_group(&mut self.child);
+        self.child.kill().ok();
+        self.child.wait().ok();
     }
 }
