@@ -2,7 +2,7 @@
 
 pub(crate) mod start;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
@@ -46,16 +46,15 @@ fn report(
     command: &str,
     outcome: Result<PathBuf, ControlError>,
 ) -> anyhow::Result<ExitCode> {
-    let text = |path: &Path| path.to_string_lossy().into_owned();
     if args.json {
         output::json(&Report {
             schema: 1,
-            path: text(&args.path),
-            mount_point: outcome.as_deref().ok().map(text),
+            path: output::json_path(&args.path),
+            mount_point: outcome.as_deref().ok().map(output::json_path),
             ok: outcome.is_ok(),
             error: outcome.as_ref().err().map(ToString::to_string),
         })?;
     }
-    outcome.with_context(|| format!("{command} {}", args.path.display()))?;
+    outcome.with_context(|| format!("{command} {}", output::path(&args.path)))?;
     Ok(ExitCode::SUCCESS)
 }

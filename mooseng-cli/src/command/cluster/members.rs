@@ -232,7 +232,7 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitC
         }
         output::note(&format!("transferred leadership from {name} to {to} in {} ms", millis(took)));
     }
-    let request = pb::RemoveMasterRequest { master, dry_run: args.dry_run };
+    let request = pb::RemoveMasterRequest { master: master.clone(), dry_run: args.dry_run };
     let clock = SystemClock::default();
     let reply = loop {
         match admin::call_leader(&masters, &request) {
@@ -243,7 +243,8 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitC
         }
     };
     if !args.dry_run {
-        output::note(&format!("stop {} now; its data directory is no longer needed", args.name));
+        let name = status.find(&master).map_or(&master, |it| &it.name);
+        output::note(&format!("stop {name} now; its data directory is no longer needed"));
     }
     ChangeReport { done: reply.done, dry_run: args.dry_run, master: None, took_ms: None }
         .print_result(args.json)

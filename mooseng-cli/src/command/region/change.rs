@@ -196,7 +196,13 @@ fn send(masters: &Masters, request: pb::ChangeRegionsRequest, common: &Common) -
 }
 
 fn listed(masters: &Masters) -> anyhow::Result<BTreeSet<String>> {
-    Ok(admin::region_status(masters)?.regions.into_iter().map(|region| region.name).collect())
+    let mut status = admin::region_status(masters)?;
+    if !status.from_leader {
+        // Wait for an election, so that no change is judged by an outdated list.
+        admin::chunk_health(masters)?;
+        status = admin::region_status(masters)?;
+    }
+    Ok(status.regions.into_iter().map(|region| region.name).collect())
 }
 
 /// Returns the known name that is equal to `typed`, or else the only one that differs from it in letter case.
