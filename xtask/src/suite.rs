@@ -3,6 +3,7 @@
 mod bad_start;
 mod bit_rot;
 mod classes;
+mod cli;
 mod counts;
 mod dead_mount;
 mod erasure_coding;
@@ -147,7 +148,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 30] = [
+pub(crate) const SUITES: [Suite; 31] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
@@ -177,6 +178,7 @@ pub(crate) const SUITES: [Suite; 30] = [
     suite("dead_mount", Idle, |_| minutes(4), dead_mount::run),
     suite("prometheus", Idle, |_| minutes(10), prometheus::run),
     suite("classes", Idle, |_| minutes(8), classes::run),
+    suite("cli", Idle, |_| minutes(8), cli::run),
     suite("bad_start", Idle, |_| minutes(6), bad_start::run),
     suite("failover", Exclusive, failover::limit, failover::run),
     suite("counts", Exclusive, |_| minutes(5), counts::run),

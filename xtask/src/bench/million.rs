@@ -1,4 +1,4 @@
-//! `bench --suite million`: measures three masters with a million files: lookup latency, restart time after a stop and
+//! `bench --suite million`: measures three masters with a million files: `status`, lookups, restart time after a stop and
 //! after a kill, and the impact on writers of an fsck and of a snapshot sent to a master that lost its disk.
 //!
 //! All masters share this machine's processors and, but for the round that says otherwise, one disk.
@@ -10,7 +10,7 @@ mod stalls;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result, bail};
 use rustix::process::Signal;
@@ -34,6 +34,7 @@ const BEFORE: Duration = Duration::from_secs(12);
 /// The corresponding durations for fsck.
 const CHECKED: Duration = Duration::from_secs(30);
 const BEFORE_CHECK: Duration = Duration::from_secs(5);
+const STATUS_RUNS: usize = 21;
 const MEMORY: &str = "/dev/shm";
 
 /// A load's first file: its directory's number and its name.
@@ -50,6 +51,7 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     println!("3 masters (release build) with their data in {}", scratch.display());
     let file = fill(&masters, &load, args.files())?;
     peaks(&masters, "after filling");
+    time_status(&masters)?;
     // The files' inode numbers follow those of all callers' directories.
     let first = file.0.parse::<u64>().context("a directory without a number")? + u64::from(FILL_CALLERS);
     lookups::measure(&masters, &questions, first, args.files())?;
@@ -71,6 +73,24 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
         drop(masters);
         done?;
     }
+    Ok(())
+}
+
+/// Measures `mooseng status` from the start of the process to its end.
+fn time_status(masters: &Masters) -> Result<()> {
+    let mut times_ms = Vec::new();
+    for _ in 0..STATUS_RUNS {
+        let begun = Instant::now();
+        let output = masters.mooseng().arg("status").output()?;
+        times_ms.push(begun.elapsed().as_secs_f64() * 1e3);
+        // Without chunkservers there may be warnings and errors.
+        if !matches!(output.status.code(), Some(0 | 4 | 5)) {
+            bail!("mooseng status: {}: {}", output.status, String::from_utf8_lossy(&output.stderr));
+        }
+    }
+    times_ms.sort_by(f64::total_cmp);
+    let (median, longest) = (times_ms[STATUS_RUNS / 2], times_ms[STATUS_RUNS - 1]);
+    println!("mooseng status: median {median:.1} ms, longest {longest:.1} ms of {STATUS_RUNS} runs");
     Ok(())
 }
 

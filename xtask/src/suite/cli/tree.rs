@@ -1,0 +1,206 @@
+//! Walks the command tree of `--help`, and runs every command with `--json`, with and without a leader.
+
+use std::collections::BTreeSet;
+use std::{fs, thread};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+
+use self::Needs::{Leader, Masters, Mount, NoJson, Nothing};
+use super::{Context, Ran, mooseng};
+use crate::cluster::Cluster;
+
+/// What a command needs, which decides how it ends without a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Needs {
+    /// It exits with 3.
+    Leader,
+    /// Any master tells it where the chunkservers are. It ends as it does with a leader.
+    Masters,
+    /// It contacts no master, and ends as it does with a leader.
+    Nothing,
+    /// It waits, like any program on a mount.
+    Mount,
+    /// It has no `--json`, and is not run.
+    NoJson,
+}
+
+/// Every command, with arguments that leave the cluster as it was, and its exit code with a leader.
+const COMMANDS: &[(&str, &str, Needs, i32)] = &[
+    ("balance start", "--dry-run", Leader, 0),
+    ("balance status", "", Leader, 0),
+    ("balance stop", "", Leader, 0),
+    ("chunk list", "--missing", Leader, 0),
+    ("chunk matrix", "", Leader, 0),
+    ("chunk quarantine list", "", Masters, 0),
+    ("chunk quarantine restore", "0xffff --server chunkserver-1", Masters, 1),
+    ("chunk show", "CHUNK", Leader, 0),
+    ("class change", "one --priority 1 --dry-run", Leader, 0),
+    ("class create", "new --keep 2 --dry-run", Leader, 0),
+    ("class explain", "MOUNT/tree", Mount, 0),
+    ("class export", "", Leader, 0),
+    ("class import", "CLASSES --dry-run", Leader, 0),
+    ("class list", "", Leader, 0),
+    ("class remove", "one --dry-run", Leader, 1),
+    ("class show", "one", Leader, 0),
+    ("cluster add-master", "master-1 --dry-run", Leader, 1),
+    ("cluster recover", "--config SCRATCH/none.toml", Nothing, 2),
+    ("cluster remove-master", "master-1 --transfer --dry-run", Leader, 0),
+    ("cluster status", "", Leader, 0),
+    ("cluster topology import", "EMPTY --dry-run", Leader, 0),
+    ("cluster topology show", "", Leader, 0),
+    ("cluster transfer-leader", "--dry-run", Leader, 0),
+    ("cluster upgrade", "--dry-run", Leader, 1),
+    ("config diff", "", Leader, 0),
+    ("config get", "balance", Leader, 0),
+    ("config list", "", Leader, 0),
+    ("config set", "balance default", Leader, 0),
+    ("daemon", "", NoJson, 0),
+    ("disk readonly", "chunkserver-1 DISK", Masters, 0),
+    ("disk drain", "chunkserver-1 DISK --dry-run", Masters, 0),
+    ("disk enable", "chunkserver-1 DISK", Masters, 0),
+    ("disk list", "", Masters, 0),
+    ("disk remove", "chunkserver-1 DISK --dry-run", Masters, 0),
+    ("disk show", "chunkserver-1 DISK", Masters, 0),
+    ("file check", "MOUNT/tree", Mount, 0),
+    ("file class", "MOUNT/tree", Mount, 0),
+    ("file du", "MOUNT/tree", Mount, 0),
+    ("file info", "MOUNT/tree/root", Mount, 0),
+    ("file repair", "MOUNT/tree/root", Mount, 0),
+    ("fsck", "", Leader, 0),
+    ("grpc token", "", Nothing, 0),
+    ("key", "", NoJson, 0),
+    ("link cut", "east", Nothing, 1),
+    ("link list", "", Nothing, 1),
+    ("link restore", "", Nothing, 1),
+    ("region add", "east --rtt-max 10ms --dry-run", Leader, 1),
+    ("region failback", "east", Leader, 1),
+    ("region failover", "east", Leader, 1),
+    ("region list", "", Leader, 0),
+    ("region prefer", "--none --dry-run", Leader, 0),
+    ("region remove", "east", Leader, 1),
+    ("region set", "--rtt-max 10ms --dry-run", Leader, 0),
+    ("region status", "", Leader, 0),
+    ("scrub pause", "", Masters, 0),
+    ("scrub resume", "", Masters, 0),
+    ("scrub start", "", Masters, 0),
+    ("server drain", "chunkserver-1 --dry-run", Leader, 0),
+    ("server list", "", Leader, 0),
+    ("server maintenance", "chunkserver-1 --end", Leader, 0),
+    ("server remove", "chunkserver-1", Leader, 1),
+    ("status", "", Leader, 0),
+    ("sync", "MOUNT", Mount, 0),
+    ("trash list", "", Leader, 0),
+    ("trash purge", "--all --dry-run", Leader, 0),
+    ("trash restore", "/none", Leader, 1),
+    ("umount", "MOUNT/tree", Mount, 1),
+    ("up", "", NoJson, 0),
+];
+
+/// The command lines to run.
+pub(super) struct Commands(Vec<(Vec<String>, Needs, i32)>);
+
+impl Commands {
+    /// Checks that [`COMMANDS`] and `docs/cli.md` name exactly the commands that exist.
+    pub(super) fn find(context: &Context, cluster: &Cluster) -> Result<Self> {
+        let mut found = BTreeSet::new();
+        list(cluster, "", &mut found)?;
+        let known =
+            COMMANDS.iter().map(|(name, _, needs, _)| ((*name).to_owned(), *needs != NoJson)).collect();
+        let differing: Vec<_> = found.symmetric_difference(&known).collect();
+        ensure!(
+            differing.is_empty(),
+            "{} and --help differ in (command, has --json): {differing:?}",
+            file!()
+        );
+        let manual = fs::read_to_string(context.root.join("docs/cli.md"))?;
+        for (name, _) in &found {
+            let (noun, verb) = name.split_once(' ').unwrap_or((name, name));
+            let is_row =
+                |line: &str| line.starts_with(&format!("| `{noun}`")) && line.contains(&format!("`{verb}`"));
+            ensure!(manual.lines().any(is_row), "docs/cli.md does not list {name}");
+        }
+        let values = placeholders(context, cluster)?;
+        let fill = |word: &str| {
+            let value =
+                values.iter().find_map(|(name, value)| Some(format!("{value}{}", word.strip_prefix(name)?)));
+            value.unwrap_or_else(|| word.to_owned())
+        };
+        let lines = COMMANDS.iter().filter(|row| row.2 != NoJson).map(|(name, arguments, needs, code)| {
+            (format!("{name} {arguments} --json").split_whitespace().map(fill).collect(), *needs, *code)
+        });
+        Ok(Self(lines.collect()))
+    }
+
+    pub(super) fn run_with_leader(&self, cluster: &Cluster) -> Result<()> {
+        all_of(self.0.iter().map(|(words, _, code)| run(cluster, words, *code)))
+    }
+
+    /// Each command waits for a leader for a while, so they run at once.
+    pub(super) fn run_without_leader(&self, cluster: &Cluster) -> Result<()> {
+        thread::scope(|scope| {
+            let threads: Vec<_> = (self.0.iter().filter(|row| row.1 != Mount))
+                .map(|(words, needs, code)| {
+                    scope.spawn(move || run(cluster, words, if *needs == Leader { 3 } else { *code }))
+                })
+                .collect();
+            all_of(threads.into_iter().map(|thread| thread.join().map_err(|_| anyhow!("a thread panicked"))?))
+        })?;
+        // The order of the changes above was arbitrary.
+        let undoing =
+            self.0.iter().filter(|(words, ..)| words.iter().any(|it| it == "enable" || it == "resume"));
+        all_of(undoing.map(|(words, _, code)| run(cluster, words, *code)))
+    }
+}
+
+/// Adds the commands below `parent`, each with whether it has `--json`.
+fn list(cluster: &Cluster, parent: &str, found: &mut BTreeSet<(String, bool)>) -> Result<()> {
+    let help = mooseng(cluster, format!("{parent} -h").trim())?.expect(0, "Usage:")?.stdout;
+    let section =
+        help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    let names = section.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    // The daemons have command lines of their own.
+    let children: Vec<&str> =
+        names.filter(|name| !["", "help"].contains(name) && parent != "daemon").collect();
+    let has_json = help.lines().any(|line| line.trim_start().starts_with("--json"));
+    if children.is_empty() || has_json {
+        found.insert((parent.to_owned(), has_json));
+    }
+    children.iter().try_for_each(|child| list(cluster, format!("{parent} {child}").trim(), found))
+}
+
+fn placeholders(context: &Context, cluster: &Cluster) -> Result<Vec<(&'static str, String)>> {
+    let (classes, empty) = (context.scratch.join("classes.toml"), context.scratch.join("empty"));
+    fs::write(&classes, mooseng(cluster, "class export")?.stdout)?;
+    fs::write(&empty, "")?;
+    let disks = mooseng(cluster, "disk list chunkserver-1 --json")?.last()?;
+    let file =
+        Ran::new(cluster.mooseng(&["file", "info", "--json"]).arg(cluster.mount_point().join("tree/root")))?;
+    Ok(vec![
+        ("MOUNT", cluster.mount_point().display().to_string()),
+        ("SCRATCH", context.scratch.display().to_string()),
+        ("CLASSES", classes.display().to_string()),
+        ("EMPTY", empty.display().to_string()),
+        ("DISK", disks["disks"][0]["disk"].as_str().context("no disk")?.to_owned()),
+        ("CHUNK", file.last()?["chunks"][0]["chunk"].to_string()),
+    ])
+}
+
+fn run(cluster: &Cluster, words: &[String], code: i32) -> Result<()> {
+    let checked = Ran::new(cluster.mooseng(&[]).args(words)).and_then(|ran| {
+        let values = ran.json()?;
+        ensure!(ran.code == code, "expected exit code {code}: {ran:?}");
+        ensure!(code == 0 || !values.is_empty(), "an error without JSON: {ran:?}");
+        let is_consistent = |it: &serde_json::Value| it.get("exit_code").is_none_or(|it| *it == code);
+        ensure!(values.iter().all(is_consistent), "another exit code in the JSON: {ran:?}");
+        ensure!(!ran.stderr.contains(['\r', '\x1b']), "progress without a terminal: {ran:?}");
+        Ok(())
+    });
+    checked.with_context(|| words.join(" "))
+}
+
+/// Reports every failure, not only the first.
+fn all_of(results: impl Iterator<Item = Result<()>>) -> Result<()> {
+    let errors: Vec<String> = results.filter_map(Result::err).map(|error| format!("{error:#}")).collect();
+    ensure!(errors.is_empty(), "{}", errors.join("\n"));
+    Ok(())
+}
