@@ -22,6 +22,7 @@ use mooseng_protocol::pb;
 use mooseng_protocol::principal::PrincipalKey;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
+use mooseng_types::address::{self, MASTER_PORT};
 use mooseng_types::format_version::SUPPORTED;
 
 use crate::Target;
@@ -93,8 +94,12 @@ impl Masters {
 
 /// The masters that the command line names.
 pub(crate) fn masters(target: &Target) -> anyhow::Result<Masters> {
-    let addresses =
-        if target.master.is_empty() { masters_in_data_dir(target)? } else { target.master.clone() };
+    let addresses = if target.master.is_empty() {
+        masters_in_data_dir(target)?
+    } else {
+        address::parse_list(&target.master, MASTER_PORT)
+            .map_err(|error| Exit::Usage.error(anyhow::anyhow!("--master: {error}")))?
+    };
     Ok(Masters::new(addresses, admin_key(target)?).over(target.transport))
 }
 

@@ -9,11 +9,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use mooseng_env::config::{self, ConfigError, FILE_BYTES_MAX};
 use mooseng_env::secret::{self, Secret};
 use mooseng_env::{Disk as _, Entropy as _, FsDisk, SystemEntropy, nonce};
 use mooseng_protocol::principal::{Keyring, Role};
 use mooseng_protocol::transport::Route;
 use mooseng_types::ClusterId;
+use mooseng_types::address::{CHUNKSERVER_PORT, MASTER_PORT};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::regions::{RegionOptions, Regions};
@@ -78,11 +80,23 @@ impl Layout {
     /// The cluster kept in `data`; `None` if there is none.
     pub(crate) fn load(data: &Path) -> anyhow::Result<Option<Self>> {
         let path = data.join(LAYOUT_FILE);
-        match fs::read_to_string(&path) {
-            Ok(text) => Ok(Some(toml::from_str(&text).with_context(|| format!("parse {}", path.display()))?)),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
+        if !path.try_exists().with_context(|| format!("read {}", path.display()))? {
+            return Ok(None);
         }
+        Ok(Some(config::load(&path, Self::parse)?))
+    }
+
+    fn parse(text: &str) -> Result<Self, ConfigError> {
+        let mut layout: Self = config::parse(text)?;
+        layout.cluster_id = config::cluster_id(&layout.cluster_id);
+        for (nodes, port) in
+            [(&mut layout.masters, MASTER_PORT), (&mut layout.chunkservers, CHUNKSERVER_PORT)]
+        {
+            nodes
+                .iter_mut()
+                .try_for_each(|node| config::address("address", &mut node.address, port).map(drop))?;
+        }
+        Ok(layout)
     }
 
     /// Loads the cluster in `data`, or creates one. Options that contradict an existing cluster are an error.
@@ -238,8 +252,8 @@ impl Layout {
     /// A mount configuration from a release without keys gets the key path added.
     fn write_mount_config(&self, data: &Path, mount: &Mount) -> anyhow::Result<()> {
         let path = config_path(data, &mount.name);
-        let found = fs::read_to_string(&path).unwrap_or_default();
-        let existing = toml::from_str::<ExistingMountConfig>(&found)
+        let found = mooseng_env::text::read(&path, FILE_BYTES_MAX).unwrap_or_default();
+        let existing = config::parse::<ExistingMountConfig>(&found)
             .ok()
             .filter(|existing| existing.mount_point == mount.point);
         match existing {
@@ -328,12 +342,15 @@ fn write(path: &Path, text: &str) -> anyhow::Result<()> {
 fn set_rtt(path: &Path, rtt_ms: u32) -> anyhow::Result<()> {
     #[derive(Deserialize)]
     struct Existing {
-        rtt_max_ms: toml::Spanned<u32>,
+        rtt_max_ms: config::Spanned<u32>,
     }
     // A missing file is written later, and the daemon reports one that does not parse.
-    let mut text = fs::read_to_string(path).unwrap_or_default();
-    let Ok(existing) = toml::from_str::<Existing>(&text) else { return Ok(()) };
-    text.replace_range(existing.rtt_max_ms.span(), &rtt_ms.to_string());
+    let mut text = mooseng_env::text::read(path, FILE_BYTES_MAX).unwrap_or_default();
+    let Ok(existing) = config::parse::<Existing>(&text) else { return Ok(()) };
+    let span = existing.rtt_max_ms.span();
+    // A quoted value may belong to a key without a unit.
+    let is_quoted = text[span.clone()].starts_with(['"', '\'']);
+    text.replace_range(span, &if is_quoted { format!("\"{rtt_ms}ms\"") } else { rtt_ms.to_string() });
     write(path, &text)
 }
 

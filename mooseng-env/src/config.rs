@@ -22,7 +22,7 @@ pub use self::check::{
     address, advertise, check_directory, check_local, cluster_id, listen_address, masters,
     warn_if_unreachable, warn_of_unknown_hosts,
 };
-pub use self::lenient::keys;
+pub use self::lenient::{Spanned, keys};
 use self::unit::Unit;
 #[expect(deprecated, reason = "re-exports deprecated names")]
 #[doc(hidden)]

@@ -103,6 +103,7 @@ mod tag {
     pub(super) const CREATE_JOIN_TOKEN: u8 = 100;
     pub(super) const REDEEM_JOIN_TOKEN: u8 = 101;
     pub(super) const REVOKE_JOIN_TOKEN: u8 = 102;
+    pub(super) const IMPORT_CLASSES: u8 = 110;
 }
 
 /// One entry of the log that changes the namespace.

@@ -129,6 +129,7 @@ rpcs! {
     0x0522 RemoveClassRequest [Admin] => RemoveClassReply,
     0x0523 SetClassRequest [Client Admin] => SetClassReply,
     0x0524 ExplainClassRequest [Client Admin] => ExplainClassReply,
+    0x0525 ImportClassesRequest [Admin] => ImportClassesReply,
     0x0530 SetServerModeRequest [Admin] => SetServerModeReply,
     0x0531 ForgetServerRequest [Admin] => Empty,
     0x0540 ListTrashRequest [Admin] => ListTrashReply,

@@ -2,6 +2,7 @@
 
 mod exchange;
 mod explain;
+mod import;
 mod list;
 mod put;
 mod remove;
@@ -30,8 +31,8 @@ pub(crate) enum ClassCommand {
     Explain(explain::ExplainArgs),
     /// Print all classes in the format that `import` reads
     Export(exchange::ExportArgs),
-    /// Create the classes defined in a file
-    Import(exchange::ImportArgs),
+    /// Create the classes defined in a file: all of them, or none
+    Import(import::ImportArgs),
 }
 
 pub(crate) fn run(target: &Target, command: &ClassCommand) -> anyhow::Result<ExitCode> {
@@ -43,6 +44,6 @@ pub(crate) fn run(target: &Target, command: &ClassCommand) -> anyhow::Result<Exi
         ClassCommand::Remove(args) => remove::run(target, args),
         ClassCommand::Explain(args) => explain::run(target, args),
         ClassCommand::Export(args) => exchange::export(target, args),
-        ClassCommand::Import(args) => exchange::import(target, args),
+        ClassCommand::Import(args) => import::import(target, args),
     }
 }

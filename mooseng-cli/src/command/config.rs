@@ -78,6 +78,14 @@ fn wire_name(name: &str) -> String {
     mooseng_types::Setting::named(name).map_or(name, |it| it.name()).to_owned()
 }
 
+/// Returns the canonical form of a value, which masters of every release accept. The leader judges any other value.
+fn wire_value(name: &str, value: &str) -> String {
+    let mut tuning = mooseng_types::Tuning::DEFAULT;
+    let setting = mooseng_types::Setting::named(name);
+    let canonical = setting.and_then(|it| it.set(&mut tuning, value).map(|()| it.get(tuning)));
+    canonical.unwrap_or_else(|_| value.to_owned())
+}
+
 impl From<pb::SettingStatus> for Setting {
     fn from(it: pb::SettingStatus) -> Self {
         let pb::SettingStatus { name, value, default_value, unit, meaning } = it;
@@ -140,7 +148,7 @@ fn fetch_settings(target: &Target, name: &str) -> anyhow::Result<Vec<Setting>> {
 
 /// Changes a setting and returns its new state.
 pub(super) fn change(target: &Target, name: &str, value: &str) -> anyhow::Result<Setting> {
-    let value = Some(value.to_owned()).filter(|value| value != "default");
+    let value = (!value.trim().eq_ignore_ascii_case("default")).then(|| wire_value(name, value));
     let request = pb::ChangeSettingRequest { name: wire_name(name), value };
     Ok(admin::call_leader(&admin::masters(target)?, &request)?.into())
 }

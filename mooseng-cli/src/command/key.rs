@@ -23,6 +23,7 @@ enum KeyRole {
 #[derive(Debug, Args)]
 pub(crate) struct KeyArgs {
     /// Role to derive the key for
+    #[arg(ignore_case = true)]
     role: KeyRole,
     /// Read the cluster key from this file
     #[arg(long, value_name = "FILE", default_value = "/etc/mooseng/cluster.key")]

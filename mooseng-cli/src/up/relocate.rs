@@ -8,9 +8,9 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use mooseng_env::config::{self, FILE_BYTES_MAX, Spanned};
 use mooseng_env::{Disk as _, FsDisk};
 use serde::Deserialize;
-use toml::Spanned;
 
 use crate::layout::{CLUSTER_KEY, LAYOUT_FILE, Layout, config_path};
 use crate::output;
@@ -78,11 +78,11 @@ impl Config {
     /// `None` if the file is missing, or does not parse; the daemon reports the latter.
     fn read(data: &Path, name: &str) -> anyhow::Result<Option<Self>> {
         let path = config_path(data, name);
-        let text = match fs::read_to_string(&path) {
+        let text = match mooseng_env::text::read(&path, FILE_BYTES_MAX) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read.with_context(|| format!("read {}", path.display()))?,
         };
-        Ok(toml::from_str(&text).ok().map(|paths| Self { name: name.to_owned(), text, paths }))
+        Ok(config::parse(&text).ok().map(|paths| Self { name: name.to_owned(), text, paths }))
     }
 
     /// The data directory for which `up` wrote this server's configuration, unless an administrator has replaced the paths.

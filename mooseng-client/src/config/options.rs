@@ -69,6 +69,7 @@ impl ClientOptions {
 
     fn parse_with(text: &str, overrides: &[(String, String)]) -> Result<Self, ConfigError> {
         let mut options: Self = config::parse_with(text, overrides)?;
+        options.config.read_only |= options.config.options.contains(&MountFlag::Ro);
         options.normalize()?;
         options.check()?;
         Ok(options)
@@ -76,7 +77,6 @@ impl ClientOptions {
 
     /// Gives addresses and the cluster id their canonical form.
     pub(crate) fn normalize(&mut self) -> Result<(), ConfigError> {
-        self.config.read_only |= self.config.options.contains(&MountFlag::Ro);
         self.config.masters = config::masters(&self.config.masters)?;
         self.config.cluster_id = config::cluster_id(&self.config.cluster_id);
         Daemon::Mount.normalize_listen(&mut self.metrics_listen)

@@ -120,13 +120,14 @@ impl Client {
     }
 
     fn start(
-        options: ClientOptions,
+        mut options: ClientOptions,
         key: PrincipalKey,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> Result<Arc<Self>> {
         options
-            .check()
+            .normalize()
+            .and_then(|()| options.check())
             .map_err(|error| ClientError::Rejected { what: "configuration", message: error.to_string() })?;
         let config = options.config.clone();
         let begun = clock.unsuspended();

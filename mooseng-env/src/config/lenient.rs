@@ -11,11 +11,11 @@
 //! A key may be in any letter case, have `-` for `_`, and lack its unit if the value has one.
 
 use std::fmt;
+use std::ops::Range;
 
 use mooseng_types::switch;
-use serde::de::value::StrDeserializer;
+use serde::de::value::{StrDeserializer, UsizeDeserializer};
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, Error as _, Visitor};
-use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::unit::Unit;
@@ -66,10 +66,28 @@ pub(super) fn parse<T: DeserializeOwned>(text: &str, overrides: &[(String, Strin
     for (at, (key, value)) in (text.len() + 1..).zip(overrides) {
         table.remove(key.as_str());
         let value = DeValue::String(value.as_str().into());
-        table.insert(Spanned::new(at..at, key.as_str().into()), Spanned::new(at..at, value));
+        table.insert(toml::Spanned::new(at..at, key.as_str().into()), toml::Spanned::new(at..at, value));
     }
-    let root = Spanned::new(0..text.len(), DeValue::Table(table));
+    let root = toml::Spanned::new(0..text.len(), DeValue::Table(table));
     T::deserialize(Value { text, value: &root, unit: None, needs_unit: false })
+}
+
+/// A value and its place in the text, for a program that edits the file.
+#[derive(Debug, serde::Deserialize)]
+pub struct Spanned<T>(usize, usize, T);
+
+impl<T> Spanned<T> {
+    /// Returns the bytes of the text that hold the value, with any quotes.
+    #[must_use]
+    pub const fn span(&self) -> Range<usize> {
+        self.0..self.1
+    }
+
+    /// Returns the value.
+    #[must_use]
+    pub const fn get_ref(&self) -> &T {
+        &self.2
+    }
 }
 
 /// Returns the keys of a struct that derives `Deserialize`.
@@ -109,7 +127,7 @@ pub fn keys<T: DeserializeOwned>() -> &'static [&'static str] {
 struct Value<'a> {
     /// The whole file.
     text: &'a str,
-    value: &'a Spanned<DeValue<'a>>,
+    value: &'a toml::Spanned<DeValue<'a>>,
     unit: Option<Unit>,
     /// The key was written without its unit of time, so a bare number could mean anything.
     needs_unit: bool,
@@ -254,12 +272,25 @@ impl<'de> Deserializer<'de> for Value<'_> {
         visitor.visit_enum(StrDeserializer::new(variant.unwrap_or_else(|| shorten(word))))
     }
 
+    fn deserialize_tuple_struct<V: Visitor<'de>>(
+        self,
+        name: &str,
+        _: usize,
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        if name != "Spanned" {
+            return self.deserialize_seq(visitor);
+        }
+        let Range { start, end } = self.value.span();
+        visitor.visit_seq(SpannedFields { offsets: [start, end].into_iter(), value: self })
+    }
+
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_unit()
     }
 
     serde::forward_to_deserialize_any! {
-        f32 f64 char bytes byte_buf unit unit_struct tuple tuple_struct map identifier
+        f32 f64 char bytes byte_buf unit unit_struct tuple map identifier
     }
 }
 
@@ -287,7 +318,7 @@ fn shorten(text: &str) -> &str {
 
 struct Items<'a> {
     list: Value<'a>,
-    items: std::vec::IntoIter<&'a Spanned<DeValue<'a>>>,
+    items: std::vec::IntoIter<&'a toml::Spanned<DeValue<'a>>>,
 }
 
 impl<'de> de::SeqAccess<'de> for Items<'_> {
@@ -295,6 +326,22 @@ impl<'de> de::SeqAccess<'de> for Items<'_> {
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
         self.items.next().map(|value| seed.deserialize(Value { value, ..self.list })).transpose()
+    }
+}
+
+struct SpannedFields<'a> {
+    offsets: std::array::IntoIter<usize, 2>,
+    value: Value<'a>,
+}
+
+impl<'de> de::SeqAccess<'de> for SpannedFields<'_> {
+    type Error = Error;
+
+    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
+        match self.offsets.next() {
+            Some(offset) => seed.deserialize(UsizeDeserializer::new(offset)).map(Some),
+            None => seed.deserialize(self.value).map(Some),
+        }
     }
 }
 

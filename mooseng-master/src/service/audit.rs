@@ -54,6 +54,13 @@ fn describe(state: &MetaState, command: &Command) -> Option<(String, String)> {
         Command::Class(ClassCommand::Change { id, .. }) => {
             class(state.class(*id)?.name.to_string(), "changed")
         }
+        Command::Class(ClassCommand::Import { classes, .. }) => match classes.as_slice() {
+            [] => return None,
+            [only] => class(only.name.to_string(), "imported"),
+            [first, rest @ ..] => {
+                class(first.name.to_string(), &format!("imported with {} more", rest.len()))
+            }
+        },
         Command::Class(ClassCommand::Remove { id }) => class(state.class(*id)?.name.to_string(), "removed"),
         Command::Trash(TrashCommand::Purge { inodes }) => {
             Some(("trash".into(), format!("a purge of {} deleted objects was requested", inodes.len())))

@@ -1,6 +1,9 @@
 //! Commands that define storage classes and assign them to objects.
 
-use mooseng_types::{ClassId, DESCRIPTION_MAX, FormatVersion, FsError, InodeId, StorageClass, TimeNs};
+use mooseng_types::goal::GOAL_LENGTH_MAX;
+use mooseng_types::{
+    CLASSES_MAX, ClassId, ClassName, DESCRIPTION_MAX, FormatVersion, FsError, InodeId, StorageClass, TimeNs,
+};
 
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
@@ -26,6 +29,13 @@ pub enum ClassCommand {
         /// The new definition.
         class: Box<StorageClass>,
     },
+    /// Creates or redefines several classes: all of them, or none.
+    Import {
+        /// At most [`CLASSES_MAX`] definitions with distinct names.
+        classes: Vec<StorageClass>,
+        /// Whether an existing class may be redefined.
+        replace: bool,
+    },
     /// Removes an unused class.
     Remove {
         /// The class.
@@ -50,6 +60,10 @@ impl ClassCommand {
     pub(super) fn check(&self) -> Result<(), FsError> {
         let fits = match self {
             Self::Create { class } | Self::Change { class, .. } => class.description.len() <= DESCRIPTION_MAX,
+            Self::Import { classes, .. } => {
+                classes.len() <= CLASSES_MAX
+                    && classes.iter().all(|it| it.description.len() <= DESCRIPTION_MAX)
+            }
             Self::Set { inodes, .. } => inodes.len() <= SET_CLASS_MAX,
             Self::Remove { .. } => true,
         };
@@ -59,6 +73,7 @@ impl ClassCommand {
     /// Returns the required format version.
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {
+            Self::Import { .. } => FormatVersion::OPERATIONS,
             Self::Create { class } | Self::Change { class, .. } if class.names_regions() => {
                 FormatVersion::REGIONS
             }
@@ -77,6 +92,7 @@ impl ClassCommand {
         match self {
             Self::Create { class } => class::create(t, class),
             Self::Change { id, class } => class::change(t, *id, class),
+            Self::Import { classes, replace } => class::import(t, classes, *replace),
             Self::Remove { id } => class::remove(t, *id),
             Self::Set { id, inodes } => class::set(t, stamp, *id, inodes),
         }
@@ -86,6 +102,10 @@ impl ClassCommand {
     pub(super) fn payload(&self) -> usize {
         match self {
             Self::Create { class } | Self::Change { class, .. } => class.description.len(),
+            // A name, a description and four goals.
+            Self::Import { classes, .. } => {
+                classes.len() * (ClassName::LENGTH_MAX + DESCRIPTION_MAX + 4 * GOAL_LENGTH_MAX)
+            }
             Self::Set { inodes, .. } => inodes.len() * size_of::<InodeId>(),
             Self::Remove { .. } => 0,
         }
@@ -101,6 +121,14 @@ impl ClassCommand {
                 w.u8(if class.trash_retention_s > 0 { tag::CHANGE_KEEPING_CLASS } else { tag::CHANGE_CLASS });
                 w.var(id.raw().into());
                 w.class(class);
+            }
+            Self::Import { classes, replace } => {
+                w.u8(tag::IMPORT_CLASSES);
+                w.u8((*replace).into());
+                w.each(classes, |w, class| {
+                    w.u8((class.trash_retention_s > 0).into());
+                    w.class(class);
+                });
             }
             Self::Remove { id } => {
                 w.u8(tag::REMOVE_CLASS);
@@ -124,6 +152,10 @@ impl ClassCommand {
             tag::CHANGE_KEEPING_CLASS => {
                 Self::Change { id: id(r)?, class: Box::new(r.class_with_retention()?) }
             }
+            tag::IMPORT_CLASSES => Self::Import {
+                replace: r.bool()?,
+                classes: r.list(|r| if r.bool()? { r.class_with_retention() } else { r.class() })?,
+            },
             tag::REMOVE_CLASS => Self::Remove { id: id(r)? },
             tag::SET_CLASS => Self::Set { id: id(r)?, inodes: r.list(Reader::inode)? },
             _ => return Ok(None),

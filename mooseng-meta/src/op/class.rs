@@ -80,6 +80,34 @@ pub(crate) fn change(t: &mut Tables, id: ClassId, class: &StorageClass) -> Resul
     Ok(Response::Class(id))
 }
 
+/// Creates or redefines classes by name, all or none. Returns how many changed.
+pub(crate) fn import(t: &mut Tables, classes: &[StorageClass], replace: bool) -> Result<Response, FsError> {
+    if t.format_version < FormatVersion::OPERATIONS {
+        return Err(FsError::NotSupported);
+    }
+    let known = t.classes();
+    let all_ids = (0..).map(ClassId::from_raw);
+    let mut free = all_ids
+        .filter(|id| known.iter().all(|(known, _)| known != id))
+        .take(CLASSES_MAX.saturating_sub(known.len()));
+    let mut changes = Vec::new();
+    for (at, class) in classes.iter().enumerate() {
+        if classes[..at].iter().any(|earlier| earlier.name == class.name) {
+            return Err(FsError::Invalid);
+        }
+        match known.iter().find(|(_, known)| known.name == class.name) {
+            Some((_, now)) if now == class => {}
+            Some((id, _)) if replace => changes.push((*id, class)),
+            Some(_) => return Err(FsError::Exists),
+            None => changes.push((free.next().ok_or(FsError::NoSpace)?, class)),
+        }
+    }
+    for &(id, class) in &changes {
+        put(t, id, class);
+    }
+    Ok(Response::Changed(u32::try_from(changes.len()).unwrap_or(u32::MAX)))
+}
+
 /// Removes an unused class.
 pub(crate) fn remove(t: &mut Tables, id: ClassId) -> Result<Response, FsError> {
     if !t.rows.contains(&key::class(id)) {

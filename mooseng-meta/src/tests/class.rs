@@ -43,6 +43,29 @@ fn names(state: &MetaState) -> Vec<String> {
 }
 
 #[test]
+fn import_is_all_or_nothing() {
+    let import = |classes: &[(&str, &str)], replace| ClassCommand::Import {
+        classes: classes.iter().map(|(name, goal)| *class(name, goal)).collect(),
+        replace,
+    };
+    let mut world = raised();
+    world.refused(FsError::NotSupported, import(&[("new", "1")], false));
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::OPERATIONS });
+    let before = names(&world.state);
+    world.refused(FsError::Exists, import(&[("new", "1"), ("2CP", "3")], false));
+    world.refused(FsError::Invalid, import(&[("new", "1"), ("new", "2")], true));
+    let many: Vec<String> = (0..CLASSES_MAX).map(|number| format!("c{number}")).collect();
+    let many: Vec<_> = many.iter().map(|name| (name.as_str(), "1")).collect();
+    world.refused(FsError::NoSpace, import(&many, false));
+    assert_eq!(names(&world.state), before);
+    let all = [("new", "1"), ("2CP", "3"), ("3CP", "3")];
+    assert_eq!(world.run(import(&all, true)), Response::Changed(2));
+    assert_eq!(world.run(import(&all, false)), Response::Changed(0));
+    let after = names(&world.state);
+    assert_eq!((after[1].as_str(), &after[before.len()..]), ("1 2CP: 3", &["7 new: 1".to_owned()][..]));
+}
+
+#[test]
 fn predefined_classes_are_independent_of_bootstrap_order() {
     let world = raised();
     let wanted = ["0 default: 2", "1 2CP: 2", "2 3CP: 3"];

@@ -1,20 +1,14 @@
-//! `mooseng class export` and `import`: classes as a TOML file, with a `[[class]]` for each.
+//! The class file, in TOML with a `[[class]]` for each class, and `mooseng class export`.
 
-use std::collections::BTreeSet;
-use std::fs;
-use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, bail};
 use clap::Args;
 use mooseng_protocol::pb;
 use mooseng_types::{StorageClass, Strictness};
 use serde::{Deserialize, Serialize};
 
 use super::list::fetch_classes;
-use super::put::{PutOptions, send};
 use crate::Target;
-use crate::admin;
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -22,17 +16,6 @@ pub(crate) struct ExportArgs {
     /// Print JSON instead of TOML; `import` reads only TOML
     #[arg(long)]
     json: bool,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ImportArgs {
-    /// TOML file written by `export`
-    file: PathBuf,
-    /// Also update existing classes that differ
-    #[arg(long)]
-    replace: bool,
-    #[command(flatten)]
-    options: PutOptions,
 }
 
 /// A class definition as written in the file.
@@ -73,6 +56,35 @@ impl Default for Definition {
             description: String::new(),
         }
     }
+}
+
+impl Definition {
+    /// Checks the definition, and spells it as the masters of every release do. Notes labels that look mistyped.
+    pub(super) fn canonical(self) -> anyhow::Result<Self> {
+        let class = StorageClass::try_from(&pb::StorageClass::from(self.clone()))?;
+        let goals = [&self.create, &self.archive, &self.trash].into_iter().flatten().chain([&self.keep]);
+        for note in goals.filter_map(|goal| capital_word_note(goal)) {
+            output::note(&format!("class {}: {note}", self.name));
+        }
+        Ok(pb::StorageClass::from(&class).into())
+    }
+}
+
+/// Each capital letter is a label, as in MooseFS. Nobody repeats one on purpose, so `SSD` was meant as a word.
+fn capital_word_note(goal: &str) -> Option<String> {
+    let servers = goal.split(['/', ':']).next()?;
+    // With its `%`, the name of a region is no run of capitals.
+    let mut words = servers.split(|c: char| !c.is_ascii_alphanumeric() && !"%-_.".contains(c));
+    words.find_map(|word| {
+        let word = word.trim_start_matches(|c: char| c.is_ascii_digit());
+        let (_, letter) = word.char_indices().find(|(at, c)| word[..*at].contains(*c))?;
+        word.bytes().all(|byte| byte.is_ascii_uppercase()).then(|| {
+            let lower = word.to_ascii_lowercase();
+            format!(
+                "each capital letter is a label, and {word} repeats {letter}; the word is written {lower}"
+            )
+        })
+    })
 }
 
 impl From<pb::StorageClass> for Definition {
@@ -117,20 +129,8 @@ impl From<Definition> for pb::StorageClass {
 /// The file.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Classes {
-    class: Vec<Definition>,
-}
-
-/// The result of an import or dry run.
-#[derive(Default, Serialize)]
-struct ImportReport {
-    schema: u32,
-    dry_run: bool,
-    #[serde(rename = "made")]
-    created: Vec<String>,
-    changed: Vec<String>,
-    /// Classes that already match the file.
-    unchanged: Vec<String>,
+pub(super) struct Classes {
+    pub(super) class: Vec<Definition>,
 }
 
 pub(super) fn export(target: &Target, args: &ExportArgs) -> anyhow::Result<ExitCode> {
@@ -144,60 +144,34 @@ pub(super) fn export(target: &Target, args: &ExportArgs) -> anyhow::Result<ExitC
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) fn import(target: &Target, args: &ImportArgs) -> anyhow::Result<ExitCode> {
-    let what = || format!("read {}", args.file.display());
-    let Classes { class } =
-        toml::from_str(&fs::read_to_string(&args.file).with_context(what)?).with_context(what)?;
-    let known: Vec<Definition> =
-        fetch_classes(target, "")?.into_iter().map(|class| class.definition).collect();
-    let mut names = BTreeSet::new();
-    let differs = |it: &Definition| known.iter().any(|known| known.name == it.name && known != it);
-    for it in &class {
-        if !names.insert(&it.name) {
-            bail!("{} defines class {} twice", args.file.display(), it.name);
-        }
-        if !args.replace && differs(it) {
-            bail!("class {} exists with a different definition; use --replace to update it", it.name);
-        }
-    }
-    let masters = admin::masters(target)?;
-    let PutOptions { force, dry_run, json } = args.options;
-    let mut done = ImportReport { schema: 1, dry_run, ..ImportReport::default() };
-    for it in class {
-        let exists = known.iter().any(|known| known.name == it.name);
-        if exists && !differs(&it) {
-            done.unchanged.push(it.name);
-            continue;
-        }
-        let name = it.name.clone();
-        let change = if exists { name.as_str() } else { "" };
-        let class =
-            send(&masters, change, it.clone(), force, dry_run).with_context(|| format!("class {name}"))?;
-        if !class.is_fulfilled() {
-            output::note(&format!("class {name} cannot be fulfilled by the online servers"));
-        }
-        if exists { done.changed.push(name) } else { done.created.push(name) }
-    }
-    if json {
-        output::json(&done)?;
-    } else {
-        let would = if dry_run { "would be " } else { "" };
-        for (names, what) in [(&done.created, "created"), (&done.changed, "changed")] {
-            names.iter().for_each(|name| output::line(&format!("class {name} {would}{what}")));
-        }
-        output::line(&format!(
-            "{} {would}created, {} {would}changed, {} unchanged",
-            done.created.len(),
-            done.changed.len(),
-            done.unchanged.len()
-        ));
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn common_spellings_have_one_canonical_form() {
+        let text = "[[class]]\nname = 7\nkeep = 3\ntrash = '2a/[rack]:S'\ntrash_retention = '24h'\n\
+                    archive_length_min = '1M'\nstrictness = 'LOOSE'";
+        let Classes { mut class } = mooseng_env::config::parse(text).unwrap();
+        let wanted = Definition {
+            name: "7".into(),
+            keep: "3".into(),
+            trash: Some("2a/[RACK]:strict".into()),
+            trash_retention_s: 86_400,
+            archive_length_min_bytes: 1 << 20,
+            strictness: "loose".into(),
+            ..Definition::default()
+        };
+        assert_eq!(class.remove(0).canonical().unwrap(), wanted);
+    }
+
+    #[test]
+    fn only_a_repeated_capital_draws_a_note() {
+        assert!(capital_word_note("A,2SSD").unwrap().ends_with("SSD repeats S; the word is written ssd"));
+        for goal in ["2ssd", "AB,AB", "A[A+B]", "2%US-EAST-SS", "2/[RACK]:STRICT"] {
+            assert_eq!(capital_word_note(goal), None, "{goal}");
+        }
+    }
 
     #[test]
     fn class_file_round_trips_with_defaults() {

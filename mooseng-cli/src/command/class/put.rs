@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use mooseng_protocol::pb;
-use mooseng_types::time;
+use mooseng_types::{size, time};
 use serde::Serialize;
 
 use super::exchange::Definition;
@@ -31,17 +31,17 @@ struct ClassOptions {
     /// Archive data after this long without a change, such as 12h or 30d
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     archive_delay: Option<Duration>,
-    /// Do not archive files smaller than this
-    #[arg(long, value_name = "BYTES")]
+    /// Do not archive files smaller than this, such as 64MiB
+    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     archive_length_min: Option<u64>,
-    /// Keep deleted files and directories restorable for this long, such as 24h or 30d; 0s disables the trash
+    /// Keep deleted files and directories restorable for this long, such as 24h or 30d; 0 disables the trash
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     trash_retention: Option<Duration>,
     /// Do not apply the trash goal to files retained for less than this, such as 1h or 7d
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     trash_retention_min: Option<Duration>,
     /// How strictly labels must match where a goal does not specify it
-    #[arg(long, value_parser = ["loose", "std", "strict"])]
+    #[arg(long, value_parser = ["loose", "std", "strict"], ignore_case = true)]
     strictness: Option<String>,
     /// Priority from 0 to 255; the highest wins when several classes apply to a chunk
     #[arg(long)]
@@ -116,7 +116,8 @@ impl ClassOptions {
             (self.trash_retention_min, &mut to.trash_retention_min_s),
         ] {
             if let Some(given) = given {
-                *seconds = u32::try_from(given.as_secs()).context("the duration exceeds 136 years")?;
+                *seconds = u32::try_from(given.as_millis().div_ceil(1000))
+                    .context("the duration exceeds 136 years")?;
             }
         }
         to.archive_length_min_bytes = self.archive_length_min.unwrap_or(to.archive_length_min_bytes);
@@ -158,6 +159,7 @@ fn put(
     options: PutOptions,
 ) -> anyhow::Result<ExitCode> {
     let PutOptions { force, dry_run, json } = options;
+    let definition = definition.canonical()?;
     let class = send(&admin::masters(target)?, change, definition, force, dry_run)?;
     if json {
         output::json(&PutReport { schema: 1, dry_run, class })?;

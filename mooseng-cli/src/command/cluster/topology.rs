@@ -1,12 +1,13 @@
 //! `mooseng cluster topology`: locates machines that do not configure their own location, using the MooseFS topology
 //! file format.
 
-use std::fs;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow};
 use clap::{Args, Subcommand};
+use mooseng_env::config::FILE_BYTES_MAX;
+use mooseng_env::text;
 use mooseng_protocol::pb;
 use mooseng_types::Topology;
 use serde::Serialize;
@@ -93,7 +94,7 @@ fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode> {
 
 fn import(target: &Target, args: &ImportArgs) -> anyhow::Result<ExitCode> {
     let shown = args.file.display();
-    let text = fs::read_to_string(&args.file).with_context(|| format!("read {shown}"))?;
+    let text = text::read(&args.file, FILE_BYTES_MAX).with_context(|| format!("read {shown}"))?;
     let topology = Topology::parse(&text).map_err(|error| anyhow!("{shown}, {error}"))?;
     let request = pb::SetTopologyRequest { text: topology.to_string(), dry_run: args.dry_run };
     let reply =

@@ -7,7 +7,7 @@ use mooseng_meta::{ClassCommand, Command, MetaState, SET_CLASS_MAX};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{ClassId, ClassName, ClassState, FormatVersion, InodeId, StorageClass};
+use mooseng_types::{CLASSES_MAX, ClassId, ClassName, ClassState, FormatVersion, InodeId, StorageClass};
 
 use crate::group::Group;
 use crate::multiregion::placement::protection::check_goal;
@@ -29,6 +29,7 @@ pub(crate) fn dispatch(
     match kind {
         pb::ListClassesRequest::KIND => list(service, group.state(), now, &decode(body)?),
         pb::PutClassRequest::KIND => put(service, group, now, &decode(body)?),
+        pb::ImportClassesRequest::KIND => import(service, group, now, &decode(body)?),
         pb::RemoveClassRequest::KIND => remove(group, &decode(body)?),
         pb::SetClassRequest::KIND => set(group, decode(body)?),
         pb::ExplainClassRequest::KIND => explain(service, group.state(), now, &decode(body)?),
@@ -69,17 +70,9 @@ fn put(
     if changed.is_some_and(|id| id.raw() == 0) && class.name.as_str() != it.change {
         return rejected(format!("class {} keeps its name: it is the default class", it.change));
     }
-    let missed = states(&class).find_map(|content| {
-        let fit = fit(service, now, &class, content);
-        (!fit.is_met()).then_some((content, fit))
-    });
-    if let (Some((content, fit)), false, false) = (missed, it.force, it.dry_run) {
-        return rejected(format!(
-            "class {} cannot be fulfilled: {content} ({}): {}; --force accepts it anyway",
-            class.name,
-            class.goal(content),
-            fit.warnings.join("; ")
-        ));
+    must_differ_beyond_case(state, changed, &class)?;
+    if !it.force && !it.dry_run {
+        must_be_fulfilled(service, now, &class)?;
     }
     if it.dry_run {
         let status = status(service, state, now, changed, &class);
@@ -91,6 +84,66 @@ fn put(
         None => ClassCommand::Create { class },
     };
     propose(group, command, Context::PutClass)
+}
+
+/// Creates or changes several classes in one command.
+fn import(
+    service: &Service,
+    group: &Group,
+    now: Duration,
+    it: &pb::ImportClassesRequest,
+) -> Result<Action, CallError> {
+    let state = group.state();
+    require_version(state, FormatVersion::OPERATIONS, "imports of classes")?;
+    at_most(it.classes.len(), CLASSES_MAX, "classes")?;
+    let mut classes: Vec<StorageClass> = Vec::new();
+    for class in &it.classes {
+        let class = StorageClass::try_from(class)?;
+        let known = state.class_named(&class.name);
+        if known.is_none() && classes.iter().any(|other| is_spelt_like(&other.name, class.name.as_str())) {
+            return rejected(format!("class {} is defined twice", class.name));
+        }
+        must_differ_beyond_case(state, known.map(|(id, _)| id), &class)?;
+        must_survive_regions(state, &class)?;
+        if !it.force {
+            must_be_fulfilled(service, now, &class)?;
+        }
+        classes.push(class);
+    }
+    propose(group, ClassCommand::Import { classes, replace: it.replace }, Context::Empty)
+}
+
+fn is_spelt_like(name: &ClassName, text: &str) -> bool {
+    name.as_str().eq_ignore_ascii_case(text)
+}
+
+/// Refuses a new name that differs from another only in letter case. `changed` is the class that gets the name.
+fn must_differ_beyond_case(
+    state: &MetaState,
+    changed: Option<ClassId>,
+    class: &StorageClass,
+) -> Result<(), CallError> {
+    if state.class_named(&class.name).is_some() {
+        return Ok(());
+    }
+    let mut others = state.classes().into_iter().filter(|(id, _)| Some(*id) != changed);
+    others.find(|(_, other)| is_spelt_like(&other.name, class.name.as_str())).map_or(Ok(()), |(_, other)| {
+        let message =
+            format!("{} differs from the class {} only in case: choose another name", class.name, other.name);
+        Err(CallError::Rejected { message })
+    })
+}
+
+fn must_be_fulfilled(service: &Service, now: Duration, class: &StorageClass) -> Result<(), CallError> {
+    let mut fits = states(class).map(|content| (content, fit(service, now, class, content)));
+    let Some((content, fit)) = fits.find(|(_, fit)| !fit.is_met()) else { return Ok(()) };
+    let message = format!(
+        "class {} cannot be fulfilled: {content} ({}): {}; --force accepts it anyway",
+        class.name,
+        class.goal(content),
+        fit.warnings.join("; ")
+    );
+    Err(CallError::Rejected { message })
 }
 
 /// Refuses a class that names an unknown region, or whose chunks could not survive the loss of a region.
@@ -238,7 +291,11 @@ fn find(state: &MetaState, name: &str) -> Result<(ClassId, StorageClass), CallEr
     let found = ClassName::parse(name).ok().and_then(|name| state.class_named(&name));
     found.ok_or_else(|| {
         let names: Vec<String> = state.classes().iter().map(|(_, class)| class.name.to_string()).collect();
-        CallError::Rejected { message: format!("no class is called {name}: there are {}", names.join(", ")) }
+        let hint = match names.iter().find(|other| other.eq_ignore_ascii_case(name)) {
+            Some(other) => format!("it is written {other}"),
+            None => format!("there are {}", names.join(", ")),
+        };
+        CallError::Rejected { message: format!("no class is called {name}: {hint}") }
     })
 }
 

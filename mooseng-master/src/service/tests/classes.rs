@@ -69,6 +69,31 @@ fn granted(leader: &mut Leader, session: u64, seq: u64, name: &'static str) -> R
 }
 
 #[test]
+fn import_with_a_refused_class_changes_nothing() {
+    let mut leader = leader();
+    let mut import = |classes: &[(&str, &str)]| {
+        let classes = classes.iter().filter_map(|(name, keep)| class(name, keep)).collect();
+        let request = pb::ImportClassesRequest { classes, ..Default::default() };
+        let done = leader.call(ADMIN, &request).map(drop).map_err(|error| error.to_string());
+        (done, set(&mut leader, "good", &[]).is_ok())
+    };
+    for (second, cause) in
+        [(("z", "2Z"), "cannot be fulfilled"), (("GOOD", "1"), "twice"), (("2cp", "2"), "the class 2CP")]
+    {
+        let (done, exists) = import(&[("good", "2"), second]);
+        assert!(done.unwrap_err().contains(cause) && !exists, "{cause}");
+    }
+    assert_eq!(import(&[("good", "2"), ("fast", "2ssd")]), (Ok(()), true));
+}
+
+#[test]
+fn name_in_another_case_is_refused_with_the_right_one() {
+    let mut leader = leader();
+    assert!(create(&mut leader, "2cp", "2").unwrap_err().contains("differs from the class 2CP only in case"));
+    assert!(set(&mut leader, "ec4+2", &[1]).unwrap_err().contains("it is written EC4+2"));
+}
+
+#[test]
 fn new_chunk_follows_directory_class() {
     let mut leader = leader();
     let session = leader.open(1);

@@ -259,6 +259,11 @@ fn class_commands() -> impl Strategy<Value = Command> {
     prop_oneof![
         classes().prop_map(|class| ClassCommand::Create { class: Box::new(class) }.into()),
         (ids(), classes()).prop_map(|(id, class)| ClassCommand::Change { id, class: Box::new(class) }.into()),
+        (vec(classes(), 0..3), any::<bool>()).prop_map(|(classes, replace)| ClassCommand::Import {
+            classes,
+            replace
+        }
+        .into()),
         ids().prop_map(|id| ClassCommand::Remove { id }.into()),
         (ids(), vec(inodes(), 0..5)).prop_map(|(id, inodes)| ClassCommand::Set { id, inodes }.into()),
     ]
