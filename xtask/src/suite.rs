@@ -11,6 +11,7 @@ mod failover;
 mod fsx;
 mod full_disk;
 mod full_masters;
+mod grpc;
 mod heal;
 mod journal;
 mod kill_all;
@@ -148,7 +149,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 31] = [
+pub(crate) const SUITES: [Suite; 32] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
@@ -168,6 +169,7 @@ pub(crate) const SUITES: [Suite; 31] = [
     suite("full_disk", Busy, |_| minutes(5), full_disk::run),
     suite("full_masters", Busy, |_| minutes(6), full_masters::run),
     suite("kill_all", Busy, |context| minutes(2 + kill_all::rounds(context)), kill_all::run),
+    suite("grpc", Busy, |_| minutes(10), grpc::run),
     suite("pjdfstest", Busy, |_| minutes(6), pjdfstest::run),
     suite("regions", Idle, |context| minutes(context.scale(10, 30)), regions::run),
     suite("regions_packets", Idle, |_| minutes(15), regions::run_with_packets),

@@ -1,0 +1,249 @@
+//! Runs every command that calls the cluster over both transports. The commands come from `--help`, so a new one fails
+//! the suite until it is listed here.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
+
+use anyhow::{Context as _, Result, bail, ensure};
+
+use super::compare::{Values, differences, values};
+use super::{Context, LIMIT, disk};
+use crate::chunks::Chunks;
+use crate::cluster::Cluster;
+use crate::{shell, status, wait};
+
+/// How often a script runs before a difference counts. A value may change and change back between three runs.
+const ATTEMPTS: usize = 4;
+
+/// The commands that make no administrative call, or always use frames.
+const LOCAL: &[&str] = &[
+    "up",
+    "link",
+    "sync",
+    "umount",
+    "mount",
+    "key",
+    "grpc",
+    "daemon",
+    "completions",
+    "man",
+    "health explain",
+    "cluster recover",
+    "cluster init",
+    "join",
+];
+
+/// Each script leaves the cluster as it found it. A line is a `mooseng` command that must succeed, one that must end with
+/// one of the exit codes before its `:`, or a shell command after `!`.
+const SCRIPTS: &[&str] = &[
+    "cluster status
+     0,4: health
+     fsck
+     chunk matrix
+     chunk list --missing
+     chunk show $CHUNK
+     chunk quarantine list
+     1: chunk quarantine restore --server chunkserver-1 $CHUNK
+     server list
+     disk list
+     disk show chunkserver-1 $DISK
+     balance status",
+    "file info $MNT/file
+     file check $MNT/file
+     file repair $MNT/file --dry-run
+     class explain $MNT/file",
+    "class create three --keep 3
+     class change three --description thrice
+     class show three
+     class list
+     class export
+     class import $TMP/classes --dry-run
+     file class $MNT/empty --set three
+     1: class remove three
+     file class $MNT/empty --set default
+     class remove three",
+    "config set balance_percent 9%
+     config get balance_percent
+     config diff
+     config list
+     1,2: config set balance_percent 900%
+     balance stop
+     balance start --percent 5",
+    "scrub pause
+     scrub resume
+     scrub start chunkserver-1
+     1: scrub start chunkserver-1 --disk /none
+     disk readonly chunkserver-1 $DISK
+     disk enable chunkserver-1 $DISK
+     disk drain chunkserver-1 $DISK --dry-run
+     0,1: disk remove chunkserver-1 $DISK --dry-run",
+    "server maintenance chunkserver-3 --for 1h
+     server maintenance chunkserver-3 --end
+     server drain chunkserver-3 --dry-run
+     1: server remove chunkserver-3",
+    "! echo text > $MNT/deleted && sync $MNT/deleted && rm $MNT/deleted && $MOOSENG sync $MNT
+     trash list
+     trash restore /deleted
+     ! rm $MNT/deleted && $MOOSENG sync $MNT
+     trash purge --all",
+    "cluster upgrade
+     cluster topology show
+     cluster topology import $TMP/topology --dry-run
+     1: cluster add-master master-9 --dry-run
+     cluster remove-master $FOLLOWER --dry-run
+     cluster transfer-leader $FOLLOWER --dry-run",
+    "region list
+     region status
+     0,1: region add east,west --tiebreaker north --dry-run
+     0,1: region remove east --dry-run
+     0,1: region prefer east --dry-run
+     0,1: region set --rtt-max 5ms --dry-run
+     1: region failover east
+     1: region failback east",
+];
+
+/// The cluster, and what the lines of a script refer to.
+struct Runner<'a> {
+    cluster: &'a Cluster,
+    /// The commands, and whether each has `--json`.
+    commands: BTreeMap<String, bool>,
+    variables: Vec<(&'static str, String)>,
+}
+
+pub(super) fn agree(context: &Context, cluster: &Cluster) -> Result<()> {
+    let runner = Runner::new(context, cluster)?;
+    for name in runner.commands.keys() {
+        let line = SCRIPTS
+            .iter()
+            .flat_map(|script| script.lines())
+            .map(|line| parse(line).1)
+            .find(|line| is(line, name));
+        let line = line.with_context(|| format!("`mooseng {name}` is in neither SCRIPTS nor LOCAL"))?;
+        runner.uses_grpc(line)?;
+    }
+    SCRIPTS.iter().try_for_each(|script| runner.compare(script))?;
+    println!("{} commands give the same results over both transports", runner.commands.len());
+    Ok(())
+}
+
+/// Whether a command line runs the named command, or one below it.
+fn is(line: &str, name: &str) -> bool {
+    line.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
+}
+
+/// Splits a line into the allowed exit codes and the command.
+fn parse(line: &str) -> (&str, &str) {
+    let line = line.trim();
+    line.split_once(": ").unwrap_or(("0", line))
+}
+
+/// Adds the commands at and below `words` to `found`.
+fn walk(cluster: &Cluster, words: &[&str], found: &mut BTreeMap<String, bool>) -> Result<()> {
+    let name = words.join(" ");
+    if words.last() == Some(&"help") || LOCAL.iter().any(|local| is(&name, local)) {
+        return Ok(());
+    }
+    let help = shell::stdout(cluster.mooseng(words).arg("-h"))?;
+    let listed =
+        help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    let below: Vec<&str> = listed
+        .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
+        .filter(|it| !it.is_empty())
+        .collect();
+    if below.is_empty() || help.contains("[COMMAND]") {
+        found.insert(name, help.contains("--json"));
+    }
+    below.into_iter().try_for_each(|word| walk(cluster, &[words, &[word]].concat(), found))
+}
+
+impl<'a> Runner<'a> {
+    fn new(context: &Context, cluster: &'a Cluster) -> Result<Self> {
+        let mut runner = Self { cluster, commands: BTreeMap::new(), variables: Vec::new() };
+        walk(cluster, &[], &mut runner.commands)?;
+        let status = status::wait_in_sync(LIMIT, || cluster.mooseng(&[]))?;
+        runner.variables = vec![
+            ("$MOOSENG", context.binary.display().to_string()),
+            ("$MNT", cluster.mount_point().display().to_string()),
+            ("$TMP", context.scratch.display().to_string()),
+            ("$DATA", cluster.data().display().to_string()),
+            ("$DISK", disk(cluster, 1)),
+            ("$FOLLOWER", status.follower(0).context("no follower")?.to_owned()),
+        ];
+        runner.shell("head -c 1000000 /dev/urandom > $MNT/file && touch $MNT/empty && $MOOSENG sync $MNT")?;
+        runner.shell(
+            "$MOOSENG --data $DATA class export > $TMP/classes && echo '10.0.0.0/24 1' > $TMP/topology",
+        )?;
+        wait::until(LIMIT, "the chunk to be counted", || {
+            Ok(Chunks::query(cluster).is_ok_and(|it| it.is_healed()))
+        })?;
+        let info = shell::stdout(&mut runner.command("frames", "file info $MNT/file"))?;
+        let info: serde_json::Value = serde_json::from_str(&info)?;
+        let chunk = info["chunks"][0]["chunk"].as_u64().with_context(|| format!("no chunk in {info}"))?;
+        runner.variables.push(("$CHUNK", chunk.to_string()));
+        Ok(runner)
+    }
+
+    fn expand(&self, text: &str) -> String {
+        self.variables.iter().fold(text.to_owned(), |text, (name, value)| text.replace(name, value))
+    }
+
+    fn shell(&self, line: &str) -> Result<()> {
+        shell::stdout_within(Command::new("sh").arg("-c").arg(self.expand(line)), LIMIT).map(drop)
+    }
+
+    fn command(&self, transport: &str, line: &str) -> Command {
+        let mut command = self.cluster.mooseng(&[]);
+        command.env("MOOSENG_TRANSPORT", transport).args(line.split(' ').map(|word| self.expand(word)));
+        if self.commands.iter().any(|(name, has_json)| *has_json && is(line, name)) {
+            command.arg("--json");
+        }
+        command
+    }
+
+    /// Only the gateway names the role of a wrong key, so that error proves the transport as well as the refusal.
+    fn uses_grpc(&self, line: &str) -> Result<()> {
+        let mut command = self.command("grpc", line);
+        let done =
+            shell::finish(command.arg("--key-file").arg(self.cluster.data().join("client.key")), LIMIT)?;
+        let output = done.stdout + &done.stderr;
+        ensure!(!done.status.success() && output.contains("signed with the client key"), "{line}: {output}");
+        Ok(())
+    }
+
+    fn run(&self, transport: &str, script: &str) -> Result<Values> {
+        let mut all = Values::new();
+        for (number, (codes, line)) in script.lines().map(parse).enumerate() {
+            if let Some(line) = line.strip_prefix("! ") {
+                self.shell(line)?;
+                continue;
+            }
+            let done = shell::finish(&mut self.command(transport, line), LIMIT)?;
+            let code = done.status.code().unwrap_or(-1).to_string();
+            let is_allowed = codes.split(',').any(|allowed| allowed == code);
+            ensure!(is_allowed, "{line} over {transport}: {}\n{}{}", done.status, done.stdout, done.stderr);
+            all.extend(values(&format!("{number} {line}: output"), &done.stdout));
+            all.insert(format!("{number} {line}: exit code"), code);
+        }
+        Ok(all)
+    }
+
+    fn compare(&self, script: &str) -> Result<()> {
+        let mut before = self.run("frames", script)?;
+        let mut suspects: Option<BTreeSet<String>> = None;
+        let mut report = String::new();
+        for _ in 0..ATTEMPTS {
+            let (between, after) = (self.run("grpc", script)?, self.run("frames", script)?);
+            let mut found = differences(&before, &between, &after);
+            found.retain(|path| suspects.as_ref().is_none_or(|earlier| earlier.contains(path)));
+            if found.is_empty() {
+                return Ok(());
+            }
+            let describe = |path| {
+                format!("\n{path}: {:?} over frames, {:?} over gRPC", after.get(path), between.get(path))
+            };
+            report = found.iter().map(describe).collect();
+            (before, suspects) = (after, Some(found));
+        }
+        bail!("the transports give different results:{report}")
+    }
+}
