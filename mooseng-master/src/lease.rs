@@ -17,6 +17,7 @@
 //! - `recall`: invalidations and their acknowledgements; `pushes`: invalidations of single names.
 //! - `waiters`: the requests and replies that wait for acknowledgements.
 //! - `reservations`: the chunkserver space that backs buffered data.
+//! - `counts`: the size of the table, for monitoring.
 //!
 //! Chunk write leases are separate, because they are replicated and fence by version: see `write_lease`.
 

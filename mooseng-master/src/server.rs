@@ -328,6 +328,7 @@ impl Server {
             }
             self.core.tick(now);
             self.check_sizes(now.mono);
+            self.monitor.tick(&mut self.core, now);
         }
         self.core.end_turn(now);
         self.perform()
