@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! machine                                              leader
-//!   JoinRequest (offer, mac, signature)   ──────►
+//!   JoinClusterRequest (offer, mac, signature)   ──────►
 //!                                         ◄──────   JoinReply (exchange key, sealed grant)
 //! ```
 //!
@@ -43,7 +43,7 @@ const GRANT_LABEL: &[u8; 8] = b"MNG1grnt";
 pub struct Applicant {
     token: JoinToken,
     exchange_key: EphemeralPrivateKey,
-    request: pb::JoinRequest,
+    request: pb::JoinClusterRequest,
 }
 
 impl Applicant {
@@ -65,7 +65,7 @@ impl Applicant {
             exchange_key: public,
         };
         let offer = offer.encode_to_vec();
-        let request = pb::JoinRequest {
+        let request = pb::JoinClusterRequest {
             mac: Bytes::copy_from_slice(&finish(offer_mac(token, &offer))),
             signature: Bytes::copy_from_slice(node_key.sign(&signed(&offer)).as_ref()),
             offer: offer.into(),
@@ -75,7 +75,7 @@ impl Applicant {
 
     /// Returns the request to send.
     #[must_use]
-    pub fn request(&self) -> &pb::JoinRequest {
+    pub fn request(&self) -> &pb::JoinClusterRequest {
         &self.request
     }
 
@@ -120,7 +120,7 @@ impl<'a> Issuer<'a> {
     }
 
     /// Authenticates a request. The signature, which costs most, is checked only for a holder of the token.
-    pub fn verify(&self, request: &pb::JoinRequest) -> Result<Application, CallError> {
+    pub fn verify(&self, request: &pb::JoinClusterRequest) -> Result<Application, CallError> {
         let malformed = || reject("the join request is malformed");
         let offer = pb::JoinOffer::decode(request.offer.clone()).map_err(|_| malformed())?;
         let allowed = Roles::from_bits(offer.allowed).ok_or_else(malformed)?;

@@ -51,7 +51,7 @@ rpcs! {
     // These belong to the handshake, so no role may send them afterwards.
     0x0001 Hello [] => Challenge,
     0x0002 Proof [] => Welcome,
-    0x0010 JoinRequest [] => JoinReply,
+    0x0010 JoinClusterRequest [] => JoinReply,
 
     0x0101 OpenSessionRequest [Client] => OpenSessionReply,
     0x0102 ResumeSessionRequest [Client] => ResumeSessionReply,

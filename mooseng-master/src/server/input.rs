@@ -103,7 +103,7 @@ impl Server {
     /// Handles a frame from an unauthenticated peer.
     fn greet(&mut self, now: Now, token: Token, frame: &Frame) {
         let Some(connection) = self.connections.get(token) else { return };
-        if frame.header.kind == pb::JoinRequest::KIND && connection.begin_join() {
+        if frame.header.kind == pb::JoinClusterRequest::KIND && connection.begin_join() {
             return self.core.join(now, conn_of(token), frame.header, frame.body.clone());
         }
         let peer = connection.peer();

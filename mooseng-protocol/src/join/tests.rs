@@ -13,7 +13,7 @@ fn token_of(cluster_key: &[u8; 32], roles: Roles) -> JoinToken {
     JoinToken::derive(Keyring::derive(cluster_key).of(Role::Admin), 0x1234, roles, masters)
 }
 
-fn answer(request: &pb::JoinRequest) -> Result<pb::JoinReply, CallError> {
+fn answer(request: &pb::JoinClusterRequest) -> Result<pb::JoinReply, CallError> {
     let key = TokenKey::new(&CLUSTER_KEY);
     let issuer = Issuer::new(&key);
     issuer.seal(&issuer.verify(request)?, pb::JoinGrant { master_id: 2, ..Default::default() })
@@ -75,11 +75,14 @@ fn any_changed_byte_is_detected() {
     };
     let request = applicant().request().clone();
     for at in 0..request.offer.len() {
-        assert!(answer(&pb::JoinRequest { offer: changed(&request.offer, at), ..request.clone() }).is_err());
+        assert!(
+            answer(&pb::JoinClusterRequest { offer: changed(&request.offer, at), ..request.clone() })
+                .is_err()
+        );
     }
-    assert!(answer(&pb::JoinRequest { mac: changed(&request.mac, 0), ..request.clone() }).is_err());
+    assert!(answer(&pb::JoinClusterRequest { mac: changed(&request.mac, 0), ..request.clone() }).is_err());
     let signature = changed(&request.signature, 0);
-    assert!(answer(&pb::JoinRequest { signature, ..request.clone() }).is_err());
+    assert!(answer(&pb::JoinClusterRequest { signature, ..request.clone() }).is_err());
     let first = applicant();
     let reply = answer(first.request()).unwrap();
     assert!(first.open(&pb::JoinReply { sealed: changed(&reply.sealed, 0), ..reply.clone() }).is_err());
