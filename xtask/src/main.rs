@@ -9,6 +9,7 @@ mod dist;
 mod extra_mount;
 mod fixture;
 mod fuzz;
+mod javascript;
 mod mounts;
 mod random;
 mod regions;

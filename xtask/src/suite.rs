@@ -37,6 +37,7 @@ mod syscall;
 pub(crate) mod tools;
 mod two_mounts;
 mod upgrade;
+mod web;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -149,7 +150,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 32] = [
+pub(crate) const SUITES: [Suite; 33] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
@@ -177,6 +178,7 @@ pub(crate) const SUITES: [Suite; 32] = [
     suite("heal", Idle, |context| minutes(context.scale(8, 20)), heal::run),
     suite("release_data", Idle, |_| minutes(8), release_data::run),
     suite("package", Idle, |context| minutes(context.scale(10, 75)), package::run),
+    suite("web", Idle, |_| minutes(12), web::run),
     suite("dead_mount", Idle, |_| minutes(4), dead_mount::run),
     suite("prometheus", Idle, |_| minutes(10), prometheus::run),
     suite("classes", Idle, |_| minutes(8), classes::run),

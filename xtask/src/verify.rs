@@ -6,12 +6,13 @@ use std::time::Instant;
 use anyhow::Result;
 
 use crate::cargo::{self, BUILD_LIMIT};
-use crate::{shell, tidy};
+use crate::{javascript, shell, tidy};
 
 pub(crate) fn verify(root: &Path) -> Result<()> {
     let start = Instant::now();
     tidy::run(root)?;
     cargo::run(root, &["fmt", "--all", "--check"])?;
+    javascript::check(root)?;
     cargo::run(root, &["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])?;
     fuzz_targets(root)?;
     let mut doc =

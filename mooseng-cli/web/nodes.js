@@ -1,0 +1,108 @@
+// The tables of chunkservers, masters and clients.
+
+/** @import { Client, Disk, Master, Server } from "./view.js" */
+import { text } from "./dom.js";
+import { bytes, bytesPerSecond, count, latency, perSecond } from "./format.js";
+import { ROWS_MAX, note, omitted, pill, table, title, usage } from "./widgets.js";
+
+/**
+ * @param {string} filter
+ * @param {string[]} fields
+ */
+function matches(filter, fields) {
+  return fields.some((field) => field.toLowerCase().includes(filter.trim().toLowerCase()));
+}
+
+/** @param {Disk} it */
+function diskRow(it) {
+  const state = it.state === "read-write" ? it.state : pill(it.state);
+  return { kind: "disk", cells: [text(it.path), state, null, null, null, usage(it), bytes(it.free_bytes), count(it.copies)] };
+}
+
+/** @param {Server} it */
+function serverRow(it) {
+  const cells = [
+    text(it.name),
+    pill(it.state),
+    text(it.address),
+    text(it.region),
+    text(it.labels.join(", ")),
+    usage(it),
+    bytes(it.free_bytes),
+    count(it.copies),
+    bytesPerSecond(it.read_bytes_per_s),
+    bytesPerSecond(it.written_bytes_per_s),
+    latency(it.requests.p99_us),
+  ];
+  return { cells };
+}
+
+/**
+ * Servers arrive with those in trouble first. A disk has its own row if it is not in full service.
+ * @param {Server[]} all
+ * @param {string} filter
+ * @param {boolean} allDisks
+ */
+export function servers(all, filter, allDisks) {
+  if (all.length === 0) return [note("No chunkserver has joined yet.")];
+  const found = all.filter((it) => matches(filter, [it.name, it.state, it.address, it.region, ...it.labels]));
+  if (found.length === 0) return [note("No chunkserver matches the filter.")];
+  const columns = [
+    { head: "Name" },
+    { head: "State" },
+    { head: "Address" },
+    { head: "Region", hidden: all.every((it) => it.region === "") },
+    { head: "Labels", hidden: all.every((it) => it.labels.length === 0) },
+    { head: "Used" },
+    ...["Free", "Copies", "Sent", "Received", "Latency p99"].map((head) => ({ head, number: true })),
+  ];
+  const disks = (/** @type {Server} */ server) => server.disks.filter((it) => allDisks || it.state !== "read-write");
+  const rows = found.slice(0, ROWS_MAX).flatMap((it) => [serverRow(it), ...disks(it).map(diskRow)]);
+  return [table(columns, rows), omitted(found.length)];
+}
+
+/** @param {Master[]} all */
+export function masters(all) {
+  const columns = [
+    { head: "Name" },
+    { head: "Role" },
+    { head: "Address" },
+    { head: "Region", hidden: all.every((it) => it.region === "") },
+    { head: "Log lag", number: true },
+    { head: "Requests", number: true },
+  ];
+  const rows = all.map((it) => ({
+    cells: [text(it.name), pill(it.role), text(it.address), text(it.region), count(it.lag_entries), perSecond(it.requests.per_s)],
+  }));
+  return [title("Masters"), table(columns, rows)];
+}
+
+/**
+ * @param {Client[]} all
+ * @param {string} filter
+ */
+export function clients(all, filter) {
+  if (all.length === 0) return [note("No client is listed.")];
+  const traffic = (/** @type {Client} */ it) => (it.read_bytes_per_s ?? 0) + (it.written_bytes_per_s ?? 0);
+  const found = all.filter((it) => matches(filter, [it.name, it.state, it.address]));
+  if (found.length === 0) return [note("No client matches the filter.")];
+  // If not all fit, the busiest are shown.
+  if (found.length > ROWS_MAX) found.sort((one, other) => traffic(other) - traffic(one));
+  const columns = [
+    { head: "Name" },
+    { head: "State" },
+    { head: "Address" },
+    ...["Open files", "Read", "Write"].map((head) => ({ head, number: true })),
+  ];
+  const rows = found.slice(0, ROWS_MAX).map((it) => ({
+    cells: [
+      text(it.name),
+      pill(it.state),
+      text(it.address),
+      count(it.open_files),
+      bytesPerSecond(it.read_bytes_per_s),
+      bytesPerSecond(it.written_bytes_per_s),
+    ],
+  }));
+  return [table(columns, rows), omitted(found.length)];
+}

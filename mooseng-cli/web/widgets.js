@@ -1,0 +1,92 @@
+// Elements that several panels use.
+
+/** @import { Child } from "./dom.js" */
+/** @import { Tone } from "./view.js" */
+import { html } from "./dom.js";
+import { bytes, count } from "./format.js";
+
+/** Longer tables are cut off; the filter finds the rest. */
+export const ROWS_MAX = 50;
+
+/** @type {Record<string, Tone>} */
+const TONES = {
+  up: "ok",
+  active: "ok",
+  leader: "ok",
+  "read-write": "ok",
+  protected: "ok",
+  follower: "neutral",
+  learner: "neutral",
+  removed: "neutral",
+  unknown: "neutral",
+  overgoal: "neutral",
+  misplaced: "neutral",
+  down: "error",
+  unreachable: "error",
+  failed: "error",
+  missing: "error",
+  endangered: "error",
+};
+
+/**
+ * The colour of a state. One that this page does not know deserves a look.
+ * @param {string} state
+ * @returns {Tone}
+ */
+export function toneOf(state) {
+  return TONES[state] ?? "warning";
+}
+
+/**
+ * @param {string} label
+ * @param {Tone} tone
+ */
+export function pill(label, tone = toneOf(label)) {
+  return html("span", { class: `pill ${tone}` }, label);
+}
+
+/**
+ * A bar of the space in use, with its percentage.
+ * @param {{ total_bytes: number, free_bytes: number }} space
+ */
+export function usage({ total_bytes, free_bytes }) {
+  if (total_bytes === 0) return null;
+  const percent = Math.max(0, Math.round(100 * (1 - free_bytes / total_bytes)));
+  const tone = percent >= 95 ? "error" : percent >= 85 ? "warning" : "metadata";
+  const bar = html("progress", { class: tone, max: 100, value: percent, "aria-label": "space in use" });
+  return html("span", {}, bar, `${percent}% of ${bytes(total_bytes)}`);
+}
+
+/**
+ * @param {string} heading
+ * @param {Child} [aside]
+ */
+export function title(heading, aside = null) {
+  return html("div", { class: "title" }, html("h2", {}, heading), aside);
+}
+
+/** @param {string} words */
+export function note(words) {
+  return html("p", { class: "note" }, words);
+}
+
+/**
+ * Says how many rows a table leaves out.
+ * @param {number} rows
+ */
+export function omitted(rows) {
+  return rows > ROWS_MAX && note(`${count(rows - ROWS_MAX)} more are not shown. Use the filter to find one.`);
+}
+
+/**
+ * @typedef {{ head: string, number?: boolean, hidden?: boolean }} Column
+ * @param {Column[]} columns
+ * @param {{ cells: Child[], kind?: string }[]} rows
+ */
+export function table(columns, rows) {
+  const line = (/** @type {string} */ tag, /** @type {Child[]} */ cells) =>
+    columns.map((column, index) => !column.hidden && html(tag, column.number ? { class: "number" } : {}, cells[index] ?? null));
+  const head = html("thead", {}, html("tr", {}, ...line("th", columns.map((column) => column.head))));
+  const body = rows.map(({ cells, kind }) => html("tr", kind ? { class: kind } : {}, ...line("td", cells)));
+  return html("div", { class: "scroll" }, html("table", {}, head, html("tbody", {}, ...body)));
+}
