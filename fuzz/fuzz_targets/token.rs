@@ -1,8 +1,11 @@
-//! Fuzzes chunk tokens. No token made without the key is accepted; a validly signed token must round-trip.
+//! Fuzzes chunk tokens and the bearer tokens of gRPC. No token made without the key is accepted; a validly signed chunk
+//! token must round-trip.
 #![no_main]
 
 use hmac::{Hmac, Mac};
 use libfuzzer_sys::fuzz_target;
+use mooseng_protocol::grpc::bearer::{self, BearerError};
+use mooseng_protocol::principal::Keyring;
 use mooseng_protocol::token::{TOKEN_SIZE, TokenError, TokenKey};
 use sha2::Sha256;
 
@@ -19,6 +22,9 @@ fn signed(bytes: &[u8; SIGNED]) -> [u8; TOKEN_SIZE] {
 }
 
 fuzz_target!(|data: &[u8]| {
+    let header = [b"Bearer mng1.", data].concat();
+    let admitted = bearer::verify(&Keyring::derive(&SECRET), Some(&header), "Check", 0);
+    assert!(matches!(admitted, Err(BearerError::Malformed | BearerError::Forged)), "{admitted:?}");
     let key = TokenKey::new(&SECRET);
     let Some((now, bytes)) = data.split_first_chunk::<8>() else { return };
     let now = u64::from_le_bytes(*now);
