@@ -394,20 +394,25 @@ impl Filesystem for Adapter {
             None => Kind::ReadPages(offset..offset.saturating_add(size.into())),
         };
         let is_direct = lock_owner.is_some() && flags.0 & libc::O_DIRECT != 0;
-        self.0.serve(calls::Request { is_direct, ..on(req, kind, ino) }, reply, [], move |fs, call, []| {
-            let read = fs.files.get(fh).and_then(|file| fs.client.read(&file, offset, size.into()));
-            // A kernel that caches writes knows the length better than we do.
-            let may_be_stale = lock_owner.is_none() && !fs.writes_back;
-            call.finish(read, |reply, data| {
-                if may_be_stale
-                    && short_read::is_stale_read_ahead(size.into(), data.len() as u64, page_size())
-                {
-                    reply.error(Errno::EIO);
-                } else {
-                    reply.data(&data);
-                }
-            });
-        });
+        self.0.serve(
+            calls::Request { is_direct, ..self.on(req, kind, ino) },
+            reply,
+            [],
+            move |fs, call, []| {
+                let read = fs.files.get(fh).and_then(|file| fs.client.read(&file, offset, size.into()));
+                // A kernel that caches writes knows the length better than we do.
+                let may_be_stale = lock_owner.is_none() && !fs.writes_back;
+                call.finish(read, |reply, data| {
+                    if may_be_stale
+                        && short_read::is_stale_read_ahead(size.into(), data.len() as u64, page_size())
+                    {
+                        reply.error(Errno::EIO);
+                    } else {
+                        reply.data(&data);
+                    }
+                });
+            },
+        );
     }
 
     fn write(
@@ -426,7 +431,7 @@ impl Filesystem for Adapter {
             if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) { Kind::WriteBack } else { Kind::Change };
         let is_direct = kind == Kind::Change && flags.0 & libc::O_DIRECT != 0;
         let write = Write { handle: fh, offset, write_flags, flags, ids: Ids::of(req) };
-        let request = calls::Request { is_direct, ..on(req, kind, ino) };
+        let request = calls::Request { is_direct, ..self.on(req, kind, ino) };
         self.0.serve(request, reply, [data], move |fs, call, [data]| fs.write(call, write, data));
     }
 
