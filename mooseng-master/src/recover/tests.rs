@@ -36,6 +36,7 @@ fn config(data: &std::path::Path) -> Config {
         log_keep_bytes: 1 << 20,
         levels: mooseng_types::format_version::SUPPORTED,
         cells: 1,
+        metrics_listen: String::new(),
         json_logs: false,
     }
 }

@@ -97,6 +97,7 @@ impl TestCluster {
             log_keep_bytes: 4 << 10,
             levels: SUPPORTED,
             cells: self.cells,
+            metrics_listen: String::new(),
             json_logs: false,
         }
     }
