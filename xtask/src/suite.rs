@@ -13,6 +13,7 @@ mod full_disk;
 mod full_masters;
 mod grpc;
 mod heal;
+mod input;
 mod journal;
 mod kill_all;
 mod kill_chunkserver;
@@ -150,7 +151,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 33] = [
+pub(crate) const SUITES: [Suite; 34] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
@@ -183,6 +184,7 @@ pub(crate) const SUITES: [Suite; 33] = [
     suite("prometheus", Idle, |_| minutes(10), prometheus::run),
     suite("classes", Idle, |_| minutes(8), classes::run),
     suite("cli", Idle, |_| minutes(8), cli::run),
+    suite("input", Idle, |_| minutes(6), input::run),
     suite("bad_start", Idle, |_| minutes(6), bad_start::run),
     suite("failover", Exclusive, failover::limit, failover::run),
     suite("counts", Exclusive, |_| minutes(5), counts::run),
