@@ -12,7 +12,7 @@ use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 
 use super::objects::Object;
-use crate::admin::{self, Chunk, Masters};
+use crate::admin::{self, Chunk, Masters, Transport};
 use crate::{Target, output};
 
 type ServerNames = Arc<BTreeMap<u32, String>>;
@@ -116,6 +116,12 @@ impl<'a> Access<'a> {
         request: &R,
     ) -> anyhow::Result<R::Reply> {
         let path = || output::path(&object.path);
+        // A mount calls the masters with frames, so its reply is not used if gRPC is wanted and possible.
+        if let Some(masters) =
+            (self.target.transport == Transport::Grpc).then(|| self.named_masters()).flatten()
+        {
+            return admin::call_leader(masters, request).with_context(path);
+        }
         let (error, remedy) = match relayed {
             Ok(reply) => return Ok(reply),
             Err(error @ FileRequestError::NotOwner) => (error, "run the command as its owner or as root"),
