@@ -225,9 +225,9 @@ impl Site<'_> {
             let status: Value = serde_json::from_str(&last).unwrap_or_default();
             let all = |key: &str| status[key].as_array().cloned().unwrap_or_default().into_iter();
             let masters = all("masters").filter(|it| it["role"] == "leader" || it["role"] == "follower");
-            let up = masters.chain(all("servers").filter(|it| it["alive"] == true));
+            let up = masters.chain(all("servers").filter(|it| it["state"] == "up"));
             names = up.filter_map(|it| it["name"].as_str().map(str::to_owned)).collect();
-            Ok(names.len() == 5 && status["leader"].is_number())
+            Ok(names.len() == 5 && all("masters").any(|it| it["role"] == "leader"))
         });
         waited.map(|()| names).with_context(|| format!("the last status was {last}"))
     }
