@@ -10,6 +10,7 @@ use mooseng_protocol::frame::Frame;
 use mooseng_protocol::grpc::{Gateway, is_http2};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Principal, Role};
+use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::token::TokenKey;
@@ -26,7 +27,7 @@ use crate::runtime::outbox::{InFlight, Outbox, Reply};
 use crate::runtime::round_trip::RoundTrip;
 use crate::runtime::write_chain::WriteChain;
 use crate::scrub::scrubber::Scrubbers;
-use crate::service::admin::{Admin, AdminReply};
+use crate::service::admin::{self, Admin, AdminReply};
 use crate::service::completion::{Completion, fault};
 use crate::service::disk_admin::{DiskAdmin, DiskReply};
 use crate::service::request::{Change, Read, Request, Tokens, Work};
@@ -122,6 +123,15 @@ pub(crate) fn serve(
     sender.join();
 }
 
+/// Asks the process to restart if it is the instance that the request names.
+fn restart(frame: &Frame) -> Result<pb::RestartReply, CallError> {
+    let request: pb::RestartRequest = admin::decode(&frame.body)?;
+    let embedded = || CallError::Rejected { message: "this chunkserver is part of another program".into() };
+    let status = mooseng_env::restart::request(request.instance).ok_or_else(embedded)?;
+    let version = env!("CARGO_PKG_VERSION").into();
+    Ok(pb::RestartReply { instance: status.instance, refusal: status.refusal, version })
+}
+
 struct Connection {
     service: Arc<Service>,
     outbox: Arc<Outbox>,
@@ -161,6 +171,9 @@ impl Connection {
         if let Err(error) = self.principal.may_send(frame.header.kind) {
             self.service.rpc_metrics.rejections().forbidden(&self.principal.name, &error);
             return Ok(Err(error));
+        }
+        if frame.header.kind == pb::RestartRequest::KIND {
+            return Ok(restart(frame).map(|reply| self.outbox.reply(in_flight, Reply::Restart(reply))));
         }
         if let Some(admin) = Admin::decode(frame.header.kind, &frame.body) {
             return Ok(admin.and_then(|admin| self.administer(in_flight, admin)));

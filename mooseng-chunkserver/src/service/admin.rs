@@ -132,7 +132,7 @@ fn control_scrub(
     Ok(())
 }
 
-fn decode<R: Rpc>(body: &Bytes) -> Result<R, CallError> {
+pub(crate) fn decode<R: Rpc>(body: &Bytes) -> Result<R, CallError> {
     R::decode(body.clone()).map_err(|error| CallError::Rejected { message: format!("{}: {error}", R::NAME) })
 }
 
