@@ -46,6 +46,8 @@ pub struct ConfigFile {
     /// For a new cluster, all masters that bootstrap the group, including this one. Later, only addresses for finding
     /// the group, which stores its own membership.
     pub peers: Vec<Peer>,
+    /// Whether this master may take part in creating a new file system when it has no data.
+    pub bootstrap: bool,
     /// The number of copies of a chunk.
     pub copies: u8,
     /// Time between heartbeats of the leader, in milliseconds.
@@ -84,6 +86,7 @@ impl Default for ConfigFile {
             cluster_id: String::new(),
             key_file: "/etc/mooseng/cluster.key".into(),
             peers: Vec::new(),
+            bootstrap: true,
             copies: 2,
             heartbeat_ms: 50,
             election_ms: 250,
@@ -120,6 +123,8 @@ pub struct Config {
     pub secret: Secret,
     /// The masters of a new cluster, or addresses for finding the group. Includes this master; sorted by number.
     pub peers: Vec<Peer>,
+    /// Whether this master may take part in creating a new file system.
+    pub bootstrap: bool,
     /// The number of copies of a chunk.
     pub copies: u8,
     /// Time between heartbeats of the leader.
@@ -190,7 +195,7 @@ impl Config {
                 election: self.election,
                 log_keep_bytes: self.log_keep_bytes,
                 levels: self.levels,
-                lost_group,
+                lost_group: lost_group || !self.bootstrap,
                 region: self.region.clone(),
                 rtt_max: self.rtt_max,
             },
@@ -256,6 +261,7 @@ impl ConfigFile {
             grpc_listen: Some(self.grpc_listen).filter(|address| !address.is_empty()),
             cluster,
             peers: self.peers,
+            bootstrap: self.bootstrap,
             copies: self.copies,
             heartbeat: Duration::from_millis(self.heartbeat_ms),
             election: Duration::from_millis(self.election_ms),

@@ -158,7 +158,7 @@ pub(super) fn reply(
         rtt_max_ms: group.rtt_max().as_millis() as u32,
         ..Default::default()
     };
-    tracing::info!(token = format!("{:016x}", token.id), host = ?used.host, roles = %application.wanted, "a machine joins");
+    tracing::info!(id = format!("{:016x}", token.id), host = ?used.host, roles = %application.wanted, "a machine joins");
     Ok(Issuer::new(service.tokens.key()).seal(application, grant)?.encode_to_vec())
 }
 
