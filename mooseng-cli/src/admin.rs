@@ -19,7 +19,7 @@ use mooseng_env::secret::Secret;
 use mooseng_env::{Clock as _, SystemClock, nonce};
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
-use mooseng_protocol::principal::PrincipalKey;
+use mooseng_protocol::principal::{PrincipalKey, Role};
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_types::address::{self, MASTER_PORT};
@@ -28,6 +28,7 @@ use mooseng_types::format_version::SUPPORTED;
 use crate::Target;
 use crate::exit::Exit;
 use crate::layout::{ADMIN_KEY, Layout};
+use crate::machine::Machine;
 use crate::output::Progress;
 
 #[cfg(test)]
@@ -47,9 +48,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum masters to contact, including discovered ones: twice what a configuration can name.
 const MASTERS_MAX: usize = 32;
 
-/// The default path of the administrator's key.
-const KEY_FILE: &str = "/etc/mooseng/admin.key";
-
 /// The masters to contact, and the administrator's credentials.
 #[derive(Clone, Debug)]
 pub(crate) struct Masters {
@@ -61,7 +59,11 @@ pub(crate) struct Masters {
 impl Masters {
     /// Creates a client for the masters at these addresses.
     pub(crate) fn new(addresses: Vec<String>, key: PrincipalKey) -> Self {
-        let hello = pb::Hello::new(pb::Role::Admin, "mooseng", None, SUPPORTED);
+        Self::in_role(Role::Admin, addresses, key)
+    }
+
+    fn in_role(role: Role, addresses: Vec<String>, key: PrincipalKey) -> Self {
+        let hello = pb::Hello::new(role.into(), "mooseng", None, SUPPORTED);
         Self { addresses, caller: Caller::new(hello, key, nonce), transport: Transport::default() }
     }
 
@@ -87,7 +89,13 @@ impl Masters {
         }
     }
 
-    fn call<R: Rpc>(&self, address: &str, request: &R, timeout: Duration) -> Result<R::Reply, CallError> {
+    /// Sends a request to the daemon at this address.
+    pub(crate) fn call<R: Rpc>(
+        &self,
+        address: &str,
+        request: &R,
+        timeout: Duration,
+    ) -> Result<R::Reply, CallError> {
         self.transport.call(&self.caller, address, request, timeout)
     }
 }
@@ -95,26 +103,36 @@ impl Masters {
 /// The masters that the command line names.
 pub(crate) fn masters(target: &Target) -> anyhow::Result<Masters> {
     let addresses = if target.master.is_empty() {
-        masters_in_data_dir(target)?
+        known_masters(target)?
     } else {
         address::parse_list(&target.master, MASTER_PORT)
             .map_err(|error| Exit::Usage.error(anyhow::anyhow!("--master: {error}")))?
     };
+    let machine = Machine::this();
+    let is_installed = target.key_file.is_none() && target.data.is_none();
+    if is_installed && !machine.key(Role::Admin).exists() && machine.key(Role::Client).exists() {
+        let key = Secret::load(&machine.key(Role::Client), "run this command as root")?;
+        return Ok(
+            Masters::in_role(Role::Client, addresses, PrincipalKey::new(key.bytes())).over(target.transport)
+        );
+    }
     Ok(Masters::new(addresses, admin_key(target)?).over(target.transport))
 }
 
 /// Reads the administrator's key that the command line names.
 pub(crate) fn admin_key(target: &Target) -> anyhow::Result<PrincipalKey> {
     let in_data = target.data.as_ref().filter(|_| target.master.is_empty()).map(|data| data.join(ADMIN_KEY));
-    let path = target.key_file.clone().or(in_data).unwrap_or_else(|| KEY_FILE.into());
-    let remedy =
-        "pass the administrator key with --key-file; `mooseng key admin` derives it from the cluster key";
+    let path = target.key_file.clone().or(in_data).unwrap_or_else(|| Machine::this().key(Role::Admin));
+    let remedy = "run this command as root on a server, or pass the administrator key with --key-file; `mooseng key admin` derives it from the cluster key";
     Ok(PrincipalKey::new(Secret::load(&path, remedy)?.bytes()))
 }
 
-fn masters_in_data_dir(target: &Target) -> anyhow::Result<Vec<String>> {
+/// The masters of the cluster in `--data`, or else those that this machine has joined.
+fn known_masters(target: &Target) -> anyhow::Result<Vec<String>> {
     let Some(data) = &target.data else {
-        bail!("no cluster specified: use --data DIR (or MOOSENG_DATA), or --master ADDR,ADDR");
+        return Some(Machine::this().masters()?).filter(|masters| !masters.is_empty()).context(
+            "no cluster specified: use --data DIR (or MOOSENG_DATA) or --master ADDR,ADDR, or set this machine up with `mooseng cluster init` or `mooseng join`",
+        );
     };
     let layout = Layout::load(data)?.with_context(|| {
         format!("{} contains no cluster: create one with `mooseng up --data DIR`", data.display())
@@ -149,6 +167,11 @@ pub(crate) fn call_leader_within<R: Rpc>(
                     last = Some(error);
                 }
                 Err(CallError::Rejected { message }) => bail!("{message}"),
+                Err(CallError::Forbidden { role: Role::Client, .. }) => {
+                    bail!(
+                        "this machine has only the client key: run this command on a server, or use --key-file"
+                    )
+                }
                 Err(error) => return Err(error.into()),
             }
         }

@@ -4,6 +4,7 @@ mod admin;
 mod command;
 mod exit;
 mod layout;
+mod machine;
 mod mount_tools;
 mod output;
 mod programs;
@@ -50,9 +51,11 @@ pub(crate) struct Target {
 enum Command {
     /// Create a cluster in a directory, start it and mount it
     Up(up::UpArgs),
-    /// Show cluster status and manage the masters
+    /// Create a cluster, admit machines, manage the masters, and restart the daemons
     #[command(subcommand)]
     Cluster(command::cluster::ClusterCommand),
+    /// Add this machine to a cluster, with a token
+    Join(command::join::JoinArgs),
     /// Stretch the cluster over regions, show their state, and fail over
     #[command(subcommand)]
     Region(command::region::RegionCommand),
@@ -96,6 +99,9 @@ enum Command {
     Umount(command::mount::MountArgs),
     /// Check the consistency of the metadata
     Fsck(command::fsck::FsckArgs),
+    /// Collect information for a bug report
+    #[command(subcommand)]
+    Debug(command::debug::DebugCommand),
     /// Derive a client or administrator key from the cluster key
     Key(command::key::KeyArgs),
     /// Issue tokens for programs that call the cluster over gRPC
@@ -160,6 +166,8 @@ fn main() -> ExitCode {
         Command::Mount(args) => command::mount::start::run(&args),
         Command::Sync(args) => command::mount::sync(&args),
         Command::Umount(args) => command::mount::umount(&args),
+        Command::Join(args) => command::join::run(&cli.target, &args),
+        Command::Debug(command) => command::debug::run(&cli.target, &command),
         Command::Fsck(args) => command::fsck::run(&cli.target, &args),
         Command::Grpc(command) => command::grpc::run(&cli.target, &command),
         Command::Key(args) => command::key::run(&args),

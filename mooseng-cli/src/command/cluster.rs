@@ -1,8 +1,12 @@
-//! `mooseng cluster`: cluster status and membership changes of the master group.
+//! `mooseng cluster`: creating a cluster, its status, and changes of its masters and daemons.
 
+mod init;
 mod members;
 mod recover;
+mod refresh;
+mod restart;
 mod status;
+mod token;
 mod topology;
 mod upgrade;
 
@@ -15,6 +19,14 @@ use crate::Target;
 /// Cluster subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
+    /// Create a cluster on this machine, start it, and print a token for the next machine
+    Init(init::InitArgs),
+    /// Create a token with which a machine can join, or list and revoke tokens
+    Token(token::TokenArgs),
+    /// Write the current masters into this machine's configuration files
+    Refresh(refresh::RefreshArgs),
+    /// Restart all chunkservers and masters with their installed program and configuration
+    Restart(restart::RestartArgs),
     /// Show masters, chunkservers and totals; exit with 3 if there is no leader
     Status(status::StatusArgs),
     /// Admit a master that has requested to join the group
@@ -34,6 +46,10 @@ pub(crate) enum ClusterCommand {
 
 pub(crate) fn run(target: &Target, command: &ClusterCommand) -> anyhow::Result<ExitCode> {
     match command {
+        ClusterCommand::Init(args) => init::run(args),
+        ClusterCommand::Token(args) => token::run(target, args),
+        ClusterCommand::Refresh(args) => refresh::run(target, args),
+        ClusterCommand::Restart(args) => restart::run(target, args),
         ClusterCommand::Status(args) => status::run(target, args),
         ClusterCommand::AddMaster(args) => members::add(target, args),
         ClusterCommand::RemoveMaster(args) => members::remove(target, args),

@@ -1,0 +1,95 @@
+//! `mooseng cluster refresh`: writes the current masters into this machine's configuration files.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, anyhow, ensure};
+use clap::Args;
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::Role;
+use serde::Serialize;
+use toml::{Spanned, Table, Value};
+
+use crate::exit::Exit;
+use crate::machine::setup::master_list;
+use crate::machine::{Machine, files};
+use crate::{Target, admin, output};
+
+#[derive(Debug, Args)]
+pub(crate) struct RefreshArgs {
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Serialize)]
+struct Refreshed {
+    masters: Vec<String>,
+    changed: Vec<String>,
+}
+
+pub(super) fn run(target: &Target, args: &RefreshArgs) -> anyhow::Result<ExitCode> {
+    let status = admin::cluster_status(&admin::masters(target)?)?;
+    let no_leader =
+        || Exit::NoLeader.error(anyhow!("there is no leader to name the masters: see `mooseng status`"));
+    status.leader().ok_or_else(no_leader)?;
+    let members = status.masters.iter().filter(|master| master.role != "removed");
+    let peer =
+        |it: &admin::Master| pb::JoinPeer { id: it.id, name: it.name.clone(), address: it.address.clone() };
+    let peers: BTreeMap<u64, pb::JoinPeer> = members.map(|master| (master.id, peer(master))).collect();
+    let peers: Vec<_> = peers.into_values().collect();
+    let machine = Machine::this();
+    ensure!(machine.config(Role::Client).exists(), "this machine is not set up: see `mooseng join --help`");
+    let mut changes = Vec::new();
+    for role in [Role::Client, Role::Chunkserver, Role::Master] {
+        let Some(config) = machine.configured(role)? else { continue };
+        let (path, shown) = (machine.config(role), output::path(&machine.config(role)));
+        let is_ours = config.cluster_id.eq_ignore_ascii_case(&status.cluster_id);
+        ensure!(is_ours, "{shown} does not name the cluster {}", status.cluster_id);
+        // A removed master's file must keep listing it.
+        if role == Role::Master && !peers.iter().any(|peer| peer.id == config.id) {
+            continue;
+        }
+        let old = std::fs::read_to_string(&path).with_context(|| format!("read {shown}"))?;
+        let (key, list) = master_list(role, &peers);
+        let new = with_value(&old, key, &list).with_context(|| format!("set `{key}` in {shown} by hand"))?;
+        changes.extend((new != old).then_some((path, new)));
+    }
+    changes.iter().try_for_each(|(path, text)| files::replace(path, text))?;
+    let refreshed = Refreshed {
+        masters: peers.into_iter().map(|peer| peer.address).collect(),
+        changed: changes.iter().map(|(path, _)| output::json_path(path)).collect(),
+    };
+    if args.json {
+        output::json(&refreshed)?;
+    } else {
+        refreshed.changed.iter().for_each(|path| output::line(&format!("updated {path}")));
+        output::line(&format!("this machine knows the masters {}", refreshed.masters.join(", ")));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Replaces the value of a top-level key, and keeps all other text. Returns `None` if that changes anything else.
+fn with_value(text: &str, key: &str, value: &str) -> Option<String> {
+    let span = toml::from_str::<BTreeMap<String, Spanned<Value>>>(text).ok()?.get(key)?.span();
+    let new = format!("{}{value}{}", text.get(..span.start)?, text.get(span.end..)?);
+    let mut wanted: Table = text.parse().ok()?;
+    wanted.extend(format!("{key} = {value}").parse::<Table>().ok()?);
+    (new.parse::<Table>().ok()? == wanted).then_some(new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_value_changes() {
+        let text = "# ours\nmasters = [\n  'a', # old\n] # list\nname = 'x'\n";
+        assert_eq!(
+            with_value(text, "masters", "[\"b\"]").unwrap(),
+            "# ours\nmasters = [\"b\"] # list\nname = 'x'\n"
+        );
+        assert_eq!(with_value(text, "peers", "[]"), None);
+        assert_eq!(with_value("[[peers]]\nid = 1\n", "peers", "[{ id = 2 }]"), None);
+    }
+}

@@ -1,0 +1,221 @@
+//! `mooseng cluster restart --rolling`: restarts the chunkservers and masters one at a time, the leader last.
+//!
+//! Each daemon restarts itself on request (`mooseng_env::restart`). The command changes nothing else, so it can be
+//! interrupted at any point.
+
+mod hazard;
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use clap::Args;
+use mooseng_env::{Clock as _, SystemClock};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::time;
+use serde::Serialize;
+
+use self::hazard::{Hazard, Snapshot, hazards};
+use crate::admin::{self, ClusterStatus, Masters};
+use crate::exit::Exit;
+use crate::{Target, output};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the first check waits for a hazard that passes by itself.
+const FIRST_CHECK_MAX: Duration = Duration::from_secs(10);
+/// The time within which the leader assesses a chunk that was written.
+const ASSESSMENT_LAG: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Args)]
+pub(crate) struct RestartArgs {
+    /// Restart one daemon at a time, while the cluster serves
+    #[arg(long, required = true)]
+    rolling: bool,
+    /// Check the cluster and show the order, without restarting anything
+    #[arg(long)]
+    dry_run: bool,
+    /// Accept the problems that exist at the start, although programs may then have to wait; skip daemons that are down
+    #[arg(long)]
+    force: bool,
+    /// Wait at most this long for each daemon to return, and again for the cluster to recover
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = time::parse)]
+    timeout: Duration,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// A daemon to restart.
+#[derive(Debug, Serialize)]
+struct Step {
+    role: &'static str,
+    name: String,
+    address: String,
+    /// The release that it runs, in the end.
+    version: String,
+    /// The time until the cluster had recovered; `None` in a dry run.
+    took_ms: Option<u128>,
+}
+
+#[derive(Serialize)]
+struct Report {
+    dry_run: bool,
+    nodes: Vec<Step>,
+    /// The problems that `--force` accepted.
+    accepted: Vec<String>,
+}
+
+struct Rollout {
+    masters: Masters,
+    /// The ids of the hazards that are not waited for.
+    accepted: BTreeSet<String>,
+}
+
+pub(super) fn run(target: &Target, args: &RestartArgs) -> anyhow::Result<ExitCode> {
+    let masters = admin::masters(target)?;
+    let status = admin::cluster_status(&masters)?;
+    let no_leader = || Exit::NoLeader.error(anyhow!("there is no leader: see `mooseng status`"));
+    status.leader().ok_or_else(no_leader)?;
+    let mut rollout = Rollout { masters: masters.with_discovered(&status), accepted: BTreeSet::new() };
+    let mut steps = rollout.plan(&status)?;
+    let accepted = rollout.check(&status, args.force)?;
+    for at in 0..steps.len() {
+        if !args.dry_run {
+            rollout.advance(&mut steps[at..], args.timeout).with_context(|| {
+                format!("stopped at {}, after {at} of {} daemons", output::name(&steps[at].name), steps.len())
+            })?;
+        }
+        let Step { role, name, took_ms, .. } = &steps[at];
+        let name = output::name(name);
+        match took_ms {
+            _ if args.json => {}
+            Some(took_ms) => output::line(&format!("restarted {role} {name}; recovered after {took_ms} ms")),
+            None => output::line(&format!("dry run: restart {role} {name}")),
+        }
+    }
+    if args.json {
+        output::json(&Report { dry_run: args.dry_run, nodes: steps, accepted })?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Rollout {
+    /// Lists the running daemons in order. Fails if one of them cannot be restarted.
+    fn plan(&self, status: &ClusterStatus) -> anyhow::Result<Vec<Step>> {
+        let servers = status.servers.iter().filter(|it| it.state == "up");
+        let mut masters: Vec<_> = status.masters.iter().filter(|it| hazard::is_serving(it)).collect();
+        masters.sort_by_key(|master| master.role == "leader");
+        let servers = servers.map(|it| ("chunkserver", &it.name, &it.address));
+        let all = servers.chain(masters.into_iter().map(|it| ("master", &it.name, &it.address)));
+        let step = |(role, name, address): (&'static str, &String, &String)| match self.ask(address, 0) {
+            Ok(pb::RestartReply { version, .. }) => {
+                Ok(Step { role, name: name.clone(), address: address.clone(), version, took_ms: None })
+            }
+            Err(CallError::Forbidden { role: mooseng_protocol::principal::Role::Admin, .. }) => {
+                bail!(
+                    "{name} runs a release that cannot restart on request: upgrade it and restart it by hand"
+                )
+            }
+            Err(error) => Err(error).with_context(|| format!("nothing was restarted: {name} at {address}")),
+        };
+        all.map(step).collect()
+    }
+
+    /// Refuses to begin while there are hazards, or accepts and returns them with `force`.
+    fn check(&mut self, status: &ClusterStatus, force: bool) -> anyhow::Result<Vec<String>> {
+        let mut found = hazards(&Snapshot::of(status, admin::chunk_health(&self.masters)?), 0);
+        if force {
+            found.retain(|hazard| !hazard.id.is_empty());
+            found.iter().for_each(|hazard| output::note(&format!("accepting that {}", hazard.text)));
+            self.accepted = found.iter().map(|hazard| hazard.id.clone()).collect();
+        } else if found.iter().any(|hazard| hazard.lasts) {
+            bail!(
+                "a restart is not safe: {}; see `mooseng health`, or accept that with --force",
+                describe(&found)
+            );
+        }
+        let waited = self.wait_for_health(FIRST_CHECK_MAX);
+        waited.map_err(|why| anyhow!("a restart is not safe: {why:#}; see `mooseng health`"))?;
+        Ok(found.into_iter().filter(|_| force).map(|hazard| hazard.text).collect())
+    }
+
+    /// Restarts the first of the remaining daemons, or the next if it has become the leader.
+    fn advance(&self, remaining: &mut [Step], timeout: Duration) -> anyhow::Result<()> {
+        let status = admin::cluster_status(&self.masters)?;
+        if status.leader().is_some_and(|leader| leader.address == remaining[0].address) {
+            remaining.rotate_left(1);
+        }
+        let (step, clock) = (&mut remaining[0], SystemClock::default());
+        step.version = self.restart(step, timeout)?;
+        self.wait_for_health(timeout).context("the cluster has not recovered")?;
+        step.took_ms = Some(clock.monotonic().as_millis());
+        Ok(())
+    }
+
+    fn ask(&self, address: &str, instance: u64) -> Result<pb::RestartReply, CallError> {
+        self.masters.call(address, &pb::RestartRequest { instance }, CALL_TIMEOUT)
+    }
+
+    /// Restarts a daemon, and returns the version of its new instance.
+    fn restart(&self, step: &Step, timeout: Duration) -> anyhow::Result<String> {
+        let clock = SystemClock::default();
+        let _progress = output::Progress::new(&format!("restarting {}", output::name(&step.name)), "daemons");
+        let old = self.ask(&step.address, 0)?.instance;
+        let mut wanted = old;
+        loop {
+            match self.ask(&step.address, wanted) {
+                Ok(reply) if reply.instance != old => return Ok(reply.version),
+                Ok(reply) if !reply.refusal.is_empty() => {
+                    bail!("it keeps running, because of {}", reply.refusal)
+                }
+                // It has taken the request.
+                Ok(_) => wanted = 0,
+                Err(error) if error.is_retryable() => {}
+                Err(error) => return Err(error.into()),
+            }
+            ensure!(clock.monotonic() < timeout, "it has not returned: check its log");
+            clock.sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Waits until only accepted hazards are left, and every master has applied what was committed at the start.
+    fn wait_for_health(&self, limit: Duration) -> anyhow::Result<()> {
+        let clock = SystemClock::default();
+        let progress = output::Progress::new("waiting for the cluster", "checks");
+        let (mut committed, mut healthy_since) = (None, None);
+        loop {
+            let snapshot = admin::cluster_status(&self.masters).and_then(|status| {
+                let chunks = admin::chunk_health(&self.masters.clone().with_discovered(&status))?;
+                let index = status.leader().context("there is no leader")?.commit_index;
+                Ok((Snapshot::of(&status, chunks), *committed.get_or_insert(index)))
+            });
+            let checked = snapshot.and_then(|(snapshot, committed)| {
+                let mut found = hazards(&snapshot, committed);
+                found.retain(|hazard| !self.accepted.contains(&hazard.id));
+                ensure!(found.is_empty(), "{}", describe(&found));
+                Ok(snapshot.chunks.marked)
+            });
+            let now = clock.monotonic();
+            match checked {
+                // A chunk that was written moments ago may lack a copy without being counted yet.
+                Ok(marked) if marked == 0 || now >= *healthy_since.get_or_insert(now) + ASSESSMENT_LAG => {
+                    return Ok(());
+                }
+                Ok(_) => {}
+                Err(why) if now > limit => return Err(why),
+                Err(why) => {
+                    healthy_since = None;
+                    progress.set_label(&format!("waiting: {why:#}"));
+                }
+            }
+            clock.sleep(POLL_INTERVAL);
+        }
+    }
+}
+
+fn describe(hazards: &[Hazard]) -> String {
+    hazards.iter().map(|hazard| hazard.text.as_str()).collect::<Vec<_>>().join("; ")
+}

@@ -1,0 +1,129 @@
+//! Decides whether any one daemon can stop without making data or metadata unavailable.
+
+use crate::admin::{ChunkHealth, ClusterStatus, Master};
+
+/// A reason not to restart a daemon now.
+#[derive(Debug)]
+pub(super) struct Hazard {
+    /// Identifies it across checks; empty if it always passes, and so cannot be accepted.
+    pub(super) id: String,
+    /// Whether it stays until an operator acts.
+    pub(super) lasts: bool,
+    pub(super) text: String,
+}
+
+/// What the decision needs to know about a master.
+#[derive(Debug)]
+struct MasterState {
+    name: String,
+    is_serving: bool,
+    applied_index: u64,
+    servers_up: u64,
+}
+
+/// The cluster at one moment.
+#[derive(Debug, Default)]
+pub(super) struct Snapshot {
+    voters: u64,
+    masters: Vec<MasterState>,
+    servers_up: u64,
+    servers_down: Vec<String>,
+    pub(super) chunks: ChunkHealth,
+}
+
+/// Whether a master runs as a member of the group.
+pub(super) fn is_serving(master: &Master) -> bool {
+    !["unreachable", "removed", "joining"].contains(&master.role.as_str())
+}
+
+impl Snapshot {
+    pub(super) fn of(status: &ClusterStatus, chunks: ChunkHealth) -> Self {
+        let master = |it: &Master| MasterState {
+            name: it.name.clone(),
+            is_serving: is_serving(it),
+            applied_index: it.applied_index,
+            servers_up: it.servers_up.unwrap_or(0),
+        };
+        let (up, down): (Vec<_>, Vec<_>) = status.servers.iter().partition(|server| server.state == "up");
+        Self {
+            voters: status.voters,
+            masters: status.masters.iter().filter(|it| it.role != "removed").map(master).collect(),
+            servers_up: up.len() as u64,
+            servers_down: down.iter().map(|server| server.name.clone()).collect(),
+            chunks,
+        }
+    }
+}
+
+/// Returns all hazards. A master lags until it has applied the entry `committed`.
+pub(super) fn hazards(cluster: &Snapshot, committed: u64) -> Vec<Hazard> {
+    let mut found = Vec::new();
+    let mut add = |id: &str, lasts, text: String| found.push(Hazard { id: id.into(), lasts, text });
+    if cluster.voters < 3 {
+        add("quorum", true, "with fewer than 3 voting masters, all programs wait while one restarts".into());
+    }
+    for MasterState { name, is_serving, applied_index, servers_up } in &cluster.masters {
+        if !is_serving {
+            add(&format!("master {name}"), true, format!("master {name} is down"));
+        } else if *applied_index < committed {
+            add("", false, format!("master {name} is catching up"));
+        } else if *servers_up < cluster.servers_up {
+            add("", false, format!("master {name} is not in contact with all chunkservers"));
+        }
+    }
+    for name in &cluster.servers_down {
+        add(&format!("chunkserver {name}"), true, format!("chunkserver {name} is down"));
+    }
+    let chunks = &cluster.chunks;
+    if !chunks.complete {
+        add("", false, "the leader is still counting chunks".into());
+    }
+    let single: u64 = chunks.matrix.iter().filter(|count| count.wanted == 1).map(|count| count.chunks).sum();
+    if single > 0 {
+        add("single", true, format!("{single} chunks have a goal of one copy, for which their readers wait"));
+    }
+    for condition in ["missing", "endangered", "undergoal", "in-doubt"] {
+        let count = chunks.count(condition);
+        if count > 0 {
+            // Repair moves chunks from one condition to another, so they are accepted together.
+            let id = if condition == "missing" { condition } else { "redundancy" };
+            add(id, condition == "missing", format!("{count} chunks are {condition}"));
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::{ChunkCount, ConditionCount};
+
+    fn texts(change: impl FnOnce(&mut Snapshot)) -> Vec<String> {
+        let master =
+            |name: &str| MasterState { name: name.into(), is_serving: true, applied_index: 9, servers_up: 2 };
+        let chunks = ChunkHealth { complete: true, ..ChunkHealth::default() };
+        let masters = ["a", "b", "c"].map(master).into();
+        let mut cluster = Snapshot { voters: 3, masters, servers_up: 2, chunks, ..Snapshot::default() };
+        change(&mut cluster);
+        hazards(&cluster, 9).into_iter().map(|hazard| hazard.text).collect()
+    }
+
+    #[test]
+    fn each_hazard_is_found_alone() {
+        assert!(texts(|_| {}).is_empty());
+        assert!(texts(|it| it.voters = 2)[0].contains("fewer than 3"));
+        assert_eq!(texts(|it| it.masters[1].is_serving = false), ["master b is down"]);
+        assert_eq!(texts(|it| it.masters[1].applied_index = 8), ["master b is catching up"]);
+        assert!(texts(|it| it.masters[2].servers_up = 1)[0].contains("c is not in contact"));
+        assert_eq!(texts(|it| it.servers_down.push("s".into())), ["chunkserver s is down"]);
+        assert_eq!(texts(|it| it.chunks.complete = false), ["the leader is still counting chunks"]);
+        let single = ChunkCount { wanted: 1, live: 1, chunks: 4 };
+        assert!(texts(|it| it.chunks.matrix.push(single))[0].starts_with("4 chunks have a goal of one"));
+        for condition in ["missing", "endangered", "undergoal", "in-doubt"] {
+            let found = texts(|it| it.chunks.conditions.push(ConditionCount { condition, chunks: 2 }));
+            assert_eq!(found, [format!("2 chunks are {condition}")]);
+        }
+        let surplus = ConditionCount { condition: "overgoal", chunks: 2 };
+        assert!(texts(|it| it.chunks.conditions.push(surplus)).is_empty());
+    }
+}

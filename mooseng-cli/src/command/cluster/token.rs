@@ -1,0 +1,195 @@
+//! `mooseng cluster token`: creates, lists and revokes join tokens.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::bail;
+use clap::{Args, Subcommand};
+use mooseng_env::{Entropy as _, SystemEntropy};
+use mooseng_protocol::join::{JoinToken, Roles};
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::{PrincipalKey, Role};
+use mooseng_types::{FormatVersion, TimeNs, time};
+use serde::Serialize;
+
+use crate::admin::{self, ClusterStatus, Masters};
+use crate::command::node::{self, NodeRole};
+use crate::{Target, output};
+
+const DEFAULT_TTL: Duration = Duration::from_secs(3600);
+
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct TokenArgs {
+    #[command(subcommand)]
+    command: Option<TokenCommand>,
+    /// Roles that the token allows, separated by commas
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        ignore_case = true,
+        default_value = "master,chunkserver,client"
+    )]
+    role: Vec<NodeRole>,
+    /// Time until it expires, at most 30d [default: 1h]
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
+    ttl: Option<Duration>,
+    /// Number of machines that may use it
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    uses: u32,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Subcommand)]
+enum TokenCommand {
+    /// List the tokens, without their secrets
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Make a token unusable; machines that have joined with it stay
+    Revoke {
+        /// The token, or its id
+        id: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+/// A token without its secret.
+#[derive(Debug, Serialize)]
+struct TokenStatus {
+    id: String,
+    roles: Vec<&'static str>,
+    state: String,
+    created_ns: i64,
+    expires_ns: i64,
+    uses: u32,
+    uses_max: u32,
+    hosts: Vec<String>,
+}
+
+/// A token that was just created.
+#[derive(Serialize)]
+pub(super) struct NewToken {
+    pub(super) token: String,
+    #[serde(flatten)]
+    status: TokenStatus,
+}
+
+#[derive(Serialize)]
+struct Listing {
+    tokens: Vec<TokenStatus>,
+}
+
+impl From<pb::JoinTokenStatus> for TokenStatus {
+    fn from(it: pb::JoinTokenStatus) -> Self {
+        Self {
+            id: format!("{:016x}", it.id),
+            roles: Roles::from_wire(&it.roles).into_iter().flat_map(Roles::iter).map(Role::name).collect(),
+            state: it.state,
+            created_ns: it.created_ns,
+            expires_ns: it.expires_ns,
+            uses: it.uses,
+            uses_max: it.uses_max,
+            hosts: it.hosts,
+        }
+    }
+}
+
+pub(super) fn run(target: &Target, args: &TokenArgs) -> anyhow::Result<ExitCode> {
+    let masters = admin::masters(target)?;
+    match &args.command {
+        Some(TokenCommand::List { json }) => list(&connect(&masters)?.0, *json)?,
+        Some(TokenCommand::Revoke { id, json }) => {
+            let request = pb::RevokeJoinTokenRequest { id: parse_id(id)? };
+            let status = TokenStatus::from(admin::call_leader(&connect(&masters)?.0, &request)?);
+            if *json {
+                output::json(&status)?;
+            } else {
+                output::line(&format!("revoked token {}", status.id));
+            }
+        }
+        None => {
+            let (roles, ttl) = (node::roles(&args.role)?, args.ttl.unwrap_or(DEFAULT_TTL));
+            let new = create(&masters, &admin::admin_key(target)?, roles, ttl, args.uses)?;
+            if args.json {
+                output::json(&new)?;
+            } else {
+                output::line(&new.token);
+                let who =
+                    if args.uses == 1 { "one machine".into() } else { format!("{} machines", args.uses) };
+                let (ttl, roles) = (output::duration(ttl), new.status.roles.join("|"));
+                output::note(&format!("within {ttl}, {who} can run: mooseng join TOKEN --role {roles}"));
+            }
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Finds all masters, and checks that they know tokens.
+fn connect(masters: &Masters) -> anyhow::Result<(Masters, ClusterStatus)> {
+    let status = admin::cluster_status(masters)?;
+    let (level, needed) = (status.level, FormatVersion::OPERATIONS);
+    if status.leader().is_some() && level < needed.raw().into() {
+        bail!(
+            "the cluster is at format version {level}, join tokens need format version {needed}: upgrade all nodes, then run `mooseng cluster upgrade`"
+        );
+    }
+    Ok((masters.clone().with_discovered(&status), status))
+}
+
+/// Creates a token for one machine in any role.
+pub(super) fn create_default(masters: &Masters, admin_key: &PrincipalKey) -> anyhow::Result<NewToken> {
+    create(masters, admin_key, Roles::ALL, DEFAULT_TTL, 1)
+}
+
+/// Registers a token and computes its secret here, so that the secret never crosses the network.
+fn create(
+    masters: &Masters,
+    admin_key: &PrincipalKey,
+    roles: Roles,
+    ttl: Duration,
+    uses: u32,
+) -> anyhow::Result<NewToken> {
+    let ((masters, cluster), id) = (connect(masters)?, SystemEntropy.next_u64());
+    let request = pb::CreateJoinTokenRequest { id, roles: roles.to_wire(), ttl_s: ttl.as_secs(), uses };
+    let status = admin::call_leader(&masters, &request)?.into();
+    let mut members: Vec<_> = cluster.masters.iter().filter(|master| master.role != "removed").collect();
+    members.sort_by_key(|master| master.role != "leader");
+    let addresses = members.iter().map(|master| master.address.clone()).collect();
+    Ok(NewToken { token: JoinToken::derive(admin_key, id, roles, addresses).text(), status })
+}
+
+fn list(masters: &Masters, json: bool) -> anyhow::Result<()> {
+    let tokens = admin::call_leader(masters, &pb::ListJoinTokensRequest {})?.tokens;
+    let listing = Listing { tokens: tokens.into_iter().map(Into::into).collect() };
+    if json {
+        return output::json(&listing);
+    }
+    let row = |it: &TokenStatus| {
+        let hosts: Vec<String> = it.hosts.iter().map(|host| output::name(host)).collect();
+        let (uses, expires) = (format!("{}/{}", it.uses, it.uses_max), TimeNs::from_raw(it.expires_ns));
+        vec![
+            it.id.clone(),
+            it.state.clone(),
+            it.roles.join(","),
+            uses,
+            output::time(expires),
+            hosts.join(","),
+        ]
+    };
+    let rows: Vec<_> = listing.tokens.iter().map(row).collect();
+    output::table(&["id", "state", "roles", "uses", "expires", "used by"], &rows);
+    Ok(())
+}
+
+fn parse_id(word: &str) -> anyhow::Result<u64> {
+    let id = u64::from_str_radix(word.trim(), 16).ok().or_else(|| Some(JoinToken::parse(word).ok()?.id));
+    id.ok_or_else(|| node::usage("give a token, or an id that `mooseng cluster token list` shows"))
+}

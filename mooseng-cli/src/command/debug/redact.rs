@@ -1,0 +1,71 @@
+//! Removes keys and tokens from text. No daemon logs one, but a person may have pasted one into a file.
+
+use mooseng_protocol::join::TOKEN_PREFIX;
+
+const REDACTED: &str = "[redacted]";
+/// The length of a key. Cluster ids and server ids are half as long.
+const KEY_DIGITS: usize = 64;
+/// The names whose values are secret, in `name = value`.
+const SECRET_NAMES: [&str; 3] = ["token", "secret", "password"];
+
+/// Replaces each key, join token, bearer token and secret value.
+pub(super) fn redact(text: &str) -> String {
+    let (bytes, mut clean) = (text.as_bytes(), String::with_capacity(text.len()));
+    let (mut at, mut copied) = (0, 0);
+    while at < bytes.len() {
+        let digits = count(&bytes[at..], |byte| byte.is_ascii_hexdigit());
+        let found = if digits >= KEY_DIGITS { Some((0, digits)) } else { secret_value(&bytes[at..]) };
+        match found.filter(|(_, length)| *length > 0) {
+            Some((skipped, length)) => {
+                clean.push_str(&text[copied..at + skipped]);
+                clean.push_str(REDACTED);
+                at += skipped + length;
+                copied = at;
+            }
+            None => at += 1,
+        }
+    }
+    clean + &text[copied..]
+}
+
+/// If the text begins with the announcement of a secret, returns the length of that and of the secret.
+fn secret_value(text: &[u8]) -> Option<(usize, usize)> {
+    let after =
+        |word: &str| text.get(..word.len())?.eq_ignore_ascii_case(word.as_bytes()).then_some(word.len());
+    let assignment = || {
+        let name = SECRET_NAMES.into_iter().find_map(after)?;
+        let sign = name + count(&text[name..], |byte| byte == b' ');
+        (text.get(sign) == Some(&b'='))
+            .then(|| sign + 1 + count(&text[sign + 1..], |byte| b" \"'".contains(&byte)))
+    };
+    let start = after(TOKEN_PREFIX).map(|_| 0).or_else(|| after("bearer ")).or_else(assignment)?;
+    Some((start, count(&text[start..], |byte| !byte.is_ascii_whitespace() && !b"\"'\\".contains(&byte))))
+}
+
+fn count(text: &[u8], matches: impl Fn(u8) -> bool) -> usize {
+    text.iter().take_while(|byte| matches(**byte)).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_go_and_everything_else_stays() {
+        let (key, id) = ("5A".repeat(32), "5a".repeat(16));
+        for (text, wanted) in [
+            (format!("é {key}é {id}"), format!("é [redacted]é {id}")),
+            (format!("# was{key}"), "# was[redacted]".into()),
+            ("\"join MNG1-12-ab@hé:1\", x".into(), "\"join [redacted]\", x".into()),
+            ("http://h/?token=abc d".into(), "http://h/?token=[redacted] d".into()),
+            (
+                "web_token = \"abc\"\ntoken_file = \"/a\"".into(),
+                "web_token = \"[redacted]\"\ntoken_file = \"/a\"".into(),
+            ),
+            ("authorization: Bearer a.b".into(), "authorization: Bearer [redacted]".into()),
+            ("the token has expired; token=".into(), "the token has expired; token=".into()),
+        ] {
+            assert_eq!(redact(&text), wanted);
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! What `cluster init` and `join` share: the options of a new node, starting its daemons, and the report.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail};
+use clap::{Args, ValueEnum};
+use mooseng_env::{Clock as _, SystemClock};
+use mooseng_protocol::join::Roles;
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::Role;
+use mooseng_types::address::{Address, CHUNKSERVER_PORT, MASTER_PORT};
+use mooseng_types::{region, time};
+use serde::Serialize;
+
+use crate::admin::{self, ClusterStatus, Masters};
+use crate::exit::Exit;
+use crate::machine::Machine;
+use crate::machine::service::Service;
+use crate::machine::setup::Node;
+use crate::output;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A role that a machine can take.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum NodeRole {
+    /// Stores the metadata
+    Master,
+    /// Stores file data
+    Chunkserver,
+    /// Only mounts the file system, as a server also can
+    Client,
+}
+
+/// Converts the values of `--role`.
+pub(crate) fn roles(given: &[NodeRole]) -> anyhow::Result<Roles> {
+    let role = |role: &NodeRole| match role {
+        NodeRole::Master => Role::Master,
+        NodeRole::Chunkserver => Role::Chunkserver,
+        NodeRole::Client => Role::Client,
+    };
+    Roles::of(given.iter().map(role)).ok_or_else(|| usage("give --role master, chunkserver or client"))
+}
+
+pub(crate) fn usage(message: &str) -> anyhow::Error {
+    Exit::Usage.error(anyhow!("{message}"))
+}
+
+/// The options of a new node.
+#[derive(Debug, Args)]
+pub(crate) struct NodeArgs {
+    /// Address or host name at which the other machines reach this one [default: detected]
+    #[arg(long, value_name = "HOST", value_parser = |text: &str| Address::parse(text, 0))]
+    address: Option<Address>,
+    /// Port of the daemon; with both, the chunkserver takes the next [default: 9421 and 9422]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..65_535))]
+    port: Option<u16>,
+    /// Empty directory for chunks; repeat it for each disk [default: /var/lib/mooseng/chunks]
+    #[arg(long, value_name = "DIR")]
+    disk: Vec<PathBuf>,
+    /// Region of this machine
+    #[arg(long, value_name = "NAME")]
+    region: Option<String>,
+    /// Wait at most this long for each daemon to serve
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = time::parse)]
+    timeout: Duration,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+impl NodeArgs {
+    /// Describes the node. `detect` finds the machine's address if it is needed and was not given.
+    pub(crate) fn node(
+        &self,
+        machine: &Machine,
+        roles: Roles,
+        detect: impl FnOnce() -> anyhow::Result<IpAddr>,
+    ) -> anyhow::Result<Node> {
+        if let Some(Err(error)) = self.region.as_deref().map(region::check_name) {
+            return Err(usage(&format!("--region: {error}")));
+        }
+        if !self.disk.is_empty() && !roles.has(Role::Chunkserver) {
+            return Err(usage("--disk needs --role chunkserver"));
+        }
+        if !roles.needs_cluster_key() {
+            return Ok(Node { region: self.region.clone(), ..Node::default() });
+        }
+        let host = match &self.address {
+            Some(host) if host.is_wildcard() => return Err(usage("--address must name this machine")),
+            Some(host) => host.clone(),
+            None => Address::parse(&detect()?.to_string(), 0)?,
+        };
+        let port = self.port.or(Some(host.port()).filter(|port| *port > 0));
+        let next = port.map(|port| port.saturating_add(roles.has(Role::Master).into()));
+        let at = |role, port| roles.has(role).then(|| host.with_port(port));
+        Ok(Node {
+            master: at(Role::Master, port.unwrap_or(MASTER_PORT)),
+            chunkserver: at(Role::Chunkserver, next.unwrap_or(CHUNKSERVER_PORT)),
+            disks: self.disks(machine)?,
+            region: self.region.clone(),
+        })
+    }
+
+    fn disks(&self, machine: &Machine) -> anyhow::Result<Vec<PathBuf>> {
+        let mut disks = self.disk.iter().map(std::path::absolute).collect::<Result<Vec<_>, _>>()?;
+        disks.sort();
+        if disks.windows(2).any(|pair| pair[1].starts_with(&pair[0])) {
+            return Err(usage("each --disk must be a separate directory"));
+        }
+        Ok(if disks.is_empty() { vec![machine.default_disk()] } else { disks })
+    }
+
+    /// Starts the node's daemons, and waits until each has taken its place in the cluster.
+    pub(crate) fn start(
+        &self,
+        machine: &Machine,
+        node: &Node,
+        masters: &Masters,
+    ) -> anyhow::Result<Vec<Daemon>> {
+        let start = |role| {
+            let config = machine.configured(role)?.context("the configuration has been removed")?;
+            let address = if config.advertise.is_empty() { config.listen } else { config.advertise };
+            let mut service = Service::start(machine, role)?;
+            let name = self.wait(&mut service, masters, |status| match role {
+                Role::Master => admit(masters, status, config.id),
+                _ => {
+                    let server = status.servers.iter().find(|it| it.address == address && it.state == "up");
+                    Ok(server.context("it has not registered with the masters")?.name.clone())
+                }
+            })?;
+            anyhow::Ok(Daemon { name, address, service })
+        };
+        let started: anyhow::Result<_> = node.daemons().map(|(role, _)| start(role)).collect();
+        started.map_err(|error| anyhow!("{error:#}; correct that, and repeat this command to continue"))
+    }
+
+    /// Polls until `step` returns the daemon's name. Its errors say what is still missing.
+    fn wait(
+        &self,
+        service: &mut Service,
+        masters: &Masters,
+        step: impl Fn(&ClusterStatus) -> anyhow::Result<String>,
+    ) -> anyhow::Result<String> {
+        let clock = SystemClock::default();
+        let progress = output::Progress::new(&format!("starting the {}", service.role), "entries");
+        loop {
+            service.ensure_alive()?;
+            match admin::cluster_status(masters).and_then(|status| step(&status)) {
+                Ok(name) => return Ok(name),
+                Err(why) if clock.monotonic() > self.timeout => {
+                    bail!("the {} does not serve yet: {why:#} (log: {})", service.role, service.log)
+                }
+                Err(why) => progress.set_label(&format!("starting the {}: {why:#}", service.role)),
+            }
+            clock.sleep(POLL_INTERVAL);
+        }
+    }
+}
+
+/// Admits the master with this number once it asks to join. Returns its name when it votes.
+fn admit(masters: &Masters, status: &ClusterStatus, id: u64) -> anyhow::Result<String> {
+    status.leader().filter(|_| status.inodes > 0).context("the masters have no leader")?;
+    match status.masters.iter().find(|master| master.id == id) {
+        Some(master) if master.voter && master.role != "unreachable" => return Ok(master.name.clone()),
+        Some(_) => {}
+        None => {
+            let asks = status.joining.iter().any(|master| master.id == id);
+            anyhow::ensure!(asks, "the leader has not heard from it");
+            let request = pb::AddMasterRequest { master: id.to_string(), ..Default::default() };
+            admin::call_leader(&masters.clone().with_discovered(status), &request)?;
+        }
+    }
+    bail!("it is copying the metadata, for which the other masters must reach its port")
+}
+
+/// A daemon that serves.
+#[derive(Debug, Serialize)]
+pub(crate) struct Daemon {
+    name: String,
+    address: String,
+    #[serde(flatten)]
+    service: Service,
+}
+
+/// Prints where each daemon runs, and how to stop it.
+pub(crate) fn print_daemons(daemons: &[Daemon]) {
+    for Daemon { name, address, service } in daemons {
+        let how = service.unit.as_deref().unwrap_or("in the background; it will not start at boot");
+        output::line(&format!("{} {name} serves on {address} ({how})", service.role));
+        output::line(&format!(
+            "  config  {}\n  log     {}\n  stop    {}",
+            service.config, service.log, service.stop
+        ));
+    }
+}

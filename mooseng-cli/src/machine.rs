@@ -1,0 +1,106 @@
+//! This machine as an installed node: where its configuration, keys, data and logs are.
+//!
+//! `setup` writes these files, `files` makes each write atomic, `service` starts the daemons, and `address` finds the
+//! address at which other machines reach them.
+
+pub(crate) mod address;
+pub(crate) mod files;
+pub(crate) mod service;
+pub(crate) mod setup;
+
+use std::path::{Path, PathBuf};
+
+use mooseng_env::config;
+use mooseng_protocol::principal::Role;
+use mooseng_types::address::{MASTER_PORT, parse_list};
+use serde::Deserialize;
+
+/// Names a directory that stands for `/` in all paths of an installed node.
+const ROOT_VARIABLE: &str = "MOOSENG_ROOT";
+
+/// The paths of an installed node.
+#[derive(Clone, Debug)]
+pub(crate) struct Machine {
+    root: PathBuf,
+}
+
+/// The keys of a configuration file that the commands read.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Configured {
+    pub(crate) cluster_id: String,
+    pub(crate) masters: Vec<String>,
+    pub(crate) id: u64,
+    pub(crate) listen: String,
+    pub(crate) advertise: String,
+}
+
+impl Machine {
+    /// The machine that runs this process.
+    pub(crate) fn this() -> Self {
+        let root = std::env::var_os(ROOT_VARIABLE).and_then(|root| std::path::absolute(root).ok());
+        Self::at(root.as_deref().unwrap_or(Path::new("/")))
+    }
+
+    fn at(root: &Path) -> Self {
+        Self { root: root.to_owned() }
+    }
+
+    /// Whether the paths are the system's own, which its units and its service user know.
+    pub(crate) fn is_system(&self) -> bool {
+        self.root == Path::new("/")
+    }
+
+    pub(crate) fn config_dir(&self) -> PathBuf {
+        self.root.join("etc/mooseng")
+    }
+
+    /// The configuration of a daemon, or of mounts.
+    pub(crate) fn config(&self, role: Role) -> PathBuf {
+        self.config_dir().join(match role {
+            Role::Master => "master.toml",
+            Role::Chunkserver => "chunkserver.toml",
+            Role::Client | Role::Admin => "mount.toml",
+        })
+    }
+
+    /// The file with the key that a role needs.
+    pub(crate) fn key(&self, role: Role) -> PathBuf {
+        self.config_dir().join(match role {
+            Role::Master | Role::Chunkserver => "cluster.key",
+            Role::Client => "client.key",
+            Role::Admin => "admin.key",
+        })
+    }
+
+    fn state_dir(&self) -> PathBuf {
+        self.root.join("var/lib/mooseng")
+    }
+
+    fn data(&self, role: Role) -> PathBuf {
+        self.state_dir().join(role.name())
+    }
+
+    pub(crate) fn default_disk(&self) -> PathBuf {
+        self.state_dir().join("chunks")
+    }
+
+    pub(crate) fn log_dir(&self) -> PathBuf {
+        self.root.join("var/log/mooseng")
+    }
+
+    fn run_dir(&self) -> PathBuf {
+        self.root.join("run/mooseng")
+    }
+
+    /// Reads a role's configuration; `None` if there is none.
+    pub(crate) fn configured(&self, role: Role) -> anyhow::Result<Option<Configured>> {
+        let path = self.config(role);
+        Ok(path.exists().then(|| config::load(&path, config::parse)).transpose()?)
+    }
+
+    /// The masters that this machine knows; none if it is not set up.
+    pub(crate) fn masters(&self) -> anyhow::Result<Vec<String>> {
+        Ok(parse_list(&self.configured(Role::Client)?.unwrap_or_default().masters, MASTER_PORT)?)
+    }
+}

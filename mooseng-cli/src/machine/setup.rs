@@ -1,0 +1,252 @@
+//! Writes the keys and configuration of a new node. No existing file is ever replaced.
+//!
+//! The file `COMMAND.pending` exists from before the first change until the node serves. It lets the same command
+//! resume after an interruption, and holds the seed of the key by which the masters recognise a repeated join.
+
+#[cfg(test)]
+mod tests;
+
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+use mooseng_env::nonce;
+use mooseng_env::secret::Secret;
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::{Keyring, Role};
+use mooseng_types::address::Address;
+use toml::Value;
+
+use super::Machine;
+use super::files::{self, Owner};
+use super::service::service_user;
+use crate::output;
+
+/// The line that keeps a master with an empty directory from creating a second, empty file system.
+const NO_BOOTSTRAP: &str = "bootstrap = false\n";
+
+/// What a machine is to run.
+#[derive(Debug, Default)]
+pub(crate) struct Node {
+    /// The address at which others reach its master, if it runs one.
+    pub(crate) master: Option<Address>,
+    /// The same for its chunkserver.
+    pub(crate) chunkserver: Option<Address>,
+    pub(crate) disks: Vec<PathBuf>,
+    pub(crate) region: Option<String>,
+}
+
+/// What a machine needs to know about its cluster.
+#[derive(Debug)]
+pub(crate) struct Membership {
+    pub(crate) cluster_id: String,
+    /// All masters, including this machine's.
+    pub(crate) masters: Vec<pb::JoinPeer>,
+    /// The number of this machine's master.
+    pub(crate) master_id: u64,
+    pub(crate) chunkserver_name: String,
+    /// The default number of copies, if this machine creates the cluster.
+    pub(crate) copies: Option<u8>,
+    pub(crate) rtt_max_ms: u32,
+}
+
+/// A set-up in progress.
+#[derive(Debug)]
+pub(crate) struct Setup {
+    pub(crate) machine: Machine,
+    /// Whether an earlier run of the command was interrupted.
+    pub(crate) resumes: bool,
+    pending: PathBuf,
+    user: Option<Owner>,
+    _lock: File,
+}
+
+impl Node {
+    /// The daemons, in the order in which they start.
+    pub(crate) fn daemons(&self) -> impl Iterator<Item = (Role, &Address)> {
+        let all = [(Role::Master, &self.master), (Role::Chunkserver, &self.chunkserver)];
+        all.into_iter().filter_map(|(role, address)| Some((role, address.as_ref()?)))
+    }
+}
+
+impl Setup {
+    /// Locks the machine's configuration for `command`.
+    pub(crate) fn open(machine: Machine, command: &str) -> anyhow::Result<Self> {
+        let dir = machine.config_dir();
+        let is_writable = || Ok(rustix::fs::access(&dir, rustix::fs::Access::WRITE_OK)?);
+        if let Err(error) = files::create_dir(&dir, 0o755, None).and_then(|()| is_writable()) {
+            bail!(
+                "{} is not writable ({}): run this command as root",
+                output::path(&dir),
+                error.root_cause()
+            );
+        }
+        let lock = File::open(&dir).with_context(|| format!("open {}", output::path(&dir)))?;
+        ensure!(
+            lock.try_lock().is_ok(),
+            "another command is setting up this machine: wait until it has ended"
+        );
+        let pending = dir.join(command).with_extension("pending");
+        Ok(Self { resumes: pending.exists(), pending, user: service_user(&machine), machine, _lock: lock })
+    }
+
+    /// Fails if one of these files exists, unless the interrupted run may have written it.
+    pub(crate) fn refuse_existing(&self, paths: &[PathBuf], remedy: &str) -> anyhow::Result<()> {
+        match paths.iter().find(|path| !self.resumes && path.symlink_metadata().is_ok()) {
+            Some(path) => bail!("this machine is already set up ({} exists): {remedy}", output::path(path)),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that the daemons are new and can start, before anything is changed or a token is spent.
+    pub(crate) fn check(&self, node: &Node) -> anyhow::Result<()> {
+        for (role, address) in node.daemons() {
+            let config = self.machine.config(role);
+            self.refuse_existing(std::slice::from_ref(&config), &format!("it keeps its {role}"))?;
+            if config.exists() {
+                continue;
+            }
+            self.directories(node, role).iter().try_for_each(|dir| ensure_empty(dir))?;
+            TcpListener::bind(listen(address)).with_context(|| {
+                format!("the {role} cannot listen on {address} (choose another --address or --port)")
+            })?;
+        }
+        Ok(())
+    }
+
+    fn directories(&self, node: &Node, role: Role) -> Vec<PathBuf> {
+        let disks = node.disks.iter().filter(|_| role == Role::Chunkserver).cloned();
+        disks.chain([self.machine.data(role)]).collect()
+    }
+
+    /// Marks the set-up as begun. Returns a random secret that stays the same until it is finished.
+    pub(crate) fn begin(&self) -> anyhow::Result<Secret> {
+        if !self.resumes {
+            files::create(&self.pending, &hex(&nonce()), 0o600, None)?;
+        }
+        Ok(Secret::load(&self.pending, "remove the file, and use a new token")?)
+    }
+
+    /// Marks the set-up as finished, or as never begun.
+    pub(crate) fn end(&self) -> anyhow::Result<()> {
+        fs::remove_file(&self.pending).with_context(|| format!("remove {}", output::path(&self.pending)))
+    }
+
+    /// Writes the client key and, for a server, the cluster key and the administrator's key.
+    pub(crate) fn write_keys(&self, client: &[u8; 32], cluster: Option<&[u8; 32]>) -> anyhow::Result<()> {
+        let mut keys = vec![(Role::Client, Secret::take(&mut client.clone()), None)];
+        if let Some(cluster) = cluster {
+            let admin = Secret::take(&mut Keyring::derive(cluster).of(Role::Admin).bytes().clone());
+            keys.insert(0, (Role::Master, Secret::take(&mut cluster.clone()), self.user));
+            keys.push((Role::Admin, admin, self.user));
+        }
+        for (role, key, _) in &keys {
+            let path = self.machine.key(*role);
+            let is_foreign = key.would_overwrite(&path)?;
+            ensure!(
+                !is_foreign,
+                "this machine belongs to another cluster: {} holds its key",
+                output::path(&path)
+            );
+        }
+        let missing = keys.iter().filter(|(role, ..)| !self.machine.key(*role).exists());
+        missing.into_iter().try_for_each(|(role, key, owner)| {
+            files::create(&self.machine.key(*role), &hex(key.bytes()), 0o600, *owner)
+        })
+    }
+
+    /// Writes the configurations that do not exist, and creates their directories.
+    pub(crate) fn write_configs(&self, node: &Node, cluster: &Membership) -> anyhow::Result<()> {
+        for (role, address) in
+            [(Role::Client, None)].into_iter().chain(node.daemons().map(|(a, b)| (a, Some(b))))
+        {
+            let path = self.machine.config(role);
+            if path.exists() {
+                if address.is_some() {
+                    output::note(&format!("keeping {} from the interrupted run", output::path(&path)));
+                }
+                continue;
+            }
+            if address.is_some() {
+                files::create_dir(&self.machine.state_dir(), 0o750, self.user)?;
+                self.directories(node, role).iter().try_for_each(|dir| files::private_dir(dir, self.user))?;
+            }
+            files::create(&path, &self.config_text(node, cluster, role, address)?, 0o644, None)?;
+        }
+        Ok(())
+    }
+
+    fn config_text(
+        &self,
+        node: &Node,
+        cluster: &Membership,
+        role: Role,
+        address: Option<&Address>,
+    ) -> anyhow::Result<String> {
+        let path = |path: &Path| Value::try_from(path).with_context(|| format!("use {}", output::path(path)));
+        let mut keys = vec![("cluster_id", Value::from(cluster.cluster_id.as_str()))];
+        let key_file = path(&self.machine.key(role))?;
+        keys.push((if role == Role::Client { "client_key_file" } else { "key_file" }, key_file));
+        keys.extend(node.region.as_deref().map(|region| ("region", region.into())));
+        if let Some(address) = address {
+            keys.extend([("data", path(&self.machine.data(role))?), ("listen", listen(address).into())]);
+            keys.extend(address.ip().is_none().then(|| ("advertise", address.to_string().into())));
+        }
+        if role == Role::Chunkserver {
+            let disks = node.disks.iter().map(|disk| path(disk)).collect::<anyhow::Result<Vec<_>>>()?;
+            keys.extend([("name", cluster.chunkserver_name.as_str().into()), ("disks", disks.into())]);
+        }
+        if role == Role::Master {
+            keys.push(("id", i64::try_from(cluster.master_id)?.into()));
+            keys.extend(cluster.copies.map(|copies| ("copies", copies.into())));
+            keys.extend((cluster.rtt_max_ms > 0).then(|| ("rtt_max_ms", cluster.rtt_max_ms.into())));
+        }
+        let (list_key, list) = master_list(role, &cluster.masters);
+        let lines: String = keys.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
+        let last = if role == Role::Master && cluster.copies.is_none() { NO_BOOTSTRAP } else { "" };
+        Ok(format!("# The manual's config.md describes all keys.\n{lines}{list_key} = {list}\n{last}"))
+    }
+
+    /// Keeps the first master from ever creating the cluster again.
+    pub(crate) fn forbid_bootstrap(&self) -> anyhow::Result<()> {
+        let path = self.machine.config(Role::Master);
+        let text = fs::read_to_string(&path).with_context(|| format!("read {}", output::path(&path)))?;
+        if text.contains(NO_BOOTSTRAP) {
+            Ok(())
+        } else {
+            files::replace(&path, &format!("{text}{NO_BOOTSTRAP}"))
+        }
+    }
+}
+
+/// Returns the key that lists the masters in a role's configuration, and its value.
+pub(crate) fn master_list(role: Role, masters: &[pb::JoinPeer]) -> (&'static str, String) {
+    let text = |text: &str| Value::from(text);
+    if role != Role::Master {
+        return ("masters", Value::Array(masters.iter().map(|it| text(&it.address)).collect()).to_string());
+    }
+    let peer = |it: &pb::JoinPeer| {
+        format!("  {{ id = {}, name = {}, address = {} }},\n", it.id, text(&it.name), text(&it.address))
+    };
+    ("peers", format!("[\n{}]", masters.iter().map(peer).collect::<String>()))
+}
+
+/// A host name may resolve to a loopback address on its own machine, so its daemon listens on all addresses.
+fn listen(address: &Address) -> String {
+    if address.ip().is_some() { address.to_string() } else { format!("0.0.0.0:{}", address.port()) }
+}
+
+fn ensure_empty(dir: &Path) -> anyhow::Result<()> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        entries => entries.with_context(|| format!("read {}", output::path(dir)))?,
+    };
+    let is_empty = entries.flatten().all(|entry| entry.file_name() == "lost+found");
+    ensure!(is_empty, "{} is not empty: a new node needs empty directories", output::path(dir));
+    Ok(())
+}
+
+fn hex(bytes: &[u8; 32]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).chain(["\n".to_owned()]).collect()
+}
