@@ -1,7 +1,9 @@
 //! Calls to the masters, for the commands.
 
+mod activity;
 mod chunks;
 mod copies;
+mod health;
 mod names;
 mod regions;
 mod rpc_metrics;
@@ -31,10 +33,12 @@ use crate::layout::{ADMIN_KEY, Layout};
 use crate::machine::Machine;
 use crate::output::Progress;
 
+pub(crate) use activity::{Event, Session, SessionFile, event_page, recent_events, session, sessions};
 #[cfg(test)]
 pub(crate) use chunks::{ChunkCount, ConditionCount};
 pub(crate) use chunks::{ChunkHealth, chunk_health, condition_name};
 pub(crate) use copies::{Chunk, Copy, chunks};
+pub(crate) use health::{Finding, Severity, findings};
 pub(crate) use regions::{RegionSettings, RegionStatus, region_status};
 pub(crate) use scans::call_scan;
 pub(crate) use status::{ClusterStatus, Master, Server, cluster_status};

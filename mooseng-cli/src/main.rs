@@ -64,6 +64,11 @@ enum Command {
     Link(command::link::LinkCommand),
     /// Report problems and their remedies; exit with 4 for warnings, 5 for errors
     Health(command::health::HealthArgs),
+    /// Show what has happened to the cluster, or follow it
+    Events(command::events::EventsArgs),
+    /// List the mounted clients, or evict one
+    #[command(subcommand)]
+    Session(command::session::SessionCommand),
     /// Inspect chunks and their copies
     #[command(subcommand)]
     Chunk(command::chunk::ChunkCommand),
@@ -152,6 +157,8 @@ fn main() -> ExitCode {
         Command::Region(command) => command::region::run(&cli.target, &command),
         Command::Link(command) => command::link::run(&cli.target, &command),
         Command::Health(args) => command::health::run(&cli.target, &args),
+        Command::Events(args) => command::events::run(&cli.target, &args),
+        Command::Session(command) => command::session::run(&cli.target, &command),
         Command::Chunk(command) => command::chunk::run(&cli.target, &command),
         Command::Server(command) => command::server::run(&cli.target, &command),
         Command::Disk(command) => command::disk::run(&cli.target, &command),

@@ -189,8 +189,14 @@ impl Cluster {
 
     /// Starts a server again that was killed.
     pub(crate) fn restart(&mut self, name: &str) -> Result<()> {
+        self.restart_with(name, &[])
+    }
+
+    /// Like `restart`, with these environment variables.
+    pub(crate) fn restart_with(&mut self, name: &str, environment: &[(&str, &str)]) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.log(name))?;
         let mut command = self.daemon(kind_of(name), &self.config(name));
+        command.envs(environment.iter().copied());
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
         let child = command.spawn().with_context(|| format!("start {name}"))?;
         self.record(name, child)

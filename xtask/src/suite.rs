@@ -13,6 +13,7 @@ mod full_disk;
 mod full_masters;
 mod grpc;
 mod heal;
+mod health;
 mod input;
 mod journal;
 mod kill_all;
@@ -151,7 +152,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 34] = [
+pub(crate) const SUITES: [Suite; 35] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
@@ -177,6 +178,7 @@ pub(crate) const SUITES: [Suite; 34] = [
     suite("regions_packets", Idle, |_| minutes(15), regions::run_with_packets),
     suite("outages", Idle, |_| minutes(10), outages::run),
     suite("heal", Idle, |context| minutes(context.scale(8, 20)), heal::run),
+    suite("health", Idle, |_| minutes(10), health::run),
     suite("release_data", Idle, |_| minutes(8), release_data::run),
     suite("package", Idle, |context| minutes(context.scale(10, 75)), package::run),
     suite("web", Idle, |_| minutes(12), web::run),

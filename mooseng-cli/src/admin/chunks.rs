@@ -20,9 +20,6 @@ pub(crate) struct ChunkHealth {
     pub(crate) marked: u64,
     /// Entries in `lost+found`.
     pub(crate) lost_and_found: u64,
-    /// Clients with recent write-back failures that no program was notified of, and how many.
-    #[serde(skip)]
-    pub(crate) losses: Vec<(String, u64)>,
 }
 
 /// The number of chunks with a given goal and number of live copies.
@@ -75,6 +72,5 @@ pub(crate) fn chunk_health(masters: &Masters) -> anyhow::Result<ChunkHealth> {
         complete: reply.complete,
         marked: reply.marked,
         lost_and_found: reply.lost_and_found,
-        losses: reply.losses.into_iter().map(|it| (it.client, it.count)).collect(),
     })
 }

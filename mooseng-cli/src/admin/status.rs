@@ -38,6 +38,12 @@ pub(crate) struct ClusterStatus {
     pub(crate) workers: Vec<Worker>,
     /// The groups that the masters host.
     pub(crate) cells: Vec<Cell>,
+    /// The raw space of all chunkservers. A file system that several share counts once.
+    pub(crate) total_bytes: u64,
+    pub(crate) free_bytes: u64,
+    /// The most authoritative reply. Its members are the first of `masters`, in the same order.
+    #[serde(skip)]
+    pub(crate) reply: pb::ClusterStatusReply,
 }
 
 /// The counters of one kind of background work since the leader's process started.
@@ -272,6 +278,7 @@ fn merge(replies: &[MasterReply]) -> Option<ClusterStatus> {
         voters: it.voters,
     };
     let cluster_id = <[u8; 16]>::try_from(&best.cluster_id[..]).map(ClusterId::from_bytes);
+    let sum = |of: fn(&pb::ServerStatus) -> u64| best.servers.iter().map(of).fold(0, u64::saturating_add);
     Some(ClusterStatus {
         cluster_id: cluster_id.map_or_else(|_| String::new(), |id| id.to_string()),
         epoch: best.epoch,
@@ -289,6 +296,9 @@ fn merge(replies: &[MasterReply]) -> Option<ClusterStatus> {
         used_bytes: best.used_bytes,
         chunks: best.chunks,
         orphans: best.orphans,
+        total_bytes: best.total_bytes.unwrap_or_else(|| sum(|it| it.total_bytes)),
+        free_bytes: best.free_bytes.unwrap_or_else(|| sum(|it| it.free_bytes)),
+        reply: best.clone(),
     })
 }
 

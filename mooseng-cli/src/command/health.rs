@@ -1,218 +1,127 @@
-//! `mooseng health`: reports cluster problems with their severity and remedy.
-
-mod persistent;
-mod regions;
+//! `mooseng health`: reports cluster problems with their severity and remedy, and explains each condition.
 
 use std::process::ExitCode;
 
-use clap::Args;
+use anyhow::anyhow;
+use clap::{Args, Subcommand};
+use mooseng_protocol::health::{CONDITIONS, Condition, condition};
 use serde::Serialize;
 
-pub(super) use self::persistent::persistent_findings;
-use self::regions::region_findings;
 use crate::Target;
-use crate::admin::{self, ChunkHealth, ClusterStatus, Server};
+use crate::admin::{self, ClusterStatus, Finding, Masters, Severity};
+use crate::exit::Exit;
 use crate::output;
 
 /// Arguments of `health`.
 #[derive(Debug, Args)]
 pub(crate) struct HealthArgs {
+    #[command(subcommand)]
+    command: Option<HealthCommand>,
     /// Print JSON
-    #[arg(long)]
+    #[arg(long, global = true)]
     json: bool,
 }
 
-/// The severity of a finding.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
-#[serde(rename_all = "lowercase")]
-enum Severity {
-    Warning,
-    Error,
-}
-
-/// A problem found.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub(super) struct Finding {
-    /// A stable identifier for monitoring.
-    id: String,
-    severity: Severity,
-    #[serde(rename = "what")]
-    pub(super) message: String,
-    /// The remedy.
-    action: String,
+#[derive(Debug, Subcommand)]
+enum HealthCommand {
+    /// Explain a condition and its remedy; needs no cluster
+    Explain {
+        /// The id that `mooseng health` prints [default: all]
+        id: Option<String>,
+    },
 }
 
 #[derive(Serialize)]
 struct Json<'a> {
-    schema: u32,
     findings: &'a [Finding],
+}
+
+#[derive(Serialize)]
+struct Explanations {
+    conditions: Vec<Explanation>,
+}
+
+#[derive(Serialize)]
+struct Explanation {
+    id: &'static str,
+    meaning: &'static str,
+    action: &'static str,
+    command: &'static str,
 }
 
 /// Exits with 0 if the cluster is healthy, 3 without a leader, 4 for warnings, 5 for errors.
 pub(crate) fn run(target: &Target, args: &HealthArgs) -> anyhow::Result<ExitCode> {
+    if let Some(HealthCommand::Explain { id }) = &args.command {
+        return explain(id.as_deref(), args.json);
+    }
     let masters = admin::masters(target)?;
     let status = admin::cluster_status(&masters)?;
-    if status.leader().is_none() {
-        output::error(&anyhow::anyhow!("no leader: check that a majority of the masters is running"));
-        // They show what has cost the majority. The error above stands if no master can tell.
-        for finding in region_findings(&masters, &status).unwrap_or_default() {
-            output::note(&format!("{}: {}", finding.id, finding.message));
-        }
-        return Ok(ExitCode::from(3));
-    }
-    let masters = masters.with_discovered(&status);
-    let chunks = admin::chunk_health(&masters)?;
-    let mut findings = check_servers(&status);
-    findings.extend(persistent_findings(&masters, &status)?);
-    findings.extend(check_chunks(&chunks));
-    findings.extend(check_clients(&chunks));
-    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
-    if args.json {
-        output::json(&Json { schema: 1, findings: &findings })?;
-    } else {
+    let findings = admin::findings(&masters, &status)?;
+    if !args.json {
         print(&findings);
     }
-    Ok(match findings.first().map(|worst| worst.severity) {
-        None => ExitCode::SUCCESS,
-        Some(Severity::Warning) => ExitCode::from(4),
-        Some(Severity::Error) => ExitCode::from(5),
-    })
+    if status.leader().is_none() {
+        return Err(
+            Exit::NoLeader.error(anyhow!("no leader: check that a majority of the masters is running"))
+        );
+    }
+    if args.json {
+        output::json(&Json { findings: &findings })?;
+    }
+    let exit = match findings.first().map(|worst| worst.severity) {
+        None => Exit::Done,
+        Some(Severity::Warning) => Exit::Warnings,
+        Some(Severity::Error) => Exit::Errors,
+    };
+    Ok(exit.into())
+}
+
+/// Returns the problems that `cluster status` adds to its tables: not those that the tables show, nor the chunk counts,
+/// which change by the second.
+pub(super) fn persistent_findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Result<Vec<Finding>> {
+    let mut findings = admin::findings(masters, status)?;
+    findings
+        .retain(|it| !it.id.starts_with("CHUNKS_") && !it.id.ends_with("_DOWN") && it.id != "DISK_FAILED");
+    Ok(findings)
 }
 
 fn print(findings: &[Finding]) {
     if findings.is_empty() {
         output::line("healthy");
     }
-    for Finding { id, severity, message, action } in findings {
+    for Finding { id, severity, message, action, command } in findings {
         let severity = match severity {
             Severity::Warning => "warning",
             Severity::Error => "ERROR",
         };
-        output::line(&format!("{severity} {id}: {message}"));
-        output::line(&format!("    {action}"));
+        output::line(&format!("{severity} {id}: {message}\n    {action}\n    next: {command}"));
     }
 }
 
-/// Checks the masters and chunkservers.
-fn check_servers(status: &ClusterStatus) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let unreachable = status.masters.iter().filter(|master| master.voter && master.role == "unreachable");
-    for master in unreachable {
-        findings.push(Finding {
-            id: "MASTER_DOWN".into(),
-            severity: if status.failures_survived == 0 { Severity::Error } else { Severity::Warning },
-            message: format!(
-                "{} is unreachable; the quorum tolerates {} more failures",
-                master.name, status.failures_survived
-            ),
-            action: format!("start it at {}, or replace it: docs/masters.md", master.address),
-        });
-    }
-    let missed = |server: &&Server| server.state != "up" && server.mode != "maintenance";
-    for server in status.servers.iter().filter(missed) {
-        findings.push(Finding {
-            id: "SERVER_DOWN".into(),
-            severity: Severity::Warning,
-            message: format!("chunkserver {} at {} is unreachable", server.name, server.address),
-            action: "start it; if it stays offline, its copies are re-replicated automatically".into(),
-        });
-    }
-    for server in status.servers.iter().filter(|server| server.disks_failed > 0) {
-        findings.push(Finding {
-            id: "DISK_FAILED".into(),
-            severity: Severity::Warning,
-            message: format!("{} of {} disks of {} failed", server.disks_failed, server.disks, server.name),
-            action: "its copies are re-replicated automatically; replace the disk: docs/operations.md".into(),
-        });
-    }
-    findings
-}
-
-/// Reports changes that clients accepted but could not store as made.
-fn check_clients(health: &ChunkHealth) -> Vec<Finding> {
-    let lost = health.losses.iter().map(|(client, count)| Finding {
-        id: "WRITE_BACK_FAILED".into(),
-        severity: Severity::Warning,
-        message: format!("client {client:?} could not store {count} accepted changes within the last hour"),
-        action: "the mount's log names the inodes; check those files. The warning ends after an hour".into(),
-    });
-    let kept = (health.lost_and_found > 0).then(|| Finding {
-        id: "LOST_AND_FOUND".into(),
-        severity: Severity::Warning,
-        message: format!(
-            "/lost+found has {} entries from changes that conflicted with another client",
-            health.lost_and_found
-        ),
-        action: "as root, move them back or delete them: docs/semantics.md".into(),
-    });
-    lost.chain(kept).collect()
-}
-
-/// Reports chunks that lack copies.
-fn check_chunks(health: &ChunkHealth) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let mut find = |count: u64, id: &str, severity, message: &str, action: &str| {
-        if count > 0 {
-            let message = format!("{count} {message}");
-            findings.push(Finding { id: id.to_owned(), severity, message, action: action.to_owned() });
-        }
+fn explain(id: Option<&str>, json: bool) -> anyhow::Result<ExitCode> {
+    let chosen = match id {
+        None => CONDITIONS,
+        Some(id) => std::slice::from_ref(condition(&id.replace('-', "_")).ok_or_else(|| {
+            let known: Vec<&str> = CONDITIONS.iter().map(|it| it.id).collect();
+            Exit::Usage.error(anyhow!(
+                "unknown condition {}; known conditions: {}",
+                output::name(id),
+                known.join(", ")
+            ))
+        })?),
     };
-    let count = |name: &str| health.count(name);
-    find(
-        count("missing"),
-        "CHUNKS_MISSING",
-        Severity::Error,
-        "chunks are unreadable: no copy is available",
-        "restore the servers or disks that hold them: mooseng chunk list --missing",
-    );
-    find(
-        count("endangered"),
-        "CHUNKS_ENDANGERED",
-        Severity::Error,
-        "chunks have one copy left",
-        "they are re-replicated automatically if online servers have free space: mooseng chunk list --endangered",
-    );
-    find(
-        count("undergoal"),
-        "CHUNKS_UNDER_GOAL",
-        Severity::Warning,
-        "chunks have fewer copies than their goal",
-        "they are re-replicated automatically if online servers have free space: mooseng chunk list --undergoal",
-    );
-    find(
-        count("in-doubt"),
-        "CHUNKS_IN_DOUBT",
-        Severity::Warning,
-        "chunks have a copy that may lack the last writes before its server stopped",
-        "these copies are replaced automatically from intact ones: mooseng chunk list --in-doubt",
-    );
-    if !health.complete {
-        findings.push(Finding {
-            id: "CHUNKS_NOT_COUNTED".into(),
-            severity: Severity::Warning,
-            message:
-                "the leader has not checked all chunks yet, after an election or a chunkserver state change"
-                    .into(),
-            action: "try again later".into(),
-        });
+    if json {
+        let explanation = |it: &Condition| Explanation {
+            id: it.id,
+            meaning: it.meaning,
+            action: it.remedy,
+            command: it.command,
+        };
+        output::json(&Explanations { conditions: chosen.iter().map(explanation).collect() })?;
+    } else {
+        for Condition { id, meaning, remedy, command } in chosen {
+            output::line(&format!("{id}\n    {meaning}\n    {remedy}\n    next: {command}"));
+        }
     }
-    findings
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::admin::ConditionCount;
-
-    #[test]
-    fn findings_have_ids_and_severities() {
-        let count = |condition, chunks| ConditionCount { condition, chunks };
-        let conditions = vec![count("missing", 0), count("endangered", 2), count("undergoal", 9)];
-        let health = ChunkHealth { conditions, complete: true, ..ChunkHealth::default() };
-        let found = check_chunks(&health);
-        let found: Vec<_> = found.iter().map(|it| (it.id.as_str(), it.severity)).collect();
-        assert_eq!(found, [("CHUNKS_ENDANGERED", Severity::Error), ("CHUNKS_UNDER_GOAL", Severity::Warning)]);
-        let healthy = ChunkHealth { complete: true, ..ChunkHealth::default() };
-        assert_eq!(check_chunks(&healthy), []);
-    }
+    Ok(Exit::Done.into())
 }

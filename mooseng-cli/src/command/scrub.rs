@@ -1,5 +1,7 @@
 //! `mooseng scrub`: controls the passes in which chunkservers verify all their copies.
 
+mod status;
+
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
@@ -13,6 +15,8 @@ use crate::output;
 /// Scrub subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ScrubCommand {
+    /// Show each disk's progress, its last complete pass and the damage found
+    Status(status::StatusArgs),
     /// Start a new scrub pass now, replacing any in progress
     Start(ScrubArgs),
     /// Pause scrubbing until it is resumed, even across restarts
@@ -42,6 +46,7 @@ struct Done<'a> {
 
 pub(crate) fn run(target: &Target, command: &ScrubCommand) -> anyhow::Result<ExitCode> {
     let (args, action, done) = match command {
+        ScrubCommand::Status(args) => return status::run(target, args),
         ScrubCommand::Start(args) => (args, pb::ScrubAction::Start, "started"),
         ScrubCommand::Pause(args) => (args, pb::ScrubAction::Pause, "paused"),
         ScrubCommand::Resume(args) => (args, pb::ScrubAction::Resume, "resumed"),

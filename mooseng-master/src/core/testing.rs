@@ -7,6 +7,7 @@ use bytes::BytesMut;
 use mooseng_env::{Entropy, SystemEntropy};
 use mooseng_meta::{MemoryStore, MetaState};
 use mooseng_protocol::frame::{self, FLAG_ERROR, Header};
+use mooseng_protocol::health::{self, Finding, Replies};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Principal, Role};
 use mooseng_protocol::rpc::Rpc;
@@ -202,6 +203,19 @@ impl Leader {
         Ok(R::Reply::decode(frame.body.clone()).unwrap())
     }
 
+    /// Returns what `mooseng health` would report.
+    pub(crate) fn health(&mut self) -> Vec<Finding> {
+        let status = self.call(99, &pb::ClusterStatusRequest {}).unwrap();
+        let chunks = self.call(99, &pb::ChunkHealthRequest {}).unwrap();
+        findings(&status, &chunks, &self.call(99, &pb::ListRegionsRequest {}).unwrap())
+    }
+
+    /// Returns the messages of the events of one kind.
+    pub(crate) fn events(&mut self, kind: &str) -> Vec<String> {
+        let events = self.call(99, &pb::ListEventsRequest::default()).unwrap().events;
+        events.into_iter().filter(|it| it.kind == kind).map(|it| it.message).collect()
+    }
+
     /// Opens a session over the connection numbered `client`.
     pub(crate) fn open(&mut self, client: u8) -> u64 {
         let request = pb::OpenSessionRequest { client_id: vec![client; 16].into(), ..Default::default() };
@@ -219,4 +233,32 @@ impl Leader {
         };
         self.call(100 + u64::from(number), &request).unwrap().server
     }
+}
+
+/// Returns what `mooseng health` makes of a leader's replies.
+pub(crate) fn findings(
+    status: &pb::ClusterStatusReply,
+    chunks: &pb::ChunkHealthReply,
+    regions: &pb::RegionsReply,
+) -> Vec<Finding> {
+    health::findings(&Replies {
+        status,
+        chunks: Some(chunks),
+        classes: None,
+        regions: Some(regions),
+        now_unix_s: 0,
+    })
+}
+
+/// Asserts that a condition has appeared. The suite `health` counts the conditions that are named in calls of this
+/// function as tested.
+#[track_caller]
+pub(crate) fn assert_provoked(id: &str, before: &[Finding], after: &[Finding]) {
+    assert!(health::condition(id).is_some(), "{id} is not in the catalogue");
+    assert!(before.iter().all(|it| it.id != id), "{id} was reported before: {before:?}");
+    assert!(after.iter().any(|it| it.id == id), "{id} is not reported: {after:?}");
+    assert!(
+        after.iter().all(|it| health::condition(&it.id).is_some()),
+        "one is not in the catalogue: {after:?}"
+    );
 }

@@ -1,5 +1,7 @@
 //! Tests three cores in three regions, joined by links that delay messages and can be cut in one direction.
 
+mod health;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +34,8 @@ struct Wan {
     rtt: Duration,
     ahead_s: [i64; 3],
     cut: Vec<(usize, usize)>,
+    /// A master that receives heartbeats, but no log entries.
+    starved: Option<usize>,
     in_flight: VecDeque<(Duration, usize, Vec<PeerMessages>)>,
     replies: Vec<Frame>,
 }
@@ -50,6 +54,7 @@ impl Wan {
             rtt: Duration::from_millis(rtt_ms),
             ahead_s: [0; 3],
             cut: Vec::new(),
+            starved: None,
             in_flight: VecDeque::new(),
             replies: Vec::new(),
         };
@@ -137,7 +142,10 @@ impl Wan {
                         self.cores[index(to)].snapshot_received(now, cell, message, copy);
                         self.cores[at].snapshot_sent(CellId::ROOT, to, true);
                     }
-                    Effect::Send(to, batch) if !self.cut.contains(&(at, index(to))) => {
+                    Effect::Send(to, mut batch) if !self.cut.contains(&(at, index(to))) => {
+                        for group in batch.iter_mut().filter(|_| self.starved == Some(index(to))) {
+                            group.messages.retain(|message| message.entries.is_empty());
+                        }
                         self.in_flight.push_back((self.now + self.rtt / 2, index(to), batch));
                     }
                     effect => self.replies.extend(frame_of(effect).map(|(_, frame)| frame)),

@@ -328,6 +328,11 @@ impl Ledger {
         self.complete && self.sweeps.iter().all(|sweep| matches!(sweep, Sweep::Ageing(_)))
     }
 
+    /// Whether the chunks of a server that came or went are still being assessed.
+    pub(crate) fn is_sweeping_a_server(&self) -> bool {
+        self.sweeps.iter().any(|sweep| matches!(sweep, Sweep::Server(..)))
+    }
+
     /// Returns the number of marked chunks.
     pub(crate) fn marked_len(&self) -> usize {
         self.due.len()

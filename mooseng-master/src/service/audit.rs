@@ -5,7 +5,7 @@
 
 use mooseng_meta::event::{Event, EventRecord};
 use mooseng_meta::{
-    ClassCommand, ClusterCommand, Command, MetaState, RegionCommand, ServerMode, TrashCommand,
+    ClassCommand, ClusterCommand, Command, MetaState, RegionCommand, ServerMode, TokenCommand, TrashCommand,
 };
 use mooseng_protocol::principal::{Principal, Role};
 use mooseng_types::{FormatVersion, ServerId};
@@ -88,6 +88,12 @@ fn describe_cluster(state: &MetaState, command: &ClusterCommand) -> Option<(Stri
             ServerMode::Draining => server(id, "was set to drain")?,
             ServerMode::Maintenance { .. } => server(id, "was put into maintenance")?,
         },
+        ClusterCommand::JoinToken(TokenCommand::Create(token)) => {
+            ("token".into(), format!("join token {:016x} was created", token.id))
+        }
+        ClusterCommand::JoinToken(TokenCommand::Revoke { id }) => {
+            ("token".into(), format!("join token {id:016x} was revoked"))
+        }
         ClusterCommand::ForgetServer { server: id } => server(id, "was removed")?,
         ClusterCommand::Region(RegionCommand::Configure { layout: new, .. }) => {
             ("regions".into(), layout::describe(&state.regions().layout, new).join("; "))

@@ -21,6 +21,7 @@ mod archive;
 mod balance;
 mod disks;
 mod drain;
+mod health;
 mod quiesce;
 mod reconcile;
 mod regions;

@@ -17,6 +17,10 @@ const CHUNKS: [(ChunkCondition, &str, Severity, &str); 4] = [
 ];
 
 pub(super) fn chunks(health: &pb::ChunkHealthReply) -> Vec<Finding> {
+    if health.provisional {
+        let message = "the leader is still counting the copies on the chunkservers, which are all up";
+        return vec![Finding::warning("CHUNKS_NOT_COUNTED", message.into())];
+    }
     let counted = CHUNKS.into_iter().filter_map(|(condition, id, severity, text)| {
         let count =
             health.conditions.iter().find(|it| it.condition == i32::from(condition) && it.chunks > 0)?;

@@ -32,7 +32,10 @@ pub(crate) fn led<'a>(
 pub(crate) fn chunk_health(service: &Service, groups: &Groups, now: Duration) -> Result<Action, CallError> {
     let mut matrix: BTreeMap<(u8, u8), u64> = BTreeMap::new();
     let mut conditions = BTreeMap::from(Condition::ALL.map(|condition| (condition, 0)));
-    let mut reply = pb::ChunkHealthReply { complete: true, ..Default::default() };
+    // A new leader, or one to which a server has returned, lacks the copies that it has not been told about yet.
+    let all_up = service.registry.iter().all(|(_, server)| server.is_up(now));
+    let provisional = all_up && service.registry.iter().any(|(_, server)| !server.reported);
+    let mut reply = pb::ChunkHealthReply { complete: true, provisional, ..Default::default() };
     for (group, cell) in led(service, groups, now)? {
         reply.lost_and_found += group.state().lost_and_found_entries();
         let losses =
@@ -48,6 +51,7 @@ pub(crate) fn chunk_health(service: &Service, groups: &Groups, now: Duration) ->
         reply.unknown += ledger.unknown();
         reply.todo += ledger.todo_len() as u64;
         reply.complete &= ledger.is_complete();
+        reply.provisional |= all_up && (ledger.is_sweeping_a_server() || ledger.availabilities.away() > 0);
         reply.marked += ledger.marked_len() as u64;
     }
     let count = |((wanted, live), chunks): ((u8, u8), u64)| pb::ChunkCount {

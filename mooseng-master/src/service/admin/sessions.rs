@@ -65,6 +65,11 @@ fn status(
         open_files: sessions.open_files(session).map(|files| files.len() as u64),
         read_leases: cell.leases.read_leases(session, now) as u64,
         write_leases: chunks.len() as u64,
+        traffic: sessions.traffic(session).map(|it| pb::Traffic {
+            read_bytes: it.read_bytes,
+            written_bytes: it.written_bytes,
+            clock_ms: it.clock_ms,
+        }),
         recent_losses: sessions.losses(session),
         open_inodes: sessions
             .open_files(session)

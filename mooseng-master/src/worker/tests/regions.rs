@@ -6,6 +6,7 @@ use mooseng_meta::{Command, RegionCommand};
 use mooseng_types::{FsError, LossPolicy, Region, RegionLayout, RegionState};
 
 use super::*;
+use crate::core::testing::assert_provoked;
 
 /// A leader, one file, and chunkservers numbered from 1.
 struct Sites {
@@ -211,4 +212,24 @@ fn stretching_moves_one_copy_of_each_chunk() {
     sites.pass(40);
     assert_eq!((sites.state(), sites.spread()), (RegionState::Protected, vec!["ab".to_owned(); 4]));
     assert_eq!(sites.fetches, 4);
+}
+
+#[test]
+fn states_of_the_regions_are_reported_and_recorded() {
+    let mut sites = Sites::stretched("aabb", LossPolicy::Auto);
+    let before = sites.leader.health();
+    sites.down = [3, 4].into();
+    sites.pass(8);
+    assert_provoked("REGION_DEGRADED", &before, &sites.leader.health());
+    sites.write(0, &[]);
+    sites.down.clear();
+    let is_recovering = (0..40).any(|_| {
+        sites.pass(1);
+        sites.state() == RegionState::Recovering
+    });
+    assert!(is_recovering);
+    assert_provoked("REGION_RECOVERING", &before, &sites.leader.health());
+    sites.pass(40);
+    let states = ["protected", "degraded: writes leave out b", "recovering", "protected"];
+    assert_eq!(sites.leader.events("region"), states.map(|state| format!("the regions are {state}")));
 }

@@ -1,0 +1,128 @@
+//! Queries the clients' sessions and the event log.
+
+use mooseng_protocol::pb;
+use mooseng_protocol::rpc::Rpc;
+use serde::Serialize;
+
+use super::{Masters, call_leader};
+
+/// A client's session.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Session {
+    pub(crate) id: u64,
+    /// The host and mount point, as the client states them.
+    pub(crate) name: String,
+    /// Its IP address; empty if it has not contacted this leader.
+    pub(crate) address: String,
+    pub(crate) region: String,
+    /// active, disconnected or lapsed.
+    pub(crate) state: String,
+    pub(crate) idle_ms: u64,
+    /// `None` until it has reported them to this leader.
+    pub(crate) open_files: Option<u64>,
+    pub(crate) read_leases: u64,
+    pub(crate) delegations: u64,
+    pub(crate) write_leases: u64,
+    /// Write-back failures of the last hour that no program was notified of.
+    pub(crate) recent_losses: u64,
+    #[serde(skip)]
+    pub(crate) traffic: Option<pb::Traffic>,
+}
+
+/// A file that a session has open or is writing.
+#[derive(Debug, Serialize)]
+pub(crate) struct SessionFile {
+    pub(crate) inode: u64,
+    /// Whether the session holds a write lease in it.
+    pub(crate) writing: bool,
+    #[serde(flatten)]
+    pub(crate) names: super::names::File,
+}
+
+/// An entry of the event log.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Event {
+    pub(crate) number: u64,
+    pub(crate) time_ns: i64,
+    pub(crate) kind: String,
+    pub(crate) subject: String,
+    pub(crate) message: String,
+    /// Who requested it; empty if the leader observed it.
+    pub(crate) actor: String,
+}
+
+impl From<pb::SessionStatus> for Session {
+    fn from(it: pb::SessionStatus) -> Self {
+        Self {
+            id: it.session,
+            name: it.name,
+            address: it.address,
+            region: it.region,
+            state: it.state,
+            idle_ms: it.idle_ms,
+            open_files: it.open_files,
+            read_leases: it.read_leases,
+            delegations: it.delegations,
+            write_leases: it.write_leases,
+            recent_losses: it.recent_losses,
+            traffic: it.traffic,
+        }
+    }
+}
+
+impl From<pb::ClusterEvent> for Event {
+    fn from(pb::ClusterEvent { number, time_ns, kind, subject, message, actor }: pb::ClusterEvent) -> Self {
+        Self { number, time_ns, kind, subject, message, actor }
+    }
+}
+
+/// Calls the leader with a request that masters of earlier releases do not know.
+fn call_recent<R: Rpc>(masters: &Masters, request: &R) -> anyhow::Result<R::Reply> {
+    call_leader(masters, request).map_err(|error| {
+        // Those releases allow no role to send an unknown request.
+        let is_unknown = format!("{error:#}").contains("unknown");
+        if is_unknown { error.context("the masters do not know this request: upgrade them") } else { error }
+    })
+}
+
+/// Returns all sessions, in ascending order.
+pub(crate) fn sessions(masters: &Masters) -> anyhow::Result<Vec<Session>> {
+    let mut all: Vec<Session> = Vec::new();
+    loop {
+        let after = all.last().map_or(0, |last| last.id);
+        let page = call_recent(masters, &pb::ListSessionsRequest { after, only: 0 })?;
+        let is_last = page.end || page.sessions.last().is_none_or(|last| last.session <= after);
+        all.extend(page.sessions.into_iter().map(Session::from));
+        if is_last {
+            return Ok(all);
+        }
+    }
+}
+
+/// Returns one session and its files. Finding their paths takes a scan of all names.
+pub(crate) fn session(masters: &Masters, id: u64) -> anyhow::Result<(Session, Vec<SessionFile>)> {
+    let page = call_recent(masters, &pb::ListSessionsRequest { after: 0, only: id })?;
+    let Some(found) = page.sessions.into_iter().find(|it| it.session == id) else {
+        anyhow::bail!("there is no session {id}: see mooseng session list");
+    };
+    let names =
+        super::names::find_names(masters, found.open_inodes.iter().chain(&found.written_inodes).copied())?;
+    let file = |(inode, names)| SessionFile { inode, writing: found.written_inodes.contains(&inode), names };
+    let files = names.into_iter().map(file).collect();
+    Ok((found.into(), files))
+}
+
+/// Returns the events after this number, or else the newest. With `allow_stale`, the first master that replies is used.
+pub(crate) fn event_page(
+    masters: &Masters,
+    after: Option<u64>,
+    limit: u32,
+    allow_stale: bool,
+) -> anyhow::Result<pb::ListEventsReply> {
+    call_recent(masters, &pb::ListEventsRequest { after, limit, allow_stale })
+}
+
+/// Returns up to `limit` of the newest events, the oldest first.
+pub(crate) fn recent_events(masters: &Masters, limit: u32) -> anyhow::Result<Vec<Event>> {
+    Ok(event_page(masters, None, limit, false)?.events.into_iter().map(Event::from).collect())
+}

@@ -1,0 +1,88 @@
+//! Collects the replies from which the cluster's health follows.
+
+use std::time::Duration;
+
+use mooseng_env::{Clock as _, SystemClock};
+use mooseng_protocol::{health, pb};
+use mooseng_types::FormatVersion;
+use serde::Serialize;
+
+use super::{ClusterStatus, Masters, call_leader};
+use crate::output;
+
+/// How long a master that has just replied may take when there is no leader.
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The severity of a finding.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Severity {
+    Warning,
+    Error,
+}
+
+/// A problem found. Its texts are escaped.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub(crate) struct Finding {
+    /// The id of its condition.
+    pub(crate) id: String,
+    pub(crate) severity: Severity,
+    #[serde(rename = "what")]
+    pub(crate) message: String,
+    /// The remedy.
+    pub(crate) action: String,
+    /// The command to run next.
+    pub(crate) command: String,
+}
+
+impl From<health::Finding> for Finding {
+    fn from(it: health::Finding) -> Self {
+        let severity = match it.severity {
+            health::Severity::Warning => Severity::Warning,
+            health::Severity::Error => Severity::Error,
+        };
+        let (message, action) = (output::name(&it.message), output::name(&it.action));
+        Self { id: output::name(&it.id), severity, message, action, command: it.command }
+    }
+}
+
+/// Returns all problems, errors first. Without a leader, these are the problems that the other masters can see.
+pub(crate) fn findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Result<Vec<Finding>> {
+    let has = |version: FormatVersion| status.level >= u32::from(version.raw());
+    let (mut chunks, mut classes, mut regions) = (None, None, None);
+    if status.leader().is_some() {
+        let masters = &masters.clone().with_discovered(status);
+        chunks = Some(call_leader(masters, &pb::ChunkHealthRequest {})?);
+        if has(FormatVersion::CLASSES) {
+            classes = Some(call_leader(masters, &pb::ListClassesRequest::default())?);
+        }
+        if has(FormatVersion::REGIONS) {
+            regions = Some(call_leader(masters, &pb::ListRegionsRequest {})?);
+        }
+    } else if has(FormatVersion::REGIONS) {
+        let mut reachable = status.masters.iter().filter(|master| master.role != "unreachable");
+        regions = reachable
+            .find_map(|it| masters.call(&it.address, &pb::ListRegionsRequest {}, FOLLOWER_TIMEOUT).ok());
+    }
+    // Each master knows its own role best.
+    let mut reply = status.reply.clone();
+    for (member, merged) in reply.masters.iter_mut().zip(&status.masters) {
+        member.role.clone_from(&merged.role);
+    }
+    let replies = health::Replies {
+        status: &reply,
+        chunks: chunks.as_ref(),
+        classes: classes.as_ref(),
+        regions: regions.as_ref(),
+        now_unix_s: status.now_unix_s(),
+    };
+    Ok(health::findings(&replies).into_iter().map(Finding::from).collect())
+}
+
+impl ClusterStatus {
+    /// Returns the masters' time when they replied, or this machine's if they do not state it.
+    pub(crate) fn now_unix_s(&self) -> u64 {
+        let now_ns = self.reply.wall_ns.unwrap_or_else(|| SystemClock::default().wall().raw());
+        u64::try_from(now_ns / 1_000_000_000).unwrap_or(0)
+    }
+}

@@ -1,0 +1,159 @@
+//! `mooseng events`: shows and follows the cluster's event log.
+
+use std::os::fd::AsFd as _;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::anyhow;
+use clap::Args;
+use mooseng_env::{Clock as _, SystemClock};
+use mooseng_types::TimeNs;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use serde::Serialize;
+
+use crate::Target;
+use crate::admin::{self, Event, Masters};
+use crate::exit::Exit;
+use crate::output;
+
+/// The pause between two requests of `--follow`.
+const FOLLOW_EVERY: Duration = Duration::from_millis(500);
+const KINDS: [&str; 7] = ["leader", "master", "server", "disk", "region", "session", "admin"];
+
+/// Arguments of `events`.
+#[derive(Debug, Args)]
+pub(crate) struct EventsArgs {
+    /// Show only events of these kinds
+    #[arg(long, value_delimiter = ',', value_parser = KINDS, ignore_case = true)]
+    kind: Vec<String>,
+    /// Show only events about this master, chunkserver, client, class or setting
+    #[arg(long, value_name = "NAME")]
+    subject: Option<String>,
+    /// Show only events of this last period, such as 2h
+    #[arg(long, value_name = "TIME", value_parser = mooseng_types::time::parse)]
+    since: Option<Duration>,
+    /// Show at most this many past events, the newest; 0 for all
+    #[arg(long, short = 'n', default_value_t = 50, value_name = "COUNT")]
+    limit: usize,
+    /// Keep printing new events until interrupted
+    #[arg(long, short)]
+    follow: bool,
+    /// Print JSON; with --follow, one object per line
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Serialize)]
+struct Json<'a> {
+    /// Whether there is no leader, so that the latest events may be missing.
+    stale: bool,
+    events: &'a [Event],
+}
+
+impl EventsArgs {
+    /// Whether an event passes the filters at the masters' time `now_unix_s`.
+    fn selects(&self, event: &Event, now_unix_s: u64) -> bool {
+        let age_s = now_unix_s.saturating_sub(u64::try_from(event.time_ns / 1_000_000_000).unwrap_or(0));
+        let is_named = |name: &String| *name == event.subject || *name == output::name(&event.subject);
+        (self.kind.is_empty() || self.kind.iter().any(|kind| kind.eq_ignore_ascii_case(&event.kind)))
+            && self.subject.as_ref().is_none_or(is_named)
+            && self.since.is_none_or(|since| age_s <= since.as_secs())
+    }
+}
+
+pub(crate) fn run(target: &Target, args: &EventsArgs) -> anyhow::Result<ExitCode> {
+    let masters = admin::masters(target)?;
+    let status = admin::cluster_status(&masters)?;
+    let (mut masters, stale) = (masters.with_discovered(&status), status.leader().is_none());
+    if stale {
+        // Ask the master with the longest log first.
+        let applied = |address: &String| {
+            let own = status.masters.iter().find(|it| it.address == *address && it.role != "unreachable");
+            std::cmp::Reverse(own.map(|it| it.applied_index))
+        };
+        masters.addresses.sort_by_key(applied);
+    }
+    let (mut events, last) = read(&masters, 0, stale)?;
+    events.retain(|event| args.selects(event, status.now_unix_s()));
+    if args.limit > 0 {
+        events.drain(..events.len().saturating_sub(args.limit));
+    }
+    if args.json && !args.follow {
+        output::json(&Json { stale, events: &events })?;
+    } else {
+        events.iter().try_for_each(|event| print(event, args.json))?;
+    }
+    if args.follow {
+        return follow(&masters, args, last);
+    }
+    if stale {
+        let error = anyhow!("no leader, so the latest events may be missing: see mooseng health");
+        return Err(Exit::NoLeader.error(error));
+    }
+    if events.is_empty() {
+        output::note("no event matches");
+    }
+    Ok(Exit::Done.into())
+}
+
+/// Returns the events after this number, and the number from which to continue.
+fn read(masters: &Masters, mut after: u64, allow_stale: bool) -> anyhow::Result<(Vec<Event>, u64)> {
+    let mut events = Vec::new();
+    loop {
+        let page = admin::event_page(masters, Some(after), 0, allow_stale)?;
+        if after > 0 && page.first > after + 1 {
+            output::note(&format!(
+                "{} events were displaced before they could be read",
+                page.first - after - 1
+            ));
+        }
+        let end = page.events.last().map(|event| event.number).filter(|end| *end > after);
+        events.extend(page.events.into_iter().map(Event::from));
+        match end {
+            Some(end) if end < page.last => after = end,
+            // This is below `after` if a forced recovery has shortened the log.
+            _ => return Ok((events, page.last)),
+        }
+    }
+}
+
+/// Prints new events until the reader goes away. It waits through elections and outages.
+fn follow(masters: &Masters, args: &EventsArgs, mut last: u64) -> anyhow::Result<ExitCode> {
+    let (clock, mut is_waiting) = (SystemClock::default(), false);
+    while !is_output_closed() {
+        clock.sleep(FOLLOW_EVERY);
+        match read(masters, last, false) {
+            Ok((events, end)) => {
+                // A new event is never too old.
+                events
+                    .iter()
+                    .filter(|event| args.selects(event, 0))
+                    .try_for_each(|event| print(event, args.json))?;
+                (last, is_waiting) = (end, false);
+            }
+            Err(error) if Exit::of(&error) == Exit::NoLeader => {
+                if !std::mem::replace(&mut is_waiting, true) {
+                    output::note("no leader; waiting for one");
+                }
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Exit::Done.into())
+}
+
+/// Whether standard output is a pipe without a reader, as after `| head`.
+fn is_output_closed() -> bool {
+    let stdout = std::io::stdout();
+    let mut watched = [PollFd::from_borrowed_fd(stdout.as_fd(), PollFlags::empty())];
+    poll(&mut watched, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+}
+
+fn print(event: &Event, json: bool) -> anyhow::Result<()> {
+    if json {
+        return output::json_line(event);
+    }
+    let (time, kind) = (output::time(TimeNs::from_raw(event.time_ns)), output::name(&event.kind));
+    output::line(&format!("{time}  {kind:<7}  {}", output::name(&event.message)));
+    Ok(())
+}

@@ -1,0 +1,149 @@
+//! `mooseng session`: lists the clients' sessions, and evicts one.
+
+use std::io::IsTerminal as _;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{anyhow, ensure};
+use clap::{Args, Subcommand};
+use mooseng_protocol::pb;
+use serde::Serialize;
+
+use crate::Target;
+use crate::admin::{self, Session, SessionFile};
+use crate::exit::Exit;
+use crate::output;
+
+/// Session subcommands.
+#[derive(Debug, Subcommand)]
+pub(crate) enum SessionCommand {
+    /// Show who has the file system mounted, with open files and leases
+    List(ListArgs),
+    /// End a session; its client loses the data that it has not committed
+    Evict(EvictArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    /// Show only the session with this number, and the paths of its files
+    session: Option<u64>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct EvictArgs {
+    /// The number that `mooseng session list` shows
+    session: u64,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+    /// Show the session and its files, without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Serialize)]
+struct Listed<'a> {
+    sessions: &'a [Session],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    files: Option<&'a [SessionFile]>,
+}
+
+#[derive(Serialize)]
+struct Evicted<'a> {
+    dry_run: bool,
+    session: &'a Session,
+    files: &'a [SessionFile],
+}
+
+pub(crate) fn run(target: &Target, command: &SessionCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        SessionCommand::List(args) => list(target, args)?,
+        SessionCommand::Evict(args) => evict(target, args)?,
+    }
+    Ok(Exit::Done.into())
+}
+
+fn list(target: &Target, args: &ListArgs) -> anyhow::Result<()> {
+    let masters = admin::masters(target)?;
+    let (sessions, files) = match args.session {
+        Some(id) => admin::session(&masters, id).map(|(session, files)| (vec![session], Some(files)))?,
+        None => (admin::sessions(&masters)?, None),
+    };
+    if args.json {
+        return output::json(&Listed { sessions: &sessions, files: files.as_deref() });
+    }
+    print(&sessions, files.as_deref().unwrap_or_default());
+    Ok(())
+}
+
+fn print(sessions: &[Session], files: &[SessionFile]) {
+    let row = |it: &Session| {
+        vec![
+            it.id.to_string(),
+            output::name(&it.name),
+            if it.address.is_empty() { "-".into() } else { it.address.clone() },
+            output::name(&it.region),
+            it.state.clone(),
+            output::duration(Duration::from_secs(it.idle_ms / 1000)),
+            it.open_files.map_or_else(|| "-".into(), |count| count.to_string()),
+            it.read_leases.to_string(),
+            it.delegations.to_string(),
+            it.write_leases.to_string(),
+        ]
+    };
+    let head =
+        ["SESSION", "CLIENT", "ADDRESS", "REGION", "STATE", "IDLE", "OPEN", "CACHED", "DELEGATED", "WRITING"];
+    output::table_with_optional(&head, "REGION", sessions.iter().map(row).collect());
+    if !files.is_empty() {
+        let row = |it: &SessionFile| {
+            vec![
+                it.inode.to_string(),
+                if it.writing { "writing" } else { "open" }.into(),
+                it.names.describe(),
+            ]
+        };
+        output::line("");
+        output::table(&["INODE", "USE", "FILE"], &files.iter().map(row).collect::<Vec<_>>());
+    }
+}
+
+fn evict(target: &Target, args: &EvictArgs) -> anyhow::Result<()> {
+    let masters = admin::masters(target)?;
+    let (session, files) = admin::session(&masters, args.session)?;
+    let named = format!("session {} of {}", session.id, output::name(&session.name));
+    if !args.json {
+        print(std::slice::from_ref(&session), &files);
+    }
+    if !args.dry_run {
+        if !args.yes {
+            confirm(&named)?;
+        }
+        let _waiting = output::Progress::new("waiting for its leases to expire", "");
+        admin::call_leader(&masters, &pb::EvictSessionRequest { session: session.id })?;
+    }
+    if args.json {
+        return output::json(&Evicted { dry_run: args.dry_run, session: &session, files: &files });
+    }
+    let done = if args.dry_run { "would be evicted, and lose" } else { "was evicted, and has lost" };
+    output::line(&format!("\n{named} {done} any data that it has not committed"));
+    Ok(())
+}
+
+fn confirm(named: &str) -> anyhow::Result<()> {
+    if !std::io::stdin().is_terminal() {
+        return Err(
+            Exit::Usage.error(anyhow!("evicting {named} loses its uncommitted data: confirm with --yes"))
+        );
+    }
+    output::note(&format!("evict {named}? It loses the data that it has not committed. [y/N]"));
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    ensure!(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"), "nothing was evicted");
+    Ok(())
+}

@@ -1,0 +1,78 @@
+//! Provokes the health conditions and the events that need several masters.
+
+use mooseng_protocol::health::Finding;
+
+use super::*;
+use crate::core::testing::{assert_provoked, findings};
+
+impl Wan {
+    fn health(&mut self) -> Vec<Finding> {
+        let at = self.serving().unwrap();
+        let status = self.call(at, &pb::ClusterStatusRequest {}).unwrap();
+        let chunks = self.call(at, &pb::ChunkHealthRequest {}).unwrap();
+        findings(&status, &chunks, &self.call(at, &pb::ListRegionsRequest {}).unwrap())
+    }
+
+    fn events(&mut self, at: usize) -> Vec<pb::ClusterEvent> {
+        self.call(at, &pb::ListEventsRequest { allow_stale: true, ..Default::default() }).unwrap().events
+    }
+}
+
+#[test]
+fn master_that_replies_but_gets_no_entries_lags() {
+    let mut wan = Wan::new(20, 0);
+    let before = wan.health();
+    wan.starved = Some(2);
+    wan.stamp();
+    wan.pass(12 * SECOND);
+    let after = wan.health();
+    assert_provoked("MASTER_LAGGING", &before, &after);
+    assert!(after.len() == 1 && after[0].message.starts_with("m3 is"), "{after:?}");
+    wan.starved = None;
+    wan.pass(2 * SECOND);
+    assert_eq!(wan.health(), before);
+}
+
+#[test]
+fn leader_knows_the_disks_of_followers() {
+    let mut wan = Wan::new(20, 0);
+    let before = wan.health();
+    wan.cores[1].set_disk_space((1 << 30, 1 << 20));
+    wan.pass(SECOND);
+    assert_provoked("METADATA_DISK_FULL", &before, &wan.health());
+}
+
+#[test]
+fn faults_of_regions_are_reported() {
+    let mut wan = Wan::new(20, 0);
+    let before = wan.health();
+    wan.rtt = Duration::from_millis(60);
+    wan.pass(5 * SECOND);
+    assert_provoked("REGION_LATENCY", &before, &wan.health());
+    wan.add_regions(300);
+    assert_provoked("REGION_LAYOUT", &before, &wan.health());
+    wan.cut = vec![(1, 2)];
+    wan.pass(5 * SECOND);
+    assert_provoked("REGION_LINK", &before, &wan.health());
+    wan.cut = vec![(0, 2), (1, 2), (2, 0), (2, 1)];
+    wan.pass(5 * SECOND);
+    assert_provoked("REGION_LOST", &before, &wan.health());
+}
+
+#[test]
+fn new_leader_continues_the_event_log() {
+    let mut wan = Wan::new(20, 0);
+    wan.stamp();
+    let before = wan.events(0);
+    assert_eq!(before.last().map(|it| (&*it.kind, &*it.actor)), Some(("admin", "admin")));
+    wan.cut = vec![(0, 1), (0, 2), (1, 0), (2, 0)];
+    wan.pass(15 * SECOND);
+    wan.cut.clear();
+    wan.pass(5 * SECOND);
+    let after = wan.events(0);
+    assert_eq!(after[..before.len()], before);
+    let new: Vec<_> = after[before.len()..].iter().map(|it| (&*it.kind, it.subject == "m1")).collect();
+    assert_eq!(new, [("leader", false), ("master", true), ("master", true)], "{after:?}");
+    assert_eq!([wan.events(1), wan.events(2)], [after.clone(), after]);
+    assert!(wan.cores.iter().all(|core| core.state().digest() == wan.cores[0].state().digest()));
+}

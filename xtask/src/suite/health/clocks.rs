@@ -1,0 +1,101 @@
+//! Restarts chunkservers and masters with their clocks 30 days ahead.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+
+use super::SERVERS;
+use super::doctor::{Doctor, LIMIT};
+use crate::{shell, wait};
+
+/// Starts a stopped daemon with its clock ahead. `faketime` itself would stay between the harness and the daemon.
+fn restart_ahead(doctor: &mut Doctor, name: &str) -> Result<()> {
+    let library = shell::stdout(Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]))?;
+    let environment =
+        [("LD_PRELOAD", library.trim()), ("FAKETIME", "+30d"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")];
+    doctor.cluster.restart_with(name, &environment)
+}
+
+/// Writes and syncs a file in another process, which can be killed if the write stalls.
+fn write(path: &Path) -> Result<()> {
+    let output = format!("of={}", path.display());
+    let mut command = Command::new("dd");
+    shell::stdout_within(command.args(["if=/dev/urandom", "bs=64k", "count=1", "conv=fsync", &output]), LIMIT)
+        .map(drop)
+}
+
+/// Chunkservers with a wrong clock keep their quarantine, and accept the masters' tokens.
+pub(super) fn skew_chunkservers(doctor: &mut Doctor, directory: &Path) -> Result<()> {
+    let surplus = directory.join("surplus");
+    write(&surplus)?;
+    doctor.run(&["file", "class", "--set", "default", &surplus.to_string_lossy()])?;
+    let quarantined = |doctor: &Doctor| -> Result<u64> {
+        let disks = doctor.json(&["disk", "list"])?;
+        Ok(disks["disks"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|it| it["quarantine_copies"].as_u64())
+            .sum())
+    };
+    wait::until(LIMIT, "the surplus copy to be quarantined", || Ok(quarantined(doctor)? > 0))?;
+    for name in SERVERS {
+        doctor.cluster.stop_one(name)?;
+        restart_ahead(doctor, name)?;
+    }
+    SERVERS.into_iter().try_for_each(|name| doctor.expect("CLOCK_SKEW", name))?;
+    let kept = directory.join("kept");
+    write(&kept)?;
+    wait::until(LIMIT, "the new file to have three copies", || {
+        Ok(doctor.run(&["file", "check", &kept.to_string_lossy()]).is_ok())
+    })?;
+    ensure!(quarantined(doctor)? > 0, "a server has purged its quarantine by its own clock");
+    Ok(())
+}
+
+/// Replaces the masters one by one. When all have the later time, the paused scrubs are overdue.
+pub(super) fn skew_masters(doctor: &mut Doctor) -> Result<()> {
+    doctor.run(&["scrub", "pause"])?;
+    let log = doctor.cluster.data().with_extension("followed");
+    let mut follow = doctor.cluster.mooseng(&["events", "--follow", "--json", "--kind", "master,leader"]);
+    let mut follower =
+        follow.stdin(Stdio::null()).stdout(File::create(&log)?).stderr(Stdio::null()).spawn()?;
+    let followed = wait::until(LIMIT, "--follow to begin", || Ok(fs::metadata(&log)?.len() > 0))
+        .and_then(|()| replace_masters(doctor))
+        .and_then(|()| {
+            let elections = doctor.events(&["--kind", "leader"])?.len();
+            wait::until(LIMIT, "--follow to show every election", || {
+                Ok(fs::read_to_string(&log)?.matches("leads in term").count() >= elections)
+            })
+        });
+    follower.kill()?;
+    follower.wait()?;
+    followed?;
+    let scrubs = doctor.json(&["scrub", "status", SERVERS[0]])?;
+    let disk = &scrubs["disks"][0];
+    ensure!(disk["state"] == "paused" && disk["overdue"] == true, "the scrub status is {scrubs}");
+    Ok(())
+}
+
+fn replace_masters(doctor: &mut Doctor) -> Result<()> {
+    let status = doctor.json(&["cluster", "status"])?;
+    let leader = status["leader"].as_str().context("no leader")?;
+    doctor.cluster.kill(leader)?;
+    doctor.expect("MASTER_DOWN", leader)?;
+    wait::until(LIMIT, "the event of the master's death", || {
+        Ok(doctor.wait_event("master", leader, "is down").is_ok())
+    })?;
+    restart_ahead(doctor, leader)?;
+    doctor.expect("CLOCK_SKEW", leader)?;
+
+    let others: Vec<&str> =
+        ["master-1", "master-2", "master-3"].into_iter().filter(|it| *it != leader).collect();
+    others.iter().try_for_each(|name| doctor.cluster.kill(name))?;
+    doctor.expect("NO_LEADER", "1 of 3")?;
+    let stale = shell::finish(&mut doctor.cluster.mooseng(&["events"]), LIMIT)?;
+    ensure!(stale.stdout.contains("leads in term"), "no events without a leader: {}", stale.stderr);
+    others.iter().try_for_each(|name| restart_ahead(doctor, name))?;
+    doctor.expect("SCRUB_OVERDUE", SERVERS[0])
+}
