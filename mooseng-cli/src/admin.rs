@@ -41,7 +41,7 @@ pub(crate) use copies::{Chunk, Copy, chunks};
 pub(crate) use health::{Finding, Severity, findings};
 pub(crate) use regions::{RegionSettings, RegionStatus, region_status};
 pub(crate) use scans::call_scan;
-pub(crate) use status::{ClusterStatus, Master, Server, cluster_status};
+pub(crate) use status::{ClusterStatus, Master, Server, cluster_status, quick_status};
 pub(crate) use transport::Transport;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);

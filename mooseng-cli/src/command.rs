@@ -22,4 +22,5 @@ pub(crate) mod region;
 pub(crate) mod scrub;
 pub(crate) mod server;
 pub(crate) mod session;
+pub(crate) mod status;
 pub(crate) mod trash;

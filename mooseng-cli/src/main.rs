@@ -7,6 +7,7 @@ mod layout;
 mod machine;
 mod mount_tools;
 mod output;
+mod overview;
 mod programs;
 mod rtt;
 mod up;
@@ -49,6 +50,8 @@ pub(crate) struct Target {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Show whether the data is safe, what is running and what to do next; exit as `health` does
+    Status(command::status::StatusArgs),
     /// Create a cluster in a directory, start it and mount it
     Up(up::UpArgs),
     /// Create a cluster, admit machines, manage the masters, and restart the daemons
@@ -153,6 +156,7 @@ fn main() -> ExitCode {
     let done = match cli.command {
         Command::Daemon(daemon) => return run_daemon(daemon),
         Command::Up(args) => up::run(&cli.target, &args),
+        Command::Status(args) => command::status::run(&cli.target, &args),
         Command::Cluster(command) => command::cluster::run(&cli.target, &command),
         Command::Region(command) => command::region::run(&cli.target, &command),
         Command::Link(command) => command::link::run(&cli.target, &command),

@@ -16,7 +16,7 @@ use super::survey::{Patience, survey};
 use crate::exit::Exit;
 
 /// The cluster, as status shows it.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) struct ClusterStatus {
     pub(crate) cluster_id: String,
     pub(crate) epoch: u64,
@@ -47,7 +47,7 @@ pub(crate) struct ClusterStatus {
 }
 
 /// The counters of one kind of background work since the leader's process started.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) struct Worker {
     pub(crate) name: String,
     #[serde(rename = "under_way")]
@@ -62,7 +62,7 @@ pub(crate) struct Worker {
 }
 
 /// A Raft group as seen by the most authoritative master.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) struct Cell {
     pub(crate) cell: u32,
     /// The number of the master that leads it; 0 if none is known.
@@ -117,7 +117,7 @@ pub(crate) struct Joining {
     pub(crate) returns: bool,
 }
 
-#[derive(Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Server {
     pub(crate) id: u32,
     pub(crate) name: String,
@@ -233,6 +233,11 @@ impl MasterReply {
 /// Returns the leader's view of the cluster, or else any master's. Masters that do not reply are marked unreachable.
 pub(crate) fn cluster_status(masters: &Masters) -> anyhow::Result<ClusterStatus> {
     status_with(masters, Patience::Full)
+}
+
+/// The same within about a second of the first reply. A slow master may be shown as unreachable.
+pub(crate) fn quick_status(masters: &Masters) -> anyhow::Result<ClusterStatus> {
+    status_with(masters, Patience::Quick)
 }
 
 fn status_with(masters: &Masters, patience: Patience) -> anyhow::Result<ClusterStatus> {

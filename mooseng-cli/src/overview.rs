@@ -1,0 +1,232 @@
+//! The model of `mooseng status`. It comes from totals that the leader maintains, so the number of files costs nothing.
+
+mod screen;
+
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::anyhow;
+use mooseng_types::{FormatVersion, TimeNs};
+use serde::Serialize;
+
+use crate::admin::{self, ChunkHealth, ClusterStatus, Finding, Masters, RegionStatus, Severity};
+use crate::exit::Exit;
+use crate::output;
+
+/// How long the leader may take for the details, once it has answered.
+const DETAILS_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Whether the data is safe.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Safety {
+    /// Every chunk meets its goal, and every voter is up.
+    Safe,
+    /// There is less redundancy than configured.
+    Degraded,
+    /// One more failure can lose data.
+    AtRisk,
+    /// Some or all data cannot be read now.
+    Unavailable,
+    /// The leader has not counted the chunks.
+    Unknown,
+}
+
+/// The state of a cluster at a glance.
+#[derive(Debug, Serialize)]
+pub(crate) struct Overview {
+    pub(crate) safety: Safety,
+    /// The reason for `safety`.
+    pub(crate) summary: String,
+    pub(crate) leader: Option<String>,
+    pub(crate) capacity: Capacity,
+    pub(crate) activity: Vec<Activity>,
+    /// The worst first.
+    pub(crate) findings: Vec<Finding>,
+    /// Why some of the above is missing.
+    pub(crate) incomplete: Option<String>,
+    pub(crate) cluster: ClusterStatus,
+    pub(crate) chunks: Option<ChunkHealth>,
+    /// `None` for a cluster without regions, or without a leader.
+    pub(crate) regions: Option<RegionStatus>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Capacity {
+    /// Of all chunkservers' disks.
+    pub(crate) total_bytes: u64,
+    pub(crate) free_bytes: u64,
+    /// The sum of the files' lengths.
+    pub(crate) file_bytes: u64,
+}
+
+/// Work in progress.
+#[derive(Debug, Serialize)]
+pub(crate) struct Activity {
+    pub(crate) kind: &'static str,
+    pub(crate) what: String,
+}
+
+impl Overview {
+    /// The same codes as `health`.
+    pub(crate) fn exit(&self) -> Exit {
+        match self.findings.first().map(|worst| worst.severity) {
+            _ if self.leader.is_none() => Exit::NoLeader,
+            Some(Severity::Error) => Exit::Errors,
+            None if self.incomplete.is_none() => Exit::Done,
+            Some(Severity::Warning) | None => Exit::Warnings,
+        }
+    }
+}
+
+/// Asks the masters. Fails only if none of them answers, and waits only seconds for one that is frozen.
+pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
+    let cluster = admin::quick_status(masters)?;
+    let (masters, status) = (masters.clone().with_discovered(&cluster), cluster.clone());
+    let is_led = cluster.leader().is_some();
+    let has_regions = is_led && cluster.level >= u32::from(FormatVersion::REGIONS.raw());
+    let findings = start(&masters, move |masters| admin::findings(masters, &status))?;
+    let chunks = is_led.then(|| start(&masters, admin::chunk_health)).transpose()?;
+    let regions = has_regions.then(|| start(&masters, admin::region_status)).transpose()?;
+    let (deadline, mut incomplete) = (Instant::now() + DETAILS_TIMEOUT, None);
+    let findings = wait(&findings, deadline, &mut incomplete).unwrap_or_default();
+    let chunks = chunks.and_then(|asked| wait(&asked, deadline, &mut incomplete));
+    let regions = regions.and_then(|asked| wait(&asked, deadline, &mut incomplete));
+    let regions = regions.filter(|status: &RegionStatus| !status.regions.is_empty());
+    let (safety, summary) = match (cluster.leader(), &chunks) {
+        (None, _) => (Safety::Unavailable, "no leader; programs wait until there is one".into()),
+        (_, None) => (Safety::Unknown, "the leader has not reported on the chunks".into()),
+        (_, Some(chunks)) => {
+            let lost_region = regions.as_ref().and_then(|regions| regions.degraded.as_deref());
+            judge(chunks, cluster.voters.saturating_sub(cluster.voters_reachable), lost_region)
+        }
+    };
+    Ok(Overview {
+        safety,
+        summary,
+        leader: cluster.leader().map(|master| master.name.clone()),
+        capacity: Capacity {
+            total_bytes: cluster.total_bytes,
+            free_bytes: cluster.free_bytes,
+            file_bytes: cluster.used_bytes,
+        },
+        activity: activity(&cluster, chunks.as_ref()),
+        findings,
+        incomplete,
+        cluster,
+        chunks,
+        regions,
+    })
+}
+
+/// Runs a query on a thread that ends with the query's own timeouts, whether or not anyone still waits.
+fn start<T: Send + 'static>(
+    masters: &Masters,
+    query: impl FnOnce(&Masters) -> anyhow::Result<T> + Send + 'static,
+) -> std::io::Result<Receiver<anyhow::Result<T>>> {
+    let (masters, (sender, result)) = (masters.clone(), sync_channel(1));
+    thread::Builder::new().name("status".into()).spawn(move || drop(sender.send(query(&masters))))?;
+    Ok(result)
+}
+
+fn wait<T>(
+    result: &Receiver<anyhow::Result<T>>,
+    deadline: Instant,
+    failure: &mut Option<String>,
+) -> Option<T> {
+    let result = result.recv_timeout(deadline.saturating_duration_since(Instant::now()));
+    let result = result.unwrap_or_else(|_| Err(anyhow!("a master has stopped answering")));
+    result.map_err(|error| *failure = Some(format!("{error:#}"))).ok()
+}
+
+/// Says how safe the data of a cluster with a leader is, and why.
+fn judge(chunks: &ChunkHealth, voters_down: u64, lost_region: Option<&str>) -> (Safety, String) {
+    let with_goal = |is_meant: fn(u32) -> bool| -> u64 {
+        chunks.matrix.iter().filter(|it| is_meant(it.wanted)).map(|it| it.chunks).sum()
+    };
+    let (all, single) = (with_goal(|_| true), with_goal(|wanted| wanted == 1));
+    let conditions = [
+        ("missing", Safety::Unavailable, "cannot be read"),
+        ("endangered", Safety::AtRisk, "would not survive another failure"),
+        ("undergoal", Safety::Degraded, "have fewer copies than their goal"),
+        ("in-doubt", Safety::Degraded, "have a copy that may be incomplete"),
+    ];
+    if let Some((name, safety, what)) = conditions.into_iter().find(|(name, ..)| chunks.count(name) > 0) {
+        let so_far = if chunks.complete { "" } else { " so far" };
+        return (safety, format!("{} of {all} chunks{so_far} {what}", chunks.count(name)));
+    }
+    match lost_region {
+        _ if !chunks.complete => (Safety::Unknown, "the leader is still counting the copies".into()),
+        Some(region) => (Safety::Degraded, format!("writes go on without the region {region}")),
+        None if voters_down > 0 => {
+            (Safety::Degraded, "the chunks meet their goal, but a master is down".into())
+        }
+        None if all == 0 => (Safety::Safe, "there are no chunks yet".into()),
+        None if single > 0 => {
+            (Safety::Safe, format!("all {all} chunks meet their goal; for {single} it is one copy"))
+        }
+        None => (Safety::Safe, format!("all {all} chunks meet their goal")),
+    }
+}
+
+fn activity(cluster: &ClusterStatus, chunks: Option<&ChunkHealth>) -> Vec<Activity> {
+    let mut all = Vec::new();
+    let mut add = |kind, what| all.push(Activity { kind, what });
+    if let Some(chunks) = chunks {
+        if chunks.todo > 0 {
+            add("repair", format!("{} chunks to copy, move or trim", chunks.todo));
+        }
+        if !chunks.complete {
+            add("counting", "the leader is checking every chunk's copies".to_owned());
+        }
+    }
+    for server in &cluster.servers {
+        let name = &server.name;
+        match server.mode {
+            "draining" if server.empty == Some(true) => add("drain", format!("{name} is safe to pull now")),
+            "draining" => add("drain", format!("{name} has {} copies left", server.chunks)),
+            "maintenance" => {
+                let until = output::time(TimeNs::from_raw(server.maintenance_until_ns));
+                add("maintenance", format!("{name} until {until}"));
+            }
+            _ => {}
+        }
+    }
+    for master in &cluster.joining {
+        let what = if master.returns { "is rejoining" } else { "waits for `mooseng cluster add-master`" };
+        add("join", format!("{} {what}", master.name));
+    }
+    if let Some(scan) = &cluster.reply.scan {
+        let kind = if scan.kind == "check" { "fsck" } else { "scan" };
+        add(kind, format!("{} of about {} rows read", scan.rows, scan.rows_expected.max(scan.rows)));
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::{ChunkCount, ConditionCount};
+
+    #[test]
+    fn worst_known_fact_decides() {
+        let judge = |names: &[&'static str], complete, voters_down, region| {
+            let conditions = names.iter().map(|&condition| ConditionCount { condition, chunks: 1 }).collect();
+            let matrix = vec![ChunkCount { wanted: 2, live: 2, chunks: 5 }];
+            judge(
+                &ChunkHealth { conditions, matrix, complete, ..ChunkHealth::default() },
+                voters_down,
+                region,
+            )
+            .0
+        };
+        assert_eq!(judge(&["overgoal", "misplaced"], true, 0, None), Safety::Safe);
+        assert_eq!(judge(&[], false, 0, None), Safety::Unknown);
+        assert_eq!(judge(&[], true, 1, None), Safety::Degraded);
+        assert_eq!(judge(&[], true, 0, Some("east")), Safety::Degraded);
+        assert_eq!(judge(&["in-doubt"], true, 0, None), Safety::Degraded);
+        assert_eq!(judge(&["undergoal", "endangered"], true, 1, None), Safety::AtRisk);
+        assert_eq!(judge(&["endangered", "missing"], false, 0, None), Safety::Unavailable);
+    }
+}

@@ -1,0 +1,104 @@
+//! Lays out an [`Overview`] on 80 columns and 24 rows, however large the cluster is.
+
+use super::{Overview, Safety};
+use crate::admin::{ClusterStatus, Severity};
+use crate::output;
+
+const COLUMNS: usize = 80;
+const ACTIVITIES_MAX: usize = 3;
+const FINDINGS_MAX: usize = 4;
+
+impl Overview {
+    /// Returns the lines of the screen. Only a command to type can be wider than the screen.
+    pub(crate) fn lines(&self) -> Vec<String> {
+        let cluster = &self.cluster;
+        let safety = match self.safety {
+            Safety::Safe => "safe",
+            Safety::Degraded => "DEGRADED",
+            Safety::AtRisk => "AT RISK",
+            Safety::Unavailable => "UNAVAILABLE",
+            Safety::Unknown => "unknown",
+        };
+        let (total, free) = (self.capacity.total_bytes, self.capacity.free_bytes);
+        let (objects, length) = (cluster.inodes, output::bytes(cluster.used_bytes));
+        let mut lines = vec![
+            row("data", &format!("{safety}: {}", self.summary)),
+            row("cluster", &format!("{}, format version {}", cluster.cluster_id, cluster.level)),
+            row("masters", &masters(cluster)),
+            row("servers", &servers(cluster)),
+        ];
+        if let Some(regions) = &self.regions {
+            let names: Vec<&str> = regions.regions.iter().map(|it| it.name.as_str()).collect();
+            lines.push(row("regions", &format!("{}: {}", regions.state, names.join(", "))));
+        }
+        lines.push(row("space", &format!("{} free of {}", output::bytes(free), output::bytes(total))));
+        lines.push(row("files", &format!("{objects} objects, {length}, {} chunks", cluster.chunks)));
+        lines.push(row("clients", &cluster.sessions.to_string()));
+        lines.extend(self.activity_lines());
+        lines.push(String::new());
+        lines.extend(self.finding_lines());
+        lines
+    }
+
+    fn activity_lines(&self) -> Vec<String> {
+        let shown = self.activity.iter().take(ACTIVITIES_MAX);
+        let mut texts: Vec<String> = shown.map(|it| format!("{}: {}", it.kind, it.what)).collect();
+        match self.activity.len() {
+            0 if self.chunks.is_none() => texts.push("unknown".into()),
+            0 => texts.push("no repair, drain or check".into()),
+            all if all > ACTIVITIES_MAX => texts.push(format!("and {} more: --json", all - ACTIVITIES_MAX)),
+            _ => {}
+        }
+        texts.iter().enumerate().map(|(at, text)| row(if at == 0 { "running" } else { "" }, text)).collect()
+    }
+
+    fn finding_lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for it in self.findings.iter().take(FINDINGS_MAX) {
+            let severity = if it.severity == Severity::Error { "ERROR" } else { "warning" };
+            lines.push(row(severity, &format!("{}: {}", it.id, it.message)));
+            lines.push(format!("  next   {}", output::printable(&it.command)));
+        }
+        let more = self.findings.len().saturating_sub(FINDINGS_MAX);
+        if let Some(why) = &self.incomplete {
+            lines.push(row("warning", &format!("incomplete: {why}")));
+        }
+        if more > 0 {
+            lines.push(format!("and {more} more; `mooseng health` shows all in full"));
+        } else if lines.is_empty() {
+            lines.push(row("next", "nothing to do"));
+        } else {
+            lines.push("`mooseng health` shows these in full, with their remedies".into());
+        }
+        lines
+    }
+}
+
+fn row(label: &str, text: &str) -> String {
+    let line = format!("{label:<9}{}", output::printable(text));
+    if line.chars().count() <= COLUMNS {
+        line
+    } else {
+        line.chars().take(COLUMNS - 3).chain("...".chars()).collect()
+    }
+}
+
+fn masters(cluster: &ClusterStatus) -> String {
+    let up = format!("{} of {} up", cluster.voters_reachable, cluster.voters);
+    if let Some(leader) = cluster.leader() {
+        return format!("{up}, {} more may fail; {} leads", cluster.failures_survived, leader.name);
+    }
+    let silent = cluster.masters.iter().filter(|it| it.role == "unreachable").map(|it| it.name.as_str());
+    match silent.collect::<Vec<_>>().join(", ") {
+        names if names.is_empty() => format!("{up}, electing a leader"),
+        names => format!("{up}, {} needed; no answer from {names}", cluster.voters / 2 + 1),
+    }
+}
+
+fn servers(cluster: &ClusterStatus) -> String {
+    let up = cluster.servers.iter().filter(|it| it.state == "up");
+    let (disks, failed) =
+        up.clone().fold((0, 0), |(all, failed), it| (all + it.disks, failed + it.disks_failed));
+    let failed = if failed > 0 { format!(", {failed} failed") } else { String::new() };
+    format!("{} of {} up, with {disks} disks{failed}", up.count(), cluster.servers.len())
+}
