@@ -437,6 +437,7 @@ impl Reply {
             | Self::Done
             | Self::Quarantine(_)
             | Self::Disks(_)
+            | Self::Restart(_)
             | Self::ShortCircuit(_)
             | Self::Read(..)
             | Self::Remainder(..)
