@@ -15,8 +15,8 @@ use crate::{shell, status, wait};
 /// How often a script runs before a difference counts. A value may change and change back between three runs.
 const ATTEMPTS: usize = 4;
 
-/// The commands that make no administrative call, or always use frames.
-const LOCAL: &[&str] = &[
+/// The commands that make no administrative call, always use frames, or do not end.
+const EXEMPT: &[&str] = &[
     "up",
     "link",
     "sync",
@@ -31,13 +31,20 @@ const LOCAL: &[&str] = &[
     "cluster recover",
     "cluster init",
     "join",
+    "web",
 ];
 
 /// Each script leaves the cluster as it found it. A line is a `mooseng` command that must succeed, one that must end with
 /// one of the exit codes before its `:`, or a shell command after `!`.
 const SCRIPTS: &[&str] = &[
     "cluster status
+     0,4: status
      0,4: health
+     top --once
+     events --kind upgrade
+     session list
+     1: session evict 999999 --yes
+     scrub status
      fsck
      chunk matrix
      chunk list --missing
@@ -50,6 +57,7 @@ const SCRIPTS: &[&str] = &[
      balance status",
     "file info $MNT/file
      file check $MNT/file
+     file du $MNT/file
      file repair $MNT/file --dry-run
      class explain $MNT/file",
     "class create three --keep 3
@@ -86,12 +94,18 @@ const SCRIPTS: &[&str] = &[
      trash restore /deleted
      ! rm $MNT/deleted && $MOOSENG sync $MNT
      trash purge --all",
-    "cluster upgrade
+    "1: cluster upgrade
      cluster topology show
      cluster topology import $TMP/topology --dry-run
      1: cluster add-master master-9 --dry-run
      cluster remove-master $FOLLOWER --dry-run
      cluster transfer-leader $FOLLOWER --dry-run",
+    "cluster token
+     cluster token list
+     1,2: cluster token revoke 0000000000000001
+     cluster restart --rolling --dry-run
+     ! rm -f $TMP/bundle.tar.gz
+     debug bundle --output $TMP/bundle.tar.gz",
     "region list
      region status
      0,1: region add east,west --tiebreaker north --dry-run
@@ -118,7 +132,7 @@ pub(super) fn agree(context: &Context, cluster: &Cluster) -> Result<()> {
             .flat_map(|script| script.lines())
             .map(|line| parse(line).1)
             .find(|line| is(line, name));
-        let line = line.with_context(|| format!("`mooseng {name}` is in neither SCRIPTS nor LOCAL"))?;
+        let line = line.with_context(|| format!("`mooseng {name}` is in neither SCRIPTS nor EXEMPT"))?;
         runner.uses_grpc(line)?;
     }
     SCRIPTS.iter().try_for_each(|script| runner.compare(script))?;
@@ -140,7 +154,7 @@ fn parse(line: &str) -> (&str, &str) {
 /// Adds the commands at and below `words` to `found`.
 fn walk(cluster: &Cluster, words: &[&str], found: &mut BTreeMap<String, bool>) -> Result<()> {
     let name = words.join(" ");
-    if words.last() == Some(&"help") || LOCAL.iter().any(|local| is(&name, local)) {
+    if words.last() == Some(&"help") || EXEMPT.iter().any(|local| is(&name, local)) {
         return Ok(());
     }
     let help = shell::stdout(cluster.mooseng(words).arg("-h"))?;
