@@ -43,9 +43,14 @@ const COMMANDS: &[(&str, &str, Needs, i32)] = &[
     ("class remove", "one --dry-run", Leader, 1),
     ("class show", "one", Leader, 0),
     ("cluster add-master", "master-1 --dry-run", Leader, 1),
+    ("cluster init", "", NoJson, 0),
     ("cluster recover", "--config SCRATCH/none.toml", Nothing, 2),
     ("cluster remove-master", "master-1 --transfer --dry-run", Leader, 0),
+    ("cluster restart", "--rolling --dry-run --force", Leader, 0),
     ("cluster status", "", Leader, 0),
+    ("cluster token", "--ttl 1m", Leader, 0),
+    ("cluster token list", "", Leader, 0),
+    ("cluster token revoke", "0123456789abcdef", Leader, 1),
     ("cluster topology import", "EMPTY --dry-run", Leader, 0),
     ("cluster topology show", "", Leader, 0),
     ("cluster transfer-leader", "--dry-run", Leader, 0),
@@ -56,6 +61,7 @@ const COMMANDS: &[(&str, &str, Needs, i32)] = &[
     ("config list", "", Leader, 0),
     ("config set", "balance default", Leader, 0),
     ("daemon", "", NoJson, 0),
+    ("debug bundle", "--output SCRATCH/bundle.tar.gz", Masters, 0),
     ("disk readonly", "chunkserver-1 DISK", Masters, 0),
     ("disk drain", "chunkserver-1 DISK --dry-run", Masters, 0),
     ("disk enable", "chunkserver-1 DISK", Masters, 0),
@@ -72,6 +78,7 @@ const COMMANDS: &[(&str, &str, Needs, i32)] = &[
     ("grpc token", "", Nothing, 0),
     ("health", "", Leader, 0),
     ("health explain", "NO_LEADER", Nothing, 0),
+    ("join", "", NoJson, 0),
     ("key", "", NoJson, 0),
     ("link cut", "east", Nothing, 1),
     ("link list", "", Nothing, 1),
@@ -198,6 +205,9 @@ fn placeholders(context: &Context, cluster: &Cluster) -> Result<Vec<(&'static st
 
 fn run(cluster: &Cluster, words: &[String], code: i32) -> Result<()> {
     let checked = Ran::new(cluster.mooseng(&[]).args(words)).and_then(|ran| {
+        if let Some([_, written]) = words.windows(2).find(|pair| pair[0] == "--output") {
+            fs::remove_file(written).with_context(|| format!("{ran:?}"))?;
+        }
         let values = ran.json()?;
         ensure!(ran.code == code, "expected exit code {code}: {ran:?}");
         ensure!(code == 0 || !values.is_empty(), "an error without JSON: {ran:?}");
