@@ -55,7 +55,7 @@ fn describe(state: &MetaState, command: &Command) -> Option<(String, String)> {
             class(state.class(*id)?.name.to_string(), "changed")
         }
         Command::Class(ClassCommand::Import { classes, .. }) => match classes.as_slice() {
-            [] => return None,
+            [] => None,
             [only] => class(only.name.to_string(), "imported"),
             [first, rest @ ..] => {
                 class(first.name.to_string(), &format!("imported with {} more", rest.len()))

@@ -145,21 +145,14 @@ pub(super) fn dispatch(
 ) -> Result<Action, CallError> {
     match header.kind {
         pb::ClusterStatusRequest::KIND => admin::cluster_status(service, groups, now),
-        pb::CheckRequest::KIND => {
-            let root = groups.root_mut();
-            service.scans.request(root, now.mono, (conn, header), Scan::Check, &mut service.out)?;
-            Ok(Action::Later(root.cell()))
-        }
-        pb::FindNamesRequest::KIND => {
-            let (root, scan) = (groups.root_mut(), Scan::for_names(&decode(body)?)?);
-            service.scans.request(root, now.mono, (conn, header), scan, &mut service.out)?;
-            Ok(Action::Later(root.cell()))
-        }
-        pb::ListTrashRequest::KIND => {
-            let (root, from) = (groups.root_mut(), decode::<pb::ListTrashRequest>(body)?.from);
-            let scan = Scan::Trash(InodeId::from_raw(from));
-            service.scans.request(root, now.mono, (conn, header), scan, &mut service.out)?;
-            Ok(Action::Later(root.cell()))
+        pb::CheckRequest::KIND | pb::FindNamesRequest::KIND | pb::ListTrashRequest::KIND => {
+            let scan = match header.kind {
+                pb::CheckRequest::KIND => Scan::Check,
+                pb::FindNamesRequest::KIND => Scan::for_names(&decode(body)?)?,
+                _ => Scan::Trash(InodeId::from_raw(decode::<pb::ListTrashRequest>(body)?.from)),
+            };
+            service.scans.request(groups.root_mut(), now.mono, (conn, header), scan, &mut service.out)?;
+            Ok(Action::Later(CellId::ROOT))
         }
         pb::RestoreTrashRequest::KIND => trash::restore(groups.root(), now.mono, decode(body)?),
         pb::PurgeTrashRequest::KIND => trash::purge(groups.root(), decode(body)?),

@@ -19,6 +19,7 @@ use crate::conn::ConnId;
 use crate::group::{Group, Now};
 use crate::lease::{self, Creation, CreatorRights, Rights};
 use crate::multiregion::placement::Place;
+use crate::registry::sessions::ClientId;
 
 /// Builds the reply to an applied command, given the response, the requesting session, if any, and the changed inodes.
 pub(super) fn complete(
@@ -66,16 +67,7 @@ pub(super) fn complete(
             grant_reply(service, group.state(), now, (session, conn), grant)?.encode_to_vec()
         }
         (Context::OpenedSession(client, read_epoch), Response::Session(session)) => {
-            let here = service.cell(cell);
-            here.sessions.opened(session, client, now.mono);
-            here.sessions.resumed(session, conn, now.mono);
-            let epoch = lease::epoch_at(group.state().format_version(), read_epoch);
-            here.leases.opened(session, epoch, now.mono);
-            let reply = metadata::session_reply(&service.config, group.state(), session);
-            let read_lease_ms = (epoch > 0).then_some(lease::TERM.as_millis() as u32);
-            let write_back_bytes = Some(service.reserve(group.state(), session, now.mono));
-            pb::OpenSessionReply { read_lease_ms, write_back_bytes, regions: region_map(group), ..reply }
-                .encode_to_vec()
+            opened_session(service, group, now.mono, (session, client, conn), read_epoch).encode_to_vec()
         }
         (Context::PutClass, Response::Class(id)) => {
             classes::put_reply(service, group, now.mono, id)?.encode_to_vec()
@@ -101,6 +93,25 @@ pub(super) fn complete(
         }
         (_, response) => return Err(mismatched(&response)),
     })
+}
+
+/// Registers a session that was opened or reclaimed over this connection, and returns the reply.
+fn opened_session(
+    service: &mut Service,
+    group: &Group,
+    now: Duration,
+    (session, client, conn): (SessionId, ClientId, ConnId),
+    read_epoch: u64,
+) -> pb::OpenSessionReply {
+    let here = service.cell(group.cell());
+    here.sessions.opened(session, client, now);
+    here.sessions.resumed(session, conn, now);
+    let epoch = lease::epoch_at(group.state().format_version(), read_epoch);
+    here.leases.opened(session, epoch, now);
+    let reply = metadata::session_reply(&service.config, group.state(), session);
+    let read_lease_ms = (epoch > 0).then_some(lease::TERM.as_millis() as u32);
+    let write_back_bytes = Some(service.reserve(group.state(), session, now));
+    pb::OpenSessionReply { read_lease_ms, write_back_bytes, regions: region_map(group), ..reply }
 }
 
 /// Applies the side effects of a response to the service.

@@ -213,12 +213,12 @@ impl ClusterCommand {
                 w.raw(client);
                 w.bytes(name.as_bytes());
             }
-            Self::CloseSession { session } => {
-                w.u8(tag::CLOSE_SESSION);
-                w.session(*session);
-            }
-            Self::LapseSession { session } => {
-                w.u8(tag::LAPSE_SESSION);
+            Self::CloseSession { session } | Self::LapseSession { session } => {
+                w.u8(if matches!(self, Self::CloseSession { .. }) {
+                    tag::CLOSE_SESSION
+                } else {
+                    tag::LAPSE_SESSION
+                });
                 w.session(*session);
             }
             Self::RevokeLease { inode, index } => {

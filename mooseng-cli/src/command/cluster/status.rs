@@ -195,6 +195,9 @@ mod tests {
             orphans: 0,
             workers: Vec::new(),
             cells: Vec::new(),
+            total_bytes: 0,
+            free_bytes: 0,
+            reply: mooseng_protocol::pb::ClusterStatusReply::default(),
         }
     }
 
