@@ -3,6 +3,7 @@
 mod activity;
 mod chunks;
 mod copies;
+mod disks;
 mod health;
 mod names;
 mod regions;
@@ -38,7 +39,9 @@ pub(crate) use activity::{Event, Session, SessionFile, event_page, recent_events
 pub(crate) use chunks::{ChunkCount, ConditionCount};
 pub(crate) use chunks::{ChunkHealth, chunk_health, condition_name};
 pub(crate) use copies::{Chunk, Copy, chunks};
+pub(crate) use disks::{disk_state, probe_server};
 pub(crate) use health::{Finding, Severity, findings};
+pub(crate) use names::File;
 pub(crate) use regions::{RegionSettings, RegionStatus, region_status};
 pub(crate) use scans::call_scan;
 pub(crate) use status::{ClusterStatus, Master, Server, cluster_status, quick_status};
@@ -47,6 +50,8 @@ pub(crate) use transport::Transport;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a leader is waited for.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// In the background, the limit for both a reply and the wait for a leader.
+const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two rounds of attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum masters to contact, including discovered ones: twice what a configuration can name.
@@ -58,6 +63,7 @@ pub(crate) struct Masters {
     pub(crate) addresses: Vec<String>,
     caller: Caller,
     transport: Transport,
+    is_background: bool,
 }
 
 impl Masters {
@@ -68,7 +74,13 @@ impl Masters {
 
     fn in_role(role: Role, addresses: Vec<String>, key: PrincipalKey) -> Self {
         let hello = pb::Hello::new(role.into(), "mooseng", None, SUPPORTED);
-        Self { addresses, caller: Caller::new(hello, key, nonce), transport: Transport::default() }
+        let caller = Caller::new(hello, key, nonce);
+        Self { addresses, caller, transport: Transport::default(), is_background: false }
+    }
+
+    /// Makes calls to the leader give up soon and show no progress, for a caller that repeats them anyway.
+    pub(crate) fn in_background(self) -> Self {
+        Self { is_background: true, ..self }
     }
 
     /// Selects the transport of all calls, to masters and chunkservers.
@@ -146,7 +158,11 @@ fn known_masters(target: &Target) -> anyhow::Result<Vec<String>> {
 
 /// Tries each master in turn, following leader hints, until the leader replies.
 pub(crate) fn call_leader<R: Rpc>(masters: &Masters, request: &R) -> anyhow::Result<R::Reply> {
-    call_leader_within(masters, request, REPLY_TIMEOUT)
+    call_leader_within(
+        masters,
+        request,
+        if masters.is_background { BACKGROUND_TIMEOUT } else { REPLY_TIMEOUT },
+    )
 }
 
 /// Calls the leader with a custom reply timeout, for long operations.
@@ -158,7 +174,7 @@ pub(crate) fn call_leader_within<R: Rpc>(
     let clock = SystemClock::default();
     let mut addresses = masters.addresses.clone();
     let (mut last, mut waiting) = (None, None);
-    while clock.monotonic() < LEADER_TIMEOUT {
+    while clock.monotonic() < if masters.is_background { BACKGROUND_TIMEOUT } else { LEADER_TIMEOUT } {
         let mut next = 0;
         while let Some(address) = addresses.get(next).cloned() {
             next += 1;
@@ -179,7 +195,9 @@ pub(crate) fn call_leader_within<R: Rpc>(
                 Err(error) => return Err(error.into()),
             }
         }
-        waiting.get_or_insert_with(|| Progress::new("waiting for a leader", ""));
+        if !masters.is_background {
+            waiting.get_or_insert_with(|| Progress::new("waiting for a leader", ""));
+        }
         clock.sleep(RETRY_PAUSE);
     }
     let why = last.map_or_else(String::new, |error| format!(" ({:#})", anyhow::Error::from(error)));

@@ -5,12 +5,15 @@ mod command;
 mod exit;
 mod layout;
 mod machine;
+mod monitor;
 mod mount_tools;
 mod output;
 mod overview;
 mod programs;
 mod rtt;
+mod top;
 mod up;
+mod web;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -52,6 +55,10 @@ pub(crate) struct Target {
 enum Command {
     /// Show whether the data is safe, what is running and what to do next; exit as `health` does
     Status(command::status::StatusArgs),
+    /// Watch throughput, latency, servers, repair and clients
+    Top(top::TopArgs),
+    /// Serve a read-only view of the cluster to browsers
+    Web(web::WebArgs),
     /// Create a cluster in a directory, start it and mount it
     Up(up::UpArgs),
     /// Create a cluster, admit machines, manage the masters, and restart the daemons
@@ -157,6 +164,8 @@ fn main() -> ExitCode {
         Command::Daemon(daemon) => return run_daemon(daemon),
         Command::Up(args) => up::run(&cli.target, &args),
         Command::Status(args) => command::status::run(&cli.target, &args),
+        Command::Top(args) => top::run(&cli.target, &args),
+        Command::Web(args) => web::run(&cli.target, &args),
         Command::Cluster(command) => command::cluster::run(&cli.target, &command),
         Command::Region(command) => command::region::run(&cli.target, &command),
         Command::Link(command) => command::link::run(&cli.target, &command),

@@ -10,7 +10,9 @@ mod proxy;
 mod regions;
 mod relocate;
 mod system;
+mod web;
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -18,6 +20,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use mooseng_env::daemon::DirLock;
+use mooseng_env::http::HttpServer;
 use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::principal::Role;
 use signal_hook::consts::{SIGCHLD, SIGINT, SIGTERM};
@@ -105,7 +108,8 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
     let links = layout.regions.as_ref().map(|regions| Links::start(&data, regions)).transpose()?;
     let done = match start(&mut daemons, &layout, &mounts, args.rtt.is_some(), &mut signals) {
         Ok(true) => {
-            announce(&data, &mounts, &layout);
+            let web = web::start(&data, &layout);
+            announce(&data, &mounts, &layout, web.as_ref().map(HttpServer::address));
             watch(&mut daemons, links.as_ref(), args.respawn, &mut signals)
         }
         Ok(false) => Ok(()),
@@ -216,7 +220,7 @@ fn stop_requested(signals: &mut Signals) -> bool {
     signals.pending().any(|signal| signal != SIGCHLD)
 }
 
-fn announce(data: &Path, mounts: &[Mount], layout: &Layout) {
+fn announce(data: &Path, mounts: &[Mount], layout: &Layout, web: Option<SocketAddr>) {
     let targets = metrics::targets_path(data);
     let data = data.display();
     output::line(&format!("cluster {} is up", layout.cluster_id));
@@ -231,6 +235,7 @@ fn announce(data: &Path, mounts: &[Mount], layout: &Layout) {
     output::line(&format!("  logs {data}/log"));
     output::line(&format!("  metrics targets {}", output::path(&targets)));
     mounts.iter().for_each(|mount| output::line(&format!("  mounted at {}", mount.point.display())));
+    web.iter().for_each(|address| output::line(&format!("  web view http://{address}/")));
     output::line("try:");
     // Use this executable's path, since it may not be in `PATH`.
     let program =

@@ -58,7 +58,7 @@ export function summary(view, cluster) {
   const up = view.servers.filter((it) => it.state !== "down" && it.state !== "unreachable").length;
   const failed = view.servers.reduce((sum, it) => sum + it.disks_failed, 0);
   const disks = view.servers.reduce((sum, it) => sum + it.disks.length, 0);
-  const open = view.clients.reduce((sum, it) => sum + it.open_files, 0);
+  const open = view.clients.reduce((sum, it) => sum + (it.open_files ?? 0), 0);
   const quorum = spare > 0 ? `${count(spare)} more may fail` : "no more may fail";
   const leads = cluster.leader !== null;
   return [

@@ -79,7 +79,7 @@ export interface Client extends Throughput {
   name: string;
   state: string;
   address: string;
-  open_files: number;
+  open_files: number | null;
 }
 
 export interface Chunks {

@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::{Masters, call_leader};
 
 /// Sums over all chunks.
-#[derive(Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct ChunkHealth {
     pub(crate) matrix: Vec<ChunkCount>,
     pub(crate) conditions: Vec<ConditionCount>,
@@ -23,7 +23,7 @@ pub(crate) struct ChunkHealth {
 }
 
 /// The number of chunks with a given goal and number of live copies.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) struct ChunkCount {
     pub(crate) wanted: u32,
     pub(crate) live: u32,
@@ -31,7 +31,7 @@ pub(crate) struct ChunkCount {
 }
 
 /// Chunks in a condition.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) struct ConditionCount {
     pub(crate) condition: &'static str,
     pub(crate) chunks: u64,

@@ -13,7 +13,7 @@ use super::{Masters, cluster_status};
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What an administrator has configured.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) struct RegionSettings {
     pub(crate) preferred: Option<String>,
     pub(crate) rtt_max_ms: u32,
@@ -21,7 +21,7 @@ pub(crate) struct RegionSettings {
     pub(crate) on_region_loss: &'static str,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) struct RegionStatus {
     /// `unprotected`, `protected`, `degraded` or `recovering`.
     pub(crate) state: &'static str,
@@ -41,7 +41,7 @@ pub(crate) struct RegionStatus {
     pub(crate) findings: Vec<RegionFinding>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) struct Region {
     pub(crate) name: String,
     pub(crate) holds_data: bool,
@@ -54,7 +54,7 @@ pub(crate) struct Region {
 }
 
 /// One direction of a link.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) struct Link {
     pub(crate) from: String,
     pub(crate) to: String,
@@ -66,7 +66,7 @@ pub(crate) struct Link {
 }
 
 /// How far a master's clock is ahead of the median.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) struct ClockSkew {
     pub(crate) master: String,
     pub(crate) skew_us: i64,
@@ -74,7 +74,7 @@ pub(crate) struct ClockSkew {
 }
 
 /// A problem, with the keys that `health` uses.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) struct RegionFinding {
     pub(crate) id: String,
     /// `warning` or `error`.

@@ -23,6 +23,9 @@ pub(crate) struct RpcMetrics {
     zero_copy_bytes: u64,
     /// Metrics by request name.
     pub(crate) requests: BTreeMap<String, RequestMetrics>,
+    /// All of the above, with the histograms.
+    #[serde(skip)]
+    pub(crate) snapshot: Snapshot,
 }
 
 /// The metrics of one request kind.
@@ -55,6 +58,7 @@ impl From<MetricsMessage> for RpcMetrics {
             sent_bytes: snapshot.moved.sent,
             zero_copy_bytes: snapshot.moved.shortcut,
             requests,
+            snapshot,
         }
     }
 }

@@ -77,13 +77,7 @@ pub(crate) struct Disk {
 
 impl Disk {
     fn new(server: &Server, status: pb::DiskStatus) -> Self {
-        let state = match status.state() {
-            pb::DiskState::Removed => "removed",
-            _ if status.failed => "failed",
-            pb::DiskState::Draining => "draining",
-            pb::DiskState::ReadOnly => "read-only",
-            pb::DiskState::ReadWrite => "read-write",
-        };
+        let state = admin::disk_state(&status);
         Self {
             server: server.id,
             name: server.name.clone(),

@@ -1,0 +1,259 @@
+//! The monitor samples a cluster in the background, for `top` and the web view.
+//!
+//! Masters, chunkservers and file names are each fetched by a thread of their own, so that a frozen node delays only its
+//! own part of the view, and never the caller.
+
+mod files;
+mod load;
+mod probe;
+mod sampler;
+pub(crate) mod view;
+
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mooseng_env::{Clock as _, SystemClock, Threads};
+use mooseng_protocol::rpc_metrics::Snapshot;
+
+pub(crate) use self::files::FileAtRisk;
+use self::load::Counters;
+pub(crate) use self::load::Requests;
+use self::probe::{Report, Status};
+use self::sampler::Reading;
+pub(crate) use self::sampler::{HISTORY_POINTS_MAX, Point, Repair, Throughput};
+use self::view::{Sources, View};
+use crate::admin::{self, Masters};
+use crate::exit::Exit;
+
+/// How long a visit keeps the monitor working.
+const VISIT: Duration = Duration::from_secs(30);
+/// The shortest pause between two lookups of file names.
+const FILES_PAUSE_MIN: Duration = Duration::from_secs(10);
+/// The pause is also this many times as long as the lookup, which keeps a thread of the leader busy.
+const FILES_PAUSE_FACTOR: u32 = 20;
+
+/// When the monitor samples.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Schedule {
+    Always,
+    /// Only for a while after each [`Monitor::visit`]. In between, its threads sleep and nothing is sent.
+    OnVisits,
+}
+
+/// A running monitor.
+#[derive(Debug)]
+pub(crate) struct Monitor {
+    shared: Arc<Shared>,
+    /// Not joined: a thread may be waiting for a frozen node, it changes nothing, and the process is about to exit.
+    _threads: Threads,
+}
+
+#[derive(Debug)]
+struct Shared {
+    interval: Duration,
+    schedule: Schedule,
+    clock: SystemClock,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    sources: Sources,
+    files: Vec<FileAtRisk>,
+    visited_until: Duration,
+    is_stopped: bool,
+}
+
+impl Monitor {
+    pub(crate) fn start(given: Masters, interval: Duration, schedule: Schedule) -> std::io::Result<Self> {
+        let (clock, state, changed) = (SystemClock::default(), Mutex::default(), Condvar::new());
+        let shared = Arc::new(Shared { interval, schedule, clock, state, changed });
+        let threads = Threads::default();
+        let [masters, servers, files] = [(); 3].map(|()| Arc::clone(&shared));
+        threads.spawn("watch-masters", move || masters.watch_masters(&given.in_background()))?;
+        threads.spawn("watch-servers", move || servers.watch_servers())?;
+        threads.spawn("watch-files", move || files.watch_files())?;
+        Ok(Self { shared, _threads: threads })
+    }
+
+    /// Returns the current view, and the samples after a time.
+    pub(crate) fn view(&self, after_unix_ms: u64) -> (View, Vec<Point>) {
+        let state = self.shared.lock();
+        let history = state.sources.sampler.history.iter().filter(|point| point.unix_ms > after_unix_ms);
+        (state.sources.view(self.shared.clock.monotonic(), self.shared.interval), history.copied().collect())
+    }
+
+    /// Records that somebody is looking at the web view, and returns the files at risk, which only it shows.
+    pub(crate) fn visit(&self) -> Vec<FileAtRisk> {
+        let mut state = self.shared.lock();
+        let now = self.shared.clock.monotonic();
+        if now >= state.visited_until {
+            state.files.clear();
+            if self.shared.schedule == Schedule::OnVisits {
+                state.sources.status = None;
+                state.sources.reports.clear();
+                state.sources.sampler.pause();
+            }
+        }
+        state.visited_until = now + VISIT;
+        self.shared.changed.notify_all();
+        state.files.clone()
+    }
+
+    /// Waits until all rates are known that will be, but at most `limit`. Fails if no master replies.
+    pub(crate) fn await_rates(&self, limit: Duration) -> anyhow::Result<()> {
+        let is_waiting = |state: &mut State| {
+            let Sources { status, sampler, .. } = &state.sources;
+            let is_complete = sampler.history.len() > 1 && sampler.masters.has_rates();
+            !matches!(status, Some(Err(_)))
+                && (!is_complete || sampler.awaits_clients(self.shared.clock.monotonic()))
+        };
+        let waited = self.shared.changed.wait_timeout_while(self.shared.lock(), limit, is_waiting);
+        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        match &state.sources.status {
+            Some(Ok(_)) => {
+                self.shared.sample(&mut state);
+                Ok(())
+            }
+            Some(Err(error)) => Err(Exit::of(error).error(anyhow::anyhow!("{error:#}"))),
+            None => Err(Exit::NoLeader.error(anyhow::anyhow!("no master has replied: check that they run"))),
+        }
+    }
+}
+
+impl Drop for Monitor {
+    fn drop(&mut self) {
+        self.shared.lock().is_stopped = true;
+        self.shared.changed.notify_all();
+    }
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_visited(&self, state: &State) -> bool {
+        self.clock.monotonic() < state.visited_until
+    }
+
+    fn is_active(&self, state: &State) -> bool {
+        self.schedule == Schedule::Always || self.is_visited(state)
+    }
+
+    /// Until the monitor stops: waits for `input` to give a value, runs `step` on it, and pauses. `pause` gets the time
+    /// that the step took.
+    fn repeat<T>(
+        &self,
+        input: impl Fn(&State) -> Option<T>,
+        mut step: impl FnMut(T),
+        pause: impl Fn(Duration) -> Duration,
+    ) {
+        let mut state = self.lock();
+        while !state.is_stopped {
+            let Some(input) = input(&state) else {
+                state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+                continue;
+            };
+            drop(state);
+            let began = self.clock.monotonic();
+            step(input);
+            self.changed.notify_all();
+            let pause = pause(self.clock.monotonic().saturating_sub(began));
+            let waited = self.changed.wait_timeout_while(self.lock(), pause, |state| !state.is_stopped);
+            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
+
+    /// The rest of the interval. A slow cluster still gets a pause.
+    fn rest(&self, took: Duration) -> Duration {
+        self.interval.saturating_sub(took).max(self.interval / 4)
+    }
+
+    fn watch_masters(&self, given: &Masters) {
+        let mut known = given.clone();
+        let step = |()| {
+            let status = probe::status(given, &known, &self.clock);
+            if let Ok(status) = &status {
+                known = status.masters.clone();
+            }
+            self.lock().record_status(status, self.clock.monotonic());
+        };
+        self.repeat(|state| self.is_active(state).then_some(()), step, |took| self.rest(took));
+    }
+
+    fn watch_servers(&self) {
+        let step = |status: Arc<Status>| {
+            let up = status.overview.cluster.servers.iter().filter(|server| server.state == "up");
+            let up: Vec<(u32, String)> = up.map(|server| (server.id, server.address.clone())).collect();
+            let reports = probe::servers(&status.masters, &up, &self.clock);
+            let mut state = self.lock();
+            state.record_reports(reports);
+            self.sample(&mut state);
+        };
+        let status = |state: &State| state.sources.status().filter(|_| self.is_active(state)).cloned();
+        self.repeat(status, step, |took| self.rest(took));
+    }
+
+    fn watch_files(&self) {
+        let step = |status: Arc<Status>| match files::at_risk(&status.masters) {
+            Ok(files) => {
+                let mut state = self.lock();
+                state.files = if state.has_files_at_risk() { files } else { Vec::new() };
+            }
+            // The findings still count the chunks, and the next lookup tries again.
+            Err(error) => tracing::debug!(%error, "failed to look up the files at risk"),
+        };
+        let is_wanted = |state: &State| self.is_visited(state) && state.has_files_at_risk();
+        let status = |state: &State| state.sources.status().filter(|_| is_wanted(state)).cloned();
+        self.repeat(status, step, |took| (took * FILES_PAUSE_FACTOR).max(FILES_PAUSE_MIN));
+    }
+
+    fn sample(&self, state: &mut State) {
+        let unix_ms = u64::try_from(self.clock.wall().raw() / 1_000_000).unwrap_or(0);
+        state.sources.sampler.sample(self.clock.monotonic(), self.interval, unix_ms);
+    }
+}
+
+impl State {
+    fn has_files_at_risk(&self) -> bool {
+        let chunks = self.sources.status().and_then(|status| status.overview.chunks.as_ref());
+        chunks.is_some_and(|chunks| {
+            files::CONDITIONS.iter().any(|it| chunks.count(admin::condition_name(*it)) > 0)
+        })
+    }
+
+    fn record_status(&mut self, status: anyhow::Result<Status>, now: Duration) {
+        let sampler = &mut self.sources.sampler;
+        match &status {
+            Ok(Status { at, overview, sessions, .. }) => {
+                sampler.masters.record(overview.cluster.masters.iter().filter_map(|master| {
+                    let counters = Counters::new(&master.rpc_metrics.as_ref()?.snapshot, 0);
+                    Some(Reading { id: master.id, at: *at, counters })
+                }));
+                let sessions = sessions.as_ref().and_then(|sessions| sessions.as_ref().ok());
+                sampler.record_clients(
+                    now,
+                    sessions.map(|all| all.iter().map(|it| (it.id, it.traffic)).collect()),
+                );
+                sampler.record_backlog(now, overview.chunks.as_ref().map(|chunks| chunks.todo));
+            }
+            Err(_) => sampler.pause(),
+        }
+        self.sources.status = Some(status.map(Arc::new));
+        if !self.has_files_at_risk() {
+            self.files.clear();
+        }
+    }
+
+    fn record_reports(&mut self, reports: Vec<(u32, Report)>) {
+        self.sources.sampler.servers.record(reports.iter().filter_map(|(id, report)| {
+            let reply = report.reply.as_ref().ok()?;
+            let repaired_bytes = reply.repair.map_or(0, |repair| repair.fetched_bytes);
+            let counters = Counters::new(&Snapshot::from(reply.door.clone()?), repaired_bytes);
+            Some(Reading { id: (*id).into(), at: report.at, counters })
+        }));
+        self.sources.reports = reports.into_iter().collect();
+    }
+}

@@ -1,0 +1,69 @@
+//! Fetches what the live views show: the cluster's status from the masters, and counters from every chunkserver.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use mooseng_env::Clock;
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+
+use crate::admin::{self, Masters, Session};
+use crate::overview::{self, Overview};
+
+/// The most chunkservers that are asked at once.
+const PARALLEL_MAX: usize = 16;
+
+/// What the masters report.
+#[derive(Debug)]
+pub(super) struct Status {
+    /// When they were asked.
+    pub(super) at: Duration,
+    pub(super) overview: Overview,
+    /// `None` without a leader that replies.
+    pub(super) sessions: Option<Result<Vec<Session>, String>>,
+    /// All masters, the leader first.
+    pub(super) masters: Masters,
+}
+
+/// A chunkserver's reply.
+#[derive(Debug)]
+pub(super) struct Report {
+    pub(super) at: Duration,
+    pub(super) reply: Result<pb::ListDisksReply, CallError>,
+}
+
+/// Asks `known`. The masters that `given` names are always kept, and those that the cluster lists are added.
+pub(super) fn status(given: &Masters, known: &Masters, clock: &impl Clock) -> anyhow::Result<Status> {
+    let at = clock.monotonic();
+    let overview = overview::gather(known)?;
+    let masters = given.clone().with_discovered(&overview.cluster);
+    let sessions = || admin::sessions(&masters).map_err(|error| format!("{error:#}"));
+    let is_led = overview.leader.is_some() && overview.incomplete.is_none();
+    Ok(Status { at, sessions: is_led.then(sessions), overview, masters })
+}
+
+/// Asks these chunkservers, given by id and address.
+pub(super) fn servers(
+    masters: &Masters,
+    servers: &[(u32, String)],
+    clock: &impl Clock,
+) -> Vec<(u32, Report)> {
+    let next = AtomicUsize::new(0);
+    let ask = |(id, address): &(u32, String)| {
+        let reply = admin::probe_server(masters, address);
+        (*id, Report { at: clock.monotonic(), reply })
+    };
+    let work = || -> Vec<(u32, Report)> {
+        std::iter::from_fn(|| servers.get(next.fetch_add(1, Ordering::Relaxed))).map(ask).collect()
+    };
+    std::thread::scope(|scope| {
+        // This thread works too, so all are asked even if no other can be started.
+        let spawn = |_| std::thread::Builder::new().name("probe".into()).spawn_scoped(scope, work).ok();
+        let others: Vec<_> = (1..servers.len().min(PARALLEL_MAX)).filter_map(spawn).collect();
+        let mut reports = work();
+        for other in others {
+            reports.extend(other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        }
+        reports
+    })
+}

@@ -1,0 +1,292 @@
+//! The view: everything that `top` and the web page show at one time; pure. `web/view.d.ts` mirrors its JSON.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use serde::Serialize;
+
+use super::load::{Class, Load, Requests};
+use super::probe::{Report, Status};
+use super::sampler::{Point, Repair, Sampler, Throughput};
+use crate::admin::{self, ChunkHealth, Finding, RegionStatus};
+use crate::exit::Exit;
+use crate::output;
+use crate::overview::Overview;
+
+/// A status counts as late if it is older than the interval by this much.
+const LATE: Duration = Duration::from_secs(4);
+
+/// The state of the cluster in one word.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum State {
+    /// The masters have not replied yet.
+    #[default]
+    Starting,
+    Healthy,
+    Warning,
+    Error,
+    NoLeader,
+    /// No master replies.
+    Unreachable,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct View {
+    pub(crate) state: State,
+    /// One sentence that explains the state.
+    pub(crate) summary: String,
+    /// Why parts of the view are missing or old.
+    pub(crate) notes: Vec<String>,
+    pub(crate) findings: Vec<Finding>,
+    pub(crate) cluster: Option<Cluster>,
+    /// The latest sample.
+    pub(crate) activity: Option<Point>,
+    pub(crate) masters: Vec<Master>,
+    /// Those in trouble first, then by name.
+    pub(crate) servers: Vec<Server>,
+    pub(crate) clients: Vec<Client>,
+    pub(crate) chunks: Option<ChunkHealth>,
+    pub(crate) repair: Option<Repair>,
+    pub(crate) regions: Option<RegionStatus>,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Cluster {
+    pub(crate) id: String,
+    pub(crate) leader: Option<String>,
+    pub(crate) voters: u64,
+    pub(crate) voters_reachable: u64,
+    pub(crate) failures_survived: u64,
+    pub(crate) total_bytes: u64,
+    pub(crate) free_bytes: u64,
+    pub(crate) file_bytes: u64,
+    pub(crate) inodes: u64,
+    pub(crate) chunks: u64,
+    pub(crate) sessions: u64,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Master {
+    name: String,
+    role: String,
+    region: String,
+    address: String,
+    /// How far its log is behind the leader's.
+    lag_entries: Option<u64>,
+    requests: Requests,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Server {
+    pub(crate) id: u32,
+    pub(crate) name: String,
+    /// `up`, `draining`, `maintenance`, `down`, or `unreachable`: up for the masters, but it does not reply here.
+    pub(crate) state: &'static str,
+    pub(crate) region: String,
+    pub(crate) address: String,
+    pub(crate) labels: Vec<String>,
+    pub(crate) total_bytes: u64,
+    pub(crate) free_bytes: u64,
+    pub(crate) copies: u64,
+    pub(crate) disks_failed: u64,
+    #[serde(flatten)]
+    pub(crate) throughput: Throughput,
+    pub(crate) requests: Requests,
+    /// Empty if it does not reply.
+    pub(crate) disks: Vec<Disk>,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Disk {
+    path: String,
+    state: &'static str,
+    total_bytes: u64,
+    free_bytes: u64,
+    copies: u64,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Client {
+    pub(crate) session: u64,
+    pub(crate) name: String,
+    pub(crate) state: String,
+    pub(crate) address: String,
+    pub(crate) open_files: Option<u64>,
+    #[serde(flatten)]
+    pub(crate) throughput: Throughput,
+}
+
+impl Server {
+    pub(crate) fn is_online(&self) -> bool {
+        !["down", "unreachable"].contains(&self.state)
+    }
+
+    /// Sorts servers that need attention first.
+    pub(crate) fn urgency(&self) -> (bool, bool, bool) {
+        (self.is_online(), self.disks_failed == 0, self.state == "up")
+    }
+}
+
+/// The latest replies, from which views are made.
+#[derive(Debug, Default)]
+pub(super) struct Sources {
+    /// `None` until the masters have been asked.
+    pub(super) status: Option<Result<Arc<Status>, anyhow::Error>>,
+    pub(super) reports: BTreeMap<u32, Report>,
+    pub(super) sampler: Sampler,
+}
+
+impl Sources {
+    pub(super) fn status(&self) -> Option<&Arc<Status>> {
+        self.status.as_ref()?.as_ref().ok()
+    }
+
+    pub(super) fn view(&self, now: Duration, interval: Duration) -> View {
+        let status = match &self.status {
+            None => return View { summary: "asking the masters".into(), ..View::default() },
+            Some(Err(error)) => {
+                return View { state: State::Unreachable, summary: format!("{error:#}"), ..View::default() };
+            }
+            Some(Ok(status)) => status,
+        };
+        let overview = &status.overview;
+        let mut servers: Vec<Server> = overview.cluster.servers.iter().map(|it| self.server(it)).collect();
+        servers.sort_by_cached_key(|it| (it.urgency(), name_order(&it.name), it.id));
+        let sessions = status.sessions.iter().flatten().flatten();
+        let mut clients: Vec<Client> = sessions.map(|it| self.client(it, now)).collect();
+        clients.sort_by_cached_key(|it| (name_order(&it.name), it.session));
+        View {
+            state: state(overview),
+            summary: overview.summary.clone(),
+            notes: self.notes(status, now.saturating_sub(status.at), interval),
+            findings: overview.findings.clone(),
+            cluster: Some(cluster(overview)),
+            activity: self.sampler.latest,
+            masters: overview.cluster.masters.iter().map(|it| self.master(it, overview)).collect(),
+            servers,
+            clients,
+            chunks: overview.chunks.clone(),
+            repair: self.sampler.repair(),
+            regions: overview.regions.clone(),
+        }
+    }
+
+    fn master(&self, it: &admin::Master, overview: &Overview) -> Master {
+        let leader = overview.cluster.leader().filter(|_| it.role != "removed");
+        Master {
+            name: it.name.clone(),
+            role: it.role.clone(),
+            region: it.region.clone(),
+            address: it.address.clone(),
+            lag_entries: leader.map(|leader| leader.applied_index.saturating_sub(it.applied_index)),
+            requests: requests(self.sampler.masters.load(it.id)),
+        }
+    }
+
+    fn server(&self, it: &admin::Server) -> Server {
+        let reply = self.reports.get(&it.id).map(|report| &report.reply);
+        let load = self.sampler.servers.load(it.id.into());
+        let disk = |disk: &pb::DiskStatus| Disk {
+            path: disk.path.clone(),
+            state: admin::disk_state(disk),
+            total_bytes: disk.total_bytes,
+            free_bytes: disk.free_bytes,
+            copies: disk.chunks,
+        };
+        Server {
+            id: it.id,
+            name: it.name.clone(),
+            state: match (it.mode, reply) {
+                ("maintenance", _) => it.mode,
+                _ if it.state != "up" => "down",
+                (_, Some(Err(CallError::Transport(_)))) => "unreachable",
+                ("normal", _) => "up",
+                (mode, _) => mode,
+            },
+            region: it.region.clone(),
+            address: it.address.clone(),
+            labels: it.labels.clone(),
+            total_bytes: it.total_bytes,
+            free_bytes: it.free_bytes,
+            copies: it.chunks,
+            disks_failed: it.disks_failed,
+            throughput: load.map(Throughput::from).unwrap_or_default(),
+            requests: requests(load),
+            disks: reply.into_iter().flatten().flat_map(|reply| &reply.disks).map(disk).collect(),
+        }
+    }
+
+    fn client(&self, it: &admin::Session, now: Duration) -> Client {
+        Client {
+            session: it.id,
+            name: it.name.clone(),
+            state: it.state.clone(),
+            address: it.address.clone(),
+            open_files: it.open_files,
+            throughput: self.sampler.client(it.id, now),
+        }
+    }
+
+    fn notes(&self, status: &Status, age: Duration, interval: Duration) -> Vec<String> {
+        let mut notes = Vec::from_iter(status.overview.incomplete.clone());
+        if age > interval + LATE {
+            notes
+                .push(format!("the masters are slow to reply; this status is {} old", output::duration(age)));
+        }
+        if let Some(Err(error)) = &status.sessions {
+            notes.push(format!("clients and throughput are not shown: {error}"));
+        }
+        let replies = || self.reports.values().map(|report| &report.reply);
+        let mut errors = replies().filter_map(|reply| reply.as_ref().err());
+        if let Some(first) = errors.next() {
+            notes.push(format!("no counters from {} of the chunkservers: {first}", 1 + errors.count()));
+        }
+        let old = replies().flatten().filter(|reply| reply.door.is_none()).count();
+        if old > 0 {
+            notes.push(format!(
+                "no counters from {old} of the chunkservers: upgrade them, see docs/upgrading.md"
+            ));
+        }
+        notes
+    }
+}
+
+fn state(overview: &Overview) -> State {
+    match overview.exit() {
+        Exit::Done => State::Healthy,
+        Exit::NoLeader => State::NoLeader,
+        Exit::Warnings => State::Warning,
+        _ => State::Error,
+    }
+}
+
+fn cluster(overview: &Overview) -> Cluster {
+    let (status, capacity) = (&overview.cluster, &overview.capacity);
+    Cluster {
+        id: status.cluster_id.clone(),
+        leader: overview.leader.clone(),
+        voters: status.voters,
+        voters_reachable: status.voters_reachable,
+        failures_survived: status.failures_survived,
+        total_bytes: capacity.total_bytes,
+        free_bytes: capacity.free_bytes,
+        file_bytes: capacity.file_bytes,
+        inodes: status.inodes,
+        chunks: status.chunks,
+        sessions: status.sessions,
+    }
+}
+
+fn requests(load: Option<Load>) -> Requests {
+    load.map(|load| load.requests(&Class::ALL)).unwrap_or_default()
+}
+
+/// Orders names so that `node-2` precedes `node-10`.
+fn name_order(name: &str) -> (String, usize, String) {
+    let stem = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
+    (stem.to_owned(), name.len(), name.to_owned())
+}

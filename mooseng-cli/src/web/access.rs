@@ -1,0 +1,91 @@
+//! Decides who may use the web view; pure.
+
+use std::net::IpAddr;
+
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, header};
+use mooseng_env::secret::Secret;
+use ring::hmac;
+
+/// The rule for a listener.
+#[derive(Debug)]
+pub(super) enum Access {
+    /// On loopback: any request that is addressed to this machine. A page of another site can make the browser send a
+    /// request here by rebinding its own name, but that name is then in `Host`.
+    Local,
+    /// Requests for data must carry this token.
+    Token(Secret),
+}
+
+impl Access {
+    /// Whether a request may be answered at all.
+    pub(super) fn allows_host(&self, headers: &HeaderMap) -> bool {
+        let host = headers.get(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
+        matches!(self, Self::Token(_)) || host.is_some_and(|host| is_local(host.host()))
+    }
+
+    /// Whether a request may see the cluster's data.
+    pub(super) fn allows_data(&self, headers: &HeaderMap) -> bool {
+        let Self::Token(token) = self else { return true };
+        let credentials =
+            headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
+        let given = credentials.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+        given.and_then(|(_, given)| Secret::parse(given)).is_some_and(|given| is_same(&given, token))
+    }
+}
+
+fn is_local(host: &str) -> bool {
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host.eq_ignore_ascii_case("localhost")
+        || address.is_ok_and(|address| address.to_canonical().is_loopback())
+}
+
+/// Compares in constant time, through the tags that both give as keys.
+fn is_same(one: &Secret, other: &Secret) -> bool {
+    let key = |secret: &Secret| hmac::Key::new(hmac::HMAC_SHA256, secret.bytes());
+    hmac::verify(&key(one), &[], hmac::sign(&key(other), &[]).as_ref()).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::HeaderName;
+
+    use super::*;
+
+    fn headers(name: HeaderName, value: &str) -> HeaderMap {
+        HeaderMap::from_iter([(name, value.parse().unwrap())])
+    }
+
+    #[test]
+    fn loopback_answers_only_its_own_names() {
+        let allows = |host: &str| Access::Local.allows_host(&headers(header::HOST, host));
+        for host in ["localhost", "LocalHost:8000", "127.0.0.1:9414", "127.0.3.1", "[::1]:9414"] {
+            assert!(allows(host), "{host}");
+        }
+        for host in
+            ["", "example.org", "127.0.0.1.example.org:9414", "localhost.example.org", "192.0.2.1", "a b"]
+        {
+            assert!(!allows(host), "{host}");
+        }
+        assert!(!Access::Local.allows_host(&HeaderMap::new()));
+    }
+
+    #[test]
+    fn data_needs_the_whole_token() {
+        let token = "5a".repeat(32);
+        let access = Access::Token(Secret::parse(&token).unwrap());
+        let allows = |value: String| access.allows_data(&headers(header::AUTHORIZATION, &value));
+        assert!(allows(format!("Bearer {token}")) && allows(format!("bearer {token}")));
+        let prefix = "5a".repeat(31);
+        for value in
+            [format!("Bearer {prefix}5b"), format!("Bearer {prefix}"), format!("Basic {token}"), token]
+        {
+            assert!(!allows(value.clone()), "{value}");
+        }
+        assert!(!access.allows_data(&HeaderMap::new()));
+        assert!(
+            access.allows_host(&headers(header::HOST, "example.org")),
+            "a reverse proxy may pass any name"
+        );
+    }
+}
