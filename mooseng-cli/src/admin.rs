@@ -34,7 +34,7 @@ use crate::layout::{ADMIN_KEY, Layout};
 use crate::machine::Machine;
 use crate::output::Progress;
 
-pub(crate) use activity::{Event, Session, SessionFile, event_page, recent_events, session, sessions};
+pub(crate) use activity::{Event, Session, SessionFile, event_page, session, sessions};
 #[cfg(test)]
 pub(crate) use chunks::{ChunkCount, ConditionCount};
 pub(crate) use chunks::{ChunkHealth, chunk_health, condition_name};

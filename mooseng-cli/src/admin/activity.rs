@@ -112,17 +112,11 @@ pub(crate) fn session(masters: &Masters, id: u64) -> anyhow::Result<(Session, Ve
     Ok((found.into(), files))
 }
 
-/// Returns the events after this number, or else the newest. With `allow_stale`, the first master that replies is used.
+/// Returns a page of the events after this number. With `allow_stale`, the first master that replies is used.
 pub(crate) fn event_page(
     masters: &Masters,
-    after: Option<u64>,
-    limit: u32,
+    after: u64,
     allow_stale: bool,
 ) -> anyhow::Result<pb::ListEventsReply> {
-    call_recent(masters, &pb::ListEventsRequest { after, limit, allow_stale })
-}
-
-/// Returns up to `limit` of the newest events, the oldest first.
-pub(crate) fn recent_events(masters: &Masters, limit: u32) -> anyhow::Result<Vec<Event>> {
-    Ok(event_page(masters, None, limit, false)?.events.into_iter().map(Event::from).collect())
+    call_recent(masters, &pb::ListEventsRequest { after: Some(after), limit: 0, allow_stale })
 }

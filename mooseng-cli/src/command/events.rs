@@ -100,7 +100,7 @@ pub(crate) fn run(target: &Target, args: &EventsArgs) -> anyhow::Result<ExitCode
 fn read(masters: &Masters, mut after: u64, allow_stale: bool) -> anyhow::Result<(Vec<Event>, u64)> {
     let mut events = Vec::new();
     loop {
-        let page = admin::event_page(masters, Some(after), 0, allow_stale)?;
+        let page = admin::event_page(masters, after, allow_stale)?;
         if after > 0 && page.first > after + 1 {
             output::note(&format!(
                 "{} events were displaced before they could be read",

@@ -124,6 +124,12 @@ fn known_format_version(r: &mut Reader<'_>) -> Result<FormatVersion, CodecError>
     if SUPPORTED.has(format_version) { Ok(format_version) } else { Err(CodecError::Value("level")) }
 }
 
+/// Encodes a command that names only a session.
+fn encode_session(w: &mut Writer, tag: u8, session: SessionId) {
+    w.u8(tag);
+    w.session(session);
+}
+
 impl ClusterCommand {
     /// Returns the lowest format version that allows the command in the log.
     pub(super) fn format_version(&self) -> FormatVersion {
@@ -213,14 +219,8 @@ impl ClusterCommand {
                 w.raw(client);
                 w.bytes(name.as_bytes());
             }
-            Self::CloseSession { session } | Self::LapseSession { session } => {
-                w.u8(if matches!(self, Self::CloseSession { .. }) {
-                    tag::CLOSE_SESSION
-                } else {
-                    tag::LAPSE_SESSION
-                });
-                w.session(*session);
-            }
+            Self::CloseSession { session } => encode_session(w, tag::CLOSE_SESSION, *session),
+            Self::LapseSession { session } => encode_session(w, tag::LAPSE_SESSION, *session),
             Self::RevokeLease { inode, index } => {
                 w.u8(tag::REVOKE_LEASE);
                 w.inode(*inode);
