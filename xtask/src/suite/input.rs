@@ -35,6 +35,7 @@ struct Site<'a> {
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     let site = Site { binary: &context.binary, dir: &context.scratch, port_base: context.port_base };
+    fs::create_dir_all(site.dir)?;
     let key = site.write("cluster.key", &format!("{}\n", "5A".repeat(32)))?;
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644))?;
     check_config(&site)?;
@@ -227,6 +228,9 @@ impl Site<'_> {
             let masters = all("masters").filter(|it| it["role"] == "leader" || it["role"] == "follower");
             let up = masters.chain(all("servers").filter(|it| it["state"] == "up"));
             names = up.filter_map(|it| it["name"].as_str().map(str::to_owned)).collect();
+            names.sort_by_key(|name| {
+                (!["master-1", "master-2", "master-3"].contains(&name.as_str()), name.clone())
+            });
             Ok(names.len() == 5 && all("masters").any(|it| it["role"] == "leader"))
         });
         waited.map(|()| names).with_context(|| format!("the last status was {last}"))

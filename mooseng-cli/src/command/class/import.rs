@@ -57,7 +57,9 @@ pub(super) fn import(target: &Target, args: &ImportArgs) -> anyhow::Result<ExitC
         let class = send(&masters, replaced, it.clone(), force, true)
             .with_context(|| format!("nothing was imported: class {name}"))?;
         if !class.is_fulfilled() {
-            let problem = format!("class {name} cannot be fulfilled by the online servers");
+            let reasons: Vec<_> = class.states.iter().flat_map(|state| state.warnings.clone()).collect();
+            let problem =
+                format!("class {name} cannot be fulfilled by the online servers: {}", reasons.join("; "));
             ensure!(force || dry_run, "nothing was imported: {problem}; --force accepts it anyway");
             output::note(&problem);
         }
@@ -90,11 +92,12 @@ fn read(path: &Path) -> anyhow::Result<Vec<Definition>> {
         "{shown} defines {} classes; a cluster has at most {CLASSES_MAX}",
         class.len()
     );
-    let canonical = |it: Definition| {
+    let canonical = |(number, it): (usize, Definition)| {
+        ensure!(!it.name.is_empty(), "{shown}: [[class]] number {number} has no name");
         let what = format!("{shown}: class {:.64}", it.name);
         it.canonical().context(what)
     };
-    class.into_iter().map(canonical).collect()
+    (1..).zip(class).map(canonical).collect()
 }
 
 /// Sorts the classes into new, changed and unchanged ones, and refuses what can be seen without the masters.
