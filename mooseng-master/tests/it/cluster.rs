@@ -84,6 +84,7 @@ impl TestCluster {
             data,
             listen: self.peers.iter().find(|peer| peer.id == id).unwrap().address.clone(),
             grpc_listen: None,
+            bootstrap: true,
             cluster: CLUSTER,
             secret: mooseng_env::secret::Secret::take(&mut CLUSTER_KEY.clone()),
             peers: self.peers.clone(),
