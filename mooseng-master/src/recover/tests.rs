@@ -23,6 +23,7 @@ fn config(data: &std::path::Path) -> Config {
         data: data.to_owned(),
         listen: "127.0.0.1:2".into(),
         grpc_listen: None,
+        bootstrap: true,
         cluster: ClusterId::from_bytes([9; 16]),
         secret: Secret::take(&mut [1; 32]),
         peers: (1..=3).map(peer).collect(),
