@@ -19,7 +19,7 @@ use mooseng_types::address::{MASTER_PORT, parse_list};
 use serde::Serialize;
 
 use super::node::{self, Daemon, NodeArgs, NodeRole};
-use crate::admin::{self, Masters};
+use crate::admin::Masters;
 use crate::exit::Exit;
 use crate::machine::setup::{Membership, Node, Setup};
 use crate::machine::{Machine, address};
@@ -84,7 +84,7 @@ pub(crate) fn run(target: &Target, args: &JoinArgs) -> anyhow::Result<ExitCode> 
     let addresses: Vec<String> = grant.masters.iter().map(|master| master.address.clone()).collect();
     let masters =
         cluster_key.map(|key| Masters::new(addresses, Keyring::derive(&key).of(Role::Admin).clone()));
-    let membership = membership(&grant, &node, masters.as_ref(), &machine)?;
+    let membership = membership(&grant, &node, &machine)?;
     setup.write_keys(&key(&grant.client_key)?, cluster_key.as_ref())?;
     setup.write_configs(&node, &membership)?;
     let daemons = masters.map(|masters| args.node.start(&machine, &node, &masters)).transpose()?;
@@ -166,12 +166,7 @@ fn call(address: &str, request: &pb::JoinClusterRequest) -> Result<pb::JoinReply
 }
 
 /// Places the node in the cluster that the grant describes.
-fn membership(
-    grant: &pb::JoinGrant,
-    node: &Node,
-    masters: Option<&Masters>,
-    machine: &Machine,
-) -> anyhow::Result<Membership> {
+fn membership(grant: &pb::JoinGrant, node: &Node, machine: &Machine) -> anyhow::Result<Membership> {
     let cluster = <[u8; 16]>::try_from(&grant.cluster_id[..]).context("the grant names no cluster")?;
     // An interrupted run may have started its master under the number of another token.
     let master_id = machine.configured(Role::Master)?.map_or(grant.master_id.into(), |config| config.id);
@@ -188,36 +183,11 @@ fn membership(
         }
         peers.push(pb::JoinPeer { id: master_id, name: format!("master-{master_id}"), address });
     }
-    let status = masters.filter(|_| node.chunkserver.is_some()).map(admin::cluster_status).transpose()?;
-    let taken: Vec<&str> =
-        status.iter().flat_map(|it| &it.servers).map(|server| server.name.as_str()).collect();
     Ok(Membership {
         cluster_id: ClusterId::from_bytes(cluster).to_string(),
         masters: peers,
         master_id,
-        chunkserver_name: free_name(&host::name(), &taken),
         copies: None,
         rtt_max_ms: grant.rtt_max_ms,
     })
-}
-
-/// Returns the host name, with a number if another chunkserver has it.
-fn free_name(host: &str, taken: &[&str]) -> String {
-    let numbered = (2..=taken.len() + 1).map(|number| format!("{host}-{number}"));
-    std::iter::once(host.to_owned())
-        .chain(numbered)
-        .find(|name| !taken.contains(&name.as_str()))
-        .unwrap_or_default()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn chunkserver_name_is_unique() {
-        assert_eq!(free_name("a", &["b"]), "a");
-        assert_eq!(free_name("a", &["a"]), "a-2");
-        assert_eq!(free_name("a", &["a-3", "a", "a-2"]), "a-4");
-    }
 }

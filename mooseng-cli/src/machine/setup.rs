@@ -11,8 +11,9 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
-use mooseng_env::nonce;
+use mooseng_env::config::FILE_BYTES_MAX;
 use mooseng_env::secret::Secret;
+use mooseng_env::{nonce, text};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Role};
 use mooseng_types::address::Address;
@@ -45,7 +46,6 @@ pub(crate) struct Membership {
     pub(crate) masters: Vec<pb::JoinPeer>,
     /// The number of this machine's master.
     pub(crate) master_id: u64,
-    pub(crate) chunkserver_name: String,
     /// The default number of copies, if this machine creates the cluster.
     pub(crate) copies: Option<u8>,
     pub(crate) rtt_max_ms: u32,
@@ -195,7 +195,7 @@ impl Setup {
         }
         if role == Role::Chunkserver {
             let disks = node.disks.iter().map(|disk| path(disk)).collect::<anyhow::Result<Vec<_>>>()?;
-            keys.extend([("name", cluster.chunkserver_name.as_str().into()), ("disks", disks.into())]);
+            keys.push(("disks", disks.into()));
         }
         if role == Role::Master {
             keys.push(("id", i64::try_from(cluster.master_id)?.into()));
@@ -211,7 +211,8 @@ impl Setup {
     /// Keeps the first master from ever creating the cluster again.
     pub(crate) fn forbid_bootstrap(&self) -> anyhow::Result<()> {
         let path = self.machine.config(Role::Master);
-        let text = fs::read_to_string(&path).with_context(|| format!("read {}", output::path(&path)))?;
+        let text =
+            text::read(&path, FILE_BYTES_MAX).with_context(|| format!("read {}", output::path(&path)))?;
         if text.contains(NO_BOOTSTRAP) {
             Ok(())
         } else {

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::Args;
 use mooseng_env::secret::{self, Secret};
-use mooseng_env::{Entropy as _, SystemEntropy, host, nonce};
+use mooseng_env::{Entropy as _, SystemEntropy, nonce};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Role};
 use mooseng_types::ClusterId;
@@ -60,7 +60,6 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
         cluster_id: machine.configured(Role::Client)?.map_or_else(new_cluster_id, |config| config.cluster_id),
         masters: vec![pb::JoinPeer { id: 1, name: "master-1".into(), address: own.to_string() }],
         master_id: 1,
-        chunkserver_name: host::name(),
         copies: Some(args.copies),
         rtt_max_ms: 0,
     };

@@ -5,6 +5,8 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
+use mooseng_env::config::FILE_BYTES_MAX;
+use mooseng_env::text;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use serde::Serialize;
@@ -50,7 +52,7 @@ pub(super) fn run(target: &Target, args: &RefreshArgs) -> anyhow::Result<ExitCod
         if role == Role::Master && !peers.iter().any(|peer| peer.id == config.id) {
             continue;
         }
-        let old = std::fs::read_to_string(&path).with_context(|| format!("read {shown}"))?;
+        let old = text::read(&path, FILE_BYTES_MAX).with_context(|| format!("read {shown}"))?;
         let (key, list) = master_list(role, &peers);
         let new = with_value(&old, key, &list).with_context(|| format!("set `{key}` in {shown} by hand"))?;
         changes.extend((new != old).then_some((path, new)));

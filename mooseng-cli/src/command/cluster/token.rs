@@ -185,7 +185,7 @@ fn list(masters: &Masters, json: bool) -> anyhow::Result<()> {
         ]
     };
     let rows: Vec<_> = listing.tokens.iter().map(row).collect();
-    output::table(&["id", "state", "roles", "uses", "expires", "used by"], &rows);
+    output::table(&["ID", "STATE", "ROLES", "USES", "EXPIRES", "USED BY"], &rows);
     Ok(())
 }
 

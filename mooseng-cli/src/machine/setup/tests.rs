@@ -13,14 +13,7 @@ fn node(machine: &Machine) -> Node {
 fn membership() -> Membership {
     let peer = |id| pb::JoinPeer { id, name: format!("m\"{id}"), address: format!("10.0.0.{id}:9421") };
     let (cluster_id, masters) = ("ab".repeat(16), vec![peer(1), peer(2)]);
-    Membership {
-        cluster_id,
-        masters,
-        master_id: 2,
-        chunkserver_name: "c".into(),
-        copies: None,
-        rtt_max_ms: 0,
-    }
+    Membership { cluster_id, masters, master_id: 2, copies: None, rtt_max_ms: 0 }
 }
 
 fn install(setup: &Setup, key: u8) -> anyhow::Result<()> {
