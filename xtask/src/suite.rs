@@ -15,6 +15,7 @@ mod grpc;
 mod heal;
 mod health;
 mod input;
+mod join;
 mod journal;
 mod kill_all;
 mod kill_chunkserver;
@@ -28,6 +29,7 @@ mod power_cuts;
 mod prometheus;
 mod regions;
 mod release_data;
+mod restart;
 mod rolling_upgrade;
 mod shard_loss;
 mod shared;
@@ -152,7 +154,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 35] = [
+pub(crate) const SUITES: [Suite; 37] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
@@ -179,6 +181,8 @@ pub(crate) const SUITES: [Suite; 35] = [
     suite("outages", Idle, |_| minutes(10), outages::run),
     suite("heal", Idle, |context| minutes(context.scale(8, 20)), heal::run),
     suite("health", Idle, |_| minutes(10), health::run),
+    suite("restart", Idle, |_| minutes(12), restart::run),
+    suite("join", Idle, |_| minutes(10), join::run),
     suite("release_data", Idle, |_| minutes(8), release_data::run),
     suite("package", Idle, |context| minutes(context.scale(10, 75)), package::run),
     suite("web", Idle, |_| minutes(12), web::run),

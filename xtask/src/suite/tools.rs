@@ -28,7 +28,7 @@ pub(crate) const PROGRAMS: [Program; 13] = [
     Program {
         name: "ip",
         package: "iproute2",
-        required_by: &["failover", "regions_packets"],
+        required_by: &["failover", "join", "regions_packets"],
         optional_for: &["release_data"],
     },
     Program { name: "mkfs.ext4", package: "e2fsprogs", required_by: &["power_cuts"], optional_for: &[] },
@@ -41,7 +41,7 @@ pub(crate) const PROGRAMS: [Program; 13] = [
     Program {
         name: "nsenter",
         package: "util-linux",
-        required_by: &["failover", "regions_packets"],
+        required_by: &["failover", "join", "regions_packets"],
         optional_for: &[],
     },
     Program { name: "rsync", package: "rsync", required_by: &[], optional_for: &["smoke"] },

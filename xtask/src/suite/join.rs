@@ -1,0 +1,182 @@
+//! Sets a cluster up by running the commands of `docs/install.md` word for word, on machines made of namespaces. Then
+//! checks what the page promises about keys, tokens and failures.
+
+mod machines;
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+
+use self::machines::Machines;
+use super::{Context, Outcome};
+use crate::{shell, wait};
+
+const PAGE: &str = "docs/install.md";
+const LIMIT: Duration = Duration::from_secs(90);
+/// The machines of the page, in the order of their addresses, and one more.
+const NAMES: [&str; 6] = ["moose1", "moose2", "moose3", "store1", "desk", "spare"];
+
+/// Stands in for systemd: starts a unit's `ExecStart` as its `User`, unless `/run/refuse` exists.
+const SYSTEMCTL: &str = r#"#!/bin/sh
+for unit; do :; done
+value() { sed -n "s/^$1=//p" "/run/units/$unit"; }
+case $1 in
+show) test -f "/run/units/$unit" && echo loaded ;;
+enable)
+    test ! -e /run/refuse || { echo "Job for $unit failed" >&2; exit 1; }
+    setpriv --reuid "$(value User)" --regid "$(value User)" --clear-groups $(value ExecStart | sed s,/usr/bin,/run/bin,) \
+        < /dev/null >> "/var/log/$unit.log" 2>&1 &
+    ;;
+*) exit 1 ;;
+esac
+"#;
+
+pub(super) fn run(context: &Context) -> Result<Outcome> {
+    if let Some(program) =
+        ["ip", "nsenter", "unshare", "setpriv"].into_iter().find(|it| !shell::has_program(it))
+    {
+        return Ok(Outcome::Skipped(format!("{program} is not installed")));
+    }
+    let machines = match Machines::start(context, &NAMES) {
+        Ok(machines) => machines,
+        Err(error) => return Ok(Outcome::Skipped(format!("no namespaces here, which need root: {error:#}"))),
+    };
+    let checked = follow_page(context, &machines).and_then(|used_token| {
+        check_files(&machines)?;
+        check_refusals(&machines, &used_token)?;
+        check_interrupted_join(context, &machines)
+    });
+    checked.with_context(|| machines.log_tails())?;
+    Ok(Outcome::Passed)
+}
+
+/// Returns the machine and the command of each prompt in the page's console blocks.
+fn commands(page: &str) -> Vec<(&str, &str)> {
+    let blocks = page.split("```console\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let prompts = blocks.flat_map(str::lines).filter_map(|line| line.split_once("# "));
+    prompts.filter(|(machine, _)| !machine.contains(' ')).collect()
+}
+
+/// Runs the page. Returns the first token, which has been used.
+fn follow_page(context: &Context, machines: &Machines) -> Result<String> {
+    let page = fs::read_to_string(context.root.join(PAGE))?;
+    let mut tokens: Vec<String> = Vec::new();
+    for (machine, command) in commands(&page) {
+        println!("join: {machine}# {command}");
+        let line = command.replace("TOKEN", tokens.last().map_or("", String::as_str));
+        if command == "mooseng status" {
+            // The leader counts the chunks for a moment after a chunkserver has arrived.
+            machines.wait_for(machine, command)?;
+        }
+        let output = machines.run(machine, &line)?;
+        tokens.extend(output.split_whitespace().filter(|word| word.starts_with("mng1-")).map(str::to_owned));
+        ensure!(!command.starts_with("cat ") || output == "hello\n", "{command} printed {output:?}");
+    }
+    let status = json(machines, "desk", "mooseng cluster status --json")?;
+    let up =
+        status["servers"].as_array().context("no servers")?.iter().filter(|it| it["state"] == "up").count();
+    ensure!(status["voters_reachable"] == 3 && up == 2, "the page did not build its cluster: {status}");
+    tokens.into_iter().next().context("the page printed no token")
+}
+
+fn json(machines: &Machines, machine: &str, line: &str) -> Result<Value> {
+    Ok(serde_json::from_str(&machines.run(machine, line)?)?)
+}
+
+/// Checks who has which key, and that a node is never set up twice.
+fn check_files(machines: &Machines) -> Result<()> {
+    let listing = |machine| machines.run(machine, "cd /etc/mooseng && stat -c '%n %a' * | xargs");
+    let (desk, store) = (listing("desk")?, listing("store1")?);
+    ensure!(desk == "client.key 600 mount.toml 644\n", "the client has {desk}");
+    let wanted = "admin.key 600 chunkserver.toml 644 client.key 600 cluster.key 600 mount.toml 644\n";
+    ensure!(store == wanted, "the chunkserver has {store}");
+    machines.refuse("desk", "mooseng cluster token", "only the client key")?;
+
+    let token = machines.run("store1", "mooseng cluster token")?;
+    let content = || machines.run("moose1", "cat /etc/mooseng/*");
+    let before = content()?;
+    machines.refuse("moose1", "mooseng cluster init", "already set up")?;
+    for role in ["master", "chunkserver", "client"] {
+        machines.refuse("moose1", &format!("mooseng join --role {role} {token}"), "already set up")?;
+    }
+    ensure!(content()? == before, "a refused command changed a file");
+    Ok(())
+}
+
+/// Checks that each kind of unusable token is refused, and leaves the machine as it was.
+fn check_refusals(machines: &Machines, used: &str) -> Result<()> {
+    let token = |options: &str| json(machines, "moose1", &format!("mooseng cluster token --json {options}"));
+    let refuse = |token: &Value, role: &str, why: &str| {
+        let token = token["token"].as_str().context("no token")?;
+        machines.refuse("spare", &format!("echo {token} | mooseng join - --role {role}"), why)
+    };
+    let (brief, revoked, client) = (token("--ttl 1s")?, token("")?, token("--role client")?);
+    machines.refuse("spare", &format!("mooseng join {used} --role client"), "already been used")?;
+    machines.refuse(
+        "spare",
+        &format!("mooseng join {} --role client", &used[..40]),
+        "incomplete or mistyped",
+    )?;
+    refuse(&client, "chunkserver", "allows only the roles client")?;
+    machines.run("moose2", &format!("mooseng --transport grpc cluster token revoke {}", revoked["id"]))?;
+    refuse(&revoked, "client", "was revoked")?;
+    machines
+        .wait_for("moose1", &format!("mooseng cluster token list | grep {} | grep expired", brief["id"]))?;
+    refuse(&brief, "client", "has expired")?;
+    let left = machines.run("spare", "ls -A /etc/mooseng")?;
+    ensure!(left.is_empty(), "refused joins left {left}");
+    Ok(())
+}
+
+/// Joins a machine with systemd after the leader has changed. The first attempt fails once the token is spent.
+fn check_interrupted_join(context: &Context, machines: &Machines) -> Result<()> {
+    let token = machines.run("moose1", "mooseng cluster token")?.trim().to_owned();
+    let status = json(machines, "desk", "mooseng cluster status --json")?;
+    let leader = status["leader"].as_str().context("no leader")?.replace("master-", "moose");
+    machines.run(&leader, "kill $(cat /run/mooseng/master.pid)")?;
+    machines.wait_for(&leader, "mooseng cluster status | grep unreachable")?;
+
+    let unit = "mooseng-chunkserver.service";
+    machines.put("spare", "/run/bin/systemctl", SYSTEMCTL)?;
+    let unit_text = fs::read_to_string(context.root.join("packaging/systemd").join(unit))?;
+    machines.put("spare", &format!("/run/units/{unit}"), &unit_text)?;
+    machines.run(
+        "spare",
+        "mkdir -p /run/systemd/system && touch /run/refuse && ln -s mooseng /run/bin/mooseng-chunkserver \
+         && echo mooseng:x:64999:64999::/:/bin/false >> /etc/passwd && echo mooseng:x:64999: >> /etc/group",
+    )?;
+    let join = format!("mooseng join {token} --role chunkserver");
+    machines.refuse("spare", &join, "repeat this command")?;
+    machines.refuse("moose3", &join, "already been used")?;
+    let joined = json(machines, "spare", &format!("rm /run/refuse && {join} --json"))?;
+    ensure!(joined["daemons"][0]["unit"] == unit, "systemd was not used: {joined}");
+    let owners =
+        machines.run("spare", "stat -c %U /etc/mooseng/cluster.key /var/lib/mooseng/*/lock | sort -u")?;
+    ensure!(owners == "mooseng\n", "the chunkserver's files belong to {owners}");
+
+    machines.refuse("spare", "mooseng cluster restart --rolling", "is down")?;
+    let start =
+        "mooseng daemon master --config /etc/mooseng/master.toml >> /var/log/mooseng/master.log 2>&1 &";
+    machines.run(&leader, start)?;
+    wait::until(LIMIT, "the cluster to recover", || {
+        Ok(machines.run("spare", "mooseng cluster restart --rolling --dry-run").is_ok())
+    })?;
+    let restarted = json(machines, "spare", "mooseng cluster restart --rolling --json")?;
+    ensure!(restarted["nodes"].as_array().map(Vec::len) == Some(6), "not all daemons restarted: {restarted}");
+    let starts = machines.run("spare", &format!("grep -c ' serving ' /var/log/{unit}.log"))?;
+    ensure!(starts == "2\n", "the unit's daemon started {starts} times");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_prompts_in_console_blocks_are_commands() {
+        let page = "# Title\n```console\na# one # two\nsome output # x\n```\nb# no\n```sh\nc# no\n```\n";
+        assert_eq!(commands(page), [("a", "one # two")]);
+    }
+}
