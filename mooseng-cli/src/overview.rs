@@ -99,7 +99,12 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
         (_, None) => (Safety::Unknown, "the leader has not reported on the chunks".into()),
         (_, Some(chunks)) => {
             let lost_region = regions.as_ref().and_then(|regions| regions.degraded.as_deref());
-            judge(chunks, cluster.voters.saturating_sub(cluster.voters_reachable), lost_region)
+            judge(
+                chunks,
+                cluster.chunks,
+                cluster.voters.saturating_sub(cluster.voters_reachable),
+                lost_region,
+            )
         }
     };
     Ok(Overview {
@@ -140,12 +145,13 @@ fn wait<T>(
     result.map_err(|error| *failure = Some(format!("{error:#}"))).ok()
 }
 
-/// Says how safe the data of a cluster with a leader is, and why.
-fn judge(chunks: &ChunkHealth, voters_down: u64, lost_region: Option<&str>) -> (Safety, String) {
+/// Says how safe the data of a cluster with a leader is, and why. Of the `total` chunks, the newest are not counted yet.
+fn judge(chunks: &ChunkHealth, total: u64, voters_down: u64, lost_region: Option<&str>) -> (Safety, String) {
     let with_goal = |is_meant: fn(u32) -> bool| -> u64 {
         chunks.matrix.iter().filter(|it| is_meant(it.wanted)).map(|it| it.chunks).sum()
     };
-    let (all, single) = (with_goal(|_| true), with_goal(|wanted| wanted == 1));
+    let (counted, single) = (with_goal(|_| true), with_goal(|wanted| wanted == 1));
+    let all = total.max(counted);
     let conditions = [
         ("missing", Safety::Unavailable, "cannot be read"),
         ("endangered", Safety::AtRisk, "would not survive another failure"),
@@ -163,6 +169,10 @@ fn judge(chunks: &ChunkHealth, voters_down: u64, lost_region: Option<&str>) -> (
             (Safety::Degraded, "the chunks meet their goal, but a master is down".into())
         }
         None if all == 0 => (Safety::Safe, "there are no chunks yet".into()),
+        None if counted < all => (
+            Safety::Safe,
+            format!("no chunk is below its goal; {} new ones are being checked", all - counted),
+        ),
         None if single > 0 => {
             (Safety::Safe, format!("all {all} chunks meet their goal; for {single} it is one copy"))
         }
@@ -216,6 +226,7 @@ mod tests {
             let matrix = vec![ChunkCount { wanted: 2, live: 2, chunks: 5 }];
             judge(
                 &ChunkHealth { conditions, matrix, complete, ..ChunkHealth::default() },
+                5,
                 voters_down,
                 region,
             )

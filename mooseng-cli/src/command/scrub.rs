@@ -68,7 +68,7 @@ pub(crate) fn run(target: &Target, command: &ScrubCommand) -> anyhow::Result<Exi
     if args.json {
         output::json(&Done { schema: 1, done, servers: &did })?;
     } else {
-        did.iter().for_each(|name| output::line(&format!("{name}: {done}")));
+        did.iter().for_each(|name| output::line(&format!("{}: {done}", output::name(name))));
     }
     failed.iter().for_each(output::error);
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -79,7 +79,7 @@ fn await_status(cluster: &Cluster, safety: &str, code: i32) -> Result<Value> {
     let waited = wait::until(LIMIT, &format!("the status {safety}"), || {
         let ran = mooseng(cluster, "status --json")?;
         last = ran.last()?;
-        Ok(last["safety"] == safety && ran.code == code)
+        Ok(last["safety"] == safety && ran.code == code && (code != 0 || last["chunks"]["marked"] == 0))
     });
     waited.with_context(|| format!("last seen: {} {}", last["summary"], last["findings"]))?;
     let screen = mooseng(cluster, "status")?.stdout;

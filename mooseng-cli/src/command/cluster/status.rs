@@ -109,7 +109,9 @@ fn print_masters(status: &ClusterStatus) {
         };
         output::line(&format!("{} at {} requests to join; {message}", it.name, it.address));
     }
-    warnings(status).iter().for_each(|warning| output::line(&format!("warning: {warning}")));
+    warnings(status)
+        .iter()
+        .for_each(|warning| output::line(&format!("warning: {}", output::printable(warning))));
 }
 
 /// Returns the problems that an administrator should fix.

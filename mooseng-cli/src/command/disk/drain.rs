@@ -58,6 +58,7 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
         return Ok(ExitCode::SUCCESS);
     }
     let Disk { name, disk: path, .. } = &disk;
+    let (name, shown) = (output::name(name), output::name(path));
     match () {
         () if args.dry_run => {
             let others = disks(&masters, server)?;
@@ -71,11 +72,11 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
         }
         () if disk.safe_to_pull => {
             output::line(&format!(
-                "{path} is drained: safe to pull now, after mooseng disk remove {name} {path}"
+                "{shown} is drained: safe to pull now, after mooseng disk remove {name} {shown}"
             ));
         }
         () => output::line(&format!(
-            "{path} is draining, {} copies left; mooseng disk list shows when it can be pulled",
+            "{shown} is draining, {} copies left; mooseng disk list shows when it can be pulled",
             disk.copies
         )),
     }

@@ -84,7 +84,7 @@ fn print_result(json: bool, dry_run: bool, disk: &Disk, text: &str) -> anyhow::R
     if json {
         output::json(&Json { schema: 1, dry_run, disk })?;
     } else {
-        output::line(text);
+        output::line(&output::printable(text));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -81,6 +81,7 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
         output::json(&drained)?;
         return Ok(ExitCode::SUCCESS);
     }
+    let name = output::name(name);
     match () {
         () if args.undo => output::line(&format!("drain cancelled: {name} accepts new copies again")),
         () if args.dry_run => {
@@ -106,7 +107,7 @@ fn wait(masters: &Masters, id: u32) -> anyhow::Result<()> {
             bail!("the server is no longer registered");
         };
         if server.mode != "draining" {
-            bail!("the drain of {} was cancelled", server.name);
+            bail!("the drain of {} was cancelled", output::name(&server.name));
         }
         if server.empty == Some(true) {
             return Ok(());

@@ -49,10 +49,10 @@ pub(super) fn run(target: &Target, args: &MaintenanceArgs) -> anyhow::Result<Exi
         ..Default::default()
     };
     admin::call_leader(&masters.with_discovered(&status), &request)?;
-    let name = &server.name;
+    let name = output::name(&server.name);
     if args.json {
         let mode = if args.end { "normal" } else { "maintenance" };
-        output::json(&Maintained { schema: 1, server: name, mode, seconds })?;
+        output::json(&Maintained { schema: 1, server: &server.name, mode, seconds })?;
     } else if args.end {
         output::line(&format!("the maintenance of {name} has ended"));
     } else {

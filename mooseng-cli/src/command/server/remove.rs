@@ -30,9 +30,9 @@ pub(super) fn run(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitCode
     let status = admin::cluster_status(&masters)?;
     let server = status.find_server(&args.server)?;
     admin::call_leader(&masters.with_discovered(&status), &pb::ForgetServerRequest { server: server.id })?;
-    let name = &server.name;
+    let name = output::name(&server.name);
     if args.json {
-        output::json(&Removed { schema: 1, removed: name })?;
+        output::json(&Removed { schema: 1, removed: &server.name })?;
     } else {
         output::line(&format!("{name} removed"));
     }

@@ -46,6 +46,7 @@ const COMMANDS: &[(&str, &str, Needs, i32)] = &[
     ("cluster init", "--role client", Nothing, 2),
     ("cluster recover", "--config SCRATCH/none.toml", Nothing, 2),
     ("cluster refresh", "", Leader, 1),
+    ("cluster refresh", "", Leader, 1),
     ("cluster remove-master", "master-1 --transfer --dry-run", Leader, 0),
     ("cluster restart", "--rolling --dry-run --force", Leader, 0),
     ("cluster status", "", Leader, 0),
