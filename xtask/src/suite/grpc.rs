@@ -32,7 +32,7 @@ fn check(context: &Context, cluster: &mut Cluster) -> Result<Outcome> {
     follower_leads_to_the_others(cluster)?;
     commands::agree(context, cluster)?;
     frozen_master_is_passed_over(cluster)?;
-    daemons_are_controlled(context, cluster)?;
+    daemons_are_controlled(cluster)?;
     let outcome = match grpcurl::find(context) {
         Some(program) => grpcurl::check(context, &program, cluster).map(|()| Outcome::Passed)?,
         None => Outcome::Skipped("grpcurl is not installed; the checks of the command line passed".into()),
@@ -95,13 +95,10 @@ fn frozen_master_is_passed_over(cluster: &Cluster) -> Result<()> {
 }
 
 /// Runs the changes whose reply races with the end of the leadership, or of the process.
-fn daemons_are_controlled(context: &Context, cluster: &Cluster) -> Result<()> {
+fn daemons_are_controlled(cluster: &Cluster) -> Result<()> {
     let (name, address) = master(cluster, "follower")?;
     over_grpc(cluster, &address, &["cluster", "transfer-leader", &name])?;
-    if context.full {
-        over_grpc(cluster, &address, &["cluster", "restart", "--rolling"])?;
-    }
-    Ok(())
+    over_grpc(cluster, &address, &["cluster", "restart", "--rolling"]).map(drop)
 }
 
 fn disk(cluster: &Cluster, server: u32) -> String {

@@ -15,7 +15,7 @@ use crate::{shell, status, wait};
 /// How often a script runs before a difference counts. A value may change and change back between three runs.
 const ATTEMPTS: usize = 4;
 
-/// The commands that make no administrative call, always use frames, or do not end.
+/// The commands that make no administrative call, always use frames, set up a machine, or do not end.
 const EXEMPT: &[&str] = &[
     "up",
     "link",
@@ -30,6 +30,7 @@ const EXEMPT: &[&str] = &[
     "health explain",
     "cluster recover",
     "cluster init",
+    "cluster refresh",
     "join",
     "web",
 ];
@@ -41,7 +42,7 @@ const SCRIPTS: &[&str] = &[
      0,4: status
      0,4: health
      top --once
-     events --kind upgrade
+     events --kind leader
      session list
      1: session evict 999999 --yes
      scrub status
@@ -74,7 +75,7 @@ const SCRIPTS: &[&str] = &[
      config get balance_percent
      config diff
      config list
-     1,2: config set balance_percent 900%
+     1: config set balance_percent 900%
      balance stop
      balance start --percent 5",
     "scrub pause
@@ -84,34 +85,36 @@ const SCRIPTS: &[&str] = &[
      disk readonly chunkserver-1 $DISK
      disk enable chunkserver-1 $DISK
      disk drain chunkserver-1 $DISK --dry-run
-     0,1: disk remove chunkserver-1 $DISK --dry-run",
+     disk remove chunkserver-1 $DISK --dry-run",
     "server maintenance chunkserver-3 --for 1h
      server maintenance chunkserver-3 --end
      server drain chunkserver-3 --dry-run
      1: server remove chunkserver-3",
-    "! echo text > $MNT/deleted && sync $MNT/deleted && rm $MNT/deleted && $MOOSENG sync $MNT
+    "class change default --trash-retention 1h
+     ! echo text > $MNT/deleted && sync $MNT/deleted && rm $MNT/deleted && $MOOSENG sync $MNT
      trash list
      trash restore /deleted
      ! rm $MNT/deleted && $MOOSENG sync $MNT
-     trash purge --all",
+     trash purge --all
+     class change default --trash-retention 0",
     "1: cluster upgrade
      cluster topology show
      cluster topology import $TMP/topology --dry-run
-     1: cluster add-master master-9 --dry-run
+     1: cluster add-master master-1 --dry-run
      cluster remove-master $FOLLOWER --dry-run
      cluster transfer-leader $FOLLOWER --dry-run",
     "cluster token
      cluster token list
-     1,2: cluster token revoke 0000000000000001
+     1: cluster token revoke 0000000000000001
      cluster restart --rolling --dry-run
      ! rm -f $TMP/bundle.tar.gz
      debug bundle --output $TMP/bundle.tar.gz",
     "region list
      region status
-     0,1: region add east,west --tiebreaker north --dry-run
-     0,1: region remove east --dry-run
-     0,1: region prefer east --dry-run
-     0,1: region set --rtt-max 5ms --dry-run
+     1: region add east,west --tiebreaker north --rtt-max 5ms
+     1: region remove east
+     region prefer --none --dry-run
+     region set --rtt-max 5ms --dry-run
      1: region failover east
      1: region failback east",
 ];
@@ -164,7 +167,9 @@ fn walk(cluster: &Cluster, words: &[&str], found: &mut BTreeMap<String, bool>) -
         .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
         .filter(|it| !it.is_empty())
         .collect();
-    if below.is_empty() || help.contains("[COMMAND]") {
+    let mut usages =
+        help.lines().skip_while(|line| !line.starts_with("Usage:")).take_while(|line| !line.is_empty());
+    if usages.any(|usage| !usage.contains("<COMMAND>")) {
         found.insert(name, help.contains("--json"));
     }
     below.into_iter().try_for_each(|word| walk(cluster, &[words, &[word]].concat(), found))
@@ -220,7 +225,9 @@ impl<'a> Runner<'a> {
         let done =
             shell::finish(command.arg("--key-file").arg(self.cluster.data().join("client.key")), LIMIT)?;
         let output = done.stdout + &done.stderr;
-        ensure!(!done.status.success() && output.contains("signed with the client key"), "{line}: {output}");
+        // A bundle is written even if nothing replies.
+        let has_failed = !done.status.success() || is(line, "debug bundle");
+        ensure!(has_failed && output.contains("signed with the client key"), "{line}: {output}");
         Ok(())
     }
 
