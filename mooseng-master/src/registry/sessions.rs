@@ -21,6 +21,12 @@ const LAPSED_MAX: usize = 1024;
 /// The most revocations that are queued. A request that still waits queues its revocation again.
 const REVOCATIONS_MAX: usize = 1024;
 
+/// Returns a session's name without the machine's id, which a mount appends so that it replaces only its own predecessor.
+pub(crate) fn display_name(name: &str) -> &str {
+    let is_id = |word: &str| word.len() == 32 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+    name.rsplit_once(' ').filter(|(_, last)| is_id(last)).map_or(name, |(shown, _)| shown)
+}
+
 /// The random identity of a client.
 pub type ClientId = [u8; 16];
 

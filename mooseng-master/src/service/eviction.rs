@@ -19,6 +19,7 @@ use super::{Service, audit};
 use crate::conn::ConnId;
 use crate::group::{Group, Groups};
 use crate::lease::FENCE;
+use crate::registry::sessions::display_name;
 
 /// The most evictions that wait at a time, per cell.
 const EVICTIONS_MAX: usize = 256;
@@ -52,11 +53,8 @@ impl Service {
             return Err(CallError::Unavailable { message: "too many evictions are in progress".into() });
         }
         cell.sessions.set_evicted(session, true);
-        let event = audit::event(
-            "session",
-            &row.name,
-            &format!("session {} of {} was evicted", it.session, row.name),
-        );
+        let name = display_name(&row.name);
+        let event = audit::event("session", name, &format!("session {} of {name} was evicted", it.session));
         cell.evictions.push_back(Eviction { session, due: now + FENCE, event, caller });
         Ok(Action::Later(group.cell()))
     }

@@ -45,13 +45,14 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
 fn check(doctor: &mut Doctor) -> Result<()> {
     doctor.wait_healthy()?;
     check_capacity(doctor)?;
-    sessions::evict_a_writer(doctor)?;
-    fill_metadata_disk(doctor)?;
     // Three copies put one on every server.
     doctor.run(&["class", "create", "triple", "--keep", "3"])?;
     let directory = doctor.cluster.mount_point().join("triple");
     fs::create_dir(&directory)?;
     doctor.run(&["file", "class", "--set", "triple", &directory.to_string_lossy()])?;
+    clocks::make_surplus_copy(doctor, &directory)?;
+    sessions::evict_a_writer(doctor)?;
+    fill_metadata_disk(doctor)?;
     clocks::skew_chunkservers(doctor, &directory)?;
     freeze_servers(doctor)?;
     lose_disk(doctor)?;
@@ -109,7 +110,6 @@ fn lose_disk(doctor: &mut Doctor) -> Result<()> {
 fn check_events(doctor: &mut Doctor) -> Result<()> {
     let before = doctor.events(&[])?;
     ensure!(before.iter().zip(1_u64..).all(|(event, number)| event["number"] == number), "a gap: {before:?}");
-    ensure!(doctor.events(&["--kind", "leader"])?.len() >= 3, "elections are missing: {before:?}");
     let class = doctor.events(&["--subject", "triple"])?;
     ensure!(class.len() == 1 && class[0]["actor"] == "admin", "the class has the events {class:?}");
     ensure!(doctor.events(&["--subject", "triple", "--since", "1d"])?.is_empty(), "it is 30 days old");

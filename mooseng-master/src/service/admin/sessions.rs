@@ -10,6 +10,7 @@ use mooseng_types::InodeId;
 
 use super::health::led;
 use crate::group::Groups;
+use crate::registry::sessions::display_name;
 use crate::service::dispatch::{Action, respond};
 use crate::service::{CellState, Service};
 
@@ -57,7 +58,7 @@ fn status(
     };
     pb::SessionStatus {
         session: session.raw(),
-        name,
+        name: display_name(&name).into(),
         address: address.map(|address| address.to_canonical().to_string()).unwrap_or_default(),
         region: conn.map_or("", |conn| service.versions.region(conn)).into(),
         state: state.into(),

@@ -26,11 +26,15 @@ fn write(path: &Path) -> Result<()> {
         .map(drop)
 }
 
-/// Chunkservers with a wrong clock keep their quarantine, and accept the masters' tokens.
-pub(super) fn skew_chunkservers(doctor: &mut Doctor, directory: &Path) -> Result<()> {
+/// Lowers a file's goal, so that one of its copies will be quarantined.
+pub(super) fn make_surplus_copy(doctor: &Doctor, directory: &Path) -> Result<()> {
     let surplus = directory.join("surplus");
     write(&surplus)?;
-    doctor.run(&["file", "class", "--set", "default", &surplus.to_string_lossy()])?;
+    doctor.run(&["file", "class", "--set", "default", &surplus.to_string_lossy()]).map(drop)
+}
+
+/// Chunkservers with a wrong clock keep their quarantine, and accept the masters' tokens.
+pub(super) fn skew_chunkservers(doctor: &mut Doctor, directory: &Path) -> Result<()> {
     let quarantined = |doctor: &Doctor| -> Result<u64> {
         let disks = doctor.json(&["disk", "list"])?;
         Ok(disks["disks"]
@@ -62,17 +66,17 @@ pub(super) fn skew_masters(doctor: &mut Doctor) -> Result<()> {
     let mut follow = doctor.cluster.mooseng(&["events", "--follow", "--json", "--kind", "master,leader"]);
     let mut follower =
         follow.stdin(Stdio::null()).stdout(File::create(&log)?).stderr(Stdio::null()).spawn()?;
-    let followed = wait::until(LIMIT, "--follow to begin", || Ok(fs::metadata(&log)?.len() > 0))
-        .and_then(|()| replace_masters(doctor))
-        .and_then(|()| {
-            let elections = doctor.events(&["--kind", "leader"])?.len();
-            wait::until(LIMIT, "--follow to show every election", || {
-                Ok(fs::read_to_string(&log)?.matches("leads in term").count() >= elections)
-            })
-        });
+    let wait_for_elections = |count| {
+        wait::until(LIMIT, "--follow to show an election", || {
+            Ok(fs::read_to_string(&log)?.matches("leads in term").count() >= count)
+        })
+    };
+    let followed =
+        wait_for_elections(1).and_then(|()| replace_masters(doctor)).and_then(|()| wait_for_elections(3));
     follower.kill()?;
     follower.wait()?;
     followed?;
+    doctor.expect("SCRUB_OVERDUE", SERVERS[0])?;
     let scrubs = doctor.json(&["scrub", "status", SERVERS[0]])?;
     let disk = &scrubs["disks"][0];
     ensure!(disk["state"] == "paused" && disk["overdue"] == true, "the scrub status is {scrubs}");
@@ -84,9 +88,7 @@ fn replace_masters(doctor: &mut Doctor) -> Result<()> {
     let leader = status["leader"].as_str().context("no leader")?;
     doctor.cluster.kill(leader)?;
     doctor.expect("MASTER_DOWN", leader)?;
-    wait::until(LIMIT, "the event of the master's death", || {
-        Ok(doctor.wait_event("master", leader, "is down").is_ok())
-    })?;
+    doctor.wait_event("master", leader, "is down")?;
     restart_ahead(doctor, leader)?;
     doctor.expect("CLOCK_SKEW", leader)?;
 
@@ -96,6 +98,5 @@ fn replace_masters(doctor: &mut Doctor) -> Result<()> {
     doctor.expect("NO_LEADER", "1 of 3")?;
     let stale = shell::finish(&mut doctor.cluster.mooseng(&["events"]), LIMIT)?;
     ensure!(stale.stdout.contains("leads in term"), "no events without a leader: {}", stale.stderr);
-    others.iter().try_for_each(|name| restart_ahead(doctor, name))?;
-    doctor.expect("SCRUB_OVERDUE", SERVERS[0])
+    others.iter().try_for_each(|name| restart_ahead(doctor, name))
 }

@@ -66,7 +66,11 @@ impl Doctor {
 
     /// Returns all events that pass these filters.
     pub(super) fn events(&self, filters: &[&str]) -> Result<Vec<Value>> {
-        let reply = self.json(&[&["events", "--limit", "0"], filters].concat())?;
+        let (words, mut reply) = ([&["events", "--limit", "0"], filters].concat(), Value::Null);
+        // On a busy machine an election may be in progress.
+        wait::until(LIMIT, "a leader to list the events", || {
+            Ok(self.json(&words).map(|it| reply = it).is_ok())
+        })?;
         reply["events"].as_array().cloned().context("no events")
     }
 
