@@ -106,7 +106,7 @@ impl Config {
             config::advertise(&mut self.advertise, &listen)?;
         } else if listen.is_wildcard() {
             let problem =
-                format!("nobody can connect to {listen}, the listen address: give this machine's address");
+                format!("others cannot connect to {listen}, the listen address: give this machine's address");
             return Err(ConfigError::value("advertise", problem));
         }
         Daemon::Chunkserver.normalize_listen(&mut self.metrics_listen)?;
@@ -248,8 +248,8 @@ mod tests {
             ("nmae = 'x'", "unknown field `nmae`"),
             ("\nname = [7]", "line 2"),
             ("listen = 9422", "listen: \"9422\" is not host or host:port"),
-            ("listen = '0.0.0.0:1'", "advertise: nobody can connect to 0.0.0.0:1"),
-            ("advertise = '::'", "advertise: nobody can connect"),
+            ("listen = '0.0.0.0:1'", "advertise: others cannot connect to 0.0.0.0:1"),
+            ("advertise = '::'", "advertise: others cannot connect"),
             ("disks = []", "disks: name 1"),
             ("disks = ['/a', '/a']", "named twice"),
             ("disks = ['a']", "absolute"),

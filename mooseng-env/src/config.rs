@@ -93,6 +93,9 @@ impl std::error::Error for ConfigError {}
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Syntax { line, problem } if problem.contains("missing field") => {
+                write!(f, "line {line}: {problem}: add the key")
+            }
             Self::Syntax { line, problem } => {
                 write!(f, "line {line}: {problem}: correct it or remove the key")
             }

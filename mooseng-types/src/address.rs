@@ -91,7 +91,7 @@ impl Address {
         self.socket().map(|socket| socket.ip())
     }
 
-    /// Whether the address stands for all interfaces, so that nobody can connect to it.
+    /// Whether the address stands for all interfaces, so that others cannot connect to it.
     #[must_use]
     pub fn is_wildcard(&self) -> bool {
         self.ip().is_some_and(|ip| ip.is_unspecified())

@@ -49,7 +49,7 @@ pub fn advertise(text: &mut String, listen: &Address) -> Result<Address, ConfigE
     if parsed.is_wildcard() || parsed.port() == 0 {
         return Err(ConfigError::value(
             "advertise",
-            format!("nobody can connect to {parsed}: give this machine's address"),
+            format!("others cannot connect to {parsed}: give this machine's address"),
         ));
     }
     Ok(parsed)

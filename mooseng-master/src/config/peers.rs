@@ -26,7 +26,7 @@ pub(super) fn normalize(file: &mut ConfigFile) -> Result<(), ConfigError> {
     for peer in &mut file.peers {
         let address = config::address("address in peers", &mut peer.address, MASTER_PORT)?;
         ensure(is_alone || !address.is_wildcard() && address.port() != 0, "address in peers", || {
-            format!("nobody can connect to {address}: give the address of master {}", peer.id)
+            format!("others cannot connect to {address}: give the address of master {}", peer.id)
         })?;
         if peer.name.is_empty() {
             peer.name = format!("master-{}", peer.id);
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn unusable_addresses_are_refused() {
         for (text, cause) in [
-            ("advertise = '0.0.0.0'", "advertise: nobody can connect"),
+            ("advertise = '0.0.0.0'", "advertise: others cannot connect"),
             ("advertise = 'a'\npeers = [{ id = 1, address = 'b' }]", "lists this master at b:9421"),
             (
                 "peers = [{ id = 1, address = 'a' }, { id = 2, address = 'A:9421' }]",

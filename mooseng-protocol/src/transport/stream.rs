@@ -260,7 +260,7 @@ pub fn greet(hello: &pb::Hello, local: &pb::HelloReply) -> Result<(), CallError>
     let unknown = hello.cluster_id.iter().all(|byte| *byte == 0);
     if !unknown && hello.cluster_id != local.cluster_id {
         let message = format!(
-            "{} belongs to another cluster: point it at its own masters, or give it an empty data directory",
+            "{} belongs to another cluster: correct cluster_id, or point it at its own masters",
             hello.name
         );
         return Err(CallError::Rejected { message });

@@ -70,7 +70,7 @@ impl Definition {
     }
 }
 
-/// Each capital letter is a label, as in MooseFS. Nobody repeats one on purpose, so `SSD` was meant as a word.
+/// Each capital letter is a label, as in MooseFS. A repeated one has no effect, so `SSD` was meant as a word.
 fn capital_word_note(goal: &str) -> Option<String> {
     let servers = goal.split(['/', ':']).next()?;
     // With its `%`, the name of a region is no run of capitals.
