@@ -192,6 +192,8 @@ mod tests {
     #[test]
     fn parked_request_times_out_after_repeated_recalls() {
         let (mut leader, inode, _) = held();
+        // The chunkservers' arrival is logged as an event.
+        leader.pass(Duration::from_millis(700));
         let before = log_end(&leader);
         assert_eq!(leader.send(2, 7, &grant(2, 1, inode)), []);
         leader.pass(PARK_MAX / 2);

@@ -401,6 +401,8 @@ fn oversized_reply_and_command_are_errors() {
     let frame = frame::decode(&mut bytes::BytesMut::from(&bytes[..])).unwrap().unwrap();
     assert_eq!((frame.header.flags & FLAG_ERROR, frame.header.request), (FLAG_ERROR, 7));
     let mut t = Table::new();
+    // The chunkservers' arrival is logged as an event.
+    t.leader.pass(std::time::Duration::from_millis(700));
     let inodes = vec![mooseng_types::InodeId::from_raw(u64::MAX); ENTRY_MAX / 10];
     let command = mooseng_meta::RepairCommand::ReapOrphans { inodes }.into();
     t.leader.core.groups.root_mut().enqueue(Proposal { request: None, command, ticket: Ticket(u64::MAX) });
