@@ -2,6 +2,7 @@
 
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::status::CallError;
 use serde::Serialize;
 
 use super::{Masters, call_leader};
@@ -80,8 +81,12 @@ impl From<pb::ClusterEvent> for Event {
 fn call_recent<R: Rpc>(masters: &Masters, request: &R) -> anyhow::Result<R::Reply> {
     call_leader(masters, request).map_err(|error| {
         // Those releases allow no role to send an unknown request.
-        let is_unknown = format!("{error:#}").contains("unknown");
-        if is_unknown { error.context("the masters do not know this request: upgrade them") } else { error }
+        match error.downcast_ref() {
+            Some(CallError::Forbidden { role, .. }) if R::SENDERS.contains(role) => {
+                anyhow::anyhow!("the masters are of an earlier release that lacks this command: upgrade them")
+            }
+            _ => error,
+        }
     })
 }
 
