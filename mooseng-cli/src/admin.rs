@@ -144,7 +144,7 @@ pub(crate) fn admin_key(target: &Target) -> anyhow::Result<PrincipalKey> {
 }
 
 /// The masters of the cluster in `--data`, or else those that this machine has joined.
-fn known_masters(target: &Target) -> anyhow::Result<Vec<String>> {
+pub(crate) fn known_masters(target: &Target) -> anyhow::Result<Vec<String>> {
     let Some(data) = &target.data else {
         return Some(Machine::this().masters()?).filter(|masters| !masters.is_empty()).context(
             "no cluster specified: use --data DIR (or MOOSENG_DATA) or --master ADDR,ADDR, or set this machine up with `mooseng cluster init` or `mooseng join`",

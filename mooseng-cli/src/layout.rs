@@ -72,7 +72,7 @@ pub(crate) const LAYOUT_FILE: &str = "cluster.toml";
 /// The file with the cluster key, used by masters and chunkservers.
 pub(crate) const CLUSTER_KEY: &str = "cluster.key";
 /// The key of mounts.
-const CLIENT_KEY: &str = "client.key";
+pub(crate) const CLIENT_KEY: &str = "client.key";
 /// The key of the command line.
 pub(crate) const ADMIN_KEY: &str = "admin.key";
 

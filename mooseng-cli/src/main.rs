@@ -183,7 +183,7 @@ fn main() -> ExitCode {
         Command::Trash(command) => command::trash::run(&cli.target, &command),
         Command::Completions(args) => command::manual::completions(&args, Cli::command()),
         Command::Man(args) => command::manual::man(&args, Cli::command(), programs::commands()),
-        Command::Mount(args) => command::mount::start::run(&args),
+        Command::Mount(args) => command::mount::start::run(&cli.target, &args),
         Command::Sync(args) => command::mount::sync(&args),
         Command::Umount(args) => command::mount::umount(&args),
         Command::Join(args) => command::join::run(&cli.target, &args),

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Parser;
+use mooseng_env::config::ConfigError;
 use mooseng_types::time;
 
 use super::options::Options;
@@ -65,7 +66,7 @@ impl Args {
         let named = options.config.clone().or_else(|| self.config.clone());
         let uses_defaults = named.is_none() && self.source.is_some();
         let file = if uses_defaults { default_config() } else { named };
-        let mut client = ClientOptions::load(file.as_deref(), &options.overrides)?;
+        let mut client = load(file.as_deref(), &options.overrides)?;
         let config = &mut client.config;
         options.apply_flags(config);
         if let Some(mount_point) = &self.mount_point {
@@ -89,6 +90,14 @@ impl Args {
             detach: self.detach,
         })
     }
+}
+
+/// Loads the settings. An error names the file only if the file is at fault.
+fn load(file: Option<&Path>, overrides: &[(String, String)]) -> Result<ClientOptions, ConfigError> {
+    ClientOptions::load(file, overrides).map_err(|error| match error {
+        ConfigError::InFile { error, .. } if ClientOptions::load(file, &[]).is_ok() => *error,
+        error => error,
+    })
 }
 
 /// Returns `HOST:DIRECTORY`, which no other mount has.

@@ -81,7 +81,7 @@ fn check_files(machine: &Machine, prefix: &str) -> Result<()> {
 
 /// Checks that the three services run as their user, from their units' command lines.
 fn check_units(machine: &Machine, prefix: &str) -> Result<()> {
-    machine.until("mooseng file check / && ss -Hltn 'sport = 9414' | grep -q .")?;
+    machine.until("mooseng health && ss -Hltn 'sport = 9414' | grep -q .")?;
     let expected = format!(
         "{prefix}/bin/mooseng web\n\
          {prefix}/bin/mooseng-chunkserver --config /etc/mooseng/chunkserver.toml\n\

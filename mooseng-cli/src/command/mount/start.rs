@@ -11,7 +11,7 @@ use clap::Args;
 use mooseng_client::MOUNTED;
 
 use crate::exit::Exit;
-use crate::output;
+use crate::{Target, admin, layout, output};
 
 const DAEMON: &str = "mooseng-mount";
 /// The longest line of a starting daemon that is read in one piece.
@@ -62,9 +62,23 @@ pub(crate) struct Request<'a> {
     pub(crate) options: &'a [String],
 }
 
-pub(crate) fn run(args: &StartArgs) -> anyhow::Result<ExitCode> {
-    let source = args.source.as_deref().unwrap_or(":/");
-    let request = Request { source, mount_point: &args.mount_point, options: &args.options };
+pub(crate) fn run(target: &Target, args: &StartArgs) -> anyhow::Result<ExitCode> {
+    if args.source.is_none()
+        && args.mount_point.to_string_lossy().contains(":/")
+        && !args.mount_point.exists()
+    {
+        return Err(Exit::Usage.error(anyhow!("name the directory to mount on after the source")));
+    }
+    let (mut source, mut options) = (args.source.clone().unwrap_or_else(|| ":/".into()), Vec::new());
+    // Without masters in the source, the global options select the cluster, as for every command.
+    if source.starts_with(":/") && !target.master.is_empty() {
+        source.insert_str(0, &target.master.join(","));
+    } else if let Some(data) = target.data.as_ref().filter(|_| source.starts_with(":/")) {
+        source.insert_str(0, &admin::known_masters(target)?.join(","));
+        options.push(format!("config=/dev/null,client_key_file={}", data.join(layout::CLIENT_KEY).display()));
+    }
+    options.extend_from_slice(&args.options);
+    let request = Request { source: &source, mount_point: &args.mount_point, options: &options };
     if args.foreground {
         return Ok(mooseng_client::run(std::iter::once(DAEMON.into()).chain(request.arguments())));
     }

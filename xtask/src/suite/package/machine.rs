@@ -34,6 +34,8 @@ mount -t tmpfs -o mode=755 tmpfs "$2/run"
 mkdir -p "$2/run/packages" "$2/run/bin" "$2/run/systemd/system"
 cp "$2"/*.deb "$2"/*.tar.gz "$2/run/packages"
 install -m 755 "$1/xtask/src/suite/package/systemctl.sh" "$2/run/bin/systemctl"
+# This namespace's copy of a concurrent suite's mount would keep its daemon running after the unmount.
+findmnt -lno TARGET -t fuse,fuse.mooseng | while read -r point; do umount -ciln "$point" || true; done
 mount --no-mtab --move "$2/run" /run
 mount -t tmpfs tmpfs "$1"
 for top in usr etc var; do
@@ -116,7 +118,13 @@ impl Machine {
 
     /// Repeats a script until it succeeds.
     pub(super) fn until(&self, script: &str) -> Result<()> {
-        wait::until(LIMIT, script, || Ok(self.attempt(script)?.status.success()))
+        let mut last = String::new();
+        let waited = wait::until(LIMIT, script, || {
+            let done = self.attempt(script)?;
+            last = done.stdout + &done.stderr;
+            Ok(done.status.success())
+        });
+        waited.with_context(|| format!("the last output was {last:?}"))
     }
 
     /// Returns the ends of all logs.

@@ -36,6 +36,7 @@ for unit in $units; do
             while is_active; do sleep 0.05; done
             ;;
         is-active) is_active ;;
+        is-failed) ! is_active ;;
         show)
             for name in $(echo "$property" | tr , ' '); do
                 [ -n "$bare" ] || printf %s= "$name"
