@@ -5,8 +5,9 @@ use crate::admin::{ClusterStatus, Severity};
 use crate::output;
 
 const COLUMNS: usize = 80;
+const LABEL_COLUMNS: usize = 9;
 const ACTIVITIES_MAX: usize = 3;
-const FINDINGS_MAX: usize = 4;
+const FINDINGS_MAX: usize = 3;
 
 impl Overview {
     /// Returns the lines of the screen. Only a command to type can be wider than the screen.
@@ -56,7 +57,7 @@ impl Overview {
         let mut lines = Vec::new();
         for it in self.findings.iter().take(FINDINGS_MAX) {
             let severity = if it.severity == Severity::Error { "ERROR" } else { "warning" };
-            lines.push(row(severity, &format!("{}: {}", it.id, it.message)));
+            lines.extend(two_rows(severity, &format!("{}: {}", it.id, it.message)));
             lines.push(format!("  next   {}", output::printable(&it.command)));
         }
         let more = self.findings.len().saturating_sub(FINDINGS_MAX);
@@ -64,22 +65,31 @@ impl Overview {
             lines.push(row("warning", &format!("incomplete: {why}")));
         }
         if more > 0 {
-            lines.push(format!("and {more} more; `mooseng health` shows all in full"));
+            lines.push(format!("and {more} more; `mooseng health` shows all, with their remedies"));
         } else if lines.is_empty() {
             lines.push(row("next", "nothing to do"));
         } else {
-            lines.push("`mooseng health` shows these in full, with their remedies".into());
+            lines.push("`mooseng health` shows the remedies".into());
         }
         lines
     }
 }
 
 fn row(label: &str, text: &str) -> String {
-    let line = format!("{label:<9}{}", output::printable(text));
+    let line = format!("{label:<LABEL_COLUMNS$}{}", output::printable(text));
     if line.chars().count() <= COLUMNS {
         line
     } else {
         line.chars().take(COLUMNS - 3).chain("...".chars()).collect()
+    }
+}
+
+/// Breaks a text that is too long for one row at a space.
+fn two_rows(label: &str, text: &str) -> Vec<String> {
+    let end = text.char_indices().nth(COLUMNS - LABEL_COLUMNS).map(|(at, _)| at);
+    match end.and_then(|end| text[..end].rfind(' ')) {
+        Some(space) => vec![row(label, &text[..space]), row("", &text[space + 1..])],
+        None => vec![row(label, text)],
     }
 }
 
