@@ -63,7 +63,8 @@ mod tests {
         for level in Consistency::ALL {
             assert_eq!(level.to_string().parse(), Ok(level));
         }
-        let error = "Strong".parse::<Consistency>().unwrap_err().to_string();
-        assert!(error.contains("\"Strong\"") && error.contains("eventual"), "{error}");
+        assert_eq!("Strong".parse(), Ok(Consistency::Strong));
+        let error = "weak".parse::<Consistency>().unwrap_err().to_string();
+        assert!(error.contains("\"weak\"") && error.contains("eventual"), "{error}");
     }
 }

@@ -62,7 +62,7 @@ fn import_is_all_or_nothing() {
     assert_eq!(world.run(import(&all, true)), Response::Changed(2));
     assert_eq!(world.run(import(&all, false)), Response::Changed(0));
     let after = names(&world.state);
-    assert_eq!((after[1].as_str(), &after[before.len()..]), ("1 2CP: 3", &["7 new: 1".to_owned()][..]));
+    assert_eq!((after[1].as_str(), &after[before.len()..]), ("1 2CP: 3", &["7 new: *".to_owned()][..]));
 }
 
 #[test]

@@ -226,7 +226,8 @@ impl Site<'_> {
             let status: Value = serde_json::from_str(&last).unwrap_or_default();
             let all = |key: &str| status[key].as_array().cloned().unwrap_or_default().into_iter();
             let masters = all("masters").filter(|it| it["role"] == "leader" || it["role"] == "follower");
-            let up = masters.chain(all("servers").filter(|it| it["state"] == "up"));
+            let up =
+                masters.chain(all("servers").filter(|it| it["state"] == "up" && it["labels"][0] == "ssd"));
             names = up.filter_map(|it| it["name"].as_str().map(str::to_owned)).collect();
             names.sort_by_key(|name| {
                 (!["master-1", "master-2", "master-3"].contains(&name.as_str()), name.clone())

@@ -256,17 +256,16 @@ pub(crate) fn places() -> impl Strategy<Value = ServerPlace> {
 
 fn class_commands() -> impl Strategy<Value = Command> {
     let ids = || any::<u16>().prop_map(ClassId::from_raw);
+    let imports = (vec(classes(), 0..3), any::<bool>());
     prop_oneof![
         classes().prop_map(|class| ClassCommand::Create { class: Box::new(class) }.into()),
         (ids(), classes()).prop_map(|(id, class)| ClassCommand::Change { id, class: Box::new(class) }.into()),
-        (vec(classes(), 0..3), any::<bool>()).prop_map(|(classes, replace)| ClassCommand::Import {
-            classes,
-            replace
-        }
-        .into()),
+        imports.prop_map(|(classes, replace)| ClassCommand::Import { classes, replace }.into()),
         ids().prop_map(|id| ClassCommand::Remove { id }.into()),
         (ids(), vec(inodes(), 0..5)).prop_map(|(id, inodes)| ClassCommand::Set { id, inodes }.into()),
     ]
+    // Inline, its state would overflow a test thread's stack in an unoptimised build.
+    .boxed()
 }
 
 fn trash_commands() -> impl Strategy<Value = Command> {
