@@ -66,7 +66,7 @@ pub(super) fn run(target: &Target, args: &ClassArgs) -> anyhow::Result<ExitCode>
             visit(&[root], &mut skipped)?;
         }
     }
-    if let Some(class) = &args.set {
+    if let Some(class) = args.set.as_ref().filter(|_| done.0 > 0) {
         let ((objects, changed), dry_run) = (done, args.dry_run);
         if args.json {
             output::json_line(&Changed { schema: 1, class, dry_run, objects, changed })?;
