@@ -131,7 +131,7 @@ fn start_grpc(
     let listener =
         grpc::bind(address).with_context(|| format!("listen on {address} for gRPC: is the port in use?"))?;
     let (stop, stopped) = oneshot::channel();
-    threads.spawn("grpc", move || {
+    threads.spawn("grpc-facade", move || {
         if let Err(error) = grpc::serve(listener, inbox, stopped) {
             tracing::error!(%error, "gRPC has stopped");
         }
