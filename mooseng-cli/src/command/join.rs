@@ -131,6 +131,11 @@ fn request_grant(token: &JoinToken, roles: Roles, seed: &Secret) -> anyhow::Resu
         let applicant = Applicant::new(token, roles, &host, seed.bytes())?;
         let error = match call(&address, applicant.request()).and_then(|reply| applicant.open(&reply)) {
             Ok(grant) => return Ok(grant),
+            Err(CallError::Rejected { message }) if message.contains("begins with a hello") => {
+                bail!(
+                    "{address} is not a master, or runs a release without join tokens: correct the address, or upgrade it"
+                )
+            }
             Err(CallError::Rejected { message }) => bail!("{address}: {message}"),
             Err(error) => error,
         };

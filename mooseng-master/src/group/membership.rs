@@ -146,7 +146,7 @@ impl Group {
         if self.config.lost_group || self.membership.pending_joins(now).any(lost) {
             if !std::mem::replace(&mut self.membership.logged_lost, true) {
                 tracing::error!(
-                    "all masters have lost their data, and at least one moved its data aside as damaged or has `bootstrap = false`; refusing to bootstrap an empty file system in its place; see docs/masters.md"
+                    "all masters have lost their data, and at least one moved its data aside as damaged or has `bootstrap = false`; refusing to bootstrap an empty file system in its place; if other masters still run, add them to `peers`; see docs/masters.md"
                 );
             }
             return;

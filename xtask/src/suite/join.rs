@@ -92,7 +92,8 @@ fn check_files(machines: &Machines) -> Result<()> {
     ensure!(desk == "client.key 600 mount.toml 644\n", "the client has {desk}");
     let wanted = "admin.key 600 chunkserver.toml 644 client.key 600 cluster.key 600 mount.toml 644\n";
     ensure!(store == wanted, "the chunkserver has {store}");
-    machines.refuse("desk", "mooseng cluster token", "only the client key")?;
+    machines.refuse("desk", "mooseng cluster token", "on a server")?;
+    machines.refuse("desk", "mooseng cluster token list", "only the client key")?;
 
     let token = machines.run("store1", "mooseng cluster token")?;
     let content = || machines.run("moose1", "cat /etc/mooseng/*");

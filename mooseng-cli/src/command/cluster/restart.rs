@@ -129,7 +129,7 @@ impl Rollout {
         let mut found = hazards(&Snapshot::of(status, admin::chunk_health(&self.masters)?), 0);
         if force {
             found.retain(|hazard| !hazard.id.is_empty());
-            found.iter().for_each(|hazard| output::note(&format!("accepting that {}", hazard.text)));
+            found.iter().for_each(|hazard| output::note(&format!("accepted with --force: {}", hazard.text)));
             self.accepted = found.iter().map(|hazard| hazard.id.clone()).collect();
         } else if found.iter().any(|hazard| hazard.lasts) {
             bail!(
@@ -137,7 +137,7 @@ impl Rollout {
                 describe(&found)
             );
         }
-        let waited = self.wait_for_health(FIRST_CHECK_MAX);
+        let waited = self.wait_for_health(FIRST_CHECK_MAX, ASSESSMENT_LAG);
         waited.map_err(|why| anyhow!("a restart is not safe: {why:#}; see `mooseng health`"))?;
         Ok(found.into_iter().filter(|_| force).map(|hazard| hazard.text).collect())
     }
@@ -150,7 +150,9 @@ impl Rollout {
         }
         let (step, clock) = (&mut remaining[0], SystemClock::default());
         step.version = self.restart(step, timeout)?;
-        self.wait_for_health(timeout).context("the cluster has not recovered")?;
+        // Only the absence of a chunkserver costs copies.
+        let lag = if step.role == "master" { Duration::ZERO } else { ASSESSMENT_LAG };
+        self.wait_for_health(timeout, lag).context("the cluster has not recovered")?;
         step.took_ms = Some(clock.monotonic().as_millis());
         Ok(())
     }
@@ -181,8 +183,9 @@ impl Rollout {
         }
     }
 
-    /// Waits until only accepted hazards are left, and every master has applied what was committed at the start.
-    fn wait_for_health(&self, limit: Duration) -> anyhow::Result<()> {
+    /// Waits until only accepted hazards are left, and every master has applied what was committed at the start. While
+    /// chunks change, that must hold for `lag`.
+    fn wait_for_health(&self, limit: Duration, lag: Duration) -> anyhow::Result<()> {
         let clock = SystemClock::default();
         let progress = output::Progress::new("waiting for the cluster", "checks");
         let (mut committed, mut healthy_since) = (None, None);
@@ -201,7 +204,7 @@ impl Rollout {
             let now = clock.monotonic();
             match checked {
                 // A chunk that was written moments ago may lack a copy without being counted yet.
-                Ok(marked) if marked == 0 || now >= *healthy_since.get_or_insert(now) + ASSESSMENT_LAG => {
+                Ok(marked) if marked == 0 || now >= *healthy_since.get_or_insert(now) + lag => {
                     return Ok(());
                 }
                 Ok(_) => {}

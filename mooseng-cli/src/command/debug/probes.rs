@@ -118,7 +118,11 @@ impl Probe {
         if is_error || (content.is_empty() && !status.success()) {
             let errors = read(&self.stderr)?;
             return Err(io::Error::other(
-                String::from_utf8_lossy(&errors).lines().next_back().unwrap_or("failed"),
+                String::from_utf8_lossy(&errors)
+                    .lines()
+                    .next_back()
+                    .unwrap_or("failed")
+                    .trim_start_matches("mooseng: "),
             ));
         }
         Ok(content)
