@@ -60,6 +60,11 @@ impl ClusterClock {
         self.skew_ms.load(Ordering::Relaxed)
     }
 
+    /// Whether a leader has replied since the start, so that the time is as good as it gets.
+    pub(crate) fn has_leader_replied(&self) -> bool {
+        self.offset_ms.load(Ordering::Relaxed) != UNKNOWN
+    }
+
     /// Returns the leader's time, or this machine's if that is not known.
     pub(crate) fn now(&self, clock: &dyn Clock) -> Now {
         let mono = clock.monotonic();
@@ -73,7 +78,7 @@ impl ClusterClock {
     /// Returns the time by which data may be deleted: the earlier of the leader's and this machine's, so that one wrong
     /// clock deletes nothing. `None` until a leader has replied.
     pub(crate) fn deletion_time(&self, clock: &dyn Clock) -> Option<Now> {
-        (self.offset_ms.load(Ordering::Relaxed) != UNKNOWN).then(|| {
+        self.has_leader_replied().then(|| {
             let now = self.now(clock);
             Now { unix_s: now.unix_s.min(seconds(wall_ms(clock))), ..now }
         })

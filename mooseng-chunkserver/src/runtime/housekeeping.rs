@@ -40,7 +40,10 @@ pub(crate) fn run_housekeeping(service: &Arc<Service>, connections: &Connections
         }
         for (number, running) in running.iter().enumerate() {
             probe_and_purge(service, number, running);
-            start_scrubber(service, number);
+            // A pass that is dated by a wrong clock would hide an overdue one.
+            if service.cluster_clock.has_leader_replied() {
+                start_scrubber(service, number);
+            }
             if round % ROUNDS_PER_CATALOGUE == 0 {
                 queue_catalogue_rewrite(service, number);
             }
