@@ -169,10 +169,9 @@ fn judge(chunks: &ChunkHealth, total: u64, voters_down: u64, lost_region: Option
             (Safety::Degraded, "the chunks meet their goal, but a master is down".into())
         }
         None if all == 0 => (Safety::Safe, "there are no chunks yet".into()),
-        None if counted < all => (
-            Safety::Safe,
-            format!("no chunk is below its goal; {} new ones are being checked", all - counted),
-        ),
+        None if counted < all => {
+            (Safety::Safe, "no chunk is below its goal; the newest are still being checked".into())
+        }
         None if single > 0 => {
             (Safety::Safe, format!("all {all} chunks meet their goal; for {single} it is one copy"))
         }

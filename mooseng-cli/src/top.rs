@@ -3,6 +3,8 @@
 mod screen;
 
 use std::io::IsTerminal as _;
+use std::mem::ManuallyDrop;
+use std::os::fd::AsFd;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -52,8 +54,9 @@ fn interval(text: &str) -> Result<Duration, String> {
 
 pub(crate) fn run(target: &Target, args: &TopArgs) -> anyhow::Result<ExitCode> {
     let monitor = Monitor::start(admin::masters(target)?, args.interval, Schedule::Always)?;
-    let is_terminal =
-        std::io::stdout().is_terminal() && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
+    let is_terminal = std::io::stdin().is_terminal()
+        && std::io::stdout().is_terminal()
+        && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
     if args.once || !args.json && !is_terminal {
         return once(&monitor, args);
     }
@@ -82,13 +85,10 @@ fn once(monitor: &Monitor, args: &TopArgs) -> anyhow::Result<ExitCode> {
 fn stream(monitor: &Monitor, interval: Duration) -> anyhow::Result<()> {
     // A stream outlasts outages, and reports them as a state.
     drop(monitor.await_rates(interval + FIRST_RATES_MAX));
-    let (stdout, pause) = (std::io::stdout(), Timespec::try_from(interval)?);
     loop {
         output::json_line(&monitor.view(u64::MAX).0)?;
-        // With no event requested, only an error or a hang-up ends the wait early.
-        match rustix::event::poll(&mut [PollFd::new(&stdout, PollFlags::empty())], Some(&pause)) {
-            Ok(0) | Err(rustix::io::Errno::INTR) => {}
-            ended => return Ok(ended.map(drop)?),
+        if !wait(std::io::stdout(), PollFlags::empty(), interval)?.is_empty() {
+            return Ok(());
         }
     }
 }
@@ -100,8 +100,16 @@ fn interact(monitor: &Monitor) -> anyhow::Result<()> {
         signal_hook::flag::register(signal, Arc::clone(&stop))?;
     }
     let terminal = ratatui::try_init().context("cannot control the terminal; use --once or --json");
-    let shown = terminal.and_then(|mut terminal| show(&mut terminal, monitor, &stop));
-    shown.and(ratatui::try_restore().context("restore the terminal"))
+    let shown = terminal.and_then(|terminal| {
+        // Its destructor would print an error if the terminal has gone, and so panic.
+        let mut terminal = ManuallyDrop::new(terminal);
+        let shown = show(&mut terminal, monitor, &stop);
+        drop(terminal.show_cursor());
+        shown
+    });
+    // This too fails only if the terminal has gone.
+    drop(ratatui::try_restore());
+    shown
 }
 
 fn show(terminal: &mut DefaultTerminal, monitor: &Monitor, stop: &AtomicBool) -> anyhow::Result<()> {
@@ -109,15 +117,28 @@ fn show(terminal: &mut DefaultTerminal, monitor: &Monitor, stop: &AtomicBool) ->
     while !stop.load(Ordering::Relaxed) {
         let (view, history) = monitor.view(0);
         terminal.draw(|frame| screen.draw(view, &history, frame.buffer_mut()))?;
-        if !event::poll(REDRAW_INTERVAL)? {
-            continue;
+        // The library would loop for ever on a terminal that has hung up, so it only reads input that is there.
+        let input = wait(std::io::stdin(), PollFlags::IN, REDRAW_INTERVAL)?;
+        if !input.difference(PollFlags::IN).is_empty() {
+            break;
         }
-        let Event::Key(key) = event::read()? else { continue };
-        match (key.code, key.modifiers.contains(KeyModifiers::CONTROL)) {
-            (KeyCode::Char('q') | KeyCode::Esc, _) | (KeyCode::Char('c'), true) => break,
-            (KeyCode::Char('l'), true) => terminal.clear()?,
-            (code, _) => screen.press(code),
+        while !input.is_empty() && event::poll(Duration::from_millis(1))? {
+            let Event::Key(key) = event::read()? else { continue };
+            match (key.code, key.modifiers.contains(KeyModifiers::CONTROL)) {
+                (KeyCode::Char('q') | KeyCode::Esc, _) | (KeyCode::Char('c'), true) => return Ok(()),
+                (KeyCode::Char('l'), true) => terminal.clear()?,
+                (code, _) => screen.press(code),
+            }
         }
     }
     Ok(())
+}
+
+/// Waits for these events, an error, a hang-up or a signal. Returns the events that occurred.
+fn wait(file: impl AsFd, events: PollFlags, limit: Duration) -> anyhow::Result<PollFlags> {
+    let mut files = [PollFd::new(&file, events)];
+    match rustix::event::poll(&mut files, Some(&Timespec::try_from(limit)?)) {
+        Ok(_) | Err(rustix::io::Errno::INTR) => Ok(files[0].revents()),
+        Err(error) => Err(error.into()),
+    }
 }

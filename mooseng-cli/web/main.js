@@ -78,7 +78,7 @@ function drawPanels() {
   show("chunks", overview.chunks(view));
   show("masters", nodes.masters(view.masters));
   show("regions", view.regions && overview.regions(view.regions));
-  show("clients", nodes.clients(view.clients, input("client-filter").value));
+  show("clients", nodes.clients(view.clients, input("client-filter").value, view.cluster.leader !== null));
   drawCharts();
 }
 

@@ -80,9 +80,10 @@ export function masters(all) {
 /**
  * @param {Client[]} all
  * @param {string} filter
+ * @param {boolean} hasLeader
  */
-export function clients(all, filter) {
-  if (all.length === 0) return [note("No client is listed.")];
+export function clients(all, filter, hasLeader) {
+  if (all.length === 0) return [note(hasLeader ? "No client is listed." : "Only a leader knows the clients.")];
   const traffic = (/** @type {Client} */ it) => (it.read_bytes_per_s ?? 0) + (it.written_bytes_per_s ?? 0);
   const found = all.filter((it) => matches(filter, [it.name, it.state, it.address]));
   if (found.length === 0) return [note("No client matches the filter.")];

@@ -28,7 +28,8 @@ export function banner([heading, tone], summary, ...details) {
 
 /** @param {Finding} it */
 function finding(it) {
-  const words = html("div", {}, html("p", {}, text(it.what)), html("p", { class: "muted" }, text(it.action)));
+  const remedy = html("p", { class: "muted" }, text(it.action), " ", html("code", {}, text(it.command)));
+  const words = html("div", {}, html("p", {}, text(it.what)), remedy);
   return html("li", {}, html("div", {}, pill(it.id, it.severity)), words);
 }
 
@@ -67,7 +68,7 @@ export function summary(view, cluster) {
     tile(
       "Chunkservers",
       [count(up), `of ${count(view.servers.length)} up`],
-      failed > 0 ? `${plural(failed, "disk")} failed` : plural(disks, "disk"),
+      failed > 0 ? `${plural(failed, "disk")} failed` : `${plural(disks, "disk")} online`,
       up < view.servers.length || failed > 0 ? "warning" : "",
     ),
     tile(
@@ -82,7 +83,7 @@ export function summary(view, cluster) {
 
 /** @param {Repair} repair */
 function progress({ pending_chunks, chunks_per_s, eta_s }) {
-  if (pending_chunks === 0) return "no repair pending";
+  if (pending_chunks === 0) return "no repair running";
   const pace = eta_s === null ? "" : `, ${perSecond(chunks_per_s)}, about ${duration(eta_s)} left`;
   return `${plural(pending_chunks, "chunk")} to repair or move${pace}`;
 }

@@ -42,6 +42,7 @@ export interface Finding {
   severity: "warning" | "error";
   what: string;
   action: string;
+  command: string;
 }
 
 export interface Master {

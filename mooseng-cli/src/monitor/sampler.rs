@@ -169,6 +169,15 @@ impl Sampler {
         client.and_then(|client| client.rate(now)).unwrap_or_default()
     }
 
+    /// Sums the rates of all clients.
+    pub(super) fn throughput(&self, now: Duration) -> Throughput {
+        let throughput = self.clients.as_ref().and_then(|clients| {
+            let rates = clients.values().flatten().filter_map(|client| client.rate(now));
+            rates.reduce(Throughput::plus).or(clients.is_empty().then(|| Throughput::new(0, 0)))
+        });
+        throughput.unwrap_or_default()
+    }
+
     /// Whether a client has reported once and is expected to report again.
     pub(super) fn awaits_clients(&self, now: Duration) -> bool {
         let mut clients = self.clients.iter().flat_map(BTreeMap::values).flatten();
@@ -203,10 +212,6 @@ impl Sampler {
         let (masters, servers) = (self.masters.total(since), self.servers.total(since));
         let requests =
             |load: Option<Load>, class| load.map(|load| load.requests(&[class])).unwrap_or_default();
-        let throughput = self.clients.as_ref().and_then(|clients| {
-            let rates = clients.values().flatten().filter_map(|client| client.rate(now));
-            rates.reduce(Throughput::plus).or(clients.is_empty().then(|| Throughput::new(0, 0)))
-        });
         // The history is ordered by time, also after the clock was set back.
         self.history.retain(|point| point.unix_ms < unix_ms);
         if self.history.len() >= HISTORY_POINTS_MAX {
@@ -214,7 +219,7 @@ impl Sampler {
         }
         self.history.push_back(Point {
             unix_ms,
-            throughput: throughput.unwrap_or_default(),
+            throughput: self.throughput(now),
             metadata: requests(masters, Class::Metadata),
             read: requests(servers, Class::Read),
             write: requests(servers, Class::Write),

@@ -43,7 +43,7 @@ pub(crate) struct View {
     pub(crate) notes: Vec<String>,
     pub(crate) findings: Vec<Finding>,
     pub(crate) cluster: Option<Cluster>,
-    /// The latest sample.
+    /// The latest sample, with the sum of the clients' current rates.
     pub(crate) activity: Option<Point>,
     pub(crate) masters: Vec<Master>,
     /// Those in trouble first, then by name.
@@ -156,6 +156,9 @@ impl Sources {
         let overview = &status.overview;
         let mut servers: Vec<Server> = overview.cluster.servers.iter().map(|it| self.server(it)).collect();
         servers.sort_by_cached_key(|it| (it.urgency(), name_order(&it.name), it.id));
+        let mut masters: Vec<Master> =
+            overview.cluster.masters.iter().map(|it| self.master(it, overview)).collect();
+        masters.sort_by_cached_key(|it| name_order(&it.name));
         let sessions = status.sessions.iter().flatten().flatten();
         let mut clients: Vec<Client> = sessions.map(|it| self.client(it, now)).collect();
         clients.sort_by_cached_key(|it| (name_order(&it.name), it.session));
@@ -165,8 +168,11 @@ impl Sources {
             notes: self.notes(status, now.saturating_sub(status.at), interval),
             findings: overview.findings.clone(),
             cluster: Some(cluster(overview)),
-            activity: self.sampler.latest,
-            masters: overview.cluster.masters.iter().map(|it| self.master(it, overview)).collect(),
+            activity: self
+                .sampler
+                .latest
+                .map(|point| Point { throughput: self.sampler.throughput(now), ..point }),
+            masters,
             servers,
             clients,
             chunks: overview.chunks.clone(),

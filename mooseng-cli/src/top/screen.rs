@@ -221,7 +221,7 @@ fn health(view: &View) -> Line<'static> {
     Line::from(vec![
         "health  ".bold(),
         word.fg(color).bold(),
-        format!(" {}", output::printable(&detail)).into(),
+        format!(": {}", output::printable(&detail)).into(),
     ])
 }
 
@@ -234,7 +234,7 @@ fn space(cluster: &Cluster) -> Line<'static> {
 fn repair(repair: Option<Repair>) -> Line<'static> {
     let words = match repair {
         None => "unknown".to_owned(),
-        Some(Repair { pending_chunks: 0, .. }) => "idle".to_owned(),
+        Some(Repair { pending_chunks: 0, .. }) => "none running".to_owned(),
         Some(Repair { pending_chunks, bytes_per_s, eta_s, .. }) => {
             let eta = eta_s.map(|eta| format!(", about {} left", output::duration(Duration::from_secs(eta))));
             let rate = bytes_per_s.map(|rate| format!(", {}/s", output::bytes(rate)));

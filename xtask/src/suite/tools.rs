@@ -21,7 +21,8 @@ pub(crate) struct Program {
     pub(crate) optional_for: &'static [&'static str],
 }
 
-pub(crate) const PROGRAMS: [Program; 13] = [
+pub(crate) const PROGRAMS: [Program; 16] = [
+    Program { name: "chromium", package: "chromium", required_by: &["web"], optional_for: &[] },
     Program { name: "dpipe", package: "vdeplug", required_by: &["regions_packets"], optional_for: &[] },
     Program { name: "fio", package: "fio", required_by: &[], optional_for: &["smoke"] },
     Program { name: "git", package: "git", required_by: &["smoke", "rolling_upgrade"], optional_for: &[] },
@@ -38,6 +39,7 @@ pub(crate) const PROGRAMS: [Program; 13] = [
         required_by: &["failover", "full_disk", "full_masters", "outages", "power_cuts"],
         optional_for: &[],
     },
+    Program { name: "npm", package: "npm", required_by: &["web"], optional_for: &[] },
     Program {
         name: "nsenter",
         package: "util-linux",
@@ -48,6 +50,7 @@ pub(crate) const PROGRAMS: [Program; 13] = [
     Program { name: "sqlite3", package: "sqlite3", required_by: &["outages"], optional_for: &["smoke"] },
     Program { name: "systemd-analyze", package: "systemd", required_by: &["package"], optional_for: &[] },
     Program { name: "tar", package: "tar", required_by: &["counts", "release_data"], optional_for: &[] },
+    Program { name: "tmux", package: "tmux", required_by: &["web"], optional_for: &[] },
     Program { name: "vde_plug", package: "vdeplug", required_by: &["regions_packets"], optional_for: &[] },
     Program {
         name: "wirefilter",

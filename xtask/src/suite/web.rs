@@ -52,7 +52,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         browser.step(&["busy", &url, SERVER])?;
         top.shows(
             "the busy cluster",
-            &["healthy", "chunkservers 3/3", "iB/s", "active", "<img", "repair  idle"],
+            &["healthy", "chunkservers 3/3", "iB/s", "active", "<img", "repair  none"],
         )?;
         scripts_get_samples(&cluster)
     })?;
@@ -63,6 +63,11 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     top.shows("the cluster", &["SERVERS"])?;
     top.terminate()?;
     top.restores_the_terminal()?;
+    let top = Top::start(context, &cluster, "third")?;
+    top.shows("the cluster", &["SERVERS"])?;
+    top.press("s")?;
+    top.shows("another order", &["by throughput"])?;
+    top.ends_with_the_terminal()?;
 
     token_file(context, &cluster, &mut browser)?;
     let remote = remote_access(context, &cluster, &chromium)?;
@@ -163,7 +168,11 @@ fn outages(cluster: &mut Cluster, browser: &mut Browser, top: &Top) -> Result<()
     servers.iter().for_each(|pid| shell::signal(*pid, Signal::CONT));
     seen?;
 
-    let first = Status::query(cluster.mooseng(&[]))?.leader.context("no leader")?;
+    let mut first = String::new();
+    wait::until(LIMIT, "a leader", || {
+        first = Status::query(cluster.mooseng(&[]))?.leader.unwrap_or_default();
+        Ok(!first.is_empty())
+    })?;
     shell::signal(cluster.pid(&first)?, Signal::STOP);
     let seen = top.shows("a new leader", &["masters 2/3", "leader master-"]);
     cluster.kill(&first)?;

@@ -56,9 +56,20 @@ impl Top {
         shell::stdout(&mut self.tmux(&["send-keys", key])).map(drop)
     }
 
+    fn pid(&self) -> Result<u32> {
+        Ok(fs::read_to_string(self.directory.join("pid"))?.trim().parse()?)
+    }
+
     pub(super) fn terminate(&self) -> Result<()> {
-        shell::signal(fs::read_to_string(self.directory.join("pid"))?.trim().parse()?, Signal::TERM);
-        Ok(())
+        self.pid().map(|pid| shell::signal(pid, Signal::TERM))
+    }
+
+    /// Closes the terminal, as a lost connection does.
+    pub(super) fn ends_with_the_terminal(self) -> Result<()> {
+        let pid = self.pid()?;
+        drop(self);
+        let ended = wait::until(LIMIT, "`top` to end with its terminal", || Ok(!shell::is_alive(pid)));
+        ended.inspect_err(|_| shell::signal(pid, Signal::KILL))
     }
 
     /// Waits for `top` to end, and checks the line settings, the screen and the cursor.
