@@ -11,6 +11,7 @@ mod dial;
 mod files;
 mod followers;
 mod names;
+mod relay;
 mod watch;
 
 #[cfg(test)]
@@ -269,11 +270,6 @@ impl MasterClient {
         tracing::info!(session = %session.id, timeout_ms = reply.timeout_ms, "session opened");
         *self.session.write().unwrap_or_else(std::sync::PoisonError::into_inner) = Arc::new(session);
         Ok(())
-    }
-
-    /// Sends an administrative request, which needs no number because repeating it is harmless.
-    pub(crate) fn relay<R: Rpc + Clone>(&self, request: &R) -> Result<R::Reply> {
-        self.query(R::NAME, |_| request.clone())
     }
 
     /// Sends a read-only request.

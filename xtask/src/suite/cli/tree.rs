@@ -138,7 +138,7 @@ impl Commands {
                 |line: &str| line.starts_with(&format!("| `{noun}`")) && line.contains(&format!("`{verb}`"));
             ensure!(manual.lines().any(is_row), "docs/cli.md does not list {name}");
         }
-        let values = placeholders(context, cluster)?;
+        let values = variables(context, cluster)?;
         let fill = |word: &str| {
             let value =
                 values.iter().find_map(|(name, value)| Some(format!("{value}{}", word.strip_prefix(name)?)));
@@ -187,7 +187,7 @@ fn list(cluster: &Cluster, parent: &str, found: &mut BTreeSet<(String, bool)>) -
     children.iter().try_for_each(|child| list(cluster, format!("{parent} {child}").trim(), found))
 }
 
-fn placeholders(context: &Context, cluster: &Cluster) -> Result<Vec<(&'static str, String)>> {
+fn variables(context: &Context, cluster: &Cluster) -> Result<Vec<(&'static str, String)>> {
     let (classes, empty) = (context.scratch.join("classes.toml"), context.scratch.join("empty"));
     fs::write(&classes, mooseng(cluster, "class export")?.stdout)?;
     fs::write(&empty, "")?;

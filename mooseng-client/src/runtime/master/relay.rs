@@ -1,0 +1,67 @@
+//! The administrative RPCs behind a [`FileRequest`].
+
+use mooseng_protocol::pb;
+use mooseng_protocol::rpc::Rpc;
+use mooseng_types::{FsError, InodeId};
+use prost::Message as _;
+
+use super::MasterClient;
+use crate::Result;
+use crate::file_request::{FileRequest, VALUE_MAX};
+
+/// Chunks per page. A page of erasure-coded chunks may be shorter, to fit an attribute.
+const PAGE: u32 = 256;
+
+impl MasterClient {
+    /// Sends the request about `inode` to the leader, and returns the encoded reply.
+    pub(crate) fn relay(&self, inode: InodeId, request: &FileRequest, dry_run: bool) -> Result<Vec<u8>> {
+        let inodes = vec![inode.raw()];
+        Ok(match *request {
+            FileRequest::Chunks { from_index } => {
+                let mut page = self.chunk_page(inode, from_index, PAGE)?;
+                while page.encoded_len() >= VALUE_MAX {
+                    page.chunks.truncate(page.chunks.len() / 2);
+                    page.end = false;
+                }
+                page.encode_to_vec()
+            }
+            FileRequest::Servers => {
+                let status = self.send_relayed(&pb::ClusterStatusRequest {})?;
+                let named = |it: pb::ServerStatus| pb::ServerStatus {
+                    id: it.id,
+                    name: it.name,
+                    ..Default::default()
+                };
+                let servers = status.servers.into_iter().map(named).collect();
+                pb::ClusterStatusReply { servers, ..Default::default() }.encode_to_vec()
+            }
+            FileRequest::Class => {
+                let objects = self.send_relayed(&pb::ExplainClassRequest { inodes })?.objects;
+                pb::ExplainClassReply { objects, ..Default::default() }.encode_to_vec()
+            }
+            FileRequest::SetClass(ref name) => self
+                .send_relayed(&pb::SetClassRequest { name: name.clone(), inodes, dry_run })?
+                .encode_to_vec(),
+            FileRequest::Rescue { index, force } => {
+                // The caller names an index, never a chunk, which could be another file's.
+                let found = self.chunk_page(inode, index, 1)?.chunks.into_iter().find(|it| it.index == index);
+                let chunk = found.ok_or(FsError::NotFound)?.chunk;
+                self.send_relayed(&pb::RescueChunkRequest { chunk, force, dry_run })?.encode_to_vec()
+            }
+        })
+    }
+
+    fn chunk_page(&self, inode: InodeId, from_index: u32, limit: u32) -> Result<pb::ListChunksReply> {
+        self.send_relayed(&pb::ListChunksRequest {
+            inode: inode.raw(),
+            from_index,
+            limit,
+            ..Default::default()
+        })
+    }
+
+    /// Such a request needs no number, because repeating it is harmless.
+    fn send_relayed<R: Rpc + Clone>(&self, request: &R) -> Result<R::Reply> {
+        self.query(R::NAME, |_| request.clone())
+    }
+}
