@@ -264,8 +264,6 @@ fn class_commands() -> impl Strategy<Value = Command> {
         ids().prop_map(|id| ClassCommand::Remove { id }.into()),
         (ids(), vec(inodes(), 0..5)).prop_map(|(id, inodes)| ClassCommand::Set { id, inodes }.into()),
     ]
-    // Inline, its state would overflow a test thread's stack in an unoptimised build.
-    .boxed()
 }
 
 fn trash_commands() -> impl Strategy<Value = Command> {
@@ -371,12 +369,18 @@ fn file_commands() -> impl Strategy<Value = Command> {
 pub(crate) fn entries() -> impl Strategy<Value = Entry> {
     let request = (sessions(), any::<u64>(), any::<u64>())
         .prop_map(|(session, seq, acked_below)| Request { id: RequestId { session, seq }, acked_below });
-    let change = prop_oneof![2 => name_commands(), 1 => file_commands()];
-    let deferred = (file_commands(), times(), option::of(any::<u64>()))
+    // Unboxed, the strategies overflow a test thread's stack in an unoptimised build.
+    let change = prop_oneof![2 => name_commands().boxed(), 1 => file_commands().boxed()];
+    let deferred = (file_commands().boxed(), times(), option::of(any::<u64>()))
         .prop_filter_map("cannot be deferred", |(change, timestamp, content)| {
             DeferredChange::new(change, timestamp, content).ok()
         });
-    let delegated = (prop_oneof![name_commands(), file_commands()], inodes(), option::of(inodes()), times())
+    let delegated = (
+        prop_oneof![name_commands().boxed(), file_commands().boxed()],
+        inodes(),
+        option::of(inodes()),
+        times(),
+    )
         .prop_filter_map("cannot be delegated", |(change, inode, replaced, timestamp)| {
             DelegatedOp::new(change, (inode, replaced), timestamp).ok()
         });
@@ -384,11 +388,11 @@ pub(crate) fn entries() -> impl Strategy<Value = Entry> {
     let batch = vec(change, 1..5)
         .prop_filter_map("no batch", |changes| Some(CommandBatch::new(changes).ok()?.into()));
     let command = prop_oneof![
-        4 => cluster_commands(),
-        4 => name_commands(),
-        4 => file_commands(),
-        2 => class_commands(),
-        1 => trash_commands(),
+        4 => cluster_commands().boxed(),
+        4 => name_commands().boxed(),
+        4 => file_commands().boxed(),
+        2 => class_commands().boxed(),
+        1 => trash_commands().boxed(),
         1 => batch
     ];
     (times(), option::of(request), command).prop_map(|(stamp, request, command)| Entry {
