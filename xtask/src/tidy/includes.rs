@@ -1,11 +1,14 @@
-//! Checks that a published crate includes no file outside its directory, which `cargo package` would leave out.
+//! Checks that a workspace crate includes no file outside its directory, which `cargo package` would leave out.
 
 use super::Finding;
 use super::source::{Tree, directory};
 
+/// Exempt, because it contains the patterns.
+const SELF: &str = "xtask/src/tidy/includes.rs";
+
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for (path, text) in tree.rust().filter(|(path, _)| path.starts_with("mooseng-")) {
+    for (path, text) in tree.rust().filter(|(path, _)| !path.starts_with("fuzz/") && *path != SELF) {
         for (index, line) in text.lines().enumerate() {
             if leaves_crate(path, line) {
                 let text = "a path outside the crate: add a symbolic link to the crate, which `cargo package` follows";
