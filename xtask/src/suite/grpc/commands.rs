@@ -101,8 +101,8 @@ const SCRIPTS: &[&str] = &[
      cluster topology show
      cluster topology import $TMP/topology --dry-run
      1: cluster add-master master-1 --dry-run
-     cluster remove-master $FOLLOWER --dry-run
-     cluster transfer-leader $FOLLOWER --dry-run",
+     cluster remove-master master-2 --transfer --dry-run
+     cluster transfer-leader --dry-run",
     "cluster token
      cluster token list
      1: cluster token revoke 0000000000000001
@@ -179,14 +179,13 @@ impl<'a> Runner<'a> {
     fn new(context: &Context, cluster: &'a Cluster) -> Result<Self> {
         let mut runner = Self { cluster, commands: BTreeMap::new(), variables: Vec::new() };
         walk(cluster, &[], &mut runner.commands)?;
-        let status = status::wait_in_sync(LIMIT, || cluster.mooseng(&[]))?;
+        status::wait_in_sync(LIMIT, || cluster.mooseng(&[]))?;
         runner.variables = vec![
             ("$MOOSENG", context.binary.display().to_string()),
             ("$MNT", cluster.mount_point().display().to_string()),
             ("$TMP", context.scratch.display().to_string()),
             ("$DATA", cluster.data().display().to_string()),
             ("$DISK", disk(cluster, 1)),
-            ("$FOLLOWER", status.follower(0).context("no follower")?.to_owned()),
         ];
         runner.shell("head -c 1000000 /dev/urandom > $MNT/file && touch $MNT/empty && $MOOSENG sync $MNT")?;
         runner.shell(
