@@ -53,7 +53,7 @@ fn write(
     sync_parent(path)
 }
 
-/// Creates a directory unless it exists. Missing parents are readable by everybody.
+/// Creates a directory unless it exists. Missing parents are readable by all users.
 pub(super) fn create_dir(path: &Path, mode: u32, owner: Option<Owner>) -> anyhow::Result<()> {
     if path.is_dir() {
         return Ok(());

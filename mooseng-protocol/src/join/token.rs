@@ -117,7 +117,7 @@ pub enum ParseTokenError {
 }
 
 impl JoinToken {
-    /// Computes the token with this id. The secret depends on the roles, so nobody can add one to a token.
+    /// Computes the token with this id. The secret depends on the roles, so a holder cannot add one.
     #[must_use]
     pub fn derive(admin_key: &PrincipalKey, id: u64, roles: Roles, masters: Vec<String>) -> Self {
         let mac = admin_key.mac().chain_update(SECRET_LABEL).chain_update(id.to_be_bytes());

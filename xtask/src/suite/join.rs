@@ -16,7 +16,7 @@ use crate::{shell, wait};
 const PAGE: &str = "docs/install.md";
 const LIMIT: Duration = Duration::from_secs(90);
 /// The machines of the page, in the order of their addresses, and one more.
-const NAMES: [&str; 6] = ["moose1", "moose2", "moose3", "store1", "desk", "spare"];
+const NAMES: [&str; 6] = ["moose1", "moose2", "moose3", "store1", "client1", "spare"];
 
 /// Stands in for systemd: starts a unit's `ExecStart` as its `User`, unless `/run/refuse` exists.
 const SYSTEMCTL: &str = r#"#!/bin/sh
@@ -74,7 +74,7 @@ fn follow_page(context: &Context, machines: &Machines) -> Result<String> {
         tokens.extend(output.split_whitespace().filter(|word| word.starts_with("mng1-")).map(str::to_owned));
         ensure!(!command.starts_with("cat ") || output == "hello\n", "{command} printed {output:?}");
     }
-    let status = json(machines, "desk", "mooseng cluster status --json")?;
+    let status = json(machines, "client1", "mooseng cluster status --json")?;
     let up =
         status["servers"].as_array().context("no servers")?.iter().filter(|it| it["state"] == "up").count();
     ensure!(status["voters_reachable"] == 3 && up == 2, "the page did not build its cluster: {status}");
@@ -88,12 +88,12 @@ fn json(machines: &Machines, machine: &str, line: &str) -> Result<Value> {
 /// Checks who has which key, and that a node is never set up twice.
 fn check_files(machines: &Machines) -> Result<()> {
     let listing = |machine| machines.run(machine, "cd /etc/mooseng && stat -c '%n %a' * | xargs");
-    let (desk, store) = (listing("desk")?, listing("store1")?);
-    ensure!(desk == "client.key 600 mount.toml 644\n", "the client has {desk}");
+    let (client1, store) = (listing("client1")?, listing("store1")?);
+    ensure!(client1 == "client.key 600 mount.toml 644\n", "the client has {client1}");
     let wanted = "admin.key 600 chunkserver.toml 644 client.key 600 cluster.key 600 mount.toml 644\n";
     ensure!(store == wanted, "the chunkserver has {store}");
-    machines.refuse("desk", "mooseng cluster token", "on a server")?;
-    machines.refuse("desk", "mooseng cluster token list", "only the client key")?;
+    machines.refuse("client1", "mooseng cluster token", "on a server")?;
+    machines.refuse("client1", "mooseng cluster token list", "only the client key")?;
 
     let token = machines.run("store1", "mooseng cluster token")?;
     let content = || machines.run("moose1", "cat /etc/mooseng/*");
@@ -134,7 +134,7 @@ fn check_refusals(machines: &Machines, used: &str) -> Result<()> {
 /// Joins a machine with systemd after the leader has changed. The first attempt fails once the token is spent.
 fn check_interrupted_join(context: &Context, machines: &Machines) -> Result<()> {
     let token = machines.run("moose1", "mooseng cluster token")?.trim().to_owned();
-    let status = json(machines, "desk", "mooseng cluster status --json")?;
+    let status = json(machines, "client1", "mooseng cluster status --json")?;
     let leader = status["leader"].as_str().context("no leader")?.replace("master-", "moose");
     machines.run(&leader, "kill $(cat /run/mooseng/master.pid)")?;
     machines.wait_for(&leader, "mooseng cluster status | grep unreachable")?;
