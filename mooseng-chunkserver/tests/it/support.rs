@@ -25,7 +25,7 @@ pub(crate) struct Server {
 /// The configuration of a server in `dir` that knows `masters`.
 pub(crate) fn config(dir: &Path, masters: Vec<String>) -> Config {
     let key_file = dir.join("key");
-    std::fs::write(&key_file, "42".repeat(32)).unwrap();
+    mooseng_env::secret::Secret::take(&mut [0x42; 32]).save(&key_file).unwrap();
     Config {
         data: dir.join("data"),
         disks: vec![dir.join("disk-a"), dir.join("disk-b")],
