@@ -84,7 +84,7 @@ impl Monitor {
         (state.sources.view(self.shared.clock.monotonic(), self.shared.interval), history.copied().collect())
     }
 
-    /// Records that somebody is looking at the web view, and returns the files at risk, which only it shows.
+    /// Records that a browser shows the web view, and returns the files at risk, which only it shows.
     pub(crate) fn visit(&self) -> Vec<FileAtRisk> {
         let mut state = self.shared.lock();
         let now = self.shared.clock.monotonic();

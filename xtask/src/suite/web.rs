@@ -42,7 +42,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let mut cluster = context.cluster()?;
     let url = printed_url(&cluster.output()?)?;
     add_markup(&mut cluster)?;
-    ensure!(session_lists(&cluster)? == 0, "`up` samples the cluster although nobody looks");
+    ensure!(session_lists(&cluster)? == 0, "`up` samples the cluster without a visit");
     let mut browser = Browser::start(context, Command::new("node"), &chromium)?;
     browser.step(&["headers", &url])?;
     wait::until(LIMIT, "a visit to start the sampling", || Ok(session_lists(&cluster)? > 0))?;
