@@ -41,6 +41,8 @@ impl FormatVersion {
     pub const REGIONS: Self = Self(14);
     /// The event log, the eviction of sessions, and join tokens.
     pub const OPERATIONS: Self = Self(15);
+    /// Cluster-wide locks, sparse files, ACLs, inode flags, unnamed files and whiteouts.
+    pub const POSIX: Self = Self(16);
 
     /// The format version with this number; for codecs.
     #[must_use]
@@ -76,7 +78,7 @@ pub struct FormatVersions {
 
 /// The format versions of this release.
 pub const SUPPORTED: FormatVersions =
-    FormatVersions { lowest: FormatVersion::FIRST, highest: FormatVersion::OPERATIONS };
+    FormatVersions { lowest: FormatVersion::FIRST, highest: FormatVersion::POSIX };
 
 impl FormatVersions {
     /// A range; `None` if it is empty or holds the format version 0.
