@@ -112,6 +112,7 @@ rpcs! {
     0x0409 SetDiskStateRequest [Admin] => Empty,
     0x040a LendCopyRequest [Client] => LendCopyReply,
     0x040b DeliverPartRequest [Chunkserver] => Empty,
+    0x040c CopyRangeRequest [Client] => CopyRangeReply,
 
     0x0501 ClusterStatusRequest [Client Admin] => ClusterStatusReply,
     0x0502 CheckRequest [Client Admin] => CheckReply,
