@@ -198,6 +198,7 @@ fn start_session(
     // The additional thread keeps reading while all others wait for servers.
     options.n_threads = Some(config.threads + 1);
     options.clone_fd = true;
+    client.report_extra_attributes();
     let fs = FuseFs::new(Arc::clone(client), mounted);
     let (kernel, dispatcher, calls, unreported) = (fs.kernel(), fs.dispatcher(), fs.calls(), fs.unreported());
     let mut session = Session::new(Adapter::new(fs), mount_point, &options)

@@ -1,6 +1,6 @@
 //! Inode and directory entry rows.
 
-use mooseng_types::{Attr, ClassId, FileKind, InodeId, TimeNs};
+use mooseng_types::{Attr, ClassId, FileKind, InodeFlags, InodeId, TimeNs};
 
 /// An inode. See [`Attr`] for the meaning of the fields.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,6 +27,9 @@ pub(crate) struct InodeRow {
     ///
     /// [`FormatVersion::IDENTITY`]: mooseng_types::FormatVersion::IDENTITY
     pub(crate) class: ClassId,
+    pub(crate) flags: InodeFlags,
+    /// The allocated bytes of a file; `None` if it counts as fully allocated.
+    pub(crate) allocated: Option<u64>,
 }
 
 impl InodeRow {
@@ -48,6 +51,8 @@ impl InodeRow {
             content_version: self.content,
             bare: self.xattr_names == 0,
         }
+        .with_flags(self.flags)
+        .with_allocated(self.allocated)
     }
 
     pub(crate) fn is_dir(&self) -> bool {

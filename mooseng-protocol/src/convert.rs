@@ -7,8 +7,8 @@ mod region;
 pub use class::BadClass;
 
 use mooseng_types::{
-    Attr, ByteRanges, CHUNK_SIZE, ChunkId, Code, FileKind, InodeId, ReplicaId, RequestId, SessionId, SetAttr,
-    SetTime, TimeNs,
+    Attr, ByteRanges, CHUNK_SIZE, ChunkId, Code, FileKind, InodeFlags, InodeId, ReplicaId, RequestId,
+    SessionId, SetAttr, SetTime, TimeNs,
 };
 
 use crate::pb;
@@ -103,7 +103,7 @@ impl From<Attr> for pb::Attr {
     fn from(attr: Attr) -> Self {
         Self {
             inode: attr.inode.raw(),
-            generation: attr.generation,
+            generation: attr.without_extra().generation,
             kind: attr.kind.raw().into(),
             mode: attr.mode.into(),
             uid: attr.uid,
@@ -117,6 +117,8 @@ impl From<Attr> for pb::Attr {
             btime_ns: attr.btime.raw(),
             content_version: attr.content_version,
             bare: attr.bare,
+            flags: attr.flags().raw().into(),
+            blocks: attr.allocated().map(|_| attr.blocks()),
         }
     }
 }
@@ -125,9 +127,14 @@ impl TryFrom<pb::Attr> for Attr {
     type Error = BadMessage;
 
     fn try_from(attr: pb::Attr) -> Result<Self, BadMessage> {
+        let generation = u8::try_from(attr.generation).map_err(|_| BadMessage { field: "generation" })?;
+        let flags = u8::try_from(attr.flags).map_err(|_| BadMessage { field: "flags" })?;
+        if attr.blocks.is_some_and(|blocks| blocks > Self::BLOCKS_MAX) {
+            return Err(BadMessage { field: "blocks" });
+        }
         Ok(Self {
             inode: InodeId::from_raw(attr.inode),
-            generation: attr.generation,
+            generation: generation.into(),
             kind: kind(attr.kind)?,
             mode: mode(attr.mode)?,
             uid: attr.uid,
@@ -141,7 +148,9 @@ impl TryFrom<pb::Attr> for Attr {
             btime: TimeNs::from_raw(attr.btime_ns),
             content_version: attr.content_version,
             bare: attr.bare,
-        })
+        }
+        .with_flags(InodeFlags::from_raw(flags))
+        .with_allocated(attr.blocks.map(|blocks| blocks * Self::BLOCK_BYTES)))
     }
 }
 

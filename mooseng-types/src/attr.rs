@@ -57,6 +57,9 @@ pub struct Attr {
     /// The object.
     pub inode: InodeId,
     /// Distinguishes two objects that would share an inode number; constant for one object.
+    ///
+    /// Within the daemons, and for a client that asks for them, the upper bits hold the
+    /// [extra attributes](crate::attr_extra), which [`Attr::without_extra`] removes.
     pub generation: u64,
     /// The object's type.
     pub kind: FileKind,

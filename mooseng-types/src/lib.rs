@@ -6,6 +6,7 @@
 
 pub mod address;
 pub mod attr;
+pub mod attr_extra;
 pub mod class;
 pub mod code;
 mod compat;
@@ -29,6 +30,7 @@ pub mod topology;
 pub mod tuning;
 
 pub use attr::{Attr, FileKind, NewObject, SetAttr, SetTime};
+pub use attr_extra::InodeFlags;
 pub use class::{CLASSES_MAX, ClassName, ClassNameError, ClassState, DESCRIPTION_MAX, StorageClass};
 pub use code::Code;
 pub use consistency::{Consistency, ConsistencyError};

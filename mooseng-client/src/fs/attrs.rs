@@ -18,8 +18,24 @@ use crate::{ClientError, Result};
 const CAPABILITIES: &[u8] = b"security.capability";
 
 impl Client {
+    /// Makes all methods return [extra attributes](mooseng_types::attr_extra): flags and allocated space. The field
+    /// `generation` is then constant only after [`Attr::without_extra`].
+    pub fn report_extra_attributes(&self) {
+        self.reports_extra.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns attributes as a public method returns them.
+    pub(super) fn exported(&self, attr: Attr) -> Attr {
+        if self.reports_extra.load(Ordering::Relaxed) { attr } else { attr.without_extra() }
+    }
+
     /// Returns an object's attributes, including this client's uncommitted writes.
     pub fn getattr(&self, inode: InodeId) -> Result<Attr> {
+        self.fetch_attr(inode).map(|attr| self.exported(attr))
+    }
+
+    /// Like `getattr`, always with the extra attributes.
+    pub(crate) fn fetch_attr(&self, inode: InodeId) -> Result<Attr> {
         let requested_at = self.meta_cache.stamp();
         let reply = self.masters.get_attr(inode)?;
         self.meta_cache.insert_attr(&reply, requested_at);
@@ -29,14 +45,15 @@ impl Client {
     /// Like `getattr`, for callers that cache the result. Also returns how long it may be cached, if less than
     /// configured. The result is as current as the client's consistency level requires.
     pub fn getattr_cached(&self, inode: InodeId) -> Result<(Attr, Duration)> {
-        self.follower_getattr(inode)?.map_or_else(|| self.getattr_current(inode), Ok)
+        let (attr, ttl) = self.follower_getattr(inode)?.map_or_else(|| self.getattr_current(inode), Ok)?;
+        Ok((self.exported(attr), ttl))
     }
 
     /// Like `getattr_cached`, but never from a follower.
     pub(crate) fn getattr_current(&self, inode: InodeId) -> Result<(Attr, Duration)> {
         match self.cached_attr(inode) {
             Some(loaded) => Ok(loaded),
-            None => Ok((self.getattr(inode)?, Duration::MAX)),
+            None => Ok((self.fetch_attr(inode)?, Duration::MAX)),
         }
     }
 
@@ -47,6 +64,10 @@ impl Client {
 
     /// Changes attributes. A size change first flushes and commits written data and releases the leases.
     pub fn setattr(self: &Arc<Self>, inode: InodeId, change: SetAttr) -> Result<Attr> {
+        self.change_attributes(inode, change).map(|attr| self.exported(attr))
+    }
+
+    fn change_attributes(self: &Arc<Self>, inode: InodeId, change: SetAttr) -> Result<Attr> {
         self.writable()?;
         if change.size.is_some() {
             self.flush_closed(Some(inode));

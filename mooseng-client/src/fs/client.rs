@@ -90,6 +90,8 @@ pub struct Client {
     pub(crate) follower_ttl_max: Duration,
     /// Closed files are being released in the background.
     is_releasing: AtomicBool,
+    /// The caller has asked for extra attributes.
+    pub(super) reports_extra: AtomicBool,
     events: Events,
     threads: Threads,
 }
@@ -177,6 +179,7 @@ impl Client {
             mapped: Mutex::default(),
             follower_ttl_max: Duration::from_millis(if is_cached { options.max_staleness_ms } else { 0 }),
             is_releasing: AtomicBool::new(false),
+            reports_extra: AtomicBool::new(false),
             events,
             threads: Threads::default(),
             masters: Arc::new(masters),

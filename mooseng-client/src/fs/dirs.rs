@@ -49,7 +49,11 @@ impl Client {
     /// Up to `entries_max` entries of a directory after `cookie` (0: from the start); with attributes if `plus`.
     pub fn readdir(&self, inode: InodeId, cookie: u64, entries_max: u32, plus: bool) -> Result<DirPage> {
         let fetched = self.fetch_page(inode, cookie, entries_max, plus)?;
-        Ok(self.insert_page(inode, fetched).0)
+        let mut page = self.insert_page(inode, fetched).0;
+        for entry in &mut page.entries {
+            entry.attr = entry.attr.map(|attr| self.exported(attr));
+        }
+        Ok(page)
     }
 
     /// Like `readdir`, but never from a follower.

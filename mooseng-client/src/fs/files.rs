@@ -44,7 +44,7 @@ impl Client {
             };
             self.opens().end_create(number, created.as_ref().ok().map(|attr| attr.inode));
             match created {
-                Ok(attr) => return Ok((attr, self.opened_by_create(attr, requested_at))),
+                Ok(attr) => return Ok((self.exported(attr), self.opened_by_create(attr, requested_at))),
                 Err(error) if !error.is(FsError::Exists) || exclusive => return Err(error),
                 Err(_) => {}
             }

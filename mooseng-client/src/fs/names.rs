@@ -39,7 +39,7 @@ impl Client {
             Ok((reply, parent_leased)) => {
                 insert_name(Target::To(reply.attr.inode), parent_leased);
                 self.meta_cache.insert_attr(&reply, requested_at);
-                Ok(self.visible(reply.attr, requested_at.stamp))
+                Ok(self.exported(self.visible(reply.attr, requested_at.stamp)))
             }
             Err(error) => {
                 if error.is(FsError::NotFound) {
@@ -53,7 +53,9 @@ impl Client {
     /// Like `lookup`, for callers that cache the result. Also returns how long it may be cached, if less than
     /// configured. The result is as current as the client's consistency level requires.
     pub fn lookup_cached(&self, parent: InodeId, name: &FileName) -> Result<(Attr, Duration)> {
-        self.follower_lookup(parent, name)?.map_or_else(|| self.lookup_current(parent, name), Ok)
+        let (attr, ttl) =
+            self.follower_lookup(parent, name)?.map_or_else(|| self.lookup_current(parent, name), Ok)?;
+        Ok((self.exported(attr), ttl))
     }
 
     /// Like `lookup_cached`, but never from a follower.
@@ -158,13 +160,13 @@ impl Client {
     pub fn make(&self, parent: InodeId, name: &FileName, node: &NewNode) -> Result<Attr> {
         self.writable()?;
         if let Some(created) = self.masters.op_queue().make(parent, name, node, None) {
-            return Ok(created);
+            return Ok(self.exported(created));
         }
         let created = self.change_name(parent, name, || self.masters.create(parent, name, node, None))?;
         if created.kind == FileKind::Directory {
             self.meta_cache.enter().mark_empty(created.inode);
         }
-        Ok(created)
+        Ok(self.exported(created))
     }
 
     /// Creates a hard link.
@@ -173,7 +175,7 @@ impl Client {
         self.flush_closed(None);
         let stamp = self.next_stamp();
         let linked = self.change_name(parent, name, || self.masters.link(inode, parent, name))?;
-        Ok(self.visible(linked, stamp))
+        Ok(self.exported(self.visible(linked, stamp)))
     }
 
     /// Removes a name of anything but a directory.

@@ -10,10 +10,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, KernelConfig, LockOwner,
-    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
-    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow,
-    WriteFlags,
+    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo, KernelConfig, LockOwner, OpenFlags,
+    Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
+    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
 use mooseng_env::disk::page_size;
 use mooseng_types::{FileKind, NAME_MAX, SetAttr};
@@ -360,7 +359,7 @@ impl Filesystem for Adapter {
                     // The kernel takes one timeout for both.
                     let (of_attributes, of_name) =
                         fs.timeouts(&attr, Some((fs.id(parent), name)), Duration::MAX);
-                    let generation = Generation(attr.generation);
+                    let generation = convert::generation(&attr);
                     reply.created(
                         &of_attributes.min(of_name),
                         &fs.record_attr(&attr),
@@ -522,7 +521,7 @@ impl Filesystem for Adapter {
         self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
             let listed = fs.list((thread, ino, fh), offset, true, |entry| {
                 let Some(attr) = &entry.attr else { return false };
-                let (name, generation) = (OsStr::from_bytes(entry.name), Generation(attr.generation));
+                let (name, generation) = (OsStr::from_bytes(entry.name), convert::generation(attr));
                 let add = |reply: &mut ReplyDirectoryPlus| {
                     reply.add(entry.ino, entry.cookie, name, &entry.ttl, &fs.record_attr(attr), generation)
                 };

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use fuser::{Errno, FileAttr, FileType, INodeNo, TimeOrNow};
+use fuser::{Errno, FileAttr, FileType, Generation, INodeNo, TimeOrNow};
 use mooseng_types::{Attr, FileKind, FileName, FsError, SetTime, TimeNs};
 
 use crate::{ClientError, Result};
@@ -49,7 +49,7 @@ pub(super) fn file_attr(attr: &Attr) -> FileAttr {
     FileAttr {
         ino: INodeNo(attr.inode.raw()),
         size: attr.size,
-        blocks: attr.size.div_ceil(512),
+        blocks: attr.blocks(),
         atime: system_time(attr.atime),
         mtime: system_time(attr.mtime),
         ctime: system_time(attr.ctime),
@@ -63,6 +63,11 @@ pub(super) fn file_attr(attr: &Attr) -> FileAttr {
         blksize: IO_SIZE,
         flags: 0,
     }
+}
+
+/// Returns the generation for the kernel, which treats an inode whose generation changes as another object.
+pub(super) fn generation(attr: &Attr) -> Generation {
+    Generation(attr.without_extra().generation)
 }
 
 pub(super) fn set_time(time: TimeOrNow) -> SetTime {

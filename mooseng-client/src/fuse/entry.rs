@@ -6,7 +6,7 @@ use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry};
 use mooseng_types::{Attr, FileKind, FsError, InodeId};
 
 use super::calls::Call;
-use super::convert::{file_attr, file_name};
+use super::convert::{file_attr, file_name, generation};
 use super::stale::RetryPath;
 use super::{FuseFs, dir};
 use crate::Result;
@@ -40,7 +40,7 @@ impl FuseFs {
         };
         if let Some(found) = from_follower.transpose() {
             return call.finish(found, |reply, (attr, ttl)| {
-                let (file_attr, generation) = (self.record_attr(&attr), Generation(attr.generation));
+                let (file_attr, generation) = (self.record_attr(&attr), generation(&attr));
                 reply.entry_with_ttls(&ttl.max(ENTRY_ATTR_TTL_MIN), &ttl, &file_attr, generation);
             });
         }
@@ -175,7 +175,7 @@ impl FuseFs {
         call.finish(result, |reply, (attr, ttl)| {
             let (of_attributes, of_name) = self.timeouts(&attr, Some((self.id(parent), name)), ttl);
             let file_attr = self.record_attr(&attr);
-            let generation = Generation(attr.generation);
+            let generation = generation(&attr);
             // A cached name would expose these attributes to the next program too.
             let at_least = if of_name == KERNEL_LEASE_TTL { Duration::ZERO } else { ENTRY_ATTR_TTL_MIN };
             reply.entry_with_ttls(&of_attributes.max(at_least), &of_name, &file_attr, generation);

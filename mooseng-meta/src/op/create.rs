@@ -43,6 +43,8 @@ fn row_of(attr: &Attr, parent: InodeId, class: ClassId) -> InodeRow {
         content: 0,
         xattr_names: 0,
         class,
+        flags: attr.flags(),
+        allocated: attr.allocated(),
     }
 }
 

@@ -1,7 +1,8 @@
 //! The cluster, its clients and its chunkservers.
 
 use mooseng_types::{
-    ChunkId, ClassId, ClusterId, FileKind, FormatVersion, FsError, ServerId, SessionId, TimeNs, Topology,
+    ChunkId, ClassId, ClusterId, FileKind, FormatVersion, FsError, InodeFlags, ServerId, SessionId, TimeNs,
+    Topology,
 };
 
 use super::{class, lease};
@@ -48,6 +49,8 @@ pub(crate) fn bootstrap(
         content: 0,
         xattr_names: 0,
         class: ClassId::from_raw(0),
+        flags: InodeFlags::NONE,
+        allocated: None,
     };
     t.put_inode(root, &row);
     t.counters.totals.inodes += 1;

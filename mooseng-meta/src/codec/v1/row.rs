@@ -1,12 +1,13 @@
 //! Encoding of row values.
 //!
-//! An inode row has a fixed width, because nearly every command reads and writes one:
+//! An inode row without extra attributes has a fixed width, because nearly every command reads and writes one:
 //!
 //! ```text
 //! 0 format | 1 kind | 2 mode u16 | 4 uid u32 | 8 gid u32 | 12 nlink u32 | 16 rdev u32 | 20 size u64
 //! 28 atime i64 | 36 mtime i64 | 44 ctime i64 | 52 btime i64 | 60 parent u64 | 68 content u64
 //! 76 bytes of the names of extended attributes, with a NUL each, u32 | 80 end of format 1
 //! 80 class u16 | 82 end of format 2                                                     all little-endian
+//! 82 flags u8 | option var allocated bytes | end of format 3, which is used only if either is set
 //! ```
 
 pub(crate) mod chunk;
@@ -18,7 +19,7 @@ mod trash;
 
 use bytes::Bytes;
 use mooseng_types::{
-    ChunkId, ClassId, ClusterId, FormatVersion, InodeId, MasterId, ServerId, SessionId, TimeNs,
+    ChunkId, ClassId, ClusterId, FormatVersion, InodeFlags, InodeId, MasterId, ServerId, SessionId, TimeNs,
 };
 
 use super::{FORMAT, open};
@@ -35,6 +36,8 @@ const INODE_SIZE: usize = 80;
 /// The format and size of an inode row that includes the storage class.
 const INODE_WITH_CLASS: u8 = 2;
 const INODE_WITH_CLASS_SIZE: usize = 82;
+/// The format of an inode row that also has flags or a count of allocated bytes.
+const INODE_WITH_EXTRA: u8 = 3;
 
 /// The format of a chunkserver row that includes its location.
 const SERVER_WITH_PLACE: u8 = 2;
@@ -77,17 +80,28 @@ impl InodeRow {
         put(&mut row, 68, self.content.to_le_bytes());
         put(&mut row, 76, self.xattr_names.to_le_bytes());
         put(&mut row, 80, self.class.raw().to_le_bytes());
-        Bytes::copy_from_slice(if has_class { &row } else { &row[..INODE_SIZE] })
+        if !self.has_extra() {
+            return Bytes::copy_from_slice(if has_class { &row } else { &row[..INODE_SIZE] });
+        }
+        let mut w = Writer::new(INODE_WITH_EXTRA, INODE_WITH_CLASS_SIZE + 12);
+        w.raw(&row[1..]);
+        w.u8(self.flags.raw());
+        w.option(self.allocated, Writer::var);
+        w.finish().into()
+    }
+
+    fn has_extra(&self) -> bool {
+        !self.flags.is_empty() || self.allocated.is_some()
     }
 }
 
 impl RowValue for InodeRow {
     fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let (format, mut r) = Reader::new(bytes)?;
-        if !matches!(format, FORMAT | INODE_WITH_CLASS) {
+        if !matches!(format, FORMAT | INODE_WITH_CLASS | INODE_WITH_EXTRA) {
             return Err(CodecError::Format(format));
         }
-        let row = Self {
+        let mut row = Self {
             kind: r.kind()?,
             mode: u16::from_le_bytes(r.array()?),
             uid: u32::from_le_bytes(r.array()?),
@@ -103,10 +117,18 @@ impl RowValue for InodeRow {
             content: u64::from_le_bytes(r.array()?),
             xattr_names: u32::from_le_bytes(r.array()?),
             class: ClassId::from_raw(match format {
-                INODE_WITH_CLASS => u16::from_le_bytes(r.array()?),
-                _ => 0,
+                FORMAT => 0,
+                _ => u16::from_le_bytes(r.array()?),
             }),
+            flags: InodeFlags::NONE,
+            allocated: None,
         };
+        if format == INODE_WITH_EXTRA {
+            (row.flags, row.allocated) = (InodeFlags::from_raw(r.u8()?), r.option(Reader::var)?);
+            if !row.has_extra() {
+                return Err(CodecError::Value("extra attributes"));
+            }
+        }
         r.finish(row)
     }
 }

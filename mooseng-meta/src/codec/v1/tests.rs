@@ -6,7 +6,7 @@ mod strategies;
 use bytes::Bytes;
 use mooseng_types::{
     ChunkId, ChunkIndex, ChunkVersion, ClassId, ClusterId, FileKind, FileName, FormatVersion, FsError,
-    InodeId, MasterId, ReplicaId, ServerId, SessionId, StorageClass, TimeNs, Topology,
+    InodeFlags, InodeId, MasterId, ReplicaId, ServerId, SessionId, StorageClass, TimeNs, Topology,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -50,6 +50,8 @@ fn inode_row() -> InodeRow {
         content: 10,
         xattr_names: 11,
         class: ClassId::from_raw(0),
+        flags: InodeFlags::NONE,
+        allocated: None,
     }
 }
 
@@ -315,6 +317,20 @@ fn unsorted_or_duplicate_settings_are_rejected() {
     assert_eq!(NamedValues::decode(&twice), Err(CodecError::Value("order of settings")));
     let turned = [&bytes[..2], &bytes[second..], &bytes[2..second]].concat();
     assert_eq!(NamedValues::decode(&turned), Err(CodecError::Value("order of settings")));
+}
+
+#[test]
+fn inode_row_grows_only_for_extra_attributes() {
+    let plain = inode_row().encode(FormatVersion::POSIX);
+    assert_eq!(plain, inode_row().encode(FormatVersion::IDENTITY));
+    let flagged = InodeRow { flags: InodeFlags::APPEND, ..inode_row() };
+    let sparse = InodeRow { allocated: Some(300), ..inode_row() };
+    for (row, tail) in [(flagged, &[2, 0][..]), (sparse, &[0, 1, 0xac, 2])] {
+        let bytes = row.encode(FormatVersion::POSIX);
+        assert_eq!(bytes, [&[3], &plain[1..], tail].concat());
+        assert_eq!(InodeRow::decode(&bytes), Ok(row));
+    }
+    assert!(InodeRow::decode(&[&[3], &plain[1..], &[0, 0]].concat()).is_err(), "not canonical");
 }
 
 #[test]

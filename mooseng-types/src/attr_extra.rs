@@ -1,0 +1,164 @@
+//! Extra attributes: inode flags and allocated space (docs/design/inodes.md).
+//!
+//! Programs build and destructure [`Attr`], so it cannot grow. The extra attributes occupy the upper bits of its
+//! `generation` instead, and so pass through every cache with the attributes that they belong to:
+//!
+//! ```text
+//! bits 0-7 generation | 8-15 flags | 16-63 allocated 512-byte blocks plus 1, or 0 for a fully allocated object
+//! ```
+//!
+//! Only this file knows the layout. An ordinary object has none of the upper bits set.
+
+use std::fmt;
+use std::ops::BitOr;
+
+use crate::Attr;
+
+const FLAGS_SHIFT: u32 = 8;
+const BLOCKS_SHIFT: u32 = 16;
+const GENERATION_MASK: u64 = (1 << FLAGS_SHIFT) - 1;
+
+/// The flags of an inode. All are clear below [`FormatVersion::POSIX`](crate::FormatVersion::POSIX).
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub struct InodeFlags(u8);
+
+impl InodeFlags {
+    /// No flag.
+    pub const NONE: Self = Self(0);
+    /// The object cannot be changed, linked, renamed or removed (`chattr +i`).
+    pub const IMMUTABLE: Self = Self(1);
+    /// The object can only be appended to (`chattr +a`).
+    pub const APPEND: Self = Self(1 << 1);
+    /// The object has an access ACL.
+    pub const ACCESS_ACL: Self = Self(1 << 2);
+    /// The directory has a default ACL.
+    pub const DEFAULT_ACL: Self = Self(1 << 3);
+    /// The file has never had a name, and may be given one (`O_TMPFILE` without `O_EXCL`).
+    pub const LINKABLE: Self = Self(1 << 4);
+
+    /// The flags with these bits; for codecs.
+    #[must_use]
+    pub const fn from_raw(raw: u8) -> Self {
+        Self(raw)
+    }
+
+    /// The bits of the flags; for codecs.
+    #[must_use]
+    pub const fn raw(self) -> u8 {
+        self.0
+    }
+
+    /// Whether no flag is set.
+    #[must_use]
+    pub const fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    /// Whether at least one of these flags is set.
+    #[must_use]
+    pub const fn has(self, flags: Self) -> bool {
+        self.0 & flags.0 != 0
+    }
+
+    /// Returns the flags with `flags` set or cleared.
+    #[must_use]
+    pub const fn with(self, flags: Self, is_set: bool) -> Self {
+        Self(if is_set { self.0 | flags.0 } else { self.0 & !flags.0 })
+    }
+}
+
+impl BitOr for InodeFlags {
+    type Output = Self;
+
+    fn bitor(self, other: Self) -> Self {
+        self.with(other, true)
+    }
+}
+
+impl fmt::Debug for InodeFlags {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "flags {:#04x}", self.0)
+    }
+}
+
+impl Attr {
+    /// The unit of [`Attr::blocks`], in bytes.
+    pub const BLOCK_BYTES: u64 = 512;
+    /// The highest count of allocated blocks, about twice that of the largest file.
+    pub const BLOCKS_MAX: u64 = (u64::MAX >> BLOCKS_SHIFT) - 1;
+
+    /// Returns the inode's flags.
+    #[must_use]
+    pub const fn flags(&self) -> InodeFlags {
+        InodeFlags((self.generation >> FLAGS_SHIFT) as u8)
+    }
+
+    /// Returns the attributes with these flags instead of their own.
+    #[must_use]
+    pub const fn with_flags(self, flags: InodeFlags) -> Self {
+        let others = self.generation & !(0xff << FLAGS_SHIFT);
+        Self { generation: others | (flags.0 as u64) << FLAGS_SHIFT, ..self }
+    }
+
+    /// Returns the allocated bytes, a multiple of 512, or `None` if the object counts as fully allocated.
+    #[must_use]
+    pub const fn allocated(&self) -> Option<u64> {
+        match self.generation >> BLOCKS_SHIFT {
+            0 => None,
+            stored => Some((stored - 1) * Self::BLOCK_BYTES),
+        }
+    }
+
+    /// Returns the attributes with this many allocated bytes, rounded up to a multiple of 512.
+    #[must_use]
+    pub fn with_allocated(self, bytes: Option<u64>) -> Self {
+        let stored = bytes.map_or(0, |bytes| bytes.div_ceil(Self::BLOCK_BYTES).min(Self::BLOCKS_MAX) + 1);
+        Self { generation: self.generation & ((1 << BLOCKS_SHIFT) - 1) | stored << BLOCKS_SHIFT, ..self }
+    }
+
+    /// Returns `st_blocks`: the allocated space in units of 512 bytes.
+    #[must_use]
+    pub fn blocks(&self) -> u64 {
+        self.allocated().unwrap_or(self.size).div_ceil(Self::BLOCK_BYTES)
+    }
+
+    /// Returns the attributes without flags and allocated space. Their `generation` is constant for one object.
+    #[must_use]
+    pub const fn without_extra(self) -> Self {
+        Self { generation: self.generation & GENERATION_MASK, ..self }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::{FILE_SIZE_MAX, FileKind, InodeId, NewObject, TimeNs};
+
+    fn file(size: u64) -> Attr {
+        let new = NewObject { kind: FileKind::File, mode: 0o644, uid: 0, gid: 0, rdev: 0, target_bytes: 0 };
+        Attr { size, ..new.attr(InodeId::from_raw(7), (0, 0), TimeNs::default()) }
+    }
+
+    #[test]
+    fn ordinary_file_is_fully_allocated_and_has_no_flags() {
+        let attr = file(513);
+        assert_eq!((attr.flags(), attr.allocated(), attr.blocks()), (InodeFlags::NONE, None, 2));
+        assert_eq!(attr.with_allocated(Some(0)).blocks(), 0);
+        assert_eq!(attr.with_allocated(Some(FILE_SIZE_MAX)).allocated(), Some(FILE_SIZE_MAX));
+        assert_eq!(attr.with_allocated(Some(u64::MAX)).blocks(), Attr::BLOCKS_MAX);
+    }
+
+    proptest! {
+        #[test]
+        fn extra_attributes_are_independent(raw: u8, bytes in proptest::option::of(0..=FILE_SIZE_MAX)) {
+            let (plain, flags) = (file(9), InodeFlags::from_raw(raw));
+            let attr = plain.with_allocated(Some(7)).with_flags(flags).with_allocated(bytes);
+            prop_assert_eq!(attr.flags(), flags);
+            prop_assert_eq!(attr.allocated(), bytes.map(|bytes| bytes.next_multiple_of(512)));
+            prop_assert_eq!(attr.with_flags(InodeFlags::NONE).allocated(), attr.allocated());
+            prop_assert_eq!(attr.without_extra(), plain);
+        }
+    }
+}
